@@ -1,9 +1,34 @@
 /** Clients of a run are processes of their own, which print one operation per line. */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
+import { mkdir, rename, writeFile } from "node:fs/promises";
+import { basename, join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
+import { build } from "esbuild";
 import { decodeOperation, type Timed } from "./history.ts";
+
+const places = resolve(import.meta.dirname, "../dist/fault-clients");
+
+/**
+ * Puts a program beside this file, with all modules of ours, into one file that Node runs as it is: several start at a time, and
+ * each would take seconds to read the sources.
+ */
+async function compile(program: string): Promise<string> {
+  const { outputFiles } = await build({
+    entryPoints: [fileURLToPath(new URL(program, import.meta.url))],
+    ...{ bundle: true, packages: "external", platform: "node", format: "esm", write: false },
+  });
+  await mkdir(places, { recursive: true });
+  const path = join(places, `${basename(program, ".ts")}.mjs`);
+  // Another run may be starting its own.
+  const own = `${path}.${process.pid}`;
+  await writeFile(own, outputFiles[0]!.contents);
+  await rename(own, path);
+  return path;
+}
+
+const compiled = new Map<string, Promise<string>>();
 
 /** Runs `program`, a file beside this one, to its end; `onFirst` hears of its first operation. @throws Error when it fails */
 export async function runClient<Of extends Timed>(
@@ -20,9 +45,11 @@ export async function runClient<Of extends Timed>(
     readonly onFirst?: () => void;
   } = {},
 ): Promise<Of[]> {
-  const path = fileURLToPath(new URL(program, import.meta.url));
+  const compiling = compiled.get(program) ?? compile(program);
+  compiled.set(program, compiling);
+  const path = await compiling;
   const args = Object.entries(options).flatMap(([name, value]) => [`--${name}`, String(value)]);
-  const [first, ...words] = [...command, process.execPath, "--import", "tsx", path, ...args];
+  const [first, ...words] = [...command, process.execPath, path, ...args];
   const child = spawn(first!, words, {
     stdio: ["ignore", "pipe", "inherit"],
     env: { ...process.env, ...environment },

@@ -98,12 +98,13 @@ async function run<Input, Output>(
     const count = (kind: Op["result"]["kind"]) =>
       history.filter(({ result }) => result.kind === kind).length;
     const isWrite = ({ input }: { readonly input: unknown }) => workload.isWrite(input as Input);
+    const unavailableMs = longestUnavailableMs({ history, isWrite });
     return {
       isGood: violations.length + states.length === 0,
       summary:
         `${count("ok")} operations, ${count("failed")} failed, ${count("unknown")} unknown; ` +
         `${wordsOf(inflicted)}; ` +
-        `longest unavailability ${longestUnavailableMs({ history, isWrite })} ms; ` +
+        (unavailableMs === undefined ? "" : `longest unavailability ${unavailableMs} ms; `) +
         `${violations.length} violations`,
       details: [
         ...violations

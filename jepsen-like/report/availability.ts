@@ -33,11 +33,12 @@ export function unavailabilityOf<Of extends ShownOperation>({
     .toSorted((a, b) => (a.kind < b.kind ? -1 : 1));
 }
 
-/** Longest time without an acknowledged write in all of a run, in milliseconds. */
+/** Longest time without an acknowledged write in all of a run, in milliseconds; undefined where nothing was written. */
 export function longestUnavailableMs<Of extends ShownOperation>(
   of: Pick<Run<Of>, "history" | "isWrite">,
-): number {
+): number | undefined {
   const returns = acknowledgedNs(of);
+  if (returns.length === 0) return undefined;
   const gaps = returns.slice(1).map((ns, i) => Number(ns - returns[i]!) / 1e6);
   return Math.round(gaps.reduce((longest, gap) => Math.max(longest, gap), 0));
 }

@@ -1,11 +1,13 @@
 /** Clients of a run are processes of their own, which print one operation per line. */
 import { spawn } from "node:child_process";
+import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { mkdir, rename, writeFile } from "node:fs/promises";
 import { basename, join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { build } from "esbuild";
+import type { ClientOrder } from "./client-start.ts";
 import { decodeOperation, type Timed } from "./history.ts";
 
 const places = resolve(import.meta.dirname, "../dist/fault-clients");
@@ -22,7 +24,7 @@ async function compile(program: string): Promise<string> {
   await mkdir(places, { recursive: true });
   const path = join(places, `${basename(program, ".ts")}.mjs`);
   // Another run may be starting its own.
-  const own = `${path}.${process.pid}`;
+  const own = `${path}.${randomUUID()}`;
   await writeFile(own, outputFiles[0]!.contents);
   await rename(own, path);
   return path;
@@ -33,31 +35,30 @@ const compiled = new Map<string, Promise<string>>();
 /** Runs `program`, a file beside this one, to its end; `onFirst` hears of its first operation. @throws Error when it fails */
 export async function runClient<Of extends Timed>(
   program: string,
-  options: Readonly<Record<string, string | number>>,
+  order: ClientOrder,
   {
-    command = [],
-    environment = {},
+    environment,
+    command,
     onFirst,
   }: {
-    /** What its command line begins with. */
-    readonly command?: readonly string[];
-    readonly environment?: Readonly<Record<string, string>>;
-    readonly onFirst?: () => void;
-  } = {},
+    readonly environment: Readonly<Record<string, string>>;
+    /** What its command line begins with, so that it runs on a host. */
+    readonly command: readonly string[];
+    readonly onFirst: () => void;
+  },
 ): Promise<Of[]> {
   const compiling = compiled.get(program) ?? compile(program);
   compiled.set(program, compiling);
   const path = await compiling;
-  const args = Object.entries(options).flatMap(([name, value]) => [`--${name}`, String(value)]);
-  const [first, ...words] = [...command, process.execPath, path, ...args];
-  const child = spawn(first!, words, {
+  const [first, ...words] = [...command, process.execPath, path, JSON.stringify(order)];
+  const child = spawn(first, words, {
     stdio: ["ignore", "pipe", "inherit"],
     env: { ...process.env, ...environment },
   });
   const exited = once(child, "exit");
   const history: Of[] = [];
   for await (const line of createInterface({ input: child.stdout })) {
-    if (history.push(decodeOperation(line) as Of) === 1) onFirst?.();
+    if (history.push(decodeOperation(line) as Of) === 1) onFirst();
   }
   const [code] = (await exited) as [number | null];
   if (code !== 0)

@@ -1,7 +1,5 @@
-/** What clients do with the masters alone, and how that is judged. Each client is a process of its own (client-process.ts). */
+/** What clients do that have a session with the masters, and how that is judged. Each client is a process of its own (client-process.ts). */
 import type { Session } from "../src/client/session.ts";
-import type { Random } from "../src/lib/clock.ts";
-import type { Config } from "../src/lib/config.ts";
 import { type ErrorCode, hasCode, knownCode, WeirError } from "../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../src/lib/ids.ts";
 import type { ClientCommand } from "../src/rpc/client-commands.ts";
@@ -9,14 +7,23 @@ import { masterApi } from "../src/rpc/master-api.ts";
 import type { CallOptions, MasterConnection } from "../src/rpc/master-connection.ts";
 import type { Method } from "../src/rpc/method.ts";
 import type { FileStatus } from "../src/rpc/namespace.ts";
+import type { ClientStart } from "./client-start.ts";
+import type { FaultKind } from "./faults/kinds.ts";
 import type { Operation, Result, Violation } from "./history.ts";
+import type { Setup } from "./world.ts";
 
 export interface MastersWorkload<Input, Output> {
   /** How long a run takes, unless told otherwise. */
   readonly seconds: number;
-  /** Of the masters, where short silences are to have consequences within a run. */
-  readonly masterSettings?: Partial<Config["master"]>;
+  /** Default: 5. */
+  readonly clients?: number;
+  /** Those under which its promises hold. Default: all that lose no data. */
+  readonly faults?: readonly FaultKind[];
+  readonly setup?: Setup;
+  /** Whether an answer to it shows that the cluster is available. */
   readonly isWrite: (input: Input) => boolean;
+  /** Before the clients and the faults begin. */
+  readonly prepare?: (options: ClientOptions<Input, Output>) => Promise<void>;
   /** What a client does, until `untilNs`. */
   readonly run: (options: ClientOptions<Input, Output>) => Promise<void>;
   /** After the faults: reads everything, by which unknown outcomes are settled and losses show. */
@@ -24,19 +31,15 @@ export interface MastersWorkload<Input, Output> {
     options: ClientOptions<Input, Output>,
     history: readonly Operation<Input, Output>[],
   ) => Promise<void>;
+  /** What the line of the result says besides. */
+  readonly remark?: (options: ClientOptions<Input, Output>) => Promise<string>;
   /** None when all is well. */
   readonly judge: (history: readonly Operation<Input, Output>[]) => Violation[];
 }
 
-export interface ClientOptions<Input, Output> {
-  readonly client: number;
+export interface ClientOptions<Input, Output> extends Omit<ClientStart, "record"> {
   readonly session: Session;
   readonly masters: MasterConnection;
-  /** For who needs more than the masters. */
-  readonly config: Config;
-  readonly random: Random;
-  /** Of `process.hrtime`: no operation is begun after it. */
-  readonly untilNs: bigint;
   readonly record: (operation: Operation<Input, Output>) => void;
 }
 
@@ -45,10 +48,11 @@ export type Answer<Output> = Extract<Result<Output>, { kind: "ok" }>;
 
 /** Does one operation and records it. */
 export async function perform<Input, Output>(
-  { client, record }: ClientOptions<Input, Output>,
+  { client, pace, record }: ClientOptions<Input, Output>,
   input: Input,
   call: () => Promise<Answer<Output>>,
 ): Promise<Result<Output>> {
+  await pace();
   const calledNs = process.hrtime.bigint();
   const result = await call().catch((error: unknown): Result<Output> => {
     if (!(error instanceof WeirError)) throw error;

@@ -1,4 +1,4 @@
-/** The workloads that need the masters alone, by their names on the command line. */
+/** The workloads of client-process.ts, by their names on the command line. */
 import { append } from "./workloads/append.ts";
 import { bank } from "./workloads/bank.ts";
 import { creates } from "./workloads/creates.ts";
@@ -6,12 +6,13 @@ import { lineage } from "./workloads/lineage.ts";
 import { locks } from "./workloads/locks.ts";
 import { mounts } from "./workloads/mounts.ts";
 import { names } from "./workloads/names.ts";
+import { pipeline } from "./workloads/pipeline.ts";
 import { queue } from "./workloads/queue.ts";
 import { register } from "./workloads/register.ts";
 import { sessions } from "./workloads/sessions.ts";
 
 export const mastersWorkloads = {
-  ...{ creates, names, register, bank, queue, append, sessions, locks, mounts, lineage },
+  ...{ creates, names, register, bank, queue, append, sessions, locks, mounts, lineage, pipeline },
 };
 
 export type MastersWorkloadName = keyof typeof mastersWorkloads;

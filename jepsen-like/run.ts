@@ -1,122 +1,87 @@
 /**
- * One run of a workload that needs the masters alone: a real cluster, client processes under load, faults from a seed, and at the
- * end a last look at the healed cluster; then the verdict over the whole history.
+ * One run of a workload: a real cluster, client processes under load, faults from a seed, and at the end a last look at the healed
+ * cluster; then the verdict over the whole history.
  */
 import { join } from "node:path";
 import { Session } from "../src/client/session.ts";
 import { systemClock } from "../src/lib/clock.ts";
 import { silentLogger } from "../src/lib/logger.ts";
-import { runClient } from "./clients.ts";
-import { lanes, usualFaults } from "./faults/kinds.ts";
+import { type FaultKind, survivable } from "./faults/kinds.ts";
 import { linesOf, type Operation, writeLines } from "./history.ts";
 import { wrongStates } from "./masters.ts";
-import type { MastersWorkload } from "./masters-workload.ts";
-import { MastersWorld } from "./masters-world.ts";
+import type { ClientOptions, MastersWorkload } from "./masters-workload.ts";
 import { randomOf, wordsOf } from "./nemesis.ts";
 import { longestUnavailableMs } from "./report/availability.ts";
-import type { RunOptions, Verdict, Workload } from "./workload.ts";
+import type { Verdict, Workload } from "./workload.ts";
+import { withWorld, workUnderFaults, type World } from "./world.ts";
 
-/** Faults stop this long before the clients do, so that every run also sees recovery. */
-const calmEndMs = 4000;
 /** Of what is wrong. */
 const mostTold = 10;
+/** A short run has time for these. */
+const usualFaults: readonly FaultKind[] = [
+  ...(["kill-leader", "pause-leader", "kill-follower", "kill-worker", "lose-workers"] as const),
+  ...(["kill-masters", "cut-leader", "cut-one-way"] as const),
+];
 
-/** `name`: as the clients' processes know the workload (masters-workloads.ts). */
-export function onMasters<Input, Output>(
-  name: string,
-  workload: MastersWorkload<Input, Output>,
-): Workload {
+export function onMasters<Input, Output>(workload: MastersWorkload<Input, Output>): Workload {
+  const { seconds, clients = 5, faults = survivable, setup = {} } = workload;
   return {
-    faults: lanes.flat(),
-    usualFaults,
-    seconds: workload.seconds,
-    clients: 5,
-    run: (options) => run(name, workload, options),
+    ...{ seconds, clients, faults, usualFaults },
+    run: (options) => withWorld(options, setup, (world) => runIn(world, workload)),
   };
 }
 
-async function run<Input, Output>(
-  name: string,
+async function runIn<Input, Output>(
+  world: World,
   workload: MastersWorkload<Input, Output>,
-  options: RunOptions,
 ): Promise<Verdict> {
   type Op = Operation<Input, Output>;
-  const { seed, seconds, clients, directory, faults: kinds } = options;
-  const world = await MastersWorld.start(options, workload.masterSettings);
-  const { cluster, masters } = world;
+  const { cluster, masters, options } = world;
   const session = new Session({
     ...{ masters, clock: systemClock, logger: silentLogger },
     ...{ clientName: "jepsen-control", operationTimeoutMs: 30_000 },
   });
+  const ours: Op[] = [];
+  const control: ClientOptions<Input, Output> = {
+    ...{ ...options, session, masters, config: cluster.config, configPath: cluster.configPath },
+    ...{ client: -1, mountPoint: undefined, random: randomOf(options.seed, 99), untilNs: 0n },
+    pace: () => Promise.resolve(),
+    record: (operation) => ours.push(operation),
+  };
   try {
-    let begin = () => {};
-    const begun = new Promise<void>((resolve) => (begin = resolve));
-    let idle = clients;
-    const onFirst = () => {
-      if (--idle === 0) begin();
-    };
-    const working = Promise.all(
-      Array.from({ length: clients }, (_, client) =>
-        runClient<Op>(
-          "client-process.ts",
-          {
-            ...{ config: cluster.configPath, workload: name, client, seconds },
-            seed: seed * 1000 + client + 1,
-          },
-          { command: world.commandOf(client), onFirst },
-        ),
-      ),
-    );
-    const durationMs = seconds * 1000 - calmEndMs;
-    // Both to their ends, whatever fails: faults that are healed later would start what was ended.
-    const [worked, faults] = await Promise.allSettled([
-      working,
-      // On a busy machine clients take long to start, and faults before there is work show nothing.
-      Promise.race([begun, working]).then(() => world.inflict({ seed, faults: kinds, durationMs })),
-    ]);
-    if (worked.status === "rejected") throw worked.reason;
-    if (faults.status === "rejected") throw faults.reason;
-    const inflicted = faults.value;
-    const history: Op[] = worked.value.flat();
-    const keep = () => writeLines(join(directory, "history.jsonl"), history);
-    await Promise.all([keep(), writeLines(join(directory, "faults.jsonl"), inflicted)]);
+    await workload.prepare?.(control);
+    const { history: theirs, faults } = await workUnderFaults<Op>(world, "client-process.ts");
     // What cannot be read any more, or does not come to rest, is wrong as well.
-    const unhealed = await complaintsOf(async () => {
-      await workload.lastLook(
-        {
-          ...{ client: -1, session, masters, config: cluster.config, random: randomOf(seed, 0) },
-          untilNs: 0n,
-          record: (operation) => history.push(operation),
-        },
-        [...history],
-      );
-      return [];
-    });
-    await keep();
-    const violations = workload.judge(history);
+    const unhealed = await complaintsOf(() => workload.lastLook(control, theirs).then(() => []));
+    const history = [...theirs, ...ours];
+    await writeLines(join(options.directory, "history.jsonl"), history);
     const states = [...unhealed, ...(await complaintsOf(() => wrongStates(masters)))];
+    const violations = workload.judge(history);
     const count = (kind: Op["result"]["kind"]) =>
       history.filter(({ result }) => result.kind === kind).length;
     const isWrite = ({ input }: { readonly input: unknown }) => workload.isWrite(input as Input);
     const unavailableMs = longestUnavailableMs({ history, isWrite });
     return {
       isGood: violations.length + states.length === 0,
-      summary:
-        `${count("ok")} operations, ${count("failed")} failed, ${count("unknown")} unknown; ` +
-        `${wordsOf(inflicted)}; ` +
-        (unavailableMs === undefined ? "" : `longest unavailability ${unavailableMs} ms; `) +
+      summary: [
+        `${count("ok")} operations, ${count("failed")} failed, ${count("unknown")} unknown`,
+        wordsOf(faults),
+        (await workload.remark?.(control)) ?? [],
+        unavailableMs === undefined ? [] : `longest unavailability ${unavailableMs} ms`,
         `${violations.length} violations`,
+      ]
+        .flat()
+        .join("; "),
       details: [
         ...violations
           .slice(0, mostTold)
           .flatMap((violation) => linesOf(violation).map((line) => line.slice(0, 400))),
         ...states,
       ],
-      shown: { ...{ history, faults: inflicted, violations }, isWrite },
+      shown: { history, faults, violations, isWrite },
     };
   } finally {
     await session.close();
-    await world.close();
   }
 }
 

@@ -1,12 +1,15 @@
 /** What a kind of run is to the command line. */
+import type { FaultKind } from "./faults/kinds.ts";
 import type { Run } from "./report/shown.ts";
 
 export interface RunOptions {
+  readonly workload: string;
   readonly seed: number;
   readonly seconds: number;
   readonly clients: number;
-  /** Kinds of the workload's own. */
-  readonly faults: readonly string[];
+  /** How often in a second a client begins something, at most; undefined: as often as it can. */
+  readonly rate: number | undefined;
+  readonly faults: readonly FaultKind[];
   /** Logs, history and state of the run. */
   readonly directory: string;
 }
@@ -22,9 +25,10 @@ export interface Verdict {
 }
 
 export interface Workload {
-  readonly faults: readonly string[];
-  /** Of a run that is told none; absent: all. */
-  readonly usualFaults?: readonly string[];
+  /** Those under which its promises hold. */
+  readonly faults: readonly FaultKind[];
+  /** Of a run that is told none. */
+  readonly usualFaults: readonly FaultKind[];
   /** Unless told otherwise. */
   readonly seconds: number;
   readonly clients: number;

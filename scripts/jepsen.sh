@@ -12,7 +12,9 @@ case $(id -u),,${WEIR_TEST_WITHOUT:-}, in
   *) hosts= ;;
 esac
 if [ "${WEIR_TEST_DIST:-}" != 1 ]; then
-  sh scripts/setup.sh --no-fuse $hosts >&2 || exit 1
+  case ,${WEIR_TEST_WITHOUT:-}, in *,fuse,*) fuse=--no-fuse ;; *) fuse= ;; esac
+  case ,${WEIR_TEST_WITHOUT:-}, in *,s3,*) s3= ;; *) s3=--s3 ;; esac
+  sh scripts/setup.sh $fuse $s3 $hosts >&2 || exit 1
   sh scripts/build.sh programs >&2 || exit 1
   export WEIR_TEST_DIST=1
 fi
@@ -35,12 +37,10 @@ if [ -n "$hosts" ]; then
   # A server that runs already cannot be reached from in there.
   unset WEIR_TEST_S3
   export WEIR_JEPSEN_HOSTS=1
-  # ip(8) keeps its names in /run. The shell inside takes leave of processes whose parents have ended.
-  set -- setpriv --pdeathsig KILL unshare --mount --net --pid --fork --kill-child --mount-proc \
-    sh -c 'mount -t tmpfs weir-jepsen /run && ip link set lo up && "$@"; exit $?' sh "$@"
+  set -- sh scripts/in-namespaces.sh "$@"
   signal=KILL
 else
-  echo "Without network namespaces, which root may make: all is on loopback, and only processes are harmed" >&2
+  echo "Without network namespaces, which root may make: all is on loopback behind proxies, with fewer kinds of fault" >&2
   signal=TERM
 fi
 "$@" &

@@ -13,6 +13,8 @@ export interface GeneratorOptions {
   readonly clients: number;
   /** Each with a directory for each client, as `directoryOf` has it. */
   readonly mounts: readonly string[];
+  /** The most that one call writes, or reads of what others write. */
+  readonly callBytes: number;
 }
 
 /** Of the cluster: small, so that files of several blocks cost little. */
@@ -27,6 +29,10 @@ const mostClients = 64;
 
 export function directoryOf(mount: string, client: number): string {
   return `${mount}/c${client}`;
+}
+
+export function isOwnedBy(path: string, client: number): boolean {
+  return path.includes(`/c${client}/`);
 }
 
 type Change = Exclude<BytesInput, { kind: "read" | "settle" }>;
@@ -138,9 +144,10 @@ export class BytesGenerator {
   }
 
   #read(): BytesInput {
-    const { clients, mounts } = this.#options;
+    const { client, clients, mounts, callBytes } = this.#options;
     const path = this.#pathIn(directoryOf(this.#one(mounts), this.#below(clients)));
-    if (this.#below(2) === 0) return { kind: "read", path, from: 0, length: wholeFile };
+    const length = isOwnedBy(path, client) ? wholeFile : Math.min(wholeFile, callBytes);
+    if (this.#below(2) === 0) return { kind: "read", path, from: 0, length };
     const most = mostBlocks * blockSizeBytes;
     return { kind: "read", path, from: this.#below(most), length: 1 + this.#length() };
   }
@@ -159,7 +166,7 @@ export class BytesGenerator {
   }
 
   #zeros(): Piece {
-    return { noise: 0, from: 0, length: this.#below(mostZeros) };
+    return { noise: 0, from: 0, length: this.#below(Math.min(mostZeros, this.#options.callBytes)) };
   }
 
   /** Around the borders of what is stored, checked and sent as one, and in between. */
@@ -172,7 +179,8 @@ export class BytesGenerator {
       blockSizeBytes,
       2 * blockSizeBytes,
     ]);
-    return this.#below(2) === 0 ? this.#below(border) : border - 1 + this.#below(3);
+    const length = this.#below(2) === 0 ? this.#below(border) : border - 1 + this.#below(3);
+    return Math.min(length, this.#options.callBytes - 1);
   }
 
   #one<T>(of: readonly T[]): T {

@@ -1,4 +1,5 @@
 /** What there is when all is healed: as any client sees it, and then in the stores. */
+import type { WeirClient } from "../../src/client/client.ts";
 import { Weir } from "../../src/client/sdk.ts";
 import { eventually } from "../../test/lib/eventually.ts";
 import { sumsOf } from "./content.ts";
@@ -10,7 +11,14 @@ import {
   wholeFile,
 } from "./operations.ts";
 import { Performer } from "./perform.ts";
-import type { Store, World } from "./world.ts";
+import { stuckMs } from "./setup.ts";
+
+export interface Store {
+  /** Path of what is in it. */
+  readonly mount: string;
+  /** What it has at a path below; undefined: nothing. */
+  read(path: string): Promise<Uint8Array | undefined>;
+}
 
 /** Until all can be read, and is in its store. */
 const healingMs = 60_000;
@@ -23,8 +31,9 @@ export interface LastLook {
 }
 
 export async function lookAtAll(
-  { client, stores }: World,
-  { history, stuckMs }: { readonly history: readonly BytesOperation[]; readonly stuckMs: number },
+  client: WeirClient,
+  stores: readonly Store[],
+  history: readonly BytesOperation[],
 ): Promise<LastLook> {
   const weir = new Weir(client);
   const paths = new Set(
@@ -36,7 +45,7 @@ export async function lookAtAll(
       for await (const { name } of weir.list(at)) paths.add(`${at}/${name}`);
     }
   }
-  const reader = new Performer({ weir, client: lastReader, own: stores[0]!.mount, stuckMs });
+  const reader = new Performer({ files: weir, client: lastReader, own: stores[0]!.mount, stuckMs });
   const readings: BytesOperation[] = [];
   const untilMs = performance.now() + healingMs;
   for (const path of paths) {

@@ -1,16 +1,39 @@
 /** Does the operations of the "bytes" workload, through the public interface, and says what came of them. */
-import { type FileHandle, type Weir, WeirError } from "../../src/client/sdk.ts";
+import { WeirError } from "../../src/client/sdk.ts";
 import { bytesOf, type Content, sumsOf } from "./content.ts";
+import { isOwnedBy } from "./generator.ts";
 import {
   type BytesInput,
   type BytesOperation,
   type BytesOutput,
   type BytesResult,
   wholeFile,
+  type WriteType,
 } from "./operations.ts";
 
+/** What is used of the SDK, and what a mount does as well. All failures are a `WeirError`. */
+export interface Files {
+  touch(path: string): Promise<void>;
+  rename(from: string, to: string): Promise<void>;
+  remove(path: string): Promise<void>;
+  writeFile(
+    path: string,
+    pieces: Iterable<Uint8Array>,
+    how: { writeType: WriteType },
+  ): Promise<unknown>;
+  open(path: string, mode?: "r" | "r+" | "a"): Promise<Handle>;
+  close?(): Promise<void>;
+}
+
+export interface Handle {
+  readInto(target: Uint8Array, offset: number): Promise<number>;
+  write(offset: number, bytes: Uint8Array): Promise<unknown>;
+  truncate(size: number): Promise<void>;
+  close(): Promise<void>;
+}
+
 export interface PerformerOptions {
-  readonly weir: Weir;
+  readonly files: Files;
   readonly client: number;
   /** A directory that the client may touch, so as to change something. */
   readonly own: string;
@@ -54,17 +77,17 @@ export class Performer {
   }
 
   async #outputOf(input: BytesInput, call: Call): Promise<BytesOutput> {
-    const { weir, client, own } = this.#options;
+    const { files, client, own } = this.#options;
     const { path } = input;
     switch (input.kind) {
       case "settle":
-        await call.to("touching a directory", () => weir.touch(own));
+        await call.to("touching a directory", () => files.touch(own));
         return this.#read({ path, from: 0, length: wholeFile, isOwn: true }, call);
       case "read":
-        return this.#read({ ...input, isOwn: path.includes(`/c${client}/`) }, call);
+        return this.#read({ ...input, isOwn: isOwnedBy(path, client) }, call);
       case "write": {
         const { content, writeType } = input;
-        await call.to("writing", () => weir.writeFile(path, inPieces(content), { writeType }));
+        await call.to("writing", () => files.writeFile(path, inPieces(content), { writeType }));
         break;
       }
       case "append":
@@ -81,10 +104,10 @@ export class Performer {
         await this.#change({ path, mode: "r+" }, call, (handle) => handle.truncate(input.size));
         break;
       case "rename":
-        await call.to("renaming", () => weir.rename(path, input.to));
+        await call.to("renaming", () => files.rename(path, input.to));
         break;
       case "remove":
-        await call.to("removing", () => weir.remove(path));
+        await call.to("removing", () => files.remove(path));
     }
     return { kind: "done" };
   }
@@ -92,9 +115,9 @@ export class Performer {
   async #change(
     { path, mode }: { path: string; mode: "a" | "r+" },
     call: Call,
-    use: (handle: FileHandle) => Promise<void>,
+    use: (handle: Handle) => Promise<unknown>,
   ): Promise<void> {
-    const handle = await call.to("opening", () => this.#options.weir.open(path, mode));
+    const handle = await call.to("opening", () => this.#options.files.open(path, mode));
     try {
       await call.to("changing", () => use(handle));
     } catch (error) {
@@ -109,9 +132,9 @@ export class Performer {
     { path, from, length, isOwn }: { path: string; from: number; length: number; isOwn: boolean },
     call: Call,
   ): Promise<BytesOutput> {
-    let handle: FileHandle;
+    let handle: Handle;
     try {
-      handle = await call.to("opening", () => this.#options.weir.open(path));
+      handle = await call.to("opening", () => this.#options.files.open(path));
     } catch (error) {
       if (error instanceof WeirError && error.code === "NotFound") return { kind: "absent" };
       throw error;
@@ -123,7 +146,8 @@ export class Performer {
         const part = wanted.subarray(done, isOwn ? done + chunkBytes : undefined);
         const got = await call.to("reading", () => handle.readInto(part, from + done));
         done += got;
-        if (got < part.length || done === wanted.length) break;
+        // The kernel's cache gives what it has got before an error, and the error to the next call.
+        if (!isOwn || got === 0 || done === wanted.length) break;
       }
     } finally {
       await call.to("closing", () => handle.close());

@@ -2,77 +2,70 @@
  * One run of the "bytes" workload: clients write and read files whose every byte is known, while workers, masters, NATS and a
  * store fail. When all is healed every file is read, by the cluster and then in its store.
  */
+import { readFile } from "node:fs/promises";
 import { join } from "node:path";
-import { runClient } from "../clients.ts";
+import { WeirClient } from "../../src/client/client.ts";
+import { silentLogger } from "../../src/lib/logger.ts";
+import { eventually } from "../../test/lib/eventually.ts";
+import { survivable } from "../faults/kinds.ts";
 import { writeLines } from "../history.ts";
 import { wrongStates } from "../masters.ts";
-import { inflict, type InflictedFault, randomOf, schedule, wordsOf } from "../nemesis.ts";
-import type { RunOptions, Verdict, Workload } from "../workload.ts";
+import { type InflictedFault, wordsOf } from "../nemesis.ts";
+import type { Verdict, Workload } from "../workload.ts";
+import { withWorld, workUnderFaults, type World } from "../world.ts";
 import { checkBytes } from "./checker.ts";
-import { lanes, longestMs } from "./faults.ts";
 import { directoryOf } from "./generator.ts";
-import { lookAtAll } from "./last-look.ts";
+import { lookAtAll, type Store } from "./last-look.ts";
 import { type BytesOperation, lastReader, storeReader } from "./operations.ts";
-import { operationTimeoutMs, withWorld, type World } from "./world.ts";
-
-/** Of one call, with all that it consists of. */
-const stuckMs = 3 * operationTimeoutMs;
-/** Faults stop this long before the clients do. */
-const calmEndMs = 3000;
+import { bucketMount, localMount, setupFor } from "./setup.ts";
 
 export const bytes: Workload = {
-  faults: lanes.flat(),
-  // All masters take longer to come back than a short run has time for.
-  usualFaults: lanes.flat().filter((kind) => kind !== "kill-masters"),
-  seconds: 10,
+  faults: survivable,
+  usualFaults: [
+    ...(["kill-worker", "pause-worker", "cut-worker", "isolate-worker", "fill-worker"] as const),
+    ...(["kill-leader", "pause-leader", "kill-follower"] as const),
+    ...(["kill-nats", "pause-nats", "cut-clients"] as const),
+    ...(["cut-store", "slow-store", "busy-store"] as const),
+  ],
+  seconds: 12,
   clients: 3,
-  run: (options) => withWorld(options, (world) => runIn(world, options)),
+  run: (options) => withWorld(options, setupFor(options.clients), runIn),
 };
 
-async function runIn(world: World, options: RunOptions): Promise<Verdict> {
-  const { client, stores } = world;
-  const mounts = stores.map(({ mount }) => mount);
-  for (const mount of mounts) {
-    for (let i = 0; i < options.clients; i++) {
-      await client.mkdir(directoryOf(mount, i), { parents: true });
+async function runIn(world: World): Promise<Verdict> {
+  const { cluster, options } = world;
+  const { config } = cluster;
+  const client = await WeirClient.connect({ config, logger: silentLogger, name: "bytes-control" });
+  try {
+    const stores = await mountStores(world, client);
+    for (const { mount } of stores) {
+      for (let i = 0; i < options.clients; i++) {
+        await client.mkdir(directoryOf(mount, i), { parents: true });
+      }
     }
+    const { history, faults } = await workUnderFaults<BytesOperation>(world, "bytes/client.ts");
+    const { readings, wrong } = await lookAtAll(client, stores, history);
+    history.push(...readings);
+    await writeLines(join(options.directory, "history.jsonl"), history);
+    return verdictOf(history, faults, [...wrong, ...(await wrongStates(world.masters))]);
+  } finally {
+    await client.close();
   }
-  const { clientEnvironment: environment, cluster } = world;
-  const { seed, seconds, clients } = options;
-  let begin = () => {};
-  const begun = new Promise<void>((resolve) => (begin = resolve));
-  const working = runClient<BytesOperation>(
-    "bytes/clients.ts",
-    { config: cluster.configPath, mounts: mounts.join(","), clients, seconds, seed, stuckMs },
-    { environment, onFirst: begin },
-  );
-  // Both to their ends, whatever fails: faults that are healed later would start what was ended.
-  const [worked, faults] = await Promise.allSettled([
-    working,
-    Promise.race([begun, working]).then(() => inflictAll(world, options)),
-  ]);
-  if (worked.status === "rejected") throw worked.reason;
-  if (faults.status === "rejected") throw faults.reason;
-  const history = worked.value;
-  const { readings, wrong } = await lookAtAll(world, { history, stuckMs });
-  history.push(...readings);
-  await writeLines(join(options.directory, "history.jsonl"), history);
-  await writeLines(join(options.directory, "faults.jsonl"), faults.value);
-  const states = await wrongStates(client.masters);
-  return verdictOf(history, faults.value, [...wrong, ...states]);
 }
 
-async function inflictAll({ strikes }: World, options: RunOptions): Promise<InflictedFault[]> {
-  const durationMs = options.seconds * 1000 - calmEndMs;
-  const inflicted = await Promise.all(
-    lanes.map((kinds, i) => {
-      const random = randomOf(options.seed, 100 + i);
-      const wanted = kinds.filter((kind) => options.faults.includes(kind));
-      const faults = schedule(random, wanted, { durationMs, longestMs });
-      return inflict(faults, strikes, { random, durationMs });
-    }),
-  );
-  return inflicted.flat();
+async function mountStores({ bucket, cluster }: World, client: WeirClient): Promise<Store[]> {
+  const read = (path: string) =>
+    readFile(join(cluster.directory, "root", localMount, path)).catch((error: unknown) => {
+      if ((error as NodeJS.ErrnoException).code === "ENOENT") return undefined;
+      throw error;
+    });
+  const local = { mount: localMount, read };
+  if (bucket === undefined) return [local];
+  const { uri, options } = bucket;
+  // On a busy machine all workers may just have been taken for lost.
+  const add = () => client.mounts.add(bucketMount, uri, { options }).then(() => true);
+  await eventually("the bucket to be mounted", add);
+  return [local, { mount: bucketMount, read: bucket.read }];
 }
 
 function verdictOf(

@@ -73,12 +73,13 @@ export class Disk {
   /** Takes nearly all its room. Returns what gives it back. */
   async fill(): Promise<() => Promise<void>> {
     const ballast = join(this.directory, "ballast");
-    const { bavail, bsize } = await statfs(this.directory);
-    const sizeBytes = Math.max(1, bavail - 64) * bsize;
-    await run(["fallocate", "--length", String(sizeBytes), ballast]);
-    return async () => {
-      await run(["rm", ballast]);
-    };
+    // Its owner may take some of the room between the look and the call.
+    await eventually("a disk to be full", async () => {
+      await rm(ballast, { force: true });
+      const { bavail, bsize } = await statfs(this.directory);
+      return run(["fallocate", "--length", String(Math.max(1, bavail - 64) * bsize), ballast]);
+    });
+    return () => rm(ballast);
   }
 
   get #image(): string {

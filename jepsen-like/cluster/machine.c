@@ -1,12 +1,14 @@
 /*
  * What a process takes for its machine, preloaded into it: clocks that are wrong or run too fast or too slowly, and a disk that takes
- * its time. How much stands in a file, which is mapped, so that it can change while the process runs (machine.ts).
+ * its time or damages a snapshot. How much stands in a file, which is mapped, so that it can change while the process runs (machine.ts).
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/time.h>
 #include <sys/uio.h>
@@ -17,6 +19,7 @@ struct state {
   /* Of the wall clock. */
   int64_t offset_ms;
   int64_t sync_delay_ms;
+  int64_t snapshot_damage;
   /* Of all clocks, from `since_ns` of the real monotonic clock on; what they had gained by then is `gained_ns`. */
   int64_t drift_ppm;
   int64_t since_ns;
@@ -104,6 +107,18 @@ static void wait_if_synchronous(int file) {
   if (flags >= 0 && (flags & O_DSYNC) != 0) wait_for_disk();
 }
 
+/* What is to go wrong with this write: 0 for all but the first one to a snapshot. */
+static int64_t damage_of(int file) {
+  static int is_done;
+  int64_t damage = present()->snapshot_damage;
+  if (damage == 0 || is_done) return 0;
+  char link[32], path[4096] = "";
+  snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+  if (readlink(link, path, sizeof path - 1) < 0 || strstr(path, "/snapshot.part") == NULL) return 0;
+  is_done = 1;
+  return damage;
+}
+
 #define REAL(name) \
   static __typeof__(name) *real; \
   if (real == NULL) real = (__typeof__(name) *)dlsym(RTLD_NEXT, #name)
@@ -141,7 +156,14 @@ ssize_t pwrite(int file, const void *bytes, size_t size, off_t at) {
 ssize_t pwrite64(int file, const void *bytes, size_t size, off64_t at) {
   REAL(pwrite64);
   wait_if_synchronous(file);
-  return real(file, bytes, size, at);
+  int64_t damage = size == 0 ? 0 : damage_of(file);
+  if (damage == 0) return real(file, bytes, size, at);
+  size_t place = damage / 16 % size;
+  if (damage % 2 == 0) return real(file, bytes, place, at) < 0 ? -1 : (ssize_t)size;
+  ssize_t written = real(file, bytes, size, at);
+  char flipped = ((const char *)bytes)[place] ^ 1 << damage / 2 % 8;
+  real(file, &flipped, 1, at + place);
+  return written;
 }
 
 ssize_t pwritev(int file, const struct iovec *parts, int count, off_t at) {

@@ -1,4 +1,4 @@
-/** What masters take for their machines: clocks that can be wrong, and disks that can be slow (machine.c). */
+/** What masters take for their machines: clocks that can be wrong, and disks that can be slow or write wrongly (machine.c). */
 import { openSync, writeSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { join } from "node:path";
@@ -14,13 +14,15 @@ export interface Illness {
   readonly syncDelayMs: number;
   /** How much faster all clocks run, in millionths; slower when negative. */
   readonly driftPpm: number;
+  /** The first write of a process to a snapshot that comes in goes wrong: if odd, this bit of it flips; else its end is left out. */
+  readonly snapshotDamage: number;
 }
 
 export class Machine {
   readonly #path: string;
   readonly #file: number;
   readonly #library: string;
-  #illness: Illness = { clockOffsetMs: 0, syncDelayMs: 0, driftPpm: 0 };
+  #illness: Illness = { clockOffsetMs: 0, syncDelayMs: 0, driftPpm: 0, snapshotDamage: 0 };
   /** Since when the drift is as it is, and what the clocks had gained by then. They never go back. */
   #drift = { sinceNs: process.hrtime.bigint(), gainedNs: 0n };
   #writes = 0;
@@ -60,8 +62,8 @@ export class Machine {
     const lateNs = ((nowNs - sinceNs) * BigInt(this.#illness.driftPpm)) / 1_000_000n;
     this.#drift = { sinceNs: nowNs, gainedNs: gainedNs + lateNs };
     this.#illness = { ...this.#illness, ...change };
-    const { clockOffsetMs, syncDelayMs, driftPpm } = this.#illness;
-    const state = [clockOffsetMs, syncDelayMs, driftPpm].map(BigInt);
+    const { clockOffsetMs, syncDelayMs, driftPpm, snapshotDamage } = this.#illness;
+    const state = [clockOffsetMs, syncDelayMs, snapshotDamage, driftPpm].map(BigInt);
     const words = BigInt64Array.of(...state, nowNs, this.#drift.gainedNs);
     // Whoever looks meanwhile still sees the other state.
     const place = this.#writes++ % 2;

@@ -14,23 +14,28 @@ import { compile, run } from "./command.ts";
 
 /** For tests of networks (RFC 2544): none that the machine is in has them. */
 const subnet = "198.18.0";
+/** Where the hosts reach the harness. */
+export const bridgeAddress = `${subnet}.1`;
 /** Holds frames up (late.c); where the run keeps what the system keeps in /run. */
 const late = "/run/weir-late";
 
 export type Link = readonly [from: string, to: string];
 
-export class Network {
+/** What lies between the processes of a run. */
+export interface Links {
+  /** Nothing passes on these until the returned function is called. */
+  drop(links: readonly Link[]): Promise<() => Promise<void>>;
+  close(): Promise<void>;
+}
+
+export class Network implements Links {
   readonly #hosts: ReadonlyMap<string, Host>;
   /** Of nft, by who wants them. */
   readonly #rules = new Map<object, readonly string[]>();
+  #written: Promise<unknown> = Promise.resolve();
 
   private constructor(hosts: ReadonlyMap<string, Host>) {
     this.#hosts = hosts;
-  }
-
-  /** Whether this process may make hosts: it is in namespaces that were made for that. */
-  static get isPossible(): boolean {
-    return process.env["WEIR_JEPSEN_HOSTS"] === "1";
   }
 
   /** @throws Error naming the command that failed */
@@ -41,8 +46,9 @@ export class Network {
     await run(
       ["ip", "-batch", "-"],
       [
-        "link add bridge0 type bridge",
-        `address add ${subnet}.1/24 dev bridge0`,
+        // Else it takes the address of one of its ports, and another one when these change.
+        "link add bridge0 address 02:00:00:00:00:01 type bridge",
+        `address add ${bridgeAddress}/24 dev bridge0`,
         "link set bridge0 up",
         lines((name) => [
           `netns add ${name}`,
@@ -162,11 +168,13 @@ export class Network {
     await run(["tc", "qdisc", "del", "dev", host, "root"]);
   }
 
-  /** All at once: no moment sees some of the rules. */
+  /** All at once, so that no moment sees some of the rules, and in order, so that the last ones stay. */
   async #write(): Promise<void> {
     const rules = [...this.#rules.values()]
       .flat()
       .map((rule) => `add rule bridge faults links ${rule}\n`);
-    await run(["nft", "-f", "-"], `flush chain bridge faults links\n${rules.join("")}`);
+    const text = `flush chain bridge faults links\n${rules.join("")}`;
+    this.#written = this.#written.then(() => run(["nft", "-f", "-"], text));
+    await this.#written;
   }
 }

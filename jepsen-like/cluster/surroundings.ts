@@ -1,35 +1,47 @@
-/** What is around the processes of a run, as far as its faults need it: hosts, disks, machines. Each is tried before all starts. */
+/** What is around the processes of a run, as far as its faults need it: hosts, disks, machines, a bucket. Each is tried before all starts. */
 import { join } from "node:path";
 import type { Host } from "../../test/lib/local-cluster.ts";
-import { diskFaults } from "../faults/disks.ts";
-import { machineFaults } from "../faults/machines.ts";
-import { linkFaults } from "../faults/network.ts";
+import { type Means, needing } from "../faults/kinds.ts";
+import { lacks } from "../lacks.ts";
+import { type Bucket, makeBucket } from "./bucket.ts";
 import { Disk } from "./disk.ts";
 import { Machine } from "./machine.ts";
-import { Network } from "./network.ts";
+import { bridgeAddress, Network } from "./network.ts";
+import { Proxies } from "./proxies.ts";
 
-/** Of a master, whose journal and state are on it. */
+/** Of a master, whose journal and state are on it, or of a worker, whose tiers are. */
 const diskBytes = 384 * 2 ** 20;
 
+/** Who takes part in a run. */
+export interface Names {
+  readonly masters: readonly string[];
+  readonly workers: readonly string[];
+  readonly clients: readonly string[];
+}
+
 export interface Surroundings {
-  /** Undefined where all are on loopback. */
-  readonly network: Network | undefined;
-  /** By the names of masters; none where nothing is to happen to them. */
+  readonly links: Network | Proxies;
+  /** By the names of processes; none where nothing is to happen to them. */
   readonly disks: ReadonlyMap<string, Disk>;
   readonly machines: ReadonlyMap<string, Machine>;
+  readonly bucket: Bucket | undefined;
+}
+
+export interface SurroundOptions {
+  readonly directory: string;
+  readonly faults: readonly string[];
+  readonly names: Names;
+  readonly hasBucket: boolean;
+  /** Is told how to take away each thing, once no process is left. */
+  readonly atTheEnd: (close: () => unknown) => void;
 }
 
 /** @throws Error naming the faults that cannot be made here, and how to do without them */
-export async function surround(options: {
-  readonly directory: string;
-  readonly faults: readonly string[];
-  readonly masters: readonly string[];
-  readonly others: readonly string[];
-}): Promise<Surroundings> {
-  const { directory, faults, masters, others } = options;
-  if (!Network.isPossible) return { network: undefined, disks: new Map(), machines: new Map() };
-  const madeFor = async <T>(kinds: readonly string[], make: () => Promise<T>) => {
-    const wanted = kinds.filter((kind) => faults.includes(kind)).join(",");
+export async function surround(options: SurroundOptions): Promise<Surroundings> {
+  const { directory, faults, names, hasBucket, atTheEnd } = options;
+  const { masters, workers, clients } = names;
+  const madeFor = async <T>(means: Means, make: () => Promise<T>) => {
+    const wanted = needing(means, faults).join(",");
     if (wanted === "") return undefined;
     return await make().catch((cause: unknown) => {
       const { message } = cause as Error;
@@ -38,30 +50,35 @@ export async function surround(options: {
       });
     });
   };
-  const network = await Network.create([...masters, ...others]);
-  await madeFor(linkFaults, () => network.probe());
-  const disks = await madeFor(diskFaults, async () => {
-    const made = await Promise.all(
-      masters.map(async (name) => {
-        const disk = await Disk.mount(join(directory, name), diskBytes);
-        return [name, disk] as const;
-      }),
-    );
-    await made[0]![1].probe();
-    return made;
-  });
-  const machines = await madeFor(machineFaults, () => Machine.createAll(directory, masters));
-  return { network, disks: new Map(disks), machines: machines ?? new Map<string, Machine>() };
+
+  const links = lacks("netns")
+    ? await Proxies.create(masters, [...workers, ...clients])
+    : await Network.create([...masters, ...workers, ...clients, "nats"]);
+  atTheEnd(() => links.close());
+  if (links instanceof Network) await madeFor("shaping", () => links.probe());
+
+  const disks = new Map<string, Disk>();
+  const mountFor = async (owners: readonly string[]) => {
+    for (const name of owners) {
+      const disk = await Disk.mount(join(directory, name), diskBytes);
+      atTheEnd(() => disk.close());
+      disks.set(name, disk);
+    }
+    await disks.get(owners[0]!)!.probe();
+  };
+  await madeFor("masters' disks", () => mountFor(masters));
+  await madeFor("workers' disks", () => mountFor(workers));
+
+  const machines = await madeFor("machines", () => Machine.createAll(directory, masters));
+  const address = links instanceof Network ? bridgeAddress : "127.0.0.1";
+  const bucket = hasBucket ? await makeBucket(address) : undefined;
+  atTheEnd(() => bucket?.close());
+  return { links, disks, machines: machines ?? new Map<string, Machine>(), bucket };
 }
 
-/** Once no process is left. */
-export async function takeDown({ network, disks }: Surroundings): Promise<void> {
-  await Promise.all([...disks.values()].map((disk) => disk.close()));
-  await network?.close();
-}
-
-/** Where the process of that name runs. */
-export function hostIn({ network, machines }: Surroundings, name: string): Host | undefined {
-  const host = network?.host(name);
-  return host && { ...host, command: [...host.command, ...(machines.get(name)?.command ?? [])] };
+/** Where the process of that name runs; undefined: on loopback. */
+export function hostIn({ links, machines }: Surroundings, name: string): Host | undefined {
+  if (links instanceof Proxies) return undefined;
+  const { address, command } = links.host(name);
+  return { address, command: [...command, ...(machines.get(name)?.command ?? [])] };
 }

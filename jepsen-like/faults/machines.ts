@@ -1,15 +1,10 @@
 /** Clocks that go wrong, and disks that take their time. */
 import type { Random } from "../../src/lib/clock.ts";
-import type { Illness, Machine } from "../cluster/machine.ts";
+import type { Illness } from "../cluster/machine.ts";
 import type { Strikes } from "../nemesis.ts";
-import { some } from "./processes.ts";
+import { some, type Victims } from "./victims.ts";
 
-export const machineFaults = ["skip-clock", "drift-clock", "slow-disk"] as const;
-
-/** `machines`: of masters, by their names. */
-export function machineStrikes(
-  machines: ReadonlyMap<string, Machine>,
-): Strikes<(typeof machineFaults)[number]> {
+export function machineStrikes({ machines }: Victims) {
   const all = [...machines];
   const make = (random: Random, what: keyof Illness, value: number, how: string) => {
     const struck = some(all, random);
@@ -34,7 +29,7 @@ export function machineStrikes(
       const syncDelayMs = 10 * 2 ** random.below(8);
       return make(random, "syncDelayMs", syncDelayMs, `${syncDelayMs} ms for each sync`);
     },
-  };
+  } satisfies Strikes;
 }
 
 function signOf(random: Random): 1 | -1 {

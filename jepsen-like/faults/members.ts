@@ -1,29 +1,34 @@
 /** Masters that lose all they have and join anew, and leaders that hand over. */
-import { readdir, rm } from "node:fs/promises";
 import { join } from "node:path";
-import type { Config } from "../../src/lib/config.ts";
 import { masterApi } from "../../src/rpc/master-api.ts";
 import type { MasterConnection } from "../../src/rpc/master-connection.ts";
 import { eventually } from "../../test/lib/eventually.ts";
 import type { ControlledProcess } from "../../test/lib/local-cluster.ts";
-import type { Struck } from "../nemesis.ts";
+import type { Strikes, Struck } from "../nemesis.ts";
+import { wipe } from "./files.ts";
 import { longestStartMs } from "./processes.ts";
+import { one, type Victims } from "./victims.ts";
 
 const answerMs = 5000;
 
-export interface MemberVictims {
-  readonly config: Config;
-  readonly masters: MasterConnection;
+export function memberStrikes(victims: Victims) {
+  return {
+    "replace-master": async (random) => {
+      const master = one(victims.cluster.masters, random);
+      await master.kill();
+      return { victim: master.name, heal: () => joinAnew(master, victims) };
+    },
+    "move-lead": () => handOver(victims.masters),
+  } satisfies Strikes;
 }
 
 /**
- * Takes from a master all that it has in `directory`, and has it take the place of the one that it was; resolves when it decides
- * again. Until then no other one may lose anything.
+ * Takes from a master all that it has, and has it take the place of the one that it was; resolves when it decides again. Until then no
+ * other one may lose anything.
  */
 export async function joinAnew(
   master: ControlledProcess,
-  directory: string,
-  { config, masters }: MemberVictims,
+  { cluster: { config, directory }, masters }: Victims,
 ): Promise<void> {
   const { name, host, raftPort, rpcPort } = config.masters.find(
     (each) => each.name === master.name,
@@ -35,9 +40,7 @@ export async function joinAnew(
   };
   const former = await eventually(`${name} among the members`, member);
   await master.kill();
-  for (const each of await readdir(directory)) {
-    await rm(join(directory, each), { recursive: true });
-  }
+  await wipe(join(directory, master.name));
   master.start();
   await eventually(
     `${name} to decide again`,
@@ -54,7 +57,7 @@ export async function joinAnew(
 }
 
 /** The leader hands over to whoever is furthest, and that is all; undefined when it does not. */
-export async function handOver(masters: MasterConnection): Promise<Struck | undefined> {
+async function handOver(masters: MasterConnection): Promise<Struck | undefined> {
   const options = { deadlineMs: answerMs, idempotent: false };
   const answer = await masters
     .call(masterApi.transferLeadership, { to: undefined, caller: undefined }, options)

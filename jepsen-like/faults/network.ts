@@ -1,75 +1,68 @@
 /** Harm to what lies between hosts. */
+import assert from "node:assert/strict";
 import type { Random } from "../../src/lib/clock.ts";
-import type { Link, Network } from "../cluster/network.ts";
-import type { Strikes } from "../nemesis.ts";
-import { some } from "./processes.ts";
-import { type Cut, type Parties, shapes } from "./partitions.ts";
+import { Network } from "../cluster/network.ts";
+import { leaderOf } from "../masters.ts";
+import type { Strike, Strikes, Struck } from "../nemesis.ts";
+import { between, type Shape, shapes } from "./partitions.ts";
+import { one, some, together, type Victims } from "./victims.ts";
 
-export const cutFaults = Object.keys(shapes) as (keyof typeof shapes)[];
-export const linkFaults = ["lose-packets", "delay-packets", "slow-links"] as const;
-
-export type NetworkFault = (typeof cutFaults)[number] | (typeof linkFaults)[number];
-
-export interface NetworkVictims {
-  readonly network: Network;
-  readonly masters: readonly string[];
-  /** Workers and clients. */
-  readonly others: readonly string[];
-  leader(): Promise<string | undefined>;
+/** Some hear nothing of others, and are not told so. */
+export function cutStrikes(victims: Victims) {
+  const { masters, workers, clients } = victims.names;
+  const inShape =
+    (shape: Shape): Strike =>
+    async (random) => {
+      const leader = await leaderOf(victims.masters);
+      if (leader === undefined) return undefined;
+      const led = [leader, ...masters.filter((name) => name !== leader)];
+      const { victim, links } = shape({ masters: led, others: [...workers, ...clients] }, random);
+      return { victim, heal: await victims.links.drop(links) };
+    };
+  const part = async (these: readonly string[], those: readonly string[]): Promise<Struck> => ({
+    victim: `${these.join(", ")} from ${those.join(", ")}`,
+    heal: await victims.links.drop(between(these, those)),
+  });
+  const ofMasters = Object.entries(shapes).map(([kind, shape]) => [kind, inShape(shape)]);
+  return {
+    ...(Object.fromEntries(ofMasters) as Strikes<keyof typeof shapes>),
+    // It goes on to serve, and does not know whether it still may write to stores.
+    "isolate-worker": (random) => part([one(workers, random)], masters),
+    "cut-worker": (random) => part([one(workers, random)], ["nats"]),
+    "cut-clients": () => part(clients, ["nats"]),
+  } satisfies Strikes;
 }
 
-export function networkStrikes(victims: NetworkVictims): Strikes<NetworkFault> {
-  const { network, masters, others } = victims;
-  const cut = async (shape: (parties: Parties, random: Random) => Cut, random: Random) => {
-    const leader = await victims.leader();
-    if (leader === undefined) return undefined;
-    const led = [leader, ...masters.filter((name) => name !== leader)];
-    const { victim, links } = shape({ masters: led, others }, random);
-    return { victim, heal: await network.drop(links) };
+/** Packets are lost, late, or wait in line. */
+export function packetStrikes({ links, names: { masters, workers, clients } }: Victims) {
+  const network = () => {
+    assert(links instanceof Network);
+    return links;
   };
-  const cuts = Object.fromEntries(
-    cutFaults.map((kind) => [kind, (random: Random) => cut(shapes[kind], random)]),
-  ) as Strikes<(typeof cutFaults)[number]>;
+  const delay = async (host: string, random: Random): Promise<Struck> => {
+    const leastMs = random.below(50);
+    const mostMs = leastMs + 1 + random.below(300);
+    const heal = await network().delay(host, [leastMs, mostMs]);
+    return { victim: `${host} by ${leastMs} to ${mostMs} ms`, heal };
+  };
+  const slow = async (host: string, random: Random): Promise<Struck> => {
+    const kilobits = 100 * 2 ** random.below(5);
+    await network().slow(host, kilobits);
+    return { victim: `${host} at ${kilobits} kbit/s`, heal: () => network().restoreSpeed(host) };
+  };
   return {
-    ...cuts,
     "lose-packets": async (random) => {
       const percent = 5 + random.below(35);
-      const all = [...masters, ...others];
-      const links = masters.flatMap((master) =>
-        all.flatMap((other): Link[] =>
-          master === other
-            ? []
-            : [
-                [master, other],
-                [other, master],
-              ],
-        ),
+      const ofMasters = masters.flatMap((master, i) =>
+        between([master], [...masters.slice(i + 1), ...workers, ...clients]),
       );
       return {
         victim: `${percent} % of what masters send and are sent`,
-        heal: await network.drop(links, percent),
+        heal: await network().drop(ofMasters, percent),
       };
     },
-    "delay-packets": async (random) => {
-      const struck = some(masters, random);
-      const leastMs = random.below(50);
-      const mostMs = leastMs + 1 + random.below(300);
-      const reattach = await Promise.all(
-        struck.map((host) => network.delay(host, [leastMs, mostMs])),
-      );
-      const heal = async () => {
-        await Promise.all(reattach.map((each) => each()));
-      };
-      return { victim: `${struck.join(", ")}: by ${leastMs} to ${mostMs} ms`, heal };
-    },
-    "slow-links": async (random) => {
-      const struck = some(masters, random);
-      const kilobits = 100 * 2 ** random.below(5);
-      await Promise.all(struck.map((host) => network.slow(host, kilobits)));
-      const heal = async () => {
-        await Promise.all(struck.map((host) => network.restoreSpeed(host)));
-      };
-      return { victim: `${struck.join(", ")}: ${kilobits} kbit/s`, heal };
-    },
-  };
+    "delay-packets": (random) => together(some(masters, random).map((host) => delay(host, random))),
+    "slow-links": (random) => together(some(masters, random).map((host) => slow(host, random))),
+    "slow-nats": (random) => one([delay, slow], random)("nats", random),
+  } satisfies Strikes;
 }

@@ -15,7 +15,7 @@ export interface Cut {
   readonly links: readonly Link[];
 }
 
-type Shape = (parties: Parties, random: Random) => Cut;
+export type Shape = (parties: Parties, random: Random) => Cut;
 
 export const shapes = {
   "cut-leader": (parties, random) => split(parties, [parties.masters[0]!], random),
@@ -70,7 +70,8 @@ function minorityOf({ masters }: Parties): number {
   return Math.floor((masters.length - 1) / 2);
 }
 
-function between(some: readonly string[], others: readonly string[]): Link[] {
+/** In both directions. */
+export function between(some: readonly string[], others: readonly string[]): Link[] {
   return some.flatMap((one) =>
     others.flatMap((other): Link[] => [
       [one, other],

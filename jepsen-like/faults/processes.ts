@@ -1,91 +1,76 @@
 /** Harm to processes: they are killed or stopped, and come back with what their disks have. */
-import type { Random } from "../../src/lib/clock.ts";
+import { join } from "node:path";
 import type { ControlledProcess } from "../../test/lib/local-cluster.ts";
+import { leaderOf } from "../masters.ts";
 import type { Strikes, Struck } from "../nemesis.ts";
+import { wipe } from "./files.ts";
+import { one, some, together, type Victims } from "./victims.ts";
 
 /** For a process to be ready, on a machine that is busy with all others. */
 export const longestStartMs = 120_000;
 
-/** kill -9, and a new start. */
-export async function kill(victim: ControlledProcess): Promise<Struck> {
-  await victim.kill();
-  return {
-    victim: victim.name,
-    heal: async () => {
-      victim.start();
-      await victim.ready(longestStartMs);
-    },
-  };
-}
-
-/** SIGSTOP and SIGCONT. */
-export function pause(victim: ControlledProcess): Struck {
-  victim.pause();
-  const heal = async () => {
-    victim.resume();
-  };
-  return { victim: victim.name, heal };
-}
-
-/** What a fault needs to know of the cluster. */
-export interface Victims {
-  readonly masters: readonly ControlledProcess[];
-  readonly workers: readonly ControlledProcess[];
-  /** Name of the present leader, by asking the masters. */
-  leader(): Promise<string | undefined>;
-}
-
-export const processFaults = [
-  ...(["kill-leader", "pause-leader", "kill-follower", "kill-worker"] as const),
-  ...(["kill-some", "kill-masters", "pause-some", "restart-masters"] as const),
-] as const;
-
-/** Faults of the processes that every cluster has. */
-export function processStrikes(victims: Victims): Strikes<(typeof processFaults)[number]> {
+export function processStrikes(victims: Victims) {
+  const { masters, workers, nats, directory } = victims.cluster;
   const leader = async () => {
-    const name = await victims.leader();
-    return victims.masters.find((master) => master.name === name);
+    const name = await leaderOf(victims.masters);
+    return masters.find((master) => master.name === name);
+  };
+  const lose = async (worker: ControlledProcess) => {
+    const struck = await kill(worker);
+    await wipe(join(directory, worker.name));
+    return struck;
   };
   return {
     "kill-leader": async () => {
       const victim = await leader();
       return victim && kill(victim);
     },
+    "kill-follower": async (random) => {
+      const leading = await leader();
+      const followers = masters.filter((master) => master !== leading);
+      return leading && kill(one(followers, random));
+    },
+    "kill-some": (random) => together(some(masters, random).map(kill)),
+    "kill-masters": () => together(masters.map(kill)),
+    "kill-worker": (random) => kill(one(workers, random)),
+    // With their disks: new ones come in their places.
+    "lose-workers": (random) => together(some(workers, random).map(lose)),
+    // It says nothing when it is ready: who needs it connects again.
+    "kill-nats": async () => ({ ...(await kill(nats)), heal: async () => nats.start() }),
+
     "pause-leader": async () => {
       const victim = await leader();
       return victim && pause(victim);
     },
-    "kill-follower": async (random) => {
-      const leading = await leader();
-      const followers = victims.masters.filter((master) => master !== leading);
-      return leading && kill(followers[random.below(followers.length)]!);
-    },
-    "kill-worker": (random) => kill(victims.workers[random.below(victims.workers.length)]!),
-    "kill-some": async (random) => all(await Promise.all(some(victims.masters, random).map(kill))),
-    "kill-masters": async () => all(await Promise.all(victims.masters.map(kill))),
+    "pause-some": (random) => together(some(masters, random).map(pause)),
+    "pause-worker": (random) => pause(one(workers, random)),
+    "pause-nats": () => pause(nats),
+
     // One after the other, each told to end, as for a new version.
     "restart-masters": async () => {
-      for (const master of victims.masters) {
+      for (const master of masters) {
         await master.stop();
-        master.start();
-        await master.ready(longestStartMs);
+        await startAgain(master);
       }
       return { victim: "all masters, in turn", heal: () => Promise.resolve() };
     },
-    "pause-some": async (random) => all(some(victims.masters, random).map(pause)),
-  };
+  } satisfies Strikes;
 }
 
-/** Any number of them from one on. */
-export function some<T>(all: readonly T[], random: Random): readonly T[] {
-  const chosen = all.filter(() => random.below(2) === 0);
-  return chosen.length > 0 ? chosen : [all[random.below(all.length)]!];
+/** Resolves when it is ready. */
+export async function startAgain(ended: ControlledProcess): Promise<void> {
+  ended.start();
+  await ended.ready(longestStartMs);
 }
 
-/** Harm to several is one fault. */
-function all(struck: readonly Struck[]): Struck {
-  const heal = async () => {
-    await Promise.all(struck.map((each) => each.heal()));
-  };
-  return { victim: struck.map(({ victim }) => victim).join(", "), heal };
+/** kill -9, and a new start. */
+async function kill(victim: ControlledProcess): Promise<Struck> {
+  await victim.kill();
+  return { victim: victim.name, heal: () => startAgain(victim) };
+}
+
+/** SIGSTOP and SIGCONT. */
+async function pause(victim: ControlledProcess): Promise<Struck> {
+  victim.pause();
+  return { victim: victim.name, heal: async () => victim.resume() };
 }

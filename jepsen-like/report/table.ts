@@ -2,9 +2,10 @@
 import type { Summary } from "./write.ts";
 
 export interface Row {
-  /** Of the faults that were wanted. */
+  readonly workload: string;
   readonly nemesis: string;
-  readonly summary: Summary;
+  /** Undefined: it came to no end. */
+  readonly summary: Summary | undefined;
 }
 
 const head = [
@@ -14,8 +15,9 @@ const head = [
 
 /** A row for each run; times are those of the worst kind of fault in it. */
 export function tableOf(rows: readonly Row[]): string {
-  const lines = rows.map(({ nemesis, summary }) => {
-    const { workload, operations, faults, violations, unavailability, isGood } = summary;
+  const lines = rows.map(({ workload, nemesis, summary }) => {
+    if (summary === undefined) return [workload, nemesis, "–", "–", "–", "–", "no end"];
+    const { operations, faults, violations, unavailability, isGood } = summary;
     const worst = unavailability.toSorted((a, b) => b.longestMs - a.longestMs)[0];
     const count = (value = 0) => value.toLocaleString("en");
     return [

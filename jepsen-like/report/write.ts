@@ -1,5 +1,5 @@
 /** Writes what stays of a run into its directory, beside its history and its logs. */
-import { writeFile } from "node:fs/promises";
+import { readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { type Unavailability, unavailabilityOf } from "./availability.ts";
 import { latencyPlot, ratePlot } from "./plots.ts";
@@ -43,4 +43,10 @@ export async function writeReport<Of extends ShownOperation>(
     Object.entries(files).map(([name, text]) => writeFile(join(directory, name), text)),
   );
   return summary;
+}
+
+/** Undefined where the run came to no end. */
+export async function readSummary(directory: string): Promise<Summary | undefined> {
+  const text = await readFile(join(directory, "summary.json"), "utf8").catch(() => undefined);
+  return text === undefined ? undefined : (JSON.parse(text) as Summary);
 }

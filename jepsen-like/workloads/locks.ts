@@ -49,7 +49,7 @@ const pollMs = 20;
 
 export const locks: MastersWorkload<LocksInput, LocksOutput> = {
   seconds: 8,
-  masterSettings: { sessionTimeoutMs },
+  setup: { settings: { master: { sessionTimeoutMs } } },
   isWrite: () => true,
   run: async (options) => {
     const inodes = await eventually("the files to lock", () => inodesOf(options));

@@ -4,7 +4,6 @@
  */
 import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { fileURLToPath } from "node:url";
 import { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId } from "../../src/lib/ids.ts";
 import { masterApi } from "../../src/rpc/master-api.ts";
@@ -161,10 +160,9 @@ async function list(options: Options, directory: InodeId): Promise<string[]> {
   return entries.map(({ name }) => name);
 }
 
-/** A directory of this machine beside that of the root mount, with one file that tells which it is. */
-async function storeOf({ config }: Options, of: InodeId, store: string): Promise<string> {
-  const root = fileURLToPath(config.master.rootUri);
-  const directory = `${root}-stores/${String(of)}/${store}`;
+/** A directory of the run, with one file that tells which it is. */
+async function storeOf(options: Options, of: InodeId, store: string): Promise<string> {
+  const directory = join(options.directory, "stores", String(of), store);
   await mkdir(directory, { recursive: true });
   await writeFile(join(directory, store), "");
   return `file://${directory}`;

@@ -55,7 +55,7 @@ const mostLate = 4;
 export const sessions: MastersWorkload<SessionsInput, SessionsOutput> = {
   // A shorter run would end before the first fault.
   seconds: 10,
-  masterSettings: { sessionTimeoutMs },
+  setup: { settings: { master: { sessionTimeoutMs } } },
   isWrite: ({ kind }) => kind === "turn",
   run: async (options) => {
     for (let i = 0; process.hrtime.bigint() < options.untilNs; i++) {

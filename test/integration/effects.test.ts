@@ -118,7 +118,11 @@ describe("Whoever dies at whatever step of a change of a store", function () {
   });
 
   const start = async (workerEnvironment: (worker: number) => Record<string, string>) => {
-    cluster = await LocalCluster.start({ directory, overrides: impatience, workerEnvironment });
+    const environmentOf = (name: string) => {
+      const place = ["worker-1", "worker-2"].indexOf(name);
+      return place < 0 ? {} : workerEnvironment(place);
+    };
+    cluster = await LocalCluster.start({ directory, overrides: impatience, environmentOf });
     const { config } = cluster;
     client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
     return { cluster, client };

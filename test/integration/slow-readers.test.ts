@@ -33,7 +33,7 @@ describe("Slow readers", function () {
     const cluster = await LocalCluster.start({
       ...{ directory, masters: 1, workers: 1 },
       // As `weir start` runs workers.
-      workerEnvironment: () => ({ MALLOC_MMAP_THRESHOLD_: "131072" }),
+      environmentOf: () => ({ MALLOC_MMAP_THRESHOLD_: "131072" }),
     });
     const { config } = cluster;
     const client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });

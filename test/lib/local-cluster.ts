@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
-import { existsSync, fstatSync, openSync } from "node:fs";
+import { closeSync, existsSync, fstatSync, openSync } from "node:fs";
 import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
@@ -35,11 +35,13 @@ export interface LocalClusterOptions {
   /** Values laid over the generated configuration of all processes, by section. */
   readonly overrides?: { readonly [Section in "master" | "worker" | "client" | "fuse"]?: object };
   /** Where its processes listen: two for each master, the first for requests, then that of nats-server. By default free ones. */
-  readonly ports?: readonly number[];
+  readonly ports?: readonly number[] | undefined;
   /** Of the process of that name: `nats`, `master-1`, `worker-1` and so on. Undefined: loopback. */
   readonly hostOf?: (name: string) => Host | undefined;
-  /** Of the process of the worker at a place. */
-  readonly workerEnvironment?: (place: number, config: Config) => Readonly<Record<string, string>>;
+  /** Further variables of the process of that name. */
+  readonly environmentOf?: (name: string, config: Config) => Readonly<Record<string, string>>;
+  /** Of the tiers of each worker. */
+  readonly quotaBytes?: { readonly MEM: number; readonly SSD: number } | undefined;
   /** Further processes, which are started with the others: they wait for the masters by themselves. */
   readonly beside?: (cluster: LocalCluster) => readonly ControlledProcess[];
   /** Milliseconds to wait for a process to say READY. */
@@ -54,6 +56,7 @@ export class LocalCluster {
   readonly masters: readonly ControlledProcess[];
   readonly workers: readonly ControlledProcess[];
   readonly #hostOf: (name: string) => Host;
+  readonly #environmentOf: LocalClusterOptions["environmentOf"];
 
   private constructor(
     options: LocalClusterOptions,
@@ -65,6 +68,7 @@ export class LocalCluster {
     this.configPath = configPath;
     this.config = config;
     this.#hostOf = hostsOf(options);
+    this.#environmentOf = options.environmentOf;
     const natsHost = this.#hostOf("nats");
     this.nats = new ControlledProcess({
       name: "nats",
@@ -77,17 +81,17 @@ export class LocalCluster {
         WEIR_MASTER_DATA_DIR: join(options.directory, name),
       }),
     );
+    const { MEM, SSD } = options.quotaBytes ?? { MEM: 2 ** 29, SSD: 2 ** 32 };
     this.workers = Array.from({ length: options.workers ?? 2 }, (_, i) => {
       const name = `worker-${i + 1}`;
       const tiers = [
-        { medium: "MEM", directories: [join(options.directory, name, "mem")], quotaBytes: 2 ** 29 },
-        { medium: "SSD", directories: [join(options.directory, name, "ssd")], quotaBytes: 2 ** 32 },
+        { medium: "MEM", directories: [join(options.directory, name, "mem")], quotaBytes: MEM },
+        { medium: "SSD", directories: [join(options.directory, name, "ssd")], quotaBytes: SSD },
       ];
       return this.process(name, "worker", [], {
         WEIR_WORKER_TIERS: JSON.stringify(tiers),
         WEIR_WORKER_SCRATCH_DIR: join(options.directory, name, "scratch"),
         WEIR_WORKER_HOST: this.#hostOf(name).address,
-        ...options.workerEnvironment?.(i, config),
       });
     });
   }
@@ -152,7 +156,7 @@ export class LocalCluster {
         ...args,
       ]),
       logPath: join(this.directory, `${name}.log`),
-      environment,
+      environment: { ...environment, ...this.#environmentOf?.(name, this.config) },
     });
   }
 
@@ -232,7 +236,13 @@ export class ControlledProcess {
       stdio: ["ignore", log, log],
       env: { ...process.env, ...environment },
     });
+    closeSync(log);
     this.#child.on("error", () => undefined);
+  }
+
+  /** What it has said since its last start. */
+  async log(): Promise<string> {
+    return (await readFile(this.#options.logPath)).toString("utf8", this.#logFrom);
   }
 
   /** Waits for the READY line; what came with it. */
@@ -240,7 +250,7 @@ export class ControlledProcess {
     return await eventually(
       `${this.name} to be ready (see ${this.#options.logPath})`,
       async () => {
-        const log = (await readFile(this.#options.logPath)).toString("utf8", this.#logFrom);
+        const log = await this.log();
         const line = /^READY (.*)$/m.exec(log);
         if (line !== null) return JSON.parse(line[1]!) as Record<string, unknown>;
         if (!this.running) throw new Error(`${this.name} ended:\n${log.slice(-2000)}`);

@@ -52,8 +52,8 @@ export class S3Tap {
     this.#scheme = scheme;
   }
 
-  /** Listens on a free port of loopback, by TLS if there is a certificate. */
-  static async start(target: string, tls?: ServerOptions): Promise<S3Tap> {
+  /** Listens on a free port of `address`, by TLS if there is a certificate. */
+  static async start(target: string, tls?: ServerOptions, address = "127.0.0.1"): Promise<S3Tap> {
     const server = tls === undefined ? createServer() : createSecureServer(tls);
     const tap = new S3Tap(server, tls === undefined ? "http" : "https");
     server.on("request", (from: IncomingMessage, to) => {
@@ -107,13 +107,14 @@ export class S3Tap {
       to.writeContinue();
       server.emit("request", from, to);
     });
-    server.listen(0, "127.0.0.1");
+    server.listen(0, address);
     await once(server, "listening");
     return tap;
   }
 
   get endpoint(): string {
-    return `${this.#scheme}://127.0.0.1:${String((this.#server.address() as AddressInfo).port)}`;
+    const { address, port } = this.#server.address() as AddressInfo;
+    return `${this.#scheme}://${address}:${port}`;
   }
 
   /** Requests that change something, as `METHOD path`, a copy as `COPY path`; forgets them. */

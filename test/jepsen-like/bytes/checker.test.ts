@@ -204,7 +204,8 @@ function soundRun(seed: number): { history: BytesOperation[]; files: Map<string,
   const clients = 2;
   const generators = Array.from(
     { length: clients },
-    (_, client) => new BytesGenerator({ random, client, clients, mounts: ["/files"] }),
+    (_, client) =>
+      new BytesGenerator({ random, client, clients, mounts: ["/files"], callBytes: Infinity }),
   );
   const late: (() => void)[][] = generators.map(() => []);
   const history: BytesOperation[] = [];

@@ -92,7 +92,7 @@ describe("the report of a fault run", () => {
       ...{ workload: "bank", seed: 1, isGood: true, operations, faults: 2, violations: 0 },
       unavailability,
     };
-    const [, , row] = tableOf([{ nemesis: "kill", summary }]).split("\n");
+    const [, , row] = tableOf([{ workload: "bank", nemesis: "kill", summary }]).split("\n");
     assert.equal(row, "| bank | kill | 12,000 | 4 | 2 | 100 / 1,300 / 1,300 | 0 |");
   });
 });

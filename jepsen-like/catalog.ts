@@ -1,0 +1,20 @@
+/** All workloads, by their names on the command line. */
+import { bytes } from "./bytes/run.ts";
+import { mastersWorkloads } from "./masters-workloads.ts";
+import { onMasters } from "./run.ts";
+import type { Workload } from "./workload.ts";
+
+export const workloads: Readonly<Record<string, Workload>> = {
+  creates: onMasters(mastersWorkloads.creates),
+  names: onMasters(mastersWorkloads.names),
+  register: onMasters(mastersWorkloads.register),
+  bank: onMasters(mastersWorkloads.bank),
+  queue: onMasters(mastersWorkloads.queue),
+  append: onMasters(mastersWorkloads.append),
+  sessions: onMasters(mastersWorkloads.sessions),
+  locks: onMasters(mastersWorkloads.locks),
+  mounts: onMasters(mastersWorkloads.mounts),
+  lineage: onMasters(mastersWorkloads.lineage),
+  pipeline: onMasters(mastersWorkloads.pipeline),
+  bytes,
+};

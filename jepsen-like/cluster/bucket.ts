@@ -1,0 +1,44 @@
+/** A bucket of a real S3 server, behind a tap that can hold requests up, refuse them, or lose their answers. */
+import { randomUUID } from "node:crypto";
+import { clientOf } from "../../src/ufs/s3-client.ts";
+import { s3Server } from "../../test/lib/s3-server.ts";
+import { S3Tap } from "../../test/lib/s3-tap.ts";
+
+export interface Bucket {
+  /** What its mount needs. */
+  readonly uri: string;
+  readonly options: Readonly<Record<string, string>>;
+  readonly tap: S3Tap;
+  /** The object of a key, past the tap; undefined: there is none. */
+  readonly read: (key: string) => Promise<Uint8Array | undefined>;
+  readonly close: () => Promise<void>;
+}
+
+/** An empty one, whose tap listens at `address` of this process. */
+export async function makeBucket(address: string): Promise<Bucket> {
+  const [sdk, server] = await Promise.all([import("@aws-sdk/client-s3"), s3Server()]);
+  const Bucket = `weir-${randomUUID()}`;
+  const uri = `s3://${Bucket}`;
+  const options = { ...server, pathStyle: "true" };
+  const direct = await clientOf(sdk, options, uri);
+  await direct.send(new sdk.CreateBucketCommand({ Bucket }));
+  const tap = await S3Tap.start(server.endpoint, undefined, address);
+  return {
+    uri,
+    options: { ...options, endpoint: tap.endpoint },
+    tap,
+    read: async (Key) => {
+      try {
+        const { Body } = await direct.send(new sdk.GetObjectCommand({ Bucket, Key }));
+        return await Body!.transformToByteArray();
+      } catch (error) {
+        if (error instanceof sdk.NoSuchKey) return undefined;
+        throw error;
+      }
+    },
+    close: async () => {
+      direct.destroy();
+      await tap.close();
+    },
+  };
+}

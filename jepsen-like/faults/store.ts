@@ -1,0 +1,31 @@
+/** A bucket that is away, slow, or asks to slow down. */
+import { sleep } from "../../src/lib/clock.ts";
+import { type S3Tap, slowDown } from "../../test/lib/s3-tap.ts";
+import type { Strikes, Struck } from "../nemesis.ts";
+import type { Victims } from "./victims.ts";
+
+export function storeStrikes({ bucket }: Victims) {
+  const mislead = async (
+    how: Partial<Pick<S3Tap, "beforeCall" | "afterCall">>,
+  ): Promise<Struck> => {
+    const { tap } = bucket!;
+    const { beforeCall, afterCall } = tap;
+    Object.assign(tap, how);
+    const heal = async () => {
+      Object.assign(tap, { beforeCall, afterCall });
+    };
+    return { victim: "store", heal };
+  };
+  return {
+    // What was done all the same is not told either.
+    "cut-store": (random) =>
+      mislead({
+        beforeCall: async () => random.below(2) === 0,
+        afterCall: () => Promise.reject(new Error("cut off")),
+      }),
+    "slow-store": (random) =>
+      mislead({ beforeCall: () => sleep(random.below(1500)).then(() => true) }),
+    "busy-store": (random) =>
+      mislead({ beforeCall: async () => (random.below(3) > 0 ? slowDown : true) }),
+  } satisfies Strikes;
+}

@@ -1,0 +1,32 @@
+/** Who faults can happen to, and how some of them are chosen. */
+import type { Random } from "../../src/lib/clock.ts";
+import type { MasterConnection } from "../../src/rpc/master-connection.ts";
+import type { LocalCluster } from "../../test/lib/local-cluster.ts";
+import type { Names, Surroundings } from "../cluster/surroundings.ts";
+import type { Struck } from "../nemesis.ts";
+
+export interface Victims extends Surroundings {
+  readonly cluster: LocalCluster;
+  readonly names: Names;
+  /** Not harmed by anything that happens to the network. */
+  readonly masters: MasterConnection;
+}
+
+export function one<T>(all: readonly T[], random: Random): T {
+  return all[random.below(all.length)]!;
+}
+
+/** Any number of them from one on. */
+export function some<T>(all: readonly T[], random: Random): readonly T[] {
+  const chosen = all.filter(() => random.below(2) === 0);
+  return chosen.length > 0 ? chosen : [one(all, random)];
+}
+
+/** Harm to several is one fault. */
+export async function together(striking: readonly Promise<Struck>[]): Promise<Struck> {
+  const struck = await Promise.all(striking);
+  const heal = async () => {
+    await Promise.all(struck.map((each) => each.heal()));
+  };
+  return { victim: struck.map(({ victim }) => victim).join(", "), heal };
+}

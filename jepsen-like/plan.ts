@@ -1,0 +1,153 @@
+/** The command line, and the runs that it asks for. */
+import { join } from "node:path";
+import { readCommandLine, refuse } from "../scripts/command-line.ts";
+import { workloads } from "./catalog.ts";
+import { type FaultKind, kindsNamed, needOf, nemeses } from "./faults/kinds.ts";
+import { lacks } from "./lacks.ts";
+import type { RunOptions } from "./workload.ts";
+
+export interface PlannedRun extends RunOptions {
+  /** Its column in a matrix. */
+  readonly nemesis: string | undefined;
+}
+
+export interface Plan {
+  /** All runs of a round, counted from 0: each has seeds of its own. */
+  readonly runsOf: (round: number) => PlannedRun[];
+  /** Further rounds begin for so long. */
+  readonly soakMs: number;
+  readonly isMatrix: boolean;
+  /** Runs at a time. */
+  readonly parallel: number;
+}
+
+/** What `npm test` has time for. */
+const usual = ["creates", "names", "append", "sessions", "bytes"];
+/** Of each run, unless told. */
+const matrixSeconds = 60;
+const soakSeconds = 300;
+
+const indent = " ".repeat(23);
+const usage = `Usage: npm run jepsen -- [options]
+  --workload LIST      what the clients do, one after the other (default: ${usual.join(",")}): some of
+${indent}${Object.keys(workloads).join(",")}
+  --nemesis LIST       none, all, or some of these nemeses and of their faults (default: what a short run has time for):
+${nemeses.map((name) => `${indent}${name.padEnd(11)}${kindsNamed(name)!.join(",")}`).join("\n")}
+  --without LIST       and not these
+  --all                the matrix: each workload under each nemesis, and under all at once, for ${matrixSeconds} s; prints a table in
+${indent}Markdown. --workload and --nemesis name its rows and columns
+  --soak HOURS         all workloads under all faults, for ${soakSeconds} s each, again and again with new seeds, until the time
+${indent}is over or something is wrong
+  --time SECONDS       how long each run takes (default: 8 to 25, by its workload)
+  --seed N             of the faults and the operations (default: one by chance)
+  --clients N          side by side (default: 2 to 5, by the workload)
+  --rate N             how often in a second each client begins something (default: as often as it can)
+  --parallel N         runs at a time, each with a cluster of its own (default: 1)
+  --out DIR            where histories, reports and logs stay (default: a new one, removed after a good run)
+`;
+
+/** Ends the process, with the usage, where the command line is wrong or asks for a fault that cannot be made. */
+export function readPlan(): Plan {
+  const text = { type: "string" } as const;
+  const { values } = readCommandLine("run a workload", usage, {
+    options: {
+      ...{ workload: text, nemesis: text, without: text, soak: text, time: text, seed: text },
+      ...{ clients: text, rate: text, parallel: text, out: text },
+      all: { type: "boolean", default: false },
+    },
+  });
+  const number = (option: Exclude<keyof typeof values, "all">, least: number, most: number) => {
+    if (values[option] === undefined) return undefined;
+    const value = Number(values[option]);
+    if (value >= least && value <= most && (Number.isInteger(value) || option === "soak"))
+      return value;
+    return refuse(`Cannot use --${option} "${values[option]}": wanted ${least} to ${most}`, usage);
+  };
+  const { all: isMatrix, out } = values;
+  const soakHours = number("soak", 0.001, 1000);
+  const isLong = isMatrix || soakHours !== undefined;
+  const longSeconds = isMatrix ? matrixSeconds : soakSeconds;
+  const seconds = number("time", 5, 86_400) ?? (isLong ? longSeconds : undefined);
+  const [clients, rate] = [number("clients", 1, 64), number("rate", 1, 1000)];
+  const firstSeed = number("seed", 0, 2 ** 32) ?? Math.floor(Math.random() * 1e6);
+  const names = values.workload?.split(",") ?? (isLong ? Object.keys(workloads) : usual);
+  const words = values.nemesis?.split(",") ?? (isLong && !isMatrix ? ["all"] : undefined);
+  const without = kindsOf(values.without?.split(",") ?? []);
+  // The script that runs this gives one, and removes it after a good run.
+  if (out === undefined) refuse("Cannot run without a directory: wanted --out", usage);
+
+  const columns = isMatrix ? (words ?? [...nemeses, "all"]) : [undefined];
+  const cells = columns.flatMap((nemesis) =>
+    names.flatMap((name) => {
+      const workload = workloadOf(name);
+      const asked = nemesis === undefined ? words : [nemesis];
+      const wanted = asked === undefined ? workload.usualFaults.filter(isPossible) : kindsOf(asked);
+      const faults = workload.faults.filter(
+        (kind) => wanted.includes(kind) && !without.includes(kind),
+      );
+      refuseImpossible(faults);
+      if (faults.length === 0 && wanted.length > 0) {
+        if (isLong) return [];
+        refuse(
+          `Cannot run "${name}" under these faults: wanted some of ${workload.faults.join(",")}`,
+          usage,
+        );
+      }
+      return {
+        ...{ workload: name, nemesis, faults, rate, directory: join(out, nemesis ?? "", name) },
+        ...{ seconds: seconds ?? workload.seconds, clients: clients ?? workload.clients },
+      };
+    }),
+  );
+  if (cells.length === 0) refuse("Cannot run: none of the workloads knows these faults", usage);
+  return {
+    runsOf: (round) =>
+      cells.map((cell, i) => ({ ...cell, seed: firstSeed + round * cells.length + i })),
+    soakMs: (soakHours ?? 0) * 3_600_000,
+    isMatrix,
+    parallel: number("parallel", 1, 64) ?? 1,
+  };
+}
+
+/** The arguments that ask for the same run again. */
+export function argumentsOf({
+  workload,
+  seed,
+  seconds,
+  clients,
+  rate,
+  faults,
+}: RunOptions): string[] {
+  const nemesis = faults.join(",") || "none";
+  return Object.entries({ workload, seed, time: seconds, clients, rate, nemesis }).flatMap(
+    ([name, value]) => (value === undefined ? [] : [`--${name}`, String(value)]),
+  );
+}
+
+function workloadOf(name: string) {
+  if (Object.hasOwn(workloads, name)) return workloads[name]!;
+  const wanted = Object.keys(workloads).join(", ");
+  return refuse(`Cannot run workload "${name}": wanted some of ${wanted}`, usage);
+}
+
+function kindsOf(words: readonly string[]): FaultKind[] {
+  const wanted = "wanted none, all, a nemesis, or a kind of fault";
+  return words.flatMap(
+    (word) => kindsNamed(word) ?? refuse(`Cannot inflict "${word}": ${wanted}`, usage),
+  );
+}
+
+function isPossible(kind: FaultKind): boolean {
+  const need = needOf(kind);
+  return need === undefined || !lacks(need);
+}
+
+function refuseImpossible(faults: readonly FaultKind[]): void {
+  const kinds = faults.filter((kind) => !isPossible(kind));
+  if (kinds.length === 0) return;
+  const needs = [...new Set(kinds.map(needOf))].join(" and ");
+  refuse(
+    `Cannot inflict all that without ${needs}. Leave out by name: --without ${kinds.join(",")}`,
+    usage,
+  );
+}

@@ -1,0 +1,226 @@
+/**
+ * What a run acts on: a real cluster with a host for each process and each client, and all that can happen to it. Where there can be
+ * no hosts all is on loopback, and less can happen.
+ */
+import { join } from "node:path";
+import { systemClock } from "../src/lib/clock.ts";
+import type { Config } from "../src/lib/config.ts";
+import { silentLogger } from "../src/lib/logger.ts";
+import { MasterConnection } from "../src/rpc/master-connection.ts";
+import { LocalCluster, type LocalClusterOptions } from "../test/lib/local-cluster.ts";
+import { runClient } from "./clients.ts";
+import { Proxies } from "./cluster/proxies.ts";
+import { hostIn, type Names, surround, type Surroundings } from "./cluster/surroundings.ts";
+import { damageStrikes } from "./faults/damage.ts";
+import { copyFaults, diskStrikes } from "./faults/disks.ts";
+import { type FaultKind, inLanes, longestMs, mastersFor, needing } from "./faults/kinds.ts";
+import { machineStrikes } from "./faults/machines.ts";
+import { memberStrikes } from "./faults/members.ts";
+import { cutStrikes, packetStrikes } from "./faults/network.ts";
+import { longestStartMs, processStrikes, startAgain } from "./faults/processes.ts";
+import { storeStrikes } from "./faults/store.ts";
+import type { Victims } from "./faults/victims.ts";
+import { type Timed, writeLines } from "./history.ts";
+import { inflict, type InflictedFault, randomOf, schedule, type Strikes } from "./nemesis.ts";
+import type { RunOptions } from "./workload.ts";
+
+/** What a workload wants of its world. */
+export interface Setup {
+  /** Laid over the configuration. */
+  readonly settings?: LocalClusterOptions["overrides"];
+  /** Default: as few as its faults allow. */
+  readonly workers?: number;
+  /** Of the two tiers of each worker. Default: more than a run needs. */
+  readonly quotaBytes?: LocalClusterOptions["quotaBytes"];
+  /** It mounts a bucket by itself. Else there is one only where faults are to strike a store, and it is that of `/`. */
+  readonly mountsBucket?: boolean;
+  /** Whether the host of a client has a FUSE mount. */
+  readonly mounted?: (client: number) => boolean;
+}
+
+export interface World extends Victims {
+  readonly options: RunOptions;
+  /** By the clients that have one. */
+  readonly mountPoints: ReadonlyMap<number, string>;
+}
+
+/** What the clients did, and what happened meanwhile. */
+export interface Worked<Of> {
+  readonly history: Of[];
+  readonly faults: readonly InflictedFault[];
+}
+
+/** Faults stop this long before the clients do, so that every run also sees recovery. */
+const calmEndMs = 4000;
+const mebibyte = 2 ** 20;
+/** So that a small disk has room for it. */
+const smallJournal = {
+  segmentBytes: 16 * mebibyte,
+  reservedDiskBytes: 32 * mebibyte,
+  retainedBytes: 64 * mebibyte,
+};
+
+/** Runs `use` on a world with its state in the directory of the run, and ends all of it, whatever fails. */
+export async function withWorld<T>(
+  options: RunOptions,
+  setup: Setup,
+  use: (world: World) => Promise<T>,
+): Promise<T> {
+  const closing: (() => unknown)[] = [];
+  try {
+    return await use(await makeWorld(options, setup, (close) => closing.unshift(close)));
+  } finally {
+    await closeAll(closing);
+  }
+}
+
+/**
+ * Has each client run `program` (see client-start.ts) while faults strike. Resolves when all have ended and the last fault is healed.
+ * @throws Error when a client fails, or a fault cannot be inflicted or healed
+ */
+export async function workUnderFaults<Of extends Timed>(
+  world: World,
+  program: string,
+): Promise<Worked<Of>> {
+  const { options, names, cluster, mountPoints } = world;
+  let begin = () => {};
+  const begun = new Promise<void>((resolve) => (begin = resolve));
+  let idle = options.clients;
+  const working = Promise.all(
+    names.clients.map((name, client) =>
+      runClient<Of>(
+        program,
+        { ...options, client, configPath: cluster.configPath, mountPoint: mountPoints.get(client) },
+        {
+          command: hostIn(world, name)?.command ?? [],
+          environment: environmentIn(world, name, cluster.config),
+          onFirst: () => {
+            if (--idle === 0) begin();
+          },
+        },
+      ),
+    ),
+  );
+  // Both to their ends, whatever fails: faults that are healed later would start what was ended.
+  const [worked, faults] = await Promise.allSettled([
+    working,
+    // On a busy machine clients take long to start, and faults before there is work show nothing.
+    Promise.race([begun, working]).then(() => inflictAll(world)),
+  ]);
+  if (faults.status === "rejected") throw faults.reason;
+  await writeLines(join(options.directory, "faults.jsonl"), faults.value);
+  if (worked.status === "rejected") throw worked.reason;
+  const history = worked.value.flat();
+  await writeLines(join(options.directory, "history.jsonl"), history);
+  return { history, faults: faults.value };
+}
+
+async function inflictAll(world: World): Promise<InflictedFault[]> {
+  const { seed, seconds, faults } = world.options;
+  const strikes: Strikes<FaultKind> = {
+    ...processStrikes(world),
+    ...cutStrikes(world),
+    ...packetStrikes(world),
+    ...diskStrikes(world),
+    ...damageStrikes(world),
+    ...machineStrikes(world),
+    ...memberStrikes(world),
+    ...storeStrikes(world),
+  };
+  const durationMs = seconds * 1000 - calmEndMs;
+  const lanes = inLanes(faults).map((kinds, i) => {
+    const random = randomOf(seed, 100 + i);
+    const planned = schedule(random, kinds, { durationMs, longestMs: longestMs(durationMs) });
+    return inflict(planned, strikes, { random, durationMs });
+  });
+  await Promise.allSettled(lanes);
+  return (await Promise.all(lanes)).flat();
+}
+
+async function makeWorld(
+  options: RunOptions,
+  setup: Setup,
+  atTheEnd: (close: () => unknown) => void,
+): Promise<World> {
+  const { directory, faults } = options;
+  const names = namesOf(options, setup);
+  const hasBucket = setup.mountsBucket ?? needing("bucket", faults).length > 0;
+  const surroundings = await surround({ directory, faults, names, hasBucket, atTheEnd });
+  const { links } = surroundings;
+  const cluster = await LocalCluster.start({
+    directory,
+    masters: mastersFor(faults),
+    workers: names.workers.length,
+    quotaBytes: setup.quotaBytes,
+    ports: links instanceof Proxies ? links.ports : undefined,
+    hostOf: (name) => hostIn(surroundings, name),
+    environmentOf: (name, config) => environmentIn(surroundings, name, config),
+    overrides: settingsOf(options, setup, surroundings),
+    startTimeoutMs: longestStartMs,
+  });
+  atTheEnd(() => cluster.close());
+  const masters = new MasterConnection({
+    masters: cluster.config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
+    logger: silentLogger,
+    clock: systemClock,
+  });
+  atTheEnd(() => masters.close());
+
+  const mountPoints = new Map<number, string>();
+  for (const [client, name] of names.clients.entries()) {
+    if (setup.mounted?.(client) !== true) continue;
+    mountPoints.set(client, join(directory, name));
+    const mount = cluster.process(name, "fuse", ["--mount", join(directory, name)]);
+    atTheEnd(() => mount.stop());
+    await startAgain(mount);
+  }
+  return { ...surroundings, cluster, masters, names, options, mountPoints };
+}
+
+function namesOf({ faults, clients }: RunOptions, { workers }: Setup): Names {
+  const numbered = (what: string, length: number, first: number) =>
+    Array.from({ length }, (_, i) => `${what}-${first + i}`);
+  return {
+    masters: numbered("master", mastersFor(faults), 1),
+    workers: numbered("worker", workers ?? (losesCopies(faults) ? 3 : 2), 1),
+    clients: numbered("client", clients, 0),
+  };
+}
+
+/** Those of the workload, and those under which Weir promises to lose nothing by the faults of the run. */
+function settingsOf({ faults }: RunOptions, setup: Setup, { disks, bucket }: Surroundings) {
+  const root = setup.mountsBucket === true ? undefined : bucket;
+  return {
+    ...setup.settings,
+    master: {
+      ...(disks.size > 0 && smallJournal),
+      ...(root && { rootUri: root.uri, rootOptions: root.options }),
+      // Whoever was away for some seconds needs a snapshot.
+      ...(faults.includes("damage-snapshot") && { retainedEntries: 50 }),
+      ...setup.settings?.master,
+    },
+    client: {
+      strictKeepers: losesCopies(faults),
+      // Who reads the files of a tier by himself compares no sums.
+      shortCircuit: !faults.includes("damage-blocks"),
+      ...setup.settings?.client,
+    },
+  };
+}
+
+function losesCopies(faults: readonly string[]): boolean {
+  return copyFaults.some((kind) => faults.includes(kind));
+}
+
+function environmentIn({ links }: Surroundings, name: string, config: Config) {
+  return links instanceof Proxies ? links.environmentOf(name, config) : {};
+}
+
+async function closeAll([close, ...others]: readonly (() => unknown)[]): Promise<void> {
+  if (close === undefined) return;
+  try {
+    await close();
+  } finally {
+    await closeAll(others);
+  }
+}

@@ -243,7 +243,7 @@ async function namesIn(
     const names: string[] = [];
     const hidden: string[] = [];
     const directory = await opendir(anchor.self.toString("latin1"), {
-      encoding: "latin1" as never,
+      encoding: "latin1",
     });
     for await (const { name } of directory) {
       (name.startsWith(temporaryPrefix) ? hidden : names).push(name);

@@ -8,7 +8,7 @@ import { type AddressInfo, createServer, type Server, type Socket } from "node:n
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { pathToFileURL } from "node:url";
-import ts from "typescript";
+import { transform } from "esbuild";
 
 export interface StoreCall {
   /** Place of the worker in its cluster. */
@@ -104,9 +104,8 @@ export async function gatedEnvironment(
 ): Promise<(worker: number) => Record<string, string>> {
   // Plain JavaScript: a process that has to translate it takes a second longer to start.
   const source = await readFile(new URL("gated-store.ts", import.meta.url), "utf8");
-  const compilerOptions = { module: ts.ModuleKind.ESNext, target: ts.ScriptTarget.ES2022 };
   const path = join(directory, "gated-store.mjs");
-  await writeFile(path, ts.transpileModule(source, { compilerOptions }).outputText);
+  await writeFile(path, (await transform(source, { loader: "ts" })).code);
   return (worker) => ({
     NODE_OPTIONS: `--import=${pathToFileURL(path).href}`,
     STORE_GATE_PORT: String(gate.port),

@@ -18,6 +18,8 @@ if [ "${WEIR_TEST_DIST:-}" != 1 ]; then
   sh scripts/build.sh programs >&2 || exit 1
   export WEIR_TEST_DIST=1
 fi
+# Nothing from here on leaves the machine, and each of the many processes would take a tenth of a second to read them.
+unset NODE_EXTRA_CA_CERTS
 
 # History, logs and disks, unless --out says otherwise. What a killed run left is removed by the next.
 for file in "${TMPDIR:-/tmp}"/weir-jepsen-*/under-way; do

@@ -4,7 +4,6 @@
  *
  * Usage: node --import tsx scripts/run-tests.ts [PHASE …]
  */
-import { existsSync } from "node:fs";
 import { availableParallelism, constants } from "node:os";
 import { readCommandLine, refuse } from "./command-line.ts";
 import { runCommand, runMocha } from "./tests/execute.ts";
@@ -68,10 +67,9 @@ async function runWhatIsLeft(): Promise<void> {
   }
 }
 
-async function run({ name, command, budgetMs, ...phase }: Phase): Promise<void> {
+async function run(phase: Phase): Promise<void> {
+  const { name, command, budgetMs } = phase;
   const specs = testFilesOf(phase);
-  if (command === undefined && specs.length === 0) return;
-  if (phase.requires !== undefined && !existsSync(phase.requires)) return;
   process.stdout.write(`\n== ${name} (budget ${String(budgetMs / 60_000)} min)\n`);
   const startedMs = performance.now();
   const tally =

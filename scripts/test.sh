@@ -1,7 +1,7 @@
 #!/bin/sh
 # Sets up, then runs everything: check, unit and property tests, simulation, integration on real parts, fault runs.
 #   WEIR_TEST_WITHOUT=fuse,s3   leaves out, by name, the tests that need what this machine does not have
-#   npm test -- PHASE …         runs only these of: check unit simulation integration jepsen
+#   npm test -- PHASE …         runs only these of: check unit simulation integration mount jepsen
 set -u
 cd "$(dirname "$0")/.." || exit 1
 case ${1:-} in -h | --help) exec sed -n 's/^#   *//p' "$0" ;; esac
@@ -15,4 +15,6 @@ sh scripts/setup.sh $options || exit 1
 sh scripts/build.sh programs || exit 1
 # What was just built starts faster than the sources.
 export WEIR_TEST_DIST=1
+# Nothing from here on leaves the machine, and each of the many processes would take a tenth of a second to read them.
+unset NODE_EXTRA_CA_CERTS
 exec node --import tsx scripts/run-tests.ts "$@"

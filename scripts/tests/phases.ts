@@ -1,68 +1,38 @@
-/** The phases of a full run, in the order in which they begin: first the telling one and the long ones. */
+/** The phases of a full run, in the order in which they begin: the telling one, then from the longest on, so that all end together. */
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
 
 export interface Phase {
   readonly name: string;
+  /** What takes longer is taken to hang. */
   readonly budgetMs: number;
-  /** Folders of mocha tests, for phases that have no command. */
-  readonly folders: readonly string[];
-  readonly command: readonly string[] | undefined;
-  /** The phase is passed over while this file does not exist. */
-  readonly requires?: string;
+  /** Absent: it is mocha over its test files. */
+  readonly command?: readonly string[];
 }
 
 const minute = 60_000;
-/** Tests of what is left after many random failures. */
-const simulated = ["sim", "journal"];
 
 export const phases: readonly Phase[] = [
-  { name: "check", budgetMs: 8 * minute, folders: [], command: ["sh", "scripts/check.sh"] },
-  {
-    name: "integration",
-    budgetMs: 22 * minute,
-    folders: ["integration"],
-    command: undefined,
-  },
-  {
-    name: "unit",
-    budgetMs: 18 * minute,
-    folders: foldersOfTests().filter((folder) => ![...simulated, "integration"].includes(folder)),
-    command: undefined,
-  },
-  {
-    name: "simulation",
-    budgetMs: 5 * minute,
-    folders: simulated,
-    command: undefined,
-  },
-  {
-    name: "jepsen",
-    budgetMs: 4 * minute,
-    folders: [],
-    command: ["sh", "scripts/jepsen.sh"],
-    requires: "jepsen-like/main.ts",
-  },
+  { name: "check", budgetMs: 3 * minute, command: ["sh", "scripts/check.sh"] },
+  { name: "integration", budgetMs: 20 * minute },
+  { name: "unit", budgetMs: 18 * minute },
+  { name: "mount", budgetMs: 12 * minute },
+  { name: "simulation", budgetMs: 6 * minute },
+  { name: "jepsen", budgetMs: 6 * minute, command: ["sh", "scripts/jepsen.sh"] },
 ];
 
 /** The test files of a phase, sorted. */
-export function testFilesOf({ folders }: Pick<Phase, "folders">): string[] {
-  return folders.flatMap((folder) => testFilesBelow(join("test", folder))).sort();
+export function testFilesOf({ name }: Phase): string[] {
+  return readdirSync("test", { recursive: true, encoding: "utf8" })
+    .filter((file) => file.endsWith(".test.ts") && phaseOf(file) === name)
+    .map((file) => join("test", file))
+    .sort();
 }
 
-function foldersOfTests(): string[] {
-  return readdirSync("test", { withFileTypes: true })
-    .filter((entry) => entry.isDirectory())
-    .map((entry) => entry.name);
-}
-
-function testFilesBelow(directory: string): string[] {
-  try {
-    return readdirSync(directory, { recursive: true, encoding: "utf8" })
-      .filter((file) => file.endsWith(".test.ts"))
-      .map((file) => join(directory, file));
-  } catch (error) {
-    if ((error as NodeJS.ErrnoException).code === "ENOENT") return [];
-    throw error;
-  }
+/** `file`: below `test/`. */
+function phaseOf(file: string): string {
+  if (/^(fuse\/|integration\/(fuse|posix|programs|quota-mount|start)\.)/.test(file)) return "mount";
+  if (file.startsWith("integration/")) return "integration";
+  // What is left after many random failures.
+  return /^(sim|journal)\//.test(file) ? "simulation" : "unit";
 }

@@ -13,13 +13,17 @@ import { decodeOperation, type Timed } from "./history.ts";
 const places = resolve(import.meta.dirname, "../dist/fault-clients");
 
 /**
- * Puts a program beside this file, with all modules of ours, into one file that Node runs as it is: several start at a time, and
+ * Puts a program beside this file, with all its modules but native ones, into one file that Node runs as it is: several start at a time, and
  * each would take seconds to read the sources.
  */
 async function compile(program: string): Promise<string> {
   const { outputFiles } = await build({
     entryPoints: [fileURLToPath(new URL(program, import.meta.url))],
-    ...{ bundle: true, packages: "external", platform: "node", format: "esm", write: false },
+    ...{ bundle: true, platform: "node", format: "esm", write: false },
+    external: ["msgpackr", "@node-rs/crc32"],
+    banner: {
+      js: 'const require = process.getBuiltinModule("module").createRequire(import.meta.url);',
+    },
   });
   await mkdir(places, { recursive: true });
   const path = join(places, `${basename(program, ".ts")}.mjs`);

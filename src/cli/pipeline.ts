@@ -3,7 +3,7 @@
  * can be recorded, or an error that says in which line what would be right.
  */
 import { isMap, isScalar, isSeq, LineCounter, parseDocument } from "yaml";
-import { z } from "zod";
+import * as z from "zod";
 import { WeirError } from "../lib/errors.ts";
 import { flawOfJob } from "../rpc/job-flaws.ts";
 import type { Job } from "../rpc/namespace.ts";

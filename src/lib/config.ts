@@ -7,7 +7,7 @@
  * sets `worker.blockSizeBytes`. Lists and objects are given as JSON.
  */
 import { parse as parseYaml } from "yaml";
-import { z } from "zod";
+import * as z from "zod";
 import { WeirError } from "./errors.ts";
 import { compileGlob } from "./glob.ts";
 

@@ -292,6 +292,11 @@ type StructOf<F extends Fields> = {
 
 /** A fixed list of fields, in this order on the wire. */
 export function struct<F extends Fields>(fields: F): StructSchema<StructOf<F>> {
+  const direct = compiled(Object.entries(fields), undefined) as Direct<StructOf<F>>;
+  return { ...longWay(fields), ...direct };
+}
+
+function longWay<F extends Fields>(fields: F): Pick<Schema<StructOf<F>>, "toWire" | "fromWire"> {
   const entries = Object.entries(fields);
   return {
     toWire: (value) => {
@@ -315,7 +320,6 @@ export function struct<F extends Fields>(fields: F): StructSchema<StructOf<F>> {
       }
       return value as StructOf<F>;
     },
-    ...(compiled(entries, undefined) as Direct<StructOf<F>>),
   };
 }
 
@@ -403,13 +407,13 @@ type UnionOf<V extends Readonly<Record<string, Fields>>> = {
 /** A discriminated union on `kind`: the word first, the fields of that kind after it. */
 export function union<V extends Readonly<Record<string, Fields>>>(variants: V): Schema<UnionOf<V>> {
   const kinds = Object.keys(variants);
-  const schemas = new Map<string, Schema<unknown>>(
-    Object.entries(variants).map(([kind, fields]) => [kind, struct(fields)]),
-  );
-  const direct = kinds.map(
-    (kind) => compiled(Object.entries(variants[kind]!), kind) as Direct<UnionOf<V>>,
-  );
-  const byKind = new Map(kinds.map((kind, i) => [kind, direct[i]!]));
+  const schemas = new Map(kinds.map((kind) => [kind, longWay<Fields>(variants[kind]!)]));
+  const places = new Map(kinds.map((kind, place) => [kind, place]));
+  // Each at its first use: a process meets few of all the kinds that there are.
+  const made = kinds.map((): Direct<UnionOf<V>> | undefined => undefined);
+  const compile = (kind: string) =>
+    compiled(Object.entries(variants[kind]!), kind) as Direct<UnionOf<V>>;
+  const direct = (place: number) => (made[place] ??= compile(kinds[place]!));
   const words = new Words(kinds);
   return {
     toWire: (value) => [value.kind, schemas.get(value.kind as string)!.toWire(value)],
@@ -419,7 +423,7 @@ export function union<V extends Readonly<Record<string, Fields>>>(variants: V): 
       if (schema === undefined) fail(at, `one of ${[...schemas.keys()].join(", ")}`, kind);
       try {
         const fields = schema.fromWire((wire as unknown[])[1], kind as string);
-        return { kind, ...(fields as object) } as UnionOf<V>;
+        return { kind, ...fields } as UnionOf<V>;
       } catch (error) {
         throw below(at, error);
       }
@@ -427,13 +431,13 @@ export function union<V extends Readonly<Record<string, Fields>>>(variants: V): 
     write: (writer, value) => {
       writer.list(2);
       writer.text(value.kind as string);
-      byKind.get(value.kind as string)!.write(writer, value);
+      direct(places.get(value.kind as string)!).write(writer, value);
     },
     read: (reader) => {
       if (reader.list() !== 2) throw unfit;
-      return direct[reader.word(words)]!.read(reader);
+      return direct(reader.word(words)).read(reader);
     },
-    weigh: (value) => byKind.get(value.kind as string)!.weigh(value),
+    weigh: (value) => direct(places.get(value.kind as string)!).weigh(value),
   };
 }
 

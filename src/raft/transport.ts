@@ -163,7 +163,11 @@ export class Transport {
       this.#links.delete(id);
     }
     if (this.#isClosed) return;
+    const { identity, peers } = this.#options;
+    const own = peers.find(({ name }) => name === identity().name);
     for (const [id, peer] of targets) {
+      // The member whose place this node takes: it would call itself, and take that for a copy of its data.
+      if (own !== undefined && isSamePlace(peer, own)) continue;
       if (!this.#links.has(id)) this.#links.set(id, this.#makeLink(id, peer));
     }
   }

@@ -180,6 +180,7 @@ describe("The members of a running cluster", function () {
     assert.equal(after.length, 1);
     assert.notEqual(after[0]!.nodeId, before.nodeId);
     assert.equal(after[0]!.role, "voter");
+    assert.doesNotMatch(await cluster.log(place), /is a copy/);
     const other = (await members()).find(
       (member) => !member.isLeader && member.name !== name,
     )!.name;

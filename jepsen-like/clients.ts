@@ -10,6 +10,8 @@ import { build } from "esbuild";
 import type { ClientOrder } from "./client-start.ts";
 import { decodeOperation, type Timed } from "./history.ts";
 
+/** A client that goes on for longer after its time hangs. */
+const longestEndMs = 300_000;
 const places = resolve(import.meta.dirname, "../dist/fault-clients");
 
 /**
@@ -58,6 +60,8 @@ export async function runClient<Of extends Timed>(
   const child = spawn(first, words, {
     stdio: ["ignore", "pipe", "inherit"],
     env: { ...process.env, ...environment },
+    timeout: order.seconds * 1000 + longestEndMs,
+    killSignal: "SIGKILL",
   });
   const exited = once(child, "exit");
   const history: Of[] = [];

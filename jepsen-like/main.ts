@@ -54,14 +54,13 @@ async function runHere(run: PlannedRun): Promise<boolean> {
 
 /** The same in a process and a network of its own: hosts have the same names in all runs, and a checker holds up its process. */
 async function runApart(run: PlannedRun): Promise<boolean> {
-  const hasHosts = !lacks("netns");
   const [program, ...args] = [
-    ...(hasHosts ? ["sh", "scripts/in-namespaces.sh"] : []),
+    ...(lacks("netns") ? ["setpriv", "--pdeathsig", "KILL"] : ["sh", "scripts/in-namespaces.sh"]),
     ...[process.execPath, ...process.execArgv, import.meta.filename],
     ...[...argumentsOf(run), "--out", dirname(run.directory)],
   ];
   // Linux shares the processors equally among sessions, however many threads each has.
-  const child = spawn(program!, args, { stdio: "inherit", detached: hasHosts });
+  const child = spawn(program!, args, { stdio: "inherit", detached: true });
   const [status] = (await once(child, "exit")) as [number | null];
   return status === 0;
 }

@@ -1,4 +1,5 @@
 /** What a run asks the masters themselves. */
+import type { RpcClient } from "../src/rpc/client.ts";
 import { masterApi } from "../src/rpc/master-api.ts";
 import type { MasterConnection } from "../src/rpc/master-connection.ts";
 import { eventually } from "../test/lib/eventually.ts";
@@ -18,13 +19,28 @@ export async function leaderOf(masters: MasterConnection): Promise<string | unde
   return undefined;
 }
 
-/** What is wrong with the states of the masters, in lines, once they have caught up with each other. */
-export async function wrongStates(masters: MasterConnection): Promise<string[]> {
+/**
+ * What is wrong with the states of the masters, in lines, once they have caught up with each other. Copies that nothing names any more
+ * are nothing wrong: they wait for their sweep.
+ * @throws Error when they take no write, or do not catch up
+ */
+export async function wrongStates(
+  masters: MasterConnection,
+  { mayLose }: { readonly mayLose: boolean },
+): Promise<string[]> {
+  const patiently = { deadlineMs: patienceMs, idempotent: true };
+  await masters.call(masterApi.openSession, { clientName: "jepsen-last" }, patiently);
   const diverging = await divergence(masters);
+  // Workers that were away may still be telling what they have.
+  const backMs = performance.now() + patienceMs / 2;
+  const findingsOf = async (master: RpcClient) => {
+    const found = await damageIn(master, mayLose ? ["lost", "orphan"] : ["orphan"]);
+    return (performance.now() > backMs || found.every(({ check }) => check !== "lost")) && found;
+  };
   // On a busy machine a master may be given up in the middle of its answer.
   const findings = await Promise.all(
     masters.each.map((master) =>
-      eventually("a master to look through its state", () => damageIn(master), patienceMs),
+      eventually("a master to look through its state", () => findingsOf(master), patienceMs),
     ),
   );
   return [

@@ -28,6 +28,8 @@ export interface InflictedFault extends Fault {
   readonly victim: string;
   readonly beganNs: bigint;
   readonly endedNs: bigint;
+  /** Why the victim did not get to work again; no further fault followed then. */
+  readonly unhealed?: string | undefined;
 }
 
 /** For a part of a run, from 0 on, below 1000. Generators of seeds that are neighbours would begin alike. */
@@ -53,7 +55,7 @@ export function schedule(
     const longestMs = Math.min(options.longestMs?.[kind] ?? 3000, options.durationMs / 2);
     const fault: Fault = {
       kind,
-      afterMs: 800 + random.below(2000),
+      afterMs: Math.min(800 + random.below(2000), options.durationMs / 3),
       lastsMs: 500 + random.below(longestMs - 500),
     };
     elapsedMs += fault.afterMs + fault.lastsMs;
@@ -81,9 +83,13 @@ export async function inflict(
     const struck = await strikes[fault.kind]!(random);
     if (struck === undefined) continue;
     await sleep(fault.lastsMs);
-    await struck.heal();
+    const unhealed = await struck.heal().then(
+      () => undefined,
+      (error: unknown) => (error as Error).message,
+    );
     const endedNs = process.hrtime.bigint();
-    inflicted.push({ ...fault, victim: struck.victim, beganNs, endedNs });
+    inflicted.push({ ...fault, victim: struck.victim, beganNs, endedNs, unhealed });
+    if (unhealed !== undefined) break;
   }
   return inflicted;
 }

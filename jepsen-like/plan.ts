@@ -34,7 +34,7 @@ ${indent}${Object.keys(workloads).join(",")}
   --nemesis LIST       none, all, or some of these nemeses and of their faults (default: what a short run has time for):
 ${nemeses.map((name) => `${indent}${name.padEnd(11)}${kindsNamed(name)!.join(",")}`).join("\n")}
   --without LIST       and not these
-  --all                the matrix: each workload under each nemesis, and under all at once, for ${matrixSeconds} s; prints a table in
+  --all                the matrix: each workload under each nemesis that it knows, and under all, for ${matrixSeconds} s; prints a table in
 ${indent}Markdown. --workload and --nemesis name its rows and columns
   --soak HOURS         all workloads under all faults, for ${soakSeconds} s each, again and again with new seeds, until the time
 ${indent}is over or something is wrong
@@ -67,7 +67,7 @@ export function readPlan(): Plan {
   const soakHours = number("soak", 0.001, 1000);
   const isLong = isMatrix || soakHours !== undefined;
   const longSeconds = isMatrix ? matrixSeconds : soakSeconds;
-  const seconds = number("time", 5, 86_400) ?? (isLong ? longSeconds : undefined);
+  const seconds = number("time", 6, 86_400) ?? (isLong ? longSeconds : undefined);
   const [clients, rate] = [number("clients", 1, 64), number("rate", 1, 1000)];
   const firstSeed = number("seed", 0, 2 ** 32) ?? Math.floor(Math.random() * 1e6);
   const names = values.workload?.split(",") ?? (isLong ? Object.keys(workloads) : usual);
@@ -125,9 +125,14 @@ export function argumentsOf({
 }
 
 function workloadOf(name: string) {
-  if (Object.hasOwn(workloads, name)) return workloads[name]!;
-  const wanted = Object.keys(workloads).join(", ");
-  return refuse(`Cannot run workload "${name}": wanted some of ${wanted}`, usage);
+  const doing = `Cannot run workload "${name}"`;
+  const known = Object.keys(workloads);
+  if (!known.includes(name)) refuse(`${doing}: wanted some of ${known.join(", ")}`, usage);
+  const workload = workloads[name]!;
+  if (workload.needsMount && lacks("fuse")) {
+    refuse(`${doing} without FUSE: name others with --workload`, usage);
+  }
+  return workload;
 }
 
 function kindsOf(words: readonly string[]): FaultKind[] {

@@ -8,10 +8,9 @@ import { systemClock } from "../src/lib/clock.ts";
 import { silentLogger } from "../src/lib/logger.ts";
 import { type FaultKind, survivable } from "./faults/kinds.ts";
 import { linesOf, type Operation, writeLines } from "./history.ts";
-import { wrongStates } from "./masters.ts";
 import type { ClientOptions, MastersWorkload } from "./masters-workload.ts";
-import { randomOf, wordsOf } from "./nemesis.ts";
-import { longestUnavailableMs } from "./report/availability.ts";
+import { randomOf } from "./nemesis.ts";
+import { complaintsOf, verdictOf, wrongWith } from "./verdict.ts";
 import type { Verdict, Workload } from "./workload.ts";
 import { withWorld, workUnderFaults, type World } from "./world.ts";
 
@@ -27,6 +26,7 @@ export function onMasters<Input, Output>(workload: MastersWorkload<Input, Output
   const { seconds, clients = 5, faults = survivable, setup = {} } = workload;
   return {
     ...{ seconds, clients, faults, usualFaults },
+    needsMount: setup.mounted !== undefined,
     run: (options) => withWorld(options, setup, (world) => runIn(world, workload)),
   };
 }
@@ -55,37 +55,20 @@ async function runIn<Input, Output>(
     const unhealed = await complaintsOf(() => workload.lastLook(control, theirs).then(() => []));
     const history = [...theirs, ...ours];
     await writeLines(join(options.directory, "history.jsonl"), history);
-    const states = [...unhealed, ...(await complaintsOf(() => wrongStates(masters)))];
+    const mayLose = workload.faults?.includes("lose-workers") === true;
+    const wrong = [...unhealed, ...(await wrongWith(world, { mayLose }))];
     const violations = workload.judge(history);
-    const count = (kind: Op["result"]["kind"]) =>
-      history.filter(({ result }) => result.kind === kind).length;
     const isWrite = ({ input }: { readonly input: unknown }) => workload.isWrite(input as Input);
-    const unavailableMs = longestUnavailableMs({ history, isWrite });
-    return {
-      isGood: violations.length + states.length === 0,
-      summary: [
-        `${count("ok")} operations, ${count("failed")} failed, ${count("unknown")} unknown`,
-        wordsOf(faults),
-        (await workload.remark?.(control)) ?? [],
-        unavailableMs === undefined ? [] : `longest unavailability ${unavailableMs} ms`,
-        `${violations.length} violations`,
-      ]
-        .flat()
-        .join("; "),
-      details: [
-        ...violations
-          .slice(0, mostTold)
-          .flatMap((violation) => linesOf(violation).map((line) => line.slice(0, 400))),
-        ...states,
-      ],
+    return verdictOf(options, {
       shown: { history, faults, violations, isWrite },
-    };
+      details: violations
+        .slice(0, mostTold)
+        .flatMap(linesOf)
+        .map((line) => line.slice(0, 400)),
+      wrong,
+      remark: await workload.remark?.(control),
+    });
   } finally {
     await session.close();
   }
-}
-
-/** What `look` finds wrong, in lines; also that it could not look. */
-async function complaintsOf(look: () => Promise<readonly string[]>): Promise<readonly string[]> {
-  return look().catch((error: unknown) => [`it does not heal: ${(error as Error).message}`]);
 }

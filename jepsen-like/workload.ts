@@ -32,5 +32,7 @@ export interface Workload {
   /** Unless told otherwise. */
   readonly seconds: number;
   readonly clients: number;
+  /** It cannot do without FUSE. */
+  readonly needsMount: boolean;
   run(options: RunOptions): Promise<Verdict>;
 }

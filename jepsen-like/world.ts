@@ -76,7 +76,7 @@ export async function withWorld<T>(
 
 /**
  * Has each client run `program` (see client-start.ts) while faults strike. Resolves when all have ended and the last fault is healed.
- * @throws Error when a client fails, or a fault cannot be inflicted or healed
+ * @throws Error when a client fails, or a fault cannot be inflicted
  */
 export async function workUnderFaults<Of extends Timed>(
   world: World,
@@ -92,7 +92,7 @@ export async function workUnderFaults<Of extends Timed>(
         program,
         { ...options, client, configPath: cluster.configPath, mountPoint: mountPoints.get(client) },
         {
-          command: hostIn(world, name)?.command ?? [],
+          command: hostIn(world, name).command,
           environment: environmentIn(world, name, cluster.config),
           onFirst: () => {
             if (--idle === 0) begin();
@@ -158,7 +158,7 @@ async function makeWorld(
     overrides: settingsOf(options, setup, surroundings),
     startTimeoutMs: longestStartMs,
   });
-  atTheEnd(() => cluster.close());
+  atTheEnd(() => cluster.kill());
   const masters = new MasterConnection({
     masters: cluster.config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
     logger: silentLogger,

@@ -13,7 +13,8 @@ case $(id -u),,${WEIR_TEST_WITHOUT:-}, in
 esac
 if [ "${WEIR_TEST_DIST:-}" != 1 ]; then
   case ,${WEIR_TEST_WITHOUT:-}, in *,fuse,*) fuse=--no-fuse ;; *) fuse= ;; esac
-  case ,${WEIR_TEST_WITHOUT:-}, in *,s3,*) s3= ;; *) s3=--s3 ;; esac
+  # The S3 server installs itself for who needs it, but not from within namespaces.
+  case ,${WEIR_TEST_WITHOUT:-}, in *,s3,*) s3= ;; *) s3=${hosts:+--s3} ;; esac
   sh scripts/setup.sh $fuse $s3 $hosts >&2 || exit 1
   sh scripts/build.sh programs >&2 || exit 1
   export WEIR_TEST_DIST=1
@@ -40,15 +41,14 @@ if [ -n "$hosts" ]; then
   unset WEIR_TEST_S3
   export WEIR_JEPSEN_HOSTS=1
   set -- sh scripts/in-namespaces.sh "$@"
-  signal=KILL
 else
   echo "Without network namespaces, which root may make: all is on loopback behind proxies, with fewer kinds of fault" >&2
-  signal=TERM
+  set -- setpriv --pdeathsig KILL "$@"
 fi
 "$@" &
 child=$!
 interrupted=
-trap 'interrupted=yes; kill -$signal $child 2>/dev/null' INT TERM HUP
+trap 'interrupted=yes; kill -KILL $child 2>/dev/null' INT TERM HUP
 wait $child
 status=$?
 rm -f "$out/under-way"

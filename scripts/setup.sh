@@ -77,14 +77,18 @@ missing_packages() {
     command -v ceph-osd >/dev/null 2>&1 || echo ceph-osd
   fi
   if [ "$want_programs" = yes ]; then
-    for program in git rsync gcc make python3 fio; do
+    for program in git rsync make python3 fio; do
       command -v $program >/dev/null 2>&1 || echo $program
     done
+  fi
+  if [ "$want_programs" = yes ] || [ "$want_netns" = yes ]; then
+    command -v gcc >/dev/null 2>&1 || echo gcc
     [ -e /usr/include/stdio.h ] || echo libc6-dev
   fi
   if [ "$want_netns" = yes ]; then
     command -v ip >/dev/null 2>&1 || echo iproute2
     command -v nft >/dev/null 2>&1 || echo nftables
+    command -v mkfs.ext4 >/dev/null 2>&1 || echo e2fsprogs
   fi
 }
 purpose_of() {
@@ -93,7 +97,7 @@ purpose_of() {
     fuse3) echo "mounts file systems (fusermount)" ;;
     libfuse2) echo "libfuse.so.2, used by the fuse-native package" ;;
     git | rsync | gcc | make | python3 | fio | libc6-dev) echo "one of the programs that are tried on a mount" ;;
-    iproute2 | nftables) echo "makes the hosts of fault runs, and cuts them off" ;;
+    iproute2 | nftables | e2fsprogs) echo "makes the hosts and disks of fault runs, and cuts them off" ;;
     *) echo "the S3 server of tests and of --s3" ;;
   esac
 }

@@ -9,8 +9,8 @@ import { silentLogger } from "../../src/lib/logger.ts";
 import { eventually } from "../../test/lib/eventually.ts";
 import { survivable } from "../faults/kinds.ts";
 import { writeLines } from "../history.ts";
-import { wrongStates } from "../masters.ts";
-import { type InflictedFault, wordsOf } from "../nemesis.ts";
+import type { InflictedFault } from "../nemesis.ts";
+import { type Judged, verdictOf, wrongWith } from "../verdict.ts";
 import type { Verdict, Workload } from "../workload.ts";
 import { withWorld, workUnderFaults, type World } from "../world.ts";
 import { checkBytes } from "./checker.ts";
@@ -29,6 +29,7 @@ export const bytes: Workload = {
   ],
   seconds: 12,
   clients: 3,
+  needsMount: false,
   run: (options) => withWorld(options, setupFor(options.clients), runIn),
 };
 
@@ -47,7 +48,13 @@ async function runIn(world: World): Promise<Verdict> {
     const { readings, wrong } = await lookAtAll(client, stores, history);
     history.push(...readings);
     await writeLines(join(options.directory, "history.jsonl"), history);
-    return verdictOf(history, faults, [...wrong, ...(await wrongStates(world.masters))]);
+    const stuck = history.filter(({ result }) => result.kind === "stuck");
+    const mounted = history.filter(({ client }) => world.mountPoints.has(client));
+    return verdictOf(options, {
+      ...judge(history, faults),
+      wrong: [...wrong, ...(await wrongWith(world, { mayLose: false }))],
+      remark: `${mounted.length} through FUSE, ${stuck.length} stuck`,
+    });
   } finally {
     await client.close();
   }
@@ -68,34 +75,23 @@ async function mountStores({ bucket, cluster }: World, client: WeirClient): Prom
   return [local, { mount: bucketMount, read: bucket.read }];
 }
 
-function verdictOf(
+function judge(
   history: readonly BytesOperation[],
   faults: readonly InflictedFault[],
-  wrong: readonly string[],
-): Verdict {
+): Pick<Judged, "shown" | "details"> {
   const violations = checkBytes(history);
-  const count = (kind: BytesOperation["result"]["kind"]) =>
-    history.filter(({ result }) => result.kind === kind).length;
   return {
-    isGood: violations.length + wrong.length === 0,
-    summary:
-      `${count("ok")} operations, ${count("failed")} failed, ${count("unknown")} unknown, ` +
-      `${count("stuck")} stuck; ${wordsOf(faults)}; ` +
-      `${violations.length} violations`,
-    details: [
-      ...violations.slice(0, 10).flatMap(({ explanation, operation }) => {
-        const { client, input, calledNs, returnedNs } = operation;
-        const during = faults
-          .filter(({ beganNs, endedNs }) => beganNs < returnedNs && endedNs > calledNs)
-          .map(({ kind, victim }) => `${kind} (${victim})`);
-        return [
-          `${input.path}: ${explanation}`,
-          `  ${nameOf(client)}: ${JSON.stringify(input).slice(0, 300)}`,
-          `  during ${during.join(", ") || "no fault"}`,
-        ];
-      }),
-      ...wrong,
-    ],
+    details: violations.slice(0, 10).flatMap(({ explanation, operation }) => {
+      const { client, input, calledNs, returnedNs } = operation;
+      const during = faults
+        .filter(({ beganNs, endedNs }) => beganNs < returnedNs && endedNs > calledNs)
+        .map(({ kind, victim }) => `${kind} (${victim})`);
+      return [
+        `${input.path}: ${explanation}`,
+        `  ${nameOf(client)}: ${JSON.stringify(input).slice(0, 300)}`,
+        `  during ${during.join(", ") || "no fault"}`,
+      ];
+    }),
     shown: {
       ...{ history, faults },
       violations: violations.map(({ explanation, operation }) => ({

@@ -3,6 +3,7 @@ import { randomUUID } from "node:crypto";
 import { clientOf } from "../../src/ufs/s3-client.ts";
 import { s3Server } from "../../test/lib/s3-server.ts";
 import { S3Tap } from "../../test/lib/s3-tap.ts";
+import { lacks } from "../lacks.ts";
 
 export interface Bucket {
   /** What its mount needs. */
@@ -16,7 +17,9 @@ export interface Bucket {
 
 /** An empty one, whose tap listens at `address` of this process. */
 export async function makeBucket(address: string): Promise<Bucket> {
-  const [sdk, server] = await Promise.all([import("@aws-sdk/client-s3"), s3Server()]);
+  // That of a run with namespaces goes with them.
+  const starting = s3Server(lacks("netns") ? undefined : "/run");
+  const [sdk, server] = await Promise.all([import("@aws-sdk/client-s3"), starting]);
   const Bucket = `weir-${randomUUID()}`;
   const uri = `s3://${Bucket}`;
   const options = { ...server, pathStyle: "true" };

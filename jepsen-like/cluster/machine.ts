@@ -1,4 +1,4 @@
-/** What masters take for their machines: clocks that can be wrong, and disks that can be slow or write wrongly (machine.c). */
+/** What masters and workers take for their machines: clocks that can be wrong, and disks that can be slow or write wrongly (machine.c). */
 import { openSync, writeSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { join } from "node:path";

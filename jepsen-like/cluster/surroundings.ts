@@ -69,16 +69,22 @@ export async function surround(options: SurroundOptions): Promise<Surroundings> 
   await madeFor("masters' disks", () => mountFor(masters));
   await madeFor("workers' disks", () => mountFor(workers));
 
-  const machines = await madeFor("machines", () => Machine.createAll(directory, masters));
+  const machines = await madeFor("machines", () =>
+    Machine.createAll(directory, [...masters, ...workers]),
+  );
   const address = links instanceof Network ? bridgeAddress : "127.0.0.1";
   const bucket = hasBucket ? await makeBucket(address) : undefined;
   atTheEnd(() => bucket?.close());
   return { links, disks, machines: machines ?? new Map<string, Machine>(), bucket };
 }
 
-/** Where the process of that name runs; undefined: on loopback. */
-export function hostIn({ links, machines }: Surroundings, name: string): Host | undefined {
-  if (links instanceof Proxies) return undefined;
+/** Where the process of that name runs. */
+export function hostIn({ links, machines }: Surroundings, name: string): Host {
+  if (links instanceof Proxies) {
+    // No namespace takes it along when the run is killed. The mount of a client has to unmount.
+    const signal = name.startsWith("client") ? "TERM" : "KILL";
+    return { address: "127.0.0.1", command: ["setpriv", "--pdeathsig", signal] };
+  }
   const { address, command } = links.host(name);
   return { address, command: [...command, ...(machines.get(name)?.command ?? [])] };
 }

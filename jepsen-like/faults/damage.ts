@@ -1,12 +1,11 @@
 /** Flipped bits and files that are cut short, on one master or one worker. */
 import { join } from "node:path";
 import type { Random } from "../../src/lib/clock.ts";
-import { eventually } from "../../test/lib/eventually.ts";
-import type { ControlledProcess } from "../../test/lib/local-cluster.ts";
+import { exitCodeOf } from "../../src/lib/errors.ts";
 import type { Strikes } from "../nemesis.ts";
 import { damage, filesIn } from "./files.ts";
 import { joinAnew } from "./members.ts";
-import { longestStartMs, startAgain } from "./processes.ts";
+import { comesUp, kill, startAgain } from "./processes.ts";
 import { one, some, type Victims } from "./victims.ts";
 
 /** Files of a worker that one fault damages. */
@@ -14,38 +13,37 @@ const mostDamaged = 16;
 
 export function damageStrikes(victims: Victims) {
   const { masters, workers, directory } = victims.cluster;
-  /** Kills a master, damages one of its files, and starts it again. */
-  const restartDamaged = async (master: ControlledProcess, files: RegExp, random: Random) => {
-    await master.kill();
+  /** Kills a master and damages one of its files. It must end with a word on that, or else be allowed to go on. */
+  const damageMaster = async (files: RegExp, random: Random, { mayGoOn = false } = {}) => {
+    const master = one(masters, random);
+    await kill(master);
     const paths = await filesIn(join(directory, master.name), files);
     let victim: string | undefined;
     while (victim === undefined) victim = await damage(one(paths, random), random);
     master.start();
-    return victim;
+    const heal = async () => {
+      if (await comesUp(master)) {
+        if (mayGoOn) return;
+        throw new Error(`${master.name} goes on with a damaged ${victim}`);
+      }
+      const isRefusal = (await master.gone()) === exitCodeOf.Corrupt;
+      if (!isRefusal) throw new Error(`${master.name} crashes with a damaged ${victim}`);
+      await joinAnew(master, victims);
+    };
+    return { victim, heal };
   };
   return {
-    // It must not vote by such a journal, but say what is wrong, and end.
-    "damage-journal": async (random) => {
-      const master = one(masters, random);
-      const victim = await restartDamaged(master, /^journal\/.*\.wal$/, random);
-      await eventually(`a refusal of the ${victim}`, () => !master.running, longestStartMs);
-      return { victim, heal: () => joinAnew(master, victims) };
-    },
+    "damage-journal": (random) => damageMaster(/^journal\/.*\.wal$/, random),
 
     // A state without its last batches is an older one, from which the journal leads on: then it must come to equal the others.
-    "damage-state": async (random) => {
-      const master = one(masters, random);
-      const victim = await restartDamaged(master, /^state.*(\.ldb|\.log|MANIFEST-\d+)$/, random);
-      const hasDecided = async () => !master.running || /^READY/m.test(await master.log());
-      await eventually(`a start with the ${victim}, or a refusal`, hasDecided, longestStartMs);
-      return { victim, heal: async () => (master.running ? undefined : joinAnew(master, victims)) };
-    },
+    "damage-state": (random) =>
+      damageMaster(/^state.*(\.ldb|\.log|MANIFEST-\d+)$/, random, { mayGoOn: true }),
 
     // A snapshot is a file only while it comes in, so the disk damages it as it is written. The next one must do.
     "damage-snapshot": async (random) => {
       const master = one(masters, random);
       const machine = victims.machines.get(master.name)!;
-      await master.kill();
+      await kill(master);
       machine.set({ snapshotDamage: 1 + random.below(2 ** 20) });
       await joinAnew(master, victims);
       machine.set({ snapshotDamage: 0 });
@@ -61,7 +59,7 @@ export function damageStrikes(victims: Victims) {
       const paths = (await Promise.all(tiers.map((tier) => filesIn(tier, /\d\.\d/)))).flat();
       if (paths.length === 0) return undefined;
       const isDown = random.below(2) === 0;
-      if (isDown) await worker.kill();
+      if (isDown) await kill(worker);
       const chosen = some(paths, random).slice(-mostDamaged);
       for (const path of chosen) await damage(path, random);
       const heal = async () => (isDown ? startAgain(worker) : undefined);

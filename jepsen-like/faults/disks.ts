@@ -1,7 +1,7 @@
 /** Disks that are full, fail, or lose their power. */
 import type { ControlledProcess } from "../../test/lib/local-cluster.ts";
 import type { Strikes, Struck } from "../nemesis.ts";
-import { startAgain } from "./processes.ts";
+import { needRunning, startAgain } from "./processes.ts";
 import { one, some, together, type Victims } from "./victims.ts";
 
 /**
@@ -13,6 +13,7 @@ export const copyFaults = ["fail-worker-disk", "cut-worker-power", "damage-block
 export function diskStrikes({ cluster: { masters, workers }, disks }: Victims) {
   /** Every call about its disk fails, until its machine is started anew. */
   const fail = async (owner: ControlledProcess): Promise<Struck> => {
+    needRunning(owner);
     const disk = disks.get(owner.name)!;
     await disk.cutPower();
     const heal = async () => {
@@ -36,6 +37,7 @@ export function diskStrikes({ cluster: { masters, workers }, disks }: Victims) {
     "fail-worker-disk": () => fail(workers[0]!),
     "fill-disk": async (random) => {
       const master = one(masters, random);
+      needRunning(master);
       const free = await disks.get(master.name)!.fill();
       const heal = async () => {
         await free();

@@ -18,7 +18,7 @@ export async function damage(path: string, random: Random): Promise<string | und
     const written = bytes.findLastIndex((byte) => byte !== 0) + 1;
     if (written === 0) return undefined;
     if (random.below(3) === 0) {
-      await file.truncate(random.below(bytes.length));
+      await file.truncate(random.below(written));
       return `end of ${path}`;
     }
     const near = random.below(Math.ceil(written / 2));

@@ -16,17 +16,17 @@ const laneNames = ["masters", "around", "workers"] as const;
 type Row = readonly [nemesis: string, lane: (typeof laneNames)[number], needs?: Means];
 
 const table = {
-  "cut-leader": ["partition", "masters"],
-  "cut-one": ["partition", "masters"],
-  "cut-minority": ["partition", "masters"],
-  "cut-majority": ["partition", "masters"],
-  "cut-ring": ["partition", "masters"],
-  "cut-bridge": ["partition", "masters"],
-  "cut-one-way": ["partition", "masters", "hosts"],
+  "cut-leader": ["partition", "around"],
+  "cut-one": ["partition", "around"],
+  "cut-minority": ["partition", "around"],
+  "cut-majority": ["partition", "around"],
+  "cut-ring": ["partition", "around"],
+  "cut-bridge": ["partition", "around"],
+  "cut-one-way": ["partition", "around", "hosts"],
   "isolate-worker": ["partition", "workers", "hosts"],
-  "lose-packets": ["partition", "masters", "shaping"],
-  "delay-packets": ["partition", "masters", "shaping"],
-  "slow-links": ["partition", "masters", "shaping"],
+  "lose-packets": ["partition", "around", "shaping"],
+  "delay-packets": ["partition", "around", "shaping"],
+  "slow-links": ["partition", "around", "shaping"],
 
   "kill-leader": ["kill", "masters"],
   "kill-follower": ["kill", "masters"],
@@ -105,7 +105,7 @@ export function needOf(kind: FaultKind): Need | undefined {
 
 /** Of those that last longer than others where a run has time for it: processes stay stopped for up to a minute. */
 export function longestMs(durationMs: number): Partial<Record<FaultKind, number>> {
-  const stopped = Math.min(60_000, Math.max(3000, durationMs / 6));
+  const stopped = Math.min(60_000, Math.max(3000, durationMs / 4));
   const away = 10_000;
   return {
     "pause-leader": stopped,

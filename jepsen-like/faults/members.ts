@@ -6,7 +6,7 @@ import { eventually } from "../../test/lib/eventually.ts";
 import type { ControlledProcess } from "../../test/lib/local-cluster.ts";
 import type { Strikes, Struck } from "../nemesis.ts";
 import { wipe } from "./files.ts";
-import { longestStartMs } from "./processes.ts";
+import { kill, longestStartMs } from "./processes.ts";
 import { one, type Victims } from "./victims.ts";
 
 const answerMs = 5000;
@@ -15,7 +15,7 @@ export function memberStrikes(victims: Victims) {
   return {
     "replace-master": async (random) => {
       const master = one(victims.cluster.masters, random);
-      await master.kill();
+      await kill(master);
       return { victim: master.name, heal: () => joinAnew(master, victims) };
     },
     "move-lead": () => handOver(victims.masters),

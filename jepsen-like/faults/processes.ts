@@ -1,5 +1,6 @@
 /** Harm to processes: they are killed or stopped, and come back with what their disks have. */
 import { join } from "node:path";
+import { eventually } from "../../test/lib/eventually.ts";
 import type { ControlledProcess } from "../../test/lib/local-cluster.ts";
 import { leaderOf } from "../masters.ts";
 import type { Strikes, Struck } from "../nemesis.ts";
@@ -49,6 +50,7 @@ export function processStrikes(victims: Victims) {
     // One after the other, each told to end, as for a new version.
     "restart-masters": async () => {
       for (const master of masters) {
+        needRunning(master);
         await master.stop();
         await startAgain(master);
       }
@@ -57,14 +59,30 @@ export function processStrikes(victims: Victims) {
   } satisfies Strikes;
 }
 
-/** Resolves when it is ready. */
+/** Resolves when it is ready. @throws Error with its last words, when it ends instead */
 export async function startAgain(ended: ControlledProcess): Promise<void> {
   ended.start();
-  await ended.ready(longestStartMs);
+  if (await comesUp(ended)) return;
+  throw new Error(
+    `${ended.name} does not start: ${(await ended.log()).trim().split("\n").at(-1)!}`,
+  );
+}
+
+/** Whether a process that was started gets ready, or ends. @throws Error when it does neither */
+export async function comesUp(started: ControlledProcess): Promise<boolean> {
+  const hasDecided = async () => !started.running || /^READY /m.test(await started.log());
+  await eventually(`${started.name} to be ready`, hasDecided, longestStartMs);
+  return started.running;
+}
+
+/** @throws Error where it has crashed: the new start after a fault would hide that */
+export function needRunning({ name, running }: ControlledProcess): void {
+  if (!running) throw new Error(`${name} has ended by itself`);
 }
 
 /** kill -9, and a new start. */
-async function kill(victim: ControlledProcess): Promise<Struck> {
+export async function kill(victim: ControlledProcess): Promise<Struck> {
+  needRunning(victim);
   await victim.kill();
   return { victim: victim.name, heal: () => startAgain(victim) };
 }

@@ -37,6 +37,15 @@ export const plantedBugs: readonly PlantedBug[] = [
   },
   {
     bug: {
+      name: "sends heartbeats that are blind to what a follower has missed in a partition",
+      file: "src/raft/replication.ts",
+      find: '{ kind: "heartbeat", commit, readToken',
+      replace: '{ kind: "heartbeat", commit: state.commitIndex, readToken',
+    },
+    ...{ workload: "creates", nemesis: "cut-leader" },
+  },
+  {
+    bug: {
       name: "replaces a file that it was told not to",
       file: "src/master/state/namespace-commands.ts",
       find: "if (targetEdge !== undefined && command.noReplace) {",

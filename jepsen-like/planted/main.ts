@@ -84,15 +84,18 @@ async function search({ bug, workload, nemesis }: PlantedBug) {
       seconds += time;
       const { status, output } = await run([
         ...["scripts/jepsen.sh", "--workload", workload, "--nemesis", nemesis],
-        ...["--time", String(time), "--seed", String(seed + i)],
+        ...["--time", String(time), "--seed", String(seed + i), "--out", join(place, "runs")],
       ]);
       if (status === 0) continue;
       const lines = output.split("\n");
       const verdict = lines.findIndex((line) => line.startsWith("✗ "));
       if (verdict < 0) throw new Error(`Cannot judge "${bug.name}": ${output.slice(-toldBytes)}`);
-      // What is wrong stands in lines of its own, but for a run that came to no end.
-      const isIn = lines[verdict + 1]!.startsWith("  again:") ? verdict : verdict + 1;
-      return { seconds, by: lines[isIn]!.replace(/^✗ \w+: /u, "").trim() };
+      // A cluster that does not start, or a fault that cannot be made, shows nothing of a bug.
+      if (!/ \d+ violations; /.test(lines[verdict]!)) {
+        process.stderr.write(`${lines[verdict]!}\n`);
+        continue;
+      }
+      return { seconds, by: lines[verdict + 1]!.trim() };
     }
     return undefined;
   } finally {

@@ -13,18 +13,17 @@ const head = [
   ...["unavailable p50 / p99 / longest, ms", "violations"],
 ];
 
-/** A row for each run; times are those of the worst kind of fault in it. */
+/** A row for each run. */
 export function tableOf(rows: readonly Row[]): string {
   const lines = rows.map(({ workload, nemesis, summary }) => {
     if (summary === undefined) return [workload, nemesis, "–", "–", "–", "–", "no end"];
-    const { operations, faults, violations, unavailability, isGood } = summary;
-    const worst = unavailability.toSorted((a, b) => b.longestMs - a.longestMs)[0];
+    const { operations, faults, violations, pooled, isGood } = summary;
     const count = (value = 0) => value.toLocaleString("en");
     return [
       ...[workload, nemesis, count(operations["ok"]), count(operations["unknown"]), count(faults)],
-      worst === undefined
+      pooled === undefined
         ? "–"
-        : [worst.p50Ms, worst.p99Ms, worst.longestMs].map(count).join(" / "),
+        : [pooled.p50Ms, pooled.p99Ms, pooled.longestMs].map(count).join(" / "),
       // A run may fail by what is left behind, too.
       isGood || violations > 0 ? count(violations) : "state",
     ];

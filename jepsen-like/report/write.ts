@@ -11,11 +11,13 @@ export interface Summary {
   readonly workload: string;
   readonly seed: number;
   readonly isGood: boolean;
-  /** Operations by what came of them: ok, failed, unknown. */
+  /** Operations of the clients by what came of them: ok, failed, unknown. */
   readonly operations: Readonly<Record<string, number>>;
   readonly faults: number;
   readonly violations: number;
   readonly unavailability: readonly Unavailability[];
+  /** The same over the faults of all kinds. */
+  readonly pooled: Unavailability | undefined;
 }
 
 /** `timeline.html`, `latency.svg`, `rate.svg` and `summary.json`; answers the last. */
@@ -24,7 +26,7 @@ export async function writeReport<Of extends ShownOperation>(
   run: Run<Of>,
 ): Promise<Summary> {
   const operations: Record<string, number> = { ok: 0, failed: 0, unknown: 0 };
-  for (const { result } of run.history) {
+  for (const { result } of run.history.filter(({ client }) => client >= 0)) {
     operations[result.kind] = (operations[result.kind] ?? 0) + 1;
   }
   const { workload, seed, isGood, faults, violations } = run;
@@ -32,6 +34,10 @@ export async function writeReport<Of extends ShownOperation>(
     ...{ workload, seed, isGood, operations },
     ...{ faults: faults.length, violations: violations.length },
     unavailability: unavailabilityOf(run),
+    pooled: unavailabilityOf({
+      ...run,
+      faults: faults.map((each) => ({ ...each, kind: "all" })),
+    })[0],
   };
   const files = {
     "timeline.html": timelinePage(run),

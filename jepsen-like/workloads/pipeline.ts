@@ -16,7 +16,7 @@ import { run } from "../cluster/command.ts";
 import { type ClientOptions, type MastersWorkload, perform } from "../masters-workload.ts";
 
 /** `wanted`: the SHA-256 of the file on the local disk, in hex; so is the output. */
-interface Input {
+export interface Input {
   readonly kind: "read";
   readonly name: string;
   readonly wanted: string;

@@ -8,12 +8,15 @@ import { masterApi } from "../../src/rpc/master-api.ts";
 import { MasterConnection } from "../../src/rpc/master-connection.ts";
 
 /** What does not fit together in the state of a master. Faults may well lose bytes, and leave copies: that is no damage. */
-export async function damageIn(master: RpcClient): Promise<Finding[]> {
+export async function damageIn(
+  master: RpcClient,
+  tolerated: readonly Finding["check"][] = ["lost", "orphan"],
+): Promise<Finding[]> {
   const { signal } = new AbortController();
   const request = { rowsPerSecond: 0, limit: 1000 };
   for await (const item of master.stream(masterApi.fsck, request, { signal })) {
     if (item.kind !== "end") continue;
-    return item.findings.filter(({ check }) => check !== "lost" && check !== "orphan");
+    return item.findings.filter(({ check }) => !tolerated.includes(check));
   }
   throw new Error("the check of a master ended before its end");
 }

@@ -166,9 +166,13 @@ export class LocalCluster {
     const damage = await damageAtTheEnd(
       running.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
     );
-    const all = [...this.workers, ...this.masters, this.nats];
-    await Promise.all(all.map((each) => each.kill()));
+    await this.kill();
     assert.deepEqual(damage, []);
+  }
+
+  /** The same without a look. */
+  async kill(): Promise<void> {
+    await Promise.all([...this.workers, ...this.masters, this.nats].map((each) => each.kill()));
   }
 }
 

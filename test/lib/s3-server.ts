@@ -19,17 +19,17 @@ const script = join(import.meta.dirname, "../../scripts/s3-server.sh");
 let started: Promise<S3Server> | undefined;
 
 /** Rejects with what is missing and how to get it. A first start may install packages: allow some minutes. */
-export function s3Server(): Promise<S3Server> {
-  started ??= start();
+export function s3Server(below = tmpdir()): Promise<S3Server> {
+  started ??= start(below);
   return started;
 }
 
-async function start(): Promise<S3Server> {
+async function start(below: string): Promise<S3Server> {
   const running = process.env["WEIR_TEST_S3"];
   if (running !== undefined && running !== "") {
     return { endpoint: running, accessKey: "weir-test-key", secretKey: "weir-test-secret" };
   }
-  const directory = mkdtempSync(join(tmpdir(), "weir-s3-"));
+  const directory = mkdtempSync(join(below, "weir-s3-"));
   process.once("exit", () => {
     execFileSync(script, ["stop", directory], { stdio: "ignore" });
     rmSync(directory, { recursive: true, force: true });

@@ -14,7 +14,7 @@ import type { DiskLimits } from "../../src/lib/disk-calls.ts";
 import { openTiers } from "../../src/worker/tiers.ts";
 
 export const blockSizeBytes = 1024 * 1024;
-export const never = new AbortController().signal;
+export const never: AbortSignal = new AbortController().signal;
 
 export function containerOf(inode: number, writeId = 100): ContainerId {
   return { inode: inode as InodeId, writeId: writeId as WriteId };

@@ -91,6 +91,7 @@ describe("the report of a fault run", () => {
     const summary = {
       ...{ workload: "bank", seed: 1, isGood: true, operations, faults: 2, violations: 0 },
       unavailability,
+      pooled: { kind: "all", faults: 2, p50Ms: 100, p99Ms: 1300, longestMs: 1300 },
     };
     const [, , row] = tableOf([{ workload: "bank", nemesis: "kill", summary }]).split("\n");
     assert.equal(row, "| bank | kill | 12,000 | 4 | 2 | 100 / 1,300 / 1,300 | 0 |");

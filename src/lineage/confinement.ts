@@ -56,11 +56,7 @@ export function needPermitted(
   { programs, view }: Confinement,
   environment: JobStart["environment"] = {},
 ): void {
-  const fits = (pattern: string) => {
-    const isOne = compileGlob(pattern.slice(1), { isOfPaths: true });
-    return isOne(path.slice(1)) || isOne(realPath.slice(1));
-  };
-  if (programs?.some(fits) === false) {
+  if (programs !== undefined && !isListed(path, programs) && !isListed(realPath, programs)) {
     throw new WeirError(
       "NotPermitted",
       `Cannot run "${path}": jobs of this worker may run ${programs.join(", ")} alone (worker.jobPrograms)`,
@@ -80,6 +76,11 @@ export function needPermitted(
       `Cannot run "${path}": jobs of this worker do not see "${realPath}", wanted its directory in worker.jobPaths`,
     );
   }
+}
+
+/** Whether an absolute path fits one of the patterns of `programs`. */
+export function isListed(path: string, programs: readonly string[]): boolean {
+  return programs.some((each) => compileGlob(each.slice(1), { isOfPaths: true })(path.slice(1)));
 }
 
 /** Where the worker looks for what it takes to confine a job. */
@@ -181,11 +182,20 @@ trap - EXIT
 chroot "$new" "$@" || exit $?
 `;
 
-function exportsOf(variables: readonly (readonly [name: string, value: string])[]): string {
+/** One word of a shell, in which nothing has a meaning. */
+export function quoted(text: string): string {
+  return `'${text.replaceAll("'", "'\\''")}'`;
+}
+
+/**
+ * Lines of a shell that set the variables.
+ * @throws WeirError `InvalidArgument` for a name that no shell can set
+ */
+export function exportsOf(variables: readonly (readonly [name: string, value: string])[]): string {
   return variables
     .map(([name, value]) => {
       if (/^[A-Za-z_][A-Za-z0-9_]*$/.test(name)) {
-        return `export ${name}='${value.replaceAll("'", "'\\''")}'`;
+        return `export ${name}=${quoted(value)}`;
       }
       throw new WeirError(
         "InvalidArgument",

@@ -4,26 +4,31 @@ import { isAbsolute, join, resolve } from "node:path";
 import { WeirError } from "../lib/errors.ts";
 import type { FoundProgram } from "./confinement.ts";
 
+export interface ProgramSearch {
+  /** Where the job starts. */
+  readonly directory: string;
+  readonly searchPath: string;
+}
+
+/** Where it may be, in the order in which it is looked for, as absolute paths without `..`. */
+export function placesOf(program: string, { directory, searchPath }: ProgramSearch): string[] {
+  if (program.includes("/")) return [resolve(directory, program)];
+  return searchPath
+    .split(":")
+    .filter(isAbsolute)
+    .map((each) => join(each, program));
+}
+
 /** @throws WeirError `JobFailed` when there is none, or it may not be executed */
-export async function findProgram(
-  program: string,
-  { directory, searchPath }: { readonly directory: string; readonly searchPath: string },
-): Promise<FoundProgram> {
-  const isPath = program.includes("/");
-  const places = isPath
-    ? [resolve(directory, program)]
-    : searchPath
-        .split(":")
-        .filter(isAbsolute)
-        .map((each) => join(each, program));
+export async function findProgram(program: string, search: ProgramSearch): Promise<FoundProgram> {
   let isThere = false;
-  for (const path of places) {
+  for (const path of placesOf(program, search)) {
     const found = await stat(path).catch(() => undefined);
     if (found?.isFile() !== true) continue;
     isThere = true;
     if ((found.mode & 0o111) !== 0) return { path, realPath: await realpath(path) };
   }
-  const where = isPath ? "" : ` in PATH "${searchPath}"`;
+  const where = program.includes("/") ? "" : ` in PATH "${search.searchPath}"`;
   const why = isThere
     ? "it may not be executed"
     : `there is no such program on this worker${where}`;

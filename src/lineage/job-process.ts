@@ -11,7 +11,7 @@ import { constants } from "node:os";
 /** Status for a job that took too long, as of timeout(1). */
 export const timedOutExitCode = 124;
 /** The longest delay that setTimeout takes. */
-const maxTimerMs = 2 ** 31 - 1;
+export const maxTimerMs = 2 ** 31 - 1;
 /** How long it is waited for the end of standard error, which a process that left the group may hold for ever. */
 const stderrWaitMs = 500;
 
@@ -82,7 +82,7 @@ export function runProcess(
       const finish = () => {
         settle(() => {
           stderr.destroy();
-          if (timedOut) tail.add(Buffer.from(`\nEnded after ${timeoutMs} ms, its timeout\n`));
+          if (timedOut) tail.add(Buffer.from(timeoutNote(timeoutMs)));
           resolve({ exitCode: statusOf(code, signalName, timedOut), stderrTail: tail.text() });
         });
       };
@@ -97,6 +97,11 @@ export function runProcess(
     });
     if (signal.aborted) end();
   });
+}
+
+/** What is put behind the standard error of a job that took too long. */
+export function timeoutNote(timeoutMs: number): string {
+  return `\nEnded after ${timeoutMs} ms, its timeout\n`;
 }
 
 function statusOf(

@@ -5,7 +5,8 @@ import { readFile, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
 import { confined, type Confinement } from "../../src/lineage/confinement.ts";
-import { LocalRunner, ownPaths } from "../../src/lineage/local-runner.ts";
+import { ownPaths } from "../../src/lineage/attempt-steps.ts";
+import { LocalRunner } from "../../src/lineage/local-runner.ts";
 import type { JobOutcome } from "../../src/lineage/runner.ts";
 import { AttemptDirectory, type AttemptOptions, testRunner } from "../contract/runner.ts";
 

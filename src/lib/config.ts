@@ -8,6 +8,7 @@
  */
 import { parse as parseYaml } from "yaml";
 import * as z from "zod";
+import { engineSchema } from "./engine-config.ts";
 import { WeirError } from "./errors.ts";
 import { compileGlob } from "./glob.ts";
 
@@ -194,6 +195,8 @@ const schema = z
           .optional(),
         /** The cgroup (version 2) below which jobs with limits are held to them; made where root may do that. */
         jobCgroup: z.string().startsWith("/").default("/sys/fs/cgroup/weir"),
+        /** What runs the jobs, on nodes that share `scratchDir` with the worker. Default: the worker itself. */
+        engine: engineSchema.optional(),
       })
       .prefault({}),
     client: z
@@ -316,6 +319,13 @@ const schema = z
         `wanted at most worker.eviction.highWatermark (${String(highWatermark)})`,
       );
     }
+    if (worker.engine !== undefined && worker.jobUser !== undefined && !worker.jobNetwork) {
+      complain(
+        ["worker", "jobNetwork"],
+        false,
+        "wanted true with worker.engine: the engine decides what its jobs reach and see, whatever this and worker.jobPaths say",
+      );
+    }
     const { squash, superusers, supergroup } = security;
     if (squash === "root" && superusers.every((uid) => uid === 0) && supergroup === undefined) {
       complain(
@@ -436,6 +446,7 @@ function variablesOf(value: object, path: readonly string[]): Map<string, readon
     found.set("WEIR_NATS_KEY_FILE", ["nats", "keyFile"]);
     found.set("WEIR_WORKER_JOB_USER", ["worker", "jobUser"]);
     found.set("WEIR_WORKER_JOB_PROGRAMS", ["worker", "jobPrograms"]);
+    found.set("WEIR_WORKER_ENGINE", ["worker", "engine"]);
     found.set("WEIR_SECURITY_SUPERGROUP", ["security", "supergroup"]);
     found.set("WEIR_FUSE_UID", ["fuse", "uid"]);
     found.set("WEIR_FUSE_GID", ["fuse", "gid"]);

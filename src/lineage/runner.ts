@@ -45,4 +45,6 @@ export interface JobRunner {
    * `NotPermitted` for a program that jobs may not name here, `NotSupported` for limits that nothing would hold it to
    */
   run(attempt: JobAttempt): Promise<JobOutcome>;
+  /** Lets go of what it keeps between runs. */
+  close?(): Promise<void>;
 }

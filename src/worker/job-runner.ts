@@ -15,14 +15,16 @@ import { JobGroups } from "../lineage/job-groups.ts";
 import { runProcess } from "../lineage/job-process.ts";
 import { LocalRunner } from "../lineage/local-runner.ts";
 import { removeTrees } from "../lineage/remove-trees.ts";
+import type { JobRunner } from "../lineage/runner.ts";
+import { openEngine } from "./job-engine.ts";
 
 type JobSettings = Pick<
   Config["worker"],
-  "jobs" | "jobUser" | "jobPaths" | "jobNetwork" | "jobPrograms" | "jobCgroup"
+  "jobs" | "jobUser" | "jobPaths" | "jobNetwork" | "jobPrograms" | "jobCgroup" | "engine"
 >;
 
 export interface OwnRunner {
-  readonly runner: LocalRunner;
+  readonly runner: JobRunner;
   /** Whom the files of a job belong to, if not to the worker. */
   readonly user: JobUser | undefined;
   readonly limitsJobs: boolean;
@@ -42,6 +44,11 @@ export async function openRunner(
 ): Promise<OwnRunner> {
   const { jobUser, jobPrograms: programs, jobCgroup } = settings;
   if (!settings.jobs) return { runner: new LocalRunner(), user: undefined, limitsJobs: false };
+  if (settings.engine !== undefined) {
+    const user = jobUser === undefined ? undefined : await userOf(jobUser);
+    if (user !== undefined) await makeScratch(scratchDir);
+    return { ...(await openEngine(settings.engine, { scratchDir, user, programs, logger })), user };
+  }
   const groups = await JobGroups.open(jobCgroup, basename(scratchDir));
   const limitsJobs = groups.isAble;
   if (jobUser === undefined) {

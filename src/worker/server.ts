@@ -101,11 +101,12 @@ export async function startWorker(
   await removeTrees(scratchDir);
 
   let rpc: RpcServer;
-  let ownRunner: OwnRunner;
+  let ownRunner: OwnRunner | undefined;
   try {
     ownRunner = await openRunner(own, scratchDir, logger);
     rpc = await RpcServer.listen({ host: own.host, port: own.port, logger });
   } catch (error) {
+    await ownRunner?.runner.close?.();
     await store.close();
     throw error;
   }
@@ -265,6 +266,7 @@ export async function startWorker(
       masters.close();
       await mounts.close();
       await store.close();
+      await runner.close?.();
       await removeTrees(scratchDir);
     },
   };

@@ -1,0 +1,55 @@
+/** Dask: a job is a task that starts a process. Dask cannot end a task that runs; the lease of the job does that. */
+import { WeirError } from "../../lib/errors.ts";
+import { hasLimits } from "../job-groups.ts";
+import { DaskClient, type DaskSettings } from "./dask-client.ts";
+import type { Engine, EngineJob, EngineOwner, EngineState } from "./engine.ts";
+
+export class Dask implements Engine {
+  readonly title = "Dask";
+  readonly #settings: DaskSettings;
+  readonly #owner: EngineOwner;
+  /** One for all jobs, for it takes a second to start. Its tasks go with it. */
+  #client: DaskClient | undefined;
+
+  constructor(settings: DaskSettings, owner: EngineOwner) {
+    this.#settings = settings;
+    this.#owner = owner;
+  }
+
+  async open(): Promise<{ limitsJobs: boolean }> {
+    await this.#connected().call("ping");
+    return { limitsJobs: false };
+  }
+
+  async submit({ name, command, limits }: EngineJob): Promise<void> {
+    if (hasLimits(limits)) {
+      throw new WeirError(
+        "NotSupported",
+        "Cannot hold the job to its limits on Dask: it has none for a single task; wanted a worker with another engine or with none (worker.engine), or a job without limits",
+      );
+    }
+    const { uid, gid } = this.#owner.user;
+    await this.#connected().call("submit", name, command, uid, gid);
+  }
+
+  async stateOf(name: string): Promise<EngineState> {
+    const state = (await this.#client?.call("state", name)) as EngineState | null | undefined;
+    return state ?? { kind: "lost", detail: "the connection to its scheduler broke" };
+  }
+
+  async remove(name: string): Promise<void> {
+    await this.#client?.call("remove", name);
+  }
+
+  async close(): Promise<void> {
+    await this.#client?.close();
+  }
+
+  #connected(): DaskClient {
+    if (this.#client === undefined) {
+      this.#client = new DaskClient(this.#settings);
+      void this.#client.ended.then(() => (this.#client = undefined));
+    }
+    return this.#client;
+  }
+}

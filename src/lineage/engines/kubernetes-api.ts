@@ -1,0 +1,104 @@
+/**
+ * Requests to the API server of Kubernetes, within one namespace, over TLS and with a bearer token.
+ *
+ * Source: "Accessing the Kubernetes API from a Pod" and "Kubernetes API Concepts" of its documentation.
+ */
+import { readFile } from "node:fs/promises";
+import type { IncomingMessage } from "node:http";
+import { request } from "node:https";
+import { isIPv6 } from "node:net";
+import { join } from "node:path";
+import { text } from "node:stream/consumers";
+import type { TLSSocket } from "node:tls";
+import type { EngineConfig } from "../../lib/engine-config.ts";
+import { type ErrorCode, WeirError } from "../../lib/errors.ts";
+import { answerMs } from "./engine.ts";
+
+export type ApiSettings = Pick<EngineConfig<"kubernetes">, "server" | "namespace" | "accountDir">;
+
+export interface ApiCall {
+  readonly method: "GET" | "POST" | "DELETE";
+  readonly resource: keyof typeof groups;
+  readonly query?: Readonly<Record<string, string>>;
+  readonly body?: object;
+}
+
+const groups = { jobs: "apis/batch/v1", pods: "api/v1" } as const;
+
+/** By the status of an answer that no waiting changes. */
+const cures: Readonly<Record<number, string>> = {
+  400: "settings that make a valid Job",
+  401: "a valid token in worker.engine.accountDir",
+  403: "an account that may create, list and deletecollection jobs, and list pods, within its quota",
+  404: "a worker.engine.namespace that exists",
+  422: "settings that make a valid Job",
+};
+
+/**
+ * The body of the answer.
+ * @throws WeirError `ConfigInvalid`, with the cure, for what is refused, and for a server that is not the right one; else `Unavailable`
+ */
+export async function callApi(
+  settings: ApiSettings,
+  { method, resource, query, body }: ApiCall,
+): Promise<unknown> {
+  const server = (settings.server ?? serverOfPod()).replace(/\/$/, "");
+  const namespace = settings.namespace ?? (await accountFile(settings, "namespace"));
+  const url = new URL(`${server}/${groups[resource]}/namespaces/${namespace}/${resource}`);
+  url.search = new URLSearchParams(query).toString();
+  // Read each time: the kubelet replaces the token before it runs out.
+  const authorization = `Bearer ${await accountFile(settings, "token")}`;
+  const sent = request(url, {
+    method,
+    ca: await accountFile(settings, "ca.crt"),
+    headers: { authorization, accept: "application/json", "content-type": "application/json" },
+    signal: AbortSignal.timeout(answerMs),
+  });
+  const failure = (code: ErrorCode, why: string, cause?: unknown) =>
+    new WeirError(code, `Cannot use Kubernetes at "${server}" (worker.engine): ${why}`, { cause });
+  let status: number;
+  let answer: { readonly message?: string };
+  try {
+    const response = await new Promise<IncomingMessage>((resolve, reject) => {
+      sent.on("response", resolve).on("error", reject).end(JSON.stringify(body));
+    });
+    status = response.statusCode!;
+    answer = JSON.parse(await text(response)) as typeof answer;
+  } catch (cause) {
+    const { message } = cause as Error;
+    if (!(sent.socket as TLSSocket | null)?.authorizationError)
+      throw failure("Unavailable", message, cause);
+    throw failure(
+      "ConfigInvalid",
+      `${message}; wanted its ca.crt in worker.engine.accountDir`,
+      cause,
+    );
+  }
+  if (status < 300) return answer;
+  const said = answer.message ?? `status ${status}`;
+  const cure = cures[status];
+  throw cure === undefined
+    ? failure("Unavailable", said)
+    : failure("ConfigInvalid", `${said}; wanted ${cure}`);
+}
+
+function serverOfPod(): string {
+  const { KUBERNETES_SERVICE_HOST: host, KUBERNETES_SERVICE_PORT: port = "443" } = process.env;
+  if (host !== undefined) return `https://${isIPv6(host) ? `[${host}]` : host}:${port}`;
+  throw new WeirError(
+    "ConfigInvalid",
+    "Cannot find Kubernetes: this worker runs in no pod; wanted the address of its API in worker.engine.server",
+  );
+}
+
+async function accountFile({ accountDir }: ApiSettings, name: string): Promise<string> {
+  try {
+    return (await readFile(join(accountDir, name), "utf8")).trim();
+  } catch (cause) {
+    throw new WeirError(
+      "ConfigInvalid",
+      `Cannot use "worker.engine.accountDir" "${accountDir}": "${name}" cannot be read there; wanted the token, ca.crt and namespace of a service account`,
+      { cause },
+    );
+  }
+}

@@ -2,18 +2,20 @@
 # Makes sure that what Weir runs on is there, and installs what it may: npm packages from the lock file, Debian
 # packages with apt-get. What it cannot install it names, each with its command, and exits 1. Quiet when all is there.
 #
-#   setup.sh [--no-fuse] [--s3] [--programs] [--netns]
+#   setup.sh [--no-fuse] [--s3] [--programs] [--netns] [--slurm] [--dask]
 #     --no-fuse: nothing for the mount;  --s3: also what the S3 server needs;  --programs: also those that are tried on a mount
-#     --netns: also what makes hosts of network namespaces, and cuts them off
+#     --netns: also what makes hosts of network namespaces, and cuts them off;  --slurm, --dask: also that engine of jobs
 set -u
 cd "$(dirname "$0")/.." || exit 1
-want_fuse=yes want_s3=no want_programs=no want_netns=no
+want_fuse=yes want_s3=no want_programs=no want_netns=no want_slurm=no want_dask=no
 for argument in "$@"; do
   case $argument in
     --no-fuse) want_fuse=no ;;
     --s3) want_s3=yes ;;
     --programs) want_programs=yes ;;
     --netns) want_netns=yes ;;
+    --slurm) want_slurm=yes ;;
+    --dask) want_dask=yes ;;
   esac
 done
 PATH=$PATH:/usr/sbin:/sbin
@@ -90,6 +92,14 @@ missing_packages() {
     command -v nft >/dev/null 2>&1 || echo nftables
     command -v mkfs.ext4 >/dev/null 2>&1 || echo e2fsprogs
   fi
+  if [ "$want_slurm" = yes ]; then
+    command -v munged >/dev/null 2>&1 || echo munge
+    command -v slurmctld >/dev/null 2>&1 || echo slurmctld
+    command -v slurmd >/dev/null 2>&1 || echo slurmd
+  fi
+  if [ "$want_dask" = yes ]; then
+    [ -d /usr/lib/python3/dist-packages/distributed ] || echo python3-distributed
+  fi
 }
 purpose_of() {
   case $1 in
@@ -98,6 +108,7 @@ purpose_of() {
     libfuse2) echo "libfuse.so.2, used by the fuse-native package" ;;
     git | rsync | gcc | make | python3 | fio | libc6-dev) echo "one of the programs that are tried on a mount" ;;
     iproute2 | nftables | e2fsprogs) echo "makes the hosts and disks of fault runs, and cuts them off" ;;
+    munge | slurmctld | slurmd | python3-distributed) echo "of an engine on which tests run jobs" ;;
     *) echo "the S3 server of tests and of --s3" ;;
   esac
 }
@@ -116,10 +127,12 @@ if [ -n "$missing" ]; then
     echo "Installing Debian packages:" $missing "…"
     log=$(mktemp) || exit 1
     install() {
-      $as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$1" >>"$log" 2>&1
+      $as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >>"$log" 2>&1
     }
     updated=no
-    for package in $missing; do
+    # Each call of apt-get costs seconds: one by one only what did not come with the others.
+    install $missing
+    for package in $(missing_packages); do
       alternative=$package
       [ "$package" = libfuse2 ] && alternative=libfuse2t64 # its name since the 64-bit time transition
       install "$package" || install "$alternative" && continue
@@ -129,11 +142,13 @@ if [ -n "$missing" ]; then
         install "$package" || install "$alternative"
       fi
     done
-    # The package starts its own server on port 4222, which Weir does not use and which would stand in its way.
-    case " $(echo $missing) " in
-      *" nats-server "*)
-        if [ -d /run/systemd/system ]; then $as_root systemctl disable --now nats-server >/dev/null 2>&1; fi ;;
-    esac
+    # These packages start servers of their own, which Weir does not use; the one on port 4222 would stand in its way.
+    for package in $missing; do
+      case $package in
+        nats-server | munge | slurmctld | slurmd)
+          if [ -d /run/systemd/system ]; then $as_root systemctl disable --now "$package" >/dev/null 2>&1; fi ;;
+      esac
+    done
     missing=$(missing_packages)
     [ -z "$missing" ] || tail -n 10 "$log" >&2
     rm -f "$log"

@@ -11,6 +11,8 @@ case $without in *,fuse,*) options="$options --no-fuse" ;; esac
 case $without in *,s3,*) ;; *) options="$options --s3" ;; esac
 case $without in *,fuse,* | *,programs,*) ;; *) options="$options --programs" ;; esac
 case $(id -u),$without in 0,*,netns,*) ;; 0,*) options="$options --netns" ;; esac
+case $without in *,slurm,*) ;; *) options="$options --slurm" ;; esac
+case $without in *,dask,*) ;; *) options="$options --dask" ;; esac
 sh scripts/setup.sh $options || exit 1
 sh scripts/build.sh programs || exit 1
 # What was just built starts faster than the sources.

@@ -5,7 +5,7 @@
 import { spawnSync } from "node:child_process";
 import { accessSync, constants, existsSync, readFileSync } from "node:fs";
 
-export const needs = ["root", "fuse", "programs", "s3", "netns"] as const;
+export const needs = ["root", "fuse", "programs", "s3", "netns", "slurm", "dask"] as const;
 export type Need = (typeof needs)[number];
 
 export interface UnmetNeed {
@@ -83,6 +83,14 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
     spawnSync("unshare", ["--net", "true"], { stdio: "ignore" }).status === 0
       ? undefined
       : { problem: "network namespaces may not be made", cure: "sudo npm test" },
+  slurm: () => withPackages(["slurmctld", "slurmd"]),
+  dask: () =>
+    existsSync("/usr/lib/python3/dist-packages/distributed")
+      ? undefined
+      : {
+          problem: "/usr/bin/python3 has no Dask",
+          cure: "sudo apt-get install --no-install-recommends python3-distributed",
+        },
 };
 
 /** `packages`: of Debian, each with a program of its name. */

@@ -57,7 +57,7 @@ export class AttemptDirectory {
 
   /** What the job has written where it starts, once it ends with a new line. */
   async note(name: string): Promise<string> {
-    for (let tries = 0; tries < 1000; tries++) {
+    for (let tries = 0; tries < 6000; tries++) {
       const content = await readFile(join(this.path, "work", name), "utf8").catch(() => "");
       if (content.endsWith("\n")) return content.trim();
       await new Promise((resolve) => setTimeout(resolve, 10));
@@ -146,9 +146,9 @@ export function testRunner(name: string, make: () => JobRunner): void {
 
     it("L2: ends a job at its timeout, also one that ignores that", async () => {
       const script = 'trap "" TERM; echo busy >&2; while :; do sleep 0.1; done';
-      const outcome = await run(shell(script), { timeoutMs: 300 });
+      const outcome = await run(shell(script), { timeoutMs: 1000 });
       assert.equal(outcome.exitCode, 124);
-      assert.match(outcome.stderrTail, /busy\n[^]*Ended after 300 ms, its timeout/);
+      assert.match(outcome.stderrTail, /busy\n[^]*Ended after 1000 ms, its timeout/);
     });
 
     it("ends a job that is cancelled, which has failed whatever status it ends with", async () => {

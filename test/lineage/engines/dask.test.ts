@@ -1,0 +1,63 @@
+import assert from "node:assert/strict";
+import type { Engine } from "../../../src/lineage/engines/engine.ts";
+import {
+  engineWith,
+  runnerOn,
+  startLongJob,
+  testEngine,
+  withAttempt,
+} from "../../contract/engine.ts";
+import { type DaskCluster, python, startDask } from "../../lib/dask-cluster.ts";
+
+describe("jobs on Dask [needs: dask] [needs: root]", function () {
+  this.timeout(120_000);
+  let cluster: DaskCluster;
+  let dask: Engine;
+  before(async () => {
+    cluster = await startDask();
+    dask = engineWith({ kind: "dask", scheduler: cluster.address, python, resources: { weir: 1 } });
+    await dask.open();
+  });
+  after(async () => {
+    await dask.close?.();
+    await cluster.stop();
+  });
+
+  testEngine("Dask", () => dask);
+
+  it("keeps the answers for jobs apart that run at once", async () => {
+    const endWith = (status: number) =>
+      withAttempt(async (attempt) => {
+        const { exitCode } = await attempt.run(runnerOn(dask), [`exit ${status}`], { shell: true });
+        assert.equal(exitCode, status);
+      })();
+    await Promise.all([0, 1, 2, 71, 74, 255].map(endWith));
+  });
+
+  it(
+    "refuses limits, and a Python that is not there",
+    withAttempt(async (attempt) => {
+      await assert.rejects(attempt.run(runnerOn(dask), ["true"], { cpuMillis: 1000 }), {
+        code: "NotSupported",
+      });
+      const without = engineWith({ kind: "dask", scheduler: cluster.address, python: "/none" });
+      await assert.rejects(without.open(), {
+        code: "ConfigInvalid",
+        message: /wanted a Python with Dask/,
+      });
+    }),
+  );
+
+  it(
+    "does not blame a job whose cluster dies, and goes on when that is back",
+    withAttempt(async (attempt) => {
+      const { outcome } = await startLongJob(attempt, runnerOn(dask));
+      await cluster.process.kill();
+      await assert.rejects(outcome, { code: "Unavailable" });
+      assert.deepEqual(await attempt.outputs(), []);
+      cluster.process.start();
+      await cluster.process.ready(60_000);
+      assert.equal((await attempt.run(runnerOn(dask), ["true"])).exitCode, 0);
+    }),
+  );
+});

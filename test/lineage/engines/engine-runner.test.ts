@@ -1,0 +1,112 @@
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { loadConfig } from "../../../src/lib/config.ts";
+import type { Engine } from "../../../src/lineage/engines/engine.ts";
+import type { EngineRunnerOptions } from "../../../src/lineage/engines/engine-runner.ts";
+import { nodeCommand, refusals } from "../../../src/lineage/engines/node-script.ts";
+import { runnerOn, times, withAttempt } from "../../contract/engine.ts";
+
+const owner = { name: "weir-test", user: { uid: process.getuid!(), gid: process.getgid!() } };
+const statusOf = ([program, ...args]: readonly string[]) =>
+  spawnSync(program!, args, { stdio: "ignore" }).status!;
+
+/** Runs each job `runCount` times, while this process stands still like a worker that was killed. */
+function blockingEngine(runCount = 1): Engine {
+  let exitCode: number;
+  return {
+    title: "the test",
+    open: () => Promise.resolve({ limitsJobs: false }),
+    submit: ({ command }) => {
+      for (let run = 0; run < runCount; run++) exitCode = statusOf(command);
+      return Promise.resolve();
+    },
+    stateOf: () => Promise.resolve({ kind: "exited", exitCode }),
+    remove: () => Promise.resolve(),
+  };
+}
+
+describe("jobs on any engine", () => {
+  const runner = (options: Partial<EngineRunnerOptions> = {}) =>
+    runnerOn(blockingEngine(), { owner, ...options });
+  const impatient = { ...times, silenceMs: 200 };
+
+  it(
+    "end by themselves when their worker is silent",
+    withAttempt(async (attempt) => {
+      const running = attempt.run(runner({ times: impatient }), ["sleep", "60"]);
+      await assert.rejects(running, {
+        code: "Unavailable",
+        message: /lost touch with this worker/,
+      });
+    }),
+  );
+
+  it(
+    "are given up when their node is silent, whatever the engine believes",
+    withAttempt(async (attempt) => {
+      const engine: Engine = {
+        ...blockingEngine(),
+        submit: ({ root, name }) => writeFile(join(root, name, "report"), "begun\n"),
+        stateOf: () => Promise.resolve({ kind: "underWay", detail: "it runs" }),
+      };
+      const running = attempt.run(runner({ engine, times: impatient }), ["true"]);
+      await assert.rejects(running, { code: "Unavailable", message: /nothing was heard of it/ });
+    }),
+  );
+
+  it(
+    "run once, though the engine begins them again",
+    withAttempt(async (attempt) => {
+      const running = attempt.run(runner({ engine: blockingEngine(2) }), ["echo run >>runs"], {
+        shell: true,
+      });
+      await assert.rejects(running, { code: "Unavailable", message: /begun it again/ });
+      assert.equal(await attempt.note("runs"), "run");
+    }),
+  );
+
+  it(
+    "end though a process that has left their group holds standard error",
+    withAttempt(async (attempt) => {
+      const text =
+        "setsid sh -c 'echo $$ >pid; exec sleep 60' & until [ -s pid ]; do sleep 0.02; done; echo bye >&2";
+      const { exitCode, stderrTail } = await attempt.run(runner(), [text], { shell: true });
+      process.kill(Number(await attempt.note("pid")));
+      assert.deepEqual([exitCode, stderrTail], [0, "bye\n"]);
+    }),
+  );
+
+  it(
+    "run only programs of the operator's list, wherever their PATH leads",
+    withAttempt(async (attempt) => {
+      const strict = runner({ programs: ["/usr/bin/tr*"] });
+      await writeFile(join(attempt.path, "true"), "#!/bin/sh\nexit 9", { mode: 0o755 });
+      const environment = { PATH: `${attempt.path}:/usr/bin` };
+      assert.equal((await attempt.run(strict, ["true"], { environment })).exitCode, 0);
+      const refused = { code: "NotPermitted" };
+      await assert.rejects(attempt.run(strict, ["id"]), refused);
+      await assert.rejects(attempt.run(strict, ["/usr/bin/tr/../id"]), refused);
+      await assert.rejects(attempt.run(strict, ["true"], { shell: true }), refused);
+      await assert.rejects(
+        attempt.run(strict, ["true"], { environment: { LD_PRELOAD: "x" } }),
+        refused,
+      );
+    }),
+  );
+
+  it("do not run as another user than theirs", () => {
+    assert.equal(statusOf(nodeCommand("/dev/null", owner.user.uid + 1)), refusals.otherUser);
+  });
+
+  it("have their settings checked, also for what no engine would hold", () => {
+    const load = (worker: object) => () => loadConfig({ flags: { worker } });
+    assert.throws(load({ engine: { kind: "pbs" } }), /wanted a kind of slurm, dask or kubernetes/);
+    assert.throws(load({ engine: { kind: "dask", scheduler: "host" } }), /wanted tcp:/);
+    assert.throws(load({ engine: { kind: "kubernetes" } }), /wanted the image[^]*VolumeClaim/);
+    const confined = { engine: { kind: "slurm" }, jobUser: "nobody" };
+    assert.throws(load(confined), /"worker.jobNetwork" is false: wanted true/);
+    assert.doesNotThrow(load({ ...confined, jobNetwork: true }));
+  });
+});

@@ -58,6 +58,10 @@ worker:
   jobNetwork: false # whether they reach the network then
   # jobPrograms: [/usr/bin/sort, /opt/tools/*] # what jobs may name; a shell or an interpreter runs all others. Default: any
   jobCgroup: /sys/fs/cgroup/weir # where jobs with limits are held to them; cgroups of version 2 alone
+  # One of these has jobs run on other machines, which share scratchDir with the worker: see "Jobs on Slurm, Dask or Kubernetes" in operating.md
+  # engine: { kind: slurm, options: [--partition=short] }
+  # engine: { kind: dask, scheduler: "tcp://dask:8786", python: python3 }
+  # engine: { kind: kubernetes, image: "debian:12", claim: weir-scratch }
 
 client:
   operationTimeoutMs: 30000

@@ -281,10 +281,12 @@ export class ContainerUpload {
         { resumeAt, signal: abort.signal, whole },
       );
     } catch (error) {
+      // A call that was given up at the deadline knows only that it was cancelled.
+      const isLate = abort.signal.aborted;
       await this.#targets.examine(chain);
       // It may answer all the same, and be cut off from where the bytes go. Only the first of a chain can fail an opening.
-      if (isSilence(error)) this.#targets.avoid(chain.slice(0, 1));
-      throw error;
+      if (isLate || isSilence(error)) this.#targets.avoid(chain.slice(0, 1));
+      throw isLate ? deadlineExceeded(this.#inode) : error;
     } finally {
       cancelTimer();
     }

@@ -19,7 +19,6 @@ const expected: ReadonlySet<ErrorCode> = new Set([
   "Stale",
   "Locked",
   "Deadlock",
-  "Cancelled",
 ]);
 
 /** The negative errno of a failure; `doing` is what failed, as in "cannot read". */

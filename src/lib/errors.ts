@@ -165,7 +165,8 @@ export const errnoOf: Readonly<Record<ErrorCode, number>> = {
   DiskFull: -28,
   Unavailable: -5,
   DeadlineExceeded: -110,
-  Cancelled: -4,
+  // Not EINTR: programs take a close(2) that ends so for one that went well.
+  Cancelled: -5,
   Corrupt: -5,
   ProtocolError: -71,
   ConfigInvalid: -22,

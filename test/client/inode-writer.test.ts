@@ -621,6 +621,23 @@ describe("the writer of a file", () => {
     assert.equal(file.status.size, 251);
   });
 
+  it("goes on with other workers when the first one keeps silent until the deadline", async () => {
+    const clock = new ManualClock();
+    const containers: WriteTargets["containers"] = {
+      openContainer: async (chain, container, options) => {
+        if (chain[0] !== 1) return file.blocks.openContainer(chain, container, options);
+        clock.advance(file.targets.operationTimeoutMs);
+        assert(options.signal.aborted);
+        throw new WeirError("Cancelled", "Cannot: it was cancelled", { outcome: "unknown" });
+      },
+    };
+    file.keepers = [2];
+    writer = new InodeWriter({ ...file.targets, clock, containers }, file.status);
+    await writer.write(0, Buffer.from("kept"));
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.content().toString(), "kept");
+  });
+
   it("takes back the bytes of a commit that is certain not to be applied", async () => {
     await writer.write(0, Buffer.from("x"));
     const moved = { ...file.status, version: file.status.version + 1 };

@@ -23,6 +23,8 @@ import { Unanswered } from "./unanswered.ts";
 
 /** ENOSYS: the kernel does without, and does not ask again. */
 const notServed = -38;
+/** EINTR: for a program that a signal takes out of its wait for a lock, or kills, and for no other. */
+const interrupted = -4;
 
 export interface KernelServerOptions {
   readonly device: Pick<Device, "keep" | "send">;
@@ -47,7 +49,7 @@ export class KernelServer implements DeviceListener {
     this.#unanswered = new Unanswered({
       clock: options.clock,
       isDying,
-      onKilled: (unique) => this.#send(unique, { reply: emptyReply, errno: errnoOf.Cancelled }),
+      onKilled: (unique) => this.#send(unique, { reply: emptyReply, errno: interrupted }),
     });
   }
 
@@ -58,7 +60,8 @@ export class KernelServer implements DeviceListener {
     try {
       body = decodeBody(message);
     } catch (error) {
-      this.#fail(unique, error, "read a request");
+      const errno = errnoFor(error, "read a request", this.#options.logger);
+      this.#send(unique, { reply: emptyReply, errno });
       return;
     }
     if (body.kind === "forget") return;
@@ -74,7 +77,7 @@ export class KernelServer implements DeviceListener {
   }
 
   async #serve(header: Header, asked: Served): Promise<void> {
-    const { device, service, activity } = this.#options;
+    const { device, service, activity, logger } = this.#options;
     const { unique, pid } = header;
     const startedMs = activity.nowMs();
     const ended = (errno: number, size = 0) => {
@@ -92,9 +95,11 @@ export class KernelServer implements DeviceListener {
       answer = await service.serve(header, body, waiting?.signal);
     } catch (error) {
       // Somebody may still have the message in hand: it is not given back.
-      ended(
-        this.#unanswered.settle(unique) ? this.#fail(unique, error, body.kind) : errnoOf.Cancelled,
-      );
+      const isInterrupted = waiting?.signal.aborted === true && hasCode(error, "Cancelled");
+      const isAwaited = this.#unanswered.settle(unique);
+      const errno = isAwaited && !isInterrupted ? errnoFor(error, body.kind, logger) : interrupted;
+      if (isAwaited) this.#send(unique, { reply: emptyReply, errno });
+      ended(errno);
       return;
     }
     ended(answer.errno ?? 0, sizeOf(body, answer));
@@ -116,13 +121,6 @@ export class KernelServer implements DeviceListener {
     }
     this.#send(unique, { reply: initReply(protocol.major, agreed) });
     onReady(undefined, { isPassing: (agreed.flags2 & initFlag2.passthrough) !== 0 });
-  }
-
-  /** Answers the errno. */
-  #fail(unique: number, error: unknown, doing: string): number {
-    const errno = errnoFor(error, doing, this.#options.logger);
-    this.#send(unique, { reply: emptyReply, errno });
-    return errno;
   }
 
   /** Answers whether somebody got it. */

@@ -8,6 +8,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { Worker } from "node:worker_threads";
+import { timeoutSignal } from "../lib/clock.ts";
 import { WeirError } from "../lib/errors.ts";
 
 /** Longer writes go in pieces, each durable before the next: a crash between them is a torn write like any other. */
@@ -117,7 +118,7 @@ export class WriteThread {
     if (this.#failure !== undefined) return;
     if (this.#pending === undefined) this.#sendEnd();
     else this.#isEnding = true;
-    const signal = AbortSignal.timeout(patienceMs);
+    const signal = timeoutSignal(patienceMs);
     try {
       await once(this.#worker, "exit", { signal });
     } catch (cause) {

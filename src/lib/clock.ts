@@ -46,6 +46,17 @@ export function sleep(delayMs: number, signal?: AbortSignal): Promise<void> {
   });
 }
 
+/**
+ * Is aborted after `delayMs`, with a `TimeoutError`; it keeps no process alive. Node 20 collects an `AbortSignal.timeout` as garbage
+ * that only an `AbortSignal.any` depends on, and that time is then never over.
+ */
+export function timeoutSignal(delayMs: number): AbortSignal {
+  const controller = new AbortController();
+  const end = () => controller.abort(new DOMException(`${delayMs} ms are over`, "TimeoutError"));
+  setTimeout(end, delayMs).unref();
+  return controller.signal;
+}
+
 /** `sleep` by a given clock; with `signal` aborted it resolves at once. */
 export function sleepOn(clock: Clock, delayMs: number, signal: AbortSignal): Promise<void> {
   return new Promise((resolve) => {

@@ -5,7 +5,7 @@
 import { randomUUID } from "node:crypto";
 import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
-import { type Clock, sleep, systemClock, systemRandom } from "../lib/clock.ts";
+import { type Clock, sleep, systemClock, systemRandom, timeoutSignal } from "../lib/clock.ts";
 import { type ClusterSecret, readClusterSecret } from "../lib/cluster-secret.ts";
 import type { Config, MasterAddress } from "../lib/config.ts";
 import { WeirError } from "../lib/errors.ts";
@@ -308,7 +308,7 @@ async function handOver(node: RaftNode, machine: MachineHost): Promise<void> {
   try {
     await node.transferLeadership();
     const { lastIndex } = node.status;
-    await machine.waitApplied(lastIndex, AbortSignal.timeout(handOverMs));
+    await machine.waitApplied(lastIndex, timeoutSignal(handOverMs));
     await sleep(lingerMs);
   } catch {
     // Nobody took it, or nobody decided: the clients find the next leader by themselves.

@@ -1,4 +1,5 @@
 /** Opening a store by its address. */
+import { timeoutSignal } from "../lib/clock.ts";
 import { WeirError } from "../lib/errors.ts";
 import { holesOption } from "./holes.ts";
 import { openHttp } from "./http.ts";
@@ -86,7 +87,7 @@ export async function validateUri(
 ): Promise<void> {
   const store = await openUfs({ uri, readOnly: true, options });
   try {
-    await store.list("", { limit: 0, signal: AbortSignal.timeout(5000) });
+    await store.list("", { limit: 0, signal: timeoutSignal(5000) });
   } finally {
     await store.close();
   }

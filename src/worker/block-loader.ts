@@ -8,6 +8,7 @@
  * 2. A block is published only when it is whole and the store said that the object was still the same.
  */
 import { once, setMaxListeners } from "node:events";
+import { timeoutSignal } from "../lib/clock.ts";
 import { type BlockRead, containerName, type Demand } from "../blocks/types.ts";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import type { InodeId, MountId } from "../lib/ids.ts";
@@ -135,7 +136,7 @@ export class BlockLoader {
   ): Promise<number | undefined> {
     const { container, blockIndex } = block;
     const lengthHere = () => this.#options.store.peek(container)?.blocks.get(blockIndex)?.length;
-    const patience = AbortSignal.timeout(leadMs);
+    const patience = timeoutSignal(leadMs);
     let load: Load | undefined;
     if (lengthHere() === undefined) {
       const beginning = this.#loadOf(block, source, others);

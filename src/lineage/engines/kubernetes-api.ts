@@ -10,6 +10,7 @@ import { isIPv6 } from "node:net";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import type { TLSSocket } from "node:tls";
+import { timeoutSignal } from "../../lib/clock.ts";
 import type { EngineConfig } from "../../lib/engine-config.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import { answerMs } from "./engine.ts";
@@ -52,7 +53,7 @@ export async function callApi(
     method,
     ca: await accountFile(settings, "ca.crt"),
     headers: { authorization, accept: "application/json", "content-type": "application/json" },
-    signal: AbortSignal.timeout(answerMs),
+    signal: timeoutSignal(answerMs),
   });
   const failure = (code: ErrorCode, why: string, cause?: unknown) =>
     new WeirError(code, `Cannot use Kubernetes at "${server}" (worker.engine): ${why}`, { cause });

@@ -2,7 +2,7 @@
  * Waiting for a job on an engine. Its mailbox is looked at often, which is cheap; the engine, which many share, is asked ever more
  * rarely, and at once when the mailbox says that the job is over.
  */
-import { sleepOn, systemClock } from "../../lib/clock.ts";
+import { sleepOn, systemClock, timeoutSignal } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { EngineState } from "./engine.ts";
 import type { Mailbox } from "./mailbox.ts";
@@ -65,7 +65,7 @@ export async function untilQuiet(
   mailbox: Mailbox,
   { beatMs, killGraceMs }: NodeTimes,
 ): Promise<void> {
-  const patience = AbortSignal.timeout(killGraceMs + 5 * beatMs);
+  const patience = timeoutSignal(killGraceMs + 5 * beatMs);
   while (!patience.aborted) {
     const { runCount, isOver } = await mailbox.report();
     if (runCount === 0 || isOver) return;

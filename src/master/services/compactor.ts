@@ -7,7 +7,7 @@
  * 3. What did not come to its end is tried again, later each time; where a range was written meanwhile, those behind it
  *    come first.
  */
-import type { Clock } from "../../lib/clock.ts";
+import { type Clock, timeoutSignal } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -179,7 +179,7 @@ export class Compactor {
       const layout = await layoutOf(inode, from, to - from);
       const chain = this.#chainOf(layout);
       const task = { kind: "compact", writeId, from, to, layout, chain } as const;
-      const patience = AbortSignal.timeout(taskTimeoutMs);
+      const patience = timeoutSignal(taskTimeoutMs);
       const signal = AbortSignal.any([reign.signal, patience]);
       const result = await run(task, { only: chain[0], urgent: false }, signal);
       if (result.kind !== "compacted") {

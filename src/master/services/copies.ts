@@ -8,7 +8,7 @@
  * 1. Only cached copies are dropped: none that a worker has to keep.
  * 2. The names of a store are loaded for a pin alone: a least number is about what is known.
  */
-import { sleepOn } from "../../lib/clock.ts";
+import { sleepOn, timeoutSignal } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Timestamp } from "../../rpc/namespace.ts";
@@ -249,7 +249,7 @@ export class Copies {
     const { reader, load, reign, logger } = this.#options;
     if (loaded || !saidOfCopies(reader, id).has("pin")) return;
     try {
-      await load(id, AbortSignal.any([reign.signal, AbortSignal.timeout(loadTimeoutMs)]));
+      await load(id, AbortSignal.any([reign.signal, timeoutSignal(loadTimeoutMs)]));
     } catch (thrown) {
       reign.signal.throwIfAborted();
       const { message } = toWeirError(thrown, "Cannot load a directory");

@@ -9,7 +9,7 @@
  * 2. At most `mostAhead` names, and a page for each open directory, are in memory.
  */
 import { setMaxListeners } from "node:events";
-import { type Clock, sleep } from "../../lib/clock.ts";
+import { type Clock, sleep, timeoutSignal } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import { compileGlob, compileGlobAbove } from "../../lib/glob.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
@@ -225,7 +225,7 @@ class Run {
   /** Answers why the store does not tell them. */
   async #loadNames(directory: InodeId): Promise<string | undefined> {
     try {
-      const patience = AbortSignal.timeout(loadTimeoutMs);
+      const patience = timeoutSignal(loadTimeoutMs);
       await this.#options.load(directory, AbortSignal.any([this.#signal, patience]));
       return undefined;
     } catch (thrown) {

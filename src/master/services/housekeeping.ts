@@ -8,7 +8,7 @@
  * 2. A worker is declared lost only after silence of `workerTimeoutMs` since it was seen to live in this reign.
  * 3. A container is dropped at a worker only when the applied state names it nowhere and has applied its write id.
  */
-import type { Clock } from "../../lib/clock.ts";
+import { type Clock, timeoutSignal } from "../../lib/clock.ts";
 import {
   indexOfPosition,
   type InodeId,
@@ -186,7 +186,7 @@ export class Housekeeping {
         .run(
           { kind: "dropContainers", containers, kept: true },
           { only: worker, urgent: true },
-          AbortSignal.any([reign.signal, AbortSignal.timeout(30_000)]),
+          AbortSignal.any([reign.signal, timeoutSignal(30_000)]),
         )
         // They are found again by the next walk.
         .catch(() => undefined)

@@ -1,5 +1,5 @@
 /** What a master does only while it leads: made at the start of a reign, gone at its end. */
-import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { type Clock, sleepOn, timeoutSignal } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -184,7 +184,7 @@ export class LeaderServices {
     });
     void raiseLevel({ reader, oldestVersion, propose, reign, clock, logger });
     const drop = (copies: readonly Copy[], signal: AbortSignal) => {
-      const patience = AbortSignal.timeout(dropTimeoutMs);
+      const patience = timeoutSignal(dropTimeoutMs);
       return dropCopies(dispatcher, locations, copies, AbortSignal.any([signal, patience]));
     };
     const now = () => {

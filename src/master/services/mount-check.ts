@@ -3,6 +3,7 @@
  * endpoint where nobody listens is refused with what the store itself says, and no mount is left that can never be read.
  */
 import { isDeepStrictEqual } from "node:util";
+import { timeoutSignal } from "../../lib/clock.ts";
 import { partsOf, WeirError } from "../../lib/errors.ts";
 import type { Command } from "../../rpc/commands.ts";
 import { unmountedId } from "../../rpc/tasks.ts";
@@ -54,7 +55,7 @@ export async function checkStore(
       "no worker is registered to look at the store: start one with: weir worker",
     );
   }
-  const limit = AbortSignal.timeout(checkLimitMs);
+  const limit = timeoutSignal(checkLimitMs);
   const mount = { id: unmountedId, ...stores };
   const task = { kind: "listDirectory" as const, mount, path: "", after: undefined, limit: 0 };
   const result = await dispatcher

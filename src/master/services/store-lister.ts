@@ -1,5 +1,5 @@
 /** Asks workers what a store has in a directory: a page of names, or one name alone. */
-import { sleep } from "../../lib/clock.ts";
+import { sleep, timeoutSignal } from "../../lib/clock.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { UfsEntry } from "../../rpc/leader-commands.ts";
@@ -73,7 +73,7 @@ export class StoreLister {
       },
       // Also ahead of the asker: who comes to wait for this must not wait for a free slot as well.
       { urgent: true },
-      AbortSignal.any([signal, AbortSignal.timeout(pageLimitMs)]),
+      AbortSignal.any([signal, timeoutSignal(pageLimitMs)]),
     );
     const now = inodeOf(reader, directory);
     const isThere = now !== undefined && ufsPathOf(reader, now) === path;
@@ -94,7 +94,7 @@ export class StoreLister {
   /** A root that is missing is a store that is not there, and no empty one. */
   async #checkRoot(mount: Mount, signal: AbortSignal): Promise<void> {
     const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "" };
-    const limit = AbortSignal.any([signal, AbortSignal.timeout(pageLimitMs)]);
+    const limit = AbortSignal.any([signal, timeoutSignal(pageLimitMs)]);
     const result = await this.#options.dispatcher.run(
       { ...task, after: undefined, limit: 0 },
       { urgent: true },

@@ -8,7 +8,7 @@
  * 2. It waits while a store is far behind with the changes that it is to get, and where what goes has a limit of bandwidth until
  *    the files before had their time.
  */
-import { type Clock, sleep } from "../../lib/clock.ts";
+import { type Clock, sleep, timeoutSignal } from "../../lib/clock.ts";
 import { compileGlob } from "../../lib/glob.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
@@ -199,7 +199,7 @@ export class TreeOps {
     if (of === undefined || operation?.state !== "running") return { ...step, ...nothing };
     if (!of.loaded) {
       try {
-        const patience = AbortSignal.timeout(loadTimeoutMs);
+        const patience = timeoutSignal(loadTimeoutMs);
         await load(directory, AbortSignal.any([reign.signal, patience]));
       } catch (thrown) {
         if (reign.signal.aborted) throw thrown;

@@ -7,7 +7,7 @@
  *    that is refused.
  * 2. One proposal is under way at a time, and it rests as long as that took: what clients ask for comes first.
  */
-import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { type Clock, sleepOn, timeoutSignal } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -103,7 +103,7 @@ class TreeRemoval {
     if (!this.#may(directory, permission.read | permission.execute)) return;
     if (inodeOf(reader, directory)?.loaded === false) {
       try {
-        const patience = AbortSignal.timeout(loadTimeoutMs);
+        const patience = timeoutSignal(loadTimeoutMs);
         await load(directory, AbortSignal.any([this.#signal, patience]));
       } catch (thrown) {
         if (this.#signal.aborted) throw thrown;

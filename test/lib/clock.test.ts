@@ -1,0 +1,16 @@
+import assert from "node:assert/strict";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { setFlagsFromString } from "node:v8";
+import { runInNewContext } from "node:vm";
+import { sleep, timeoutSignal } from "../../src/lib/clock.ts";
+
+describe("a signal of a timeout", () => {
+  it("ends one that is made of it, though garbage was collected meanwhile", async () => {
+    setFlagsFromString("--expose-gc");
+    const collect = runInNewContext("gc") as () => void;
+    const signal = AbortSignal.any([new AbortController().signal, timeoutSignal(50)]);
+    await nextTurn();
+    collect();
+    await assert.rejects(sleep(5000, signal), { name: "TimeoutError" });
+  });
+});

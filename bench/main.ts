@@ -17,6 +17,7 @@ const benches: Readonly<
   stream: () => import("./stream.ts"),
   fuse: () => import("./fuse.ts"),
   s3: () => import("./s3.ts"),
+  lineage: () => import("./lineage.ts"),
   load: () => import("./load.ts"),
   eviction: () => import("./eviction.ts"),
   containers: () => import("./containers.ts"),
@@ -51,6 +52,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
   --masters N   masters of scale, 1 or 3 (default: 3)
   --filled      scale: put the files into the state of one master, and measure its start and a new member alone
   --only LIST   metadata: only these of alone, create, batched, stat, stale, any, stale-any, list, rename, delete; without the peer
+                lineage: only these of chain, fan, grid, write
   --profile DIR metadata: write CPU profiles of the client and of the masters there; without the peer
 `;
 

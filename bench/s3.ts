@@ -18,7 +18,7 @@ import { workerApi } from "../src/rpc/worker-api.ts";
 import { type ControlledProcess, LocalCluster } from "../test/lib/local-cluster.ts";
 import { type S3Server, s3Server } from "../test/lib/s3-server.ts";
 import { buildForBench } from "./build.ts";
-import { compare, type Figure, figure, percentile } from "./figure.ts";
+import { compare, type Figure, figure, percentile, timed } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
 
 const bucket = "weir-bench";
@@ -68,12 +68,12 @@ export async function run(_options: BenchOptions): Promise<Figure[]> {
   }
 }
 
-function optionsOf({ endpoint, accessKey, secretKey }: S3Server): Record<string, string> {
+export function optionsOf({ endpoint, accessKey, secretKey }: S3Server): Record<string, string> {
   return { endpoint, accessKey, secretKey };
 }
 
 /** The SDK as programs use it that know nothing of us, without checksums that the server does not ask for either. */
-function plainClient({ endpoint, accessKey, secretKey }: S3Server): library.S3Client {
+export function plainClient({ endpoint, accessKey, secretKey }: S3Server): library.S3Client {
   // It would say on standard error, in each run, which versions of Node its releases to come will want.
   process.env["AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED"] = "true";
   return new library.S3Client({
@@ -238,11 +238,4 @@ const random = `${String(randomReads)} reads of 4 KiB, one at a time, in ${Strin
 
 function needAll(bytes: number): void {
   if (bytes !== objectBytes) throw new WeirError("Internal", `Got ${String(bytes)} bytes`);
-}
-
-/** Seconds that `work` takes. */
-async function timed(work: () => Promise<void>): Promise<number> {
-  const beganMs = performance.now();
-  await work();
-  return (performance.now() - beganMs) / 1000;
 }

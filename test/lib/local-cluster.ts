@@ -160,6 +160,16 @@ export class LocalCluster {
     });
   }
 
+  /** Kills all workers at once, and starts new ones that have nothing of theirs. */
+  async replaceWorkers(): Promise<void> {
+    await Promise.all(this.workers.map((each) => each.kill()));
+    for (const each of this.workers) {
+      await rm(join(this.directory, each.name), { recursive: true });
+      each.start();
+    }
+    await Promise.all(this.workers.map((each) => each.ready()));
+  }
+
   /** Kills everything, and looks whether the state was whole before; the directory is the caller's. */
   async close(): Promise<void> {
     const running = this.config.masters.filter((_, i) => this.masters[i]!.running);

@@ -1,0 +1,145 @@
+/**
+ * `lineage`: graphs of jobs are run, all workers are killed and wiped, and the last file is read; beside `make -j` with as many jobs at
+ * once, on tmpfs. The clock runs from when new workers are there and the loss is known, which takes `master.workerTimeoutMs`, to the
+ * last byte. The bench fails unless the bytes are those of make, and each job ran exactly once more.
+ *
+ * A ratio says as much of the size of the jobs as of Weir. So `NAME-overhead` is what each job holds its slot longer than under make.
+ */
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { mkdir, mkdtemp, readFile, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { buffer } from "node:stream/consumers";
+import { promisify } from "node:util";
+import { WeirClient } from "../src/client/client.ts";
+import { silentLogger } from "../src/lib/logger.ts";
+import { eventually } from "../test/lib/eventually.ts";
+import { type LocalCluster, withCluster } from "../test/lib/local-cluster.ts";
+import { buildForBench } from "./build.ts";
+import { compare, type Figure, figure, shown, timed } from "./figure.ts";
+import {
+  chain,
+  fan,
+  type GraphJob,
+  grid,
+  makefileOf,
+  seedContent,
+  seedName,
+  textBytes,
+} from "./job-graphs.ts";
+import type { BenchOptions } from "./main.ts";
+import { measureWrites } from "./output-writes.ts";
+
+/** With one slot each. */
+const workers = 2;
+
+interface Graph {
+  readonly name: string;
+  readonly jobs: readonly GraphJob[];
+  /** How many of them run at once. */
+  readonly width: number;
+}
+
+const graphs: readonly Graph[] = [
+  { name: "chain", jobs: chain(20), width: 1 },
+  { name: "fan", jobs: fan(200), width: workers },
+  { name: "grid", jobs: grid({ rows: 37, columns: 27 }), width: workers },
+];
+
+export async function run({ only }: BenchOptions): Promise<Figure[]> {
+  buildForBench();
+  const isWanted = (name: string) => only.length === 0 || only.includes(name);
+  const figures: Figure[] = [];
+  for (const graph of graphs.filter(({ name }) => isWanted(name))) {
+    figures.push(...(await onCluster((client, cluster) => measure(graph, client, cluster))));
+  }
+  if (isWanted("write")) figures.push(...(await onCluster(measureWrites)));
+  return figures;
+}
+
+async function onCluster<T>(
+  use: (client: WeirClient, cluster: LocalCluster) => Promise<T>,
+): Promise<T> {
+  const directory = await mkdtemp("/dev/shm/weir-bench-lineage-");
+  // No bound has outputs stored: all of a graph is to be lost.
+  const hourMs = 3_600_000;
+  const master = { workerTimeoutMs: 4000, recoveryTimeMaxMs: hourMs, recoveryWaitMs: hourMs };
+  const overrides = { master, worker: { jobSlots: 1 }, client: { keepers: 1 } };
+  return withCluster({ directory, masters: 1, workers, overrides }, async (cluster) => {
+    const { config } = cluster;
+    const client = await WeirClient.connect({ config, logger: silentLogger, name: "bench" });
+    return use(client, cluster).finally(() => client.close());
+  });
+}
+
+async function measure(
+  { name, jobs, width }: Graph,
+  client: WeirClient,
+  cluster: LocalCluster,
+): Promise<Figure[]> {
+  const last = `/${jobs.at(-1)!.output}`;
+  await client.writeFile(`/${seedName}`, seedContent(), { writeType: "CACHE_THROUGH" });
+  for (const job of jobs) await record(client, job);
+  await client.lineages.recover(last);
+
+  await cluster.replaceWorkers();
+  await eventually("all outputs to be lost", async () => {
+    return (await client.lineages.plan(last)).length === jobs.length || undefined;
+  });
+  let content: Buffer | undefined;
+  const seconds = await timed(async () => {
+    content = await buffer(client.readFile(last));
+  });
+  const peer = await byMake(jobs, join(cluster.directory, "make"));
+
+  assert.ok(content?.equals(peer.content), `"${last}" is not what make made`);
+  for await (const { outputs, attempts } of client.lineages.all()) {
+    const { path } = outputs[0]!;
+    assert.equal(attempts.length, 2, `"${path}" was made ${attempts.length} times`);
+  }
+  const msPerJob = (all: number) => (1000 * all * width) / jobs.length;
+  const setup = `${jobs.length} jobs run, the minimum, ${width} at once; gzip | awk | sort | gzip of ${textBytes / 2 ** 20} MiB, ${shown(msPerJob(peer.seconds))} ms each; 1 master, all on tmpfs`;
+  return [
+    compare(figure("lineage", name, seconds, "s", setup), {
+      ...{ name: `make -j${workers}`, value: peer.seconds, lowerIsBetter: true },
+    }),
+    figure(
+      "lineage",
+      `${name}-overhead`,
+      msPerJob(seconds - peer.seconds),
+      "ms/job",
+      "what a job holds its slot longer than under make",
+    ),
+  ];
+}
+
+async function record(client: WeirClient, { inputs, output, script }: GraphJob): Promise<void> {
+  await client.lineages.record({
+    inputs: inputs.map((name) => `/${name}`),
+    outputs: [`/${output}`],
+    job: {
+      argv: [script, "{in}"],
+      shell: true,
+      captureStdout: true,
+      environment: {},
+      timeoutMs: 60_000,
+    },
+  });
+}
+
+/** How long make takes for the last file, and what that has in it. */
+async function byMake(
+  jobs: readonly GraphJob[],
+  directory: string,
+): Promise<{ seconds: number; content: Buffer }> {
+  const { output } = jobs.at(-1)!;
+  await mkdir(directory);
+  await writeFile(join(directory, seedName), seedContent());
+  await writeFile(join(directory, "Makefile"), makefileOf(jobs));
+  // As jobs have it: how fast sort is depends on the language.
+  const env = { PATH: "/usr/local/bin:/usr/bin:/bin", LANG: "C.UTF-8" };
+  const seconds = await timed(async () => {
+    await promisify(execFile)("make", ["-rs", `-j${workers}`, output], { cwd: directory, env });
+  });
+  return { seconds, content: await readFile(join(directory, output)) };
+}

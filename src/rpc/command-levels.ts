@@ -16,11 +16,12 @@ export const sinceVersion = { refuseMount: 3, raiseLevel: 4 } as const satisfies
  * The newest level of the state. A state begins at level 1, and `raiseLevel` raises it once all members speak the version
  * of the protocol that came with the level: from there on commands may do what masters before would not have done alike.
  */
-export const newestLevel = 7;
+export const newestLevel = 8;
 
 /** The newest level that masters know who speak this version of the protocol. */
 export function levelOfVersion(version: number): number {
-  if (version >= 9) return 7;
+  if (version >= 10) return 8;
+  if (version === 9) return 7;
   if (version === 8) return 6;
   if (version === 7) return 5;
   if (version === 6) return 4;

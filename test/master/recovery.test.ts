@@ -757,6 +757,16 @@ describe("the recovery of lost files", () => {
     await assert.rejects(cluster.recover("/a"), rejected("Lost", /"\/in", and its content is of/));
   });
 
+  it("reads what its job was recorded with also where a hole was made in that", async () => {
+    const inode = cluster.input("/in");
+    const { version } = cluster.machine.at("/in");
+    await cluster.service.run(cluster.record(["/in"], ["/a"]), never);
+    cluster.machine.done({ kind: "punch", inode, from: 10, to: 20 }, cluster.session);
+    await cluster.loseKeepers("/a");
+    assert.deepEqual(await cluster.recover("/a"), { jobs: 1 });
+    assert.equal(cluster.ran.at(-1)!.inputs[0]!.layout.status.version, version);
+  });
+
   it("says so where what its job was recorded with is too large to be given to it again", async () => {
     cluster.input("/in");
     await cluster.service.run(cluster.record(["/in"], ["/a"]), never);

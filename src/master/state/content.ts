@@ -155,12 +155,8 @@ export function changeContent(
   const taken = dataIn(removed, extents, (isStored ? shownSource(of)?.end : undefined) ?? 0);
   const data = of.size - (of.holes ?? 0) - taken + bytesOf(added);
   const compaction = compactionAfter(context, of, { removed, extentCount, size });
-  if (of.readers !== undefined) context.notes.events.push({ kind: "inputChanged", inode: of.id });
-  const former = formerObject(context, of);
-  const isOfJob = former !== undefined && of.lineageId !== undefined;
   patchInode(context, of.id, {
-    former,
-    madeVersion: isOfJob ? of.version : of.madeVersion,
+    ...keepForJobs(context, of),
     form: "extents",
     extentCount,
     size,
@@ -175,6 +171,14 @@ export function changeContent(
     ctime: context.wallTime,
   });
   return { isWhole };
+}
+
+/** Tells of a file that is being changed if recorded jobs read it; answers the fields by which they still find what they read. */
+export function keepForJobs(context: Context, of: Inode): Pick<Inode, "former" | "madeVersion"> {
+  if (of.readers !== undefined) context.notes.events.push({ kind: "inputChanged", inode: of.id });
+  const former = formerObject(context, of);
+  const isOfJob = former !== undefined && of.lineageId !== undefined;
+  return { former, madeVersion: isOfJob ? of.version : of.madeVersion };
 }
 
 /** What recorded jobs read in the store when the file is changed. What a job makes again needs no such place. */

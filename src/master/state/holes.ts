@@ -4,6 +4,7 @@
  * of the object, as `source.shown` has it.
  */
 import { compactionAfter } from "./compaction.ts";
+import { keepForJobs } from "./content.ts";
 import { type Context, patchInode, refuse } from "./context.ts";
 import {
   decodeExtent,
@@ -66,6 +67,7 @@ export function makeHole(
   rows.settle();
   const extentCount = rows.count;
   patchInode(context, of.id, {
+    ...(context.level < 8 ? {} : keepForJobs(context, of)),
     ...{ form: "extents", extentCount, holes: (of.holes ?? 0) + taken },
     source: sourceBeside(of, { isNamed: isShown, extentCount }),
     compaction: compactionAfter(context, of, { removed: [hole], extentCount, size: of.size }),

@@ -30,7 +30,13 @@ const context: CliContext = {
     return controller.signal;
   },
   connect: (config) =>
-    WeirClient.connect({ config, logger: silentLogger, name: `weir-cli-${String(process.pid)}` }),
+    WeirClient.connect({
+      config,
+      logger: silentLogger,
+      name: `weir-cli-${String(process.pid)}`,
+      onRecoveryWait: ({ progress }) =>
+        process.stderr.write(`A lost file is being made again: ${progress}\n`),
+    }),
   runPart: async (part, args) => {
     partRuns = true;
     process.argv = [process.execPath, mainOf(part), ...args];

@@ -13,6 +13,7 @@ import type { Caller } from "../rpc/namespace.ts";
 import { processCaller } from "./caller.ts";
 import { ChangeFeed, type ChangeListener } from "./change-feed.ts";
 import { InodeClient } from "./inode-client.ts";
+import type { RecoveryWait } from "./layouts.ts";
 import { MetadataCache } from "./metadata-cache.ts";
 import { patienceMs } from "./patience.ts";
 import { Session } from "./session.ts";
@@ -26,6 +27,8 @@ export interface ClientOptions {
   readonly caller?: Caller | undefined;
   /** Hears of each session before anything is done under it. */
   readonly onSession?: ((session: SessionId) => void) | undefined;
+  /** Hears how far it is while a read waits for a lost file: three times in each `client.operationTimeoutMs`. */
+  readonly onRecoveryWait?: ((wait: RecoveryWait) => void) | undefined;
 }
 
 export interface Connection {
@@ -69,6 +72,10 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     logger,
     config,
     caller,
+    onRecoveryWait: (wait) => {
+      logger.info(wait, "a read waits until its file is made again");
+      options.onRecoveryWait?.(wait);
+    },
   });
   const listener = toBoth(cache, inodes);
   const feed = new ChangeFeed({ masters: masters.each, listener, clock, logger });

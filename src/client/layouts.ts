@@ -25,12 +25,20 @@ interface Known {
   readonly windows: Map<number, FileLayout>;
 }
 
+/** A read waits until its file is made again. */
+export interface RecoveryWait {
+  readonly inode: InodeId;
+  /** For people, such as "12 jobs have yet to end". */
+  readonly progress: string;
+}
+
 interface LayoutsOptions {
   readonly masters: MasterConnection;
   readonly clock: Clock;
   readonly cache: MetadataCache;
   readonly operationTimeoutMs: number;
   readonly recoveryWaitMs: number;
+  readonly onRecoveryWait?: ((wait: RecoveryWait) => void) | undefined;
   /** Of files for which no policy has one. */
   readonly readType: ReadType;
 }
@@ -178,6 +186,7 @@ export class Layouts {
       { deadlineMs: this.#operationTimeoutMs, idempotent: true },
     );
     if (waitsFor !== undefined) {
+      this.#options.onRecoveryWait?.({ inode: wanted.inode, progress: waitsFor });
       throw new WeirError(
         "DeadlineExceeded",
         `Cannot read inode ${wanted.inode} yet: it was lost and is to be made again, and ${waitsFor}`,

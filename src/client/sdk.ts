@@ -26,6 +26,7 @@ import type {
 } from "../rpc/namespace.ts";
 import type { AccessLists } from "./access-lists.ts";
 import { WeirClient, type WriteFileOptions } from "./client.ts";
+import type { RecoveryWait } from "./layouts.ts";
 import type { FileHandle, RenameOptions } from "./file-system.ts";
 import type { MountChanges, MountOptions, UnionOptions } from "./mount-options.ts";
 import { fromText, toText } from "./path-names.ts";
@@ -49,6 +50,7 @@ export type {
   MountOptions,
   UnionOptions,
 } from "./mount-options.ts";
+export type { RecoveryWait };
 
 export interface ConnectOptions {
   /** Path of weir.yaml; WEIR_* variables of the environment override it. */
@@ -59,6 +61,8 @@ export interface ConnectOptions {
   readonly name?: string | undefined;
   /** Who asks; default: the user of this process. Masters believe it, as far as they are configured to. */
   readonly user?: User | undefined;
+  /** Hears how far it is while a read waits for a lost file: three times in each `client.operationTimeoutMs`. */
+  readonly onRecoveryWait?: ((wait: RecoveryWait) => void) | undefined;
 }
 
 /** Who asks, by number. */
@@ -114,6 +118,7 @@ export async function connect(options: ConnectOptions = {}): Promise<Weir> {
       logger: silentLogger,
       name: name ?? "sdk",
       caller: user && callerOf(user),
+      onRecoveryWait: options.onRecoveryWait,
     }),
   );
 }

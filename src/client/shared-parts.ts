@@ -11,7 +11,7 @@ import { Atimes } from "./atimes.ts";
 import { AwakeClock } from "./awake-clock.ts";
 import { CopyChoice } from "./copy-choice.ts";
 import { distanceTo } from "./distance.ts";
-import { Layouts } from "./layouts.ts";
+import { Layouts, type RecoveryWait } from "./layouts.ts";
 import { LocalStorage } from "./local-storage.ts";
 import type { MetadataCache } from "./metadata-cache.ts";
 import type { SharedFile } from "./open-file.ts";
@@ -37,6 +37,7 @@ export interface InodeClientOptions {
   readonly config: Config;
   /** In whose name it asks; absent: the superuser's. */
   readonly caller?: Caller | undefined;
+  readonly onRecoveryWait?: ((wait: RecoveryWait) => void) | undefined;
 }
 
 export interface SharedParts {
@@ -91,6 +92,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     workers,
     layouts: new Layouts({
       ...{ masters, clock, cache, operationTimeoutMs, recoveryWaitMs, readType },
+      onRecoveryWait: options.onRecoveryWait,
     }),
     local,
     copies,

@@ -624,7 +624,7 @@ describe("the recovery of lost files", () => {
       await read();
       return cluster.ran.length === 1;
     });
-    assert.equal(await read(), "its jobs are under way");
+    assert.equal(await read(), "1 job has yet to end");
     release();
     await eventually("the file is whole", async () => (await read()) === undefined);
     assert.equal(cluster.ran.length, 1);

@@ -166,10 +166,7 @@ export class RecoveryService {
       return undefined;
     } catch (error) {
       if (error !== patience.signal.reason) throw error;
-      if (!this.#scheduler.hasHost) return "no live worker takes jobs";
-      const setback = this.#setbackBehind(inode);
-      if (setback === undefined) return "its jobs are under way";
-      return `its jobs are under way, after one was cut short: ${setback.message}`;
+      return this.#scheduler.hasHost ? this.#progressOf(inode) : "no live worker takes jobs";
     } finally {
       cancel();
     }
@@ -309,13 +306,18 @@ export class RecoveryService {
     }
   }
 
-  /** What cut a job short that the file waits for. */
-  #setbackBehind(inode: InodeId): WeirError | undefined {
+  /** For people: how many jobs the file waits for, and what cut one of them short. */
+  #progressOf(inode: InodeId): string {
     const maker = inodeOf(this.#options.reader, inode)?.lineageId;
     const flight = maker === undefined ? undefined : this.#flights.get(maker);
     const all = new Set<Flight>();
     addWithParents(all, flight === undefined ? [] : [flight]);
-    return [...all].findLast(({ setback }) => setback !== undefined)?.setback;
+    const left = [...all].filter(({ result }) => result !== "done").length;
+    if (left === 0) return "its jobs are being planned";
+    const progress = `${left} ${left === 1 ? "job has" : "jobs have"} yet to end`;
+    const setback = [...all].findLast((each) => each.setback !== undefined)?.setback;
+    if (setback === undefined) return progress;
+    return `${progress}, after one was cut short: ${setback.message}`;
   }
 
   /** `own` is there as soon as this has returned. */

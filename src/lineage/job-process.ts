@@ -3,17 +3,18 @@
  *
  * Invariants
  * 1. It is a process group of its own; when the run ends, by whatever way, nothing of the group is left.
- * 2. Standard output and standard error never fill up: they go to a file, to nowhere, or are drained into a bounded tail.
+ * 2. Standard output and standard error never fill up: they go to a file, or are drained into a bounded tail each.
  */
 import { type ChildProcess, spawn } from "node:child_process";
 import { constants } from "node:os";
+import type { Readable } from "node:stream";
 
 /** Status for a job that took too long, as of timeout(1). */
 export const timedOutExitCode = 124;
 /** The longest delay that setTimeout takes. */
 export const maxTimerMs = 2 ** 31 - 1;
-/** How long it is waited for the end of standard error, which a process that left the group may hold for ever. */
-const stderrWaitMs = 500;
+/** How long it is waited for the end of its streams, which a process that left the group may hold for ever. */
+const streamWaitMs = 500;
 
 export interface ProcessStart {
   /** The program by its path, or as it is found in `environment.PATH`. */
@@ -24,14 +25,14 @@ export interface ProcessStart {
 }
 
 export interface ProcessOptions {
-  /** Descriptor that takes standard output; undefined: nobody does. */
+  /** Descriptor that takes standard output; undefined: its end is kept. */
   readonly stdout: number | undefined;
   readonly timeoutMs: number;
   /** Ends it. */
   readonly signal: AbortSignal;
   /** How long it may take to end by itself when it is being ended. */
   readonly killGraceMs: number;
-  /** Bytes of standard error that are kept. */
+  /** Bytes of each stream that are kept. */
   readonly tailBytes: number;
 }
 
@@ -39,18 +40,16 @@ export interface ProcessOptions {
 export function runProcess(
   { command: [program, ...args], directory, environment }: ProcessStart,
   options: ProcessOptions,
-): Promise<{ exitCode: number; stderrTail: string }> {
+): Promise<{ exitCode: number; stdoutTail: string; stderrTail: string }> {
   const { signal, timeoutMs } = options;
   const child = spawn(program, args, {
     cwd: directory,
     env: environment,
-    stdio: ["ignore", options.stdout ?? "ignore", "pipe"],
+    stdio: ["ignore", options.stdout ?? "pipe", "pipe"],
     detached: true,
   });
-  const tail = new Tail(options.tailBytes);
-  const stderr = child.stderr!;
-  stderr.on("data", (chunk: Buffer) => tail.add(chunk));
-  stderr.on("error", () => undefined);
+  const stdout = new Tail(child.stdout, options.tailBytes);
+  const stderr = new Tail(child.stderr, options.tailBytes);
   return new Promise((resolve, reject) => {
     let timedOut = false;
     let killTimer: NodeJS.Timeout | undefined;
@@ -77,23 +76,17 @@ export function runProcess(
       settle(() => reject(cause));
     });
     child.once("exit", (code, signalName) => {
-      // What the program left running has no business any more; it may also hold standard error open.
+      // What the program left running has no business any more; it may also hold the streams open.
       killGroup(child, "SIGKILL");
-      const finish = () => {
-        settle(() => {
-          stderr.destroy();
-          if (timedOut) tail.add(Buffer.from(timeoutNote(timeoutMs)));
-          resolve({ exitCode: statusOf(code, signalName, timedOut), stderrTail: tail.text() });
-        });
-      };
-      if (stderr.closed) finish();
-      else {
-        const giveUp = setTimeout(() => stderr.destroy(), stderrWaitMs);
-        stderr.once("close", () => {
-          clearTimeout(giveUp);
-          finish();
-        });
-      }
+      const giveUp = setTimeout(() => {
+        for (const stream of child.stdio) stream?.destroy();
+      }, streamWaitMs);
+      child.once("close", () => {
+        clearTimeout(giveUp);
+        if (timedOut) stderr.add(Buffer.from(timeoutNote(timeoutMs)));
+        const exitCode = statusOf(code, signalName, timedOut);
+        settle(() => resolve({ exitCode, stdoutTail: stdout.text(), stderrTail: stderr.text() }));
+      });
     });
     if (signal.aborted) end();
   });
@@ -128,8 +121,10 @@ class Tail {
   #bytes: Buffer = Buffer.alloc(0);
   #cut = false;
 
-  constructor(limit: number) {
+  constructor(stream: Readable | null, limit: number) {
     this.#limit = limit;
+    stream?.on("data", (chunk: Buffer) => this.add(chunk));
+    stream?.on("error", () => undefined);
   }
 
   add(chunk: Buffer): void {

@@ -70,7 +70,7 @@ export class LocalRunner implements JobRunner {
       const limitHit = ended.exitCode === 0 ? undefined : await group?.limitHit();
       const stderrTail = ended.stderrTail + (limitHit === undefined ? "" : `\n${limitHit}\n`);
       const durationMs = Math.round(performance.now() - startedMs);
-      outcome = { exitCode: ended.exitCode, stderrTail, durationMs };
+      outcome = { ...ended, stderrTail, durationMs };
     } finally {
       await capture?.close();
       await group?.remove();

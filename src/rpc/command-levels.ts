@@ -77,6 +77,7 @@ export function levelOf(of: Command): number {
   if (of.kind === "release" && of.version !== undefined) return 2;
   if (of.kind === "setAttributes" && of.touch !== undefined) return 2;
   if (of.kind === "reapGarbage" && of.retained !== undefined) return 6;
+  if (of.kind === "commitAttempt" && of.log !== undefined) return 8;
   if (of.kind === "commitAttempt" && of.wanted !== undefined) return 6;
   if (of.kind === "ufsDone" && of.written !== undefined) return 4;
   if (of.kind === "ufsDone" && of.aside !== undefined) return 2;

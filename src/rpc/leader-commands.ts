@@ -141,6 +141,8 @@ export const leaderCommands = {
     durationMs: unsigned(),
     /** How many workers are to keep the outputs until a store has them; absent: the one that made them. */
     wanted: appended(unsigned()),
+    /** The end of what the job printed; absent: nothing. */
+    log: appended(text),
   },
   failAttempt: {
     lineage: lineageId,

@@ -562,8 +562,10 @@ export const lineageAttempt = struct({
   startedMs: unsigned(),
   durationMs: optional(unsigned()),
   exitCode: optional(signed),
-  /** Why it failed, with the end of the job's standard error. */
+  /** Why it failed, with the end of the job's standard error and output. */
   error: optional(text),
+  /** Of one that was committed: the end of its standard output, then that of its standard error. */
+  log: appended(text),
 });
 export type LineageAttempt = Infer<typeof lineageAttempt>;
 

@@ -235,6 +235,8 @@ export const taskResult = union({
         struct({ inode: unsigned<InodeId>(), size: unsigned(), hash: text, extents: list(extent) }),
       ),
     ),
+    /** The last part of standard output, where that is no output of the job. */
+    stdoutTail: appended(text),
   },
   dropped: { taskId: unsigned() },
   /** The worker has the container, and keeps it if it was to. */

@@ -96,8 +96,8 @@ describe("Recorded jobs", function () {
         ...["run", "--config", cluster.configPath, "--json", "--in", "/in", "--out", output],
         ...["--", ...argv],
       ]);
-    const failed = await run("/sorted", "sh", "-c", "echo no >&2; exit 3");
-    assert.match(failed.stderr, /status 3 and said: no/);
+    const failed = await run("/sorted", "sh", "-c", "echo so far; echo no >&2; exit 3");
+    assert.match(failed.stderr, /status 3 and said: no; its standard output ended with: so far/);
     assert.equal(failed.status, 15);
     // Nothing stands in the way of the next try.
     const done = await run("/sorted", ...sort);
@@ -137,6 +137,14 @@ describe("Recorded jobs", function () {
     ];
     assert.deepEqual(await client.lineages.delete(first, { cascade: true }), [second, first]);
     assert.equal(await client.exists("/two"), false);
+  });
+
+  it("L2: have the end of both of their streams kept, however much they print", async () => {
+    const script = 'seq 100000; echo careful >&2; : > "$0"';
+    const id = await record([], "/chatty", ["sh", "-c", script, "{out}"]);
+    await client.lineages.run(id);
+    const { stdout } = await weir(cluster.configPath, "lineage", "show", String(id));
+    assert.match(stdout, /It printed:\n…[\d\n]{494}100000\ncareful\n$/);
   });
 
   it("run before a part of their output is changed, and not for who replaces it", async () => {

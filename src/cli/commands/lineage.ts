@@ -194,7 +194,8 @@ export function lineageSheet(lineage: LineageInfo): string {
       error ?? "",
     ]),
   );
-  return `${head}\n${attempts}`;
+  const { log } = lineage.attempts.at(-1)!;
+  return `${head}\n${attempts}${log === undefined ? "" : `\nIt printed:\n${log}`}`;
 }
 
 /** How a job runs, as far as it says more than its program. */

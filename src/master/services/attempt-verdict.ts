@@ -28,7 +28,12 @@ type JobOutputs = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"
 export interface Made {
   readonly outputs: JobOutputs;
   readonly durationMs: number;
+  /** The end of what it printed. */
+  readonly log: string;
 }
+
+/** Of each stream of a job that went well: every master keeps them, of all jobs. */
+const logCharacters = 500;
 
 /** Whether what a worker reports may be committed: exit code 0, all outputs, equal to those of the first time. */
 export function judge(
@@ -50,14 +55,16 @@ export function judge(
       },
     };
   }
-  const { exitCode, durationMs, stderrTail, outputs } = result;
+  const { exitCode, durationMs, outputs } = result;
+  const [printed, said] = [result.stdoutTail?.trim() ?? "", result.stderrTail.trim()];
   const refuse = (error: string) => ({
     ok: false as const,
     fault: { code: "JobFailed" as const, error, exitCode, blameless: false, durationMs },
   });
   if (exitCode !== 0) {
-    const said = stderrTail.trim();
-    return refuse(`It exited with status ${exitCode}${said === "" ? "" : ` and said: ${said}`}`);
+    const stderr = said === "" ? "" : ` and said: ${said}`;
+    const stdout = printed === "" ? "" : `; its standard output ended with: ${endOf(printed)}`;
+    return refuse(`It exited with status ${exitCode}${stderr}${stdout}`);
   }
   for (const wanted of record.outputs) {
     const made = outputs?.find((output) => output.inode === wanted.inode);
@@ -73,7 +80,14 @@ export function judge(
       );
     }
   }
-  return { ok: true, outputs: outputs ?? [], durationMs };
+  const log = `${endOf(printed)}\n${endOf(said)}`.trim();
+  return { ok: true, outputs: outputs ?? [], durationMs, log };
+}
+
+function endOf(text: string): string {
+  // Not by the halves of a character, which no entry could hold.
+  const characters = Array.from(text);
+  return characters.length > logCharacters ? `…${characters.slice(-logCharacters).join("")}` : text;
 }
 
 /** A path of bytes, for people. */

@@ -151,12 +151,13 @@ export class JobAttempts {
   /** Publishes what a job made. */
   async #commit(
     { id: lineage, epoch, worker }: Started,
-    { outputs, durationMs }: Made,
+    { outputs, durationMs, log }: Made,
   ): Promise<"committed" | "failed" | Fault> {
     const { logger, propose, reader, keepersFor, pause } = this.#options;
     const keepers = keepersFor(lineage, durationMs);
     const wanted = keepers > 1 && levelOfState(reader) >= 6 ? { wanted: keepers } : {};
-    const attempt = { lineage, epoch, worker, outputs, durationMs, ...wanted };
+    const logged = log !== "" && levelOfState(reader) >= 8 ? { log } : {};
+    const attempt = { lineage, epoch, worker, outputs, durationMs, ...wanted, ...logged };
     for (let pauseMs = firstPauseMs; ; pauseMs = Math.min(2 * pauseMs, longestPauseMs)) {
       const committed = await propose({ kind: "commitAttempt", ...attempt });
       if (committed.ok) {

@@ -160,7 +160,7 @@ function needAttempt(
 /** The lineage with its attempt ended. */
 function ended(
   of: Lineage & { readonly running: NonNullable<Lineage["running"]> },
-  how: Pick<LineageAttempt, "durationMs" | "exitCode" | "error">,
+  how: Pick<LineageAttempt, "durationMs" | "exitCode" | "error" | "log">,
 ): Lineage {
   const attempts = [...of.attempts, { ...of.running, ...how }].slice(-keptAttempts);
   const state = of.committed ? "done" : "recorded";
@@ -209,7 +209,7 @@ export function commitAttempt(context: Context, command: Of<"commitAttempt">): C
     if (context.level >= 5) retireInode(context, file.id);
   }
   putLineage(context, command.lineage, {
-    ...ended(of, { durationMs, exitCode: 0, error: undefined }),
+    ...ended(of, { durationMs, exitCode: 0, error: undefined, log: command.log }),
     outputs: of.outputs.map((known) => {
       const { size, hash } = byInode.get(known.inode)!;
       return { ...known, size, hash };

@@ -147,6 +147,13 @@ describe("Recorded jobs", function () {
     assert.match(stdout, /It printed:\n…[\d\n]{494}100000\ncareful\n$/);
   });
 
+  it("L10: are all listed though files of theirs were deleted", async () => {
+    const ids = [await record(["/in"], "/gone", sort), await record(["/gone"], "/stays", sort)];
+    await client.remove("/gone");
+    const listed = await weirJson<{ id: number }[]>(cluster.configPath, "lineage", "ls");
+    assert.deepEqual(listed.map(({ id }) => id).slice(-2), ids);
+  });
+
   it("run before a part of their output is changed, and not for who replaces it", async () => {
     await record(["/in"], "/log", sort);
     await client.writeFile("/log", Buffer.from("c\n"), { append: true });

@@ -1,4 +1,4 @@
-/** Known bugs of others, of consensus (R) and of file systems over stores (A), are tests here, and docs/testing.md says which. */
+/** Known bugs of others, of consensus (R), of file systems over stores (A) and of lineage (L), are tests here, and docs/testing.md says which. */
 import assert from "node:assert/strict";
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
@@ -8,11 +8,12 @@ const consensus = Array.from({ length: 25 }, (_, i) => `R${i + 1}`);
 const fileSystem = [7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 21, 22, 23, 24].map(
   (number) => `A${number}`,
 );
-const cases = [...consensus, ...fileSystem];
+const lineage = Array.from({ length: 11 }, (_, i) => `L${i + 1}`);
+const cases = [...consensus, ...fileSystem, ...lineage];
 
 /** Rows of the table: case, claim, file, transcripts. */
 function rowsOf(document: string): (readonly [string, string, string, string])[] {
-  const row = /^\| ([AR]\d+) \| (.+) \| `(.+)` \| (.+) \|$/gm;
+  const row = /^\| ([ALR]\d+) \| (.+) \| `(.+)` \| (.+) \|$/gm;
   return [...document.matchAll(row)].map(
     ([, ...cells]) => cells as [string, string, string, string],
   );

@@ -4,6 +4,7 @@
  */
 import { isMap, isScalar, isSeq, LineCounter, parseDocument } from "yaml";
 import * as z from "zod";
+import { atMountPoint } from "../client/lineages.ts";
 import { WeirError } from "../lib/errors.ts";
 import { flawOfJob } from "../rpc/job-flaws.ts";
 import type { Job } from "../rpc/namespace.ts";
@@ -54,6 +55,7 @@ const options = z.strictObject({
   timeout: measure(parseDuration).optional(),
   stdout: z.boolean().optional(),
   directory: z.string().optional(),
+  mountPoint: z.string().optional(),
   deterministic: z.boolean().optional(),
   attempts: z.number().int().min(1).max(100).optional(),
   cpus: z.number().min(0.01).optional(),
@@ -146,7 +148,7 @@ function jobOf(
   defaults: z.infer<typeof options>,
 ): PipelineJob {
   const { in: inputs, out: outputs, run, ...own } = of;
-  const { timeout, stdout, directory, deterministic, attempts, cpus, memory } = {
+  const { timeout, stdout, directory, mountPoint, deterministic, attempts, cpus, memory } = {
     ...defaults,
     ...own,
   };
@@ -159,6 +161,7 @@ function jobOf(
       captureStdout: stdout ?? false,
       shell: typeof run === "string" ? true : undefined,
       ...{ directory, attempts, memoryBytes: memory },
+      ...atMountPoint(mountPoint),
       deterministic: deterministic === false ? false : undefined,
       cpuMillis: cpus === undefined ? undefined : Math.round(1000 * cpus),
       labels: { job: name, ...defaults.labels, ...own.labels },

@@ -207,6 +207,11 @@ export class Lineages {
   }
 }
 
+/** What a job says to find its files at a mount point; nothing without one. */
+export function atMountPoint(point: string | undefined): Pick<Job, "mount"> {
+  return point === undefined ? {} : { mount: { point, directories: undefined } };
+}
+
 function ifMissing(error: unknown): undefined {
   if (!hasCode(error, "NotFound", "NotDirectory")) throw error;
 }

@@ -27,6 +27,7 @@ import type {
 import type { AccessLists } from "./access-lists.ts";
 import { WeirClient, type WriteFileOptions } from "./client.ts";
 import type { RecoveryWait } from "./layouts.ts";
+import { atMountPoint } from "./lineages.ts";
 import type { FileHandle, RenameOptions } from "./file-system.ts";
 import type { MountChanges, MountOptions, UnionOptions } from "./mount-options.ts";
 import { fromText, toText } from "./path-names.ts";
@@ -92,6 +93,11 @@ export interface JobOptions {
   readonly captureStdout?: boolean | undefined;
   /** Where the program starts, below the directory that each attempt has for itself; made if it is not there. */
   readonly directory?: string | undefined;
+  /**
+   * `fuse.mountPoint` of the workers: the job finds its files, and no others, where a mount would have them, and `directory` is below
+   * that. Default: they lie in a scratch directory.
+   */
+  readonly mountPoint?: string | undefined;
   /** To find the job by: `lineages({ labels })`. */
   readonly labels?: Readonly<Record<string, string>> | undefined;
   /** False: each run makes other bytes. The outputs go to their store at once, and are never made a second time. Default: true. */
@@ -284,12 +290,13 @@ export class Weir {
     outputs: readonly string[];
     job: JobOptions;
   }): Promise<number> {
-    const { environment, timeoutMs, captureStdout, ...job } = lineage.job;
+    const { environment, timeoutMs, captureStdout, mountPoint, ...job } = lineage.job;
     return this.#client.lineages.record({
       inputs: lineage.inputs.map(fromText),
       outputs: lineage.outputs.map(fromText),
       job: {
         ...job,
+        ...atMountPoint(mountPoint),
         environment: environment ?? {},
         timeoutMs: timeoutMs ?? 3_600_000,
         captureStdout: captureStdout ?? false,

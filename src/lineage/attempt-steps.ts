@@ -1,9 +1,10 @@
 /** What every runner does before a job begins and after it has ended, wherever it runs in between. */
-import { chown, type FileHandle, lstat, mkdir, open } from "node:fs/promises";
+import { chown, type FileHandle, lstat, mkdir, open, readdir } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { WeirError } from "../lib/errors.ts";
 import type { Job } from "../rpc/namespace.ts";
 import type { JobStart, JobUser } from "./confinement.ts";
+import { hostPath, mountTreeOf, seenPath } from "./mount-tree.ts";
 import { commandOf, fileVariables } from "./placeholders.ts";
 import { removeTrees } from "./remove-trees.ts";
 import type { JobAttempt, JobOutcome } from "./runner.ts";
@@ -20,9 +21,10 @@ export function startOf(
   searchPath = usualPath,
 ): JobStart & { readonly searchPath: string } {
   const { job } = attempt;
+  const mount = mountTreeOf(attempt);
   const files = {
-    in: attempt.inputs.map(({ path }) => path),
-    out: attempt.outputs.map(({ path }) => path),
+    in: attempt.inputs.map(({ path }) => seenPath(path, mount)),
+    out: attempt.outputs.map(({ path }) => seenPath(path, mount)),
   };
   // Equal wherever the job runs, so that equal inputs make equal outputs; the job may say otherwise.
   const environment = {
@@ -32,7 +34,11 @@ export function startOf(
   };
   return {
     command: commandOf(job, files),
-    directory: join(attempt.directory, job.directory ?? ""),
+    directory:
+      job.directory === undefined
+        ? attempt.directory
+        : join(mount?.point ?? attempt.directory, job.directory),
+    mount,
     ...{ environment, variables: fileVariables(files), searchPath: environment.PATH },
   };
 }
@@ -43,9 +49,19 @@ export async function handOver(
   startsIn: string,
   user: JobUser | undefined,
 ): Promise<void> {
-  await mkdir(startsIn, { recursive: true });
+  const mount = mountTreeOf(attempt);
+  await mkdir(hostPath(startsIn, mount), { recursive: true });
   if (user === undefined) return;
-  for (const path of ownPaths(attempt, startsIn)) await chown(path, user.uid, user.gid);
+  const paths =
+    mount === undefined
+      ? ownPaths(attempt, startsIn)
+      : [...(await allOf(mount.tree)), attempt.directory];
+  for (const path of paths) await chown(path, user.uid, user.gid);
+}
+
+/** What is in a tree, and then the tree itself, which nobody else can enter before. */
+async function allOf(tree: string): Promise<string[]> {
+  return [...(await readdir(tree, { recursive: true })), ""].map((path) => join(tree, path));
 }
 
 /**
@@ -84,8 +100,11 @@ export async function conclude(attempt: JobAttempt, outcome: JobOutcome): Promis
   return outcome;
 }
 
-export function removeOutputs({ outputs }: JobAttempt): Promise<void> {
-  return removeTrees(...outputs.map(({ path }) => path));
+export function removeOutputs(attempt: JobAttempt): Promise<void> {
+  const mount = mountTreeOf(attempt);
+  // There the job may have put a link to anything on the way to an output.
+  if (mount !== undefined) return removeTrees(mount.tree);
+  return removeTrees(...attempt.outputs.map(({ path }) => path));
 }
 
 /** What a job runs, for people. */

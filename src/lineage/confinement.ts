@@ -10,6 +10,7 @@
 import { WeirError } from "../lib/errors.ts";
 import { compileGlob } from "../lib/glob.ts";
 import type { ProcessStart } from "./job-process.ts";
+import type { MountTree } from "./mount-tree.ts";
 
 export interface JobUser {
   readonly uid: number;
@@ -30,17 +31,22 @@ export interface Confinement {
   readonly user?: JobUser | undefined;
   /** Undefined: they see all that their user may see. Only for jobs with a user of their own: others could undo it. */
   readonly view?: JobView | undefined;
+  /** The worker is not root: it can mount only in a user namespace, in which the job seems to be root. */
+  readonly isUnprivileged?: boolean;
 }
 
 export interface FoundProgram {
   readonly path: string;
   /** Where links lead from there. */
   readonly realPath: string;
+  /** It is one of the job's own files. */
+  readonly isInput?: boolean;
 }
 
 /** A job as it would be started were it not confined, with what Weir itself tells it in variables. */
 export interface JobStart extends ProcessStart {
   readonly variables: Readonly<Record<string, string>>;
+  readonly mount?: MountTree | undefined;
 }
 
 /** By these any program runs what other files have in them, before its own. */
@@ -52,7 +58,7 @@ const loaderVariable = /^(LD_.*|GCONV_PATH)$/;
  * something else by a variable of the job
  */
 export function needPermitted(
-  { path, realPath }: FoundProgram,
+  { path, realPath, isInput = false }: FoundProgram,
   { programs, view }: Confinement,
   environment: JobStart["environment"] = {},
 ): void {
@@ -70,7 +76,7 @@ export function needPermitted(
     );
   }
   const isSeen = view?.paths.some((each) => realPath.startsWith(`${each.replace(/\/+$/, "")}/`));
-  if (isSeen === false) {
+  if (isSeen === false && !isInput) {
     throw new WeirError(
       "NotPermitted",
       `Cannot run "${path}": jobs of this worker do not see "${realPath}", wanted its directory in worker.jobPaths`,
@@ -94,30 +100,55 @@ const endWithParent = "--pdeathsig=KILL";
 
 /** The process that runs a job as the confinement says; `root` is the directory of its attempt. */
 export function confined(
-  { command, directory, environment, variables }: JobStart,
+  { command, directory, environment, variables, mount }: JobStart,
   root: string,
-  { user, view }: Confinement,
+  { user, view, isUnprivileged = false }: Confinement,
 ): ProcessStart {
-  if (user === undefined) {
+  if (user === undefined && mount === undefined) {
     return { command, directory, environment: { ...environment, ...variables } };
   }
-  const asUser: ProcessStart["command"] = [
-    "setpriv",
-    ...[`--reuid=${user.uid}`, `--regid=${user.gid}`, "--clear-groups"],
-    ...["--inh-caps=-all", "--no-new-privs", endWithParent, "--"],
-    ...["/bin/sh", "-c", beginJob, directory, ...command],
-  ];
+  const begin = ["/bin/sh", "-c", beginJob, directory, ...command] as const;
+  const run = user === undefined ? begin : asUser(begin, user);
   const own = Object.entries(environment).filter(([name]) => !(name in variables));
   return {
-    command: view === undefined ? asUser : inView(asUser, root, view),
+    command:
+      user === undefined || view === undefined
+        ? withMount(run, mount, isUnprivileged)
+        : inView(run, { root, mount }, view),
     directory: "/",
     environment: { ...variables, PATH: systemPath, [exportsName]: exportsOf(own) },
   };
 }
 
-function inView(command: readonly string[], root: string, view: JobView): ProcessStart["command"] {
+function asUser(command: readonly string[], { uid, gid }: JobUser): ProcessStart["command"] {
+  return [
+    "setpriv",
+    ...[`--reuid=${uid}`, `--regid=${gid}`, "--clear-groups"],
+    ...["--inh-caps=-all", "--no-new-privs", endWithParent, "--", ...command],
+  ];
+}
+
+function withMount(
+  command: ProcessStart["command"],
+  mount: MountTree | undefined,
+  isUnprivileged: boolean,
+): ProcessStart["command"] {
+  if (mount === undefined) return command;
+  return [
+    "unshare",
+    ...[...(isUnprivileged ? ["--map-root-user"] : []), "--mount", "--propagation=private", "--"],
+    ...["/bin/sh", "-c", showTree, mount.tree, mount.point, ...command],
+  ];
+}
+
+function inView(
+  command: readonly string[],
+  { root, mount }: { readonly root: string; readonly mount: MountTree | undefined },
+  view: JobView,
+): ProcessStart["command"] {
   const paths = view.network ? [...view.paths, resolverPath] : view.paths;
-  const narrowed = ["/bin/sh", "-c", narrowView, root, ...paths, "--", ...command];
+  const shown = [mount?.tree ?? "", mount?.point ?? "", ...paths];
+  const narrowed = ["/bin/sh", "-c", narrowView, root, ...shown, "--", ...command];
   return inNamespaces(narrowed, view);
 }
 
@@ -147,18 +178,27 @@ const exportsName = "WEIR_JOB_VARIABLES";
 /** Runs as the job's user. `$0`: where the job starts; `$@`: its command. */
 const beginJob = `cd "$0" && eval "$${exportsName}" && unset ${exportsName} && exec "$@"`;
 
+/**
+ * Runs in a mount namespace of its own. `$0`: the tree; `$1`: where it is to be seen; then what runs there. A mount that is there may be
+ * dead, or let nobody else look at it: it can be covered all the same.
+ */
+const showTree =
+  'mkdir -p "$1" 2>/dev/null; mount --no-canonicalize --bind "$0" "$1" && shift && exec "$@"';
+
 /** `$0`: the group; `$@`: what is to run in it. */
 const joinGroup = 'echo 0 > "$0/cgroup.procs" && exec "$@"';
 
 /**
- * Runs as root in a mount and pid namespace of its own. `$0`: the directory of the attempt; `$@`: what is to be seen beside it, `--`,
- * and what runs there. The shell stays as the first process of the namespace: that one gets no signal which it does not handle.
+ * Runs as root in a mount and pid namespace of its own. `$0`: the directory of the attempt; `$1`, `$2`: a tree and its mount point, or
+ * empty; then what else is to be seen, `--`, and what runs there. The shell stays as the first process of the namespace:
+ * that one gets no signal which it does not handle.
  */
 const narrowView = `
 set -e
 umask 022
 trap 'echo "weir: the job could not be given a view of its own" >&2' EXIT
-new="$0/view"
+new="$0/view" tree=$1 point=$2
+shift 2
 mkdir -p "$new"
 mount -t tmpfs -o mode=755 weir "$new"
 while [ "$1" != -- ]; do
@@ -177,6 +217,10 @@ chmod 1777 "$new/dev/shm"
 mount -t proc weir "$new/proc"
 (cd /dev && cp -a null zero full random urandom fd stdin stdout stderr "$new/dev")
 mount --bind "$0" "$new$0"
+if [ -n "$tree" ]; then
+  mkdir -p "$new$point"
+  mount --bind "$tree" "$new$point"
+fi
 [ -e "$new/tmp" ] || ln -s "$0/work" "$new/tmp"
 trap - EXIT
 chroot "$new" "$@" || exit $?

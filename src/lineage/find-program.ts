@@ -3,11 +3,13 @@ import { realpath, stat } from "node:fs/promises";
 import { isAbsolute, join, resolve } from "node:path";
 import { WeirError } from "../lib/errors.ts";
 import type { FoundProgram } from "./confinement.ts";
+import { hostPath, type MountTree } from "./mount-tree.ts";
 
 export interface ProgramSearch {
   /** Where the job starts. */
   readonly directory: string;
   readonly searchPath: string;
+  readonly mount?: MountTree | undefined;
 }
 
 /** Where it may be, in the order in which it is looked for, as absolute paths without `..`. */
@@ -23,10 +25,13 @@ export function placesOf(program: string, { directory, searchPath }: ProgramSear
 export async function findProgram(program: string, search: ProgramSearch): Promise<FoundProgram> {
   let isThere = false;
   for (const path of placesOf(program, search)) {
-    const found = await stat(path).catch(() => undefined);
+    const lying = hostPath(path, search.mount);
+    const found = await stat(lying).catch(() => undefined);
     if (found?.isFile() !== true) continue;
     isThere = true;
-    if ((found.mode & 0o111) !== 0) return { path, realPath: await realpath(path) };
+    if ((found.mode & 0o111) === 0) continue;
+    if (lying !== path) return { path, realPath: path, isInput: true };
+    return { path, realPath: await realpath(path) };
   }
   const where = program.includes("/") ? "" : ` in PATH "${search.searchPath}"`;
   const why = isThere

@@ -36,6 +36,7 @@ export interface LocalRunnerOptions {
 }
 
 export class LocalRunner implements JobRunner {
+  readonly showsMount: boolean = true;
   readonly #searchPath: string | undefined;
   readonly #limits: Pick<ProcessOptions, "killGraceMs" | "tailBytes">;
   readonly #confinement: Confinement;
@@ -85,7 +86,8 @@ export class LocalRunner implements JobRunner {
     const found = await findProgram(program, start);
     needPermitted(found, this.#confinement, attempt.job.environment);
     await handOver(attempt, start.directory, this.#confinement.user);
-    return confined({ ...start, command: [found.path, ...args] }, attempt.root, this.#confinement);
+    const confinement = { ...this.#confinement, isUnprivileged: process.getuid?.() !== 0 };
+    return confined({ ...start, command: [found.path, ...args] }, attempt.root, confinement);
   }
 
   async #groupFor({ job }: JobAttempt): Promise<JobGroup | undefined> {

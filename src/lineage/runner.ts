@@ -40,6 +40,8 @@ export interface JobOutcome {
 }
 
 export interface JobRunner {
+  /** It runs jobs that find their files at a mount point (mount-tree.ts); others are not given such jobs. */
+  readonly showsMount?: boolean;
   /**
    * Resolves when the job and all that it started have ended.
    * @throws WeirError `JobFailed` when the program cannot be started, or left out an output although it exited with 0;

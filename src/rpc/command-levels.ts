@@ -88,6 +88,7 @@ export function levelOf(of: Command): number {
   if (of.kind === "runDataPolicy" && of.bytesPerSecond !== undefined) return 4;
   if (of.kind === "drainWorker" && of.bytesPerSecond !== undefined) return 4;
   if (of.kind === "rename" && of.exchange !== undefined) return 2;
+  if (of.kind === "recordLineage" && of.job.mount !== undefined) return 8;
   if (of.kind === "recordLineage" && isNewJob(of.job)) return 7;
   return sinceLevel[of.kind] ?? 1;
 }

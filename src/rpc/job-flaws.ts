@@ -12,6 +12,7 @@ export function flawOfJob({
   argv,
   shell,
   directory,
+  mount,
   labels,
   attempts,
   cpuMillis = leastCpuMillis,
@@ -25,6 +26,9 @@ export function flawOfJob({
   }
   if (directory !== undefined && !isBelow(directory)) {
     return `the directory of the job is "${directory}", wanted a path below that of its attempt, such as "build/parts"`;
+  }
+  if (mount?.point.startsWith("/") === false) {
+    return `the mount point of the job is "${mount.point}", wanted an absolute path`;
   }
   if (attempts !== undefined && (attempts < 1 || attempts > mostAttempts)) {
     return `the job may be tried ${attempts} times, wanted 1 to ${mostAttempts}`;

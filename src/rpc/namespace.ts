@@ -536,6 +536,15 @@ export const job = struct({
   cpuMillis: appended(unsigned()),
   /** Memory that all its processes take together; it ends when it wants more. */
   memoryBytes: appended(unsigned()),
+  /** It finds its files, and no others, where a mount would have them, and `directory` is below that. Absent: in a scratch directory. */
+  mount: appended(
+    struct({
+      /** As `fuse.mountPoint` of the workers that are to run it. */
+      point: text,
+      /** That are there when it begins, beside those of its inputs; paths of the namespace, as text. Absent: those of its outputs. */
+      directories: optional(list(text)),
+    }),
+  ),
 });
 export type Job = Infer<typeof job>;
 

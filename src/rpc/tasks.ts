@@ -344,6 +344,8 @@ export const heartbeat = struct({
   takesOptions: appended(boolean),
   /** The worker can hold jobs to limits of processor time and memory. */
   limitsJobs: appended(boolean),
+  /** Where it can show jobs their files as on a mount; "": nowhere. Absent: it does not know that they may ask for that. */
+  jobMountPoint: appended(text),
 });
 
 export const heartbeatReply = struct({

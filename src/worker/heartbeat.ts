@@ -41,6 +41,8 @@ export interface HeartbeatOptions {
   readonly jobSlots: number;
   /** Whether it can hold jobs to limits of processor time and memory. */
   readonly limitsJobs: boolean;
+  /** Where it can show jobs their files as on a mount, if anywhere. */
+  readonly jobMountPoint?: string | undefined;
   /** Mounts whose stores do not answer here. */
   readonly unhealthy: () => readonly UnhealthyMount[];
   /** Pinned copies that do not lie where they are pinned. */
@@ -234,6 +236,7 @@ export class WorkerHeartbeat {
             deletesFiles: true,
             takesOptions: true,
             limitsJobs: this.#options.limitsJobs,
+            jobMountPoint: this.#options.jobMountPoint ?? "",
             arriving: this.#tasks.arriving,
             unhealthy: this.#options.unhealthy(),
             misplaced: this.#options.misplaced(),

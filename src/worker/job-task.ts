@@ -4,18 +4,19 @@
  */
 import { createHash } from "node:crypto";
 import { constants } from "node:fs";
-import { chmod, type FileHandle, mkdir, open } from "node:fs/promises";
+import { type FileHandle, open, utimes } from "node:fs/promises";
 import { join } from "node:path";
 import type { ContainerId } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { InodeId, WriteId } from "../lib/ids.ts";
 import type { JobUser } from "../lineage/confinement.ts";
 import { removeTrees } from "../lineage/remove-trees.ts";
-import type { JobFile, JobRunner } from "../lineage/runner.ts";
-import type { Extent, FileLayout } from "../rpc/namespace.ts";
+import type { JobRunner } from "../lineage/runner.ts";
+import type { Extent, FileLayout, Job } from "../rpc/namespace.ts";
 import type { Task, TaskResult } from "../rpc/tasks.ts";
 import type { BlockStore } from "./block-store.ts";
 import type { ContainerWriters } from "./container-sink.ts";
+import { makePlaces, needNoLinks } from "./job-places.ts";
 
 export type RunJobTask = Extract<Task, { kind: "runJob" }>;
 type Output = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"]>[number];
@@ -26,10 +27,15 @@ export interface JobOptions {
   readonly runner: JobRunner;
   /** Whom jobs run as, if not as the worker. */
   readonly jobUser?: JobUser | undefined;
+  /** Where jobs can be shown their files as on a mount, if anywhere. */
+  readonly jobMountPoint?: string | undefined;
   /** Attempts get a directory each below it. */
   readonly scratchDir: string;
   readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
 }
+
+/** Of inputs at a mount point: programs such as gzip and tar write it into what they make, which is to be the same each time. */
+const inputTime = new Date("2000-01-01T00:00:00Z");
 
 /** @throws WeirError when the job could not be run, its inputs not be read or its outputs not be kept */
 export async function runJob(
@@ -37,30 +43,22 @@ export async function runJob(
   options: JobOptions,
   signal: AbortSignal,
 ): Promise<TaskResult> {
-  const directory = join(options.scratchDir, String(task.epoch));
-  // Its job has to pass it, and cannot change what is directly below: only what lies deeper is the job's.
-  for (const each of ["", "in", "out"]) {
-    await mkdir(join(directory, each), { recursive: true });
-    await chmod(join(directory, each), 0o711);
-  }
+  const { job } = task;
+  needMountPoint(job, options);
+  const root = join(options.scratchDir, String(task.epoch));
   try {
-    const inputs: JobFile[] = [];
-    for (const [place, input] of task.inputs.entries()) {
-      const path = await stagedPath(directory, "in", place, input.path);
-      await stage(path, input.layout, options, signal);
-      inputs.push({ path });
+    const places = await makePlaces(root, task);
+    const { inputs, outputs } = places;
+    // On a mount a file that is named twice has one place.
+    const layouts = new Map(inputs.map(({ path }, place) => [path, task.inputs[place]!.layout]));
+    for (const [path, layout] of layouts) {
+      await stage(path, layout, options, signal);
+      if (job.mount !== undefined) await utimes(path, inputTime, inputTime);
     }
-    const outputs: JobFile[] = [];
-    for (const [place, output] of task.outputs.entries()) {
-      outputs.push({ path: await stagedPath(directory, "out", place, output.path) });
-    }
-    const { job } = task;
-    const own = join(directory, "work");
-    await mkdir(own, { recursive: true, mode: 0o700 });
-    const files = { inputs, outputs, root: directory, directory: own };
-    const ran = await options.runner.run({ job, ...files, signal });
+    const ran = await options.runner.run({ job, ...places, signal });
     const kept: Output[] = [];
     if (ran.exitCode === 0) {
+      if (job.mount !== undefined) await needNoLinks(places);
       for (const [place, { inode }] of task.outputs.entries()) {
         kept.push(await keepOutput(outputs[place]!.path, inode, task.epoch, options));
       }
@@ -69,23 +67,18 @@ export async function runJob(
     const answer = { kind: "jobDone", taskId, lineage, epoch, ...ran } as const;
     return { ...answer, outputs: ran.exitCode === 0 ? kept : undefined };
   } finally {
-    await removeTrees(directory);
+    await removeTrees(root);
   }
 }
 
-/** `<scratch>/<epoch>/in/0/name`: names are kept, since programs look at them. */
-async function stagedPath(
-  directory: string,
-  side: "in" | "out",
-  place: number,
-  path: string,
-): Promise<string> {
-  const below = join(directory, side, String(place));
-  await mkdir(below, { mode: 0o700 });
-  const bytes = Buffer.from(path.slice(path.lastIndexOf("/") + 1), "latin1");
-  const name = bytes.toString("utf8");
-  // Arguments of programs are text here: a name that is none gets a plain one.
-  return join(below, Buffer.from(name, "utf8").equals(bytes) && name !== "" ? name : "file");
+/** The operator says where: over a directory of its own choice a job could lay programs that the worker then runs as root. */
+function needMountPoint({ mount }: Job, { jobMountPoint }: JobOptions): void {
+  if (mount === undefined || mount.point === jobMountPoint) return;
+  const why =
+    jobMountPoint === undefined
+      ? "the runner of this worker has no mount points"
+      : `this worker shows them at "${jobMountPoint}" alone (fuse.mountPoint)`;
+  throw new WeirError("NotSupported", `Cannot show the job its files at "${mount.point}": ${why}`);
 }
 
 async function stage(
@@ -94,7 +87,8 @@ async function stage(
   options: JobOptions,
   signal: AbortSignal,
 ): Promise<void> {
-  const file = await open(path, "wx", 0o600);
+  const isProgram = (layout.status.mode & 0o111) !== 0;
+  const file = await open(path, "wx", isProgram ? 0o700 : 0o600);
   try {
     let size = 0;
     for await (const chunk of options.readFile(layout, signal)) {

@@ -111,6 +111,7 @@ export async function startWorker(
     throw error;
   }
   const { runner, user: jobUser, limitsJobs } = ownRunner;
+  const jobMountPoint = runner.showsMount ? config.fuse.mountPoint : undefined;
   const masters = new MasterConnection({
     masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
     logger,
@@ -151,6 +152,7 @@ export async function startWorker(
     loader,
     runner,
     jobUser,
+    jobMountPoint,
     scratchDir,
     readFile: (layout, signal) => readWholeFile(layout, sources, signal),
     holeBytesOf: (layout, signal) => holeBytesOf(layout, sources.ask, signal),
@@ -205,6 +207,7 @@ export async function startWorker(
     slots: storeTaskSlots,
     jobSlots: own.jobs ? own.jobSlots : 0,
     limitsJobs,
+    jobMountPoint,
     unhealthy: () => mounts.unhealthy(),
     misplaced: () => pins.misplaced,
     blockSizeBytes: own.blockSizeBytes,

@@ -1,7 +1,9 @@
 /** The options that say what a job reads and makes, and how it runs. */
 import { type Command, InvalidArgumentError } from "commander";
 import type { WeirClient } from "../../client/client.ts";
+import { atMountPoint } from "../../client/lineages.ts";
 import { WeirError } from "../../lib/errors.ts";
+import type { Job } from "../../rpc/namespace.ts";
 import type { CommonOptions } from "../context.ts";
 import { parsePath } from "../paths.ts";
 import { parseSize } from "../units.ts";
@@ -15,6 +17,7 @@ export interface JobOptions extends CommonOptions {
   readonly stdout?: true;
   readonly shell?: true;
   readonly directory?: string;
+  readonly mountPoint?: string;
   readonly label?: Record<string, string>;
   readonly unique?: true;
   readonly attempts?: number;
@@ -35,7 +38,14 @@ export function withJobOptions(command: Command): Command {
       "--shell",
       'the program is a text for /bin/sh, with paths as "$WEIR_IN_0", "$WEIR_OUT_0"',
     )
-    .option("--directory <path>", "where it starts, below the directory of its attempt")
+    .option(
+      "--directory <path>",
+      "where it starts, below the directory of its attempt or the mount point",
+    )
+    .option(
+      "--mount-point <dir>",
+      "it finds its files as on a mount there: fuse.mountPoint of the workers",
+    )
     .option("--label <key=value>", "to find the job by; can be given several times", collectPairs)
     .option(
       "--unique",
@@ -51,21 +61,31 @@ export function lineageOf(
   argv: readonly string[],
   options: JobOptions,
 ): Parameters<WeirClient["lineages"]["record"]>[0] {
-  const { in: inputs = [], out: outputs = [], env = {}, timeout, stdout } = options;
+  const { in: inputs = [], out: outputs = [] } = options;
   if (outputs.length === 0) {
     throw new WeirError(
       "InvalidArgument",
       "Cannot record a job without outputs: wanted --out PATH",
     );
   }
+  return {
+    inputs: inputs.map(parsePath),
+    outputs: outputs.map(parsePath),
+    job: jobOf(argv, options),
+  };
+}
+
+/** How it runs, whatever its files are. */
+export function jobOf(argv: readonly string[], options: JobOptions): Job {
+  const { env = {}, timeout, stdout, mountPoint } = options;
   const { shell, directory, label, unique, attempts, cpus, memory } = options;
-  const job = {
+  return {
     ...{ argv, environment: env, timeoutMs: timeout * 1000, captureStdout: stdout === true },
     ...{ shell, directory, labels: label, attempts, memoryBytes: memory },
+    ...atMountPoint(mountPoint),
     cpuMillis: cpus === undefined ? undefined : Math.round(1000 * cpus),
     deterministic: unique === true ? false : undefined,
   };
-  return { inputs: inputs.map(parsePath), outputs: outputs.map(parsePath), job };
 }
 
 function parseSeconds(text: string): number {

@@ -201,9 +201,10 @@ export function lineageSheet(lineage: LineageInfo): string {
 /** How a job runs, as far as it says more than its program. */
 function jobRows(job: Job): (readonly [string, string | number])[] {
   const { timeoutMs, shell, directory, labels = {}, deterministic, attempts } = job;
-  const { cpuMillis, memoryBytes } = job;
+  const { cpuMillis, memoryBytes, mount } = job;
   const rows: (readonly [string, string | number])[] = [["timeout", durationText(timeoutMs)]];
   if (shell === true) rows.push(["runs in", "/bin/sh"]);
+  if (mount !== undefined) rows.push(["files at", mount.point]);
   if (directory !== undefined) rows.push(["directory", directory]);
   for (const [key, value] of Object.entries(labels)) rows.push(["label", `${key}=${value}`]);
   if (deterministic === false) rows.push(["outputs", "are unique: no other run takes its place"]);

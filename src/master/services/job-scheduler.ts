@@ -25,6 +25,8 @@ export interface JobHost {
   readonly takesOptions: boolean;
   /** It can hold jobs to limits of processor time and memory. */
   readonly limitsJobs: boolean;
+  /** Where it shows jobs their files as on a mount; "": nowhere. Undefined: it would pass over that they ask for it. */
+  readonly mountPoint?: string | undefined;
 }
 
 export interface JobWish {
@@ -169,11 +171,15 @@ function isLimited({ job }: JobWish): boolean {
 function ableOf(rooms: readonly Room[], wish: JobWish): readonly Room[] {
   const { asksForPages, job } = wish;
   const able = rooms.filter((room) => {
+    if (job.mount !== undefined && room.mountPoint === undefined) return false;
     return (room.asksForPages || !asksForPages) && (room.takesOptions || !hasNewOptions(job));
   });
-  const limiting = isLimited(wish) ? able.filter((room) => room.limitsJobs) : able;
-  // Where none can hold it to its limits, one of them is to say so.
-  return limiting.length > 0 ? limiting : able;
+  const fitting = able.filter(({ limitsJobs, mountPoint }) => {
+    if (job.mount !== undefined && job.mount.point !== mountPoint) return false;
+    return limitsJobs || !isLimited(wish);
+  });
+  // Where none can run it as it asks, one of them is to say so.
+  return fitting.length > 0 ? fitting : able;
 }
 
 /** The room that a job gets now, if any. */

@@ -281,6 +281,7 @@ export function jobHosts(reader: StateReader, registry: WorkerRegistry): JobHost
     .map(({ id }) => ({
       ...{ id, slots: registry.jobSlots(id), limitsJobs: registry.limitsJobs(id) },
       ...{ asksForPages: registry.asksForPages(id), takesOptions: registry.takesOptions(id) },
+      mountPoint: registry.jobMountPoint(id),
     }))
     .filter(({ slots }) => slots > 0);
 }

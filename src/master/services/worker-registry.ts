@@ -62,6 +62,7 @@ interface Heard {
   deletesFiles: boolean;
   takesOptions: boolean;
   limitsJobs: boolean;
+  jobMountPoint: string | undefined;
   jobSlots: number | undefined;
   arriving: readonly BlockSpan[];
   /** The term that the worker follows, and side effects of earlier ones that go on there; as far as it says. */
@@ -116,6 +117,7 @@ export class WorkerRegistry {
     heard.deletesFiles = beat.deletesFiles === true;
     heard.takesOptions = beat.takesOptions === true;
     heard.limitsJobs = beat.limitsJobs === true;
+    heard.jobMountPoint = beat.jobMountPoint;
     heard.jobSlots = beat.jobSlots;
     heard.arriving = beat.arriving ?? [];
     heard.term = beat.term;
@@ -270,6 +272,11 @@ export class WorkerRegistry {
     return this.#heard.get(worker)?.limitsJobs === true;
   }
 
+  /** Where it shows jobs their files as on a mount, as its heartbeat has it. */
+  jobMountPoint(worker: WorkerId): string | undefined {
+    return this.#heard.get(worker)?.jobMountPoint;
+  }
+
   /** Whether the worker knows all that a job may say of how it runs. */
   takesOptions(worker: WorkerId): boolean {
     return this.#heard.get(worker)?.takesOptions === true;
@@ -380,6 +387,7 @@ export class WorkerRegistry {
       deletesFiles: beat.deletesFiles === true,
       takesOptions: beat.takesOptions === true,
       limitsJobs: beat.limitsJobs === true,
+      jobMountPoint: beat.jobMountPoint,
       jobSlots: beat.jobSlots,
       arriving: beat.arriving ?? [],
       term: beat.term,

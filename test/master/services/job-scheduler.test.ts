@@ -113,6 +113,16 @@ describe("The scheduler of jobs", () => {
     assert.deepEqual(workers(), [one, two, three]);
   });
 
+  it("gives a job for a mount point to who has that, else to one who says so, and to none of an earlier version", async () => {
+    const at = (point: string) => ({ ...job, mount: { point, directories: undefined } });
+    hosts[1] = { id: two, slots: 9, ...able, mountPoint: "/other" };
+    hosts.push({ id: three, slots: 1, ...able, mountPoint: "/mnt" });
+    take("a", { prefer: [one, two], job: at("/mnt") });
+    take("b", { prefer: [one], job: at("/nowhere") });
+    await turn();
+    assert.deepEqual(workers(), [three, two]);
+  });
+
   it("gives a job with limits to who can hold it to them, and where nobody can to one who says so", async () => {
     const limited = { ...job, memoryBytes: 2 ** 30 };
     hosts.push({ id: three, slots: 1, ...able, limitsJobs: true });

@@ -16,7 +16,7 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
   client: ["lib", "rpc", "blocks"],
   fuse: ["lib", "client", "rpc"],
   // Backups and stopped masters' files are the masters' own: the offline tools for them live there.
-  cli: ["lib", "client", "rpc", "journal", "master/backup", "master/fsck"],
+  cli: ["lib", "client", "rpc", "journal", "lineage", "master/backup", "master/fsck"],
 };
 
 /** As the formatter writes them. */

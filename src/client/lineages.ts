@@ -25,11 +25,16 @@ export class Lineages {
   async record(lineage: {
     inputs: readonly string[];
     outputs: readonly string[];
+    /** Where the outputs are made, if not at the paths by which the job knows them. */
+    madeAt?: readonly string[];
     job: Job;
   }): Promise<LineageId> {
     const inputs = await Promise.all(lineage.inputs.map((path) => this.#inputAt(path)));
     const outputs = await Promise.all(
-      lineage.outputs.map(async (path) => ({ path, ...(await this.#paths.place(path)) })),
+      lineage.outputs.map(async (path, i) => ({
+        path,
+        ...(await this.#paths.place(lineage.madeAt?.[i] ?? path)),
+      })),
     );
     const doing = "Cannot record the lineage";
     const { id } = await this.#paths.execute(
@@ -51,8 +56,8 @@ export class Lineages {
   }
 
   /** Runs the job, and what it needs first; answers when the outputs are there. @throws WeirError `JobFailed` */
-  async run(lineage: LineageId): Promise<LineageInfo> {
-    const options = { deadlineMs: jobsTimeoutMs, idempotent: true };
+  async run(lineage: LineageId, signal?: AbortSignal): Promise<LineageInfo> {
+    const options = { deadlineMs: jobsTimeoutMs, idempotent: true, signal };
     return (await this.#paths.masters.call(masterApi.runLineage, { lineage }, options)).lineage;
   }
 

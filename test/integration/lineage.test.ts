@@ -1,12 +1,15 @@
 /** Recorded jobs on a cluster of real processes. */
 import assert from "node:assert/strict";
-import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { buffer } from "node:stream/consumers";
 import { WeirClient } from "../../src/client/client.ts";
+import { connect } from "../../src/client/sdk.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
+import type { LineageInfo } from "../../src/rpc/namespace.ts";
 import { eventually } from "../lib/eventually.ts";
-import { LocalCluster } from "../lib/local-cluster.ts";
+import { type ControlledProcess, LocalCluster } from "../lib/local-cluster.ts";
 import { weir, weirIn, weirJson } from "./weir-command.ts";
 
 describe("Recorded jobs", function () {
@@ -154,6 +157,30 @@ describe("Recorded jobs", function () {
     assert.deepEqual(listed.map(({ id }) => id).slice(-2), ids);
   });
 
+  it("get their files at no other mount point than that of the worker", async () => {
+    const job = ["--mount-point", "/usr", "--attempts", "1", "--out", "/never", "true"];
+    const { stderr } = await weir(cluster.configPath, "run", ...job);
+    assert.match(stderr, /its files at "\/usr": this worker shows them at ".*" alone/);
+  });
+
+  it("tell who waits for them how far they are", async () => {
+    const told = join(directory, "told");
+    await record([], "/first", ["sh", "-c", `until cp ${told} "$0"; do sleep 0.1; done`, "{out}"]);
+    await record(["/first"], "/second", sort);
+    const progress = new Set<string>();
+    const reader = await connect({
+      ...{ configFile: cluster.configPath, settings: { "client.operationTimeoutMs": 6000 } },
+      onRecoveryWait: (wait) => progress.add(wait.progress),
+    });
+    const release = async () => {
+      await eventually("he is told", () => progress.has("2 jobs have yet to end"));
+      await writeFile(told, "");
+    };
+    await Promise.all([buffer(reader.readFile("/second")), release()]).finally(() =>
+      reader.close(),
+    );
+  });
+
   it("run before a part of their output is changed, and not for who replaces it", async () => {
     await record(["/in"], "/log", sort);
     await client.writeFile("/log", Buffer.from("c\n"), { append: true });
@@ -187,5 +214,67 @@ describe("Recorded jobs", function () {
     await writeFile(go, "");
     assert.equal(await reading, "a\nb\n");
     assert.equal(await readFile(runs, "utf8"), "run\n");
+  });
+
+  describe("that are traced [needs: fuse] [needs: root] [needs: programs]", () => {
+    let daemon: ControlledProcess;
+    const mounted = (path: string) => join(cluster.config.fuse.mountPoint, path);
+    const trace = (...args: string[]) =>
+      weirIn({ cwd: mounted("/project") }, [
+        "run",
+        "-c",
+        cluster.configPath,
+        "--json",
+        "--trace",
+        ...args,
+      ]);
+    before(async () => {
+      daemon = cluster.process("fuse", "fuse", []);
+      daemon.start();
+      await daemon.ready();
+      await client.mkdir("/project");
+    });
+    after(() => daemon.stop());
+
+    it("are not recorded where a second run would not make the same, and keep what they wrote", async () => {
+      const all = () => weirJson(cluster.configPath, "lineage", "ls");
+      const before = await all();
+      const said = async (script: string) => (await trace("--shell", script)).stderr;
+      assert.match(
+        await said("date +%s%N > now"),
+        /"\/project\/now" is made: a second run made other/,
+      );
+      assert.match(await said("sed -i s/^/at/ now"), /has changed its input "\/project\/now"/);
+      assert.match(await said("cat now"), /has left no file/);
+      assert.match(await said("echo no >&2; exit 3"), /status 3 and said: no/);
+      assert.deepEqual(await readdir(mounted("/project")), ["now"]);
+      assert.match(await contentOf("/project/now"), /^at\d+\n$/);
+      assert.deepEqual(await all(), before);
+    });
+
+    it("have what their children opened as their files, and make them again when all workers are lost", async () => {
+      const script = `#!/bin/sh -e
+mkdir out; cd out
+sort ${mounted("/in")} > part; tac part > 'down ü'; mv part up; chmod 600 up
+`;
+      await client.writeFile("/project/build", Buffer.from(script), { mode: 0o755 });
+      const { stdout, stderr } = await trace("./build");
+      assert.equal(stderr, "");
+      const { id, inputs, outputs } = JSON.parse(stdout) as LineageInfo;
+      assert.deepEqual(
+        [inputs, outputs].map((files) => files.map(({ path }) => path)),
+        [
+          ["/in", "/project/build"],
+          ["/project/out/down ü", "/project/out/up"],
+        ],
+      );
+      assert.equal((await trace("--shell", "cat out/* > all")).stderr, "");
+      assert.equal((await client.stat("/project/out/up")).mode, 0o600);
+      await cluster.replaceWorkers();
+      assert.equal(await contentOf("/project/out/up"), "a\nb\n");
+      assert.equal(await readFile(mounted("/project/all"), "utf8"), "b\na\na\nb\n");
+      const { attempts } = await client.lineages.get(id);
+      assert.equal(attempts.filter(({ exitCode }) => exitCode === 0).length, 2);
+    });
   });
 });

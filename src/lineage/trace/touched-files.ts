@@ -1,0 +1,60 @@
+/** What a program has read and made on a mount, by all that it did with paths. */
+import { dirname } from "node:path";
+import { pathBelow } from "../mount-tree.ts";
+import type { FileEvent } from "./strace-log.ts";
+
+/** Paths of the namespace, sorted. */
+export interface TouchedFiles {
+  /** What it has read, and not written before. Directories may be among them: they can be opened as files are. */
+  readonly inputs: readonly string[];
+  /** What it has written and left, by the last name that it gave it. */
+  readonly outputs: readonly string[];
+  /** That it has used, and not made. */
+  readonly directories: readonly string[];
+  /** Inputs that it has then written, moved or removed: no second run would find them. */
+  readonly changed: readonly string[];
+}
+
+export function touchedFiles(events: Iterable<FileEvent>, mountPoint: string): TouchedFiles {
+  const made = new Map<string, "file" | "directory">();
+  const inputs = new Set<string>();
+  const directories = new Set<string>();
+  const changed = new Set<string>();
+  const use = (directory: string) => {
+    if (!made.has(directory)) directories.add(directory);
+  };
+  const read = (path: string) => {
+    if (!made.has(path)) inputs.add(path);
+  };
+  const replace = (path: string, by: "file" | "directory" | undefined) => {
+    if (inputs.has(path)) changed.add(path);
+    use(dirname(path));
+    if (by === undefined) made.delete(path);
+    else made.set(path, by);
+  };
+  const move = (from: string, to: string) => {
+    const all = made.get(from) === "directory" ? [...made.keys()] : [];
+    const paths = [from, ...all.filter((path) => path.startsWith(`${from}/`))].sort();
+    for (const path of paths) replace(to + path.slice(from.length), made.get(path) ?? "file");
+    for (const path of paths.reverse()) replace(path, undefined);
+  };
+  for (const event of events) {
+    if ("from" in event) read(event.from);
+    if (event.kind === "read") read(event.path);
+    else if (event.kind === "enter") use(event.path);
+    else if (event.kind === "rename") move(event.from, event.path);
+    else if (event.kind === "remove") replace(event.path, undefined);
+    else replace(event.path, event.kind === "mkdir" ? "directory" : "file");
+  }
+  const onMount = (paths: Iterable<string>) =>
+    [...paths]
+      .flatMap((path) => pathBelow(mountPoint, path) ?? [])
+      .map((way) => `/${way}`)
+      .sort();
+  return {
+    inputs: onMount(inputs),
+    outputs: onMount([...made.keys()].filter((path) => made.get(path) === "file")),
+    directories: onMount(directories),
+    changed: onMount(changed),
+  };
+}

@@ -1,0 +1,69 @@
+/**
+ * Runs a job here, on a real mount, and sees what it and its children do there. By strace(1), since the mount itself knows only the
+ * thread that asks, which may be gone before anybody can look whose child it was.
+ */
+import { mkdir, mkdtemp, readFile, realpath } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { WeirError } from "../../lib/errors.ts";
+import type { Job } from "../../rpc/namespace.ts";
+import { programOf, refuseIfAborted, startOf } from "../attempt-steps.ts";
+import { findProgram } from "../find-program.ts";
+import { runProcess } from "../job-process.ts";
+import { removeTrees } from "../remove-trees.ts";
+import { eventsOf, straceOptions } from "./strace-log.ts";
+import { type TouchedFiles, touchedFiles } from "./touched-files.ts";
+
+const limits = { killGraceMs: 2000, tailBytes: 8192, stdout: undefined };
+
+/**
+ * The job has the variables that it would have on a worker, and no standard input. What it writes stays, however it ends.
+ * @throws WeirError `JobFailed` when it ends with another status than 0; `NotSupported` without strace; `Cancelled` after the signal
+ */
+export async function traceJob(
+  job: Job & { readonly mount: { readonly point: string } },
+  signal: AbortSignal,
+): Promise<TouchedFiles> {
+  const strace = await findStrace();
+  const root = await mkdtemp(join(tmpdir(), "weir-trace-"));
+  try {
+    const attempt = { job, inputs: [], outputs: [], root, directory: join(root, "work"), signal };
+    await mkdir(attempt.directory);
+    const start = startOf(attempt);
+    const [startsIn, point] = [await asInLog(start.directory), await asInLog(job.mount.point)];
+    const log = join(root, "log");
+    const command = [strace, ...straceOptions, "-o", log, "--", ...start.command] as const;
+    const { exitCode, stderrTail } = await runProcess(
+      { ...start, command },
+      { ...limits, timeoutMs: job.timeoutMs, signal },
+    );
+    refuseIfAborted(attempt);
+    if (exitCode !== 0) {
+      const said = stderrTail === "" ? "" : ` and said: ${stderrTail.trim()}`;
+      throw new WeirError(
+        "JobFailed",
+        `Cannot trace "${programOf(job)}": it exited with status ${exitCode}${said}`,
+      );
+    }
+    return touchedFiles(eventsOf((await readFile(log, "latin1")).split("\n"), startsIn), point);
+  } finally {
+    await removeTrees(root);
+  }
+}
+
+function asInLog(path: string): Promise<string> {
+  return realpath(path, "latin1");
+}
+
+async function findStrace(): Promise<string> {
+  try {
+    const searchPath = process.env["PATH"] ?? "/usr/bin";
+    return (await findProgram("strace", { directory: "/", searchPath })).path;
+  } catch (cause) {
+    throw new WeirError(
+      "NotSupported",
+      "Cannot trace: strace is missing; on Debian: apt-get install strace",
+      { cause },
+    );
+  }
+}

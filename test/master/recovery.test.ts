@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
+import { grid } from "../../bench/job-graphs.ts";
 import type { Clock } from "../../src/lib/clock.ts";
 import { type ErrorCode, WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, LineageId, SessionId, WorkerId } from "../../src/lib/ids.ts";
@@ -551,7 +552,7 @@ describe("the recovery of lost files", () => {
     for (let i = 0; i < 20; i++) {
       said.add(await cluster.service.untilReadable(inode, { patienceMs: 1000, signal: never }));
     }
-    assert.match([...said].join(), /under way, after one was cut short: .* the disk is full/);
+    assert.match([...said].join(), /yet to end, after one was cut short: .* the disk is full/);
   });
 
   it("has the worker end an attempt whose lineage was invalidated, and begins anew", async () => {
@@ -658,6 +659,41 @@ describe("the recovery of lost files", () => {
     assert.deepEqual(
       cluster.lineage(id).attempts.map((attempt) => [attempt.epoch, attempt.error]),
       [[epoch, undefined]],
+    );
+  });
+
+  it("runs each of 1,000 jobs once when all workers are lost, and one leader after the other", async function () {
+    this.timeout(120_000);
+    cluster.machine.isChecked = false;
+    cluster.input("/seed");
+    const ids = grid({ rows: 37, columns: 27 }).map(({ inputs, output }) =>
+      cluster.record(
+        inputs.map((name) => `/${name}`),
+        [`/${output}`],
+      ),
+    );
+    await cluster.recover("/sum");
+    for (const worker of cluster.workers) cluster.lose(worker);
+    for (const uuid of ["d", "e"]) cluster.machine.worker(uuid);
+    cluster.ran.length = 0;
+    cluster.behaviour = async (assignment, reign) => {
+      if (cluster.ran.length % 100 === 0) cluster.depose();
+      await new Promise(setImmediate);
+      reign.throwIfAborted();
+      return done(assignment);
+    };
+    const isWhole = () =>
+      cluster.recover("/sum").then(
+        () => true,
+        (error: unknown) => !rejected("NotLeader", /./)(error),
+      );
+    let leaders = 1;
+    for (; !(await isWhole()); leaders++) void cluster.lead().takeOver();
+    assert.ok(leaders > 10);
+    const begun = cluster.ran.filter(({ resume }) => !resume).map(({ lineage }) => lineage);
+    assert.deepEqual(
+      begun.sort((a, b) => a - b),
+      ids,
     );
   });
 

@@ -10,13 +10,13 @@ import type { ContainerId } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { InodeId, WriteId } from "../lib/ids.ts";
 import type { JobUser } from "../lineage/confinement.ts";
-import { removeTrees } from "../lineage/remove-trees.ts";
 import type { JobRunner } from "../lineage/runner.ts";
 import type { Extent, FileLayout, Job } from "../rpc/namespace.ts";
 import type { Task, TaskResult } from "../rpc/tasks.ts";
 import type { BlockStore } from "./block-store.ts";
 import type { ContainerWriters } from "./container-sink.ts";
 import { makePlaces, needNoLinks } from "./job-places.ts";
+import type { ScratchSweeper } from "./scratch-sweeper.ts";
 
 export type RunJobTask = Extract<Task, { kind: "runJob" }>;
 type Output = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"]>[number];
@@ -31,6 +31,7 @@ export interface JobOptions {
   readonly jobMountPoint?: string | undefined;
   /** Attempts get a directory each below it. */
   readonly scratchDir: string;
+  readonly sweeper: ScratchSweeper;
   readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
 }
 
@@ -46,6 +47,7 @@ export async function runJob(
   const { job } = task;
   needMountPoint(job, options);
   const root = join(options.scratchDir, String(task.epoch));
+  const beganMs = performance.now();
   try {
     const places = await makePlaces(root, task);
     const { inputs, outputs } = places;
@@ -67,7 +69,7 @@ export async function runJob(
     const answer = { kind: "jobDone", taskId, lineage, epoch, ...ran } as const;
     return { ...answer, outputs: ran.exitCode === 0 ? kept : undefined };
   } finally {
-    await removeTrees(root);
+    await options.sweeper.remove(root, performance.now() - beganMs);
   }
 }
 
@@ -123,10 +125,9 @@ async function keepOutput(
     if (size > 0) {
       const sink = await options.writers.open(id, { resumeAt: 0 });
       try {
-        const chunks = file.createReadStream({ highWaterMark: 1024 * 1024, autoClose: false });
-        for await (const chunk of chunks) {
-          hash.update(chunk as Buffer);
-          await sink.append(chunk as Buffer);
+        for await (const chunk of chunksOf(file, size)) {
+          hash.update(chunk);
+          await sink.append(chunk);
         }
       } catch (error) {
         await sink.abort();
@@ -141,6 +142,16 @@ async function keepOutput(
     return { inode, size, hash: hash.digest("hex"), extents };
   } finally {
     await file.close();
+  }
+}
+
+/** The bytes of a file of about `size` bytes, all in one buffer: a chunk is good until the next is asked for. */
+async function* chunksOf(file: FileHandle, size: number): AsyncGenerator<Uint8Array> {
+  const buffer = Buffer.allocUnsafe(Math.min(size, 1024 * 1024));
+  for (;;) {
+    const { bytesRead } = await file.read(buffer, 0, buffer.length);
+    if (bytesRead === 0) return;
+    yield buffer.subarray(0, bytesRead);
   }
 }
 

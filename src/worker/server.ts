@@ -36,6 +36,7 @@ import { holeBytesOf } from "./layout-pages.ts";
 import { type LayoutSourceOptions, readRangeOf, readWholeFile } from "./layout-source.ts";
 import { type OwnRunner, openRunner } from "./job-runner.ts";
 import { BlockLeases } from "./leases.ts";
+import { ScratchSweeper } from "./scratch-sweeper.ts";
 import { scrub } from "./scrubber.ts";
 import { collectSpentBuffers } from "./spent-buffers.ts";
 import { TaskExecutor } from "./task-executor.ts";
@@ -111,6 +112,7 @@ export async function startWorker(
     throw error;
   }
   const { runner, user: jobUser, limitsJobs } = ownRunner;
+  const sweeper = new ScratchSweeper(logger);
   const jobMountPoint = runner.showsMount ? config.fuse.mountPoint : undefined;
   const masters = new MasterConnection({
     masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
@@ -154,6 +156,7 @@ export async function startWorker(
     jobUser,
     jobMountPoint,
     scratchDir,
+    sweeper,
     readFile: (layout, signal) => readWholeFile(layout, sources, signal),
     holeBytesOf: (layout, signal) => holeBytesOf(layout, sources.ask, signal),
     readRange: (layout, range, signal) => readRangeOf(layout, range, sources, signal),
@@ -267,6 +270,7 @@ export async function startWorker(
       await connection.close();
       await loader.close();
       masters.close();
+      await sweeper.sweep();
       await mounts.close();
       await store.close();
       await runner.close?.();

@@ -12,6 +12,7 @@ import { silentLogger } from "../../src/lib/logger.ts";
 import type { Extent, FileLayout, Job, Segment } from "../../src/rpc/namespace.ts";
 import type { Task, TaskResult } from "../../src/rpc/tasks.ts";
 import { type RunningWorker, startWorker } from "../../src/worker/server.ts";
+import { eventually } from "../lib/eventually.ts";
 import { startNatsServer, type TestNatsServer } from "../lib/nats-server.ts";
 import { FakeMaster } from "./fake-master.ts";
 import {
@@ -458,11 +459,10 @@ describe("worker", () => {
     await until(() => master.holds.get("51.4096")?.kept === true, "outputs are kept");
     const sorted = await get({ inode: 51 as InodeId, writeId }, 0, 6);
     assert.equal(sorted.toString(), "a\nb\nc\n");
-    const scratch = await readdir(join(root.path, "one", "scratch"), { recursive: true });
-    assert.deepEqual(
-      scratch.filter((name) => name.includes("4096")),
-      [],
-    );
+    await eventually("its directory is removed", async () => {
+      const scratch = await readdir(join(root.path, "one", "scratch"), { recursive: true });
+      return !scratch.some((name) => name.endsWith("/4096"));
+    });
   });
 
   it("L1: reports a job's exit status and publishes nothing of a failed one", async () => {

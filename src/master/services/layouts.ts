@@ -212,11 +212,12 @@ export class Layouts {
     }
   }
 
-  /** True when some byte of the file can be read nowhere: neither from a live worker nor from the store. */
-  async isMissing(inode: InodeId): Promise<boolean> {
+  /** True when some byte of the file can be read nowhere: neither from a live worker nor from the store. `first`: its first page, of now. */
+  async isMissing(inode: InodeId, first?: FileLayout): Promise<boolean> {
     const file = inodeOf(this.#reader, inode);
     if (file === undefined || file.kind !== "file") return false;
     if (isUnmade(this.#reader, file)) return true;
+    if (first !== undefined && first.end === undefined) return hasLostBytes(first);
     for (let from: number | undefined = 0; from !== undefined; ) {
       const layout: FileLayout = await this.layoutOf(inode, from, undefined, layoutPageExtents);
       if (hasLostBytes(layout)) return true;

@@ -136,7 +136,7 @@ export class LeaderServices {
       keepersFor: (lineage, durationMs) => this.checkpoints.keepersFor(lineage, durationMs),
       layoutOf: (inode, most) => layouts.layoutOf(inode, 0, undefined, most),
       formerLayoutOf: (inode, input, most) => layouts.formerLayoutOf(inode, input, most),
-      isMissing: (inode) => layouts.isMissing(inode),
+      isMissing: (inode, first) => layouts.isMissing(inode, first),
       reign,
       clock,
       logger,

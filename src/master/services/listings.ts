@@ -219,9 +219,10 @@ export async function extentsOf(
   const { from, limit = Number.MAX_SAFE_INTEGER } = range;
   const end = Math.min(range.to, of.cleared?.tailFrom ?? range.to);
   if (end <= from) return [];
-  const since = extentsFrom(of, from, blockSizeBytes).from;
+  // No extent begins before the file does, and looking for one takes a cursor of its own.
+  const before = from === 0 ? {} : { since: extentsFrom(of, from, blockSizeBytes).from };
   const extents: Extent[] = [];
-  for await (const stored of keysOf(reader, { ...extentRange(of, from, end), since })) {
+  for await (const stored of keysOf(reader, { ...extentRange(of, from, end), ...before })) {
     const extent = decodeExtent(stored);
     const isOfFormer = extent.writeId === of.source?.named;
     if (endOf(extent) > from) {

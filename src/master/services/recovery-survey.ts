@@ -15,7 +15,7 @@ import { shownPath } from "./attempt-verdict.ts";
 export interface RecoverySurveyOptions {
   readonly reader: StateReader;
   /** Whether bytes of the file's content are nowhere: with no live keeper, in no cache, in no store. */
-  readonly isMissing: (inode: InodeId) => Promise<boolean>;
+  readonly isMissing: (inode: InodeId, first?: FileLayout) => Promise<boolean>;
   /** Where the content is that a job was recorded with, of a file that has moved on: undefined where a job could not be given it. */
   readonly formerLayoutOf: (
     inode: InodeId,
@@ -43,7 +43,7 @@ const nothing = () => false;
 
 export class RecoverySurvey {
   readonly #reader: StateReader;
-  readonly #isLost: (inode: InodeId) => Promise<boolean>;
+  readonly #isLost: RecoverySurveyOptions["isMissing"];
   readonly #formerLayoutOf: RecoverySurveyOptions["formerLayoutOf"];
 
   constructor({ reader, isMissing, formerLayoutOf }: RecoverySurveyOptions) {
@@ -72,10 +72,11 @@ export class RecoverySurvey {
     return { isWhole: steps.length === 0 && joined.length === 0, steps, joined };
   }
 
-  async isMissing(inode: InodeId): Promise<boolean> {
+  /** `first` is the first page of its layout, where that is at hand. */
+  async isMissing(inode: InodeId, first?: FileLayout): Promise<boolean> {
     const found = inodeOf(this.#reader, inode);
     if (found === undefined || isUnmade(this.#reader, found)) return true;
-    return this.#isLost(inode);
+    return this.#isLost(inode, first);
   }
 
   /** A file as people know it. */

@@ -56,8 +56,8 @@ export interface RecoveryOptions {
     input: { readonly version: number },
     most: number,
   ): FileLayout | undefined;
-  /** Whether bytes of the file's content are nowhere: with no live keeper, in no cache, in no store. */
-  isMissing(inode: InodeId): Promise<boolean>;
+  /** Whether bytes of the file's content are nowhere: with no live keeper, in no cache, in no store. `first`: its first page, of now. */
+  isMissing(inode: InodeId, first?: FileLayout): Promise<boolean>;
   /** Resolves when a job may run that never did: not before what it reads can be made again soon enough. */
   untilMayRun(lineage: LineageId): Promise<void>;
   /** How many workers are to keep what a job of such a duration made, until a store has it. */
@@ -407,8 +407,9 @@ export class RecoveryService {
         const { path, inode } = input;
         const former = this.#options.formerLayoutOf(inode, input, most);
         if (former !== undefined) return { path, layout: former };
-        if (await this.#survey.isMissing(inode)) return undefined;
+        if (inodeOf(this.#options.reader, inode) === undefined) return undefined;
         const layout = await this.#options.layoutOf(inode, most);
+        if (await this.#survey.isMissing(inode, layout)) return undefined;
         // The layout may be of a later version than what was looked at before.
         const file = inodeOf(this.#options.reader, inode);
         const isOfNow = file?.version === layout.status.version;

@@ -10,7 +10,7 @@ import type { ContainerId } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { InodeId, WriteId } from "../lib/ids.ts";
 import type { JobUser } from "../lineage/confinement.ts";
-import type { JobRunner } from "../lineage/runner.ts";
+import type { JobFile, JobRunner } from "../lineage/runner.ts";
 import type { Extent, FileLayout, Job } from "../rpc/namespace.ts";
 import type { Task, TaskResult } from "../rpc/tasks.ts";
 import type { BlockStore } from "./block-store.ts";
@@ -35,6 +35,8 @@ export interface JobOptions {
   readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
 }
 
+/** Inputs that are fetched at once: of a small one most of the time is the way to its worker and back. */
+const stagedAtOnce = 4;
 /** Of inputs at a mount point: programs such as gzip and tar write it into what they make, which is to be the same each time. */
 const inputTime = new Date("2000-01-01T00:00:00Z");
 
@@ -51,12 +53,7 @@ export async function runJob(
   try {
     const places = await makePlaces(root, task);
     const { inputs, outputs } = places;
-    // On a mount a file that is named twice has one place.
-    const layouts = new Map(inputs.map(({ path }, place) => [path, task.inputs[place]!.layout]));
-    for (const [path, layout] of layouts) {
-      await stage(path, layout, options, signal);
-      if (job.mount !== undefined) await utimes(path, inputTime, inputTime);
-    }
+    await stageAll(task, inputs, options, signal);
     const ran = await options.runner.run({ job, ...places, signal });
     const kept: Output[] = [];
     if (ran.exitCode === 0) {
@@ -81,6 +78,30 @@ function needMountPoint({ mount }: Job, { jobMountPoint }: JobOptions): void {
       ? "the runner of this worker has no mount points"
       : `this worker shows them at "${jobMountPoint}" alone (fuse.mountPoint)`;
   throw new WeirError("NotSupported", `Cannot show the job its files at "${mount.point}": ${why}`);
+}
+
+/** However it ends, nothing is being written any more then. */
+async function stageAll(
+  task: RunJobTask,
+  places: readonly JobFile[],
+  options: JobOptions,
+  signal: AbortSignal,
+): Promise<void> {
+  // On a mount a file that is named twice has one place.
+  const left = new Map(places.map(({ path }, i) => [path, task.inputs[i]!.layout]));
+  const lanes = Array.from({ length: stagedAtOnce }, async () => {
+    for (const [path, layout] of left) {
+      left.delete(path);
+      await stage(path, layout, options, signal);
+      if (task.job.mount !== undefined) await utimes(path, inputTime, inputTime);
+    }
+  });
+  try {
+    await Promise.all(lanes);
+  } finally {
+    left.clear();
+    await Promise.allSettled(lanes);
+  }
 }
 
 async function stage(

@@ -11,11 +11,10 @@ export interface GraphJob {
 
 /** The file that no job makes. */
 export const seedName = "seed";
-/** Of each file but the last, unpacked. */
-export const textBytes = 2 ** 20;
 const lineBytes = 16;
 
-export function seedContent(): Buffer {
+/** `textBytes` is its size when it is unpacked, and that of each part that is made of it. */
+export function seedContent(textBytes: number): Buffer {
   const lines = Array.from({ length: textBytes / lineBytes }, (_, i) => {
     return `${String(i).padStart(7, "0")} ${String(i).padStart(7, "0")}\n`;
   });

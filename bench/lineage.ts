@@ -25,7 +25,6 @@ import {
   makefileOf,
   seedContent,
   seedName,
-  textBytes,
 } from "./job-graphs.ts";
 import type { BenchOptions } from "./main.ts";
 import { measureWrites } from "./output-writes.ts";
@@ -46,12 +45,15 @@ const graphs: readonly Graph[] = [
   { name: "grid", jobs: grid({ rows: 37, columns: 27 }), width: workers },
 ];
 
-export async function run({ only }: BenchOptions): Promise<Figure[]> {
+export async function run({ only, jobKib }: BenchOptions): Promise<Figure[]> {
   buildForBench();
   const isWanted = (name: string) => only.length === 0 || only.includes(name);
   const figures: Figure[] = [];
   for (const graph of graphs.filter(({ name }) => isWanted(name))) {
-    figures.push(...(await onCluster((client, cluster) => measure(graph, client, cluster))));
+    process.stderr.write(`${graph.name}: ${graph.jobs.length} jobs run three times …\n`);
+    figures.push(
+      ...(await onCluster((client, cluster) => measure({ ...graph, jobKib }, client, cluster))),
+    );
   }
   if (isWanted("write")) figures.push(...(await onCluster(measureWrites)));
   return figures;
@@ -73,12 +75,13 @@ async function onCluster<T>(
 }
 
 async function measure(
-  { name, jobs, width }: Graph,
+  { name, jobs, width, jobKib }: Graph & Pick<BenchOptions, "jobKib">,
   client: WeirClient,
   cluster: LocalCluster,
 ): Promise<Figure[]> {
   const last = `/${jobs.at(-1)!.output}`;
-  await client.writeFile(`/${seedName}`, seedContent(), { writeType: "CACHE_THROUGH" });
+  const seed = seedContent(1024 * jobKib);
+  await client.writeFile(`/${seedName}`, seed, { writeType: "CACHE_THROUGH" });
   for (const job of jobs) await record(client, job);
   await client.lineages.recover(last);
 
@@ -90,7 +93,7 @@ async function measure(
   const seconds = await timed(async () => {
     content = await buffer(client.readFile(last));
   });
-  const peer = await byMake(jobs, join(cluster.directory, "make"));
+  const peer = await byMake(jobs, seed, join(cluster.directory, "make"));
 
   assert.ok(content?.equals(peer.content), `"${last}" is not what make made`);
   for await (const { outputs, attempts } of client.lineages.all()) {
@@ -98,7 +101,7 @@ async function measure(
     assert.equal(attempts.length, 2, `"${path}" was made ${attempts.length} times`);
   }
   const msPerJob = (all: number) => (1000 * all * width) / jobs.length;
-  const setup = `${jobs.length} jobs run, the minimum, ${width} at once; gzip | awk | sort | gzip of ${textBytes / 2 ** 20} MiB, ${shown(msPerJob(peer.seconds))} ms each; 1 master, all on tmpfs`;
+  const setup = `${jobs.length} jobs run, the minimum, ${width} at once; gzip | awk | sort | gzip of ${jobKib} KiB, ${shown(msPerJob(peer.seconds))} ms each; 1 master, all on tmpfs`;
   return [
     compare(figure("lineage", name, seconds, "s", setup), {
       ...{ name: `make -j${workers}`, value: peer.seconds, lowerIsBetter: true },
@@ -130,11 +133,12 @@ async function record(client: WeirClient, { inputs, output, script }: GraphJob):
 /** How long make takes for the last file, and what that has in it. */
 async function byMake(
   jobs: readonly GraphJob[],
+  seed: Buffer,
   directory: string,
 ): Promise<{ seconds: number; content: Buffer }> {
   const { output } = jobs.at(-1)!;
   await mkdir(directory);
-  await writeFile(join(directory, seedName), seedContent());
+  await writeFile(join(directory, seedName), seed);
   await writeFile(join(directory, "Makefile"), makefileOf(jobs));
   // As jobs have it: how fast sort is depends on the language.
   const env = { PATH: "/usr/local/bin:/usr/bin:/bin", LANG: "C.UTF-8" };

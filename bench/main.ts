@@ -34,6 +34,8 @@ export interface BenchOptions {
   readonly kills: number;
   /** Files that `scale` makes, `load` loads, or `containers` has a worker find; each has its own default. */
   readonly files: number | undefined;
+  /** Text that each job of `lineage` sorts, in KiB. */
+  readonly jobKib: number;
   /** Masters of `scale`. */
   readonly masters: 1 | 3;
   /** `scale`: one master finds the files in its state, and what is measured is a start with them, and a new member. */
@@ -42,7 +44,7 @@ export interface BenchOptions {
 
 const known = Object.keys(benches).join(", ");
 const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [--files N] [--masters N]
-                                [--filled] [--only LIST] [--profile DIR]
+                                [--filled] [--job-kib N] [--only LIST] [--profile DIR]
   NAME          one of ${known}
   --json        one JSON object per line instead of a table
   --seconds N   length of one measurement (default: 10)
@@ -51,6 +53,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 containers (1000000)
   --masters N   masters of scale, 1 or 3 (default: 3)
   --filled      scale: put the files into the state of one master, and measure its start and a new member alone
+  --job-kib N   lineage: KiB of text that each job sorts (default: 1024)
   --only LIST   metadata: only these of alone, create, batched, stat, stale, any, stale-any, list, rename, delete; without the peer
                 lineage: only these of chain, fan, grid, write
   --profile DIR metadata: write CPU profiles of the client and of the masters there; without the peer
@@ -65,6 +68,7 @@ const { values, positionals } = readCommandLine("run a bench", usage, {
     profile: { type: "string" },
     kills: { type: "string" },
     files: { type: "string" },
+    "job-kib": { type: "string" },
     masters: { type: "string" },
     filled: { type: "boolean", default: false },
   },
@@ -88,11 +92,16 @@ const masters = Number(values.masters ?? 3);
 if (masters !== 1 && masters !== 3) {
   refuse(`Cannot run "${values.masters ?? ""}" masters: wanted 1 or 3`, usage);
 }
+const jobKib = Number(values["job-kib"] ?? 1024);
+if (!(Number.isInteger(jobKib) && jobKib >= 1 && jobKib <= 8192)) {
+  refuse(`Cannot have jobs sort "${values["job-kib"] ?? ""}" KiB: wanted 1 to 8192`, usage);
+}
 try {
   const figures = await (await load()).run({
     seconds,
     kills,
     files,
+    jobKib,
     masters: values.filled ? 1 : masters,
     filled: values.filled,
     only: values.only?.split(",") ?? [],

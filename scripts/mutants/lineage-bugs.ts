@@ -106,8 +106,8 @@ export const lineageMutants: readonly Mutant[] = [
   },
   {
     name: "takes what a cancelled job has left for its outputs",
-    file: "src/lineage/local-runner.ts",
-    find: "if (outcome.exitCode !== 0 || signal.aborted) {",
+    file: "src/lineage/attempt-steps.ts",
+    find: "if (outcome.exitCode !== 0 || attempt.signal.aborted) {",
     replace: "if (outcome.exitCode !== 0) {",
     suites: ["test/lineage/local-runner.test.ts"],
   },

@@ -803,6 +803,42 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.ran.at(-1)!.inputs[0]!.layout.status.version, version);
   });
 
+  it("reads what its job was recorded with also where another job had made that", async () => {
+    cluster.record([], ["/a"]);
+    await cluster.service.run(cluster.record(["/a"], ["/b"]), never);
+    cluster.machine.done({ kind: "persist", inode: cluster.machine.at("/a").id });
+    cluster.machine.settle();
+    const { fingerprint } = cluster.machine.at("/a").source!;
+    overwrite("/a");
+    await cluster.loseKeepers("/b");
+    assert.deepEqual(await cluster.recover("/b"), { jobs: 1 });
+    assert.equal(cluster.machine.at("/a").former?.fingerprint, fingerprint);
+  });
+
+  it("gives up no job that has run before while only workers are there that cannot run it", async () => {
+    await cluster.service.run(cluster.record([], ["/a"]), never);
+    await cluster.loseKeepers("/a");
+    cluster.behaviour = async (...asked) => ({
+      ...(await fullDisk(...asked)),
+      code: "NotSupported",
+    });
+    await assert.rejects(cluster.recover("/a"));
+    cluster.behaviour = async (assignment) => done(assignment);
+    assert.deepEqual(await cluster.recover("/a"), { jobs: 1 });
+  });
+
+  it("lets a failed job try again whose outputs only other jobs read", async () => {
+    const [first] = await chain();
+    const parent = cluster.machine.at("/").id;
+    cluster.machine.done({ kind: "unlink", parent, name: "a", held: false });
+    await cluster.loseKeepers("/c");
+    cluster.behaviour = async (assignment) => exited(assignment, 1, "broken");
+    await assert.rejects(cluster.recover("/c"), rejected("JobFailed", /broken/));
+    cluster.behaviour = async (assignment) => done(assignment);
+    assert.deepEqual(await cluster.service.run(first!, never), { jobs: 0 });
+    assert.deepEqual(await cluster.recover("/c"), { jobs: 3 });
+  });
+
   it("says so where what its job was recorded with is too large to be given to it again", async () => {
     cluster.input("/in");
     await cluster.service.run(cluster.record(["/in"], ["/a"]), never);

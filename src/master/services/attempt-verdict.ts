@@ -7,10 +7,11 @@ import type { Lineage } from "../state/model.ts";
 const codesOfBlame: ReadonlySet<string> = new Set<ErrorCode>([
   "JobFailed",
   "InvalidArgument",
-  "NotSupported",
-  "NotPermitted",
   "Internal",
 ]);
+
+/** Those of a worker that is not set up for the job. Of one that has run before, the worker that can run it may just be away. */
+const codesOfUnfitness: ReadonlySet<string> = new Set<ErrorCode>(["NotSupported", "NotPermitted"]);
 
 /** Why an attempt failed. */
 export interface Fault {
@@ -42,7 +43,8 @@ export function judge(
 ): ({ ok: true } & Made) | { ok: false; fault: Fault } {
   if (result.kind === "failed") {
     const { code, message: error } = result;
-    const fault = { code: knownCode(code), error, blameless: !codesOfBlame.has(code) };
+    const blameless = codesOfUnfitness.has(code) ? record.committed : !codesOfBlame.has(code);
+    const fault = { code: knownCode(code), error, blameless };
     return { ok: false, fault: { ...fault, exitCode: undefined, durationMs: undefined } };
   }
   if (result.kind !== "jobDone") {

@@ -185,13 +185,16 @@ export class RecoveryService {
         const file = inodeOf(reader, inode);
         return file?.lineageId === id && file.nlink > 0;
       });
+    const hasFailed = record.state === "failed";
+    if (hasFailed) await this.#propose({ kind: "resetLineage", lineage: id });
     if (outputs.length === 0) {
+      // It runs when a job needs what it makes.
+      if (hasFailed) return { jobs: 0 };
       throw new WeirError(
         "NotFound",
         `Cannot run lineage ${id}: its outputs were deleted or overwritten`,
       );
     }
-    if (record.state === "failed") await this.#propose({ kind: "resetLineage", lineage: id });
     return this.#restore(outputs, signal, { isRead: false });
   }
 

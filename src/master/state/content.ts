@@ -181,9 +181,10 @@ export function keepForJobs(context: Context, of: Inode): Pick<Inode, "former" |
   return { former, madeVersion: isOfJob ? of.version : of.madeVersion };
 }
 
-/** What recorded jobs read in the store when the file is changed. What a job makes again needs no such place. */
+/** What recorded jobs read in the store when the file is changed. With that, no job makes it again that did. */
 function formerObject({ level, state }: Context, of: Inode): Inode["former"] {
-  if (level < 6 || of.readers === undefined || canBeMadeAgain(state, of)) return undefined;
+  if (level < 6 || of.readers === undefined) return undefined;
+  if (level < 8 && canBeMadeAgain(state, of)) return undefined;
   if (of.form !== "source" || of.source === undefined) return of.former;
   const { writeId, fingerprint, size } = of.source;
   return of.persistedVersion === of.version ? { writeId, fingerprint, size } : undefined;

@@ -110,8 +110,8 @@ async function stage(
   options: JobOptions,
   signal: AbortSignal,
 ): Promise<void> {
-  const isProgram = (layout.status.mode & 0o111) !== 0;
-  const file = await open(path, "wx", isProgram ? 0o700 : 0o600);
+  // It may be the program, whatever its mode has become since the job was recorded.
+  const file = await open(path, "wx", 0o700);
   try {
     let size = 0;
     for await (const chunk of options.readFile(layout, signal)) {

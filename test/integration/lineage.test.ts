@@ -245,6 +245,9 @@ describe("Recorded jobs", function () {
         /"\/project\/now" is made: a second run made other/,
       );
       assert.match(await said("sed -i s/^/at/ now"), /has changed its input "\/project\/now"/);
+      // As a database is opened that is only asked.
+      const asked = await trace("--in", "/in", "--shell", "cat <> ../in");
+      assert.match(asked.stderr, /has left no file/);
       assert.match(await said("cat now"), /has left no file/);
       assert.match(await said("echo no >&2; exit 3"), /status 3 and said: no/);
       assert.deepEqual(await readdir(mounted("/project")), ["now"]);
@@ -270,6 +273,7 @@ sort ${mounted("/in")} > part; tac part > 'down ü'; mv part up; chmod 600 up
       );
       assert.equal((await trace("--shell", "cat out/* > all")).stderr, "");
       assert.equal((await client.stat("/project/out/up")).mode, 0o600);
+      await client.setAttributes("/project/build", { mode: 0o644 });
       await cluster.replaceWorkers();
       assert.equal(await contentOf("/project/out/up"), "a\nb\n");
       assert.equal(await readFile(mounted("/project/all"), "utf8"), "b\na\na\nb\n");

@@ -1,5 +1,5 @@
 /** `weir run --trace`: a program runs here, on the mount, and is recorded with what it has read and written there. */
-import { adopt } from "../../client/adoption.ts";
+import { adopt, isUnchanged } from "../../client/adoption.ts";
 import type { WeirClient } from "../../client/client.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { isOfWeir, mountAt } from "../../lib/mount-table.ts";
@@ -30,14 +30,18 @@ export async function runTraced(
   const flaw = flawOfJob(job);
   if (flaw !== undefined) throw refusal(flaw);
   const named = (options.in ?? []).map(parsePath);
+  const before = await Promise.all(named.map((path) => client.stat(path)));
 
   const signal = context.interruption();
   const touched = await traceJob(job, signal);
-  const [changed] = touched.changed;
+  const areSame = await Promise.all(named.map((path, i) => isUnchanged(client, path, before[i]!)));
+  const changed = touched.changed[0] ?? named.find((_, i) => !areSame[i]);
   if (changed !== undefined) {
     throw refusal(`it has changed its input "${changed}", which a second run would need as it was`);
   }
-  const outputs = await pathsOf(client, "file", touched.outputs);
+  // Programs open to write what they only read, such as databases: the user says which.
+  const written = touched.outputs.filter((path) => !named.includes(path));
+  const outputs = await pathsOf(client, "file", written);
   if (outputs.length === 0) throw refusal(`it has left no file below "${point}"`);
   const inputs = [...new Set([...named, ...(await pathsOf(client, "file", touched.inputs))])];
   const opened = await pathsOf(client, "directory", touched.inputs);

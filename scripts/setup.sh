@@ -147,7 +147,11 @@ if [ -n "$missing" ]; then
     for package in $missing; do
       case $package in
         nats-server | munge | slurmctld | slurmd)
-          if [ -d /run/systemd/system ]; then $as_root systemctl disable --now "$package" >/dev/null 2>&1; fi ;;
+          if [ -d /run/systemd/system ]; then
+            $as_root systemctl disable --now "$package"
+          else
+            $as_root service "$package" stop
+          fi >/dev/null 2>&1 ;;
       esac
     done
     missing=$(missing_packages)

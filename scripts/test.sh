@@ -6,6 +6,8 @@ set -u
 cd "$(dirname "$0")/.." || exit 1
 case ${1:-} in -h | --help) exec sed -n 's/^#   *//p' "$0" ;; esac
 without=",${WEIR_TEST_WITHOUT:-},"
+# The engines of tests are root's.
+case $without in *,root,*) without="${without}slurm,dask," && export WEIR_TEST_WITHOUT="$without" ;; esac
 options=
 case $without in *,fuse,*) options="$options --no-fuse" ;; esac
 case $without in *,s3,*) ;; *) options="$options --s3" ;; esac

@@ -55,12 +55,13 @@ export class LocalRunner implements JobRunner {
     const program = programOf(job);
     refuseIfAborted(attempt);
     const stdout = capturePath(attempt);
-    const start = await this.#startOf(attempt);
     const group = await this.#groupFor(attempt);
     let capture: FileHandle | undefined;
     let outcome: JobOutcome;
     try {
+      // Before its directory is given away, in whose place another job of that user could put a link.
       if (stdout !== undefined) capture = await createFor(this.#confinement.user, stdout);
+      const start = await this.#startOf(attempt);
       const startedMs = performance.now();
       const ended = await runProcess(group === undefined ? start : inGroup(start, group.path), {
         ...{ ...this.#limits, stdout: capture?.fd, timeoutMs: job.timeoutMs, signal },

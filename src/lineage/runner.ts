@@ -35,8 +35,8 @@ export interface JobOutcome {
   readonly durationMs: number;
   /** The last part of standard error, at most a few KiB. */
   readonly stderrTail: string;
-  /** The same of standard output, where that is no output of the job and the runner can tell. */
-  readonly stdoutTail?: string;
+  /** The same of standard output, where that is no output of the job. */
+  readonly stdoutTail: string;
 }
 
 export interface JobRunner {

@@ -2,7 +2,7 @@
 import { createHash } from "node:crypto";
 import { basename, dirname } from "node:path";
 import type { EngineConfig } from "../lib/engine-config.ts";
-import { hasCode } from "../lib/errors.ts";
+import { hasCode, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { Confinement } from "../lineage/confinement.ts";
 import { Dask } from "../lineage/engines/dask.ts";
@@ -30,6 +30,12 @@ export async function openEngine(
     name: `weir-${createHash("sha256").update(basename(scratchDir)).digest("hex").slice(0, 16)}`,
     user: user ?? { uid: process.getuid!(), gid: process.getgid!() },
   };
+  if (owner.user.uid === 0) {
+    throw new WeirError(
+      "ConfigInvalid",
+      'Cannot use "worker.engine": its nodes would run jobs as root, wanted "worker.jobUser"',
+    );
+  }
   const engine = engineOf(settings, owner, dirname(scratchDir));
   const { limitsJobs } = await engine.open().catch((error: unknown) => {
     if (!hasCode(error, "Unavailable")) throw error;

@@ -138,10 +138,13 @@ export function testRunner(name: string, make: () => JobRunner): void {
 
     it("L2: is not blocked by what a job says, of which the end is kept", async () => {
       const chatter = "head -c 3000000 /dev/zero | tr '\\0' x";
-      const outcome = await run(shell(`${chatter} >&2; ${chatter}; echo the end >&2; exit 1`));
+      const outcome = await run(
+        shell(`${chatter} >&2; ${chatter}; echo done; echo the end >&2; exit 1`),
+      );
       assert.equal(outcome.exitCode, 1);
       assert.match(outcome.stderrTail, /x+the end\n$/);
-      assert(outcome.stderrTail.length < 10_000);
+      assert.match(outcome.stdoutTail, /x+done\n$/);
+      assert(outcome.stderrTail.length < 10_000 && outcome.stdoutTail.length < 10_000);
     });
 
     it("L2: ends a job at its timeout, also one that ignores that", async () => {

@@ -61,7 +61,11 @@ export class EngineRunner implements JobRunner {
       const end = await this.#runOnEngine(attempt, name, mailbox);
       const ended = await this.#judge(attempt, end, mailbox);
       const durationMs = Math.round(performance.now() - startedMs);
-      return await conclude(attempt, { ...ended, durationMs });
+      return await conclude(attempt, {
+        ...ended,
+        stdoutTail: await mailbox.tailOf("stdout"),
+        durationMs,
+      });
     } catch (error) {
       await removeOutputs(attempt);
       refuseIfAborted(attempt);
@@ -124,13 +128,13 @@ export class EngineRunner implements JobRunner {
     { job, root }: JobAttempt,
     end: EngineEnd,
     mailbox: Mailbox,
-  ): Promise<Omit<JobOutcome, "durationMs">> {
+  ): Promise<Pick<JobOutcome, "exitCode" | "stderrTail">> {
     const { title } = this.#options.engine;
     const failure = (code: ErrorCode, why: string) =>
       new WeirError(code, `Cannot run "${programOf(job)}": ${why}`);
     if (end.kind === "lost")
       throw failure("Unavailable", `${title} has not finished it: ${end.detail}`);
-    const stderrTail = await mailbox.stderrTail();
+    const stderrTail = await mailbox.tailOf("stderr");
     if (end.kind === "outOfMemory") {
       const note = `\nEnded by ${title} for taking more memory than its limit\n`;
       return { exitCode: killedExitCode, stderrTail: stderrTail + note };

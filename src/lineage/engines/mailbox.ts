@@ -5,6 +5,7 @@
  *     lease    a number that the worker counts up; when it stands still or is gone, the node ends the job
  *     pulse    a number that the node counts up
  *     report   a line for each event: `begun`; `late`, `abandoned` or `status N`, of which the first counts; `ended`
+ *     stdout   the end of standard output, unless that is an output of the job
  *     stderr   the end of standard error
  *
  * Invariants
@@ -23,7 +24,7 @@ export interface NodeReport {
   readonly runCount: number;
   /** Its status, or which guard has ended it. */
   readonly end: number | "late" | "abandoned" | undefined;
-  /** Nothing of it is left, and standard error is written. */
+  /** Nothing of it is left, and its streams are written. */
   readonly isOver: boolean;
   /** Changes while the job runs. */
   readonly pulse: string;
@@ -46,7 +47,7 @@ export class Mailbox {
   ): Promise<Mailbox> {
     await mkdir(directory);
     await chmod(directory, 0o711);
-    const files = { "job.sh": script, lease: "0\n", pulse: "", report: "", stderr: "" };
+    const files = { "job.sh": script, lease: "0\n", pulse: "", report: "", stdout: "", stderr: "" };
     for (const [name, content] of Object.entries(files)) {
       const file = await createFor(user, join(directory, name));
       await file.writeFile(content).finally(() => file.close());
@@ -77,8 +78,8 @@ export class Mailbox {
     };
   }
 
-  stderrTail(): Promise<string> {
-    return this.#read("stderr");
+  tailOf(stream: "stdout" | "stderr"): Promise<string> {
+    return this.#read(stream);
   }
 
   async #read(name: string): Promise<string> {

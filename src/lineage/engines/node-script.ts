@@ -21,7 +21,7 @@ export const refusals = {
 /** What a node needs beside `/bin/sh`. */
 export const nodeTools = ["cat", "env", "id", "setsid", "sleep", "tail"] as const;
 
-/** Bytes of standard error that are kept. */
+/** Bytes of each stream that are kept. */
 export const tailBytes = 8192;
 
 export interface NodeTimes {
@@ -55,6 +55,7 @@ export function nodeCommand(path: string, uid: number): string[] {
 /** @throws WeirError `InvalidArgument` for a variable that no shell can set, or a text with a NUL in it */
 export function nodeScript(order: NodeOrder): string {
   const { command, directory, environment, variables } = order.start;
+  const capture = order.stdout === undefined ? "" : `>${quoted(order.stdout)}`;
   const script = `
 supervise() {
   cd "\${0%/*}" && [ -w report ] || exit ${refusals.notShared}
@@ -67,7 +68,9 @@ supervise() {
   [ -n "$program" ] || exit ${refusals.noProgram}
   # In this order: the worker takes the lease away first, and looks then whether the job has begun.
   echo begun >>report
-  [ -e lease ] && setsid /bin/sh "$0" guard "$program" </dev/null | tail -c ${tailBytes} >stderr
+  [ -e lease ] && {
+    setsid /bin/sh "$0" guard "$program" </dev/null | tail -c ${tailBytes} >stderr
+  } 3>&1 | tail -c ${tailBytes} >stdout
   echo ended >>report
 }
 
@@ -75,17 +78,19 @@ guard() {
   trap '' TERM
   { sleep ${order.timeoutMs / 1000}; end late; } &
   { hold_lease; end abandoned; } &
-  # cat dies with the group, so that tail ends though a process that has left the group keeps standard error open.
+  # cat dies with the group, so that tail ends though a process that has left the group keeps a stream open.
   {
-    (trap - TERM; exec env -i /bin/sh "$0" run "$1" 2>&1 >${quoted(order.stdout ?? "/dev/null")})
-    end "status $?" &
-  } | cat
+    {
+      (trap - TERM; exec env -i /bin/sh "$0" run "$1" 2>&4 3>&- 4>&- ${capture})
+      end "status $?" &
+    } | cat >&3
+  } 4>&1 | cat
   kill -KILL 0
 }
 
 end() {
   echo "$1" >>report
-  exec >/dev/null
+  exec >/dev/null 4>&-
   kill -TERM 0
   sleep ${order.killGraceMs / 1000}
   kill -KILL 0

@@ -58,7 +58,8 @@ export class Slurm implements Engine {
       ...["--output=/dev/null", `--wrap=exec ${command.map(quoted).join(" ")}`],
     ];
     try {
-      await this.#call(["sbatch", ...args], "JobFailed");
+      // A partition that is closed, or a limit on waiting jobs, is not the fault of this one.
+      await this.#call(["sbatch", ...args], "ConfigInvalid");
     } catch (refusal) {
       // sbatch ends with 1 whatever went wrong: it was a refusal only if Slurm answers.
       await this.#config();

@@ -106,9 +106,12 @@ describe("jobs on Kubernetes [needs: root]", function () {
     "lets a worker start while answers are lost, and leaves no Job that was made then",
     withAttempt(async (attempt) => {
       api.trouble = "mute";
-      const { runner } = await openEngine(engineSchema.parse(usual()), {
-        scratchDir: attempt.path,
-        logger: silentLogger,
+      const settings = engineSchema.parse(usual());
+      const asRoot = { scratchDir: attempt.path, logger: silentLogger };
+      await assert.rejects(openEngine(settings, asRoot), { message: /wanted "worker.jobUser"/ });
+      const { runner } = await openEngine(settings, {
+        ...asRoot,
+        user: { uid: 65534, gid: 65534 },
       });
       await assert.rejects(attempt.run(runner, ["true"]), { code: "Unavailable" });
       api.trouble = undefined;

@@ -54,7 +54,7 @@ describe("jobs on Slurm [needs: slurm] [needs: root]", function () {
       });
       const astray = runnerOn(slurm({ options: ["--partition=none"] }));
       await assert.rejects(attempt.run(astray, ["true"]), {
-        code: "JobFailed",
+        code: "ConfigInvalid",
         message: /worker.engine.*invalid partition/,
       });
       const limited = attempt.run(runnerOn(slurm()), ["true"], { memoryBytes: 2 ** 28 });

@@ -1,7 +1,7 @@
 /**
  * Which outputs of recorded jobs go to a store next, after the Edge algorithm of Tachyon (Li et al. 2014, section 4.1): first what
  * soon nobody could make again, and what bounds the time that any recovery may take, then the leaves of the graph, then what many jobs read. What lies between, and is
- * read by few, never goes there: it can be made again within the bound.
+ * read by few, goes there only when its room is needed: it can be made again within the bound.
  *
  * Why the bound holds: a job runs for the first time only when all behind it can be made again in half of the bound (`mayRun`), and
  * a recovery takes no longer than what is behind the job and the job itself. So what a job of less than half of the bound leaves is
@@ -154,6 +154,8 @@ export interface EdgeOptions extends Bound {
   readonly isOnItsWay: (id: LineageId) => boolean;
   /** What the job reads will soon be gone: nobody could make them again. */
   readonly isUrgent: (id: LineageId) => boolean;
+  /** Their room is needed, and they may be evicted only once a store has them. Absent: there is room for all. */
+  readonly isInTheWay?: (id: LineageId) => boolean;
   /** They have been there for long enough that they may stay: what is soon deleted never goes to a store. */
   readonly isSettled: (id: LineageId) => boolean;
 }
@@ -164,9 +166,9 @@ export interface EdgeChoice {
   readonly longest: { readonly id: LineageId; readonly timeMs: number } | undefined;
   /** How many jobs have outputs that take longer than they may. */
   readonly beyondBound: number;
-  /** Jobs whose outputs are to be stored: those that are urgent, for the bound, the leaves, then the hot ones; each kind from the oldest on. */
+  /** Jobs whose outputs are to be stored: those that are urgent, for the bound, in the way, the leaves, then the hot ones; each kind from the oldest on. */
   readonly next: readonly LineageId[];
-  /** How many of these, the first ones, are urgent or for the bound. */
+  /** How many of these, the first ones, are urgent, for the bound, or in the way. */
   readonly needed: number;
 }
 
@@ -177,6 +179,7 @@ export class EdgeSurvey {
   readonly #rest: Iterator<UnstoredJob>;
   readonly #urgent: LineageId[] = [];
   readonly #forBound = new Set<LineageId>();
+  readonly #inTheWay: LineageId[] = [];
   readonly #leaves: LineageId[] = [];
   readonly #hot: LineageId[] = [];
   /** Those that take longer than they may, each with its time. */
@@ -202,7 +205,7 @@ export class EdgeSurvey {
 
   /** Answers how many jobs it went through. */
   #look(job: UnstoredJob): number {
-    const { mostMs, isOnItsWay, isUrgent, isSettled } = this.#options;
+    const { mostMs, isOnItsWay, isUrgent, isInTheWay, isSettled } = this.#options;
     const { timeMs, visits: seen } = this.#timeOf(job);
     let visits = seen;
     const limitMs = limitOf(job, this.#options);
@@ -223,6 +226,9 @@ export class EdgeSurvey {
       visits += isStillBeyond ? left.visits + visitsPerCut : left.visits;
       for (const id of cut) this.#forBound.add(id);
     }
+    if (job.bytes > 0 && isInTheWay?.(job.id) === true && this.#inTheWay.length < mostChosen) {
+      this.#inTheWay.push(job.id);
+    }
     if (job.bytes > 0 && isSettled(job.id)) {
       if (job.readers === 0 && this.#leaves.length < mostChosen) this.#leaves.push(job.id);
       if (job.readers > fewReaders && this.#hot.length < mostChosen) this.#hot.push(job.id);
@@ -242,7 +248,7 @@ export class EdgeSurvey {
   }
 
   #choice(): EdgeChoice {
-    const needed = new Set([...this.#urgent, ...this.#forBound]);
+    const needed = new Set([...this.#urgent, ...this.#forBound, ...this.#inTheWay]);
     const next = [...new Set([...needed, ...this.#leaves, ...this.#hot])];
     return {
       ...{ longest: this.#longest, beyondBound: this.#beyondBound },

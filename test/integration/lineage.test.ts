@@ -9,7 +9,7 @@ import { connect } from "../../src/client/sdk.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import type { LineageInfo } from "../../src/rpc/namespace.ts";
 import { eventually } from "../lib/eventually.ts";
-import { type ControlledProcess, LocalCluster } from "../lib/local-cluster.ts";
+import { type ControlledProcess, LocalCluster, withCluster } from "../lib/local-cluster.ts";
 import { weir, weirIn, weirJson } from "./weir-command.ts";
 
 describe("Recorded jobs", function () {
@@ -42,6 +42,30 @@ describe("Recorded jobs", function () {
       job: { argv, environment: {}, timeoutMs: 60_000, captureStdout: false },
     });
   const sort = ["sort", "-o", "{out}", "{in}"];
+
+  it("make more than the tiers hold, of which what lies between goes to its store", () => {
+    const mebibyte = 2 ** 20;
+    const small = {
+      ...({ directory: join(directory, "small"), masters: 1, workers: 1 } as const),
+      quotaBytes: { MEM: 2 * mebibyte, SSD: 6 * mebibyte },
+      overrides: { worker: { blockSizeBytes: mebibyte } },
+    };
+    return withCluster(small, async ({ configPath }) => {
+      const sdk = await connect({ configFile: configPath });
+      try {
+        const content = Buffer.alloc(mebibyte, "weir");
+        await sdk.writeFile("/0", content, { writeType: "CACHE_THROUGH" });
+        for (let i = 0; i < 12; i++) {
+          const job = { argv: ["cp", "{in}", "{out}"] };
+          await sdk.recordLineage({ inputs: [`/${i}`], outputs: [`/${i + 1}`], job });
+        }
+        assert.equal(await sdk.recover("/12"), 12);
+        for (const path of ["/12", "/1"]) assert(content.equals(await buffer(sdk.readFile(path))));
+      } finally {
+        await sdk.close();
+      }
+    });
+  });
 
   it("are recorded and run together from a file, each once", async () => {
     const file = join(directory, "pipeline.yaml");

@@ -96,6 +96,7 @@ class Cluster {
       },
       expectsLimits: () => false,
       untilMayRun: async () => undefined,
+      mayGetRoom: () => false,
       keepersFor: () => 1,
       formerLayoutOf: (inode, input) => {
         const file = inodeOf(this.machine.state, inode);

@@ -5,7 +5,7 @@
  * Invariants
  * 1. What it knows is read from the state: a new leader goes through all recorded jobs once, and then follows what changes. Files
  *    that were stored or deleted by others are noticed by going through all jobs again and again, slowly.
- * 2. What is not needed for that takes no more bytes than `master.checkpointBytesPerSecond` allows. A store that is slower is
+ * 2. What is not needed for that, or for room, takes no more bytes than `master.checkpointBytesPerSecond` allows. A store that is slower is
  *    asked for little ahead, and holds up no other one.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
@@ -58,6 +58,8 @@ export interface CheckpointsOptions {
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   /** Jobs that the live workers run at once; undefined as long as this leader has not heard of all of them. */
   readonly slots: () => number | undefined;
+  /** Whether a worker keeps so much that it may soon have no room for what jobs make. */
+  readonly isCrowded: () => boolean;
   /** Jobs whose outputs were lost on their way to a mount. */
   readonly lostJobs: (mount: MountId) => number;
   readonly clusterTimeMs: () => number;
@@ -133,6 +135,15 @@ export class Checkpoints {
     const file = inodeOf(reader, inode);
     if (file?.readers === undefined || canBeMadeAgain(reader, file)) return false;
     return !isKnown || this.#known.isNeeded(inode);
+  }
+
+  /** Whether outputs take room in the tiers that will be free once they are stored. */
+  mayMakeRoom(): boolean {
+    this.#known.catchUp();
+    for (const { bytes, isStorable } of this.#known.all.values()) {
+      if (bytes > 0 && isStorable) return true;
+    }
+    return false;
   }
 
   /** As of the last survey. */
@@ -236,10 +247,12 @@ export class Checkpoints {
     const { all } = this.#known;
     // Else those of a store that takes nothing would be all that is chosen.
     const hasRoom = (id: LineageId) => all.get(id)?.mounts.some((each) => this.#hasRoom(each));
+    const isCrowded = this.#options.isCrowded();
     return new EdgeSurvey(all, {
       ...this.#bound,
       isOnItsWay: (id) => all.get(id)?.isOnItsWay === true,
       isUrgent: (id) => hasRoom(id) === true && this.#known.isUrgent(id),
+      isInTheWay: (id) => isCrowded && hasRoom(id) === true,
       isSettled: (id) => {
         const madeAtMs = all.get(id)?.madeAtMs ?? 0;
         return hasRoom(id) === true && madeAtMs + settleMs <= this.#options.clusterTimeMs();

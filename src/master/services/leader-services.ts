@@ -107,6 +107,10 @@ export class LeaderServices {
         if (live.some(({ id }) => registry.lastHeardMs(id) === undefined)) return undefined;
         return jobHosts(reader, registry).reduce((sum, { slots }) => sum + slots, 0);
       },
+      isCrowded: () =>
+        workersOf(reader).some(
+          ({ id, state, tiers }) => state === "live" && registry.keptBytes(id) > quotaOf(tiers) / 2,
+        ),
       lostJobs: (mount) => this.effects.lostJobs(mount),
       clusterTimeMs: () => leadership.clusterTimeMs(),
     });
@@ -133,6 +137,7 @@ export class LeaderServices {
           ({ id }) => registry.limitsJobs(id) && registry.silentMs(id) < backMs,
         ),
       untilMayRun: (lineage) => this.checkpoints.untilMayRun(lineage),
+      mayGetRoom: () => this.checkpoints.mayMakeRoom(),
       keepersFor: (lineage, durationMs) => this.checkpoints.keepersFor(lineage, durationMs),
       layoutOf: (inode, most) => layouts.layoutOf(inode, 0, undefined, most),
       formerLayoutOf: (inode, input, most) => layouts.formerLayoutOf(inode, input, most),

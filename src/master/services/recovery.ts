@@ -60,6 +60,8 @@ export interface RecoveryOptions {
   isMissing(inode: InodeId, first?: FileLayout): Promise<boolean>;
   /** Resolves when a job may run that never did: not before what it reads can be made again soon enough. */
   untilMayRun(lineage: LineageId): Promise<void>;
+  /** Whether full tiers may soon have room, by checkpoints. */
+  readonly mayGetRoom: () => boolean;
   /** How many workers are to keep what a job of such a duration made, until a store has it. */
   keepersFor(lineage: LineageId, durationMs: number): number;
   readonly reign: Pick<Reign, "signal">;
@@ -350,7 +352,8 @@ export class RecoveryService {
       if (end === "committed") return "done";
       if (end !== "failed") {
         own().setback = end;
-        if (!passing.includes(end.code)) lasting++;
+        const isRoomComing = end.code === "NoSpace" && this.#options.mayGetRoom();
+        if (!passing.includes(end.code) && !isRoomComing) lasting++;
         // A reader goes on waiting, and would only begin anew.
         const isInVain = lasting >= this.#options.jobAttempts && !own().isRead;
         if (++blameless >= maxBlameless || isInVain) return "cutShort";

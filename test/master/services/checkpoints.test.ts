@@ -30,7 +30,11 @@ describe("checkpoints", () => {
   let reads = 0;
   let lostJobs = 0;
 
-  function lead({ bytesPerSecond = 1000, isSlow = false } = {}): Checkpoints {
+  function lead({
+    bytesPerSecond = 1000,
+    isSlow = false,
+    isCrowded = (): boolean => false,
+  } = {}): Checkpoints {
     const { machine, propose, reign, clock } = fixture;
     const { state } = machine;
     reads = 0;
@@ -53,6 +57,7 @@ describe("checkpoints", () => {
       ...{ reader, propose, reign, clock: ownClock, logger: silentLogger },
       ...{ slots: () => 1, clusterTimeMs: () => machine.clusterTimeMs },
       lostJobs: () => lostJobs,
+      isCrowded,
       ...{ recoveryTimeMaxMs: 10_000, checkpointBytesPerSecond: bytesPerSecond },
     });
     machine.onApplied = ({ events }) => made.applied(events);
@@ -135,6 +140,18 @@ describe("checkpoints", () => {
       { longestMs, unstoredJobs, onTheirWay },
       { longestMs: 3100, unstoredJobs: 1, onTheirWay: 0 },
     );
+  });
+
+  it("stores what lies between as well, whatever the bandwidth, once its room is needed", async () => {
+    let isCrowded = false;
+    lead({ bytesPerSecond: 1, isCrowded: () => isCrowded });
+    make("/a");
+    make("/b", "/a");
+    await pass(2000);
+    assert.deepEqual(persistence("/a", "/b"), ["none", "none"]);
+    isCrowded = true;
+    await pass(2000);
+    assert.deepEqual(persistence("/a", "/b"), ["pending", "pending"]);
   });
 
   it("store what a new job reads before it runs, where it would take too long to make again", async () => {

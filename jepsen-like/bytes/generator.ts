@@ -45,6 +45,8 @@ export class BytesGenerator {
   /** Own paths that a call may still change which never returned. */
   readonly #given = new Set<string>();
   #noises = 0;
+  /** A file that the next change removes. */
+  #temporary: string | undefined;
 
   constructor(options: GeneratorOptions) {
     this.#options = options;
@@ -52,7 +54,7 @@ export class BytesGenerator {
 
   next(): BytesInput {
     if (this.#below(5) < 2) return this.#read();
-    return this.settling ?? this.#change();
+    return this.settling ?? this.#ofTemporary() ?? this.#change();
   }
 
   /** What is to be done about the first doubt; undefined when it is known what all own files are. */
@@ -105,6 +107,21 @@ export class BytesGenerator {
       case "remove":
         this.#sizes.delete(path);
     }
+  }
+
+  /**
+   * Now and then a file is removed while it is on its way to its store. Its name is never used again: the next file there would hide
+   * what has stayed of it.
+   */
+  #ofTemporary(): Change | undefined {
+    const { mounts, client } = this.#options;
+    const path = this.#temporary;
+    this.#temporary = undefined;
+    if (path !== undefined) return this.#sizes.has(path) ? { kind: "remove", path } : undefined;
+    if (this.#below(6) > 0) return undefined;
+    const content = notEmpty([this.#noise()]);
+    this.#temporary = `${directoryOf(this.#one(mounts), client)}/t${this.#noises}`;
+    return { kind: "write", path: this.#temporary, content, writeType: "ASYNC_THROUGH" };
   }
 
   #change(): Change {

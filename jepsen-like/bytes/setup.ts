@@ -17,8 +17,8 @@ const mebibyte = 2 ** 20;
 export function setupFor(clients: number): Setup {
   return {
     workers: 3,
-    // Room for the files, of which all but some must go on to the disk, but not for all that is cached besides.
-    quotaBytes: { MEM: clients * 4 * mebibyte, SSD: clients * 40 * mebibyte },
+    // Less than a worker has use for, and not much more than it has to keep: it evicts all the time, and now and then is full.
+    quotaBytes: { MEM: clients * mebibyte, SSD: clients * 2 * mebibyte },
     mountsBucket: !lacks("s3"),
     // Through libfuse 2, which others than root have, a call of a program is several.
     mounted: (client) => client % 3 === 2 && !lacks("fuse") && !lacks("netns"),

@@ -22,7 +22,9 @@ export interface Plan {
 }
 
 /** What `npm test` has time for. */
-const usual = ["creates", "names", "append", "sessions", "bytes"];
+const usual = ["creates", "names", "append", "sessions", "bytes", "pipeline"].filter(
+  (name) => !(workloads[name]!.needsMount && lacks("fuse")),
+);
 /** Of each run, unless told. */
 const matrixSeconds = 60;
 const soakSeconds = 300;

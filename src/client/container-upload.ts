@@ -139,6 +139,7 @@ export class ContainerUpload {
   async #send(to: number, flush: Flush | undefined): Promise<void> {
     const { clock, operationTimeoutMs } = this.#targets;
     let endMs = clock.monotonicMs() + operationTimeoutMs;
+    let why: unknown;
     for (let attempt = 0; ; attempt++) {
       try {
         while (this.#sent < to) {
@@ -158,7 +159,10 @@ export class ContainerUpload {
         return;
       } catch (error) {
         if (attempt === 0) endMs = this.#withTimeForAnother(endMs);
-        await this.#replace(error, { attempt, endMs });
+        // The last attempt may have had a millisecond. What refused those before it says more: that workers are full, or away.
+        const isCutShort = hasCode(error, "DeadlineExceeded") && clock.monotonicMs() >= endMs;
+        if (attempt === 0 || !isCutShort) why = error;
+        await this.#replace(why, { attempt, endMs });
       }
     }
   }

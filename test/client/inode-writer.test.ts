@@ -586,11 +586,19 @@ describe("the writer of a file", () => {
   it("leaves the file as it was when no chain takes the bytes, and tells every handle", async () => {
     await writer.write(0, Buffer.from("old"));
     await writer.flush({ release: true, sync: false });
-    file.blocks.down.add(1 as WorkerId);
-    writer = new InodeWriter({ ...file.targets, operationTimeoutMs: 100 }, file.status);
+    const clock = new ManualClock();
+    const containers: WriteTargets["containers"] = {
+      openContainer: async () => {
+        // Three attempts are refused, and the end of the time cuts the fourth short.
+        clock.advance(0.3 * file.targets.operationTimeoutMs);
+        throw new WeirError("Unavailable", "Cannot write: the worker died");
+      },
+    };
+    writer = new InodeWriter({ ...file.targets, clock, containers }, file.status);
     await writer.write(0, Buffer.from("new and longer"));
-    await assert.rejects(writer.flush({ release: true, sync: false }), { code: "Unavailable" });
-    await assert.rejects(writer.write(0, Buffer.from("x")), { code: "Unavailable" });
+    const why = { code: "Unavailable", message: /the worker died/ };
+    await assert.rejects(writer.flush({ release: true, sync: false }), why);
+    await assert.rejects(writer.write(0, Buffer.from("x")), why);
     assert.equal(file.failures.length, 1);
     assert.equal(file.content().toString(), "old");
   });

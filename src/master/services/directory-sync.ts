@@ -16,7 +16,13 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { UfsEntry } from "../../rpc/leader-commands.ts";
-import { isContentName, isRefreshable, isSameKind, staysWithout } from "../state/load-commands.ts";
+import {
+  isCacheDirectory,
+  isContentName,
+  isRefreshable,
+  isSameKind,
+  staysWithout,
+} from "../state/load-commands.ts";
 import { edgeOf, inodeOf, levelOfState, mountOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import { namesBelow } from "./listings.ts";
@@ -193,7 +199,7 @@ export class DirectorySync {
           isRefreshable(of) &&
           of.source?.fingerprint !== entry.fingerprint &&
           isContentName(reader, of, { parent: run.directory, name });
-        if (isChanged) difference.entries.push(entry);
+        if (isChanged || isCacheDirectory(of, level)) difference.entries.push(entry);
         continue;
       }
       const mount = mountOf(reader, of.mountId);

@@ -30,6 +30,7 @@ import {
 import { needRoomToShow } from "./heights.ts";
 import type { Inode, Link, Mount } from "./model.ts";
 import { edgeOf, firstLinkOf, inodeOf, isReachable, mountOf } from "./queries.ts";
+import { storeMayHold } from "./ufsops.ts";
 import type { PointReader } from "../store/types.ts";
 
 /** Result: the status of the directory is not shown; `Stale` asks for a new listing. */
@@ -45,6 +46,7 @@ export function loadPage(
   if (command.listedAtIndex < Math.max(directory.removedIndex, mount.movedIndex)) {
     refuse("Stale", `the store was listed at index ${command.listedAtIndex}, before a change`);
   }
+  if (command.entries.length > 0) takeAsStored(context, directory);
   for (const entry of command.entries) {
     if (isValidName(entry.name)) takeEntry(context, { directory, mount }, entry);
   }
@@ -87,9 +89,23 @@ function takeEntry(context: Context, at: Place, entry: UfsEntry): void {
   if (isSameKind(of, entry)) {
     const link: Link = { parent: directory.id, name: entry.name };
     if (isContentName(context.state, of, link)) refresh(context, of, entry);
+    takeAsStored(context, of);
   } else if (takeAway(context, at, entry.name, { inode: of.id, isReplaced: true })) {
     addEntry(context, directory, entry);
   }
+}
+
+/** The store has the directory, and so those above it: it is to see them moved and removed, whoever made them there. */
+function takeAsStored(context: Context, directory: Inode): void {
+  for (let of = directory; isCacheDirectory(of, context.level); ) {
+    patchInode(context, of.id, { persistence: "persisted" });
+    of = inodeOf(context.state, firstLinkOf(context.state, of.id)!.parent)!;
+  }
+}
+
+/** Whether it is a directory that only a listing can show to be in the store. Masters of before level 8 take no note of that. */
+export function isCacheDirectory(of: Inode, level: number): boolean {
+  return level >= 8 && of.kind === "directory" && !of.mountPoint && !storeMayHold(of);
 }
 
 /** Whether the inode can stand for what the store shows now: neither kind nor target of an inode ever change. */

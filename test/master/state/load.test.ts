@@ -203,6 +203,24 @@ describe("a listing of what is known already", () => {
       assert.equal(machine.exists("/m/day"), false, uri);
     }
   });
+
+  it("has the store move and remove a directory of the cache alone, once it shows that or names in it", () => {
+    const cached = { writeType: "MUST_CACHE" } as const;
+    machine.mkdir("/m/shown", cached);
+    machine.mkdir("/m/above", cached);
+    const filled = machine.mkdir("/m/above/filled", cached).inode;
+    const empty = machine.mkdir("/m/empty", cached).inode;
+    machine.done(pageOf(root, [entryOf("shown", { kind: "directory" })]));
+    machine.done(pageOf(filled, [entryOf("x")]));
+    machine.done(pageOf(empty, []));
+    machine.done(renameIn(root, "above", "moved"));
+    machine.done({ kind: "deleteTree", parent: machine.at("/m/moved").id, name: "filled" });
+    for (const name of ["shown", "empty"]) machine.done({ kind: "rmdir", parent: root, name });
+    assert.deepEqual(
+      machine.pending().map(({ action, tomb }) => `${action.kind} ${tomb!.name}`),
+      ["rename above", "delete filled", "delete shown"],
+    );
+  });
 });
 
 describe("the sync interval of a directory", () => {

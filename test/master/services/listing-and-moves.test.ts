@@ -1,0 +1,69 @@
+/** Listings of a store whose directories are moved and removed from here meanwhile. */
+import assert from "node:assert/strict";
+import { rootInodeId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { DirectoryLoader } from "../../../src/master/services/directory-loader.ts";
+import { PendingMoves } from "../../../src/master/services/pending-moves.ts";
+import { entryOf } from "../state/machine-fixture.ts";
+import { LeaderFixture, ObservedMachine } from "./leader-fixture.ts";
+
+describe("a listing among moves of directories", () => {
+  let fixture: LeaderFixture;
+  let machine: ObservedMachine;
+  let loader: DirectoryLoader;
+  /** The names of each directory of the store; those of directories end with a slash. */
+  let store: Record<string, readonly string[]>;
+  /** Paths that the store was asked for. */
+  let asked: string[];
+  const never = new AbortController().signal;
+
+  beforeEach(async () => {
+    machine = ObservedMachine.start({ rootLoaded: false });
+    fixture = new LeaderFixture(machine);
+    const moves = new PendingMoves(machine.state);
+    machine.onApplied = ({ events }) => moves.applied(events);
+    const { dispatcher, propose, reign, clock } = fixture;
+    loader = new DirectoryLoader({
+      reader: machine.state,
+      appliedIndex: () => machine.index,
+      dispatcher,
+      propose,
+      isMoving: (mount, path) => moves.isMoving(mount, path),
+      reign,
+      clock,
+      clusterTimeMs: () => clock.monotonicMs(),
+      logger: silentLogger,
+      syncWaitMs: 1000,
+      ahead: { directories: 0, names: 0 },
+    });
+    store = { "": ["a/"], a: ["x"] };
+    asked = [];
+    fixture.worker("lister", ({ taskId, ...task }) => {
+      assert(task.kind === "listDirectory");
+      asked.push(task.path);
+      const entries = store[task.path]?.map((name) =>
+        name.endsWith("/") ? entryOf(name.slice(0, -1), { kind: "directory" }) : entryOf(name),
+      );
+      return entries === undefined
+        ? { kind: "failed", taskId, code: "NotFound", message: "nothing there" }
+        : { kind: "listed", taskId, entries, last: true };
+    });
+    await loader.load(rootInodeId, never);
+  });
+
+  afterEach(() => fixture.end());
+
+  function sync(path: string) {
+    fixture.clock.advance(1);
+    const now = { since: fixture.clock.monotonicMs(), waitMs: 60_000_000 };
+    return loader.sync(machine.at(path).id, now, never);
+  }
+
+  it("finds that the store has a directory that was made for the cache alone", async () => {
+    machine.mkdir("/d", { writeType: "MUST_CACHE" });
+    store[""] = ["a/", "d/"];
+    assert.equal((await sync("/")).counts.changed, 1);
+    assert.equal(machine.at("/d").persistence, "persisted");
+    assert.equal((await sync("/")).counts.changed, 0);
+  });
+});

@@ -53,14 +53,15 @@ export class StoreLister {
     wanted: { readonly after?: string | undefined; readonly only?: string | undefined },
     signal: AbortSignal,
   ): Promise<Listing | undefined> {
-    const { reader, appliedIndex, dispatcher, isMoving } = this.#options;
-    const found = inodeOf(reader, directory);
-    if (found?.kind !== "directory") return undefined;
-    const mount = mountOf(reader, found.mountId);
-    const path = ufsPathOf(reader, found);
-    if (mount === undefined || path === undefined) return undefined;
-    this.#checkWorkers();
-    while (isMoving(mount.id, path)) await sleep(movePauseMs, signal);
+    const { appliedIndex, dispatcher, isMoving } = this.#options;
+    let place = this.#placeOf(directory);
+    if (place !== undefined) this.#checkWorkers();
+    while (place !== undefined && isMoving(place.mount.id, place.path)) {
+      await sleep(movePauseMs, signal);
+      place = this.#placeOf(directory);
+    }
+    if (place === undefined) return undefined;
+    const { mount, path } = place;
     const listedAtIndex = appliedIndex();
     const result = await dispatcher.run(
       {
@@ -75,8 +76,7 @@ export class StoreLister {
       { urgent: true },
       AbortSignal.any([signal, timeoutSignal(pageLimitMs)]),
     );
-    const now = inodeOf(reader, directory);
-    const isThere = now !== undefined && ufsPathOf(reader, now) === path;
+    const isThere = this.#placeOf(directory)?.path === path;
     const isSteady = isThere && !isMoving(mount.id, path);
     if (result.kind === "listed") {
       const { entries, last, only = false } = result;
@@ -89,6 +89,16 @@ export class StoreLister {
     }
     if (path === "" && isMissing(result)) throw noRoot(mount, result);
     throw failureOf(result, `Cannot list "${mount.uri}/${path}"`);
+  }
+
+  /** Where the namespace has the directory now. */
+  #placeOf(directory: InodeId): { readonly mount: Mount; readonly path: string } | undefined {
+    const { reader } = this.#options;
+    const found = inodeOf(reader, directory);
+    if (found?.kind !== "directory") return undefined;
+    const mount = mountOf(reader, found.mountId);
+    const path = ufsPathOf(reader, found);
+    return mount === undefined || path === undefined ? undefined : { mount, path };
   }
 
   /** A root that is missing is a store that is not there, and no empty one. */

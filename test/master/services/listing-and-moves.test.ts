@@ -4,8 +4,9 @@ import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { DirectoryLoader } from "../../../src/master/services/directory-loader.ts";
 import { PendingMoves } from "../../../src/master/services/pending-moves.ts";
-import { entryOf } from "../state/machine-fixture.ts";
+import { entryOf, nameOf, parentOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, ObservedMachine } from "./leader-fixture.ts";
+import { turn } from "./manual-clock.ts";
 
 describe("a listing among moves of directories", () => {
   let fixture: LeaderFixture;
@@ -59,11 +60,33 @@ describe("a listing among moves of directories", () => {
     return loader.sync(machine.at(path).id, now, never);
   }
 
+  function move(from: string, to: string): void {
+    machine.done({
+      kind: "rename",
+      sourceParent: machine.at(parentOf(from)).id,
+      sourceName: nameOf(from),
+      targetParent: machine.at(parentOf(to)).id,
+      targetName: nameOf(to),
+      noReplace: false,
+    });
+  }
+
   it("finds that the store has a directory that was made for the cache alone", async () => {
     machine.mkdir("/d", { writeType: "MUST_CACHE" });
     store[""] = ["a/", "d/"];
     assert.equal((await sync("/")).counts.changed, 1);
     assert.equal(machine.at("/d").persistence, "persisted");
     assert.equal((await sync("/")).counts.changed, 0);
+  });
+
+  it("asks for a directory where it is after the moves that it waited for", async () => {
+    move("/a", "/b");
+    const load = loader.load(machine.at("/b").id, never);
+    await turn();
+    move("/b", "/c");
+    store = { "": ["c/"], c: ["x"] };
+    machine.settle();
+    await load;
+    assert(machine.exists("/c/x"));
   });
 });

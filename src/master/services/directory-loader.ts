@@ -9,7 +9,6 @@
  * 3. Of a directory with more names than a page, one name is looked up without all the others.
  * 4. A store that cannot be asked keeps nobody from what is known already.
  */
-import type { Clock } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -60,7 +59,6 @@ interface Flight {
 export interface DirectoryLoaderOptions extends StoreListerOptions {
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   readonly reign: Reign;
-  readonly clock: Clock;
   readonly clusterTimeMs: () => number;
   readonly logger: Logger;
   /** How long a reader waits for a directory to be brought in line, before it gets what was known. */

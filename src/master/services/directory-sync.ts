@@ -16,6 +16,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { UfsEntry } from "../../rpc/leader-commands.ts";
+import { arrivalKey } from "../state/keys.ts";
 import {
   isCacheDirectory,
   isContentName,
@@ -209,11 +210,18 @@ export class DirectorySync {
         continue;
       }
       // It has lost its place in the store with all that is below: that goes first.
-      if (of.childCount > 0) await this.#runBelow(run, child, signal);
+      if (of.childCount > 0 && !this.#isArriving(run.directory, name)) {
+        await this.#runBelow(run, child, signal);
+      }
       if (entry !== undefined) difference.entries.push(entry);
       else difference.missing.push({ name, inode: child });
     }
     return difference;
+  }
+
+  /** Whether the name is on its way into the store: it stays, and a listing below it would wait for that. */
+  #isArriving(directory: InodeId, name: string): boolean {
+    return this.#options.reader.get(arrivalKey(directory, name)) !== undefined;
   }
 
   /** What the store has of a name that need not be in the page where it would stand. */

@@ -86,7 +86,7 @@ export class LeaderServices {
       appliedIndex,
       dispatcher,
       propose,
-      isMoving: (mount, path) => moves.isMoving(mount, path),
+      moveOf: (mount, path) => moves.moveOf(mount, path),
       reign,
       clock,
       clusterTimeMs: () => leadership.clusterTimeMs(),

@@ -7,7 +7,7 @@ import type { MountId, UfsOpId } from "../../lib/ids.ts";
 import type { StateEvent } from "../state/context.ts";
 import { ufsOpKey } from "../state/keys.ts";
 import { type UfsOp, ufsOp } from "../state/model.ts";
-import { mountsOf, touchesPath } from "../state/queries.ts";
+import { mountsOf, movesPath } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import { pendingUfsOps } from "./listings.ts";
 
@@ -43,12 +43,15 @@ export class PendingMoves {
       .sort((a, b) => a.id - b.id);
   }
 
-  /** Whether a directory at `path` below the mount, or one above or below it, is about to be moved or removed. */
-  isMoving(mount: MountId, path: string): boolean {
+  /** What is about to move or remove a directory at `path` below the mount, or one above it; one that was given up, if any was. */
+  moveOf(mount: MountId, path: string): UfsOp | undefined {
+    let found: UfsOp | undefined;
     for (const op of this.#moves.get(mount)?.values() ?? []) {
-      if (op.moves && touchesPath(op, path)) return true;
+      if (!movesPath(op, path)) continue;
+      if (op.failed !== undefined) return op;
+      found ??= op;
     }
-    return false;
+    return found;
   }
 
   /** Takes what an entry did. */

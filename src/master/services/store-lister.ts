@@ -1,10 +1,10 @@
 /** Asks workers what a store has in a directory: a page of names, or one name alone. */
-import { sleep, timeoutSignal } from "../../lib/clock.ts";
+import { type Clock, sleep, timeoutSignal } from "../../lib/clock.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { UfsEntry } from "../../rpc/leader-commands.ts";
 import type { TaskResult } from "../../rpc/tasks.ts";
-import type { Mount } from "../state/model.ts";
+import type { Mount, UfsOp } from "../state/model.ts";
 import { inodeOf, mountOf, mountTargetOf, ufsPathOf, workersOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import type { TaskDispatcher } from "./task-dispatcher.ts";
@@ -14,6 +14,8 @@ export const pageLength = 1000;
 /** How long a worker may take for one page: of a slow disk with millions of names. It notices itself when a store is silent. */
 const pageLimitMs = 600_000;
 const movePauseMs = 20;
+/** How long a listing waits for a move: that may take hours, or stand behind an operation that was given up. */
+const moveLimitMs = 600_000;
 
 /** What a worker said of a directory of a store, and since when of the state that counts. */
 export interface Listing {
@@ -33,8 +35,18 @@ export interface StoreListerOptions {
   readonly reader: StateReader;
   readonly appliedIndex: () => number;
   readonly dispatcher: TaskDispatcher;
-  /** Whether the store still has to see a move or removal that would change what lies at the path. */
-  readonly isMoving: (mount: MountId, path: string) => boolean;
+  readonly clock: Clock;
+  /**
+   * A move or removal that the store still has to see of the directory at the path, or of one above it. Those below are not
+   * waited for: their names have tombs and arrivals.
+   */
+  readonly moveOf: (mount: MountId, path: string) => UfsOp | undefined;
+}
+
+/** A directory of a store. */
+interface Place {
+  readonly mount: Mount;
+  readonly path: string;
 }
 
 export class StoreLister {
@@ -46,17 +58,22 @@ export class StoreLister {
 
   /**
    * The names after `after`, or what there is of `only`. Undefined: the directory is in the namespace no more.
-   * @throws WeirError what the store answered; `Unavailable` when no worker is there to ask; the reason of `signal`
+   * @throws WeirError what the store answered; `Unavailable` when no worker is there to ask, or the directory does not come to
+   * its place in the store; the reason of `signal`
    */
   async list(
     directory: InodeId,
     wanted: { readonly after?: string | undefined; readonly only?: string | undefined },
     signal: AbortSignal,
   ): Promise<Listing | undefined> {
-    const { appliedIndex, dispatcher, isMoving } = this.#options;
+    const { appliedIndex, dispatcher, clock, moveOf } = this.#options;
     let place = this.#placeOf(directory);
     if (place !== undefined) this.#checkWorkers();
-    while (place !== undefined && isMoving(place.mount.id, place.path)) {
+    const untilMs = clock.monotonicMs() + moveLimitMs;
+    while (place !== undefined) {
+      const move = moveOf(place.mount.id, place.path);
+      if (move === undefined) break;
+      if (move.failed !== undefined || clock.monotonicMs() >= untilMs) throw notMoved(place, move);
       await sleep(movePauseMs, signal);
       place = this.#placeOf(directory);
     }
@@ -77,7 +94,7 @@ export class StoreLister {
       AbortSignal.any([signal, timeoutSignal(pageLimitMs)]),
     );
     const isThere = this.#placeOf(directory)?.path === path;
-    const isSteady = isThere && !isMoving(mount.id, path);
+    const isSteady = isThere && moveOf(mount.id, path) === undefined;
     if (result.kind === "listed") {
       const { entries, last, only = false } = result;
       const upTo = last ? undefined : (result.after ?? entries.at(-1)?.name);
@@ -92,7 +109,7 @@ export class StoreLister {
   }
 
   /** Where the namespace has the directory now. */
-  #placeOf(directory: InodeId): { readonly mount: Mount; readonly path: string } | undefined {
+  #placeOf(directory: InodeId): Place | undefined {
     const { reader } = this.#options;
     const found = inodeOf(reader, directory);
     if (found?.kind !== "directory") return undefined;
@@ -126,6 +143,15 @@ export class StoreLister {
 function noRoot(mount: Mount, result: TaskResult): WeirError {
   const { message } = failureOf(result, `Cannot list "${mount.uri}"`);
   return new WeirError("Unavailable", message);
+}
+
+/** Never with the code of the move: its `NotFound` would be taken for the answer to the listing. */
+function notMoved({ mount, path }: Place, { id, failed }: UfsOp): WeirError {
+  const is = failed === undefined ? "is not in the store yet" : `was given up: ${failed.error}`;
+  return new WeirError(
+    "Unavailable",
+    `Cannot list "${mount.uri}/${path}": it waits for change ${String(id)} (fs effects), which ${is}`,
+  );
 }
 
 function isMissing(result: TaskResult): boolean {

@@ -597,6 +597,11 @@ export function touchesPath(op: UfsOp, path: string): boolean {
   return pathsOf(op).some((each) => overlap(each, path));
 }
 
+/** Whether `op` brings or takes away the directory at `path`, by itself or with one above it. */
+export function movesPath(op: UfsOp, path: string): boolean {
+  return op.moves && pathsOf(op).some((each) => path === each || path.startsWith(`${each}/`));
+}
+
 /**
  * Where the store has what the namespace shows at `path`, while none of `pending` (in order) was executed.
  */

@@ -29,6 +29,7 @@ import {
 import { fileArrived } from "./tree-ops.ts";
 import {
   attributesEnded,
+  leftBy,
   persistFile,
   queueAttributes,
   queueForgetAside,
@@ -52,12 +53,6 @@ export function ufsDone(context: Context, done: Of<"ufsDone">): CommandResult {
   storeChanged(context, [op]);
   settle(context, op, done);
   return { ok: true };
-}
-
-/** The directory that has a name less in the store: by a removal, or by a move into another one. */
-function leftBy({ action: { kind }, tomb, directories }: UfsOp): InodeId | undefined {
-  const isLess = kind === "delete" || (kind === "rename" && directories.length > 1);
-  return isLess ? tomb?.directory : undefined;
 }
 
 export function filesRemoved(context: Context, { files }: Of<"filesRemoved">): CommandResult {

@@ -69,8 +69,17 @@ export function queue(context: Context, wanted: Queued): UfsOpId {
   context.state.add(ufsOp, ufsOpKey(mountId, id), enterNames(context, op));
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
   patchMount(context, mountId, moves ? { pendingOps, movedIndex: context.index } : { pendingOps });
+  // Listings above go on meanwhile, and a bucket may show no such directory any more before the end is told.
+  const left = moves && context.level >= 8 ? leftBy(op) : undefined;
+  if (left !== undefined) patchUnseen(context, left, { hasLostNames: true });
   context.notes.events.push({ kind: "ufsOpQueued", mount: mountId, op: id });
   return id;
+}
+
+/** The directory that has a name less in the store: by a removal, or by a move into another one. */
+export function leftBy({ action: { kind }, tomb, directories }: UfsOp): InodeId | undefined {
+  const isLess = kind === "delete" || (kind === "rename" && directories.length > 1);
+  return isLess ? tomb?.directory : undefined;
 }
 
 /**

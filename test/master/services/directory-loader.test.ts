@@ -3,6 +3,7 @@ import { hasCode } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { DirectoryLoader } from "../../../src/master/services/directory-loader.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
+import type { UfsOp } from "../../../src/master/state/model.ts";
 import type { Task, TaskResult } from "../../../src/rpc/tasks.ts";
 import { eventually } from "../../lib/eventually.ts";
 import { entryOf } from "../state/machine-fixture.ts";
@@ -13,19 +14,19 @@ type ListTask = Extract<Task, { kind: "listDirectory" }>;
 describe("DirectoryLoader", () => {
   let fixture: LeaderFixture;
   let loader: DirectoryLoader;
-  let isMoving: boolean;
+  let move: UfsOp | undefined;
   const never = new AbortController().signal;
 
   beforeEach(() => {
     fixture = new LeaderFixture(ObservedMachine.start({ rootLoaded: false }));
-    isMoving = false;
+    move = undefined;
     const { machine, dispatcher, propose, reign } = fixture;
     loader = new DirectoryLoader({
       reader: machine.state,
       appliedIndex: () => machine.index,
       dispatcher,
       propose,
-      isMoving: () => isMoving,
+      moveOf: () => move,
       reign,
       clock: fixture.clock,
       clusterTimeMs: () => Math.floor(fixture.clock.monotonicMs()),
@@ -136,12 +137,12 @@ describe("DirectoryLoader", () => {
   });
 
   it("waits for moves that the store has not seen", async () => {
-    isMoving = true;
+    move = { moves: true } as UfsOp;
     const asked = lister(({ taskId }) => ({ kind: "listed", taskId, entries: [], last: true }));
     const load = loader.load(rootInodeId, never);
     await new Promise((resolve) => setImmediate(resolve));
     assert.equal(asked.length, 0);
-    isMoving = false;
+    move = undefined;
     await load;
     assert.equal(asked.length, 1);
   });

@@ -1,5 +1,6 @@
 /** Listings of a store whose directories are moved and removed from here meanwhile. */
 import assert from "node:assert/strict";
+import { hasCode } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { DirectoryLoader } from "../../../src/master/services/directory-loader.ts";
@@ -29,7 +30,7 @@ describe("a listing among moves of directories", () => {
       appliedIndex: () => machine.index,
       dispatcher,
       propose,
-      isMoving: (mount, path) => moves.isMoving(mount, path),
+      moveOf: (mount, path) => moves.moveOf(mount, path),
       reign,
       clock,
       clusterTimeMs: () => clock.monotonicMs(),
@@ -88,5 +89,42 @@ describe("a listing among moves of directories", () => {
     machine.settle();
     await load;
     assert(machine.exists("/c/x"));
+  });
+
+  it("does not wait for a move below, and leaves both of its names alone", async () => {
+    await sync("/a");
+    move("/a", "/b");
+    store[""] = ["a/", "new"];
+    asked = [];
+    await sync("/");
+    assert.deepEqual(asked, [""]);
+    assert.deepEqual(
+      ["/a", "/b/x", "/new"].map((path) => machine.exists(path)),
+      [false, true, true],
+    );
+  });
+
+  it("says why a move was given up that it would have to wait for", async () => {
+    move("/a", "/b");
+    move("/b", "/c");
+    move("/c", "/a");
+    const op = machine.pending()[2]!.id;
+    const waiting = sync("/a");
+    machine.done({ kind: "ufsFailed", op, error: "no such names here", attempts: 5 });
+    await assert.rejects(waiting, (error) => {
+      assert(hasCode(error, "Unavailable"));
+      assert.match(error.message, /no such names here/);
+      return true;
+    });
+    assert((await sync("/")).isDone);
+  });
+
+  it("does not wait for ever for a move", async () => {
+    move("/a", "/b");
+    const waiting = sync("/b");
+    await turn();
+    fixture.clock.advance(600_000);
+    await assert.rejects(waiting, (error) => hasCode(error, "Unavailable"));
+    assert.equal(machine.at("/b").loaded, false);
   });
 });

@@ -28,7 +28,8 @@ describe("PendingMoves", () => {
     });
   }
 
-  const isMoving = (moves: PendingMoves, path: string) => moves.isMoving(rootMountId, path);
+  const isMoving = (moves: PendingMoves, path: string) =>
+    moves.moveOf(rootMountId, path) !== undefined;
 
   it("knows what was queued before it began", async () => {
     const { machine, watch } = watched("/a");

@@ -11,7 +11,7 @@ import { DirectoryLoader } from "../../../src/master/services/directory-loader.t
 import type { SyncCounts } from "../../../src/master/services/directory-sync.ts";
 import { isContentName } from "../../../src/master/state/load-commands.ts";
 import type { UfsOp } from "../../../src/master/state/model.ts";
-import { isMoot, touchesPath } from "../../../src/master/state/queries.ts";
+import { isMoot, movesPath } from "../../../src/master/state/queries.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import type { UfsEntry } from "../../../src/rpc/leader-commands.ts";
 import type { Task, TaskResult } from "../../../src/rpc/tasks.ts";
@@ -71,7 +71,7 @@ class World {
       appliedIndex: () => machine.index,
       dispatcher,
       propose,
-      isMoving: (_mount, at) => machine.pending().some((op) => op.moves && touchesPath(op, at)),
+      moveOf: (_mount, at) => machine.pending().find((op) => movesPath(op, at)),
       reign,
       clock,
       clusterTimeMs: () => ++this.#now,

@@ -221,6 +221,17 @@ describe("a listing of what is known already", () => {
       ["rename above", "delete filled", "delete shown"],
     );
   });
+
+  it("keeps a directory of a bucket whose last directory has left it, before that is told", () => {
+    machine = Machine.make();
+    root = mountAt(machine, "s3://bucket");
+    machine.done(pageOf(root, [entryOf("d", { kind: "directory" })]));
+    const d = machine.at("/m/d").id;
+    machine.done(pageOf(d, [entryOf("e", { kind: "directory" })]));
+    machine.done({ kind: "deleteTree", parent: d, name: "e" });
+    machine.done(refreshOf(machine, root, ["d"]));
+    assert.ok(machine.exists("/m/d"));
+  });
 });
 
 describe("the sync interval of a directory", () => {

@@ -9,6 +9,7 @@
  * 3. `childCount` of a directory is the number of its edges; its `nlink` is 2 + the number of those to directories.
  */
 import type { InodeId } from "../../lib/ids.ts";
+import { temporaryPrefix } from "../../lib/store-names.ts";
 import { retireInode } from "./containers.ts";
 import {
   type Context,
@@ -52,6 +53,12 @@ export function needValidName(name: string): void {
   refuse("InvalidArgument", `"${name}" is no name, wanted 1 to ${maxNameBytes} bytes without "/"`);
 }
 
+/** Refuses to give a name that is ours in stores: they would refuse it for good, or take it for one that we gave. */
+export function needUnreserved({ level }: Context, name: string): void {
+  if (level < 8 || !name.startsWith(temporaryPrefix)) return;
+  refuse("InvalidArgument", `names that begin with "${temporaryPrefix}" are reserved`);
+}
+
 /** The edge of a name that a directory may well not have. */
 export function edgeIfAny(context: Context, parent: InodeId, name: string): Edge | undefined {
   return context.newNames.isNew(parent, name) ? undefined : edgeOf(context.state, parent, name);
@@ -79,9 +86,10 @@ export function needKnown({ absent }: Context, directory: Inode, name: string): 
   needLoaded(directory);
 }
 
-/** Refuses a name that exists, or may exist in the store. */
+/** Refuses a name that is not to be given, exists, or may exist in the store. */
 export function needFree(context: Context, parent: Inode, name: string): void {
   needValidName(name);
+  needUnreserved(context, name);
   if (edgeIfAny(context, parent.id, name) !== undefined) {
     refuse("AlreadyExists", `"${name}" exists already`);
   }

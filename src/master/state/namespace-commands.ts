@@ -32,6 +32,7 @@ import {
   needFree,
   needKnown,
   needLoaded,
+  needUnreserved,
   needValidName,
 } from "./links.ts";
 import { needRoomToMake, needRoomToMove } from "./heights.ts";
@@ -100,6 +101,7 @@ export function create(context: Context, command: Of<"create">): CommandResult {
   }
   const parent = needWritableDirectory(context, command.parent);
   if (existing !== undefined) refuse("AlreadyExists", `"${command.name}" exists already`);
+  needUnreserved(context, command.name);
   needWriteIn(context, parent);
   needKnown(context, parent, command.name);
   needInTree(context, parent.id);
@@ -269,6 +271,7 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
   }
   needValidName(command.sourceName);
   needValidName(command.targetName);
+  needUnreserved(context, command.targetName);
   needInTree(context, sourceParent.id);
   needInTree(context, targetParent.id);
   const from: Link = { parent: sourceParent.id, name: command.sourceName };

@@ -36,6 +36,21 @@ describe("create", () => {
     machine.refused("NameTooLong", createCommand(rootInodeId, "n".repeat(256)));
   });
 
+  it("gives nothing a name that stores keep for themselves, from level 8 on", () => {
+    const machine = Machine.make(7);
+    machine.create("/.weir-tmp-old");
+    machine.done({ kind: "raiseLevel", level: 8 });
+    const { inode } = machine.create("/a");
+    for (const name of [".weir-tmp-x", ".weir-tmp-exchange-1"]) {
+      const directory = createCommand(rootInodeId, name, { fileKind: "directory" });
+      machine.refused("InvalidArgument", directory);
+      machine.refused("InvalidArgument", { kind: "link", inode, parent: rootInodeId, name });
+      machine.refused("InvalidArgument", renameCommand(machine, "/a", `/${name}`));
+    }
+    machine.done(createCommand(rootInodeId, ".weir-tmp-old", { exclusive: false }));
+    machine.done(renameCommand(machine, "/.weir-tmp-old", "/b"));
+  });
+
   it("refuses a name that exists, unless an existing file will do", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/a");

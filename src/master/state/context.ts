@@ -264,6 +264,7 @@ export function patchUnseen(
     Pick<
       Inode,
       | "removedIndex"
+      | "movedIndex"
       | "hasLostNames"
       | "persistOp"
       | "source"

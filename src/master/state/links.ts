@@ -114,6 +114,9 @@ function setLinks(context: Context, id: InodeId, all: Links, nlink?: number): vo
     const movesAll = now.kind === "directory" && isMoved && context.level >= 6;
     patchKnown(context, now, { nlink, ctime, link, movedAt: movesAll ? ctime : now.movedAt });
   } else if (now.link !== link) patchUnseen(context, id, { link });
+  if (now.kind === "directory" && first !== undefined && context.level >= 8) {
+    patchUnseen(context, id, { movedIndex: context.index });
+  }
   if (from !== first?.parent) context.usage.moved(now, from, first?.parent);
 }
 

@@ -43,7 +43,8 @@ export function loadPage(
   if (mount === undefined || !isReachable(context.state, directory.id)) {
     refuse("NotFound", `directory ${directory.id} was removed`);
   }
-  if (command.listedAtIndex < Math.max(directory.removedIndex, mount.movedIndex)) {
+  const movedIndex = Math.max(mount.movedIndex, movedIndexOf(context.state, directory));
+  if (command.listedAtIndex < Math.max(directory.removedIndex, movedIndex)) {
     refuse("Stale", `the store was listed at index ${command.listedAtIndex}, before a change`);
   }
   if (command.entries.length > 0) takeAsStored(context, directory);
@@ -55,6 +56,20 @@ export function loadPage(
   }
   if (command.last) takeEnd(context, directory, command.startedAtMs);
   return { ok: true };
+}
+
+/** The last log index at which a directory came to another path in its mount: by itself, or with one above it. */
+function movedIndexOf(reader: PointReader, directory: Inode): number {
+  let index = 0;
+  for (let of = directory; !of.mountPoint; of = parentOf(reader, of)) {
+    index = Math.max(index, of.movedIndex ?? 0);
+  }
+  return index;
+}
+
+/** Of a directory that can be reached, and is not the root. */
+function parentOf(reader: PointReader, { id }: Inode): Inode {
+  return inodeOf(reader, firstLinkOf(reader, id)!.parent)!;
 }
 
 interface Place {
@@ -97,9 +112,8 @@ function takeEntry(context: Context, at: Place, entry: UfsEntry): void {
 
 /** The store has the directory, and so those above it: it is to see them moved and removed, whoever made them there. */
 function takeAsStored(context: Context, directory: Inode): void {
-  for (let of = directory; isCacheDirectory(of, context.level); ) {
+  for (let of = directory; isCacheDirectory(of, context.level); of = parentOf(context.state, of)) {
     patchInode(context, of.id, { persistence: "persisted" });
-    of = inodeOf(context.state, firstLinkOf(context.state, of.id)!.parent)!;
   }
 }
 

@@ -241,6 +241,8 @@ export const inode = struct({
    * comes there. It has the bytes of `persistedVersion`, and whoever was recorded with that version reads them there.
    */
   former: appended(struct({ writeId, fingerprint: text, size: unsigned() })),
+  /** Of a directory: the last log index at which it got another name or place, from level 8 on. */
+  movedIndex: appended(unsigned()),
 });
 export type Inode = Infer<typeof inode>;
 
@@ -347,7 +349,7 @@ export const mount = struct({
   root: inodeId,
   /** Number of `ufsop/<id>/…` keys. */
   pendingOps: unsigned(),
-  /** The last log index at which a directory below was moved or removed, here or in the store. */
+  /** The last log index at which a directory below was moved or removed, here or in the store, before level 8. */
   movedIndex: unsigned(),
   /** The empty directory that the mount point hides; it comes back at unmount. */
   covered: optional(inodeId),

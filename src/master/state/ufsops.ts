@@ -68,12 +68,17 @@ export function queue(context: Context, wanted: Queued): UfsOpId {
   const op = { id, mountId, action, directories, tomb, moves, queuedMs, arrival };
   context.state.add(ufsOp, ufsOpKey(mountId, id), enterNames(context, op));
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
-  patchMount(context, mountId, moves ? { pendingOps, movedIndex: context.index } : { pendingOps });
+  patchMount(context, mountId, { pendingOps, ...movedInMount(context, op) });
   // Listings above go on meanwhile, and a bucket may show no such directory any more before the end is told.
   const left = moves && context.level >= 8 ? leftBy(op) : undefined;
   if (left !== undefined) patchUnseen(context, left, { hasLostNames: true });
   context.notes.events.push({ kind: "ufsOpQueued", mount: mountId, op: id });
   return id;
+}
+
+/** Masters of before level 8 refuse all listings of the mount from before a move, wherever it is. */
+function movedInMount({ level, index }: Context, { moves }: UfsOp): { movedIndex?: number } {
+  return moves && level < 8 ? { movedIndex: index } : {};
 }
 
 /** The directory that has a name less in the store: by a removal, or by a move into another one. */
@@ -287,8 +292,7 @@ export function forgetFailed(context: Context, { mountId, persistOp }: Inode): v
 export function takeOut(context: Context, op: UfsOp): void {
   context.state.delete(ufsOpKey(op.mountId, op.id));
   const pendingOps = mountOf(context.state, op.mountId)!.pendingOps - 1;
-  const moved = op.moves ? { movedIndex: context.index } : {};
-  patchMount(context, op.mountId, { pendingOps, ...moved });
+  patchMount(context, op.mountId, { pendingOps, ...movedInMount(context, op) });
   if (op.failed !== undefined) countUnwritten(context, op, -1);
   leaveNames(context, op);
   attributesEnded(context, op);

@@ -35,7 +35,11 @@ function mountAt(machine: Machine, uri = "file:///store"): InodeId {
   }).status!.inode;
 }
 
-const renameIn = (parent: InodeId, sourceName: string, targetName: string): Command => ({
+const renameIn = (
+  parent: InodeId,
+  sourceName: string,
+  targetName: string,
+): Extract<Command, { kind: "rename" }> => ({
   kind: "rename",
   sourceParent: parent,
   sourceName,
@@ -231,6 +235,45 @@ describe("a listing of what is known already", () => {
     machine.done({ kind: "deleteTree", parent: d, name: "e" });
     machine.done(refreshOf(machine, root, ["d"]));
     assert.ok(machine.exists("/m/d"));
+  });
+
+  it("is taken though directories elsewhere were moved and removed since it began", () => {
+    const other = machine.mkdir("/m/other").inode;
+    machine.mkdir("/m/other/e");
+    machine.settle();
+    const listedAtIndex = machine.index;
+    machine.done(renameIn(other, "e", "f"));
+    machine.done({ kind: "rmdir", parent: other, name: "f" });
+    machine.done(renameIn(root, "other", "another"));
+    machine.settle();
+    machine.done(pageOf(machine.at("/m/d").id, [entryOf("x")], { listedAtIndex }));
+  });
+
+  it("is refused when a directory above was moved since it began, whether the store is to see that or not", () => {
+    for (const writeType of ["ASYNC_THROUGH", "MUST_CACHE"] as const) {
+      for (const exchange of [undefined, true]) {
+        machine = Machine.make();
+        for (const path of ["/p", "/p/q"]) machine.mkdir(path, { writeType });
+        const { inode } = machine.mkdir("/p/q/r", { writeType });
+        if (exchange) machine.create("/o");
+        machine.settle();
+        const listedAtIndex = machine.index;
+        const move = exchange ? renameIn(rootInodeId, "o", "p") : renameIn(rootInodeId, "p", "o");
+        machine.done({ ...move, exchange });
+        machine.settle();
+        machine.refused("Stale", pageOf(inode, [entryOf("x")], { listedAtIndex }));
+        machine.done(pageOf(inode, [entryOf("x")], { listedAtIndex: machine.index }));
+      }
+    }
+  });
+
+  it("is refused when its directory was moved before the state came to level 8", () => {
+    machine = Machine.make(7);
+    const { inode } = machine.mkdir("/p");
+    const listedAtIndex = machine.index;
+    machine.done(renameIn(rootInodeId, "p", "o"));
+    machine.done({ kind: "raiseLevel", level: 8 });
+    machine.refused("Stale", pageOf(inode, [entryOf("x")], { listedAtIndex }));
   });
 });
 

@@ -859,7 +859,7 @@ describe("loading", () => {
     assert.equal(machine.at("/n").kind, "symlink");
   });
 
-  it("refuses a listing from before a directory of the mount moved", () => {
+  it("refuses a listing from before its directory moved", () => {
     const machine = Machine.make();
     const root = mountAt(machine, "m");
     machine.done(pageOf(root, [entryOf("d", { kind: "directory" })]));

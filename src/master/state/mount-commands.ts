@@ -26,7 +26,14 @@ import {
   takeId,
 } from "./context.ts";
 import { needRoomToMake } from "./heights.ts";
-import { clusterKey, counterKey, mountIdsKey, mountKey } from "./keys.ts";
+import {
+  allLeasesRange,
+  clusterKey,
+  counterKey,
+  inodeAtEnd,
+  mountIdsKey,
+  mountKey,
+} from "./keys.ts";
 import { addLink, needEdge, needKnown, needLoaded, needValidName, removeLink } from "./links.ts";
 import {
   cluster,
@@ -49,6 +56,7 @@ import {
   mountsOf,
   pathOf,
   ufsOpOf,
+  ufsPathOf,
 } from "./queries.ts";
 import {
   flawOfStores,
@@ -182,9 +190,7 @@ export function updateMount(context: Context, command: Of<"updateMount">): Comma
   const stores = storesAfter(of, command);
   const flaw = flawOfStores(stores);
   if (flaw !== undefined) refuse("InvalidArgument", flaw);
-  if (stores.readOnly && !of.readOnly && of.pendingOps > 0) {
-    refuse("Busy", `${of.pendingOps} changes are not in the store yet, and could not get there`);
-  }
+  if (stores.readOnly && !of.readOnly) needNothingToCome(context, of);
   if (command.overlap !== true && reachFurther(stores, of)) {
     needStoresOfItsOwn(context, stores, of.id);
   }
@@ -193,6 +199,32 @@ export function updateMount(context: Context, command: Of<"updateMount">): Comma
   if (command.shared !== undefined) share(context, of, command.shared);
   context.notes.events.push({ kind: "mountUpdated", mount: of.id });
   return shown(context, of.root);
+}
+
+/** Most write leases that one command looks through. */
+export const mostLeasesSeen = 10_000;
+
+/**
+ * Refuses while the store is still to get something: what is queued, and what would be at the end of a write lease. The totals of
+ * directories do not tell that: they count what no store is to have (`MUST_CACHE`), and not a file that was emptied.
+ */
+function needNothingToCome({ state, level }: Context, { id, pendingOps }: Mount): void {
+  if (pendingOps > 0) {
+    refuse("Busy", `${pendingOps} changes are not in the store yet, and could not get there`);
+  }
+  if (level < 8) return;
+  const leases = state.scan({ ...allLeasesRange, limit: mostLeasesSeen + 1 });
+  if (leases.length > mostLeasesSeen) {
+    refuse("Busy", `more than ${mostLeasesSeen} files are being written, wanted fewer to look at`);
+  }
+  for (const [key] of leases) {
+    const file = inodeOf(state, inodeAtEnd(key))!;
+    if (file.mountId !== id || file.writeType === "MUST_CACHE") continue;
+    if (file.persistedVersion === file.version || ufsPathOf(state, file) === undefined) continue;
+    const path = pathOf(state, file.id)!;
+    const wish = `wanted it closed, or persisted as it is (fs persist ${path})`;
+    refuse("Busy", `"${path}" is being written and not in the store yet, ${wish}`);
+  }
 }
 
 /** Opens the root to whom its mode lets in, or closes it to all but its owner. */

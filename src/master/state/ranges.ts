@@ -18,6 +18,7 @@ import { type ContentChange, isClearedAtOnce, rangesOfChange } from "./extent-ro
 import { holeIn, rangesOfHole } from "./holes.ts";
 import {
   allExtents,
+  allLeasesRange,
   answersRange,
   clearingKey,
   containerRange,
@@ -49,6 +50,7 @@ const scanning: ReadonlySet<Command["kind"]> = new Set([
   "clearExtents",
   "compactContent",
   "countUsage",
+  "updateMount",
 ]);
 const none: readonly ScanRange[] = [];
 
@@ -129,6 +131,8 @@ class Wanted {
       if (action?.kind === "persist") this.#extents(action.inode, ranges);
     } else if (command.kind === "closeSession") {
       this.#session(command.session);
+    } else if (command.kind === "updateMount") {
+      if (command.readOnly === true) this.ranges.push(allLeasesRange);
     } else if (command.kind === "countUsage") {
       if (command.from < command.to) this.ranges.push(inodeRange(command.from, command.to));
     } else if (command.kind === "reapGarbage") {

@@ -11,6 +11,7 @@ import type { PointReader, StateWriter } from "../store/types.ts";
 import { clearingStep } from "./clearing.ts";
 import { decodeExtent } from "./extent-rows.ts";
 import {
+  allLeasesRange,
   clearingKey,
   containerKey,
   edgeKey,
@@ -29,6 +30,7 @@ import {
   writeIdOfContainer,
 } from "./keys.ts";
 import { clearing, type Link } from "./model.ts";
+import { mostLeasesSeen } from "./mount-commands.ts";
 import { containerOf, edgeOf, inodeOf } from "./queries.ts";
 import { containersToReap } from "./reap-commands.ts";
 import { closeStepLimit } from "./session-commands.ts";
@@ -139,6 +141,9 @@ export class RowsAhead {
       }
       const lockers = state.scan({ ...lockerRange(command.session), limit: closeStepLimit });
       for (const [key] of lockers) this.#locked.push(inodeAtEnd(key));
+    } else if (command.kind === "updateMount" && command.readOnly === true) {
+      const leases = state.scan({ ...allLeasesRange, limit: mostLeasesSeen });
+      for (const [key] of leases) this.#inodes.add(inodeAtEnd(key));
     } else if (command.kind === "reapGarbage") {
       for (const key of command.keys) {
         const garbage = parseGarbageKey(key);

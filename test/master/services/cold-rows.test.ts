@@ -1,7 +1,13 @@
 /** Commands about many things that nobody looked at for long: their rows are on disk, and the event loop does not wait for them. */
 import assert from "node:assert/strict";
 import { systemClock } from "../../../src/lib/clock.ts";
-import { type InodeId, rootInodeId, type SessionId, type WorkerId } from "../../../src/lib/ids.ts";
+import {
+  type InodeId,
+  rootInodeId,
+  rootMountId,
+  type SessionId,
+  type WorkerId,
+} from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { encode } from "../../../src/lib/schema.ts";
 import { MachineHost } from "../../../src/master/services/machine-host.ts";
@@ -100,6 +106,16 @@ const cases: Readonly<Record<string, (tree: Tree) => readonly Command[]>> = {
       session,
     );
     return [{ kind: "closeSession", session }];
+  },
+  "a mount becomes read-only while many files are written": (tree) => {
+    const { machine, session } = tree;
+    machine.allDone(
+      tree.each((inode) => ({ kind: "lease", inode })),
+      session,
+    );
+    machine.settle();
+    const rest = { set: {}, unset: [], shared: undefined, overlap: undefined };
+    return [{ kind: "updateMount", mount: rootMountId, readOnly: true, ...rest }];
   },
   "who has locked many files is gone": (tree) => {
     const { machine, session } = tree;

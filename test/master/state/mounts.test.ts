@@ -321,6 +321,42 @@ describe("the mount table", () => {
     machine.done(create);
   });
 
+  for (const size of [0, 50]) {
+    it(`refuses read-only while the store is to get a file of ${size} bytes when its write ends`, () => {
+      const id = mount("m", "file:///a");
+      machine.done(pageOf(machine.at("/m").id, [entryOf("log")]));
+      const session = machine.openSession();
+      const inode = machine.at("/m/log").id;
+      const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
+      const extents = extentsOver(writeId, 0, size);
+      const keepers = [machine.worker("w")];
+      machine.done(commitCommand({ inode, writeId, size, extents, keepers }), session);
+      assert.match(
+        machine.refused("Busy", update(id, { readOnly: true })),
+        /"\/m\/log" is being written .*\(fs persist \/m\/log\)/,
+      );
+      machine.done({ kind: "persist", inode });
+      machine.settle();
+      machine.done(update(id, { readOnly: true }));
+      machine.done({ kind: "releaseLease", inode, writeId }, session);
+      assert.equal(machine.inode(inode).persistence, "persisted");
+    });
+  }
+
+  it("takes read-only while files are written that its store is not to get", () => {
+    const id = mount("m", "file:///a");
+    const parent = machine.at("/m").id;
+    machine.done(pageOf(parent, []));
+    const session = machine.openSession();
+    const keepers = [machine.worker("w")];
+    const { inode } = machine.write("/m/cached", 7, { keepers, session, writeType: "MUST_CACHE" });
+    machine.done({ kind: "lease", inode }, session);
+    machine.create("/elsewhere", { lease: true }, session);
+    machine.create("/m/unlinked", { lease: true }, session);
+    machine.done({ kind: "unlink", parent, name: "unlinked", held: false });
+    machine.done(update(id, { readOnly: true }));
+  });
+
   describe("an unmount", () => {
     const away: Of<"unmount"> = { kind: "unmount", parent: rootInodeId, name: "m" };
     const queued = (id: MountId) =>

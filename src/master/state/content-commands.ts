@@ -146,11 +146,12 @@ export function punch(context: Context, command: Of<"punch">): CommandResult {
   if (range.from >= range.to) return shown(context, of.id);
   needNameable(context, of, range);
   const { isWhole } = makeHole(context, of, range);
+  const isChanged = inodeOf(context.state, of.id)!.version !== of.version;
+  if (isChanged && context.level >= 8) dropSetId(context, of);
   if (!isWhole) {
     const detail = `it takes more than ${replaceLimit} extents away, the first part is done`;
     return { ok: false, code: "Busy", detail };
   }
-  const isChanged = inodeOf(context.state, of.id)!.version !== of.version;
   if (isChanged && of.lease === undefined) persistByWriteType(context, of.id);
   return shown(context, of.id);
 }

@@ -2,8 +2,10 @@
 import assert from "node:assert/strict";
 import type { InodeId, SessionId } from "../../../src/lib/ids.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
+import { replaceLimit } from "../../../src/master/state/extent-rows.ts";
 import { shownSource } from "../../../src/master/state/queries.ts";
 import {
+  blockSizeBytes,
   commitCommand,
   createCommand,
   entryOf,
@@ -54,6 +56,17 @@ describe("Holes in files", () => {
     assert.equal(truncate(110), 10);
     assert.equal(truncate(100), undefined);
   });
+
+  for (const extentCount of [1, replaceLimit + 1]) {
+    it(`take setuid and setgid away as a write does, with the first of ${extentCount} extents`, () => {
+      const size = extentCount * blockSizeBytes;
+      const keepers = [machine.worker("one")];
+      const { inode } = machine.write("/a", size, { keepers, session, mode: 0o6777 });
+      const other = { uid: 5, gid: 5, groups: [] };
+      const { ok } = machine.runAs(other, { kind: "punch", inode, from: 0, to: size }, session);
+      assert.deepEqual([ok, machine.inode(inode).mode], [extentCount === 1, 0o777]);
+    });
+  }
 
   it("show nothing of what a store has there", () => {
     const entries = [entryOf("x", { size: 250 }), entryOf("large", { size: 200_000 })];

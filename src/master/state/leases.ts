@@ -13,7 +13,7 @@ import { type Context, needWritable, patchUnseen, refuse } from "./context.ts";
 import { leaseKey, recallKey } from "./keys.ts";
 import { type Inode, presence } from "./model.ts";
 import { inodeOf, isOpen } from "./queries.ts";
-import { persistByWriteType } from "./ufsops.ts";
+import { isEntryFull, persistByWriteType } from "./ufsops.ts";
 
 /** Refuses what has no content that could be written. */
 export function needFile(of: Inode): void {
@@ -70,11 +70,15 @@ function recall(context: Context, id: InodeId): void {
   context.notes.changes.recalled.push(id);
 }
 
-/** Ends a lease whose holder did not let it go in time; one that is over, or another one by now, stays as it is. */
+/**
+ * Ends a lease whose holder did not let it go in time; one that is over, or another one by now, stays as it is. So does one for which
+ * the entry has no room: it is still recalled, and the leader finds it again.
+ */
 export function fenceLease(
   context: Context,
   command: Extract<Command, { kind: "fenceLease" }>,
 ): CommandResult {
+  if (isEntryFull(context)) return { ok: true };
   const lease = inodeOf(context.state, command.inode)?.lease;
   if (lease?.writeId === command.writeId && lease.recalledAtMs !== undefined) {
     endLease(context, command.inode);

@@ -21,6 +21,7 @@ import { endLocksOf } from "./locks.ts";
 import { type Session, session } from "./model.ts";
 import { sessionOf } from "./queries.ts";
 import { expiryOf } from "./session-table.ts";
+import { isEntryFull } from "./ufsops.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
@@ -72,7 +73,8 @@ export function closeSession(context: Context, command: Of<"closeSession">): Com
     for (const [key] of keys) end(key);
   };
   take(leaseRange(id), (key) => {
-    endLease(context, inodeAtEnd(key));
+    if (isEntryFull(context)) left = 0;
+    else endLease(context, inodeAtEnd(key));
   });
   take(lockerRange(id), (key) => {
     endLocksOf(context, id, inodeAtEnd(key));

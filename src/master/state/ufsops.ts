@@ -241,6 +241,14 @@ function needRoom(context: Context, names: number): void {
   refuse("Busy", "too many changes of stores are asked for at once");
 }
 
+/**
+ * Whether the leader is to end further leases with a later entry: each may queue a persist for a thousand names, and nobody is there
+ * whom `needRoom` could refuse. Half of the room stays for clients.
+ */
+export function isEntryFull(context: Context): boolean {
+  return context.level >= 8 && context.notes.events.length >= mostEffects / 2;
+}
+
 /** Queues the write of the file's present version under all its names. */
 function queuePersist(context: Context, of: Inode): void {
   const names = linksOf(context.state, of.id);

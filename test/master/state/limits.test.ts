@@ -1,10 +1,11 @@
 /** Values at the ends of what a command may carry: refused where they cannot be kept, and never a row that nobody can read. */
 import assert from "node:assert/strict";
-import { rootInodeId } from "../../../src/lib/ids.ts";
+import { rootInodeId, rootMountId } from "../../../src/lib/ids.ts";
 import { encode, list } from "../../../src/lib/schema.ts";
 import type { AppliedEntry } from "../../../src/master/state/machine.ts";
-import { sessionOf } from "../../../src/master/state/queries.ts";
+import { mountOf, sessionOf } from "../../../src/master/state/queries.ts";
 import { sequenceEnd } from "../../../src/master/state/session-table.ts";
+import { mostEffects } from "../../../src/master/state/ufsops.ts";
 import { commandResult } from "../../../src/rpc/command-result.ts";
 import type { Command, Request } from "../../../src/rpc/commands.ts";
 import {
@@ -148,6 +149,36 @@ describe("limits of commands", () => {
     assert.equal(rows(), 0);
     assert.equal(machine.state.entries("answers/").length, 0);
   });
+
+  for (const kind of ["closeSession", "fenceLease"] as const) {
+    it(`ends leases of files with many names in several entries, by ${kind}`, () => {
+      const machine = Machine.make();
+      machine.isChecked = false;
+      const [fileCount, nameCount] = [21, 500];
+      const waiting = machine.openSession();
+      const commands = Array.from({ length: fileCount }, (_, i): Command => {
+        const session = machine.openSession();
+        const made = machine.done(createCommand(rootInodeId, `${i}`, { lease: true }), session);
+        const { inode } = made.status!;
+        const link = { kind: "link", inode, parent: rootInodeId } as const;
+        machine.allDone(
+          Array.from({ length: nameCount - 1 }, (_, k) => ({ ...link, name: `${i}-${k}` })),
+        );
+        machine.run({ kind: "lease", inode }, waiting);
+        return kind === "closeSession"
+          ? { kind, session }
+          : { kind, inode, writeId: made.writeId! };
+      });
+      const queued = () => mountOf(machine.state, rootMountId)!.pendingOps;
+      for (let i = 0; i < 3; i++) {
+        const before = queued();
+        machine.allDone(commands);
+        assert.ok(queued() - before <= mostEffects, `${queued() - before} in one entry`);
+      }
+      assert.equal(queued(), fileCount * nameCount);
+      assert.deepEqual(machine.state.entries("lease/"), []);
+    });
+  }
 
   it("cuts what a refusal quotes", () => {
     const machine = Machine.make();

@@ -5,7 +5,7 @@ import { inodeOf, mountOf } from "../state/queries.ts";
 import type { PointReader } from "../store/types.ts";
 
 /** Queued effects of one mount at which others wait. */
-const fullQueue = 5000;
+export const fullQueue = 5000;
 const lookMs = 500;
 
 /** About the store of the inode's mount. */

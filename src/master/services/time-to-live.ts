@@ -11,6 +11,7 @@
  * 1. What is deleted, apply decides: it looks at the time to live, the times and the clock again (`expire`).
  * 2. Only names that are loaded are looked at. What a store has beyond that was not touched by anybody here.
  * 3. Pinned files are not freed.
+ * 4. It waits for no store: a walk that would add to what one is behind with is laid aside, and goes on in a later round.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -30,7 +31,7 @@ import { repeatWhileLeading } from "./leader-loop.ts";
 import type { Reign } from "./leadership.ts";
 import { policiesPage } from "./listings.ts";
 import type { Locations } from "./locations.ts";
-import { untilStoreKeepsUp } from "./store-backlog.ts";
+import { isStoreBehind } from "./store-backlog.ts";
 import { TreeWalk } from "./tree-walk.ts";
 
 const everyMs = 1000;
@@ -61,12 +62,24 @@ export interface TimeToLiveOptions {
   readonly logger: Logger;
 }
 
+/** A time to live, and the inode that has it. */
+interface Found {
+  readonly inode: InodeId;
+  readonly ttl: Ttl;
+}
+
+interface Walk extends Found {
+  readonly names: TreeWalk;
+}
+
 export class TimeToLive {
   readonly #options: TimeToLiveOptions;
   /** What lies below the time to live that is looked after now. */
-  #walk: TreeWalk | undefined;
+  #walk: Walk | undefined;
+  /** Walks that were laid aside for their stores. */
+  readonly #aside = new Map<InodeId, TreeWalk>();
   /** Times to live of the page of policies that is being worked on. */
-  readonly #found: { readonly inode: InodeId; readonly ttl: Ttl }[] = [];
+  readonly #found: Found[] = [];
   /** The last policy that was read in this round. */
   #after: InodeId | undefined;
   #isRoundRead = false;
@@ -89,6 +102,7 @@ export class TimeToLive {
     const { reader, reign, clock } = this.#options;
     if ((treeOf(reader)?.ttls ?? 0) === 0) {
       this.#walk = undefined;
+      this.#aside.clear();
       return;
     }
     while (!reign.signal.aborted) {
@@ -122,7 +136,7 @@ export class TimeToLive {
   }
 
   /** The next time to live below which it is time to look; undefined: none for now. */
-  async #nextWalk(): Promise<TreeWalk | undefined> {
+  async #nextWalk(): Promise<Walk | undefined> {
     const { reader, clock } = this.#options;
     for (;;) {
       const next = this.#found.shift();
@@ -135,8 +149,11 @@ export class TimeToLive {
       const pauseMs = Math.max((ttl.seconds * 1000) / walksPerTtl, mostOftenMs);
       const again = now + Math.min(pauseMs, leastOftenMs);
       const due = this.#due.get(inode) ?? 0;
-      this.#nextDue.set(inode, due <= now ? again : Math.min(due, again));
-      if (due > now) continue;
+      const isHeldUp = this.#isHeldUp(next);
+      this.#nextDue.set(inode, due <= now && !isHeldUp ? again : Math.min(due, again));
+      const begun = this.#aside.get(inode);
+      if (isHeldUp || (due > now && begun === undefined)) continue;
+      this.#aside.delete(inode);
       const of = inodeOf(reader, inode);
       if (of === undefined || of.nlink === 0) continue;
       if (of.kind !== "directory") await this.#endFile(of, ttl);
@@ -144,9 +161,13 @@ export class TimeToLive {
         // One that has a time to live of its own is walked for that; other stores are none of one that deletes.
         const isOthers = ({ policies = 0, mountPoint }: Inode) =>
           (policies & bitOf("ttl")) !== 0 || (mountPoint && ttl.action === "delete");
-        return new TreeWalk(reader, inode, isOthers);
+        return { ...next, names: begun ?? new TreeWalk(reader, inode, isOthers) };
       }
     }
+  }
+
+  #isHeldUp({ inode, ttl }: Found): boolean {
+    return ttl.action === "delete" && isStoreBehind(this.#options.reader, inode);
   }
 
   /** Takes the next page of policies; false at the end of a round, which the next call begins anew. */
@@ -155,6 +176,7 @@ export class TimeToLive {
       // What has no time to live any more is forgotten with the round.
       this.#due = this.#nextDue;
       this.#nextDue = new Map();
+      for (const inode of this.#aside.keys()) if (!this.#due.has(inode)) this.#aside.delete(inode);
       this.#after = undefined;
       this.#isRoundRead = false;
       return false;
@@ -170,8 +192,13 @@ export class TimeToLive {
   }
 
   /** Looks at the next names. */
-  async #advance(walk: TreeWalk): Promise<void> {
-    const page = await walk.next(namesPerTurn);
+  async #advance(walk: Walk): Promise<void> {
+    if (this.#isHeldUp(walk)) {
+      this.#aside.set(walk.inode, walk.names);
+      this.#walk = undefined;
+      return;
+    }
+    const page = await walk.names.next(namesPerTurn);
     if (page === undefined) {
       this.#walk = undefined;
       return;
@@ -215,10 +242,11 @@ export class TimeToLive {
   }
 
   async #end(directory: InodeId, names: readonly string[], copies: readonly Copy[]): Promise<void> {
-    const { propose, drop, reign } = this.#options;
+    const { reader, propose, drop, reign } = this.#options;
     if (copies.length > 0) await drop(copies, reign.signal);
     if (names.length === 0 || !this.#isTrusted) return;
-    await untilStoreKeepsUp(this.#options, directory, reign.signal);
+    // The walk may have begun for a time to live that frees. The next one finds these names again.
+    if (isStoreBehind(reader, directory)) return;
     const commands: Command[] = [];
     for (let from = 0; from < names.length; from += maxExpired) {
       commands.push({ kind: "expire", directory, names: names.slice(from, from + maxExpired) });

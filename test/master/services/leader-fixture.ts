@@ -1,12 +1,15 @@
 /** A leader's services on a real state machine in the heap, with workers that answer as a test tells them. */
 import { setMaxListeners } from "node:events";
-import { rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
+import { type InodeId, type MountId, rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
 import type { Reign } from "../../../src/master/services/leadership.ts";
 import { Locations } from "../../../src/master/services/locations.ts";
+import { fullQueue } from "../../../src/master/services/store-backlog.ts";
 import { TaskDispatcher } from "../../../src/master/services/task-dispatcher.ts";
 import { WorkerRegistry } from "../../../src/master/services/worker-registry.ts";
+import { mountKey } from "../../../src/master/state/keys.ts";
 import type { AppliedEntry } from "../../../src/master/state/machine.ts";
-import { workerOf } from "../../../src/master/state/queries.ts";
+import { mount } from "../../../src/master/state/model.ts";
+import { mountOf, workerOf } from "../../../src/master/state/queries.ts";
 import { newestLevel } from "../../../src/rpc/command-levels.ts";
 import type { CommandResult } from "../../../src/rpc/command-result.ts";
 import type { Command, EntryPayload } from "../../../src/rpc/commands.ts";
@@ -100,6 +103,20 @@ export class LeaderFixture {
     };
     void poll();
     return worker;
+  }
+
+  /** A mount that counts so many queued effects as leave `room` for more, and no more these from `catchUp` on. */
+  mountBehind(name: string, room = 0): { readonly root: InodeId; catchUp(): void } {
+    const { machine } = this;
+    machine.isChecked = false;
+    const store = { uri: `file:///${name}`, readOnly: false, options: {} };
+    const { id, status } = machine.done({ kind: "mount", parent: rootInodeId, name, ...store });
+    const count = (more: number) => {
+      const of = mountOf(machine.state, id as MountId)!;
+      machine.state.write(mount, mountKey(of.id), { ...of, pendingOps: of.pendingOps + more });
+    };
+    count(fullQueue - room);
+    return { root: status!.inode, catchUp: () => count(room - fullQueue) };
   }
 
   end(): void {

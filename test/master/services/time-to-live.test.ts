@@ -98,6 +98,26 @@ describe("times to live, as the leader looks after them", () => {
     assert.ok(ended.length > 10 && Math.max(...ended) <= 200, ended.join());
   });
 
+  it("go on elsewhere while a store is behind, and where they were as soon as it is not", async () => {
+    const { machine } = fixture;
+    const slow = fixture.mountBehind("slow", 1);
+    const entries = Array.from({ length: 500 }, (_, i) => entryOf(`f${String(i)}`));
+    machine.done(pageOf(slow.root, entries));
+    machine.mkdir("/t");
+    machine.create("/t/x");
+    const ttl = { seconds: 4000, action: "delete" } as const;
+    for (const path of ["/slow", "/t"]) set(path, { ttl });
+    machine.wallSeconds += 5000;
+    machine.clusterTimeMs += 5_000_000;
+    await pass(5);
+    assert.equal(machine.exists("/t/x"), false);
+    assert.equal(machine.at("/slow").childCount, 300, "one page filled its queue");
+    slow.catchUp();
+    // The next walk is minutes away.
+    await pass(5);
+    assert.equal(machine.at("/slow").childCount, 0);
+  });
+
   it("free only cached copies of what is persisted, and none that are pinned", async () => {
     const { machine, locations } = fixture;
     const worker = fixture.worker("w", obey);

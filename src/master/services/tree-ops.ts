@@ -5,8 +5,8 @@
  * Invariants
  * 1. One proposal is under way at a time, of at most `namesPerTurn` names, and it rests as long as that took: what clients
  *    ask for comes first. Jobs on the bytes of files and removals go their own ways (data-job.ts, tree-removal.ts).
- * 2. It waits while a store is far behind with the changes that it is to get, and where what goes has a limit of bandwidth until
- *    the files before had their time.
+ * 2. An operation waits while its store is far behind with the changes that it is to get, and where what goes has a limit of
+ *    bandwidth until the files before had their time. The others go on meanwhile.
  */
 import { type Clock, sleep, timeoutSignal } from "../../lib/clock.ts";
 import { compileGlob } from "../../lib/glob.ts";
@@ -160,7 +160,7 @@ export class TreeOps {
       if (left <= 0) break;
       if (of.state === "running" && isStoreBehind(reader, directory)) {
         if (steps.length > 0) break;
-        await this.#rest(queuePauseMs);
+        this.#layAside(id, queuePauseMs);
         return true;
       }
       const step = await this.#stepOf(id, directory, after, Math.min(left, maxTreeStep));
@@ -173,16 +173,22 @@ export class TreeOps {
 
   /** Whether what goes for an operation has still to have its time: then it is laid aside until that is over. */
   #isToWait(id: TreeOpId): boolean {
-    const { reader, clock, reign } = this.#options;
+    const { reader } = this.#options;
     const restMs = this.#paces.get(id)?.restMs ?? 0;
     if (restMs === 0 || treeOpOf(reader, id)?.state !== "running") return false;
+    this.#layAside(id, Math.min(restMs, longestRestMs));
+    return true;
+  }
+
+  /** The others have its turns meanwhile. */
+  #layAside(id: TreeOpId, ms: number): void {
+    const { clock, reign } = this.#options;
     this.#open.delete(id);
-    const cancel = clock.after(Math.min(restMs, longestRestMs), () => {
+    const cancel = clock.after(ms, () => {
       reign.signal.removeEventListener("abort", cancel);
       this.#add(id);
     });
     reign.signal.addEventListener("abort", cancel, { once: true });
-    return true;
   }
 
   async #stepOf(

@@ -7,6 +7,7 @@ import { dataPoliciesOf, treeOpOf } from "../../../src/master/state/queries.ts";
 import { treeOpInfoOf } from "../../../src/master/state/tree-op-info.ts";
 import type { Migration } from "../../../src/rpc/namespace.ts";
 import { eventually } from "../../lib/eventually.ts";
+import { pageOf } from "../state/machine-fixture.ts";
 import { day, migrationOf, union } from "../state/union-fixture.ts";
 import { LeaderFixture, ObservedMachine } from "./leader-fixture.ts";
 import { turn } from "./manual-clock.ts";
@@ -63,6 +64,22 @@ describe("operations on trees", () => {
       [1001, 51],
     );
     assert.equal(machine.at(path).uid, 9);
+  });
+
+  it("whose store is behind are laid aside, and hold up no others", async () => {
+    const { machine, clock } = fixture;
+    const slow = fixture.mountBehind("slow");
+    machine.done(pageOf(slow.root, []));
+    const paths = Array.from({ length: 30 }, (_, i) => `/slow/${i}`);
+    for (const path of paths) machine.mkdir(path, { writeType: "MUST_CACHE" });
+    for (const path of ["/t", "/t/a", "/t/a/b", "/t/a/b/c"]) machine.mkdir(path);
+    reign();
+    const waiting = paths.map(start);
+    await isOver(start("/t"));
+    assert.ok(waiting.every((id) => treeOpOf(machine.state, id)!.state === "running"));
+    slow.catchUp();
+    clock.advance(1000);
+    for (const id of waiting) await isOver(id);
   });
 
   it("of an earlier leader are finished by the next one, each inode once", async () => {

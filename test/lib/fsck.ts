@@ -26,13 +26,13 @@ const answerMs = 2000;
 const mostInodes = 200_000;
 
 /**
- * The same of a cluster that is about to end, whatever a test did to it: what the first master has that answers. Nothing when
- * none does.
+ * The same of a cluster that is about to end, whatever a test did to it: what the first master has that answers to the end. Tests
+ * may leave none that does: then there is nothing, and a line on stderr says that nobody looked.
  */
 export async function damageAtTheEnd(
   masters: readonly { readonly host: string; readonly port: number }[],
 ): Promise<Finding[]> {
-  if (masters.length === 0) return [];
+  if (masters.length === 0) return unchecked("no master runs");
   const connection = new MasterConnection({ masters, logger: silentLogger, clock: systemClock });
   try {
     for (const master of connection.each) {
@@ -40,16 +40,23 @@ export async function damageAtTheEnd(
         .call(masterApi.status, { exact: false }, { deadlineMs: answerMs })
         .catch(() => undefined);
       if (answer === undefined || answer.appliedIndex === 0) continue;
-      return answer.inodes > mostInodes ? [] : await damageIn(master).catch(unlessItEnds);
+      if (answer.inodes > mostInodes) return unchecked(`it has ${answer.inodes} inodes`);
+      const damage = await damageIn(master).catch(unlessItEnds);
+      if (damage !== undefined) return damage;
     }
-    return [];
+    return unchecked("no master answers");
   } finally {
     connection.close();
   }
 }
 
+function unchecked(why: string): Finding[] {
+  process.stderr.write(`The state of a cluster was not checked at its end: ${why}\n`);
+  return [];
+}
+
 /** A test may have told a master to end, and not waited. */
-function unlessItEnds(thrown: unknown): Finding[] {
-  if (hasCode(thrown, "Unavailable", "Cancelled")) return [];
+function unlessItEnds(thrown: unknown): undefined {
+  if (hasCode(thrown, "Unavailable", "Cancelled")) return undefined;
   throw thrown;
 }

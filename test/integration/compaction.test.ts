@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { WeirClient } from "../../src/client/client.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { eventually } from "../lib/eventually.ts";
+import { damageIn } from "../lib/fsck.ts";
 import { LocalCluster } from "../lib/local-cluster.ts";
 import { weirJson } from "./weir-command.ts";
 
@@ -111,6 +112,14 @@ describe("Compaction", function () {
     await killLeader();
     await isCompact("/killed");
     assert.ok(wanted.equals(await contentOf("/killed")), "another content");
+    await eventually(
+      "nothing to be left that no file names, nor to be lost",
+      async () => {
+        for (const master of client.masters.each) assert.deepEqual(await damageIn(master, []), []);
+        return true;
+      },
+      90_000,
+    );
   });
 
   it("compacts what is not written of a file that is written all the time, and loses nothing", async () => {

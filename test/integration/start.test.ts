@@ -87,6 +87,16 @@ function assertNothingLeft(home: string, identities: readonly ProcessIdentity[])
   }
 }
 
+/** Kills may well lose bytes, and leave copies: that is no damage. */
+function assertWhole(home: string, ...args: string[]): void {
+  const { output } = weir(home, "fsck", "--json", ...args);
+  const { findings } = JSON.parse(output) as { findings: { check: string }[] };
+  assert.deepEqual(
+    findings.filter(({ check }) => check !== "lost" && check !== "orphan"),
+    [],
+  );
+}
+
 function processesOf(home: string): ProcessIdentity[] {
   return readPidFiles(layoutOf(home).run).map(({ identity }) => identity);
 }
@@ -117,6 +127,7 @@ describe("weir start", function () {
       assertRefusesSecond(home);
       await killSome(home);
       makeAgainWhatWasLost(home);
+      assertWhole(home, "--from", "master-1");
 
       const processes = processesOf(home);
       assert.equal(weir(home, "stop").status, 0);
@@ -279,6 +290,7 @@ describe("weir start with a mount [needs: fuse]", function () {
         if (now === undefined || now.identity.pid === identity.pid) return false;
         return readFileSync(join(layout.mountPoint, "text"), "utf8") === "hello\n";
       });
+      assertWhole(home);
     }));
 
   it("does not hide files that lie at the mount point", () =>

@@ -13,6 +13,11 @@ const worker = fc.nat(2);
 
 const step = fc.oneof(
   fc.record({ kind: fc.constantFrom("register" as const, "lose" as const), worker }),
+  fc.record({ kind: fc.constant("register" as const), worker }),
+  fc.record({
+    kind: fc.constantFrom("drain" as const, "stay" as const, "forget" as const),
+    worker,
+  }),
   fc.record({
     kind: fc.constant("write" as const),
     keepers: fc.uniqueArray(worker, { minLength: 1, maxLength: 3 }),
@@ -41,23 +46,26 @@ type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
 interface File {
   readonly inode: InodeId;
   readonly writeId: WriteId;
-  keepers: readonly number[];
+  keepers: readonly WorkerId[];
   readonly hasContent: boolean;
   isOpen: boolean;
   hasName: boolean;
 }
 
 describe("workers and what they keep", () => {
-  it("are those of a plain model, as they come, are lost, come back and lose copies", () => {
+  it("are those of a plain model, as they come, are lost, come back, leave and lose copies", () => {
     followsModel(step, () => {
       const driver = new Driver();
       const { machine } = driver;
       const session = machine.openSession();
-      /** Of a worker that was registered once, whether it is there. */
-      const isLive = new Map<number, boolean>();
+      const live = new Set<WorkerId>();
       const ids = new Map<number, WorkerId>();
+      const drained = new Set<WorkerId>();
+      /** What has the name of one that was forgotten is another worker. */
+      const forgotten = new Set<WorkerId>();
       const files: File[] = [];
       const idOf = (place: number) => ids.get(place) ?? (99 as WorkerId);
+      const isStaying = (id: WorkerId) => live.has(id) && !drained.has(id);
 
       const apply = (of: Step): void => {
         switch (of.kind) {
@@ -68,14 +76,35 @@ describe("workers and what they keep", () => {
             assert.ok(result.ok);
             const id = result.id as WorkerId;
             assert.equal(ids.get(of.worker) ?? id, id, "it was another one before");
+            assert.ok(!forgotten.has(id), "it is one that was forgotten");
             ids.set(of.worker, id);
-            isLive.set(of.worker, true);
+            live.add(id);
             return;
           }
           case "lose": {
             const answer = driver.answer({ kind: "workerLost", worker: idOf(of.worker) });
             assert.equal(answer, ids.has(of.worker) ? "done" : "NotFound");
-            if (ids.has(of.worker)) isLive.set(of.worker, false);
+            live.delete(idOf(of.worker));
+            return;
+          }
+          case "drain":
+          case "stay": {
+            const [id, end] = [idOf(of.worker), of.kind === "stay"];
+            const isLast = ![...live].some((each) => each !== id && isStaying(each));
+            const code = !end && !drained.has(id) && isLast ? "Unavailable" : "done";
+            const answer = driver.answer({ kind: "drainWorker", worker: id, end });
+            assert.equal(answer, ids.has(of.worker) ? code : "NotFound");
+            if (end) drained.delete(id);
+            else if (answer === "done") drained.add(id);
+            return;
+          }
+          case "forget": {
+            const id = idOf(of.worker);
+            const answer = driver.answer({ kind: "forgetWorker", worker: id });
+            assert.equal(answer, live.has(id) ? "Busy" : ids.has(of.worker) ? "done" : "NotFound");
+            if (answer !== "done") return;
+            ids.delete(of.worker);
+            forgotten.add(id);
             return;
           }
           case "write": {
@@ -93,10 +122,12 @@ describe("workers and what they keep", () => {
             });
             const areKnown = of.keepers.every((each) => ids.has(each));
             // Nothing is acknowledged that no live worker has.
-            const isKept = areKnown && of.keepers.some((each) => isLive.get(each) === true);
+            const named = of.keepers.map(idOf);
+            const areWilling = areKnown && !named.some((each) => drained.has(each));
+            const isKept = areWilling && named.some((each) => live.has(each));
             const refusal = areKnown ? "Stale" : "InvalidArgument";
             assert.equal(driver.answer(commit, session), isKept ? "done" : refusal);
-            const keepers = isKept ? of.keepers : [];
+            const keepers = isKept ? named : [];
             files.push({
               ...{ inode, writeId, keepers, hasContent: isKept, hasName: true },
               isOpen: of.isOpen || !isKept,
@@ -126,23 +157,25 @@ describe("workers and what they keep", () => {
             return;
           }
           case "add": {
-            const { size } = of;
+            const [{ size }, id] = [of, idOf(of.worker)];
             const copied = of.files.flatMap((place) => files[place] ?? []);
             const containers = copied.map(({ inode, writeId }) => ({ inode, writeId, size }));
             const result = driver.run({
-              ...{ kind: "addKeeper", worker: idOf(of.worker), containers },
+              ...{ kind: "addKeeper", worker: id, containers },
             });
-            if (isLive.get(of.worker) !== true) {
+            if (!isStaying(id)) {
               assert.equal(result.ok || result.code, ids.has(of.worker) ? "Stale" : "NotFound");
               return;
             }
             const kept = copied.filter((file) => file.hasContent && !file.isOpen && size === 150);
             assert.equal(result.ok && result.id, kept.length);
             for (const file of kept) {
-              if (file.keepers.includes(of.worker)) continue;
-              // In the place of one that is lost, if there is any.
-              const lost = file.keepers.find((each) => isLive.get(each) === false);
-              file.keepers = [...file.keepers.filter((each) => each !== lost), of.worker];
+              if (file.keepers.includes(id)) continue;
+              // In the place of one that is lost, or else drained, if there is any.
+              const leaving =
+                file.keepers.find((each) => !live.has(each)) ??
+                file.keepers.find((each) => drained.has(each));
+              file.keepers = [...file.keepers.filter((each) => each !== leaving), id];
             }
             return;
           }
@@ -153,24 +186,26 @@ describe("workers and what they keep", () => {
             assert.equal(driver.answer(gone), ids.has(of.worker) ? "done" : "NotFound");
             // What is being written may be there again.
             for (const file of lacking) {
-              if (!file.isOpen) file.keepers = file.keepers.filter((each) => each !== of.worker);
+              if (!file.isOpen) file.keepers = file.keepers.filter((each) => each !== gone.worker);
             }
           }
         }
       };
 
       const check = () => {
-        for (const [place, id] of ids) {
-          assert.equal(workerOf(machine.state, id)!.state === "live", isLive.get(place));
+        for (const id of [...ids.values(), ...forgotten]) {
+          const { state, draining = false } = workerOf(machine.state, id)!;
+          const wanted = forgotten.has(id) ? "gone" : live.has(id) ? "live" : "lost";
+          assert.deepEqual([state, draining], [wanted, drained.has(id)]);
         }
         for (const { inode, writeId, keepers } of files) {
           const found = containerOf(machine.state, inode, writeId)?.keepers ?? [];
-          assert.deepEqual([...found].sort(), keepers.map(idOf).sort());
+          assert.deepEqual([...found].sort(), [...keepers].sort());
         }
         const found = checkRows(machine.state.all(), { index: machine.index, buckets: 16 });
         const lost = found.filter((each) => each.check === "lost").map(({ inode }) => inode);
         const isLost = ({ hasContent, keepers }: File) =>
-          hasContent && keepers.every((each) => isLive.get(each) === false);
+          hasContent && keepers.every((each) => !live.has(each));
         assert.deepEqual(
           lost,
           files.filter(isLost).map(({ inode }) => inode),

@@ -32,6 +32,7 @@ const step = fc.oneof(
       "overwrite" as const,
       "persist" as const,
       "delete" as const,
+      "invalidate" as const,
     ),
     slot,
   }),
@@ -112,6 +113,17 @@ class Model {
       case "commit":
         this.#commit(of.size, known, wanted);
         return;
+      case "invalidate": {
+        // What was written over it is not to be on its way to the store.
+        driver.machine.settle();
+        const outputs = known === undefined ? [] : [known.output];
+        const answer = driver.answer({ kind: "invalidateLineage", lineage, inputs: [], outputs });
+        assert.equal(answer, wanted("done"));
+        if (known === undefined) return;
+        Object.assign(known, { epoch: undefined, made: undefined, isFailed: false, failures: 0 });
+        if (known.isDerived) Object.assign(known, { size: 0, isPersisted: false });
+        return;
+      }
       case "overwrite": {
         if (known === undefined) return;
         const size = known.size + 1;

@@ -26,6 +26,7 @@ const step = fc.oneof(
   fc.record({ kind: fc.constant("chmod" as const), mount, mode: fc.constantFrom(0o700, 0o755) }),
   fc.record({ kind: fc.constant("write" as const), mount }),
   fc.record({ kind: fc.constant("store" as const) }),
+  fc.record({ kind: fc.constant("remount" as const), mount, isForced: fc.boolean() }),
 );
 type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
 
@@ -43,21 +44,7 @@ interface Mounted {
 
 class Model {
   readonly driver = new Driver();
-  readonly mounts = uris.map((uri, name): Mounted => {
-    const { machine } = this.driver;
-    const options = { region: "r" };
-    const made = machine.done({
-      ...{ kind: "mount", parent: rootInodeId, name: String(name), uri, readOnly: true, options },
-    });
-    const { inode: root, mode } = made.status!;
-    machine.done(pageOf(root, []));
-    const id = made.id as MountId;
-    return {
-      ...{ id, root, uri, options, readOnly: true, mode },
-      sharedMode: undefined,
-      pending: 0,
-    };
-  });
+  readonly mounts = uris.map((_, place) => this.#mount(place));
   #files = 0;
 
   apply(of: Step): void {
@@ -76,6 +63,8 @@ class Model {
       };
       const wanted = known === undefined ? "NotFound" : this.#update(known, of);
       assert.equal(driver.answer(command), wanted);
+    } else if (of.kind === "remount") {
+      this.#remount(of.mount, of.isForced);
     } else if (known !== undefined && of.kind === "chmod") {
       const { root: inode, sharedMode } = known;
       const rest = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
@@ -88,6 +77,36 @@ class Model {
       assert.equal(answer, known.readOnly ? "ReadOnly" : "done");
       if (answer === "done") known.pending++;
     }
+  }
+
+  #mount(place: number): Mounted {
+    const { machine } = this.driver;
+    const [name, uri, options] = [String(place), uris[place]!, { region: "r" }];
+    const made = machine.done({
+      ...{ kind: "mount", parent: rootInodeId, name, uri, readOnly: true, options, overlap: true },
+    });
+    const { inode: root, mode } = made.status!;
+    machine.done(pageOf(root, []));
+    const id = made.id as MountId;
+    return {
+      ...{ id, root, uri, options, readOnly: true, mode },
+      sharedMode: undefined,
+      pending: 0,
+    };
+  }
+
+  /** Unmounts, and mounts the store as it was in the beginning. */
+  #remount(place: number, isForced: boolean): void {
+    const { driver, mounts } = this;
+    const known = mounts[place];
+    const queued = driver.machine.pending().map(({ id }) => id);
+    const away = { kind: "unmount", parent: rootInodeId, name: String(place) } as const;
+    const answer = driver.answer(isForced ? { ...away, force: queued } : away);
+    const isBusy = known !== undefined && known.pending > 0 && !isForced;
+    assert.equal(answer, known === undefined ? "NotFound" : isBusy ? "Busy" : "done");
+    if (answer !== "done") return;
+    assert.equal(mountOf(driver.machine.state, known!.id), undefined);
+    mounts[place] = this.#mount(place);
   }
 
   #update(known: Mounted, of: Extract<Step, { kind: "update" }>): string {
@@ -118,8 +137,9 @@ class Model {
 
   check(): void {
     const { machine } = this.driver;
-    for (const { id, root, options, readOnly, mode, sharedMode } of this.mounts) {
+    for (const { id, root, options, readOnly, mode, sharedMode, pending } of this.mounts) {
       const found = mountOf(machine.state, id)!;
+      assert.ok(found.pendingOps >= pending, "changes of another mount were given up");
       assert.deepEqual(
         [found.options, found.readOnly, found.sharedMode, machine.inode(root).mode],
         [options, readOnly, sharedMode, mode],

@@ -67,6 +67,15 @@ const holeBehindObject: Step[] = [
   { kind: "punch", from: 250, bytes: 40 },
 ];
 
+/** Chance seldom comes to the end of a compaction: this one is beside a write, and is told twice. */
+const compactedBesideWrite: Step[] = [
+  { kind: "scatter", at: 0, count: 501 },
+  { kind: "scatter", at: 1002, count: 501 },
+  { kind: "compact", from: 100, length: 700 },
+  { kind: "write", ranges: [{ at: 900, length: 40 }], release: true, cutTo: undefined },
+  { kind: "compacted", how: "twice" },
+];
+
 /** One file, one writer that appends to its container, and the store's object. */
 class World {
   readonly machine: Machine;
@@ -469,7 +478,13 @@ describe("content", () => {
           byVersion.set(file.version, found.join());
         }
       }),
-      { numRuns: 60, examples: [[250, newestLevel, holeBehindObject]] },
+      {
+        numRuns: 60,
+        examples: [
+          [250, newestLevel, holeBehindObject],
+          [250, newestLevel, compactedBesideWrite],
+        ],
+      },
     );
   });
 

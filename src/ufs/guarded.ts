@@ -89,6 +89,14 @@ export class GuardedStore implements UnderFileSystem {
     return this.#look(cannot(this, "stat", path), undefined, (store) => store.stat(path));
   }
 
+  formerOf(path: string, fingerprint: string): Promise<readonly string[]> {
+    return this.#look(
+      cannot(this, "stat", path),
+      undefined,
+      async (store) => (await store.formerOf?.(path, fingerprint)) ?? [],
+    );
+  }
+
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const doing = cannot(this, "read", path);
     const ending = new AbortController();

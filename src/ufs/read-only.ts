@@ -4,7 +4,7 @@ import { cannot } from "./paths.ts";
 import type { UnderFileSystem } from "./types.ts";
 
 export function readOnlyView(
-  store: Pick<UnderFileSystem, "uri" | "list" | "stat" | "read" | "close">,
+  store: Pick<UnderFileSystem, "uri" | "list" | "stat" | "formerOf" | "read" | "close">,
   why = "the mount is read-only",
 ): UnderFileSystem {
   const refuse = (verb: string) => (path: string) =>
@@ -14,6 +14,7 @@ export function readOnlyView(
     readOnly: true,
     list: (path, options) => store.list(path, options),
     stat: (path) => store.stat(path),
+    formerOf: async (path, fingerprint) => (await store.formerOf?.(path, fingerprint)) ?? [],
     read: (path, options) => store.read(path, options),
     write: refuse("write"),
     forgetReplaced: refuse("change"),

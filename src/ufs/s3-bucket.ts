@@ -15,7 +15,6 @@ import {
   isTelling,
   type ListedObject,
   type ListedPage,
-  metadataOfKept,
   printOf,
   toPage,
   untilToldApartMs,
@@ -46,6 +45,8 @@ export interface KeyRange {
 }
 
 export class Bucket {
+  /** The key of the mount's root. */
+  readonly root: string;
   readonly #sdk: Sdk;
   readonly #client: S3Client;
   readonly #name: string;
@@ -56,6 +57,7 @@ export class Bucket {
   #quick: QuickGet | undefined;
 
   constructor(options: PartedUploadsOptions) {
+    this.root = options.root;
     this.#sdk = options.sdk;
     this.#client = options.client;
     this.#name = options.bucket;
@@ -81,17 +83,6 @@ export class Bucket {
       if (isNoSuchObject(thrown)) return undefined;
       throw s3Error(thrown, doing, signal);
     }
-  }
-
-  /** Whether the key, which is for that alone, has a copy of the object with that fingerprint. */
-  async has(
-    key: string | undefined,
-    fingerprint: string | undefined,
-    doing: string,
-  ): Promise<boolean> {
-    if (key === undefined || fingerprint === undefined) return false;
-    const head = await this.head(key, doing);
-    return head !== undefined && isOf(printOf(head), fingerprint);
   }
 
   /** Undefined: nothing lies in the range. `length` is what will come, at most what was asked. Fails as the client does. */
@@ -176,19 +167,10 @@ export class Bucket {
     await this.#run(doing, undefined, () => this.#client.send(command));
   }
 
-  /** Copies an object to a hidden key, where it is known by the fingerprint that it has now. */
-  async keep(
-    source: string,
-    target: string,
-    head: HeadObjectCommandOutput,
-    doing: string,
-  ): Promise<void> {
-    await this.copy(source, target, head, doing, metadataOfKept(head));
-  }
-
   /**
-   * Copies an object within the bucket; `head` is what it was when it was looked at. Resolves with whether the store says that
-   * the copy has the same fingerprint: it does where the object came from here. `metadata`: in the place of its own.
+   * Copies an object within the bucket; `head` is what it was when it was looked at. Resolves with the fingerprint of the copy,
+   * which is mostly the same where the object came from here; undefined where that is not said, and something else lies there
+   * already. `metadata`: in the place of its own.
    */
   async copy(
     source: string,
@@ -196,7 +178,7 @@ export class Bucket {
     head: HeadObjectCommandOutput,
     doing: string,
     metadata?: Record<string, string>,
-  ): Promise<boolean> {
+  ): Promise<string | undefined> {
     const size = head.ContentLength ?? 0;
     const etag = fingerprintOf(head.ETag ?? "");
     const partBytes = partBytesOf(size);
@@ -221,7 +203,9 @@ export class Bucket {
       });
       return (await this.#client.send(copy)).CopyObjectResult?.ETag;
     });
-    return isTelling(etag) && fingerprintOf(copied ?? "") === etag;
+    if (isTelling(copied)) return fingerprintOf(copied!);
+    const made = await this.head(target, doing);
+    return made?.ContentLength === size ? printOf(made) : undefined;
   }
 
   /** With a fingerprint, only an object that has it is deleted, where the store knows such a condition. */

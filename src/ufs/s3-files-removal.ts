@@ -6,7 +6,7 @@ import { endOf, needAnswers } from "./files-removal.ts";
 import { inParallel } from "./in-parallel.ts";
 import { isOf, listedPrintOf } from "./s3-answers.ts";
 import { type Bucket, pageLimit } from "./s3-bucket.ts";
-import { replacedKey } from "./s3-keys.ts";
+import { noteKey, replacedKey } from "./s3-keys.ts";
 import { removeObject } from "./s3-removal.ts";
 import type { FileEnd, Going } from "./types.ts";
 
@@ -48,12 +48,14 @@ async function removeExpected(
   doing: string,
 ): Promise<ReadonlySet<ObjectToRemove>> {
   const removed = new Set<ObjectToRemove>();
-  // There are three keys to each.
-  const atOnce = Math.floor(pageLimit / 3);
+  // There are four keys to each.
+  const atOnce = Math.floor(pageLimit / 4);
   for (let from = 0; from < objects.length; from += atOnce) {
     const page = objects.slice(from, from + atOnce);
     const keys = page.flatMap(({ key, fingerprint, aside }) => {
-      const others = [replacedKey(key), aside?.key].filter((each) => each !== undefined);
+      const others = [replacedKey(key), noteKey(bucket.root, key), aside?.key].filter(
+        (each) => each !== undefined,
+      );
       return [{ key, fingerprint }, ...others.map((each) => ({ key: each }))];
     });
     const refusals = await bucket.deleteMany(keys, going, doing);

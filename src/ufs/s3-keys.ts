@@ -9,6 +9,7 @@
  * How the parts of keys are shown that are no names: s3-names.ts.
  */
 import { WeirError } from "../lib/errors.ts";
+import { temporaryPrefix } from "../lib/store-names.ts";
 import { replacedName } from "./paths.ts";
 import type { UfsAttributes, UfsTimestamp } from "./types.ts";
 
@@ -35,6 +36,16 @@ export function replacedKey(key: string): string | undefined {
   const at = key.lastIndexOf("/") + 1;
   const replaced = key.slice(0, at) + replacedName(nameOfText(key.slice(at)));
   return Buffer.byteLength(replaced) > maxKeyLength ? undefined : replaced;
+}
+
+/**
+ * Where the note on the object of a key lies (s3-former.ts): under its path in a hidden directory of the mount's `root`, so that
+ * notes neither slow down listings nor keep directories from going. Undefined where its key would be too long, and for the key of a
+ * directory's marker.
+ */
+export function noteKey(root: string, key: string): string | undefined {
+  const note = `${below(root)}${temporaryPrefix}former/${key.slice(below(root).length)}`;
+  return key.endsWith("/") || Buffer.byteLength(note) >= maxKeyLength ? undefined : note;
 }
 
 /** The prefix of what lies below a key; "" for the whole bucket. */

@@ -1,16 +1,17 @@
 /** Taking objects out of a bucket, for good or aside, where their bytes stay readable. */
 import { temporaryPrefix } from "../lib/store-names.ts";
 import { needPermit } from "./errors.ts";
-import { isOf, type ListedObject, printOf } from "./s3-answers.ts";
+import { type ListedObject, printOf } from "./s3-answers.ts";
 import type { Bucket } from "./s3-bucket.ts";
-import { below, replacedKey } from "./s3-keys.ts";
+import { isKnownAs, keep } from "./s3-former.ts";
+import { below, noteKey, replacedKey } from "./s3-keys.ts";
 import type { Going } from "./types.ts";
 
 /** Keys of a directory that are looked at to see whether it is empty: a marker, and what is hidden. */
 const emptyDirectoryKeys = 100;
 
 interface FileRemoval extends Going {
-  /** Only an object that has it is removed. */
+  /** Only an object that is known by it is removed. */
   readonly fingerprint?: string | undefined;
   readonly aside?: { readonly key: string; readonly must: boolean } | undefined;
 }
@@ -23,27 +24,31 @@ export async function removeObject(
   doing: string,
 ): Promise<{ aside: boolean }> {
   const { fingerprint } = what;
+  /** Of the object that is to go. */
+  let print = fingerprint;
   const aside = what.aside?.key;
   const keeps = what.aside?.must === true && aside !== undefined;
   if (keeps || fingerprint !== undefined) {
     const head = await bucket.head(key, doing);
     const isOther =
-      head !== undefined && fingerprint !== undefined && !isOf(printOf(head), fingerprint);
-    if (head !== undefined && keeps && !isOther) {
-      needPermit(what, doing);
-      await bucket.keep(key, aside, head, doing);
-    }
+      head !== undefined &&
+      fingerprint !== undefined &&
+      !(await isKnownAs(bucket, { key, head }, fingerprint, doing));
     if (head === undefined || isOther) {
       return { aside: keeps && (await bucket.head(aside, doing)) !== undefined };
     }
+    if (keeps) await keep(bucket, { key, head }, aside, what, doing);
+    if (fingerprint !== undefined) print = printOf(head);
   }
   needPermit(what, doing);
+  const remove = (each: string | undefined) =>
+    each === undefined ? undefined : bucket.delete(each, doing, each === key ? print : undefined);
+  // Without its note another attempt would take a copy for somebody else's.
+  const isCopy = print !== fingerprint;
+  if (isCopy) await remove(key);
   // What was put aside by an attempt that nobody heard of is not wanted any more.
-  const others = [replacedKey(key), keeps ? undefined : aside];
-  const keys = [key, ...others].filter((each) => each !== undefined);
-  await Promise.all(
-    keys.map((each) => bucket.delete(each, doing, each === key ? fingerprint : undefined)),
-  );
+  const others = [replacedKey(key), noteKey(bucket.root, key), keeps ? undefined : aside];
+  await Promise.all((isCopy ? others : [key, ...others]).map(async (each) => remove(each)));
   return { aside: keeps };
 }
 

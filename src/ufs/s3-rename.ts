@@ -1,11 +1,11 @@
 /**
  * Moving objects within a bucket, which can only copy and delete: an object is at both places in between, and asking again goes
- * on where it stopped, without copying again what is at the target as it is.
+ * on where it stopped, without copying again what is at the target as it is. A copy with another etag is known by the former one
+ * too (s3-former.ts).
  *
  * Readers look for what is below a directory at its source until its move is over: nothing is taken away there before all has
  * been copied. What others put there meanwhile is moved with the rest.
  */
-import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
 import { hasCode } from "../lib/errors.ts";
 import { needPermit } from "./errors.ts";
 import { inParallel } from "./in-parallel.ts";
@@ -17,7 +17,8 @@ import {
   printOf,
 } from "./s3-answers.ts";
 import { type Bucket, isCopy, pageLimit } from "./s3-bucket.ts";
-import { below, replacedKey } from "./s3-keys.ts";
+import { dropNotesBelow, formerOf, hasNotesBelow, keep, noteFormer } from "./s3-former.ts";
+import { below, noteKey, replacedKey } from "./s3-keys.ts";
 import type { Going } from "./types.ts";
 
 interface Way {
@@ -38,6 +39,8 @@ export async function renameObject(
     bucket.head(target, doing),
     replaced === undefined ? undefined : bucket.head(replaced, doing),
   ]);
+  const liesAside = async () =>
+    aside !== undefined && (await bucket.head(aside, doing)) !== undefined;
   const keptAt = replacedKey(target);
   if (kept !== undefined && keptAt !== undefined) {
     needPermit(going, doing);
@@ -45,38 +48,23 @@ export async function renameObject(
     await bucket.delete(replaced!, doing);
   }
   if (head !== undefined) {
-    if (aside !== undefined && present !== undefined) {
-      await copyAside(bucket, { target, aside, head, present }, going, doing);
+    // After a crash the target may be the source's copy already, with any etag: then what it replaced was put aside.
+    const mayBeCopy = present?.ContentLength === head.ContentLength;
+    if (aside !== undefined && present !== undefined && !(mayBeCopy && (await liesAside()))) {
+      await keep(bucket, { key: target, head: present }, aside, going, doing);
     }
+    const noted = await formerOf(bucket, { key: source, head }, doing);
+    let now: string | undefined = printOf(head);
     if (present === undefined || !isCopy(present, head)) {
       needPermit(going, doing);
-      await bucket.copy(source, target, head, doing);
+      now = await bucket.copy(source, target, head, doing);
     }
+    await noteFormer(bucket, target, { former: [...noted, printOf(head)], now }, going, doing);
     needPermit(going, doing);
     await bucket.delete(source, doing);
+    if (noted.length > 0) await bucket.delete(noteKey(bucket.root, source)!, doing);
   }
-  const isAside = aside !== undefined && (await bucket.head(aside, doing)) !== undefined;
-  return { aside: isAside, wasThere: head !== undefined };
-}
-
-/** What the rename will replace. After a crash the target may be the source's copy already: then it was put aside. */
-async function copyAside(
-  bucket: Bucket,
-  of: {
-    readonly target: string;
-    readonly aside: string;
-    readonly head: HeadObjectCommandOutput;
-    readonly present: HeadObjectCommandOutput;
-  },
-  going: Going,
-  doing: string,
-): Promise<void> {
-  const { target, aside, head, present } = of;
-  const kept = await bucket.head(aside, doing);
-  const mayBeCopy = present.ETag === head.ETag || !isTelling(head.ETag);
-  if (kept !== undefined && mayBeCopy) return;
-  needPermit(going, doing);
-  await bucket.keep(target, aside, present, doing);
+  return { aside: await liesAside(), wasThere: head !== undefined };
 }
 
 /** Moves all that lies below a key; false when nothing does (any more). */
@@ -87,22 +75,29 @@ export async function renameBelow(
   doing: string,
 ): Promise<boolean> {
   if (!(await bucket.hasBelow(way.source, doing))) return false;
-  const move = new MoveBelow(bucket, way, going, doing);
+  const hasNotes = await hasNotesBelow(bucket, way.source, doing);
+  const move = new MoveBelow(bucket, { ...way, hasNotes }, going, doing);
   await move.pass({ takes: false });
   do await move.pass({ takes: true });
   while (await bucket.hasBelow(way.source, doing));
+  if (hasNotes) await dropNotesBelow(bucket, way.source, going, doing);
   return true;
+}
+
+interface WayBelow extends Way {
+  /** Whether any object at the source is known by former fingerprints. */
+  readonly hasNotes: boolean;
 }
 
 class MoveBelow {
   readonly #bucket: Bucket;
-  readonly #way: Way;
+  readonly #way: WayBelow;
   readonly #going: Going;
   readonly #doing: string;
   /** Fingerprints of what was copied, by key, where the copy has another one. */
   readonly #changed = new Map<string, string>();
 
-  constructor(bucket: Bucket, way: Way, going: Going, doing: string) {
+  constructor(bucket: Bucket, way: WayBelow, going: Going, doing: string) {
     this.#bucket = bucket;
     this.#way = way;
     this.#going = going;
@@ -145,15 +140,23 @@ class MoveBelow {
     ]);
     if (head === undefined) return;
     const isThere = present !== undefined && isCopy(present, head);
-    if (isThere && !takes) return;
-    needPermit(going, doing);
+    const print = printOf(head);
+    const noted = this.#way.hasNotes ? await formerOf(bucket, { key, head }, doing) : [];
+    const note = (now: string | undefined) =>
+      noteFormer(bucket, target, { former: [...noted, print], now }, going, doing);
     if (isThere) {
+      // An earlier attempt may have ended between the copy and its note.
+      await note(print);
+      if (!takes) return;
+      needPermit(going, doing);
       await bucket.delete(key, doing);
       return;
     }
+    needPermit(going, doing);
     try {
-      const isSame = await bucket.copy(key, target, head, doing);
-      if (!isSame) this.#changed.set(key, printOf(head));
+      const now = await bucket.copy(key, target, head, doing);
+      await note(now);
+      if (now !== print || !isTelling(head.ETag)) this.#changed.set(key, print);
     } catch (thrown) {
       // Others replaced or removed it since it was looked at: the next pass sees what is there.
       if (!hasCode(thrown, "Stale", "NotFound")) throw thrown;

@@ -5,6 +5,7 @@
  * 1. A fingerprint is the etag: equal etags have equal bytes, also after a copy of equal part sizes; a read asks for its
  *    etag, so bytes of two versions are never mixed. Of a server whose etags are all alike, or missing, size and time of the last
  *    write are a part of it, a write waits until that is another one, and what is kept hidden has it in its metadata.
+ *    What is moved or kept is read and removed by the fingerprints that it had before, too.
  * 2. No object is in memory whole, unless it is smaller than two parts of an upload.
  * 3. Credentials appear in no message and no address.
  *
@@ -16,6 +17,7 @@
  * | how paths, kinds and attributes are said in keys and metadata | s3-places.ts, s3-keys.ts, s3-names.ts |
  * | requests, and what is answered | s3-bucket.ts, s3-answers.ts, s3-upload.ts, s3-copy.ts, s3-client.ts |
  * | what makes requests safe to repeat, and leaves nothing behind | retries.ts, s3-fence.ts, s3-parts.ts |
+ * | how a copy with another etag is known | s3-former.ts |
  * | what takes several of them | s3-listing.ts, s3-removal.ts, s3-rename.ts |
  */
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
@@ -32,11 +34,12 @@ import {
 } from "./paths.ts";
 import { mostHoleBytes, needFewHoles } from "./holes.ts";
 import { inParallel } from "./in-parallel.ts";
-import { directory, isOf, printOf, statOf } from "./s3-answers.ts";
+import { directory, printOf, statOf } from "./s3-answers.ts";
 import { Bucket } from "./s3-bucket.ts";
 import { clientOf } from "./s3-client.ts";
 import { below, fromMetadata, linkMetadata, replacedKey, toMetadata } from "./s3-keys.ts";
 import { type ObjectToRemove, removeObjects } from "./s3-files-removal.ts";
+import { dropNotesBelow, findKnown, formerOf, keep } from "./s3-former.ts";
 import { listBelow } from "./s3-listing.ts";
 import { type Place, placeOf } from "./s3-places.ts";
 import { removeEmpty, removeObject } from "./s3-removal.ts";
@@ -131,6 +134,14 @@ class S3FileSystem implements UnderFileSystem {
     };
   }
 
+  async formerOf(path: string, fingerprint: string): Promise<readonly string[]> {
+    const doing = cannot(this, "stat", path);
+    const { key } = await this.#place(path, doing);
+    const head = await this.#bucket.head(key, doing);
+    if (head === undefined || printOf(head) !== fingerprint) return [];
+    return formerOf(this.#bucket, { key, head }, doing);
+  }
+
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const doing = cannot(this, "read", path);
     let { key } = await this.#place(path, doing);
@@ -159,14 +170,31 @@ class S3FileSystem implements UnderFileSystem {
       } catch (thrown) {
         const error = s3Error(thrown, doing, signal);
         const isOther = hasCode(error, "Stale", "NotFound") && received === 0;
-        if (isOther && key !== replaced && (await this.#bucket.has(replaced, fingerprint, doing))) {
-          key = replaced!;
+        const copy = isOther
+          ? await this.#copyOf({ key, replaced, fingerprint }, doing)
+          : undefined;
+        if (copy !== undefined) {
+          ({ key, fingerprint } = copy);
           continue;
         }
         failures = received > 0 ? 1 : failures + 1;
         if (error.code !== "Unavailable" || failures >= bodyAttempts) throw error;
       }
     }
+  }
+
+  /** How else to ask for what was not found under a key: it was moved there and has another etag, or a write has kept it. */
+  async #copyOf(
+    of: { key: string; replaced: string | undefined; fingerprint: string | undefined },
+    doing: string,
+  ): Promise<{ key: string; fingerprint: string } | undefined> {
+    for (const key of new Set([of.key, of.replaced])) {
+      const found = await findKnown(this.#bucket, key, of.fingerprint, doing);
+      if (found === undefined) continue;
+      const fingerprint = printOf(found.head);
+      if (key !== of.key || fingerprint !== of.fingerprint) return { key: found.key, fingerprint };
+    }
+    return undefined;
   }
 
   async write(
@@ -181,12 +209,8 @@ class S3FileSystem implements UnderFileSystem {
     const { size, signal, permit, keeps, aside } = options;
     const replaced = replacedKey(key);
     if (keeps !== undefined && replaced !== undefined) {
-      const head = await this.#bucket.head(key, doing);
-      // A copy within the store, which keeps the fingerprint as a rename does.
-      if (head !== undefined && isOf(printOf(head), keeps)) {
-        needPermit(options, doing);
-        await this.#bucket.keep(key, replaced, head, doing);
-      }
+      const found = await findKnown(this.#bucket, key, keeps, doing);
+      if (found !== undefined) await keep(this.#bucket, found, replaced, options, doing);
     }
     const metadata = toMetadata(options.attributes ?? {});
     return this.#bucket.put(key, source, { size, metadata, signal, permit, aside }, doing);
@@ -195,7 +219,8 @@ class S3FileSystem implements UnderFileSystem {
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
     const doing = cannot(this, "forget what was replaced at", path);
     const key = replacedKey((await this.#target(path, doing)).key);
-    if (await this.#bucket.has(key, fingerprint, doing)) await this.#bucket.delete(key!, doing);
+    const kept = await findKnown(this.#bucket, key, fingerprint, doing);
+    if (kept !== undefined) await this.#bucket.delete(kept.key, doing);
   }
 
   async delete(path: string, what: Removal & Going): Promise<{ aside: boolean }> {
@@ -205,8 +230,12 @@ class S3FileSystem implements UnderFileSystem {
       const aside = await this.#asideOf(what.aside, doing);
       return removeObject(this.#bucket, key, { ...what, aside }, doing);
     }
-    if (what.of === "tree") await this.#bucket.deleteBelow(key, what, doing);
-    else await removeEmpty(this.#bucket, key, what, doing);
+    if (what.of === "tree") {
+      await this.#bucket.deleteBelow(key, what, doing);
+      await dropNotesBelow(this.#bucket, key, what, doing);
+    } else {
+      await removeEmpty(this.#bucket, key, what, doing);
+    }
     return { aside: false };
   }
 

@@ -147,6 +147,11 @@ export interface UnderFileSystem {
   list(path: string, options: ListOptions): Promise<UfsPage>;
   stat(path: string): Promise<UfsStat | undefined>;
   /**
+   * Of a store where a move gives an object a fingerprint that has nothing of the one before: those that the object at `path` had,
+   * if it has `fingerprint` now. The store's own reads, writes and removals go by them too.
+   */
+  formerOf?(path: string, fingerprint: string): Promise<readonly string[]>;
+  /**
    * Bytes [offset, offset + length), in chunks of any size.
    * @throws WeirError `Stale` when the object no longer has `fingerprint`, `NotFound` when it is gone
    */

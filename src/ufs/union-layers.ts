@@ -13,6 +13,7 @@ import {
   hasMask,
   isCopyOf,
   isSameContent,
+  isStill,
   markPrefix,
   putMask,
   putProvenance,
@@ -226,7 +227,8 @@ export class UnionLayers {
     stat: UfsStat,
   ): Promise<boolean> {
     const now = stat.fingerprint;
-    if (isSameContent(printIn(layer, now), wanted)) return true;
+    const { layer: name, own: known } = parsePrint(wanted);
+    if (name === layer.name && (await isStill(layer.store, path, { known, now }))) return true;
     return await isCopyOf(layer.store, path, { former: wanted, now });
   }
 

@@ -103,9 +103,7 @@ export async function isCopyOf(
   path: string,
   { former, now }: { former: string; now: string },
 ): Promise<boolean> {
-  const found = await provenanceOf(store, path);
-  if (found === undefined || !isSameContent(found.now, now)) return false;
-  return found.former.some((each) => isSameContent(each, former));
+  return (await formerOf(store, path, now)).some((each) => isSameContent(each, former));
 }
 
 /** Former fingerprints of the object at `path`, if it still is that copy. */
@@ -115,7 +113,18 @@ export async function formerOf(
   now: string,
 ): Promise<readonly string[]> {
   const found = await provenanceOf(store, path);
-  return found !== undefined && isSameContent(found.now, now) ? found.former : [];
+  if (found === undefined) return [];
+  return (await isStill(store, path, { known: found.now, now })) ? found.former : [];
+}
+
+/** Whether the object at `path` is the one that its store knew by another fingerprint, perhaps before it moved it. */
+export async function isStill(
+  store: UnderFileSystem,
+  path: string,
+  { known, now }: { known: string; now: string },
+): Promise<boolean> {
+  if (isSameContent(known, now)) return true;
+  return (await store.formerOf?.(path, now))?.includes(known) === true;
 }
 
 export async function putProvenance(

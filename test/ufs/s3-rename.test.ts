@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import * as sdk from "@aws-sdk/client-s3";
 import { Bucket } from "../../src/ufs/s3-bucket.ts";
+import { findKnown } from "../../src/ufs/s3-former.ts";
 import { renameBelow } from "../../src/ufs/s3-rename.ts";
 
 interface Input {
@@ -8,25 +9,35 @@ interface Input {
   readonly Prefix?: string;
   readonly CopySource?: string;
   readonly Delete?: sdk.Delete;
+  readonly Metadata?: Record<string, string>;
 }
 
 /** A bucket where each copy has an etag of its own, as where the store encrypts: no server that can run here does so. */
 class EncryptingClient {
   readonly etags = new Map<string, string>();
+  readonly metadata = new Map<string, Record<string, string>>();
   copies = 0;
 
   readonly send = ({ input }: { readonly input: Input }) => {
-    const { Key = "", Prefix = "", CopySource, Delete } = input;
+    const { Key = "", Prefix = "", CopySource, Delete, Metadata } = input;
     if (Delete !== undefined) {
       for (const each of Delete.Objects ?? []) this.etags.delete(each.Key!);
       return Promise.resolve({});
     }
     if (CopySource !== undefined) {
-      const ETag = `"copy ${++this.copies}"`;
+      const ETag = `"copy${++this.copies}"`;
       this.etags.set(Key, ETag);
       return Promise.resolve({ CopyObjectResult: { ETag } });
     }
-    if (Key !== "") return Promise.resolve({ ETag: this.etags.get(Key), ContentLength: 1 });
+    if (Metadata !== undefined) {
+      this.etags.set(Key, '"empty"');
+      this.metadata.set(Key, Metadata);
+      return Promise.resolve({});
+    }
+    if (Key !== "") {
+      const [ETag, Metadata] = [this.etags.get(Key), this.metadata.get(Key)];
+      return Promise.resolve({ ETag, Metadata, ContentLength: 1 });
+    }
     const Contents = [...this.etags]
       .filter(([key]) => key.startsWith(Prefix))
       .map(([key, ETag]) => ({ Key: key, ETag, Size: 1 }));
@@ -35,15 +46,39 @@ class EncryptingClient {
 }
 
 describe("the rename of a directory in a bucket", () => {
-  it("comes to an end, and copies once, where copies have other etags", async () => {
-    const client = new EncryptingClient();
+  let client: EncryptingClient;
+  let bucket: Bucket;
+
+  beforeEach(() => {
+    client = new EncryptingClient();
     for (const key of ["from/a", "from/b"]) client.etags.set(key, `"${key}"`);
-    const bucket = new Bucket({
+    bucket = new Bucket({
       ...{ sdk, client: client as unknown as sdk.S3Client, bucket: "bucket" },
       ...{ root: "", nowMs: Date.now },
     });
+  });
+
+  it("comes to an end, and copies once, where copies have other etags", async () => {
     const permit = () => assert.ok(client.copies <= 2, "copied again");
     await renameBelow(bucket, { source: "from", target: "to" }, { permit }, "Cannot rename");
-    assert.deepEqual([...client.etags.keys()], ["to/a", "to/b"]);
+    const notes = [".weir-tmp-former/to/a", ".weir-tmp-former/to/b"];
+    assert.deepEqual([...client.etags.keys()].sort(), [...notes, "to/a", "to/b"]);
+  });
+
+  it("leaves objects known by their first fingerprint and the latest ones, however often it is done", async () => {
+    let [source, latest] = ["from", ""];
+    for (let i = 0; i < 40; i++) {
+      latest = client.etags.get(`${source}/a`)!.replaceAll('"', "");
+      await renameBelow(bucket, { source, target: `to${i}` }, {}, "Cannot rename");
+      source = `to${i}`;
+    }
+    const isKnown = async (fingerprint: string) =>
+      (await findKnown(bucket, `${source}/a`, fingerprint, "Cannot find")) !== undefined;
+    assert.deepEqual(await Promise.all(["from/a", latest, "from/b"].map(isKnown)), [
+      true,
+      true,
+      false,
+    ]);
+    assert.equal(client.etags.size, 4, "two objects and their notes");
   });
 });

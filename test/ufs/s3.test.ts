@@ -8,14 +8,20 @@ import {
   CreateBucketCommand,
   CreateMultipartUploadCommand,
   DeleteObjectCommand,
+  HeadObjectCommand,
   ListMultipartUploadsCommand,
+  ListObjectsV2Command,
   PutObjectCommand,
   S3Client,
   UploadPartCommand,
 } from "@aws-sdk/client-s3";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
+import type { InodeId } from "../../src/lib/ids.ts";
+import { unlinkedPath } from "../../src/lib/store-names.ts";
 import { openUfs, validateUri } from "../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../src/ufs/types.ts";
+import { putProvenance } from "../../src/ufs/union-marks.ts";
+import { UnionFileSystem } from "../../src/ufs/union.ts";
 import { chunksOf, describeUfsContract, put, readWhole } from "../contract/ufs.ts";
 import { type S3Server, s3Server } from "../lib/s3-server.ts";
 import { S3Tap, type TappedRequest } from "../lib/s3-tap.ts";
@@ -175,7 +181,11 @@ describe("a bucket as under storage [needs: s3]", function () {
       await store.deleteFiles(files, {});
       const asked = tap.requests.map(({ method, path }) => `${method} ${path}`);
       const ofAll = [`GET /${bucket}/`, `POST /${bucket}/`];
-      assert.deepEqual(asked, [...ofAll, `HEAD ${at("d/3")}`]);
+      assert.deepEqual(asked, [
+        ...ofAll,
+        `HEAD ${at("d/3")}`,
+        `HEAD ${at(".weir-tmp-former/d/3")}`,
+      ]);
       assert.equal((await readWhole(store, "d/3")).toString(), "from outside");
 
       const [first, last] = ["e/0", "e/9"];
@@ -266,6 +276,138 @@ describe("a bucket as under storage [needs: s3]", function () {
       const after = await store.stat("to/parts");
       assert.equal(after?.size, before?.size);
       assert.equal(await store.stat("from"), undefined);
+    });
+  });
+
+  describe("an object whose copy has another etag", () => {
+    const size = 17 * mebibyte;
+    const aside = { path: unlinkedPath(7 as InodeId), must: true };
+    let store: UnderFileSystem;
+    let top: string;
+    let fingerprint: string;
+
+    const keyOf = (path: string) => ({ Bucket: bucket, Key: `${top}/${path}` });
+    const firstByte = async (path: string, known = fingerprint) =>
+      (await readWhole(store, path, { offset: 0, length: 1, fingerprint: known }))[0];
+    const allKeys = async () => {
+      const all = new ListObjectsV2Command({ Bucket: bucket, Prefix: `${top}/` });
+      return ((await direct.send(all)).Contents ?? []).map(({ Key }) => Key);
+    };
+
+    // In as many parts as Weir would take, of other sizes.
+    beforeEach(async () => {
+      top = `other-etag-${String(opened++)}`;
+      store = await open(`s3://${bucket}/${top}`);
+      const of = keyOf("d/a");
+      const { UploadId } = await direct.send(new CreateMultipartUploadCommand(of));
+      const Parts: CompletedPart[] = [];
+      for (const PartNumber of [1, 2]) {
+        const Body = Buffer.alloc(size / 2, PartNumber);
+        const part = new UploadPartCommand({ ...of, UploadId, PartNumber, Body });
+        Parts.push({ PartNumber, ETag: (await direct.send(part)).ETag });
+      }
+      const MultipartUpload = { Parts };
+      await direct.send(new CompleteMultipartUploadCommand({ ...of, UploadId, MultipartUpload }));
+      fingerprint = (await store.stat("d/a"))!.fingerprint;
+    });
+    afterEach(() => store.close());
+
+    it("is read and removed by the fingerprint from before it and its directory were renamed", async () => {
+      await store.rename("d/a", "d/b", { of: "file" });
+      assert.notEqual((await store.stat("d/b"))?.fingerprint, fingerprint);
+      assert.equal(await firstByte("d/b"), 1);
+      await store.rename("d", "e", { of: "directory" });
+      const { entries } = await store.list("", { limit: 9 });
+      assert.deepEqual(
+        entries.map(({ name }) => name),
+        ["e"],
+      );
+      await store.delete("e/b", { of: "file", fingerprint });
+      assert.deepEqual(await allKeys(), []);
+    });
+
+    it("is known still when its removal has failed", async () => {
+      await store.rename("d/a", "b", { of: "file" });
+      const tap = await S3Tap.start(server.endpoint);
+      const uri = `s3://${bucket}/${top}`;
+      const tapped = await openUfs({
+        uri,
+        readOnly: false,
+        options: { ...options(), endpoint: tap.endpoint },
+      });
+      tap.beforeCall = ({ method, path }) => {
+        const isRefused = method === "DELETE" && path === `/${bucket}/${top}/b`;
+        return Promise.resolve(isRefused ? { status: 403, code: "AccessDenied" } : true);
+      };
+      try {
+        await assert.rejects(tapped.delete("b", { of: "file", fingerprint }), /AccessDenied/);
+        assert.equal(await firstByte("b"), 1);
+        assert.ok(!tap.takeChanges().some((each) => each.includes(".weir-tmp-former")));
+      } finally {
+        await tapped.close();
+        await tap.close();
+      }
+    });
+
+    it("goes with others of a directory that was renamed", async () => {
+      const other = { path: "e/b", fingerprint: await put(store, "d/b", "small") };
+      await store.rename("d", "e", { of: "directory" });
+      await store.deleteFiles([{ path: "e/a", fingerprint }, other], {});
+      assert.deepEqual(await allKeys(), []);
+    });
+
+    it("is read on where it lies aside", async () => {
+      await store.delete("d/a", { of: "file", fingerprint, aside });
+      assert.equal(await firstByte(aside.path), 1);
+    });
+
+    it("is kept for a write that reads it, after a rename", async () => {
+      await store.rename("d/a", "d/b", { of: "file" });
+      await store.write("d/b", chunksOf("new"), { size: 3, keeps: fingerprint });
+      assert.equal(await firstByte("d/b"), 1);
+      await store.forgetReplaced("d/b", fingerprint);
+      await assert.rejects(firstByte("d/b"), (thrown) => hasCode(thrown, "Stale"));
+      await store.delete("d", { of: "tree" });
+      assert.deepEqual(await allKeys(), []);
+    });
+
+    it("does not take the place of what it replaced when its rename is repeated", async () => {
+      const replaced = await put(store, "b", "r");
+      let steps = 0;
+      const permit = () => {
+        if (++steps === 3) throw new WeirError("Cancelled", "Cannot go on");
+      };
+      await assert.rejects(store.rename("d/a", "b", { of: "file", aside, permit }), /Cannot go on/);
+      await store.rename("d/a", "b", { of: "file", aside });
+      assert.equal(await firstByte(aside.path, replaced), "r".charCodeAt(0));
+      assert.equal(await firstByte("b"), 1);
+    });
+
+    it("is known in a union, also by what it was in another layer", async () => {
+      const other = await open();
+      const layers = [
+        { name: "w", store },
+        { name: "o", store: other },
+      ];
+      const union = new UnionFileSystem({ uri: "union:test", layers, writeLayer: "w" });
+      const former = ["o:elsewhere"];
+      await putProvenance(store, "d/a", { former, now: fingerprint }, {});
+      await union.rename("d", "e", { of: "directory" });
+      const now = (await union.stat("e/a"))?.fingerprint;
+      assert.equal(await union.presentOf("e/a", "o:elsewhere"), now);
+      await union.delete("e/a", { of: "file", fingerprint: `w:${fingerprint}` });
+      assert.equal(await store.stat("e/a"), undefined);
+      await other.close();
+    });
+
+    it("is not what others write over it with its size and metadata", async () => {
+      await store.rename("d/a", "b", { of: "file" });
+      const { Metadata } = await direct.send(new HeadObjectCommand(keyOf("b")));
+      const Body = Buffer.alloc(size, 9);
+      await direct.send(new PutObjectCommand({ ...keyOf("b"), Metadata, Body }));
+      await assert.rejects(firstByte("b"), (thrown) => hasCode(thrown, "Stale"));
+      await store.delete("b", { of: "file", fingerprint });
+      assert.equal((await store.stat("b"))?.size, size);
     });
   });
 

@@ -39,7 +39,7 @@ import type { TaskDispatcher } from "./task-dispatcher.ts";
 const underWayPerMount = 64;
 /**
  * Files that a worker removes with one task, and such tasks of one mount at once: what is to go meanwhile comes together for the next
- * one. A bucket takes 1,000 keys with a request, of which each file may have three.
+ * one. A bucket takes them with two requests of up to 1,000 keys, of which each file may have four.
  */
 const filesAtOnce = 320;
 const removalsPerMount = 4;

@@ -206,6 +206,38 @@ describe("a local directory as under storage", () => {
     assert.deepEqual(await readdir(directory), ["f"]);
   });
 
+  it("lets no program run with the rights of somebody whose it is not", async () => {
+    const directory = await freshDirectory();
+    const script = `
+      import assert from "node:assert/strict";
+      import { stat } from "node:fs/promises";
+      import { openUfs } from ${JSON.stringify(new URL("../../src/ufs/open.ts", import.meta.url))};
+      // Root may give files away.
+      if (process.getuid() === 0) { process.setgid(65534); process.setuid(65534); }
+      process.chdir(${JSON.stringify(directory)});
+      const uri = ${JSON.stringify(pathToFileURL(directory).href)};
+      const store = await openUfs({ uri, readOnly: false, options: {} });
+      const modeOf = async (name) => (await stat(name)).mode & 0o7777;
+      const [uid, gid, other] = [process.getuid(), process.getgid(), 54321];
+      for (const [owner, left] of [
+        [{ uid: other, gid: other }, 0o755], [{ uid, gid: other }, 0o4755], [{ uid: other, gid }, 0o2755],
+        [{ uid, gid }, 0o6755], [{}, 0o755],
+      ]) {
+        const attributes = { ...owner, mode: 0o6755 };
+        await store.write("f", [Buffer.from("x")], { size: 1, attributes });
+        assert.equal(await modeOf("f"), left);
+        await store.setAttributes("f", { mode: 0o600 });
+        await store.setAttributes("f", attributes);
+        assert.equal(await modeOf("f"), left);
+      }
+      await store.mkdir("d", { uid: other, gid: other, mode: 0o2775 });
+      assert.equal(await modeOf("d"), 0o2775);`;
+    await chmod(directory, 0o777);
+    const args = ["--import=tsx", "--input-type=module", "--eval", script];
+    const ended = spawnSync(process.execPath, args, { encoding: "utf8" });
+    assert.equal(ended.status, 0, ended.stderr);
+  });
+
   it("changes directories that are its own and have no write bit, and restores their modes", async () => {
     const directory = await freshDirectory();
     const script = `

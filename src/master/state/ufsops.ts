@@ -17,6 +17,7 @@
  */
 import type { InodeId, MountId, UfsOpId } from "../../lib/ids.ts";
 import { exchangePath, unlinkedPath } from "../../lib/store-names.ts";
+import { setGroupId, setUserId } from "../../rpc/access.ts";
 import { type Context, patchInode, patchMount, patchUnseen, refuse, takeId } from "./context.ts";
 import { ufsOpKey } from "./keys.ts";
 import { type Inode, type Link, type UfsOp, type UfsOpAction, ufsOp } from "./model.ts";
@@ -360,6 +361,7 @@ export function queueAttributes(
   const isOfAll = context.level >= 2 && attributes.isAnother !== true;
   const [first, ...others] = linksOf(context.state, of.id);
   needRoom(context, isOfAll ? others.length + 1 : 1);
+  const owner = context.level >= 8 ? ownerFor(of, attributes.mode) : {};
   const paths = [[ufsPathOf(context.state, of), first] as const];
   for (const link of isOfAll ? others : []) {
     paths.push([ufsPathOfLink(context.state, link), link]);
@@ -368,12 +370,24 @@ export function queueAttributes(
     if (path === undefined) continue;
     const op = queue(context, {
       mountId: of.mountId,
-      action: { kind: "setAttributes", path, inode: of.id, ...attributes },
+      action: { kind: "setAttributes", path, inode: of.id, ...attributes, ...owner },
       directories: link === undefined ? [] : [link.parent],
     });
     const isItsObject = link === first && of.source !== undefined;
     if (context.level >= 2 && isItsObject) patchUnseen(context, of.id, { attributesOp: op });
   }
+}
+
+/**
+ * Whose rights a mode gives to who runs the file: a store sets setuid and setgid only for the owner that is said with them. As of
+ * the command, since by the time of the execution the file may be somebody else's.
+ */
+function ownerFor({ kind, uid, gid }: Inode, mode = 0): { uid?: number; gid?: number } {
+  if (kind !== "file") return {};
+  return {
+    ...((mode & setUserId) === 0 ? {} : { uid }),
+    ...((mode & setGroupId) === 0 ? {} : { gid }),
+  };
 }
 
 /** From here on the store's object looks otherwise only if it is another one. */

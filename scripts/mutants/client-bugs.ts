@@ -58,8 +58,9 @@ export const clientMutants: readonly Mutant[] = [
   {
     name: "counts the age of what is cached from its arrival",
     file: "src/client/metadata-cache.ts",
-    find: "map.set(key, held);",
-    replace: "map.set(key, { ...held, askedMs: this.#clock.monotonicMs() });",
+    find: "this.#statuses.set(status.inode, { value: status, index, askedMs });",
+    replace:
+      "this.#statuses.set(status.inode, { value: status, index, askedMs: this.#clock.monotonicMs() });",
     suites: cache,
   },
   {

@@ -63,7 +63,7 @@ export const localWriteMutants: readonly Mutant[] = [
   {
     name: "keeps what a command answered in the place of what was told behind its entry",
     file: "src/client/metadata-cache.ts",
-    find: "if (!isNews || this.#statuses.has(status.inode)) return;",
+    find: "if (!isNews || this.#statuses.get(status.inode) !== undefined) return;",
     replace: "if (!isNews) return;",
     suites: ["test/client/metadata-cache.test.ts"],
   },

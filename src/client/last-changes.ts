@@ -2,7 +2,7 @@
  * When each of many things changed last, as far as was heard: exact for those that changed lately, and for all others no
  * earlier than it may have been.
  */
-import { dropOldest } from "../lib/drop-oldest.ts";
+import { RecentMap } from "../lib/recent-map.ts";
 
 export interface ChangeTime {
   /** Log index of the change. */
@@ -12,13 +12,12 @@ export interface ChangeTime {
 }
 
 export class LastChanges<K> {
-  readonly #capacity: number;
-  readonly #known = new Map<K, ChangeTime>();
+  readonly #known: RecentMap<K, ChangeTime>;
   /** Changes up to this index, or heard before this count, may have been forgotten. */
   #floor: ChangeTime = { index: 0, heard: 0 };
 
   constructor(capacity: number) {
-    this.#capacity = capacity;
+    this.#known = new RecentMap(capacity, (at) => this.#forgot(at));
   }
 
   of(key: K): ChangeTime {
@@ -27,9 +26,7 @@ export class LastChanges<K> {
 
   note(key: K, { index, heard }: ChangeTime): void {
     const known = this.#known.get(key)?.index ?? 0;
-    this.#known.delete(key);
     this.#known.set(key, { index: Math.max(known, index), heard });
-    dropOldest(this.#known, this.#capacity, (_, at) => this.#forgot(at));
   }
 
   /** Anything may have changed up to that time. */
@@ -39,6 +36,9 @@ export class LastChanges<K> {
   }
 
   #forgot({ index, heard }: ChangeTime): void {
-    this.#floor = { index: Math.max(this.#floor.index, index), heard };
+    this.#floor = {
+      index: Math.max(this.#floor.index, index),
+      heard: Math.max(this.#floor.heard, heard),
+    };
   }
 }

@@ -13,8 +13,8 @@
  *    known until any comes or goes in that directory.
  */
 import type { Clock } from "../lib/clock.ts";
-import { dropOldest } from "../lib/drop-oldest.ts";
 import type { InodeId } from "../lib/ids.ts";
+import { RecentMap } from "../lib/recent-map.ts";
 import type { Aftermath, FileStatus } from "../rpc/namespace.ts";
 import { type ChangeListener, feedSilenceMs } from "./change-feed.ts";
 import { type ChangeTime, LastChanges } from "./last-changes.ts";
@@ -50,10 +50,9 @@ export interface Mark {
 
 export class MetadataCache implements ChangeListener {
   readonly #clock: Clock;
-  readonly #capacity: number;
-  readonly #statuses = new Map<InodeId, Held<FileStatus>>();
+  readonly #statuses: RecentMap<InodeId, Held<FileStatus>>;
   /** `parent/name` → inode, or undefined for a name that is known to be absent. */
-  readonly #names = new Map<string, Held<InodeId | undefined>>();
+  readonly #names: RecentMap<string, Held<InodeId | undefined>>;
   /** Changes of inodes, and of names (`parent/name`) that this client or a master of an earlier version tells. */
   readonly #changed: LastChanges<InodeId | string>;
   /** When inodes last got or lost a name, and when a name last came or went in directories. */
@@ -66,7 +65,8 @@ export class MetadataCache implements ChangeListener {
 
   constructor(clock: Clock, capacity = 100_000) {
     this.#clock = clock;
-    this.#capacity = capacity;
+    this.#statuses = new RecentMap(capacity);
+    this.#names = new RecentMap(capacity);
     this.#changed = new LastChanges(capacity);
     this.#renamed = new LastChanges(capacity);
     this.#relisted = new LastChanges(capacity);
@@ -130,20 +130,20 @@ export class MetadataCache implements ChangeListener {
   /** Keeps what a read answered. */
   putStatus(status: FileStatus, { index, askedMs }: AnswerTime): void {
     if (index < this.#changed.of(status.inode).index) return;
-    this.#put(this.#statuses, status.inode, { value: status, index, askedMs });
+    this.#statuses.set(status.inode, { value: status, index, askedMs });
   }
 
   putName(parent: InodeId, name: string, inode: InodeId, { index, askedMs }: AnswerTime): void {
     const key = nameKey(parent, name);
     if (index < this.#changed.of(key).index) return;
-    this.#put(this.#names, key, { value: inode, index, askedMs });
+    this.#names.set(key, { value: inode, index, askedMs });
   }
 
   /** Keeps that a name is absent, which answers tell without an index: unless it changed since `mark`. */
   putAbsence(parent: InodeId, name: string, { heard, askedMs }: Mark): void {
     const key = nameKey(parent, name);
     if (this.#live && this.#changed.of(key).heard <= heard) {
-      this.#put(this.#names, key, { value: undefined, index: 0, askedMs, heard });
+      this.#names.set(key, { value: undefined, index: 0, askedMs, heard });
     }
   }
 
@@ -155,8 +155,8 @@ export class MetadataCache implements ChangeListener {
     const isNews = index > this.#changed.of(status.inode).index;
     this.invalidateStatus(status.inode, index);
     // What is held reflects the whole entry.
-    if (!isNews || this.#statuses.has(status.inode)) return;
-    this.#put(this.#statuses, status.inode, { value: status, index: index - 1, askedMs });
+    if (!isNews || this.#statuses.get(status.inode) !== undefined) return;
+    this.#statuses.set(status.inode, { value: status, index: index - 1, askedMs });
   }
 
   putNameResult(parent: InodeId, name: string, inode: InodeId, at: AnswerTime): void {
@@ -164,8 +164,8 @@ export class MetadataCache implements ChangeListener {
     const key = nameKey(parent, name);
     const isNews = index > this.#changed.of(key).index;
     this.invalidateName(parent, name, index);
-    if (!isNews || this.#names.has(key)) return;
-    this.#put(this.#names, key, { value: inode, index: index - 1, askedMs });
+    if (!isNews || this.#names.get(key) !== undefined) return;
+    this.#names.set(key, { value: inode, index: index - 1, askedMs });
   }
 
   /** Keeps what the masters told of the state behind commands of this client. */
@@ -199,7 +199,7 @@ export class MetadataCache implements ChangeListener {
     if (held !== undefined && held.index < index) this.#names.delete(key);
   }
 
-  #fresh<K, T>(map: Map<K, Held<T>>, key: K): Held<T> | undefined {
+  #fresh<K, T>(map: RecentMap<K, Held<T>>, key: K): Held<T> | undefined {
     const held = map.get(key);
     if (held === undefined) return undefined;
     const nowMs = this.#clock.monotonicMs();
@@ -212,12 +212,6 @@ export class MetadataCache implements ChangeListener {
     const isConfirmed = this.#live && nowMs - this.#confirmedMs < blindLifetimeMs;
     const isAbsence = held.value === undefined;
     return isConfirmed || (ageMs < blindLifetimeMs && !isAbsence) ? held : undefined;
-  }
-
-  #put<K, T>(map: Map<K, Held<T>>, key: K, held: Held<T>): void {
-    map.delete(key);
-    map.set(key, held);
-    dropOldest(map, this.#capacity);
   }
 
   /** The time of a change that is heard of now. */

@@ -12,6 +12,7 @@
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { RecentMap } from "../../lib/recent-map.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import { edgeOf, firstLinkOf, inodeOf } from "../state/queries.ts";
@@ -24,7 +25,6 @@ import {
 } from "./directory-sync.ts";
 import type { Reign } from "./leadership.ts";
 import { directoriesBelow, namesBelow } from "./listings.ts";
-import { Recent } from "./recent.ts";
 import { abortable } from "./signals.ts";
 import { pageLength, StoreLister, type StoreListerOptions } from "./store-lister.ts";
 
@@ -76,18 +76,18 @@ export class DirectoryLoader {
    * Directories with more names than a page that are not loaded, and how far they are known: one name of them is asked for
    * alone, and who wants all goes on from there.
    */
-  readonly #large = new Recent<InodeId, { readonly startedAtMs: number; readonly upTo: string }>(
+  readonly #large = new RecentMap<InodeId, { readonly startedAtMs: number; readonly upTo: string }>(
     remembered,
   );
   /** Names that were asked for alone, and since when they are known. */
-  readonly #asked = new Recent<string, number>(remembered);
+  readonly #asked = new RecentMap<string, number>(remembered);
   /** How many names were to be made in directories that are not loaded. */
-  readonly #sought = new Recent<InodeId, number>(remembered);
+  readonly #sought = new RecentMap<InodeId, number>(remembered);
   readonly #askedNow = new Map<string, Promise<void>>();
   /** What was done to directories lately. */
-  readonly #done = new Recent<InodeId, { startedAtMs: number; counts: SyncCounts }>(remembered);
+  readonly #done = new RecentMap<InodeId, { startedAtMs: number; counts: SyncCounts }>(remembered);
   /** Directories that could not be brought in line, and until when they are left alone (monotonic). */
-  readonly #resting = new Recent<InodeId, number>(remembered);
+  readonly #resting = new RecentMap<InodeId, number>(remembered);
   #walking = false;
 
   constructor(options: DirectoryLoaderOptions) {

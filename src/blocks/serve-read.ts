@@ -1,5 +1,6 @@
 /** The sending end of a block stream: as much as the reader's credit allows, and no more. */
 import { toWeirError, WeirError } from "../lib/errors.ts";
+import { freePassing } from "../lib/passing-bytes.ts";
 import { partOf, sumOf } from "../lib/unit-sums.ts";
 import { SendWindow, smallestChunkBytes } from "./credit.ts";
 import type { Message, ReadHeader } from "./messages.ts";
@@ -48,6 +49,7 @@ export async function serveRead(
         at += taken;
         offset += taken;
       }
+      freePassing(piece);
       stream.begins();
     }
     if (offset !== endOffset) {

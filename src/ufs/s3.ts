@@ -21,6 +21,7 @@
  * | what takes several of them | s3-listing.ts, s3-removal.ts, s3-rename.ts |
  */
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
+import { markPassing } from "../lib/passing-bytes.ts";
 import { isUnlinkedPath } from "../lib/store-names.ts";
 import { needPermit, refuseIfAborted, s3Error } from "./errors.ts";
 import {
@@ -162,6 +163,7 @@ class S3FileSystem implements UnderFileSystem {
           received += chunk.length;
           offset += chunk.length;
           length -= chunk.length;
+          markPassing(chunk);
           yield chunk;
         }
         if (length > 0) {

@@ -8,6 +8,7 @@
  */
 import type { Demand } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
+import { freePassing } from "../lib/passing-bytes.ts";
 import { BlockChecksums, type BlockInfo } from "../blocks/block-sums.ts";
 import { writeAllFully } from "./container-files.ts";
 import type { TierFile } from "../lib/guarded-file.ts";
@@ -170,6 +171,8 @@ export class Load {
     this.#unwritten = [];
     try {
       this.written += await writeAllFully(this.#file!, chunks, this.#position + this.written);
+      // Those of a small block are its readers'.
+      if (this.#gathered === undefined) chunks.forEach(freePassing);
       this.#wake();
     } catch (error) {
       this.refusal = error as Error;

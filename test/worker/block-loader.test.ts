@@ -5,6 +5,7 @@ import { mkdir, rm, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { hasCode } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
+import { markPassing } from "../../src/lib/passing-bytes.ts";
 import { openUfs } from "../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../src/ufs/types.ts";
 import { BlockLoader } from "../../src/worker/block-loader.ts";
@@ -48,7 +49,10 @@ describe("blocks from under storage", () => {
         storeReads.push({ offset: options.offset, length: options.length });
         for await (const chunk of ufs.read(path, options)) {
           await gate;
-          yield chunk;
+          // As those of a bucket: in memory of their own, which is given back.
+          const own = new Uint8Array(chunk);
+          markPassing(own);
+          yield own;
         }
       },
     });
@@ -148,6 +152,17 @@ describe("blocks from under storage", () => {
     await Promise.all(readers);
     assert.deepEqual(storeReads, [{ offset: 3 * MiB, length: 5000 }]);
     assert.equal(store.report(containerOf(1)), undefined);
+  });
+
+  it("keeps a small block for its readers when it is in its file", async () => {
+    await start([8 * MiB, MiB]);
+    const length = 100 * 1024;
+    const range = { blockIndex: 0, offset: 0, length, blockLength: length };
+    const request = readOf(containerOf(1), range, { path: "file", fingerprint });
+    const pieces: Uint8Array[] = [];
+    for await (const piece of service.read(request, never)) pieces.push(piece);
+    await loaded(1);
+    assert.ok(Buffer.concat(pieces).equals(expected(0, 0, length)));
   });
 
   it("evicts cached copies for newer ones, within the quota", async () => {

@@ -34,8 +34,13 @@ import type { Workers } from "./workers.ts";
 const mostWindows = 256;
 /** Who has read so much in a row will read on: a block is worth being loaded then. */
 const runBytes = 128 * 1024;
-/** The next block is loaded from here on: the last part of the one before. */
-const lastPart = 1 / 4;
+/**
+ * Blocks are loaded ahead that begin within so many times what was read in a row, or within this part of a block; and so many at
+ * most. A store that is far gives each connection a small part of what the wire carries.
+ */
+const aheadOfRun = 2;
+const aheadOfBlock = 1 / 4;
+const mostAhead = 3;
 
 /** What all readers of a client share. */
 export interface ReadSources {
@@ -58,8 +63,8 @@ export class FileReader {
   readonly #run = new ReadRun();
   /** Bytes of the version that were read from its start on without a gap; infinite when nothing more is to be done for them. */
   #readUpTo = 0;
-  /** Where the latest block begins that was loaded before anybody asked for its bytes. */
-  #loadedAhead: number | undefined;
+  /** Where the blocks before the reader begin that were asked to be loaded. */
+  #loadedAhead: readonly number[] = [];
   #status: FileStatus;
   /** Where the bytes of the version are, by window: known for as long as it is read, whatever the masters say by then. */
   readonly #windows = new Map<number, FileLayout>();
@@ -289,19 +294,30 @@ export class FileReader {
     const isHere = open !== undefined && open.length >= end;
     const readsOn = this.#run.streak > 0 && this.#run.bytes >= runBytes;
     if (!isHere && !readsOn) return false;
-    if (readsOn && end > block.blockLength * (1 - lastPart)) void this.#loadNext(layout, segment);
+    if (readsOn) this.#loadAhead(layout, segment, position + target.length);
     if (isHere) return open.read(target, start);
     const worker = await this.#loaderOf(layout, block);
     const loaded = worker && (await local.openBlock(block, worker, end));
     return loaded !== undefined && loaded.read(target, start);
   }
 
-  /** Has the block behind a segment loaded, if it is missing: its first bytes are there when they are asked for. */
-  async #loadNext(layout: FileLayout, { fileOffset, length }: Segment): Promise<void> {
-    const next = segmentAt(layout, fileOffset + length);
-    const block = next && storedBlock(layout, next);
-    if (block === undefined || next!.fileOffset === this.#loadedAhead) return;
-    this.#loadedAhead = next!.fileOffset;
+  /** Has the blocks behind a segment loaded that a reader at `position` comes to soon, side by side with this one. */
+  #loadAhead(layout: FileLayout, { fileOffset, length }: Segment, position: number): void {
+    const reach = Math.max(aheadOfRun * this.#run.bytes, aheadOfBlock * layout.blockSizeBytes);
+    const starts: number[] = [];
+    for (let at = fileOffset + length; at < position + reach && starts.length < mostAhead; ) {
+      const known = this.#known(at);
+      const next = known && segmentAt(known, at);
+      const block = next && storedBlock(known, next);
+      if (next === undefined || block === undefined) break;
+      if (!this.#loadedAhead.includes(at)) void this.#load(layout, block);
+      starts.push(at);
+      at = next.fileOffset + next.length;
+    }
+    this.#loadedAhead = starts;
+  }
+
+  async #load(layout: FileLayout, block: StoredBlock): Promise<void> {
     const worker = await this.#loaderOf(layout, block);
     if (worker !== undefined) await this.#sources.local.openBlock(block, worker, 0);
   }

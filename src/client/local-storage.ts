@@ -165,7 +165,8 @@ export class LocalStorage {
 
   /**
    * A block as a local file with at least its first `end` bytes, for who reads on in it: where it is missing, `worker` loads it,
-   * and its file is read as it grows. Undefined where the worker's storage is not shared, or does not take the block.
+   * and its file is read as it grows; with `end` 0 only if it has little else to load. Undefined where the worker's storage is
+   * not shared, or does not take the block.
    */
   async openBlock(
     block: StoredBlock,
@@ -184,7 +185,7 @@ export class LocalStorage {
     while (!this.#closed) {
       const known = this.#entries.get(name);
       const local = await (known?.opened ??
-        this.#open(name, container, shared, () => leaseTo(end)));
+        this.#open(name, container, shared, () => leaseTo(end), end === 0 ? 0 : refusalMs));
       if (local !== undefined && local.length >= end) return local;
       if (known === undefined) {
         if (local === undefined) return undefined;
@@ -218,12 +219,13 @@ export class LocalStorage {
     await Promise.all(entries.map(async (entry) => (await entry.opened)?.retire()));
   }
 
-  /** Takes a lease and opens what it is for. */
+  /** Takes a lease and opens what it is for. Where there is none, nobody asks again for `refusedMs`. */
   async #open(
     name: string,
     container: ContainerId,
     shared: SharedWorker,
     lease: () => Promise<Address | undefined>,
+    refusedMs = refusalMs,
   ): Promise<LocalContainer | undefined> {
     const entry: Entry = {
       container,
@@ -236,7 +238,7 @@ export class LocalStorage {
       isOpening: true,
       isDropped: false,
       holds: new Set(),
-      retryAtMs: this.#clock.monotonicMs() + refusalMs,
+      retryAtMs: this.#clock.monotonicMs() + refusedMs,
     };
     this.#entries.set(name, entry);
     entry.local = await entry.opened;

@@ -62,7 +62,8 @@ export const workerApi = {
   ),
   /**
    * The same for one block of a file that a store has, for who reads on in it. Where the block is missing it is loaded, and
-   * the answer comes when its bytes [0, end) are in the file, or after a second. Absent address: it is not cached, either.
+   * the answer comes when its bytes [0, end) are in the file, or after a second. Absent address: it is not cached, either; with
+   * `end` 0 that may be for the sake of those who wait for their bytes.
    */
   leaseBlock: method(
     "leaseBlock",

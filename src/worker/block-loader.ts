@@ -31,6 +31,8 @@ export interface BlockLoaderOptions {
 const mostLoads = 16;
 const mostSmallLoads = 64;
 const smallBytes = 1024 * 1024;
+/** Blocks that nobody waits for yet are loaded within this part of them. */
+const aheadShare = 1 / 2;
 /** A reader further ahead of a load than this reads for itself. */
 const followBytes = 4 * 1024 * 1024;
 /** How long who reads the file itself waits for an answer. */
@@ -125,7 +127,8 @@ export class BlockLoader {
 
   /**
    * For who reads the file of a block itself: loads it where it is missing, as `hold`, and resolves when its bytes [0, end) are
-   * in the file, or after a second. Returns how many are; `undefined` when the block is not cached.
+   * in the file, or after a second. Returns how many are; `undefined` when the block is not cached, or when nothing of it is
+   * asked for yet and many others are being loaded.
    * @throws WeirError as `read`
    */
   async lead(
@@ -139,6 +142,7 @@ export class BlockLoader {
     const patience = timeoutSignal(leadMs);
     let load: Load | undefined;
     if (lengthHere() === undefined) {
+      if (end === 0 && this.#share >= aheadShare) return undefined;
       const beginning = this.#loadOf(block, source, others);
       const late = once(patience, "abort").then(() => "late" as const);
       const begun = await Promise.race([beginning, late]);

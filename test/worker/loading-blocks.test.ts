@@ -8,7 +8,7 @@ import type { FileReader } from "../../src/client/file-reader.ts";
 import { LocalStorage } from "../../src/client/local-storage.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import { WeirError } from "../../src/lib/errors.ts";
-import type { WorkerId } from "../../src/lib/ids.ts";
+import type { MountId, WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { RpcClient } from "../../src/rpc/client.ts";
 import type { WorkerInfo } from "../../src/rpc/namespace.ts";
@@ -40,6 +40,8 @@ describe("a cold file beside the worker that loads it", () => {
   const bytes = randomBytes(3 * blockBytes + 12_345);
   /** The store gives what lies before it, and the rest when it is raised. */
   let tide: number;
+  /** Where the store was asked to read. */
+  let asked: number[];
   /** Reads that were asked of the worker as a stream. */
   let streamed: number;
 
@@ -66,6 +68,7 @@ describe("a cold file beside the worker that loads it", () => {
     const held: UnderFileSystem = Object.assign(Object.create(ufs) as UnderFileSystem, {
       read: async function* (path: string, options: Parameters<UnderFileSystem["read"]>[1]) {
         let at = options.offset;
+        asked.push(at);
         for await (const chunk of ufs.read(path, options)) {
           await until(() => at + chunk.length <= tide, "the tide to rise");
           at += chunk.length;
@@ -106,6 +109,7 @@ describe("a cold file beside the worker that loads it", () => {
   beforeEach(async () => {
     root = await temporaryDirectory();
     tide = Infinity;
+    asked = [];
     streamed = 0;
     copiedBytes = 0;
     const under = join(root.path, "under");
@@ -174,11 +178,42 @@ describe("a cold file beside the worker that loads it", () => {
     assert.equal(streamed, 0);
   });
 
-  it("has its next block loaded before the reader gets there", async () => {
+  it("has the more blocks loaded side by side, the more was read in a row", async () => {
     await start([64 * MiB, MiB]);
-    for (let at = 0; at < blockBytes; at += 256 * KiB) await read(at, 256 * KiB);
-    await until(() => store.report(containerOf(1, writeId))?.blocks.length === 2, "the second one");
-    assert.equal(loader.storeBytes, 2 * blockBytes);
+    tide = blockBytes;
+    let at = 0;
+    for (const [upTo, blocks] of [
+      [MiB, 1],
+      [2 * MiB, 2],
+      [4 * MiB, 3],
+    ] as const) {
+      for (; at < upTo; at += 256 * KiB) await read(at, 256 * KiB);
+      await until(() => asked.length >= blocks, "the store to be asked");
+      assert.equal(asked.length, blocks, `after ${upTo} bytes`);
+    }
+    tide = Infinity;
+    await until(() => store.report(containerOf(1, writeId))?.blocks.length === 3, "all of them");
+    assert.equal(loader.storeBytes, 3 * blockBytes);
+  });
+
+  it("has no block loaded ahead by a worker that loads many, but once it is read", async () => {
+    await start([64 * MiB, MiB]);
+    tide = 0;
+    const { fingerprint } = (await ufs.stat("file"))!;
+    const blockOf = (inode: number) => ({
+      ...{ container: containerOf(inode, writeId), blockIndex: 0, blockLength: blockBytes },
+      ...{
+        ufs: { mountId: 1 as MountId, path: "file", fingerprint, blockOffset: 0 },
+        locations: [],
+      },
+    });
+    for (let inode = 1; inode <= 8; inode++) {
+      await local.openBlock(blockOf(inode), worker, 0);
+    }
+    assert.equal(await local.openBlock(blockOf(9), worker, 0), undefined);
+    tide = MiB;
+    await local.openBlock(blockOf(9), worker, KiB);
+    await until(() => asked.length === 9, "the store to be asked for it");
   });
 
   it("is not loaded for reads here and there", async () => {

@@ -5,7 +5,13 @@ import { sleep } from "../../src/lib/clock.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { encode } from "../../src/lib/schema.ts";
 import { FramedSocket } from "../../src/raft/host/framed-socket.ts";
-import { done, end, keepMs, snapshotResume } from "../../src/raft/host/snapshot-protocol.ts";
+import {
+  done,
+  end,
+  installTimeoutMs,
+  keepMs,
+  snapshotResume,
+} from "../../src/raft/host/snapshot-protocol.ts";
 import {
   besideCommandsBytesPerSecond,
   SnapshotSender,
@@ -185,6 +191,23 @@ describe("raft: sender of snapshots", () => {
     assert.notEqual(sender.floor(500), nobody, "it was not heard to the end");
     // A machine without power says nothing: that shows in seconds.
     assert.ok(Math.max(...own.waits) <= 30_000, String(own.waits));
+  });
+
+  it("waits the longer for a follower to install one, the larger it is", async () => {
+    chunkBytes = 1024 * 1024;
+    follow = async (socket) => {
+      await takeAll(socket);
+      // Once it has been heard, the time of the install runs.
+      const waits = own.waits.length;
+      socket.write([end]);
+      await eventually("the beat to be heard", () => own.waits.length > waits);
+      clock.advance(installTimeoutMs(0) + 1000);
+      socket.write([end, done]);
+      await socket.next(5000);
+    };
+    await attempt();
+    match = applied + 1;
+    assert.equal(sender.floor(500), match, "it was given up");
   });
 
   describe("beside commands", () => {

@@ -10,8 +10,15 @@ import { type Infer, optional, struct, text, unsigned } from "../../lib/schema.t
 
 /** Longest silence of the other side during a transfer. */
 export const stallTimeoutMs = 30_000;
-/** Longest time that the receiver may take to change over once it has everything. */
-export const installTimeoutMs = 600_000;
+/**
+ * Longest time that the receiver may take to change over once it has all of so many bytes. Who gave up a large snapshot after the time
+ * of a small one would drop the log behind it, and send the next one in vain as well.
+ */
+export function installTimeoutMs(bytes: number): number {
+  return 600_000 + (1000 * bytes) / slowestInstallBytesPerSecond;
+}
+/** A tenth of what a processor does that it has for itself. */
+const slowestInstallBytesPerSecond = 1024 * 1024;
 /** How often it says meanwhile that it is there, and how long a silence ends the wait. */
 export const installBeatMs = 1000;
 export const installSilenceMs = 10_000;

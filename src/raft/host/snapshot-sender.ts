@@ -180,9 +180,11 @@ export class SnapshotSender {
     const { chunks: skip, crc } = decode(snapshotResume, reply, "snapshotResume");
     this.#options.logger.info({ to, index, fromChunk: skip }, "sending a snapshot");
     let place = 0;
+    let bytes = 0;
     let ownCrc = 0;
     for await (const chunk of snapshot.chunks()) {
       if (chunk.length === 0) continue;
+      bytes += chunk.length;
       await this.#giveWay(held, chunk.length);
       if (place++ >= skip) {
         await socket.writeSlowly(chunk, stallTimeoutMs);
@@ -196,7 +198,7 @@ export class SnapshotSender {
     socket.write([end]);
     this.#advanced(held, place + 1);
     const { clock } = this.#options;
-    const untilMs = clock.monotonicMs() + installTimeoutMs;
+    const untilMs = clock.monotonicMs() + installTimeoutMs(bytes);
     // Empty frames say that it is there.
     while ((await socket.next(installSilenceMs)).length === 0) {
       if (clock.monotonicMs() >= untilMs) {

@@ -4,10 +4,14 @@
  * again after a remount, which drops the kernel's caches, so that it comes from the worker's tier on tmpfs; and once more by
  * this process with our SDK, without the kernel's detour.
  *
+ * The server shares this machine's processors, and gives one connection all that they can do. So all is done once more with a store
+ * that is far (far-store.ts).
+ *
  * What is read of the store is counted by the worker.
  */
 import { mkdir, mkdtemp, open, rm, stat } from "node:fs/promises";
 import { join } from "node:path";
+import { fileURLToPath } from "node:url";
 import * as library from "@aws-sdk/client-s3";
 import { WeirClient } from "../src/client/client.ts";
 import { WeirError } from "../src/lib/errors.ts";
@@ -15,9 +19,10 @@ import { silentLogger } from "../src/lib/logger.ts";
 import { RpcClient } from "../src/rpc/client.ts";
 import { masterApi } from "../src/rpc/master-api.ts";
 import { workerApi } from "../src/rpc/worker-api.ts";
-import { type ControlledProcess, LocalCluster } from "../test/lib/local-cluster.ts";
+import { ControlledProcess, LocalCluster } from "../test/lib/local-cluster.ts";
 import { type S3Server, s3Server } from "../test/lib/s3-server.ts";
 import { buildForBench } from "./build.ts";
+import { farBytesPerSecond, farLatencyMs } from "./far-store.ts";
 import { compare, type Figure, figure, percentile, timed } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
 
@@ -27,6 +32,7 @@ const rounds = 5;
 const keys = Array.from({ length: rounds + 1 }, (_, round) => `object-${String(round)}`);
 /** What the SDK is the first to read, in the same round. */
 const sdkKeyOf = (key: string) => `${key}-sdk`;
+const farKeyOf = (key: string) => `${key}-far`;
 const randomKey = "random";
 /** Two blocks. */
 const objectBytes = 128 * 1024 * 1024;
@@ -40,13 +46,25 @@ export async function run(_options: BenchOptions): Promise<Figure[]> {
   const server = await s3Server();
   const sdk = plainClient(server);
   const directory = await mkdtemp("/dev/shm/weir-bench-s3-");
+  const proxy = new ControlledProcess({
+    name: "far store",
+    command: process.execPath,
+    args: [
+      "--import=tsx",
+      fileURLToPath(new URL("far-store.ts", import.meta.url)),
+      server.endpoint,
+    ],
+    logPath: join(directory, "far-store.log"),
+    environment: {},
+  });
+  let farSdk: library.S3Client | undefined;
   let cluster: LocalCluster | undefined;
   let daemon: ControlledProcess | undefined;
   let client: WeirClient | undefined;
   try {
     await sdk.send(new library.CreateBucketCommand({ Bucket: bucket }));
     // All of them are there before the bucket is listed.
-    for (const key of [...keys, ...keys.map(sdkKeyOf), randomKey]) {
+    for (const key of [...keys, ...keys.map(sdkKeyOf), ...keys.map(farKeyOf), randomKey]) {
       const Body = Buffer.alloc(objectBytes, key);
       await sdk.send(new library.PutObjectCommand({ Bucket: bucket, Key: key, Body }));
     }
@@ -58,12 +76,20 @@ export async function run(_options: BenchOptions): Promise<Figure[]> {
     daemon = cluster.process("fuse", "fuse", []);
     await start(daemon);
     const mounted = join(config.fuse.mountPoint, "s3");
-    return await new ObjectReads({ sdk, client, daemon, mounted }).measure();
+    const near = await new ObjectReads({ sdk, client, daemon, mounted }).measure();
+    proxy.start();
+    const { port } = await proxy.ready();
+    const far = { ...server, endpoint: `http://127.0.0.1:${String(port)}` };
+    await client.mounts.update("/s3", { set: optionsOf(far) });
+    farSdk = plainClient(far);
+    return [...near, await new ObjectReads({ sdk: farSdk, client, daemon, mounted }).measureFar()];
   } finally {
     await client?.close();
     await daemon?.stop();
     await cluster?.close();
+    await proxy.kill();
     sdk.destroy();
+    farSdk?.destroy();
     await rm(directory, { recursive: true, force: true });
   }
 }
@@ -132,11 +158,6 @@ class ObjectReads {
       storeBytes += (await this.#storeBytes()) - before;
       for (const each of [key, sdkKeyOf(key)]) await this.#parts.client.remove(`/s3/${each}`);
     }
-    const rate = (seconds: readonly number[]) =>
-      objectBytes / 1e6 / percentile(seconds.slice(1), 0.5);
-    const row = (name: string, value: number, unit: string, setup: string) =>
-      figure("s3", name, value, unit, setup);
-    const size = `${String(objectBytes / 2 ** 20)} MiB in 1 MiB requests, tier on tmpfs, median of ${String(rounds)} rounds`;
     const direct = { name: "GET with the library", value: rate(gotten) };
     const mounted = `${size}, through the mount`;
     const own = `${size}, by a program with our SDK`;
@@ -157,6 +178,23 @@ class ObjectReads {
       ),
       row("store-bytes-random", await this.#random(), "B/B", random),
     ];
+  }
+
+  async measureFar(): Promise<Figure> {
+    const gotten: number[] = [];
+    const cold: number[] = [];
+    for (const key of keys.map(farKeyOf)) {
+      await stat(join(this.#parts.mounted, key));
+      gotten.push(await timed(() => this.#get(key)));
+      cold.push(await timed(() => this.#read(key)));
+    }
+    const store = `${String(farBytesPerSecond / 1e6)} MB/s a connection, ${String(farLatencyMs)} ms to an answer`;
+    return compare(
+      row("cold-read-far", rate(cold), "MB/s", `${size}, through the mount; ${store}`),
+      {
+        ...{ name: "GET with the library", value: rate(gotten) },
+      },
+    );
   }
 
   async #get(key: string): Promise<void> {
@@ -234,6 +272,15 @@ class ObjectReads {
   }
 }
 
+function rate(seconds: readonly number[]): number {
+  return objectBytes / 1e6 / percentile(seconds.slice(1), 0.5);
+}
+
+function row(name: string, value: number, unit: string, setup: string): Figure {
+  return figure("s3", name, value, unit, setup);
+}
+
+const size = `${String(objectBytes / 2 ** 20)} MiB in 1 MiB requests, tier on tmpfs, median of ${String(rounds)} rounds`;
 const random = `${String(randomReads)} reads of 4 KiB, one at a time, in ${String(objectBytes / 2 ** 20)} MiB that are cold`;
 
 function needAll(bytes: number): void {

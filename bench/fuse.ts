@@ -1,162 +1,233 @@
 /**
- * `fuse`: files through the mount, by each transport, beside the same operations on the tier's own directory. The MEM tier
- * lies on tmpfs, files are written `MUST_CACHE` with one keeper, writes end with fsync, and cold reads follow a remount,
- * which drops the kernel's caches.
+ * `fuse`: files through the mount, in each of the ways that it has, beside the same work on the tier's own file system. The MEM tier
+ * lies on tmpfs, files are written `MUST_CACHE` with one keeper, writes end with fsync, and cold reads follow a remount, which drops
+ * the kernel's caches. Ours and the peer's take turns, and the median counts.
  */
-import { mkdtemp, mkdir, open, readdir, rm, stat } from "node:fs/promises";
+import { type ChildProcess, execFile, fork } from "node:child_process";
+import { once } from "node:events";
+import { closeSync, openSync } from "node:fs";
+import { mkdir, mkdtemp, readdir, rm } from "node:fs/promises";
 import { join } from "node:path";
+import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+import { WeirClient } from "../src/client/client.ts";
+import { WeirError } from "../src/lib/errors.ts";
+import { rootInodeId } from "../src/lib/ids.ts";
+import { silentLogger } from "../src/lib/logger.ts";
+import { createCommand, TestSession } from "../test/integration/master-cluster.ts";
+import { eventually } from "../test/lib/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../test/lib/local-cluster.ts";
-import { compare, type Figure, figure } from "./figure.ts";
+import { compare, type Figure, figure, percentile, timed } from "./figure.ts";
+import { requestBytes, type Work } from "./file-work.ts";
 import type { BenchOptions } from "./main.ts";
 
-const fileBytes = 256 * 1024 * 1024;
-const requestBytes = 1024 * 1024;
-const randomReads = 10_000;
-const smallFiles = 1000;
-const smallBytes = 4096;
-const lanes = 8;
+const ways = {
+  native: { WEIR_FUSE_TRANSPORT: "native" },
+  kernel: { WEIR_FUSE_TRANSPORT: "kernel", WEIR_FUSE_PASSTHROUGH: "off" },
+  passthrough: { WEIR_FUSE_TRANSPORT: "kernel", WEIR_FUSE_PASSTHROUGH: "auto" },
+};
 
-export async function run(_options: BenchOptions): Promise<Figure[]> {
+const fileBytes = 1024 * 1024 * 1024;
+const rounds = 3;
+const randomReads = 40_000;
+const smallFiles = 2000;
+const lanes = 8;
+/** The tree that is searched. */
+const defaultFiles = 100_000;
+const filesPerDirectory = 250;
+
+export async function run({
+  masters,
+  only,
+  files = defaultFiles,
+}: BenchOptions): Promise<Figure[]> {
   const directory = await mkdtemp("/dev/shm/weir-bench-fuse-");
-  const cluster = await LocalCluster.start({
-    directory,
-    masters: 3,
-    workers: 1,
-    overrides: { client: { writeType: "MUST_CACHE", keepers: 1 } },
-  });
-  const mount = cluster.config.fuse.mountPoint;
+  const programs = Array.from({ length: lanes }, () =>
+    fork(fileURLToPath(new URL("file-work.ts", import.meta.url))),
+  );
+  let cluster: LocalCluster | undefined;
   let daemon: ControlledProcess | undefined;
   try {
-    await mkdir(mount, { recursive: true });
+    await Promise.all(programs.map(answerOf));
+    cluster = await LocalCluster.start({
+      ...{ directory, masters, workers: 1, quotaBytes: { MEM: 2 * fileBytes, SSD: fileBytes } },
+      overrides: {
+        master: { retiredGraceMs: 1000 },
+        client: { writeType: "MUST_CACHE", keepers: 1 },
+      },
+    });
+    const places = { ours: cluster.config.fuse.mountPoint, peers: join(directory, "peer") };
+    await mkdir(places.ours);
+    const directories = Math.ceil(files / filesPerDirectory);
+    await makeTrees(cluster, places.peers, directories);
     const rows: Figure[] = [];
-    for (const transport of ["native", "kernel"]) {
-      const served = cluster.process("fuse", "fuse", [], { WEIR_FUSE_TRANSPORT: transport });
-      daemon = served;
-      await start(served);
-      const files = join(mount, transport);
-      await mkdir(files);
-      const remount = async () => {
-        await served.stop();
-        await start(served);
-      };
-      const ours = await measure(transport, files, remount);
-      await rm(files, { recursive: true });
-      await served.stop();
-      const tier = join(directory, "peer");
-      await mkdir(tier);
-      const peers = await measure(transport, tier, () => Promise.resolve());
-      await rm(tier, { recursive: true });
-      for (const [i, row] of ours.entries()) {
-        const lowerIsBetter = row.unit === "ms";
-        const peer = { name: "the tier's tmpfs", value: peers[i]!.value, lowerIsBetter };
-        rows.push(compare(row, peer));
-      }
+    for (const [way, settings] of Object.entries(ways)) {
+      if (only.length > 0 && !only.includes(way)) continue;
+      daemon = cluster.process("fuse", "fuse", [], settings);
+      const mount = new Mount({ way, cluster, daemon, places, programs });
+      rows.push(...(await mount.measure(directories * filesPerDirectory)));
+      await daemon.stop();
     }
     return rows;
   } finally {
+    for (const each of programs) each.kill();
     await daemon?.stop();
-    await cluster.close();
+    await cluster?.close();
     await rm(directory, { recursive: true, force: true });
   }
 }
 
-async function start(daemon: ControlledProcess): Promise<void> {
-  daemon.start();
-  await daemon.ready();
-}
-
-async function measure(
-  transport: string,
-  directory: string,
-  dropCaches: () => Promise<void>,
-): Promise<Figure[]> {
-  const rows: Figure[] = [];
-  const add = (name: string, value: number, unit: string, setup: string) =>
-    rows.push(figure("fuse", `${transport}-${name}`, value, unit, setup));
-  const megabytes = fileBytes / 1e6;
-  const large = join(directory, "large");
-  const set = `MEM tier, MUST_CACHE, 1 keeper, ${fileBytes / 2 ** 20} MiB in 1 MiB requests`;
-
-  add("seq-write", megabytes / (await timed(() => writeFile(large))), "MB/s", `${set}, fsync`);
-  await dropCaches();
-  add("seq-read", megabytes / (await timed(() => readFile(large))), "MB/s", `${set}, cold`);
-  add("warm-read", megabytes / (await timed(() => readFile(large))), "MB/s", `${set}, warm`);
-  await dropCaches();
-  const random = await timed(() => readRandomly(large));
-  add("rand-read-4k", randomReads / random, "1/s", `cold, ${lanes} outstanding`);
-
-  const small = join(directory, "small");
-  await mkdir(small);
-  const created = await timed(() => createSmall(small));
-  add("small-create", smallFiles / created, "1/s", `4 KiB, ${lanes} outstanding, no fsync`);
-  const names = await readdir(small);
-  const statted = await timed(() =>
-    parallel(names.length, async (i) => {
-      await stat(join(small, names[i]!));
-    }),
-  );
-  add("stat", names.length / statted, "1/s", `${lanes} outstanding, after readdir`);
-  await dropCaches();
-  const found = await timed(async () => {
-    for (const name of await readdir(small)) await stat(join(small, name));
-  });
-  add("find", found * 1000, "ms", `readdir and stat of ${smallFiles} files, cold`);
-  return rows;
-}
-
-/** Seconds that `work` takes. */
-async function timed(work: () => Promise<void>): Promise<number> {
-  const start = performance.now();
-  await work();
-  return (performance.now() - start) / 1000;
-}
-
-async function writeFile(path: string): Promise<void> {
-  const file = await open(path, "w");
-  const chunk = Buffer.alloc(requestBytes, "weir");
-  for (let at = 0; at < fileBytes; at += requestBytes) await file.write(chunk);
-  await file.sync();
-  await file.close();
-}
-
-async function readFile(path: string): Promise<void> {
-  const file = await open(path, "r");
-  const buffer = Buffer.allocUnsafe(requestBytes);
-  let total = 0;
-  for (;;) {
-    const { bytesRead } = await file.read(buffer, 0, requestBytes, total);
-    if (bytesRead === 0) break;
-    total += bytesRead;
+/** The same empty files below `tree`, in the namespace and in the peer's directory. */
+async function makeTrees({ config }: LocalCluster, peers: string, directories: number) {
+  const client = await WeirClient.connect({ config, logger: silentLogger, name: "bench" });
+  try {
+    const session = await TestSession.open(client.masters);
+    const tree = (await session.create(rootInodeId, "tree", "directory")).status!.inode;
+    const names = Array.from({ length: filesPerDirectory }, (_, i) => `f${String(i)}`);
+    for (let i = 0; i < directories; i++) {
+      const name = `d${String(i)}`;
+      const parent = (await session.create(tree, name, "directory")).status!.inode;
+      const writeType = "MUST_CACHE";
+      await session.send(names.map((each) => ({ ...createCommand(parent, each), writeType })));
+      await mkdir(join(peers, "tree", name), { recursive: true });
+      for (const each of names) closeSync(openSync(join(peers, "tree", name, each), "w"));
+    }
+  } finally {
+    await client.close();
   }
-  await file.close();
-  if (total !== fileBytes) throw new Error(`"${path}" has ${total} bytes, wanted ${fileBytes}`);
 }
 
-async function readRandomly(path: string): Promise<void> {
-  const file = await open(path, "r");
-  // A fixed stride through the file visits its blocks in no order that a read-ahead could guess.
-  const blocks = fileBytes / smallBytes;
-  await parallel(randomReads, async (i) => {
-    const at = ((i * 7919) % blocks) * smallBytes;
-    await file.read(Buffer.allocUnsafe(smallBytes), 0, smallBytes, at);
-  });
-  await file.close();
+interface Parts {
+  readonly way: string;
+  readonly cluster: LocalCluster;
+  readonly daemon: ControlledProcess;
+  readonly places: { readonly ours: string; readonly peers: string };
+  readonly programs: readonly ChildProcess[];
 }
 
-async function createSmall(directory: string): Promise<void> {
-  const content = Buffer.alloc(smallBytes, 1);
-  await parallel(smallFiles, async (i) => {
-    const file = await open(join(directory, `f${i}`), "w");
-    await file.write(content);
-    await file.close();
-  });
+/** What a figure is, and what was seen of it in each round. */
+interface Samples {
+  readonly unit: string;
+  readonly setup: string;
+  readonly ours: number[];
+  readonly peers: number[];
 }
 
-/** Calls `work` for 0 … count - 1, `lanes` at a time. */
-async function parallel(count: number, work: (i: number) => Promise<void>): Promise<void> {
-  let next = 0;
-  const lane = async () => {
-    while (next < count) await work(next++);
-  };
-  await Promise.all(Array.from({ length: lanes }, lane));
+class Mount {
+  readonly #parts: Parts;
+  readonly #samples = new Map<string, Samples>();
+
+  constructor(parts: Parts) {
+    this.#parts = parts;
+  }
+
+  async measure(treeFiles: number): Promise<Figure[]> {
+    const { way, cluster } = this.#parts;
+    await this.#remount();
+    for (let round = 0; round < rounds; round++) await this.#large();
+    // One process does all of them: a mount runs for long, and what V8 compiles meanwhile counts for nothing then.
+    for (let round = 0; round < rounds; round++) await this.#small(`${way}-${String(round)}`);
+    await this.#cold(`${way}-0`, treeFiles);
+    const all = `${String(cluster.masters.length)} masters, MEM tier, MUST_CACHE, 1 keeper`;
+    return [...this.#samples].map(([name, { unit, setup, ours, peers }]) =>
+      compare(figure("fuse", `${way}-${name}`, percentile(ours, 0.5), unit, `${all}; ${setup}`), {
+        ...{ name: "the tier's tmpfs", value: percentile(peers, 0.5) },
+        lowerIsBetter: unit === "ms",
+      }),
+    );
+  }
+
+  async #large(): Promise<void> {
+    const { places, cluster } = this.#parts;
+    const tier = join(cluster.directory, "worker-1", "mem", "containers");
+    const before = new Set(await readdir(tier));
+    const size = `${String(fileBytes / 2 ** 30)} GiB in 1 MiB requests`;
+    const stream = (kind: "write" | "read") => async (place: string) => {
+      const work = { kind, path: join(place, "large"), count: fileBytes / requestBytes, lanes: 1 };
+      return fileBytes / 1e6 / (await timed(() => this.#run(work)));
+    };
+    await this.#sample("seq-write", "MB/s", `${size}, fsync`, stream("write"));
+    await this.#remount();
+    await this.#sample("seq-read", "MB/s", `${size}, cold`, stream("read"));
+    await this.#sample("warm-read", "MB/s", `${size}, once more`, stream("read"));
+    await this.#remount();
+    await this.#sample("rand-read-4k", "1/s", `cold, ${String(lanes)} processes`, (place) =>
+      this.#rate({ kind: "readRandomly", path: join(place, "large"), count: randomReads, lanes }),
+    );
+    for (const place of Object.values(places)) await rm(join(place, "large"));
+    const isGone = async () => (await readdir(tier)).every((each) => before.has(each));
+    await eventually("the tier to have room again", isGone, 60_000);
+  }
+
+  async #small(name: string): Promise<void> {
+    const how = `4 KiB, ${String(lanes)} processes`;
+    const files = (kind: "create" | "stat") => async (place: string) => {
+      const path = join(place, name);
+      await mkdir(path, { recursive: true });
+      return this.#rate({ kind, path, count: smallFiles, lanes });
+    };
+    await this.#sample("small-create", "1/s", `${how}, one directory, no fsync`, files("create"));
+    for (const place of Object.values(this.#parts.places)) await files("stat")(place);
+    await this.#sample("stat", "1/s", `${how}, once more`, files("stat"));
+  }
+
+  async #cold(small: string, treeFiles: number): Promise<void> {
+    await this.#remount();
+    const tree = `find -empty over ${treeFiles.toLocaleString("en-US")} files, cold`;
+    await this.#sample("find", "ms", tree, async (place) => {
+      const search = [join(place, "tree"), "-type", "f", "!", "-empty"];
+      return 1000 * (await timed(() => promisify(execFile)("find", search)));
+    });
+    const first = `${String(smallFiles)} files of 4 KiB, cold, one at a time, behind open`;
+    await this.#sample("first-byte-p99", "ms", first, async (place) => {
+      const path = join(place, small);
+      return percentile(
+        await this.#run({ kind: "firstBytes", path, count: smallFiles, lanes: 1 }),
+        0.99,
+      );
+    });
+  }
+
+  async #sample(
+    name: string,
+    unit: string,
+    setup: string,
+    take: (place: string) => Promise<number>,
+  ): Promise<void> {
+    const { places } = this.#parts;
+    const samples = this.#samples.get(name) ?? { unit, setup, ours: [], peers: [] };
+    this.#samples.set(name, samples);
+    samples.peers.push(await take(places.peers));
+    samples.ours.push(await take(places.ours));
+  }
+
+  /** Steps of the work in a second. */
+  async #rate(work: Omit<Work, "lane">): Promise<number> {
+    return work.count / (await timed(() => this.#run(work)));
+  }
+
+  /** Has so many programs do the work together; answers what they measured. */
+  async #run(work: Omit<Work, "lane">): Promise<number[]> {
+    const answers = this.#parts.programs.slice(0, work.lanes).map((program, lane) => {
+      program.send({ ...work, lane } satisfies Work);
+      return answerOf(program);
+    });
+    return (await Promise.all(answers)).flat();
+  }
+
+  async #remount(): Promise<void> {
+    const { daemon } = this.#parts;
+    await daemon.stop();
+    daemon.start();
+    await daemon.ready();
+  }
+}
+
+/** @throws WeirError `Internal` when the program ends instead */
+async function answerOf(program: ChildProcess): Promise<number[]> {
+  const over = new AbortController();
+  const events = ["message", "exit"].map((event) => once(program, event, { signal: over.signal }));
+  const [answer] = (await Promise.race(events).finally(() => over.abort())) as unknown[];
+  if (Array.isArray(answer)) return answer as number[];
+  throw new WeirError("Internal", "Cannot measure: a program has failed, as it says above");
 }

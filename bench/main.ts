@@ -32,11 +32,11 @@ export interface BenchOptions {
   readonly profile: string | undefined;
   /** Leaders that `failover` kills; for every four, one more goes in each of the other ways: SIGTERM, transfer, silence. */
   readonly kills: number;
-  /** Files that `scale` makes, `load` loads, or `containers` has a worker find; each has its own default. */
+  /** Files that `scale` makes, `load` loads, `fuse` searches, or `containers` has a worker find; each has its own default. */
   readonly files: number | undefined;
   /** Text that each job of `lineage` sorts, in KiB. */
   readonly jobKib: number;
-  /** Masters of `scale`. */
+  /** Masters of `scale` and `fuse`. */
   readonly masters: 1 | 3;
   /** `scale`: one master finds the files in its state, and what is measured is a start with them, and a new member. */
   readonly filled: boolean;
@@ -49,13 +49,14 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
   --json        one JSON object per line instead of a table
   --seconds N   length of one measurement (default: 10)
   --kills N     leaders that failover kills (default: 60)
-  --files N     files that scale makes (default: 1000000), load loads (100000), or a worker finds in
-                containers (1000000)
-  --masters N   masters of scale, 1 or 3 (default: 3)
+  --files N     files that scale makes (default: 1000000), load loads or fuse searches (100000), or a worker
+                finds in containers (1000000)
+  --masters N   masters of scale and fuse, 1 or 3 (default: 3)
   --filled      scale: put the files into the state of one master, and measure its start and a new member alone
   --job-kib N   lineage: KiB of text that each job sorts (default: 1024)
   --only LIST   metadata: only these of alone, create, batched, stat, stale, any, stale-any, list, rename, delete; without the peer
                 lineage: only these of chain, fan, grid, write
+                fuse: only these of native, kernel, passthrough
   --profile DIR metadata: write CPU profiles of the client and of the masters there; without the peer
 `;
 

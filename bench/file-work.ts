@@ -1,0 +1,81 @@
+/**
+ * What a program does with files in `fuse`, by calls that wait, as most programs make them. The bench starts several of these
+ * processes, tells them their work by message, and is answered with what each has measured.
+ */
+import { closeSync, fsyncSync, openSync, readSync, statSync, writeSync } from "node:fs";
+import { join } from "node:path";
+
+export const requestBytes = 1024 * 1024;
+export const smallBytes = 4096;
+
+/** The part of one process: of the numbers [0, count) each `lanes`th, from `lane` on. */
+interface Share {
+  readonly path: string;
+  readonly count: number;
+  readonly lane: number;
+  readonly lanes: number;
+}
+
+const large = Buffer.alloc(requestBytes, "weir");
+const small = large.subarray(0, smallBytes);
+
+const works = {
+  /** A file of `count` requests, and fsync. */
+  write: (share: Share) =>
+    withFile(share.path, "w", (file) => {
+      each(share, () => writeSync(file, large));
+      fsyncSync(file);
+    }),
+  read: (share: Share) =>
+    withFile(share.path, "r", (file) => each(share, (i) => fill(file, large, i * requestBytes))),
+  /** Of a file with 2^n pages, which a fixed stride visits in no order that a read-ahead could guess. */
+  readRandomly: (share: Share) => {
+    const pages = statSync(share.path).size / smallBytes;
+    const at = (i: number) => ((i * 7919) % pages) * smallBytes;
+    withFile(share.path, "r", (file) => each(share, (i) => fill(file, small, at(i))));
+  },
+  /** Small files in a directory. */
+  create: (share: Share) =>
+    each(share, (i) => withFile(fileIn(share, i), "w", (file) => writeSync(file, small))),
+  stat: (share: Share) => each(share, (i) => statSync(fileIn(share, i))),
+  /** Answers for each of them the milliseconds from the end of its `open` to its first byte. */
+  firstBytes: (share: Share) => {
+    const times: number[] = [];
+    each(share, (i) =>
+      withFile(fileIn(share, i), "r", (file) => {
+        const openedMs = performance.now();
+        fill(file, small, 0);
+        times.push(performance.now() - openedMs);
+      }),
+    );
+    return times;
+  },
+};
+
+export interface Work extends Share {
+  readonly kind: keyof typeof works;
+}
+
+function each({ count, lane, lanes }: Share, step: (i: number) => unknown): void {
+  for (let i = lane; i < count; i += lanes) step(i);
+}
+
+function fileIn({ path }: Share, i: number): string {
+  return join(path, `f${String(i)}`);
+}
+
+function withFile(path: string, flags: "r" | "w", use: (file: number) => unknown): void {
+  const file = openSync(path, flags);
+  use(file);
+  closeSync(file);
+}
+
+function fill(file: number, buffer: Buffer, position: number): void {
+  const got = readSync(file, buffer, 0, buffer.length, position);
+  if (got !== buffer.length) throw new Error(`Got ${String(got)} bytes at ${String(position)}`);
+}
+
+if (process.argv[1] === import.meta.filename) {
+  process.on("message", (work: Work) => process.send!(works[work.kind](work) ?? []));
+  process.send!([]);
+}

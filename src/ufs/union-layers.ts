@@ -181,7 +181,8 @@ export class UnionLayers {
     }
     const { size, fingerprint, mode, uid, gid, mtime } = stat;
     const content = source.store.read(path, { offset: 0, length: size, fingerprint });
-    const attributes = { mode, uid, gid, mtime };
+    // Without setuid and setgid: whoever may write to a bucket can say any mode and owner there.
+    const attributes = { mode: mode & 0o1777, uid, gid, mtime };
     const now = await target.store.write(path, content, { size, attributes, ...going });
     const former = [
       ...(await formerOf(source.store, path, fingerprint)),

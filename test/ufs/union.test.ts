@@ -361,6 +361,13 @@ describe("a union of stores", () => {
         assert.equal(await text(store, "d/f", before.fingerprint), "content");
       });
 
+      it("takes neither setuid nor setgid along: whoever may write to a bucket can say any mode and owner there", async () => {
+        const attributes = { mode: 0o6755, uid: process.getuid!(), gid: process.getgid!() };
+        await cold.write("f", chunksOf("program"), { size: 7, attributes });
+        await store.relocate("f", { from: "cold", to: "hot" });
+        assert.equal((await hot.stat("f"))?.mode, 0o755);
+      });
+
       it("copies where it is to be kept, and says where all of them are", async () => {
         await put(cold, "f", "content");
         await store.relocate("f", { from: "cold", to: "hot", keep: true });

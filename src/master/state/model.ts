@@ -234,7 +234,7 @@ export const inode = struct({
    * below level 6.
    */
   movedAt: appended(timestamp),
-  /** Of a directory: a name went out of it in the store by our doing, from level 6 on; or a directory is about to, from level 8 on. */
+  /** Of a directory: a name went out of it in the store by our doing, from level 6 on; or is about to, from level 8 on. */
   hasLostNames: appended(boolean),
   /**
    * Of an input of recorded jobs that was changed since it was last persisted: what its store's object is until the new content

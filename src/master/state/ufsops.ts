@@ -71,7 +71,7 @@ export function queue(context: Context, wanted: Queued): UfsOpId {
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
   patchMount(context, mountId, { pendingOps, ...movedInMount(context, op) });
   // Listings above go on meanwhile, and a bucket may show no such directory any more before the end is told.
-  const left = moves && context.level >= 8 ? leftBy(op) : undefined;
+  const left = context.level >= 8 ? leftBy(op) : undefined;
   if (left !== undefined) patchUnseen(context, left, { hasLostNames: true });
   context.notes.events.push({ kind: "ufsOpQueued", mount: mountId, op: id });
   return id;

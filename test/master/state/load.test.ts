@@ -226,6 +226,17 @@ describe("a listing of what is known already", () => {
     );
   });
 
+  it("keeps a directory of a bucket whose last file has left it, before that is told", () => {
+    machine = Machine.make();
+    root = mountAt(machine, "s3://bucket");
+    machine.done(pageOf(root, [entryOf("d", { kind: "directory" })]));
+    const d = machine.at("/m/d").id;
+    machine.done(pageOf(d, [entryOf("f")]));
+    machine.done({ kind: "unlink", parent: d, name: "f", held: false });
+    machine.done(refreshOf(machine, root, ["d"]));
+    assert.ok(machine.exists("/m/d"));
+  });
+
   it("keeps a directory of a bucket whose last directory has left it, before that is told", () => {
     machine = Machine.make();
     root = mountAt(machine, "s3://bucket");

@@ -22,7 +22,7 @@ const lookMs = 10_000;
 /** Most files are written in less. */
 const shortestMs = 60_000;
 const bytesPerSecond = 16 * 1024 ** 2;
-/** Files of one entry. */
+/** Names of the files of one entry, but for those of its last one: each is a change of a store. */
 const atOnce = 64;
 
 export interface LongWritesOptions {
@@ -49,9 +49,11 @@ export function persistLongWrites(options: LongWritesOptions): Promise<void> {
   const step = async () => {
     const still: typeof written = new Map();
     let due: { readonly inode: InodeId; readonly file: Written }[] = [];
+    let names = 0;
     const persistDue = async () => {
       const some = due;
       due = [];
+      names = 0;
       if (some.length === 0) return;
       await propose(
         some.map(({ inode }) => ({ kind: "persist", inode })),
@@ -69,7 +71,10 @@ export function persistLongWrites(options: LongWritesOptions): Promise<void> {
       if (of === undefined || !isWanted(of)) continue;
       if (of.persistOp !== undefined) file.sinceMs = nowMs;
       file.dueMs = file.sinceMs + intervalMs(of.size);
-      if (nowMs >= file.dueMs && due.push({ inode, file }) === atOnce) await persistDue();
+      if (nowMs < file.dueMs) continue;
+      due.push({ inode, file });
+      names += of.nlink;
+      if (names >= atOnce) await persistDue();
     }
     written = still;
     await persistDue();

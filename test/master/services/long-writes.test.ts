@@ -149,6 +149,32 @@ describe("files that are written for long", () => {
     assert.equal(intervalMs(100 * gibibyte), 6_400_000);
   });
 
+  it("are asked for with an entry each where they have many names", async () => {
+    const { machine } = fixture;
+    const parent = machine.at("/").id;
+    for (const path of ["/a", "/b"]) {
+      create(path);
+      for (let i = 0; i < 100; i++) {
+        machine.done({
+          kind: "link",
+          inode: machine.at(path).id,
+          parent,
+          name: `${path.slice(1)}${i}`,
+        });
+      }
+    }
+    await pass(50);
+    const queued: number[] = [];
+    machine.onApplied = ({ events }) => {
+      queued.push(events.filter(({ kind }) => kind === "ufsOpQueued").length);
+    };
+    await pass(30);
+    assert.deepEqual(
+      queued.filter((count) => count > 0),
+      [101, 101],
+    );
+  });
+
   it("stay where they are if no store is to have them", async () => {
     create("/log", { writeType: "MUST_CACHE" });
     await pass(200);

@@ -1,6 +1,8 @@
 /** A file of a tier that a client reads itself, through a descriptor that it opened under a block lease. */
 import { readSync } from "node:fs";
-import type { TierFile } from "../lib/guarded-file.ts";
+import type { ReadableFile, TierFile } from "../lib/guarded-file.ts";
+
+export type LocalFileHandle = ReadableFile & Pick<TierFile, "stat">;
 
 /** A container on this machine, or a block of one, open for reading. */
 export class LocalContainer {
@@ -8,14 +10,14 @@ export class LocalContainer {
   length: number;
   /** `st_ino` of the file, where it is known. */
   readonly fileId: number | undefined;
-  readonly #file: TierFile;
+  readonly #file: LocalFileHandle;
   readonly #base: number;
   readonly #inMemory: boolean;
   #reads = 0;
   #retired = false;
 
   constructor(
-    file: TierFile,
+    file: LocalFileHandle,
     options: {
       base: number;
       length: number;

@@ -13,21 +13,25 @@ import { hasCode } from "../lib/errors.ts";
 import { openGuarded } from "../lib/guarded-file.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
+import { MemoryFile } from "../lib/memory-file.ts";
 import type { Infer } from "../lib/schema.ts";
 import { type BlockRead, type ContainerId, containerName } from "../blocks/types.ts";
 import type { Method } from "../rpc/method.ts";
 import { workerApi } from "../rpc/worker-api.ts";
 import type { LocalFile } from "./file-system.ts";
-import { LocalContainer } from "./local-container.ts";
+import { LocalContainer, type LocalFileHandle } from "./local-container.ts";
 import {
   callTimeoutMs,
   refusalMs,
+  type SharedDirectory,
   type SharedWorker,
   SharedWorkers,
   type SharedWorkersOptions,
 } from "./shared-workers.ts";
 
 const openFiles = 256;
+/** Who closes a file last that has no name any more waits until its memory is given back: for so much not long. */
+const smallBytes = 1024 * 1024;
 
 /** A block of a file that a store has. */
 export interface StoredBlock
@@ -288,7 +292,7 @@ export class LocalStorage {
     const { path, offset, length, fileId } = address;
     const directory = shared.directoryOf(path);
     if (directory === undefined) return undefined;
-    const file = await openGuarded(directory.calls, path, "r").catch(() => undefined);
+    const file = await openIn(directory, address).catch(() => undefined);
     if (file === undefined) return undefined;
     const found = fileId === undefined ? undefined : await file.stat().catch(() => undefined);
     if (found?.ino !== fileId) {
@@ -350,17 +354,26 @@ export class LocalStorage {
   /** Gives the lease of a container back, unless another entry is of the same one: it is one for all of it. */
   async #release({ shared, container }: Entry): Promise<void> {
     if (!(await this.sharing.isHeld(shared))) return;
-    const key = containerName(container);
-    for (const each of this.#entries.values()) {
-      if (containerName(each.container) === key && (each.isOpening || each.local)) return;
-    }
-    if (!shared.leased.delete(key)) return;
     const { inode, writeId } = container;
+    for (const { container: of, isOpening, local } of this.#entries.values()) {
+      if (of.inode === inode && of.writeId === writeId && (isOpening || local)) return;
+    }
+    if (!shared.leased.delete(containerName(container))) return;
     const request = { containers: [{ inode, writeId }] };
     await shared.connection
       .call(workerApi.releaseContainers, request, { deadlineMs: callTimeoutMs })
       .catch(() => undefined);
   }
+}
+
+/** A small container in memory is opened and closed at once: another thread would take longer to begin. */
+async function openIn(
+  { inMemory, calls }: SharedDirectory,
+  { path, length, fileId }: Address,
+): Promise<LocalFileHandle> {
+  // Of one block, which comes with the id of its file, the rest is not known.
+  const isSmall = fileId === undefined && length <= smallBytes;
+  return inMemory && isSmall ? new MemoryFile(path) : await openGuarded(calls, path, "r");
 }
 
 type BlockName = Pick<BlockRead, "container" | "blockIndex">;

@@ -15,7 +15,7 @@ import type { Medium } from "../rpc/namespace.ts";
 import { DiskCalls, type DiskLimits, usualDiskLimits } from "../lib/disk-calls.ts";
 import { isDiskError, isFullDisk } from "./disk-errors.ts";
 import { openGuarded, type ReadableFile, type TierFile } from "../lib/guarded-file.ts";
-import { MemoryFile } from "./memory-file.ts";
+import { MemoryFile } from "../lib/memory-file.ts";
 
 /** Blocks that a disk does not give before it is given up. */
 const mostReadErrors = 5;

@@ -197,6 +197,10 @@ export class FileReader {
     this.#readAhead.clear();
   }
 
+  get #readsOn(): boolean {
+    return this.#run.streak > 0 && this.#run.bytes >= runBytes;
+  }
+
   async #readOnce(target: Uint8Array, offset: number): Promise<void> {
     let done = 0;
     while (done < target.length) {
@@ -228,6 +232,7 @@ export class FileReader {
       ) {
         done += length;
         this.#sources.readBytes.local += length;
+        if (this.#readsOn) this.#loadAhead(layout, segment, position + length);
         continue;
       }
       // Not here: everything up to the end of the range comes through the read-ahead, which crosses segments.
@@ -292,9 +297,7 @@ export class FileReader {
     const end = start + target.length;
     const open = local.openedBlock(block);
     const isHere = open !== undefined && open.length >= end;
-    const readsOn = this.#run.streak > 0 && this.#run.bytes >= runBytes;
-    if (!isHere && !readsOn) return false;
-    if (readsOn) this.#loadAhead(layout, segment, position + target.length);
+    if (!isHere && !this.#readsOn) return false;
     if (isHere) return open.read(target, start);
     const worker = await this.#loaderOf(layout, block);
     const loaded = worker && (await local.openBlock(block, worker, end));
@@ -318,6 +321,8 @@ export class FileReader {
   }
 
   async #load(layout: FileLayout, block: StoredBlock): Promise<void> {
+    const end = block.blockIndex * layout.blockSizeBytes + block.blockLength;
+    if (end <= (this.#sources.local.opened(block.container)?.length ?? 0)) return;
     const worker = await this.#loaderOf(layout, block);
     if (worker !== undefined) await this.#sources.local.openBlock(block, worker, 0);
   }

@@ -136,6 +136,15 @@ describe("a cold file beside the worker that loads it", () => {
     assert.ok(target.equals(bytes.subarray(offset, offset + target.length)), `at ${offset}`);
   };
 
+  const blockOf = async (inode: number, blockIndex = 0) => {
+    const { fingerprint } = (await ufs.stat("file"))!;
+    const blockOffset = blockIndex * blockBytes;
+    return {
+      ...{ container: containerOf(inode, writeId), blockIndex, blockLength: blockBytes },
+      ...{ ufs: { mountId: 1 as MountId, path: "file", fingerprint, blockOffset }, locations: [] },
+    };
+  };
+
   it("is read from its beginning without a stream, and read from the store once", async () => {
     await start([64 * MiB, MiB]);
     for (let at = 0; at < bytes.length; at += 128 * KiB) await read(at, 128 * KiB);
@@ -196,23 +205,26 @@ describe("a cold file beside the worker that loads it", () => {
     assert.equal(loader.storeBytes, 3 * blockBytes);
   });
 
+  it("has blocks loaded ahead of who reads those that are whole, and asks for none of these", async () => {
+    await start([64 * MiB, MiB]);
+    for (const blockIndex of [0, 1]) {
+      const { ufs: source, ...block } = await blockOf(1, blockIndex);
+      await loader.hold({ ...block, offset: 0, length: blockBytes, cache: true }, source);
+    }
+    for (let at = 0; at < blockBytes; at += 256 * KiB) await read(at, 256 * KiB);
+    await until(() => asked.length === 3, "the third one to be asked for");
+    assert.equal(local.openedBlock(await blockOf(1, 1)), undefined);
+  });
+
   it("has no block loaded ahead by a worker that loads many, but once it is read", async () => {
     await start([64 * MiB, MiB]);
     tide = 0;
-    const { fingerprint } = (await ufs.stat("file"))!;
-    const blockOf = (inode: number) => ({
-      ...{ container: containerOf(inode, writeId), blockIndex: 0, blockLength: blockBytes },
-      ...{
-        ufs: { mountId: 1 as MountId, path: "file", fingerprint, blockOffset: 0 },
-        locations: [],
-      },
-    });
     for (let inode = 1; inode <= 8; inode++) {
-      await local.openBlock(blockOf(inode), worker, 0);
+      await local.openBlock(await blockOf(inode), worker, 0);
     }
-    assert.equal(await local.openBlock(blockOf(9), worker, 0), undefined);
+    assert.equal(await local.openBlock(await blockOf(9), worker, 0), undefined);
     tide = MiB;
-    await local.openBlock(blockOf(9), worker, KiB);
+    await local.openBlock(await blockOf(9), worker, KiB);
     await until(() => asked.length === 9, "the store to be asked for it");
   });
 

@@ -30,6 +30,8 @@ services:
     <<: *weir
     entrypoint: ["nats-server"]
     command: ["-a", "0.0.0.0", "-p", "4222"]
+    environment:
+      GOGC: "400"
 
   # Makes the secret that masters and workers share, once; they start again until it is there.
   secret:

@@ -214,7 +214,8 @@ function prepare(from: {
         name: "nats-server",
         program: from.nats,
         args: ["-a", "127.0.0.1", "-p", String(ports.nats)],
-        environment: {},
+        // Its heap is small beside the chunks that pass: as it comes, Go collects all the time (docs/operating.md).
+        environment: { GOGC: "400" },
         ready: /Server is ready/,
       },
       layout,

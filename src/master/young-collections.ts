@@ -10,4 +10,7 @@ export function collectAlone(): void {
   setFlagsFromString("--no-parallel-scavenge");
   // The next collection would wait for the thread that frees the buffers of the last one.
   setFlagsFromString("--no-concurrent-array-buffer-sweeping");
+  // Most of what is young are rows that live on, and have to be copied. With a quarter of them at a time, in the place of four fifths,
+  // the longest collections take 10 ms instead of 20, and a create a tenth more.
+  setFlagsFromString("--minor-gc-task-trigger=25");
 }

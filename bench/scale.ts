@@ -20,6 +20,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { WeirError } from "../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../src/lib/ids.ts";
 import type { ClientCommand } from "../src/rpc/client-commands.ts";
+import { unwrap } from "../src/rpc/command-result.ts";
 import { masterApi } from "../src/rpc/master-api.ts";
 import type { MasterConnection } from "../src/rpc/master-connection.ts";
 import { createCommand, MasterCluster, TestSession } from "../test/integration/master-cluster.ts";
@@ -56,6 +57,10 @@ const retainedEntries = 100;
 const reapedMs = 10_000;
 /** After so long a master does not tell of a pause any more. */
 const forgottenMs = 3500;
+/** For so long creates are measured without a snapshot: LevelDB has to make good what it puts off in the first seconds. */
+const aloneMs = 30_000;
+/** Of what is made by the million: no store is to get it. */
+const writeType = "MUST_CACHE";
 /** Creates before a measurement: those of the compiler. */
 const warmFiles = 4096;
 
@@ -362,18 +367,29 @@ class Scale {
     await Promise.all(this.#cluster.masters.map((each) => each.ready(startMs)));
   }
 
-  /** Creates in a directory of their own until they are told to end. */
+  /**
+   * Creates until they are told to end, in directories as narrow as the others: in a single one a load of minutes would be other work
+   * than one of seconds.
+   */
   async #loadUntil(session: TestSession, end: { until: boolean }): Promise<number> {
-    const parent = await directory(session, `load${String(performance.now())}`);
-    let made = 0;
+    const top = await directory(session, `load${String(performance.now())}`);
+    let [directories, made] = [0, 0];
     const lane = async () => {
       while (!end.until) {
-        const from = made;
-        made += batchSize;
-        const commands = Array.from({ length: batchSize }, (_, i) =>
-          create(parent, `l${String(from + i)}`),
+        const making = createCommand(top, nameOf(directories++), "directory");
+        const { results } = await session.send(
+          [{ ...making, writeType } as ClientCommand],
+          startMs,
         );
-        await session.send(commands, startMs);
+        const parent = unwrap(results[0]!, "Cannot make a directory").status!.inode;
+        for (let from = 0; from < filesPerDirectory && !end.until; from += batchSize) {
+          made += batchSize;
+          const names = Array.from({ length: batchSize }, (_, i) => nameOf(from + i));
+          await session.send(
+            names.map((name) => create(parent, name)),
+            startMs,
+          );
+        }
       }
     };
     await Promise.all(Array.from({ length: lanes }, lane));
@@ -424,7 +440,7 @@ class Scale {
       return (await load) / seconds;
     };
     await rateOf(() => sleep(3000));
-    const alone = await rateOf(() => sleep(5000));
+    const alone = await rateOf(() => sleep(aloneMs));
     await sleep(forgottenMs);
     const name = "master-new";
     const process = await this.#cluster.define(name);
@@ -510,7 +526,7 @@ async function directory(session: TestSession, name: string): Promise<InodeId> {
 }
 
 function create(parent: InodeId, name: string): ClientCommand {
-  return { ...createCommand(parent, name), writeType: "MUST_CACHE" } as ClientCommand;
+  return { ...createCommand(parent, name), writeType } as ClientCommand;
 }
 
 /** Of twelve characters, as names of people's files are on average. */

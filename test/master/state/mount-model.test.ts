@@ -26,6 +26,7 @@ const step = fc.oneof(
   fc.record({ kind: fc.constant("chmod" as const), mount, mode: fc.constantFrom(0o700, 0o755) }),
   fc.record({ kind: fc.constant("write" as const), mount }),
   fc.record({ kind: fc.constant("store" as const) }),
+  fc.record({ kind: fc.constant("refused" as const) }),
   fc.record({ kind: fc.constant("remount" as const), mount, isForced: fc.boolean() }),
 );
 type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
@@ -52,6 +53,12 @@ class Model {
     if (of.kind === "store") {
       driver.machine.settle();
       for (const each of mounts) each.pending = 0;
+      return;
+    }
+    if (of.kind === "refused") {
+      // What the leader puts in the place of a mount whose store it cannot read.
+      const refusal = { kind: "refuseMount", code: "NotFound", detail: "no bucket" } as const;
+      assert.equal(driver.answer(refusal), "NotFound");
       return;
     }
     const known = mounts[of.mount];

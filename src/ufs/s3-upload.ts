@@ -22,6 +22,11 @@ export function partBytesOf(size: number): number {
   return Math.max(smallestPartBytes, mebibytes * 1024 ** 2);
 }
 
+/** Longer than a store that works takes for an answer. */
+const graceMs = 5000;
+/** Behind the library's retries. */
+const eachAttempt = { step: "deserialize" } as const;
+
 export interface Upload {
   readonly sdk: typeof import("@aws-sdk/client-s3");
   readonly client: S3Client;
@@ -113,7 +118,9 @@ async function uploadWhole(
   if (part.done !== true) await parts.next();
   return of.fence.put({ ...of, first }, async (condition) => {
     const object = { Bucket: bucket, Key: key, Metadata: metadata, Body: body, ...condition };
-    return (await client.send(new of.sdk.PutObjectCommand(object), withSignal(of.signal))).ETag;
+    const command = new of.sdk.PutObjectCommand(object);
+    command.middlewareStack.add(unlessGivenUp(of), eachAttempt);
+    return (await withGrace(of.signal, (options) => client.send(command, options))).ETag;
   });
 }
 
@@ -155,8 +162,9 @@ async function complete(
 ): Promise<string | undefined> {
   const all = { ...begun, MultipartUpload: { Parts: parts }, ...condition };
   const command = new of.sdk.CompleteMultipartUploadCommand(all);
+  command.middlewareStack.add(unlessGivenUp(of), eachAttempt);
   try {
-    return (await of.client.send(command, withSignal(of.signal))).ETag;
+    return (await withGrace(of.signal, (options) => of.client.send(command, options))).ETag;
   } catch (thrown) {
     const made = etagOf(parts);
     if (!isNoSuchObject(thrown) || (await of.look()) !== made) throw thrown;
@@ -208,6 +216,37 @@ async function* cut(
     }
   }
   assertLength(total, of.size, of.doing);
+}
+
+/**
+ * For the request that makes the object: the signal ends it only after `graceMs`. A store goes on with what it has got when the
+ * connection is gone, and the object would come behind the removal for whose sake the write was given up.
+ */
+async function withGrace<T>(
+  signal: AbortSignal | undefined,
+  send: (options: { abortSignal: AbortSignal }) => Promise<T>,
+): Promise<T> {
+  const late = new AbortController();
+  let timer: NodeJS.Timeout | undefined;
+  const onAbort = () => {
+    timer = setTimeout(() => late.abort(signal?.reason), graceMs);
+  };
+  signal?.addEventListener("abort", onAbort, { once: true });
+  try {
+    return await send({ abortSignal: late.signal });
+  } finally {
+    signal?.removeEventListener("abort", onAbort);
+    clearTimeout(timer);
+  }
+}
+
+/** A step of the library's requests: within the grace none begins, nor is one tried again. */
+function unlessGivenUp({ signal, doing }: Upload) {
+  return <Input, Output>(next: (input: Input) => Promise<Output>) =>
+    async (input: Input): Promise<Output> => {
+      refuseIfAborted(signal, doing);
+      return await next(input);
+    };
 }
 
 function withSignal(signal: AbortSignal | undefined): { abortSignal?: AbortSignal } {

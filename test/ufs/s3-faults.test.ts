@@ -119,6 +119,21 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
     await assert.rejects(readWhole(store, "no such"), (thrown) => hasCode(thrown, "NotFound"));
   });
 
+  it("A7: ends a write that is given up only when a slow store has answered: its object comes behind no removal", async () => {
+    const ending = new AbortController();
+    let isAnswered = false;
+    tap.beforeCall = async ({ method }) => {
+      if (method === "PUT") ending.abort();
+      return true;
+    };
+    tap.afterCall = async ({ method }) => {
+      isAnswered ||= method === "PUT";
+    };
+    const options = { size: 1, signal: ending.signal };
+    await store.write("f", chunksOf("x"), options).catch(() => undefined);
+    assert.ok(isAnswered);
+  });
+
   it("lets go of a write that is given up, though the store keeps silent", async function () {
     this.timeout(20_000);
     const ending = new AbortController();

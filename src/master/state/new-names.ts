@@ -4,6 +4,8 @@
  *
  * It knows directories from their making on, and for each name that they were given since, a hash of 32 bits. What it does
  * not know it has no opinion on, so it may forget at any time; it decides nothing that the state would decide otherwise.
+ * When the names are too many it forgets the directories that have some: who makes a tree first, and fills it then, keeps
+ * his pace however large it is.
  *
  * Invariants
  * 1. Every name that a known directory has, or ever had, was entered.
@@ -20,7 +22,9 @@ const mostDirectories = 2 ** 16;
 
 export class NewNames {
   readonly #seed: number;
-  readonly #directories = new Set<InodeId>();
+  #directories = new Set<InodeId>();
+  /** Those of them that were never given a name. */
+  readonly #untouched = new Set<InodeId>();
   /** The directory of the last question, most often that of the next: whether it is known. */
   #last = 0;
   #lastIsKnown = false;
@@ -35,8 +39,12 @@ export class NewNames {
 
   /** A directory was made: nothing was ever in it. */
   begin(directory: InodeId): void {
-    if (this.#directories.size >= mostDirectories) this.#forget();
+    if (this.#directories.size >= mostDirectories) {
+      this.#untouched.clear();
+      this.#forgetNames();
+    }
     this.#directories.add(directory);
+    this.#untouched.add(directory);
     this.#last = 0;
   }
 
@@ -50,9 +58,10 @@ export class NewNames {
   /** The directory gets the name now; returns what `isNew` said before. */
   enter(directory: InodeId, name: string): boolean {
     if (!this.#knows(directory)) return false;
+    this.#untouched.delete(directory);
     const hash = hashOf(directory, name, this.#seed);
     if (!this.#tableOf(hash).add(hash)) return false;
-    if (++this.#count > mostNames) this.#forget();
+    if (++this.#count > mostNames) this.#forgetNames();
     return true;
   }
 
@@ -68,8 +77,8 @@ export class NewNames {
     return this.#tables[hash >>> (32 - tableBits)]!;
   }
 
-  #forget(): void {
-    this.#directories.clear();
+  #forgetNames(): void {
+    this.#directories = new Set(this.#untouched);
     this.#last = 0;
     this.#tables = emptyTables();
     this.#count = 0;

@@ -50,14 +50,18 @@ describe("names that are new", () => {
     assert.ok(lost < 20, `${String(lost)} names fell on others`);
   });
 
-  it("are forgotten all at once when they are too many, and then nothing is new", () => {
+  it("are forgotten all at once when they are too many, and then nothing is new but in a directory that never had one", () => {
     const names = new NewNames(3);
+    const untouched = (directory + 2) as InodeId;
     names.begin(directory);
+    names.begin(untouched);
     let i = 0;
     const first = 2_000_000;
     while (names.isNew(directory, "never") && i < first) names.enter(directory, `f${String(i++)}`);
     assert.ok(i > 1_000_000 && i < first, `${String(i)} names`);
     assert.ok(!names.isNew(directory, `f${String(first)}`));
+    assert.ok(names.enter(untouched, "a"));
+    assert.ok(!names.isNew(untouched, "a"));
     const later = (directory + 1) as InodeId;
     names.begin(later);
     assert.ok(names.isNew(later, "a"));

@@ -3,7 +3,7 @@ import { parseArgs } from "node:util";
 import { createLogger } from "../lib/logger.ts";
 import { configOfProcess, die, sayReady, stopOnSignals } from "../lib/process.ts";
 import { startMaster } from "./server.ts";
-import { collectAlone } from "./young-collections.ts";
+import { collectAlone } from "./collections.ts";
 
 const doing = "Cannot go on as a master";
 const dieAsMaster = (thrown: unknown) => die(thrown, doing);

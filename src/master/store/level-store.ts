@@ -42,6 +42,12 @@ import type { StateStore, StoreSnapshot } from "./types.ts";
 /** Fewer rows are read sooner than another thread is asked for them. */
 const fewRows = 8;
 
+/**
+ * A row that was just made counts so many times against the bound of the heap. Of those that come by the million few are read soon,
+ * and V8 goes through all that is kept, in steps that hold up the creates which make it do so.
+ */
+const madeRowFactor = 4;
+
 /** Ranges that are being read at once: one that begins takes some of this turn. */
 const loadLanes = 32;
 
@@ -59,7 +65,7 @@ export interface StateStoreOptions {
   readonly onFailure?: (error: WeirError) => void;
   /** Shortest time between the starts of two flushes: 500. Longer ones write fewer rows that soon change again. */
   readonly flushIntervalMs?: number;
-  /** Bytes in the active generation (in the heap, roughly) that start a flush before that: 16 MiB. */
+  /** Bytes in the active generation (in the heap, roughly) that start a flush before that: 4 MiB, which the first who scans sorts in 3 ms. */
   readonly flushBytes?: number;
   /** Bytes in the overlay from which on the store is `full`: 64 MiB. */
   readonly maxOverlayBytes?: number;
@@ -115,7 +121,7 @@ class LevelStore implements StateStore {
     database: Database,
   ) {
     const { clock, logger, onFailure } = options;
-    const { flushIntervalMs = 500, flushBytes = 16 * 1024 * 1024 } = options;
+    const { flushIntervalMs = 500, flushBytes = 4 * 1024 * 1024 } = options;
     this.#directory = options.directory;
     this.#options = options;
     this.#logger = logger;
@@ -244,6 +250,7 @@ class LevelStore implements StateStore {
     cell.setEncoded(this.#writer, schema, value);
     this.#overlay.grew(cell.weight - weight);
     this.#rows.set(cell);
+    this.#rows.grew((madeRowFactor - 1) * cell.weight);
   }
 
   delete(key: string): void {

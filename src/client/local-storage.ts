@@ -13,7 +13,7 @@ import { hasCode } from "../lib/errors.ts";
 import { openGuarded } from "../lib/guarded-file.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
-import { MemoryFile } from "../lib/memory-file.ts";
+import { MemoryFile, smallFileBytes } from "../lib/memory-file.ts";
 import type { Infer } from "../lib/schema.ts";
 import { type BlockRead, type ContainerId, containerName } from "../blocks/types.ts";
 import type { Method } from "../rpc/method.ts";
@@ -30,8 +30,6 @@ import {
 } from "./shared-workers.ts";
 
 const openFiles = 256;
-/** Who closes a file last that has no name any more waits until its memory is given back: for so much not long. */
-const smallBytes = 1024 * 1024;
 
 /** A block of a file that a store has. */
 export interface StoredBlock
@@ -372,7 +370,7 @@ async function openIn(
   { path, length, fileId }: Address,
 ): Promise<LocalFileHandle> {
   // Of one block, which comes with the id of its file, the rest is not known.
-  const isSmall = fileId === undefined && length <= smallBytes;
+  const isSmall = fileId === undefined && length <= smallFileBytes;
   return inMemory && isSmall ? new MemoryFile(path) : await openGuarded(calls, path, "r");
 }
 

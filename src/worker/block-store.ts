@@ -245,7 +245,7 @@ export class BlockStore {
     if (container === undefined || block === undefined) throw notHere(id, blockIndex);
     let opened: Opened<ReadableFile> | undefined;
     try {
-      opened = await this.#open(container, (directory, path) => directory.openToRead(path));
+      opened = await this.#open(container, (directory, path) => directory.openForPieces(path, "r"));
       const source = { file: opened.file, inMemory: !container.directory.persistent };
       yield* readBlockFile(source, blockIndex * container.blockSizeBytes, block, range, demand);
     } catch (error) {

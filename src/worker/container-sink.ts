@@ -7,7 +7,6 @@
  * 3. Readers see exactly what was flushed.
  * 4. A file that a client may still write to, or reads, gets no bytes of others: who goes on with the container does so in a copy.
  */
-import { fstatSync, writeSync } from "node:fs";
 import { type BlockInfo, GrowingBlocks } from "../blocks/block-sums.ts";
 import { type ContainerId, type ContainerSink, containerName } from "../blocks/types.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
@@ -156,7 +155,7 @@ export class ContainerWriters {
       // Who has a lease may read the file to its end, wherever that is.
       const isFree = container.isOwn && container.leases === 0;
       if (!isNew && !isFree) await copyToOwnFile(this.#store, container);
-      const file = await container.directory.openFile(container.path, isNew ? "w+" : "r+");
+      const file = await container.directory.openForPieces(container.path, isNew ? "w+" : "r+");
       const sink = new StoreSink({
         store: this.#store,
         container,
@@ -252,7 +251,7 @@ class StoreSink implements ContainerSink, LentContainer {
         this.#lentBytes += isWished ? wished : needed;
       }
       const { directory, path } = container;
-      const { ino: fileId } = await this.#stat();
+      const { ino: fileId } = await this.#file.stat();
       return { directory, path, fileId, end: this.#length + this.#lentBytes };
     });
   }
@@ -323,7 +322,7 @@ class StoreSink implements ContainerSink, LentContainer {
   /** False when the disk is full; what was charged for the chunk is given back then. */
   async #isWritten(chunk: Uint8Array): Promise<boolean> {
     try {
-      await this.#write(chunk);
+      await writeFully(this.#file, chunk, this.#length);
       return true;
     } catch (error) {
       this.#store.shrink(this.#container, chunk.length);
@@ -334,19 +333,10 @@ class StoreSink implements ContainerSink, LentContainer {
     }
   }
 
-  /** In memory at once: that takes less time than to have another thread do it. */
-  async #write(chunk: Uint8Array): Promise<void> {
-    const inMemory = !this.#container.directory.persistent;
-    const written = inMemory ? writeSync(this.#file.fd, chunk, 0, chunk.length, this.#length) : 0;
-    if (written < chunk.length) {
-      await writeFully(this.#file, chunk.subarray(written), this.#length + written);
-    }
-  }
-
   async #move(bytes: number): Promise<void> {
     await this.#store.move(this.#container, bytes);
     await this.#file.close();
-    this.#file = await this.#container.directory.openFile(this.#container.path, "r+");
+    this.#file = await this.#container.directory.openForPieces(this.#container.path, "r+");
   }
 
   /** Where the container ends with blocks that a client has written. */
@@ -363,15 +353,9 @@ class StoreSink implements ContainerSink, LentContainer {
     }
     const room = this.#length + this.#lentBytes;
     if (length > room) throw this.#misfit(`it has room for ${room} bytes, not for ${length}`);
-    const { size } = await this.#stat();
+    const { size } = await this.#file.stat();
     if (length > size) throw this.#misfit(`its file has ${size} bytes, not ${length}`);
     return length;
-  }
-
-  /** In memory at once: another thread would take longer to begin. */
-  async #stat(): Promise<{ readonly size: number; readonly ino: number }> {
-    const isInMemory = !this.#container.directory.persistent;
-    return isInMemory ? fstatSync(this.#file.fd) : await this.#file.stat();
   }
 
   #misfit(why: string): WeirError {

@@ -14,7 +14,7 @@ import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { Medium } from "../rpc/namespace.ts";
 import { DiskCalls, type DiskLimits, usualDiskLimits } from "../lib/disk-calls.ts";
 import { isDiskError, isFullDisk } from "./disk-errors.ts";
-import { openGuarded, type ReadableFile, type TierFile } from "../lib/guarded-file.ts";
+import { openGuarded, type TierFile } from "../lib/guarded-file.ts";
 import { MemoryFile } from "../lib/memory-file.ts";
 
 /** Blocks that a disk does not give before it is given up. */
@@ -114,9 +114,11 @@ export class TierDirectory {
       : open(path, flags, 0o600));
   }
 
-  /** For who reads a few pieces soon: in memory nothing of it waits for another thread. @throws as `openFile` */
-  async openToRead(path: string): Promise<ReadableFile> {
-    return this.persistent ? await this.openFile(path, "r") : new MemoryFile(path);
+  /** For who reads or writes a piece at a time: in memory nothing of it waits for another thread. @throws as `openFile` */
+  async openForPieces(path: string, flags: "r" | "r+" | "w+"): Promise<TierFile> {
+    if (this.persistent) return await this.openFile(path, flags);
+    this.#refuseGivenUp();
+    return new MemoryFile(path, flags);
   }
 
   #refuseGivenUp(): void {

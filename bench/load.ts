@@ -2,7 +2,7 @@
  * `load`: very many small objects of a bucket brought into the tiers by `weir fs load`, beside a script that lists the bucket
  * and copies it with the SDK, as many objects at once as it is fastest with, to files on the same medium.
  *
- * Each way has a bucket of its own with the same objects, so that neither finds what the other one has warmed up.
+ * Ours goes first: what the server has warmed up by then helps the script.
  */
 import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -15,7 +15,7 @@ import { weirJson } from "../test/integration/weir-command.ts";
 import { LocalCluster } from "../test/lib/local-cluster.ts";
 import { s3Server } from "../test/lib/s3-server.ts";
 import { buildForBench } from "./build.ts";
-import { compare, type Figure, figure } from "./figure.ts";
+import { compare, type Figure, figure, timed } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
 
 const defaultFiles = 100_000;
@@ -23,7 +23,7 @@ const objectBytes = 10 * 1024;
 const filesPerDirectory = 1000;
 /** Requests of the script at once; with more it gets no faster. */
 const copiesAtOnce = 32;
-const buckets = ["weir-bench-load", "weir-bench-copy"] as const;
+const Bucket = "weir-bench-load";
 
 export async function run({ files = defaultFiles }: BenchOptions): Promise<Figure[]> {
   buildForBench();
@@ -31,7 +31,7 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
   const options = {
     ...{ endpoint: server.endpoint, accessKey: server.accessKey, secretKey: server.secretKey },
   };
-  const sdk = await clientOf(library, options, `s3://${buckets[0]}`);
+  const sdk = await clientOf(library, options, `s3://${Bucket}`);
   const directory = await mkdtemp("/dev/shm/weir-bench-load-");
   let cluster: LocalCluster | undefined;
   try {
@@ -39,27 +39,27 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
       { length: files },
       (_, i) => `d${Math.floor(i / filesPerDirectory)}/f${i}`,
     );
-    const [loaded, copied] = buckets;
-    for (const Bucket of buckets) {
-      await sdk.send(new library.CreateBucketCommand({ Bucket }));
-      await atOnce(keys, async (Key) => {
-        const Body = Buffer.alloc(objectBytes, Key);
-        await sdk.send(new library.PutObjectCommand({ Bucket, Key, Body }));
-      });
-    }
+    await sdk.send(new library.CreateBucketCommand({ Bucket }));
+    await atOnce(keys, async (Key) => {
+      const Body = Buffer.alloc(objectBytes, Key);
+      await sdk.send(new library.PutObjectCommand({ Bucket, Key, Body }));
+    });
     cluster = await LocalCluster.start({ directory, masters: 1, workers: 1 });
     const { config, configPath } = cluster;
     const client = await WeirClient.connect({ config, logger: silentLogger, name: "bench" });
-    await client.mounts.add("/s3", `s3://${loaded}`, { options });
+    await client.mounts.add("/s3", `s3://${Bucket}`, { options });
     await client.close();
 
-    const copySeconds = await timed(() => copyAll(sdk, copied, join(directory, "copy")));
     const loadSeconds = await timed(async () => {
       const job = await weirJson<{ done: number; failed: number }>(configPath, "fs", "load", "/s3");
       if (job.done !== files || job.failed > 0) {
         throw new WeirError("Internal", `${job.done} of ${files} are loaded, ${job.failed} failed`);
       }
     });
+    // Nothing of ours is to take the processors from the script.
+    await cluster.close();
+    cluster = undefined;
+    const copySeconds = await timed(() => copyAll(sdk, join(directory, "copy")));
     const setup = `${files.toLocaleString("en-US")} objects of ${objectBytes / 1024} KiB, 1 worker, tier on tmpfs, names included`;
     return [
       compare(figure("load", "small-objects", files / loadSeconds, "1/s", setup), {
@@ -74,7 +74,7 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
   }
 }
 
-async function copyAll(sdk: library.S3Client, Bucket: string, target: string): Promise<void> {
+async function copyAll(sdk: library.S3Client, target: string): Promise<void> {
   const keys: string[] = [];
   for await (const { Contents } of library.paginateListObjectsV2({ client: sdk }, { Bucket })) {
     for (const { Key } of Contents ?? []) keys.push(Key!);
@@ -93,10 +93,4 @@ async function atOnce<T>(items: readonly T[], work: (item: T) => Promise<void>):
     for (const item of left) await work(item);
   };
   await Promise.all(Array.from({ length: copiesAtOnce }, workOff));
-}
-
-async function timed(action: () => Promise<void>): Promise<number> {
-  const beganMs = performance.now();
-  await action();
-  return (performance.now() - beganMs) / 1000;
 }

@@ -6,6 +6,7 @@
  *    version only.
  * 2. Who reads a small block has it from memory, and waits for no disk: of many small files that would be most of the time.
  */
+import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Demand } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
 import { freePassing } from "../lib/passing-bytes.ts";
@@ -167,6 +168,8 @@ export class Load {
 
   /** Never rejects. */
   async #write(): Promise<void> {
+    // A socket gives all that it has in one turn, 64 KiB at a time. Each write wakes a thread, and all who follow the block.
+    if (this.#gathered === undefined) await nextTurn();
     const chunks = this.#unwritten;
     this.#unwritten = [];
     try {

@@ -20,6 +20,7 @@ import { type ControlledProcess, LocalCluster } from "../test/lib/local-cluster.
 import { compare, type Figure, figure, percentile, timed } from "./figure.ts";
 import { requestBytes, type Work } from "./file-work.ts";
 import type { BenchOptions } from "./main.ts";
+import { warmMemory } from "./warm-memory.ts";
 
 const ways = {
   native: { WEIR_FUSE_TRANSPORT: "native" },
@@ -144,6 +145,8 @@ class Mount {
     const size = `${String(fileBytes / 2 ** 30)} GiB in 1 MiB requests`;
     const stream = (kind: "write" | "read") => async (place: string) => {
       const work = { kind, path: join(place, "large"), count: fileBytes / requestBytes, lanes: 1 };
+      // A file goes into the tier and into the kernel's cache.
+      warmMemory(3 * fileBytes);
       return fileBytes / 1e6 / (await timed(() => this.#run(work)));
     };
     await this.#sample("seq-write", "MB/s", `${size}, fsync`, stream("write"));

@@ -1,17 +1,21 @@
 /**
  * `s3`: objects of a bucket read through the mount, beside a direct GET of the same object with the SDK from the same server.
  * Each round has an object of its own that nobody has read; who goes first alternates, and the median counts. The object is read
- * again after a remount, which drops the kernel's caches, so that it comes from the worker's tier on tmpfs; and once more by
- * this process with our SDK, without the kernel's detour.
+ * again when the kernel has dropped its pages, so that it comes from the worker's tier on tmpfs; and once more by this process
+ * with our SDK, without the kernel's detour. One process serves the mount throughout, as it does for users: what V8 compiles in it
+ * is of the first round.
  *
  * The server shares this machine's processors, and gives one connection all that they can do. So all is done once more with a store
  * that is far (far-store.ts).
  *
  * What is read of the store is counted by the worker.
  */
+import { execFile } from "node:child_process";
+import { closeSync, openSync, readSync } from "node:fs";
 import { mkdir, mkdtemp, open, rm, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
 import * as library from "@aws-sdk/client-s3";
 import { WeirClient } from "../src/client/client.ts";
 import { WeirError } from "../src/lib/errors.ts";
@@ -25,10 +29,11 @@ import { buildForBench } from "./build.ts";
 import { farBytesPerSecond, farLatencyMs } from "./far-store.ts";
 import { compare, type Figure, figure, percentile, timed } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
+import { warmMemory } from "./warm-memory.ts";
 
 const bucket = "weir-bench";
 /** The first round warms up all. */
-const rounds = 5;
+const rounds = 7;
 const keys = Array.from({ length: rounds + 1 }, (_, round) => `object-${String(round)}`);
 /** What the SDK is the first to read, in the same round. */
 const sdkKeyOf = (key: string) => `${key}-sdk`;
@@ -74,15 +79,16 @@ export async function run(_options: BenchOptions): Promise<Figure[]> {
     await client.mounts.add("/s3", `s3://${bucket}`, { options: optionsOf(server) });
     await mkdir(config.fuse.mountPoint, { recursive: true });
     daemon = cluster.process("fuse", "fuse", []);
-    await start(daemon);
+    daemon.start();
+    await daemon.ready();
     const mounted = join(config.fuse.mountPoint, "s3");
-    const near = await new ObjectReads({ sdk, client, daemon, mounted }).measure();
+    const near = await new ObjectReads({ sdk, client, mounted }).measure();
     proxy.start();
     const { port } = await proxy.ready();
     const far = { ...server, endpoint: `http://127.0.0.1:${String(port)}` };
     await client.mounts.update("/s3", { set: optionsOf(far) });
     farSdk = plainClient(far);
-    return [...near, await new ObjectReads({ sdk: farSdk, client, daemon, mounted }).measureFar()];
+    return [...near, await new ObjectReads({ sdk: farSdk, client, mounted }).measureFar()];
   } finally {
     await client?.close();
     await daemon?.stop();
@@ -112,15 +118,14 @@ export function plainClient({ endpoint, accessKey, secretKey }: S3Server): libra
   });
 }
 
-async function start(daemon: ControlledProcess): Promise<void> {
-  daemon.start();
-  await daemon.ready();
+/** Has the kernel forget what it has of a file: posix_fadvise(2), for which Node has no call. */
+async function dropPages(path: string): Promise<void> {
+  await promisify(execFile)("dd", [`if=${path}`, "iflag=nocache", "count=0"]);
 }
 
 interface Parts {
   readonly sdk: library.S3Client;
   readonly client: WeirClient;
-  readonly daemon: ControlledProcess;
   /** Where the bucket is in the mount. */
   readonly mounted: string;
 }
@@ -149,11 +154,10 @@ class ObjectReads {
         { seconds: coldBySdk, way: () => this.#readBySdk(sdkKeyOf(key)) },
       ];
       for (const { seconds, way } of round % 2 === 0 ? ways : ways.toReversed()) {
-        seconds.push(await timed(way));
+        seconds.push(await timedWarm(way));
       }
-      await this.#remount();
-      await stat(join(this.#parts.mounted, key));
-      cached.push(await timed(() => this.#read(key)));
+      await dropPages(join(this.#parts.mounted, key));
+      cached.push(await timedWarm(() => this.#read(key)));
       cachedBySdk.push(await timed(() => this.#readBySdk(key)));
       storeBytes += (await this.#storeBytes()) - before;
       for (const each of [key, sdkKeyOf(key)]) await this.#parts.client.remove(`/s3/${each}`);
@@ -164,7 +168,7 @@ class ObjectReads {
     return [
       compare(row("cold-read", rate(cold), "MB/s", mounted), direct),
       compare(row("cold-read-sdk", rate(coldBySdk), "MB/s", own), direct),
-      compare(row("cached-read", rate(cached), "MB/s", `${mounted}, after a remount`), {
+      compare(row("cached-read", rate(cached), "MB/s", `${mounted}, not in the kernel's cache`), {
         ...{ name: "the cold read", value: rate(cold) },
       }),
       compare(row("cached-read-sdk", rate(cachedBySdk), "MB/s", own), {
@@ -206,17 +210,18 @@ class ObjectReads {
     needAll(total);
   }
 
+  /** By calls that wait, as most programs read. */
   async #read(key: string): Promise<void> {
-    const file = await open(join(this.#parts.mounted, key), "r");
+    const file = openSync(join(this.#parts.mounted, key), "r");
     try {
       const buffer = Buffer.allocUnsafe(requestBytes);
       let total = 0;
       for (let got = -1; got !== 0; total += got) {
-        got = (await file.read(buffer, 0, requestBytes, total)).bytesRead;
+        got = readSync(file, buffer, 0, requestBytes, total);
       }
       needAll(total);
     } finally {
-      await file.close();
+      closeSync(file);
     }
   }
 
@@ -249,11 +254,6 @@ class ObjectReads {
     return ((await this.#storeBytes()) - before) / (randomReads * pageBytes);
   }
 
-  async #remount(): Promise<void> {
-    await this.#parts.daemon.stop();
-    await start(this.#parts.daemon);
-  }
-
   /** What the worker has read of all stores. */
   async #storeBytes(): Promise<number> {
     const { workers } = await this.#parts.client.masters.call(
@@ -270,6 +270,12 @@ class ObjectReads {
       rpc.close();
     }
   }
+}
+
+/** Seconds. An object goes into the tier and into the kernel's cache. */
+function timedWarm(read: () => Promise<void>): Promise<number> {
+  warmMemory(4 * objectBytes);
+  return timed(read);
 }
 
 function rate(seconds: readonly number[]): number {

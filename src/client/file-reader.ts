@@ -116,23 +116,6 @@ export class FileReader {
     }
   }
 
-  /**
-   * Has the container with the first bytes opened, if it is known to lie on this machine, while who opened the file is still on his way
-   * to read them. Nobody waits for that.
-   */
-  prepare(): void {
-    const layout = this.#known(0);
-    const segment = layout && segmentAt(layout, 0);
-    // A copy moves up for who reads it, not for who opens it.
-    if (segment?.block === undefined || layout?.promote === true) return;
-    const { local } = this.#sources;
-    const near = segment.locations.filter((worker) => local.sharesNow(worker));
-    if (near.length === 0) return;
-    const { writeId, blockIndex, offset } = segment.block;
-    const end = blockIndex * layout!.blockSizeBytes + offset + segment.length;
-    local.open({ inode: this.#status.inode, writeId }, near, end).catch(() => undefined);
-  }
-
   /** The file of a tier that has the version from its first byte to its last, and nothing behind that. */
   async localFile(): Promise<LocalFile | undefined> {
     const { inode, version, size } = this.#status;

@@ -124,7 +124,6 @@ export class OpenFile implements FileHandle {
     this.#options = options;
     this.#reader = new FileReader(host.reads, status);
     file.handles.add(this);
-    if (options.read && !options.write) this.#reader.prepare();
     // Of a small file the layout comes with the open.
     if (options.read && status.size > layoutWindowBytes) {
       this.#reader.locateAll().catch((error: unknown) => {

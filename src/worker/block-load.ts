@@ -93,7 +93,8 @@ export class Load {
         this.#writing ??= this.#write();
       }
       await this.#writing;
-      await this.#write();
+      // It would land where the refused bytes belong.
+      if (this.refusal === undefined) await this.#write();
     } finally {
       await this.#writing;
     }

@@ -7,6 +7,7 @@
  *    is unlinked stays readable through it. Where the leases are lost the descriptors are given up soon after, so that
  *    nobody's memory is held.
  * 2. At most `openFiles` descriptors are open beside those that are held; none is closed while a read of it is under way.
+ * 3. What nobody reads or holds is let go within seconds: under a lease it can neither be evicted nor sink to another tier.
  */
 import type { Clock } from "../lib/clock.ts";
 import { hasCode } from "../lib/errors.ts";
@@ -30,6 +31,8 @@ import {
 } from "./shared-workers.ts";
 
 const openFiles = 256;
+/** A file is let go when nobody has used it from one look to the next: twice this is less than a writer waits for room. */
+const idleLookMs = 2000;
 
 /** A block of a file that a store has. */
 export interface StoredBlock
@@ -59,6 +62,8 @@ interface Entry {
   /** It is not settled. */
   isOpening: boolean;
   isDropped: boolean;
+  /** Since the last look for idle ones. */
+  wasUsed: boolean;
   retryAtMs: number;
   /** Who uses the file in ways that are not seen here. */
   readonly holds: Set<Hold>;
@@ -75,6 +80,7 @@ export class LocalStorage {
   readonly #logger: Logger;
   /** Name of a container or of a block → its state, in the order of last use. */
   readonly #entries = new Map<string, Entry>();
+  #stopLooking: (() => void) | undefined;
   #closed = false;
 
   constructor(options: Omit<SharedWorkersOptions, "onLost">) {
@@ -92,7 +98,7 @@ export class LocalStorage {
 
   /** The container if it is open already: no waiting on the hot path. */
   opened(container: ContainerId): LocalContainer | undefined {
-    return this.#entries.get(containerName(container))?.local;
+    return this.#use(containerName(container))?.local;
   }
 
   /**
@@ -107,7 +113,7 @@ export class LocalStorage {
   ): Promise<LocalContainer | undefined> {
     if (this.#closed) return undefined;
     const name = containerName(container);
-    const known = this.#entries.get(name);
+    const known = this.#use(name);
     if (known !== undefined) {
       const local = await known.opened;
       if (local !== undefined && local.length >= length) {
@@ -120,18 +126,23 @@ export class LocalStorage {
       }
       this.#drop(name, known);
     }
-    for (const worker of locations) {
+    /** Of the worker before, which had too little. */
+    let inVain: Entry | undefined;
+    for (const worker of new Set(locations)) {
       const shared = await this.sharing.prove(worker);
       if (shared === undefined) continue;
+      if (inVain !== undefined) this.#drop(name, inVain);
       const raced = this.#entries.get(name);
       if (raced !== undefined) {
         const local = await raced.opened;
         return local !== undefined && local.length >= length ? local : undefined;
       }
       const { inode, writeId } = container;
-      const local = await this.#open(name, container, shared, () =>
+      const opening = this.#open(name, container, shared, () =>
         this.#ask(shared, workerApi.leaseContainer, { container: { inode, writeId }, promote }),
       );
+      inVain = this.#entries.get(name);
+      const local = await opening;
       if (local !== undefined && local.length >= length) return local;
     }
     return undefined;
@@ -162,7 +173,7 @@ export class LocalStorage {
 
   /** The block if it is open already, though maybe not all of it is there. */
   openedBlock(block: BlockName): LocalContainer | undefined {
-    return this.#entries.get(blockName(block))?.local;
+    return this.#use(blockName(block))?.local;
   }
 
   /**
@@ -185,7 +196,7 @@ export class LocalStorage {
     const leaseTo = (least: number) =>
       this.#ask(shared, workerApi.leaseBlock, { ...request, end: least });
     while (!this.#closed) {
-      const known = this.#entries.get(name);
+      const known = this.#use(name);
       const local = await (known?.opened ??
         this.#open(name, container, shared, () => leaseTo(end), end === 0 ? 0 : refusalMs));
       if (local !== undefined && local.length >= end) return local;
@@ -215,6 +226,7 @@ export class LocalStorage {
 
   async close(): Promise<void> {
     this.#closed = true;
+    this.#stopLooking?.();
     this.sharing.close();
     const entries = [...this.#entries.values()];
     this.#entries.clear();
@@ -239,6 +251,7 @@ export class LocalStorage {
       local: undefined,
       isOpening: true,
       isDropped: false,
+      wasUsed: true,
       holds: new Set(),
       retryAtMs: this.#clock.monotonicMs() + refusedMs,
     };
@@ -247,6 +260,7 @@ export class LocalStorage {
     entry.isOpening = false;
     if (entry.local === undefined) void this.#release(entry);
     this.#evict();
+    this.#lookForIdleLater();
     return entry.local;
   }
 
@@ -326,6 +340,25 @@ export class LocalStorage {
     });
   }
 
+  #use(name: string): Entry | undefined {
+    const entry = this.#entries.get(name);
+    if (entry !== undefined) entry.wasUsed = true;
+    return entry;
+  }
+
+  #lookForIdleLater(): void {
+    if (this.#closed || this.#entries.size === 0) return;
+    this.#stopLooking ??= this.#clock.after(idleLookMs, () => {
+      this.#stopLooking = undefined;
+      for (const [name, entry] of this.#entries) {
+        const isBusy = entry.isOpening || entry.growing !== undefined || entry.holds.size > 0;
+        if (!entry.wasUsed && !isBusy) this.#drop(name, entry);
+        entry.wasUsed = isBusy;
+      }
+      this.#lookForIdleLater();
+    });
+  }
+
   #evict(): void {
     if (this.#entries.size <= openFiles) return;
     for (const [name, entry] of this.#entries) {
@@ -353,8 +386,9 @@ export class LocalStorage {
   async #release({ shared, container }: Entry): Promise<void> {
     if (!(await this.sharing.isHeld(shared))) return;
     const { inode, writeId } = container;
-    for (const { container: of, isOpening, local } of this.#entries.values()) {
-      if (of.inode === inode && of.writeId === writeId && (isOpening || local)) return;
+    for (const { shared: at, container: of, isOpening, local } of this.#entries.values()) {
+      const isSame = at === shared && of.inode === inode && of.writeId === writeId;
+      if (isSame && (isOpening || local)) return;
     }
     if (!shared.leased.delete(containerName(container))) return;
     const request = { containers: [{ inode, writeId }] };

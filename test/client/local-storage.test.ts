@@ -53,6 +53,7 @@ describe("short circuit", () => {
       const { ino: fileId } = await stat(path);
       return { address: { path, offset: 2, length, leaseMs: 30_000, fileId } };
     });
+    server.handle(workerApi.renewLeases, async () => ({ leaseMs: 30_000 }));
     server.handle(workerApi.releaseContainers, async () => {
       calls.push("release");
       return {};
@@ -160,6 +161,29 @@ describe("short circuit", () => {
     storage.sharing.forget(client);
     await sleep(1100);
     assert.deepEqual(calls, []);
+  });
+
+  it("gives back the lease of what nobody reads any more, and keeps that of what is read or held", async () => {
+    [offset, length] = [0, 15];
+    const [read, held] = [8, 9].map((inode) => ({ ...container, inode: inode as InodeId }));
+    await storage.open(read!, [worker], 15);
+    await storage.hold(held!, [worker], 15);
+    await storage.open(container, [worker], 15);
+    await eventually("a lease to come back", () => {
+      storage.opened(read!);
+      return calls.includes("release");
+    });
+    const areOpen = [container, read!, held!].map((each) => storage.opened(each) !== undefined);
+    assert.deepEqual(areOpen, [false, true, true]);
+  });
+
+  it("asks the next worker of this machine where the first has too little", async () => {
+    const lengths = [3, 10];
+    server.handle(workerApi.leaseContainer, async () => {
+      const address = { path: join(directory, "7.9"), offset, leaseMs: 30_000 };
+      return { address: { ...address, length: lengths.shift()! } };
+    });
+    assert.equal((await storage.open(container, [worker, 2 as WorkerId], 10))?.length, 10);
   });
 
   it("does not serve bytes that are not there yet", async () => {

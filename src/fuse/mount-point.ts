@@ -2,7 +2,6 @@
  * The place where the file system is to appear: what must be there before, cleaning up what a killed run left, and
  * unmounting. Everything that could wait for a mount runs in child processes with a time limit.
  */
-import { execFile } from "node:child_process";
 import { constants } from "node:fs";
 import { access, mkdir, readdir, realpath, stat } from "node:fs/promises";
 import { dirname, basename, join } from "node:path";
@@ -10,9 +9,9 @@ import { isDeadMount } from "../lib/dead-mount.ts";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import { mountAt, type Mounted } from "../lib/mount-table.ts";
+import { runMountTool } from "../lib/mount-tool.ts";
 
 const device = "/dev/fuse";
-const toolTimeoutMs = 5000;
 
 /**
  * Checks what FUSE needs of the machine.
@@ -96,7 +95,7 @@ export async function mountedAt(directory: string): Promise<Mounted | undefined>
 export async function unmount(directory: string, { lazy }: { lazy: boolean }): Promise<void> {
   const status = await fusermount([lazy ? "-uz" : "-u", directory]);
   if (status === 0) return;
-  const umount = await run("umount", lazy ? ["-l", directory] : [directory]);
+  const umount = await runMountTool("umount", lazy ? ["-l", directory] : [directory]);
   if (umount === 0 || (await mountedAt(directory)) === undefined) return;
   throw new WeirError(
     "Busy",
@@ -114,18 +113,7 @@ async function resolved(directory: string): Promise<string> {
 }
 
 async function fusermount(args: string[]): Promise<number | undefined> {
-  return (await run("fusermount", args)) ?? (await run("fusermount3", args));
-}
-
-/** Exit status of a program; undefined when there is no such program. */
-function run(program: string, args: readonly string[]): Promise<number | undefined> {
-  return new Promise((resolve) => {
-    execFile(program, args, { timeout: toolTimeoutMs, killSignal: "SIGKILL" }, (error) => {
-      if (error === null) resolve(0);
-      else if (error.code === "ENOENT") resolve(undefined);
-      else resolve(typeof error.code === "number" ? error.code : 1);
-    });
-  });
+  return (await runMountTool("fusermount", args)) ?? (await runMountTool("fusermount3", args));
 }
 
 function notDirectory(directory: string): WeirError {

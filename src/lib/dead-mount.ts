@@ -1,7 +1,6 @@
 /** Whether the server of a mount is gone: asked in a child, which can be killed when the mount does not answer. */
-import { execFile } from "node:child_process";
+import { runMountTool } from "./mount-tool.ts";
 
-const patienceMs = 5000;
 /** Exit status of the child for a mount whose server is gone (ENOTCONN, ECONNABORTED). */
 const deadStatus = 10;
 /** Of a directory the kernel may know for a while yet what its server said last: how much room there is it always asks. */
@@ -9,11 +8,6 @@ const script = `try { require("node:fs").statfsSync(process.argv[1]) } catch (er
   process.exit(["ENOTCONN", "ECONNABORTED"].includes(error.code) ? ${String(deadStatus)} : 0) }`;
 
 /** A mount that hangs is not dead, nor is one that this user may not look at. */
-export function isDeadMount(directory: string): Promise<boolean> {
-  return new Promise((resolve) => {
-    const options = { timeout: patienceMs, killSignal: "SIGKILL" } as const;
-    execFile(process.execPath, ["-e", script, directory], options, (error) => {
-      resolve(error?.code === deadStatus);
-    });
-  });
+export async function isDeadMount(directory: string): Promise<boolean> {
+  return (await runMountTool(process.execPath, ["-e", script, directory])) === deadStatus;
 }

@@ -6,6 +6,7 @@
  */
 import { spawn, type StdioOptions } from "node:child_process";
 import { readdirSync, readlinkSync } from "node:fs";
+import { timeoutSignal } from "./clock.ts";
 
 const patienceMs = 5000;
 const ownDescriptors = "/proc/self/fd";
@@ -16,7 +17,9 @@ export function runMountTool(
   args: readonly string[],
 ): Promise<number | undefined> {
   return new Promise((resolve) => {
-    spawn(program, args, { stdio: coveringDevices(), timeout: patienceMs, killSignal: "SIGKILL" })
+    // Not `timeout`: where there is no such program, its timer would keep this process from ending.
+    const signal = timeoutSignal(patienceMs);
+    spawn(program, args, { stdio: coveringDevices(), signal, killSignal: "SIGKILL" })
       .on("error", ({ code }: NodeJS.ErrnoException) => resolve(code === "ENOENT" ? undefined : 1))
       .on("exit", (status) => resolve(status ?? 1));
   });

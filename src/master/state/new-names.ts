@@ -5,7 +5,7 @@
  * It knows directories from their making on, and for each name that they were given since, a hash of 32 bits. What it does
  * not know it has no opinion on, so it may forget at any time; it decides nothing that the state would decide otherwise.
  * When the names are too many it forgets the directories that have some: who makes a tree first, and fills it then, keeps
- * his pace however large it is.
+ * his pace, up to `mostDirectories` of them.
  *
  * Invariants
  * 1. Every name that a known directory has, or ever had, was entered.

@@ -65,7 +65,7 @@ export interface StateStoreOptions {
   readonly onFailure?: (error: WeirError) => void;
   /** Shortest time between the starts of two flushes: 500. Longer ones write fewer rows that soon change again. */
   readonly flushIntervalMs?: number;
-  /** Bytes in the active generation (in the heap, roughly) that start a flush before that: 4 MiB, which the first who scans sorts in 3 ms. */
+  /** Bytes in the active generation (in the heap, roughly) that start a flush before that: 4 MiB. Who scans first sorts all of its keys. */
   readonly flushBytes?: number;
   /** Bytes in the overlay from which on the store is `full`: 64 MiB. */
   readonly maxOverlayBytes?: number;

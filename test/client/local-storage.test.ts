@@ -23,7 +23,7 @@ describe("short circuit", () => {
   let server: RpcServer;
   let client: RpcClient;
   let storage: LocalStorage;
-  let makeStorage: () => LocalStorage;
+  let makeStorage: (connectionTo?: (id: WorkerId) => RpcClient) => LocalStorage;
   /** What the worker wrote into the nonce file of its tier, whatever this process finds there. */
   let nonce: string;
   let length: number;
@@ -59,10 +59,13 @@ describe("short circuit", () => {
       return {};
     });
     client = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
-    const info = { id: worker, address: client.address } as WorkerInfo;
-    makeStorage = () =>
+    makeStorage = (connectionTo = () => client) =>
       new LocalStorage({
-        workers: { get: () => info, refresh: async () => undefined, connection: () => client },
+        workers: {
+          get: (id) => ({ id, address: connectionTo(id).address }) as WorkerInfo,
+          refresh: async () => undefined,
+          connection: ({ id }) => connectionTo(id),
+        },
         clock: systemClock,
         logger: silentLogger,
         ...{ enabled: true, diskPatienceMs: 30_000 },
@@ -177,13 +180,26 @@ describe("short circuit", () => {
     assert.deepEqual(areOpen, [false, true, true]);
   });
 
-  it("asks the next worker of this machine where the first has too little", async () => {
+  it("asks the next worker of this machine where the first has too little, which gets its lease back", async () => {
     const lengths = [3, 10];
     server.handle(workerApi.leaseContainer, async () => {
       const address = { path: join(directory, "7.9"), offset, leaseMs: 30_000 };
       return { address: { ...address, length: lengths.shift()! } };
     });
-    assert.equal((await storage.open(container, [worker, 2 as WorkerId], 10))?.length, 10);
+    const next = 2 as WorkerId;
+    // Workers are told apart by their addresses.
+    const toNext = new RpcClient({ host: "localhost", port: server.port, logger: silentLogger });
+    await storage.close();
+    storage = makeStorage((id) => (id === next ? toNext : client));
+    try {
+      assert.equal((await storage.open(container, [worker, next], 10))?.length, 10);
+      await eventually("the first lease to come back", () => {
+        assert.ok(storage.opened(container), "the second is in use");
+        return calls.includes("release");
+      });
+    } finally {
+      toNext.close();
+    }
   });
 
   it("does not serve bytes that are not there yet", async () => {

@@ -58,17 +58,19 @@ export async function run(_options: BenchOptions): Promise<Figure[]> {
   });
   const options = { urls: [url], name: "bench", logger: silentLogger };
   const connection = await connectBlocks(options);
-  const nats = await connect({ servers: url });
+  let nats: NatsConnection | undefined;
   try {
     peer.start();
     await peer.ready();
+    // One after the other: the client has one setting for the transport of all who connect.
     await connection.ready(5000);
+    nats = await connect({ servers: url });
     const { clusterName } = cluster.config;
     const blocks = createBlockClient(connection, { clusterName, logger: silentLogger });
     const file = await writeFile(cluster);
     return await new Stream({ cluster, peer, connection, blocks, nats, file }).measure();
   } finally {
-    await nats.close();
+    await nats?.close();
     await connection.close();
     await peer.kill();
     await cluster.close();

@@ -14,6 +14,7 @@ import type { Logger } from "../lib/logger.ts";
 import { type CreditOptions, CreditPool } from "./credit.ts";
 import { encodeMessage, type Header, headerReserveBytes } from "./messages.ts";
 import { checkAccess, connectToNats, type NatsAccess } from "./nats-access.ts";
+import { publishInPlace } from "./nats-transport.ts";
 
 export interface ConnectBlocksOptions extends NatsAccess {
   /** Shown by the NATS server's monitoring. */
@@ -40,9 +41,9 @@ export interface Inbox {
 
 const largestChunkBytes = 512 * 1024;
 const unsentLimitBytes = 8 * 1024 * 1024;
-const flushEveryBytes = 1024 * 1024;
 const retryMs = 200;
 const spareRooms = 4;
+const isSubject = /^[^ \t\r\n]+$/;
 
 /**
  * Starts connecting. Resolves at once, whether NATS is there or not.
@@ -77,7 +78,6 @@ export class BlockConnection {
   #refusal: string | undefined;
   #waiting: (() => void)[] = [];
   #unsentBytes = 0;
-  #sinceFlushBytes = 0;
   #unsentWaiting: (() => void)[] = [];
   /** Where messages are put together. */
   readonly #rooms: Buffer[] = [];
@@ -149,16 +149,11 @@ export class BlockConnection {
    * @throws WeirError `Unavailable`; `InvalidArgument` without a subject, as of a message that wants no answer
    */
   send(subject: string, body: Uint8Array, reply?: string): void {
-    if (subject === "" || reply === "") {
-      throw new WeirError("InvalidArgument", "Cannot send over NATS: the subject is empty");
-    }
-    const nats = this.#nats;
-    if (nats === undefined) throw this.unreachable();
+    const nats = this.#toSendWith(subject, reply);
     try {
       nats.publish(subject, body, reply === undefined ? {} : { reply });
     } catch (cause) {
       // What the client refuses while it is connected is wrong with the message, and no outage.
-      if (nats.isClosed() || nats.isDraining()) throw this.unreachable(cause);
       throw new WeirError("Internal", `Cannot send over NATS to "${subject}": ${String(cause)}`, {
         cause,
       });
@@ -172,17 +167,17 @@ export class BlockConnection {
     payload: Uint8Array,
     reply?: string,
   ): Promise<void> {
-    const room =
-      this.#rooms.pop() ?? Buffer.allocUnsafeSlow(largestChunkBytes + headerReserveBytes);
+    const nats = this.#toSendWith(subject, reply);
+    // Memory that is used again costs less than the copy, new one more.
+    const room = payload.length > largestChunkBytes / 2 ? this.#takeRoom() : undefined;
     const body = encodeMessage(header, payload, room);
-    this.send(subject, body, reply);
-    // By then NATS has copied it to what it sends. Memory that is used again costs less than the copy, new one more.
-    queueMicrotask(() => {
-      if (this.#rooms.length < spareRooms) this.#rooms.push(room);
-    });
     this.#unsentBytes += body.length;
-    this.#sinceFlushBytes += body.length;
-    if (this.#sinceFlushBytes >= flushEveryBytes) this.#flush();
+    publishInPlace(nats, { subject, reply, body }, () => {
+      if (room !== undefined && this.#rooms.length < spareRooms) this.#rooms.push(room);
+      if (this.#nats !== nats) return;
+      this.#unsentBytes -= body.length;
+      if (this.#unsentBytes <= unsentLimitBytes) this.#wakeUnsent();
+    });
     while (this.#unsentBytes > unsentLimitBytes && this.#nats !== undefined) {
       await new Promise<void>((resolve) => this.#unsentWaiting.push(resolve));
     }
@@ -241,6 +236,20 @@ export class BlockConnection {
       await nats.close();
     }
     await this.#loop;
+  }
+
+  #toSendWith(subject: string, reply: string | undefined): NatsConnection {
+    if (!isSubject.test(subject) || !isSubject.test(reply ?? subject)) {
+      const text = `Cannot send over NATS to "${subject}": a subject is empty, or has white space`;
+      throw new WeirError("InvalidArgument", text);
+    }
+    const nats = this.#nats;
+    if (nats === undefined || nats.isClosed()) throw this.unreachable();
+    return nats;
+  }
+
+  #takeRoom(): Buffer {
+    return this.#rooms.pop() ?? Buffer.allocUnsafeSlow(largestChunkBytes + headerReserveBytes);
   }
 
   async #run(): Promise<void> {
@@ -302,7 +311,6 @@ export class BlockConnection {
     this.#nats = undefined;
     this.#newest = undefined;
     this.#unsentBytes = 0;
-    this.#sinceFlushBytes = 0;
     this.#wakeUnsent();
     const error = this.unreachable(cause);
     for (const handler of [...this.#inboxes.values()]) handler.disconnected(error);
@@ -320,20 +328,5 @@ export class BlockConnection {
     const waiting = this.#unsentWaiting;
     this.#unsentWaiting = [];
     for (const wake of waiting) wake();
-  }
-
-  /** The answer to a ping says that the server has taken all that was sent before it. */
-  #flush(): void {
-    const nats = this.#nats;
-    const bytes = this.#sinceFlushBytes;
-    this.#sinceFlushBytes = 0;
-    nats?.flush().then(
-      () => {
-        if (this.#nats !== nats) return;
-        this.#unsentBytes -= bytes;
-        this.#wakeUnsent();
-      },
-      () => undefined,
-    );
   }
 }

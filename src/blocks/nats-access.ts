@@ -1,7 +1,8 @@
 /** How a process gets into the NATS cluster: where it is, who we are, and whom we trust. */
 import { readFile } from "node:fs/promises";
-import { connect, type ConnectionOptions, type NatsConnection, nkeyAuthenticator } from "nats";
+import { type ConnectionOptions, type NatsConnection, nkeyAuthenticator } from "nats";
 import { WeirError } from "../lib/errors.ts";
+import { connectInBulk } from "./nats-transport.ts";
 
 export interface NatsAccess {
   /** `nats://` or `tls://`, one or more servers of a cluster; with `tls://`, or a file for TLS, never without it. */
@@ -39,7 +40,7 @@ export async function connectToNats(access: NatsAccess, name: string): Promise<N
   const hasTls =
     servers.some(({ protocol }) => protocol === "tls:") ||
     (access.caFile ?? access.certFile) !== undefined;
-  return connect({
+  return connectInBulk({
     servers: servers.map(({ host }) => host),
     name,
     ...(await identity(access, servers[0]!)),

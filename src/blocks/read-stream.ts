@@ -65,7 +65,15 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
     if (finished) stream.end({ cancel: false });
     wake?.();
   };
-  let grantedTo = request.offset + share.take(request.length);
+  /** Whole chunks, where there is credit for any: each rest of a grant would be a message of its own. */
+  const takeCredit = (wanted: number): number => {
+    const taken = share.take(wanted);
+    const { maxChunkBytes } = connection;
+    const rest = taken < wanted && taken > maxChunkBytes ? taken % maxChunkBytes : 0;
+    share.give(rest);
+    return taken - rest;
+  };
+  let grantedTo = request.offset + takeCredit(request.length);
   const stream = new ClientStream({
     ...options,
     doing,
@@ -98,7 +106,7 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
         if (wanted > 0 && !stream.ended) {
           // What is left of its credit may be too little for the sender's next chunk: it would wait for ever.
           const isShort = received.length === 0 && grantedTo - nextOffset < smallestChunkBytes;
-          const more = share.take(wanted);
+          const more = takeCredit(wanted);
           if (more >= Math.min(share.held * smallGrant, wanted) || isShort) {
             grantedTo += more;
             stream.expecting = true;

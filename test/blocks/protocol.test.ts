@@ -111,6 +111,18 @@ describe("block streams over NATS", () => {
     assert.equal(clientConnection.credit.heldBytes, 0);
   });
 
+  it("sends whole chunks to a consumer that is slower than the wire", async () => {
+    const service = new MemoryBlockService();
+    service.pieceBytes = clientConnection.maxChunkBytes;
+    const length = 48 * service.pieceBytes;
+    service.put(container, Buffer.alloc(length));
+    await serve(w1, service);
+    for await (const chunk of client.read(w1, readOf(length), { signal: never })) {
+      assert.equal(chunk.length, service.pieceBytes);
+      await sleep(5);
+    }
+  });
+
   it("sends a slow consumer no more than the credit it gave", async () => {
     const service = new MemoryBlockService();
     await serve(w1, service);

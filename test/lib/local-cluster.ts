@@ -74,7 +74,8 @@ export class LocalCluster {
       name: "nats",
       ...on(natsHost, [natsServer(), "-a", natsHost.address, "-p", String(natsPort)]),
       logPath: join(options.directory, "nats.log"),
-      environment: {},
+      // As `weir start` runs it.
+      environment: { GOGC: "400" },
     });
     this.masters = config.masters.map(({ name }) =>
       this.process(name, "master", ["--name", name], {

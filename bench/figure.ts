@@ -28,11 +28,14 @@ export function figure(
   return { bench, figure: name, value, unit, peer: "-", peerValue: null, ratio: null, setup };
 }
 
+export interface Peer {
+  readonly name: string;
+  readonly value: number;
+  readonly lowerIsBetter?: boolean;
+}
+
 /** A figure beside its peer's; for times (`lowerIsBetter`) the ratio is the peer's over ours. */
-export function compare(
-  ours: Figure,
-  peer: { name: string; value: number; lowerIsBetter?: boolean },
-): Figure {
+export function compare(ours: Figure, peer: Peer): Figure {
   const ratio = peer.lowerIsBetter ? peer.value / ours.value : ours.value / peer.value;
   return { ...ours, peer: peer.name, peerValue: peer.value, ratio };
 }

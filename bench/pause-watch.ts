@@ -1,17 +1,38 @@
-/** The longest pauses of a master's event loop, as it tells of them itself. */
+/** The longest pauses of a master's event loop, as it tells of them itself, and those of a thread that does nothing meanwhile. */
+import { once } from "node:events";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Worker } from "node:worker_threads";
 import { masterApi } from "../src/rpc/master-api.ts";
 import type { MasterConnection } from "../src/rpc/master-connection.ts";
 
-/** Of the leader's event loop. */
 export interface Longest {
+  /** Of the leader's event loop. */
   readonly pauseMs: number;
   readonly turnMs: number;
+  /** Of a thread that only sleeps: no program has shorter ones on this machine at this time. */
+  readonly sleeperMs: number;
 }
+
+export const noPauses: Longest = { pauseMs: 0, turnMs: 0, sleeperMs: 0 };
+
+/** So long after a turn a master tells of it. */
+const toldMs = 300;
+
+/** Wakes as often as a master looks; tells by how much it was late at most when it is asked. */
+const sleeper = `
+  const { parentPort } = require("node:worker_threads");
+  let [longestMs, beforeMs] = [0, performance.now()];
+  setInterval(() => {
+    const nowMs = performance.now();
+    [longestMs, beforeMs] = [Math.max(longestMs, nowMs - beforeMs - 5), nowMs];
+  }, 5);
+  parentPort.once("message", () => parentPort.postMessage(Math.round(longestMs)));`;
 
 export function longestOf(phases: readonly Longest[]): Longest {
   return {
     pauseMs: Math.max(...phases.map(({ pauseMs }) => pauseMs)),
     turnMs: Math.max(...phases.map(({ turnMs }) => turnMs)),
+    sleeperMs: Math.max(...phases.map(({ sleeperMs }) => sleeperMs)),
   };
 }
 
@@ -19,11 +40,15 @@ export function longestOf(phases: readonly Longest[]): Longest {
 export class PauseWatch {
   readonly #master: MasterConnection["each"][number];
   readonly #timer: NodeJS.Timeout;
-  #longest: Longest = { pauseMs: 0, turnMs: 0 };
+  readonly #sleeper = new Worker(sleeper, { eval: true, execArgv: [] });
+  #longest = noPauses;
 
   constructor(master: MasterConnection["each"][number]) {
     this.#master = master;
     this.#timer = setInterval(() => void this.#look(), 1000);
+    this.#sleeper.unref();
+    // From then on it looks closely. What it tells is of the time before.
+    master.call(masterApi.status, { exact: false }, { deadlineMs: 30_000 }).catch(() => undefined);
   }
 
   async #look(): Promise<void> {
@@ -33,12 +58,16 @@ export class PauseWatch {
       // One that does not answer is told of by the calls that are measured.
       .catch(() => undefined);
     const seen = { pauseMs: status?.longestPauseMs ?? 0, turnMs: status?.longestTurnMs ?? 0 };
-    this.#longest = longestOf([this.#longest, seen]);
+    this.#longest = longestOf([this.#longest, { ...noPauses, ...seen }]);
   }
 
   async end(): Promise<Longest> {
+    await sleep(toldMs);
     clearInterval(this.#timer);
     await this.#look();
-    return this.#longest;
+    this.#sleeper.postMessage("ask");
+    const [sleeperMs] = (await once(this.#sleeper, "message")) as [number];
+    await this.#sleeper.terminate();
+    return { ...this.#longest, sleeperMs };
   }
 }

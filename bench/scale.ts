@@ -9,8 +9,8 @@
  * start, and a new member: ten million files take minutes then, not an hour.
  *
  * Pauses are those of the leader's event loop; a turn is a pause without the time in which the leader waited for a
- * processor, as it does where the clients and a new member have to share two with it. The CPU time per operation is told
- * beside the rates for the same reason.
+ * processor, as it does where the clients and a new member have to share two with it, or the host of a virtual machine has them.
+ * The CPU time per operation is told beside the rates for the same reason.
  */
 import { rmSync } from "node:fs";
 import { mkdtemp, readdir, stat } from "node:fs/promises";
@@ -28,11 +28,11 @@ import { eventually } from "../test/lib/eventually.ts";
 import { ControlledProcess, programOf } from "../test/lib/local-cluster.ts";
 import { startNatsServer, type TestNatsServer } from "../test/lib/nats-server.ts";
 import { buildForBench } from "./build.ts";
-import { type Figure, figure, shown } from "./figure.ts";
+import { compare, type Figure, figure, type Peer, shown } from "./figure.ts";
 import { fillState } from "./filled-state.ts";
 import { onInterruption } from "./interruption.ts";
 import type { BenchOptions } from "./main.ts";
-import { type Longest, longestOf, PauseWatch } from "./pause-watch.ts";
+import { type Longest, longestOf, noPauses, PauseWatch } from "./pause-watch.ts";
 import { cpuUs, memoryOf } from "./process-figures.ts";
 
 const batchSize = 64;
@@ -447,7 +447,7 @@ class Scale {
     await this.#cluster.startEmpty(name);
     const { host, raftPort, rpcPort } = this.#cluster.configs.at(-1)!;
     let seconds = 0;
-    let longest: Longest = { pauseMs: 0, turnMs: 0 };
+    let longest = noPauses;
     const beside = await rateOf(async () => {
       const cost = await this.#during(async () => {
         const request = { name, host, raftPort, rpcPort, promote: false };
@@ -494,13 +494,15 @@ class Scale {
     return { seconds, leaderUs, ...(await pauses.end()) };
   }
 
-  #longest(name: string, { pauseMs, turnMs }: Longest, how: string): void {
-    this.#row(`${name}-pause-max`, pauseMs, "ms", how);
+  #longest(name: string, { pauseMs, turnMs, sleeperMs }: Longest, how: string): void {
+    const sleeper = { name: "a thread that only sleeps", value: sleeperMs, lowerIsBetter: true };
+    this.#row(`${name}-pause-max`, pauseMs, "ms", how, sleeper);
     this.#row(`${name}-turn-max`, turnMs, "ms", `${how}; without waiting for a processor`);
   }
 
-  #row(name: string, value: number, unit: string, how: string): void {
-    this.#rows.push(figure("scale", name, value, unit, `${this.#setup}; ${how}`));
+  #row(name: string, value: number, unit: string, how: string, peer?: Peer): void {
+    const ours = figure("scale", name, value, unit, `${this.#setup}; ${how}`);
+    this.#rows.push(peer === undefined ? ours : compare(ours, peer));
     // With many files it takes long, and what was measured is worth something if a later step fails.
     process.stderr.write(`${name}: ${shown(value)} ${unit}\n`);
   }

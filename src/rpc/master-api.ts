@@ -492,7 +492,7 @@ export const masterApi = {
       hashIndex: optional(unsigned()),
       /** Longest time that it went without a turn of its event loop in the last two to three seconds. */
       longestPauseMs: appended(unsigned()),
-      /** The same without the time that it waited for a processor. */
+      /** The same without the time that it waited for a processor, or the host of its machine had them. */
       longestTurnMs: appended(unsigned()),
     }),
   ),

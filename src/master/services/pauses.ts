@@ -2,94 +2,84 @@
  * How long this process went without a turn of its event loop: in a pause no heartbeat leaves and no call is answered.
  * The longest one of the last seconds is kept, for those who look now and then.
  *
- * On a machine with more threads that want to run than processors most of a pause is waiting for one. That part is more
- * processors' work to mend, not this code's: a pause is told with it and without it.
+ * On a machine with more threads that want to run than processors most of a pause is waiting for one; and the host of a virtual
+ * machine may stop all of it for a tenth of a second. That part is more processors' work to mend, not this code's: a pause is told with
+ * it and without it.
  */
-import { closeSync, openSync, readSync } from "node:fs";
 import type { Clock } from "../../lib/clock.ts";
+import { type ProcessorWaits, processorWaits } from "./processor-waits.ts";
 
-const everyMs = 5;
-const windowMs = 1000;
-/** Windows that are remembered, beside the one under way. */
-const windows = 2;
+/** Between two looks; a pause may be told shorter by so much. To look often is most of what would wake an idle master. */
+const everyMs = { watched: 5, unwatched: 50 };
+/** What the host takes is told apart from work as finely as this. */
+const windowMs = 100;
+const rememberedMs = 2500;
 
-interface Longest {
+interface Window {
+  readonly beganMs: number;
+  /** When it began. */
+  readonly stolenMs: readonly number[];
   pauseMs: number;
+  /** Without the time in the queue of a processor. */
   turnMs: number;
 }
 
 export class Pauses {
   readonly #clock: Clock;
-  readonly #queue = new RunQueue();
-  /** The window under way is the last one. */
-  #windows: Longest[] = [{ pauseMs: 0, turnMs: 0 }];
-  #windowBeganMs: number;
+  readonly #waits: ProcessorWaits;
+  /** The one under way is the last. A pause belongs to that in which it began. */
+  readonly #windows: Window[] = [];
+  #askedMs = Number.NEGATIVE_INFINITY;
   #cancel: () => void;
 
-  constructor(clock: Clock) {
+  constructor(clock: Clock, waits = processorWaits()) {
     this.#clock = clock;
-    this.#windowBeganMs = clock.monotonicMs();
-    this.#cancel = this.#look(this.#windowBeganMs, this.#queue.waitedMs());
+    this.#waits = waits;
+    const nowMs = clock.monotonicMs();
+    this.#openWindow(nowMs);
+    this.#cancel = this.#look(nowMs, waits.queuedMs());
   }
 
-  /** Of the last two to three seconds, in whole milliseconds. */
+  /** Of the last two to three seconds, in whole milliseconds. Who asks again within that time is told more exactly. */
   get longestMs(): number {
+    this.#askedMs = this.#clock.monotonicMs();
     return Math.round(Math.max(...this.#windows.map(({ pauseMs }) => pauseMs)));
   }
 
-  /** The same without what the thread waited for a processor; where the system does not tell that, nothing is left out. */
+  /**
+   * The same without what the thread waited for a processor, nor what the host took of one at about that time. Since that is told
+   * late, a turn counts when two more windows have begun.
+   */
   get longestTurnMs(): number {
-    return Math.round(Math.max(...this.#windows.map(({ turnMs }) => turnMs)));
+    const turns = this.#windows.slice(0, -2).map(({ turnMs, stolenMs }, place) => {
+      const later = this.#windows[place + 2]!.stolenMs;
+      return turnMs - Math.max(0, ...later.map((ms, each) => ms - (stolenMs[each] ?? ms)));
+    });
+    return Math.round(Math.max(0, ...turns));
   }
 
   close(): void {
     this.#cancel();
-    this.#queue.close();
+    this.#waits.close();
   }
 
-  #look(beforeMs: number, waitedBeforeMs: number): () => void {
-    return this.#clock.after(everyMs, () => {
+  #look(beforeMs: number, queuedBeforeMs: number): () => void {
+    const inMs = beforeMs - this.#askedMs < rememberedMs ? everyMs.watched : everyMs.unwatched;
+    return this.#clock.after(inMs, () => {
       const nowMs = this.#clock.monotonicMs();
-      const waitedMs = this.#queue.waitedMs();
-      if (nowMs - this.#windowBeganMs >= windowMs) this.#openWindow(nowMs);
-      const pauseMs = nowMs - beforeMs - everyMs;
-      const longest = this.#windows.at(-1)!;
-      longest.pauseMs = Math.max(longest.pauseMs, pauseMs);
-      longest.turnMs = Math.max(longest.turnMs, pauseMs - (waitedMs - waitedBeforeMs));
-      this.#cancel = this.#look(nowMs, waitedMs);
+      const queuedMs = this.#waits.queuedMs();
+      const pauseMs = nowMs - beforeMs - inMs;
+      const window = this.#windows.at(-1)!;
+      window.pauseMs = Math.max(window.pauseMs, pauseMs);
+      window.turnMs = Math.max(window.turnMs, pauseMs - (queuedMs - queuedBeforeMs));
+      if (nowMs - window.beganMs >= windowMs) this.#openWindow(nowMs);
+      this.#cancel = this.#look(nowMs, queuedMs);
     });
   }
 
-  #openWindow(nowMs: number): void {
-    this.#windowBeganMs = nowMs;
-    this.#windows.push({ pauseMs: 0, turnMs: 0 });
-    if (this.#windows.length > windows + 1) this.#windows.shift();
-  }
-}
-
-/** What the scheduler of Linux tells of the thread that made this one. */
-class RunQueue {
-  readonly #bytes = Buffer.alloc(128);
-  #fd: number | undefined;
-
-  constructor() {
-    try {
-      this.#fd = openSync("/proc/thread-self/schedstat", "r");
-    } catch {
-      // Another system, or a kernel without these figures.
-    }
-  }
-
-  /** For so long the thread was ready to run, and did not, since it began. */
-  waitedMs(): number {
-    if (this.#fd === undefined) return 0;
-    const length = readSync(this.#fd, this.#bytes, 0, this.#bytes.length, 0);
-    // Nanoseconds on a processor, nanoseconds in its queue, number of time slices (Documentation/scheduler/sched-stats).
-    return Number(this.#bytes.toString("latin1", 0, length).split(" ")[1]) / 1e6;
-  }
-
-  close(): void {
-    if (this.#fd !== undefined) closeSync(this.#fd);
-    this.#fd = undefined;
+  /** Windows are forgotten by their number: by their age a long pause would be gone as soon as it is over. */
+  #openWindow(beganMs: number): void {
+    this.#windows.push({ beganMs, stolenMs: this.#waits.stolenMs(), pauseMs: 0, turnMs: 0 });
+    if (this.#windows.length > rememberedMs / windowMs) this.#windows.shift();
   }
 }

@@ -1,9 +1,12 @@
+import assert from "node:assert/strict";
 import { once } from "node:events";
 import { availableParallelism } from "node:os";
 import { Worker } from "node:worker_threads";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { Pauses } from "../../../src/master/services/pauses.ts";
+import { processorWaits } from "../../../src/master/services/processor-waits.ts";
 import { eventually } from "../../lib/eventually.ts";
+import { ManualClock } from "./manual-clock.ts";
 
 describe("Pauses", () => {
   let pauses: Pauses;
@@ -48,5 +51,42 @@ describe("Pauses", () => {
     } finally {
       await Promise.all(others.map((each) => each.terminate()));
     }
+  });
+});
+
+describe("Pauses on a virtual machine", () => {
+  /** What is told of a pause of 120 ms, when the host has taken so much of two processors so long after it. */
+  function toldOf(takenMs: readonly number[], { lateMs }: { lateMs: number }) {
+    const clock = new ManualClock();
+    let stolenMs = [500, 700];
+    const waits = { queuedMs: () => 0, stolenMs: () => stolenMs, close: () => undefined };
+    const pauses = new Pauses(clock, waits);
+    const run = (ms: number) => {
+      for (let at = 0; at < ms; at += 5) clock.advance(5);
+    };
+    assert.equal(pauses.longestMs, 0);
+    run(300);
+    clock.advance(125);
+    run(lateMs);
+    stolenMs = stolenMs.map((ms, each) => ms + takenMs[each]!);
+    run(500);
+    return { pauseMs: pauses.longestMs, turnMs: pauses.longestTurnMs };
+  }
+
+  it("leave out of a turn what the host took of one processor, though that is told late", () => {
+    assert.deepEqual(toldOf([100, 90], { lateMs: 20 }), { pauseMs: 120, turnMs: 20 });
+  });
+
+  it("count a turn in full when the host took nothing, or took it at another time", () => {
+    assert.deepEqual(toldOf([0, 0], { lateMs: 0 }), { pauseMs: 120, turnMs: 120 });
+    assert.deepEqual(toldOf([100, 90], { lateMs: 150 }), { pauseMs: 120, turnMs: 120 });
+  });
+
+  it("are told of each processor by Linux", function () {
+    if (process.platform !== "linux") this.skip();
+    const waits = processorWaits();
+    const stolenMs = waits.stolenMs();
+    waits.close();
+    assert.ok(stolenMs.length >= availableParallelism() && stolenMs.every(Number.isInteger));
   });
 });

@@ -269,7 +269,9 @@ export class BlockConnection {
         this.#newest = nats;
         for (const subscription of this.#subscriptions) this.#attach(nats, subscription);
         // Once the server answered, it has our subscriptions: who is told that we are here can reach us.
-        await nats.flush();
+        // The client never gives up that question, not even with its connection.
+        await Promise.race([nats.flush(), nats.closed()]);
+        if (nats.isClosed()) throw new WeirError("Unavailable", "it ended the connection at once");
         // `close` may have come meanwhile, and found no connection to end.
         if (signal.aborted) {
           await nats.close();

@@ -44,6 +44,8 @@ export function publishInPlace(
 }
 
 class BulkTransport extends NodeTransport {
+  #dialed: Socket | undefined;
+
   /** The socket itself: TLS takes its bytes from there, and hands them on in its own way. */
   override async dial({ hostname, port }: { hostname: string; port: number }): Promise<Socket> {
     const messages = new WholeMessages((piece) => socket.emit("data", piece));
@@ -53,8 +55,15 @@ class BulkTransport extends NodeTransport {
     };
     const onread = { buffer: () => messages.room, callback };
     const socket = createConnection({ host: hostname, port, noDelay: true, onread });
+    this.#dialed = socket;
     await once(socket, "connect");
     return socket;
+  }
+
+  /** The client would leave a socket open over which the server has not said who it is. */
+  override close(error?: Error): Promise<void> {
+    if (!this.connected) this.#dialed?.destroy();
+    return super.close(error);
   }
 
   /** The server does not answer any more. The client would wait first until it has taken all that was written. */

@@ -1,7 +1,11 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { type AddressInfo, createServer, type Server, type Socket } from "node:net";
 import type { NatsConnection } from "nats";
+import { connectBlocks } from "../../src/blocks/connection.ts";
 import { connectInBulk, publishInPlace } from "../../src/blocks/nats-transport.ts";
+import { silentLogger } from "../../src/lib/logger.ts";
 import { startNatsServer, type TestNatsServer } from "../lib/nats-server.ts";
 
 describe("the transport of NATS", () => {
@@ -43,5 +47,44 @@ describe("the transport of NATS", () => {
     await Promise.all(Array.from({ length: 200 }, () => publish(body)));
     await nats.closed();
     await publish(body);
+  });
+});
+
+describe("a server of NATS that fails while it is connected to", () => {
+  let server: Server;
+
+  async function listen(onConnection: (socket: Socket) => void): Promise<string> {
+    server = createServer(onConnection).listen(0, "127.0.0.1");
+    await once(server, "listening");
+    return `nats://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  }
+
+  afterEach(() => void server.close());
+
+  it("is tried again, though it had said that all is well", async () => {
+    let connections = 0;
+    const url = await listen((socket) => {
+      const isFailing = ++connections === 1;
+      let pings = 0;
+      socket.write('INFO {"version":"2.9.10","max_payload":1048576,"proto":1,"headers":true}\r\n');
+      socket.on("data", (bytes: Buffer) => {
+        if (!bytes.includes("PING")) return;
+        if (++pings === 2 && isFailing) socket.destroy();
+        else socket.write("PONG\r\n");
+      });
+    });
+    const connection = await connectBlocks({ urls: [url], name: "test", logger: silentLogger });
+    await connection.ready(5000);
+    await connection.close();
+    assert.equal(connections, 2);
+  });
+
+  it("is left no socket when it says nothing", async () => {
+    let closed: Promise<unknown> | undefined;
+    const url = await listen((socket) => {
+      closed = once(socket.resume(), "close");
+    });
+    await assert.rejects(connectInBulk({ servers: url, reconnect: false, timeout: 500 }));
+    await closed;
   });
 });

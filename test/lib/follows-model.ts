@@ -3,7 +3,7 @@ import fc from "fast-check";
 
 /** What a test takes for the truth, beside the state machine that it drives. */
 export interface PlainModel<Step> {
-  readonly driver: { end(): void };
+  readonly driver: { end(): Promise<void> };
   /** Does the step to both, and compares the answers. */
   apply(step: Step): void;
   /** Compares what both have come to. */
@@ -11,19 +11,25 @@ export interface PlainModel<Step> {
 }
 
 /**
- * Asserts that state and model stay together through any steps: after each of them, and once a master has begun anew from the
- * log. `WEIR_MODEL_RUNS` asks for more histories.
+ * Asserts that state and model stay together through any steps: after each of them, and for a master that crashes on its
+ * way through the log. `WEIR_MODEL_RUNS` asks for more histories.
  */
-export function followsModel<Step>(step: fc.Arbitrary<Step>, make: () => PlainModel<Step>): void {
-  fc.assert(
-    fc.property(fc.array(step, { minLength: 1, maxLength: 60, size: "max" }), (steps) => {
-      const model = make();
-      for (const each of steps) {
-        model.apply(each);
-        model.check();
-      }
-      model.driver.end();
-    }),
+export async function followsModel<Step>(
+  step: fc.Arbitrary<Step>,
+  make: () => PlainModel<Step>,
+): Promise<void> {
+  await fc.assert(
+    fc.asyncProperty(
+      fc.array(step, { minLength: 1, maxLength: 60, size: "max" }),
+      async (steps) => {
+        const model = make();
+        for (const each of steps) {
+          model.apply(each);
+          model.check();
+        }
+        await model.driver.end();
+      },
+    ),
     { numRuns: Number(process.env["WEIR_MODEL_RUNS"] ?? 60) },
   );
 }

@@ -14,6 +14,7 @@ import {
   liveKeepersOf,
   workerOf,
 } from "../../src/master/state/queries.ts";
+import { checkInvariants } from "../master/state/invariants.ts";
 import { type Unstored, World } from "./keepers-world.ts";
 import { temporaryDirectory } from "./tools.ts";
 
@@ -97,6 +98,7 @@ async function check(seed: number): Promise<void> {
       checkKeepers(world, bare);
       return world.unstored.map((of) => flawOf(world, of)).find((is) => is !== undefined);
     });
+    checkInvariants(world.machine.state);
   } catch (thrown) {
     throw new Error(`with KEEPERS_SEED=${String(seed)} KEEPERS_SEEDS=1: ${String(thrown)}`, {
       cause: thrown,

@@ -18,6 +18,7 @@ import { trashInodeId, type UfsOp } from "../../../src/master/state/model.ts";
 import { inodeOf } from "../../../src/master/state/queries.ts";
 import type { Migration } from "../../../src/rpc/namespace.ts";
 import { isHidden, type MemoryStore } from "../../lib/memory-store.ts";
+import { checkInvariants } from "../state/invariants.ts";
 import { createCommand } from "../state/machine-fixture.ts";
 import { migrationOf } from "../state/union-fixture.ts";
 import { contentOf, layerNames, World } from "./effects-world.ts";
@@ -369,6 +370,7 @@ async function check(
       .flatMap((store) => [...storedTree(store, true).keys()])
       .filter((path) => path.startsWith(`${unlinkedDirectory}/`));
     assert.deepEqual(aside, [], "objects of files that are gone lie aside for ever");
+    checkInvariants(world.machine.state);
   } catch (thrown) {
     throw new Error(`with EFFECT_SEED=${String(seed)} EFFECT_SEEDS=1: ${String(thrown)}`, {
       cause: thrown,

@@ -119,7 +119,7 @@ class Model {
 }
 
 describe("access times", () => {
-  it("move as those of a plain model, whenever reads are told of", () => {
-    followsModel(step, () => new Model());
+  it("move as those of a plain model, whenever reads are told of", async () => {
+    await followsModel(step, () => new Model());
   });
 });

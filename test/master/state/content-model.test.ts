@@ -15,6 +15,7 @@ import {
 import { newestLevel } from "../../../src/rpc/command-levels.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import type { Extent } from "../../../src/rpc/namespace.ts";
+import { followInMemory } from "./history/another-master.ts";
 import { blockSizeBytes, commitCommand, entryOf, Machine, pageOf } from "./machine-fixture.ts";
 
 /** A byte is known by where it was written; 0 is what holes read as. */
@@ -463,6 +464,7 @@ describe("content", () => {
     await fc.assert(
       fc.asyncProperty(fc.nat(350), level, work, async (size, firstLevel, steps) => {
         const world = new World(size, firstLevel);
+        world.machine.isAskedTwice = true;
         const byVersion = new Map<number, string>();
         for (const each of steps) {
           world.do(each);
@@ -477,6 +479,7 @@ describe("content", () => {
           assert.equal(known ?? found.join(), found.join(), "one version, two contents");
           byVersion.set(file.version, found.join());
         }
+        await followInMemory(world.machine);
       }),
       {
         numRuns: 60,

@@ -11,9 +11,8 @@ import { openStateStore } from "../../../src/master/store/level-store.ts";
 import type { StateStore } from "../../../src/master/store/types.ts";
 import { newestLevel } from "../../../src/rpc/command-levels.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
-import { MemoryStateStore } from "../../lib/memory-state-store.ts";
 import { withTempDir } from "../../lib/temp-dir.ts";
-import { follow } from "./history/another-master.ts";
+import { follow, followInMemory } from "./history/another-master.ts";
 import { allKinds, History } from "./history/history.ts";
 
 const runs = Number(process.env["WEIR_MODEL_RUNS"] ?? 20);
@@ -28,15 +27,11 @@ const neverDone: readonly Command["kind"][] = ["refuseMount", "bootstrap"];
 describe("every command", () => {
   it("leaves a whole state, no trace of what is refused or sent again, and the same on a master that crashes", async function () {
     this.timeout(60_000 + 10_000 * runs);
-    const memory = {
-      open: async () => new MemoryStateStore(),
-      crash: async (store: MemoryStateStore) => store.crash(),
-    };
     await fc.assert(
       fc.asyncProperty(seeds, level, seed, async (entries, from, chance) => {
         const history = new History(from);
         for (const entry of entries) history.go(entry);
-        await follow(history, memory, seededRandom(chance));
+        await followInMemory(history.machine, chance);
       }),
       { numRuns: runs },
     );
@@ -62,7 +57,7 @@ describe("every command", () => {
       for (let histories = 0; histories < 4; histories++) {
         const history = new History(newestLevel);
         for (let i = 0; i < 100; i++) history.go(random.below(2 ** 31), false);
-        await follow(history, disk, random);
+        await follow(history.machine, disk, random);
       }
     })).timeout(60_000);
 

@@ -53,8 +53,8 @@ interface File {
 }
 
 describe("workers and what they keep", () => {
-  it("are those of a plain model, as they come, are lost, come back, leave and lose copies", () => {
-    followsModel(step, () => {
+  it("are those of a plain model, as they come, are lost, come back, leave and lose copies", async () => {
+    await followsModel(step, () => {
       const driver = new Driver();
       const { machine } = driver;
       const session = machine.openSession();

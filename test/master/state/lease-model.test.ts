@@ -145,8 +145,8 @@ class Clients {
 }
 
 describe("leases and holds", () => {
-  it("are those of a plain model, for clients that ask twice, come back and go", () => {
-    followsModel(step, () => {
+  it("are those of a plain model, for clients that ask twice, come back and go", async () => {
+    await followsModel(step, () => {
       const clients = new Clients();
       const model = new Model(clients.inodes);
       return {

@@ -212,7 +212,7 @@ class Model {
 }
 
 describe("lineages", () => {
-  it("go through their states as those of a plain model", () => {
-    followsModel(step, () => new Model());
+  it("go through their states as those of a plain model", async () => {
+    await followsModel(step, () => new Model());
   });
 });

@@ -18,7 +18,7 @@ import { inode, treeDirectory, ufsOp } from "../../../src/master/state/model.ts"
 import { edgeOf, inodeOf } from "../../../src/master/state/queries.ts";
 import { resolvePath } from "../../../src/master/state/path-walk.ts";
 import { newestLevel } from "../../../src/rpc/command-levels.ts";
-import type { CommandResult } from "../../../src/rpc/command-result.ts";
+import { type CommandResult, commandResult } from "../../../src/rpc/command-result.ts";
 import {
   type Command,
   type EntryPayload,
@@ -42,14 +42,23 @@ export function requestOf(commands: readonly Command[], of: Partial<Request> = {
   return { session: leader, sequence: 0, acknowledgedBelow: 0, atomic: false, commands, ...of };
 }
 
+/** Answers as clients get them: whether a field is absent or undefined depends on where a record came from. */
+export function asSent(results: readonly (readonly CommandResult[])[]): unknown {
+  return results.map((each) => each.map((result) => commandResult.toWire(result)));
+}
+
 export class Machine {
   readonly state = new InspectableState();
   readonly entries: EntryPayload[] = [];
+  /** What came of each of them. */
+  readonly applied: AppliedEntry[] = [];
   /** What it learned from the entries so far; undefined: it learns nothing. */
   newNames: NewNames | undefined = new NewNames();
   clusterTimeMs = 1000;
   /** Whether invariants are checked after each entry; they take time that grows with the state. */
   isChecked = true;
+  /** Whether clients do not hear their first answer: they ask a second time, get the same, and nothing else comes of it. */
+  isAskedTwice = false;
   /** Seconds of the leader's wall clock; moves on by itself. */
   wallSeconds = 1_700_000_000;
   #sequences = new Map<SessionId, number>();
@@ -83,6 +92,7 @@ export class Machine {
     // In the heap all is at hand at once; what was not asked for is refused all the same.
     void this.state.load(ranges);
     const applied = applyEntry(this.state, this.index, received, this.newNames);
+    this.applied.push(applied);
     this.state.release(ranges);
     this.state.applied(this.index, 1);
     if (this.isChecked) checkInvariants(this.state);
@@ -91,33 +101,32 @@ export class Machine {
 
   /** One command in an entry of its own. */
   run(command: Command, session: SessionId = leader): CommandResult {
-    const sequence = this.#sequences.get(session) ?? 0;
-    this.#sequences.set(session, sequence + 1);
-    const request = requestOf([command], { session, sequence, acknowledgedBelow: sequence });
-    return this.apply(request).results[0]![0]!;
+    return this.#ask([command], { session })[0]!;
   }
 
   /** As `run`, asked for by a user. */
   runAs(caller: Caller, command: Command, session: SessionId = leader): CommandResult {
-    const sequence = this.#sequences.get(session) ?? 0;
-    this.#sequences.set(session, sequence + 1);
-    const request = requestOf([command], {
-      session,
-      sequence,
-      acknowledgedBelow: sequence,
-      caller,
-    });
-    return this.apply(request).results[0]![0]!;
+    return this.#ask([command], { session, caller })[0]!;
   }
 
   /** Commands of one request, all done. */
   allDone(commands: readonly Command[], session: SessionId = leader): void {
-    const sequence = this.#sequences.get(session) ?? 0;
-    this.#sequences.set(session, sequence + 1);
-    const request = requestOf(commands, { session, sequence, acknowledgedBelow: sequence });
-    for (const result of this.apply(request).results[0]!) {
+    for (const result of this.#ask(commands, { session })) {
       assert.ok(result.ok, `refused: ${JSON.stringify(result)}`);
     }
+  }
+
+  #ask(commands: readonly Command[], by: Pick<Request, "session" | "caller">) {
+    const sequence = this.#sequences.get(by.session) ?? 0;
+    this.#sequences.set(by.session, sequence + 1);
+    const request = requestOf(commands, { ...by, sequence, acknowledgedBelow: sequence });
+    const { results } = this.apply(request);
+    if (this.isAskedTwice && by.session !== leader) {
+      const before = this.state.entries("inode/");
+      assert.deepEqual(asSent(this.apply(request).results), asSent(results));
+      assert.deepEqual(this.state.entries("inode/"), before);
+    }
+    return results[0]!;
   }
 
   done(command: Command, session: SessionId = leader): Done {

@@ -13,6 +13,7 @@ import {
 } from "../../../src/rpc/acl.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import type { FileKind } from "../../../src/rpc/namespace.ts";
+import { followInMemory } from "./history/another-master.ts";
 import { createCommand, Machine, requestOf } from "./machine-fixture.ts";
 
 /** What the model knows of an inode; lists are by permissions: owner, user 7, group, mask, other. */
@@ -258,13 +259,13 @@ function compare(machine: Machine, node: Node): void {
 }
 
 describe("metadata of inodes", () => {
-  it("behave like a plain model, answer retries as before, leak nothing, and are equal on all masters", () => {
+  it("behave like a plain model, answer retries as before, leak nothing, and are equal on all masters", async () => {
     const steps = fc.array(fc.record({ step, retries: fc.nat(1), reaps: fc.nat(4) }), {
       minLength: 1,
       maxLength: 40,
     });
-    fc.assert(
-      fc.property(steps, (run) => {
+    await fc.assert(
+      fc.asyncProperty(steps, async (run) => {
         const machine = Machine.make();
         const model = new Model();
         const session: SessionId = machine.openSession();
@@ -295,9 +296,7 @@ describe("metadata of inodes", () => {
           rows,
           "attributes of the dead are left",
         );
-        const other = new Machine();
-        for (const entry of machine.entries) other.applyEntry(entry);
-        assert.equal(other.state.hash(), machine.state.hash());
+        await followInMemory(machine);
       }),
       { numRuns: 80 },
     );

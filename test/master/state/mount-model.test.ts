@@ -160,7 +160,7 @@ function isInBucket({ uri }: Mounted): boolean {
 }
 
 describe("changes of mounts", () => {
-  it("leave what a plain model says, and are refused where stores would overlap or changes wait", () => {
-    followsModel(step, () => new Model());
+  it("leave what a plain model says, and are refused where stores would overlap or changes wait", async () => {
+    await followsModel(step, () => new Model());
   });
 });

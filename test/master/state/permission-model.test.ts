@@ -6,6 +6,7 @@ import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { storeMayHold } from "../../../src/master/state/ufsops.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import type { Caller } from "../../../src/rpc/namespace.ts";
+import { followInMemory } from "./history/another-master.ts";
 import { createCommand, Machine, requestOf } from "./machine-fixture.ts";
 
 /** A node of the model; names of one file share it. */
@@ -360,11 +361,11 @@ function commandOf(tree: Tree, of: Step, size: number): Command {
 }
 
 describe("permissions", () => {
-  it("are those of plain rules, whoever asks for what, and equal on all masters", function () {
+  it("are those of plain rules, whoever asks for what, and equal on all masters", async function () {
     this.timeout(60_000);
     const steps = fc.array(step, { minLength: 1, maxLength: 60 });
-    fc.assert(
-      fc.property(steps, (run) => {
+    await fc.assert(
+      fc.asyncProperty(steps, async (run) => {
         const machine = Machine.make();
         const tree = new Tree((directory) => storeMayHold(machine.inode(directory)));
         machine.done({ ...commandOf(tree, chmodRoot, 0) });
@@ -386,9 +387,7 @@ describe("permissions", () => {
           const { mode: bits, uid, gid } = machine.inode(node.inode);
           assert.deepEqual([bits, uid, gid], [node.mode, node.uid, node.gid]);
         }
-        const other = new Machine();
-        for (const entry of machine.entries) other.applyEntry(entry);
-        assert.equal(other.state.hash(), machine.state.hash());
+        await followInMemory(machine);
       }),
       { numRuns: 80 },
     );

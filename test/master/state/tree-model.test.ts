@@ -5,6 +5,7 @@ import type { ErrorCode } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId, type SessionId } from "../../../src/lib/ids.ts";
 import { listDirectory } from "../../../src/master/services/listings.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
+import { followInMemory } from "./history/another-master.ts";
 import { createCommand, Machine, requestOf } from "./machine-fixture.ts";
 
 /** A node of the model; names of one file share it. */
@@ -220,9 +221,7 @@ describe("the namespace", () => {
           if (settles === 0) machine.settle();
         }
         await compare(machine, tree.root);
-        const other = new Machine();
-        for (const entry of machine.entries) other.applyEntry(entry);
-        assert.equal(other.state.hash(), machine.state.hash());
+        await followInMemory(machine);
       }),
       { numRuns: 60 },
     );

@@ -311,7 +311,7 @@ function end({ open, onTheWay, policy: of }: Work): void {
 }
 
 describe("work on trees", () => {
-  it("comes to what a plain model says, several at once, cancelled, refused or told twice", () => {
-    followsModel(step, () => new Model());
+  it("comes to what a plain model says, several at once, cancelled, refused or told twice", async () => {
+    await followsModel(step, () => new Model());
   });
 });

@@ -140,7 +140,7 @@ class Model {
 }
 
 describe("times to live", () => {
-  it("end what a plain model says, and nothing while the clock is not trusted", () => {
-    followsModel(step, () => new Model());
+  it("end what a plain model says, and nothing while the clock is not trusted", async () => {
+    await followsModel(step, () => new Model());
   });
 });

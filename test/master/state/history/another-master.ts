@@ -1,12 +1,12 @@
 /** Another master with the same log, that crashes, comes back, and begins with snapshots. */
 import assert from "node:assert/strict";
-import type { Random } from "../../../../src/lib/clock.ts";
+import { type Random, seededRandom } from "../../../../src/lib/clock.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../../../../src/master/state/machine.ts";
 import { NewNames } from "../../../../src/master/state/new-names.ts";
 import { RowsAhead } from "../../../../src/master/state/rows-ahead.ts";
 import type { StateStore } from "../../../../src/master/store/types.ts";
-import { asSent } from "./driver.ts";
-import type { History } from "./history.ts";
+import { MemoryStateStore } from "../../../lib/memory-state-store.ts";
+import { asSent, type Machine } from "../machine-fixture.ts";
 
 /** A store, and how it comes back after the death of its process or from the snapshot of another one. */
 export interface Restartable<Store extends StateStore> {
@@ -14,9 +14,18 @@ export interface Restartable<Store extends StateStore> {
   readonly crash: (store: Store) => Promise<Store>;
 }
 
-/** Applies the log of a history: whatever happens meanwhile, answers and state are those of the first master. */
+/** As `follow`, with a store in the heap. */
+export function followInMemory(machine: Machine, seed = machine.index): Promise<void> {
+  const memory: Restartable<MemoryStateStore> = {
+    open: async () => new MemoryStateStore(),
+    crash: async (store) => store.crash(),
+  };
+  return follow(machine, memory, seededRandom(seed));
+}
+
+/** Applies the log of a master: whatever happens meanwhile, answers and state are those of the first master. */
 export async function follow<Store extends StateStore>(
-  { machine, applied }: History,
+  machine: Machine,
   { open, crash }: Restartable<Store>,
   random: Random,
 ): Promise<void> {
@@ -33,7 +42,7 @@ export async function follow<Store extends StateStore>(
     const again = applyEntry(store, index, entry, newNames);
     store.release(ranges);
     store.applied(index, 1);
-    assert.deepEqual(shown(again), shown(applied[index - 1]!), `entry ${String(index)}`);
+    assert.deepEqual(shown(again), shown(machine.applied[index - 1]!), `entry ${String(index)}`);
     const chance = random.below(40);
     if (chance < 4) await store.flush();
     if (chance === 4) {

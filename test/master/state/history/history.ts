@@ -48,7 +48,6 @@ const entriesPerCheck = 3;
 
 export class History {
   readonly machine: Machine;
-  readonly applied: AppliedEntry[] = [];
   /** The same history without what was refused, and without what came again. */
   readonly #clean = new MemoryStateStore();
   readonly #sequences = new Map<SessionId, number>();
@@ -62,7 +61,7 @@ export class History {
     this.machine.worker("two");
     for (let i = 0; i < 3; i++) this.machine.openSession();
     for (const [i, entry] of this.machine.entries.entries()) {
-      this.applied.push(applyTo(this.#clean, i + 1, entry));
+      applyTo(this.#clean, i + 1, entry);
     }
     this.#first = this.machine.index;
   }
@@ -79,7 +78,6 @@ export class History {
       : Array.from({ length: 1 + random.below(3) }, () => this.#request(random));
     const before = isChecked ? edgesOf(machine) : undefined;
     const applied = machine.apply(...requests);
-    this.applied.push(applied);
     if (before !== undefined) checkLinks(before, edgesOf(machine), applied);
     for (const request of requests) this.#remember(request);
     if (!isChecked) return;
@@ -90,7 +88,7 @@ export class History {
 
   /** The kinds that were done by `go`. */
   *done(): Iterable<Command["kind"]> {
-    for (const [i, { results }] of this.applied.entries()) {
+    for (const [i, { results }] of this.machine.applied.entries()) {
       if (i < this.#first) continue;
       for (const [j, { commands }] of this.machine.entries[i]!.requests.entries()) {
         for (const [k, { kind }] of commands.entries()) if (results[j]![k]!.ok) yield kind;
@@ -143,13 +141,12 @@ function checkLinks(
 }
 
 /** Applies an entry to a state in the heap. */
-function applyTo(state: MemoryStateStore, index: number, entry: EntryPayload): AppliedEntry {
+function applyTo(state: MemoryStateStore, index: number, entry: EntryPayload): void {
   const ranges = rangesOf(entry, state);
   void state.load(ranges);
-  const applied = applyEntry(state, index, entry);
+  applyEntry(state, index, entry);
   state.release(ranges);
   state.applied(index, 1);
-  return applied;
 }
 
 /** Does nothing, and is done. */

@@ -1,7 +1,7 @@
 /** A master on a small disk of its own, which nothing but its journal fills. */
 import assert from "node:assert/strict";
 import { execFile, spawnSync } from "node:child_process";
-import { mkdir, mkdtemp } from "node:fs/promises";
+import { mkdir, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
@@ -41,10 +41,13 @@ describe("A master whose disk is full of its journal [needs: root]", function ()
     await cluster.startAll();
   });
   afterEach(async () => {
-    await Promise.all(cluster.masters.map((each) => each.kill()));
-    await run("umount", [disk]);
-    process.off("SIGTERM", onSignal);
-    await cluster.close();
+    try {
+      await cluster.end();
+    } finally {
+      await run("umount", [disk]);
+      process.off("SIGTERM", onSignal);
+      await rm(cluster.directory, { recursive: true, force: true });
+    }
   });
 
   it("A5: makes room by itself, again and again, and loses nothing", async () => {

@@ -199,14 +199,17 @@ export class MasterCluster {
     });
   }
 
-  /** Kills all masters, looks whether the state was whole before, and removes everything. */
+  /** Kills all masters, and looks whether the state was whole before. */
+  async end(): Promise<void> {
+    const masters = this.addresses.map((address, place) => ({
+      ...{ ...address, dataDir: this.dataDir(place), process: this.masters[place]! },
+    }));
+    assert.deepEqual(await damageAtTheEnd(masters), []);
+  }
+
+  /** The same, and removes everything. */
   async close(): Promise<void> {
-    const damage = await damageAtTheEnd(
-      this.addresses.filter((_, place) => this.masters[place]!.running),
-    );
-    await Promise.all(this.masters.map((each) => each.kill()));
-    await rm(this.directory, { recursive: true, force: true });
-    assert.deepEqual(damage, []);
+    await this.end().finally(() => rm(this.directory, { recursive: true, force: true }));
   }
 }
 

@@ -1,22 +1,24 @@
-/** The checker of a live master, for the end of tests with faults. */
+/** The checker of a master's state, for the end of tests with faults. */
 import { systemClock } from "../../src/lib/clock.ts";
 import { hasCode } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
+import { checkOffline } from "../../src/master/fsck/offline.ts";
 import type { RpcClient } from "../../src/rpc/client.ts";
 import type { Finding } from "../../src/rpc/fsck-items.ts";
 import { masterApi } from "../../src/rpc/master-api.ts";
 import { MasterConnection } from "../../src/rpc/master-connection.ts";
 
-/** What does not fit together in the state of a master. Faults may well lose bytes, and leave copies: that is no damage. */
-export async function damageIn(
-  master: RpcClient,
-  tolerated: readonly Finding["check"][] = ["lost", "orphan"],
-): Promise<Finding[]> {
+/** Faults may well lose bytes, and leave copies for a while: that is no damage. */
+const byFaults: readonly Finding["check"][] = ["lost", "orphan"];
+const mostFindings = 1000;
+
+/** What does not fit together in the state of a master. */
+export async function damageIn(master: RpcClient, tolerated = byFaults): Promise<Finding[]> {
   const { signal } = new AbortController();
-  const request = { rowsPerSecond: 0, limit: 1000 };
+  const request = { rowsPerSecond: 0, limit: mostFindings };
   for await (const item of master.stream(masterApi.fsck, request, { signal })) {
     if (item.kind !== "end") continue;
-    return item.findings.filter(({ check }) => !tolerated.includes(check));
+    return without(tolerated, item.findings);
   }
   throw new Error("the check of a master ended before its end");
 }
@@ -25,14 +27,28 @@ const answerMs = 2000;
 /** Benches make more, and are not to wait for a check. */
 const mostInodes = 200_000;
 
+/** A master of a cluster that is about to end. */
+export interface EndingMaster {
+  readonly host: string;
+  readonly port: number;
+  readonly dataDir: string;
+  readonly process: { readonly running: boolean; kill(): Promise<unknown> };
+}
+
 /**
- * The same of a cluster that is about to end, whatever a test did to it: what the first master has that answers to the end. Tests
- * may leave none that does: then there is nothing, and a line on stderr says that nobody looked.
+ * Kills the masters of a cluster, whatever a test did to it, and returns the damage in its state: as the first master has it that
+ * answers to the end, else as the first has left it whose disk can be read. Where there is none, a line on stderr says so.
  */
-export async function damageAtTheEnd(
-  masters: readonly { readonly host: string; readonly port: number }[],
-): Promise<Finding[]> {
-  if (masters.length === 0) return unchecked("no master runs");
+export async function damageAtTheEnd(masters: readonly EndingMaster[]): Promise<Finding[]> {
+  const killAll = () => Promise.all(masters.map(({ process }) => process.kill()));
+  const running = masters.filter(({ process }) => process.running);
+  const told = await damageOfRunning(running).finally(killAll);
+  return told ?? (await damageOnDisk(masters)) ?? unchecked("no master has a state");
+}
+
+async function damageOfRunning(running: readonly EndingMaster[]): Promise<Finding[] | undefined> {
+  if (running.length === 0) return undefined;
+  const masters = running.map(({ host, port }) => ({ host, port }));
   const connection = new MasterConnection({ masters, logger: silentLogger, clock: systemClock });
   try {
     for (const master of connection.each) {
@@ -44,10 +60,23 @@ export async function damageAtTheEnd(
       const damage = await damageIn(master).catch(unlessItEnds);
       if (damage !== undefined) return damage;
     }
-    return unchecked("no master answers");
+    return undefined;
   } finally {
     connection.close();
   }
+}
+
+async function damageOnDisk(masters: readonly EndingMaster[]): Promise<Finding[] | undefined> {
+  for (const { dataDir } of masters) {
+    const options = { limit: mostFindings, told: () => undefined };
+    const end = await checkOffline(dataDir, options).catch(unlessThereIsNone);
+    if (end !== undefined && end.index > 0) return without(byFaults, end.findings);
+  }
+  return undefined;
+}
+
+function without(tolerated: readonly Finding["check"][], findings: readonly Finding[]): Finding[] {
+  return findings.filter(({ check }) => !tolerated.includes(check));
 }
 
 function unchecked(why: string): Finding[] {
@@ -58,5 +87,11 @@ function unchecked(why: string): Finding[] {
 /** A test may have told a master to end, and not waited. */
 function unlessItEnds(thrown: unknown): undefined {
   if (hasCode(thrown, "Unavailable", "Cancelled")) return undefined;
+  throw thrown;
+}
+
+/** A test may have wiped a master, or ruined its files on purpose. */
+function unlessThereIsNone(thrown: unknown): undefined {
+  if (hasCode(thrown, "NotFound", "Corrupt")) return undefined;
   throw thrown;
 }

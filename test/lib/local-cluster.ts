@@ -173,12 +173,10 @@ export class LocalCluster {
 
   /** Kills everything, and looks whether the state was whole before; the directory is the caller's. */
   async close(): Promise<void> {
-    const running = this.config.masters.filter((_, i) => this.masters[i]!.running);
-    const damage = await damageAtTheEnd(
-      running.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
-    );
-    await this.kill();
-    assert.deepEqual(damage, []);
+    const masters = this.config.masters.map(({ name, host, rpcPort: port }, place) => ({
+      ...{ host, port, dataDir: join(this.directory, name), process: this.masters[place]! },
+    }));
+    assert.deepEqual(await damageAtTheEnd(masters).finally(() => this.kill()), []);
   }
 
   /** The same without a look. */

@@ -8,7 +8,10 @@ import type { FileHandle } from "../../src/client/file-system.ts";
 import type { InodeId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { eventually } from "../lib/eventually.ts";
-import { LocalCluster } from "../lib/local-cluster.ts";
+import { damageIn } from "../lib/fsck.ts";
+import { ControlledProcess, LocalCluster } from "../lib/local-cluster.ts";
+
+const holding = join(import.meta.dirname, "holding-program.ts");
 
 describe("Versions that are open", function () {
   this.timeout(120_000);
@@ -19,7 +22,7 @@ describe("Versions that are open", function () {
 
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-held-"));
-    const master = { retiredGraceMs: 1500 };
+    const master = { retiredGraceMs: 1500, sessionTimeoutMs: 8000 };
     cluster = await LocalCluster.start({
       directory,
       masters: 1,
@@ -84,5 +87,33 @@ describe("Versions that are open", function () {
     await eventually("what was read to be gone", async () =>
       (await containersOf(held)) === 0 ? true : undefined,
     );
+  });
+
+  it("are reclaimed when who has them open is killed, and nothing is left that no file names", async () => {
+    const held = await write("/abandoned", "the content");
+    const control = await write("/unread", "the content");
+    const holder = new ControlledProcess({
+      name: "holder",
+      command: process.execPath,
+      args: ["--import=tsx", holding, cluster.configPath, "/abandoned"],
+      logPath: join(directory, "holder.log"),
+      environment: {},
+    });
+    holder.start();
+    try {
+      await holder.ready();
+      for (const path of ["/abandoned", "/unread"]) await writer.remove(path);
+      await eventually(
+        "what nobody reads to be gone",
+        async () => (await containersOf(control)) === 0,
+      );
+      assert.equal(await containersOf(held), 1);
+    } finally {
+      await holder.kill();
+    }
+    const isGone = async () => (await containersOf(held)) === 0;
+    await eventually("what it held to be gone", isGone, 60_000);
+    const isClean = async () => (await damageIn(writer.masters.each[0]!, [])).length === 0;
+    await eventually("the checker to find nothing at all", isClean, 60_000);
   });
 });

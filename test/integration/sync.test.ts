@@ -11,6 +11,7 @@ import {
   S3Client,
 } from "@aws-sdk/client-s3";
 import { WeirClient } from "../../src/client/client.ts";
+import type { TreeSyncProgress } from "../../src/client/tree-sync.ts";
 import { hasCode } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { eventually } from "../lib/eventually.ts";
@@ -61,8 +62,11 @@ describe("What changes in a store behind the cluster", function () {
     await mkdir(join(store, "d/e"), { recursive: true });
     for (const name of ["a", "b", "d/c", "d/e/f"]) await writeFile(join(store, name), name);
     await mount();
-    const first = await client.sync(at, { recursive: true });
+    const told = new Set<number>();
+    const onProgress = ({ directories }: TreeSyncProgress) => void told.add(directories);
+    const first = await client.sync(at, { recursive: true, onProgress });
     assert.deepEqual([first.directories, first.names, first.failed], [3, 6, 0]);
+    assert.deepEqual([...told].slice(-3), [1, 2, 3], "each directory is told of as it is done");
     assert.equal(await text(`${at}/d/c`), "d/c");
     await client.writeFile(`${at}/mine`, Buffer.from("unsaved"), { writeType: "MUST_CACHE" });
     await client.writeFile(`${at}/d/e/mine`, Buffer.from("unsaved"), { writeType: "MUST_CACHE" });

@@ -49,7 +49,7 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
 
     const bare = readAll(place) / 1000;
 
-    const pauses = new PauseWatch(client.masters.each[0]!);
+    const pauses = await PauseWatch.start(client.masters.each[0]!);
     const beganMs = performance.now();
     const secondsSince = () => (performance.now() - beganMs) / 1000;
     worker!.start();

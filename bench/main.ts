@@ -40,11 +40,13 @@ export interface BenchOptions {
   readonly masters: 1 | 3;
   /** `scale`: one master finds the files in its state, and what is measured is a start with them, and a new member. */
   readonly filled: boolean;
+  /** `scale`: the leader gets a processor before the other masters and the clients, as on a machine of its own. It takes root. */
+  readonly favoured: boolean;
 }
 
 const known = Object.keys(benches).join(", ");
 const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [--files N] [--masters N]
-                                [--filled] [--job-kib N] [--only LIST] [--profile DIR]
+                                [--filled] [--favoured] [--job-kib N] [--only LIST] [--profile DIR]
   NAME          one of ${known}
   --json        one JSON object per line instead of a table
   --seconds N   length of one measurement (default: 10)
@@ -53,6 +55,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 finds in containers (1000000)
   --masters N   masters of scale and fuse, 1 or 3 (default: 3)
   --filled      scale: put the files into the state of one master, and measure its start and a new member alone
+  --favoured    scale: the leader gets a processor before all others, as on a machine of its own (as root)
   --job-kib N   lineage: KiB of text that each job sorts (default: 1024)
   --only LIST   metadata: only these of alone, create, batched, stat, stale, any, stale-any, list, rename, delete; without the peer
                 lineage: only these of chain, fan, grid, write
@@ -72,6 +75,7 @@ const { values, positionals } = readCommandLine("run a bench", usage, {
     "job-kib": { type: "string" },
     masters: { type: "string" },
     filled: { type: "boolean", default: false },
+    favoured: { type: "boolean", default: false },
   },
 });
 const name = positionals[0] ?? "";
@@ -93,6 +97,9 @@ const masters = Number(values.masters ?? 3);
 if (masters !== 1 && masters !== 3) {
   refuse(`Cannot run "${values.masters ?? ""}" masters: wanted 1 or 3`, usage);
 }
+if (values.favoured && process.geteuid?.() !== 0) {
+  refuse("Cannot favour the leader: it takes root to raise a priority", usage);
+}
 const jobKib = Number(values["job-kib"] ?? 1024);
 if (!(Number.isInteger(jobKib) && jobKib >= 1 && jobKib <= 8192)) {
   refuse(`Cannot have jobs sort "${values["job-kib"] ?? ""}" KiB: wanted 1 to 8192`, usage);
@@ -105,6 +112,7 @@ try {
     jobKib,
     masters: values.filled ? 1 : masters,
     filled: values.filled,
+    favoured: values.favoured,
     only: values.only?.split(",") ?? [],
     profile: values.profile,
   });

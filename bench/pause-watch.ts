@@ -43,12 +43,18 @@ export class PauseWatch {
   readonly #sleeper = new Worker(sleeper, { eval: true, execArgv: [] });
   #longest = noPauses;
 
-  constructor(master: MasterConnection["each"][number]) {
+  /** Resolves when the master looks closely, as it does for who has asked. */
+  static async start(master: MasterConnection["each"][number]): Promise<PauseWatch> {
+    // What it tells is of the time before.
+    await master.call(masterApi.status, { exact: false }, { deadlineMs: 30_000 });
+    await sleep(toldMs);
+    return new PauseWatch(master);
+  }
+
+  private constructor(master: MasterConnection["each"][number]) {
     this.#master = master;
     this.#timer = setInterval(() => void this.#look(), 1000);
     this.#sleeper.unref();
-    // From then on it looks closely. What it tells is of the time before.
-    master.call(masterApi.status, { exact: false }, { deadlineMs: 30_000 }).catch(() => undefined);
   }
 
   async #look(): Promise<void> {

@@ -1,5 +1,6 @@
-/** CPU time and memory of processes, all their threads together, as the kernel counts them (Linux). */
-import { readFile } from "node:fs/promises";
+/** CPU time, memory and priority of processes, all their threads together, as the kernel has them (Linux). */
+import { readdir, readFile } from "node:fs/promises";
+import { setPriority } from "node:os";
 
 /** Length of a kernel clock tick in µs: USER_HZ is 100 on every Linux of today. */
 const tickUs = 10_000;
@@ -25,4 +26,16 @@ export async function memoryOf(pid: number): Promise<{ resident: number; peak: n
     return Number(found?.[1]) / 1024;
   };
   return { resident: field("VmRSS"), peak: field("VmHWM") };
+}
+
+/** Sets the nice value, -20 to 19, of all threads of a process; those that it starts later inherit it. */
+export async function setNice(pid: number, nice: number): Promise<void> {
+  for (const thread of await readdir(`/proc/${String(pid)}/task`)) {
+    try {
+      setPriority(Number(thread), nice);
+    } catch (error) {
+      // A thread may have ended since.
+      if ((error as { info?: { code?: string } }).info?.code !== "ESRCH") throw error;
+    }
+  }
 }

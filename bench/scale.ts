@@ -2,7 +2,7 @@
  * `scale`: what it costs to have many files. Masters as processes of the compiled code, on one machine, journal fsynced by a
  * majority; clients that speak the RPC alone. Files are made in batches, a thousand to a directory, and then as many again
  * as fit (half of all, at most a million) in one wide directory. Then they are looked up and listed, all masters restart
- * after a clean stop and after a SIGKILL under load, trees are changed and removed, and a new member gets a snapshot while
+ * after a clean stop and after a SIGKILL under load, the state is checked, trees are changed and removed, and a new member gets a snapshot while
  * files are made.
  *
  * With `--filled` one master begins with all files in its state (filled-state.ts), and what is measured is what it weighs, its
@@ -10,7 +10,8 @@
  *
  * Pauses are those of the leader's event loop; a turn is a pause without the time in which the leader waited for a
  * processor, as it does where the clients and a new member have to share two with it, or the host of a virtual machine has them.
- * The CPU time per operation is told beside the rates for the same reason.
+ * The CPU time per operation is told beside the rates for the same reason. A turn still has the time in which it waits for another
+ * thread of the leader that has no processor: `--favoured` gives them all the first place.
  */
 import { rmSync } from "node:fs";
 import { mkdtemp, readdir, stat } from "node:fs/promises";
@@ -25,6 +26,7 @@ import { masterApi } from "../src/rpc/master-api.ts";
 import type { MasterConnection } from "../src/rpc/master-connection.ts";
 import { createCommand, MasterCluster, TestSession } from "../test/integration/master-cluster.ts";
 import { eventually } from "../test/lib/eventually.ts";
+import { damageIn } from "../test/lib/fsck.ts";
 import { ControlledProcess, programOf } from "../test/lib/local-cluster.ts";
 import { startNatsServer, type TestNatsServer } from "../test/lib/nats-server.ts";
 import { buildForBench } from "./build.ts";
@@ -33,7 +35,7 @@ import { fillState } from "./filled-state.ts";
 import { onInterruption } from "./interruption.ts";
 import type { BenchOptions } from "./main.ts";
 import { type Longest, longestOf, noPauses, PauseWatch } from "./pause-watch.ts";
-import { cpuUs, memoryOf } from "./process-figures.ts";
+import { cpuUs, memoryOf, setNice } from "./process-figures.ts";
 
 const batchSize = 64;
 /** Batches that are under way. */
@@ -63,6 +65,8 @@ const aloneMs = 30_000;
 const writeType = "MUST_CACHE";
 /** Creates before a measurement: those of the compiler. */
 const warmFiles = 4096;
+/** Of a leader that is favoured: beside a thread of another process one of its own gets 28 parts of 29. */
+const favouredNice = -15;
 
 export async function run(options: BenchOptions): Promise<Figure[]> {
   buildForBench();
@@ -148,6 +152,7 @@ class Scale {
   readonly #cluster: MasterCluster;
   readonly #connection: MasterConnection;
   readonly #files: number;
+  readonly #isFavoured: boolean;
   readonly #rows: Figure[] = [];
   readonly #setup: string;
   /** Of narrow ones, in their order. */
@@ -157,11 +162,13 @@ class Scale {
   #wide = 0 as InodeId;
 
   constructor(cluster: MasterCluster, connection: MasterConnection, options: BenchOptions) {
-    const { masters, files = defaultFiles } = options;
+    const { masters, favoured, files = defaultFiles } = options;
     this.#cluster = cluster;
     this.#connection = connection;
     this.#files = files;
-    this.#setup = `${String(masters)} masters, ${files.toLocaleString("en-US")} files, fsync`;
+    this.#isFavoured = favoured;
+    const which = `${String(masters)} masters${favoured ? ", the leader favoured" : ""}`;
+    this.#setup = `${which}, ${files.toLocaleString("en-US")} files, fsync`;
   }
 
   async measure(): Promise<Figure[]> {
@@ -181,6 +188,7 @@ class Scale {
       await this.#restart("restart-kill", "SIGKILL to all, under creates", (each) => each.kill());
       isLoading.until = true;
       await load;
+      await this.#check();
       await this.#changeTrees(session);
       await this.#join(session);
     } finally {
@@ -396,6 +404,17 @@ class Scale {
     return made;
   }
 
+  /** All of the leader's state, as `weir fsck` checks it. */
+  async #check(): Promise<void> {
+    const leader = this.#connection.each[await this.#cluster.leader(this.#connection)]!;
+    const begin = performance.now();
+    const [first] = await damageIn(leader);
+    if (first !== undefined) {
+      throw new WeirError("Corrupt", `Cannot go on: the checker finds ${JSON.stringify(first)}`);
+    }
+    this.#row("fsck", (performance.now() - begin) / 1000, "s", "after the SIGKILL; no findings");
+  }
+
   /** The first narrow directories get another owner, the wide one is removed; both go on in the background. */
   async #changeTrees(session: TestSession): Promise<void> {
     await sleep(forgottenMs);
@@ -485,9 +504,14 @@ class Scale {
   async #during(use: () => Promise<unknown>): Promise<Cost> {
     const place = await this.#cluster.leader(this.#connection);
     const { pid } = this.#cluster.masters[place]!;
+    if (this.#isFavoured) {
+      for (const each of this.#cluster.masters) {
+        if (each.pid !== undefined) await setNice(each.pid, each.pid === pid ? favouredNice : 0);
+      }
+    }
+    const pauses = await PauseWatch.start(this.#connection.each[place]!);
     const before = await cpuUs(pid!);
     const begin = performance.now();
-    const pauses = new PauseWatch(this.#connection.each[place]!);
     await use();
     const seconds = (performance.now() - begin) / 1000;
     const leaderUs = (await cpuUs(pid!)) - before;

@@ -61,7 +61,7 @@ export const fuseMutants: readonly Mutant[] = [
   {
     name: "opens the file that had a name before",
     file: "src/fuse/kernel/service.ts",
-    find: "if (isOpen || this.#own.opened(handle).nlink > 0) return handle;",
+    find: "if (isOpen || wasNamed || this.#own.opened(handle).nlink > 0) return handle;",
     replace: "if (handle > 0) return handle;",
     suites: server,
   },
@@ -117,8 +117,8 @@ export const fuseMutants: readonly Mutant[] = [
   {
     name: "answers who writes to a file by the node that the kernel reads by itself",
     file: "src/fuse/kernel/passthrough.ts",
-    find: "if (!isReader || standing.local.version !== version) this.#turnAway(node);",
-    replace: "",
+    find: "if (isReader && standing.local.version === version) return",
+    replace: "if (handle > 0) return",
     suites: passthrough,
   },
   {

@@ -46,7 +46,8 @@ export class InodeMetadata {
     if (known !== undefined && (this.caller === undefined || (await this.#maySearch(parent)))) {
       if (known === "absent") throw notFound(parent, name);
       const cached = this.#cache.status(known);
-      if (cached !== undefined) return this.overlaid(cached);
+      // Who opened it may have learned sooner than the feed tells that it has lost its name.
+      if (cached !== undefined && cached.nlink > 0) return this.overlaid(cached);
     }
     const mark = this.#cache.mark();
     try {

@@ -101,7 +101,11 @@ export class OpenFiles {
         return new OpenFile(this.#host, file, writer.show(), options);
       });
     }
-    return new OpenFile(this.#host, this.#file(inode), status, options);
+    const file = this.#file(inode);
+    const handle = new OpenFile(this.#host, file, status, options);
+    // The feed has told of that before there was a handle.
+    if (status.nlink === 0) this.#held.changed(file);
+    return handle;
   }
 
   async truncate(inode: InodeId, size: number): Promise<FileStatus> {

@@ -91,7 +91,8 @@ describe("which way the kernel reads an open file", () => {
     assert.deepEqual(renewed, [inode]);
     assert.equal(read(4, { node: second, version: 2 }), 2);
     assert.throws(() => read(5, { node: second, version: 3 }), { code: "Stale" });
-    passthrough.refuse(inode);
+    passthrough.makeWay(inode);
+    assert.equal(passthrough.generationOf(inode), 2, "nobody reads that node");
     assert.deepEqual([given, held], [[1, 2], 2]);
   });
 

@@ -89,6 +89,20 @@ describe("Versions that are open", function () {
     );
   });
 
+  it("are read on by who opened the file as it lost its name", async () => {
+    const held = await write("/late", "the content");
+    await writer.remove("/late");
+    const handle = await reader.inodes.open(held, { read: true, write: false });
+    const control = await write("/later", "the content");
+    await writer.remove("/later");
+    await eventually(
+      "what nobody reads to be gone",
+      async () => (await containersOf(control)) === 0,
+    );
+    assert.equal(await contentOf(handle), "the content");
+    await handle.close();
+  });
+
   it("are reclaimed when who has them open is killed, and nothing is left that no file names", async () => {
     const held = await write("/abandoned", "the content");
     const control = await write("/unread", "the content");

@@ -87,7 +87,7 @@ export class Passthrough {
       readonly node: Node;
       readonly version: number;
       readonly isReader: boolean;
-      /** Somebody has the node open in the usual way. */
+      /** Somebody has the node open in the usual way, or is about to open it in any. */
       readonly isCached: boolean;
       readonly local: LocalFile | undefined;
     },
@@ -105,8 +105,9 @@ export class Passthrough {
       return this.#join(standing, handle);
     }
     if (standing !== undefined) {
-      if (!isReader || standing.local.version !== version) this.#turnAway(node);
-      return this.#join(standing, handle);
+      if (isReader && standing.local.version === version) return this.#join(standing, handle);
+      this.#turn(node);
+      throw stale(node.inode);
     }
     if (local === undefined) return "cached";
     const isFit = isReader && !isCached && local.version === version;
@@ -120,13 +121,10 @@ export class Passthrough {
     return this.#join(backing, handle);
   }
 
-  /**
-   * The node by which an inode goes now is to be opened in the usual way.
-   * @throws WeirError `Stale` when the kernel is to look the name up again, for another node
-   */
-  refuse(inode: InodeId): void {
+  /** Before the kernel is told by which node an inode goes: that is one which nobody reads so, and can be opened in any way. */
+  makeWay(inode: InodeId): void {
     const node = { inode, generation: this.generationOf(inode) };
-    if (this.#backings.has(keyOf(node))) this.#turnAway(node);
+    if (this.#backings.has(keyOf(node))) this.#turn(node);
   }
 
   /**
@@ -184,13 +182,12 @@ export class Passthrough {
   }
 
   /** The inode goes by another node from now on. */
-  #turnAway({ inode, generation }: Node): never {
+  #turn({ inode, generation }: Node): void {
     const atMs = this.#options.clock.monotonicMs();
     this.#turns.delete(inode);
     this.#turns.set(inode, { generation: (generation + 1) % generations, atMs });
     dropOldest(this.#turns, mostInodes, (each) => this.#options.onNewNode(each));
     this.#options.onNewNode(inode);
-    throw stale(inode);
   }
 
   /** Whether the inode got its present node within the last `ms`. */

@@ -42,6 +42,7 @@ import type {
   SetattrBody,
   WriteBody,
 } from "./requests.ts";
+import { SecondTries } from "./second-tries.ts";
 import { appends, openFlag, outHeader } from "./structures.ts";
 
 /** open(2). */
@@ -105,6 +106,7 @@ export class Service {
   readonly #onPassed: () => void;
   readonly #locks: KernelLocks;
   readonly #passthrough: Passthrough | undefined;
+  readonly #secondTries: SecondTries;
   readonly #directories = new Map<number, DirectoryStream>();
   #nextDirectory = 1;
   /** Handles through which something was written: what that takes away is gone. */
@@ -116,6 +118,7 @@ export class Service {
     this.#onPassed = onPassed;
     this.#buffers = buffers;
     this.#clock = clock;
+    this.#secondTries = new SecondTries(clock);
     this.#callers = new Callers(operations, clock);
     this.#pages = new PageCache((inode, from, to) => operations.isOwn(inode, from, to));
     this.#dropper = dropper;
@@ -148,9 +151,9 @@ export class Service {
       case "lookup":
         return this.#lookup(header, body.name);
       case "open":
-        return this.#open(header, body);
+        return this.#tried(header, this.#open(header, body));
       case "create":
-        return this.#create(header, body);
+        return this.#tried(header, this.#create(header, body));
       case "flush":
         return this.#published(node, this.#flush(node, body));
       case "release":
@@ -314,11 +317,32 @@ export class Service {
   async #lookup(header: Header, name: string): Promise<Answer> {
     const { node, pid } = header;
     const inode = this.#dropper.inodeAt(pid, name);
-    if (inode === undefined) {
-      return this.#entry(await this.#by(header).lookup({ parent: node, name }));
+    if (inode !== undefined) {
+      const { generationOf } = this.#lifetimes;
+      return { reply: entryReply(await this.#own.getStatus(inode), { ...unkept, generationOf }) };
     }
-    const { generationOf } = this.#lifetimes;
-    return { reply: entryReply(await this.#own.getStatus(inode), { ...unkept, generationOf }) };
+    try {
+      const status = await this.#by(header).lookup({ parent: node, name });
+      const isForSecondTry = status.kind === "file" && this.#secondTries.found(pid, status.inode);
+      if (isForSecondTry) this.#passthrough?.makeWay(status.inode);
+      return this.#entry(status);
+    } catch (error) {
+      this.#secondTries.end(pid);
+      throw error;
+    }
+  }
+
+  /** Notes whether the kernel will try an open again. */
+  async #tried({ pid }: Header, opening: Promise<Answer>): Promise<Answer> {
+    try {
+      const answer = await opening;
+      this.#secondTries.end(pid);
+      return answer;
+    } catch (error) {
+      if (hasCode(error, "Stale")) this.#secondTries.begin(pid);
+      else this.#secondTries.end(pid);
+      throw error;
+    }
   }
 
   async #open(header: Header, { flags, killsSetId }: OpenBody): Promise<Answer> {
@@ -343,7 +367,7 @@ export class Service {
   }
 
   /** Has the kernel read a file by itself, or in the usual way. All who have a node open are answered alike, so it is decided at once. */
-  async #opened({ node, generation }: Header, handle: number, flags: number): Promise<Buffer> {
+  async #opened({ node, generation, pid }: Header, handle: number, flags: number): Promise<Buffer> {
     if (isOwnFile(node)) return openReply(handle, openFlag.directIo | openFlag.noFlush);
     const isReader = (flags & (accessMode | truncates)) === 0;
     const passthrough = this.#passthrough;
@@ -351,10 +375,11 @@ export class Service {
     const isFit = isWanted && passthrough?.suits(this.#own.opened(handle)) === true;
     // Without it the file is opened all the same.
     const local = isFit ? await this.#own.localFile(handle).catch(() => undefined) : undefined;
+    const isCached = this.#pages.isOpen(node) || this.#secondTries.isAwaited(node, { by: pid });
     const backing =
       passthrough?.enter(handle, {
         ...{ node: { inode: node, generation }, version: this.#own.opened(handle).version },
-        ...{ isReader, isCached: this.#pages.isOpen(node), local },
+        ...{ isReader, isCached, local },
       }) ?? "cached";
     if (typeof backing !== "number") {
       const open = this.#openFlags(handle, flags);
@@ -372,13 +397,15 @@ export class Service {
    * is kept for others who read it, it is to look again: another client may have put a new one in its place.
    */
   async #openNamed(header: Header, flags: number): Promise<number> {
-    const { node } = header;
+    const { node, pid } = header;
     // A program may open again what it has open, name or not.
     const isOpen = this.#pages.isOpen(node) || this.#passthrough?.isOpen(node) === true;
+    // It had the name within this very open(2), which is all that a local disk promises.
+    const wasNamed = this.#secondTries.isOf(pid, node);
     try {
       // Each write says whether it appends: fcntl(2) may change that, and a memory map writes by the same file.
       const handle = await this.#by(header).open(node, flags & ~appends);
-      if (isOpen || this.#own.opened(handle).nlink > 0) return handle;
+      if (isOpen || wasNamed || this.#own.opened(handle).nlink > 0) return handle;
       await this.#own.release(handle);
     } catch (error) {
       if (!hasCode(error, "NotFound")) throw error;
@@ -390,13 +417,8 @@ export class Service {
     const place = { parent: header.node, name: body.name };
     const flags = body.flags & ~appends;
     const handle = await this.#by(header).createOrOpen(place, { ...body, flags });
-    try {
-      // Others may have made it, and somebody here may read it already.
-      this.#passthrough?.refuse(this.#own.opened(handle).inode);
-    } catch (error) {
-      this.#abandon(handle);
-      throw error;
-    }
+    // Others may have made it, and somebody here may read it already.
+    this.#passthrough?.makeWay(this.#own.opened(handle).inode);
     const opened = { handle, flags: this.#openFlags(handle, body.flags) };
     return {
       reply: createReply(this.#own.opened(handle), this.#lifetimes, opened),

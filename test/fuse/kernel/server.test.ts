@@ -1,10 +1,12 @@
 /** How requests of the kernel are answered, without a kernel. */
 import assert from "node:assert/strict";
+import { constants } from "node:fs";
 import { Activity } from "../../../src/fuse/activity.ts";
 import { Buffers } from "../../../src/fuse/kernel/buffers.ts";
+import { type Node, readNode, writeNode } from "../../../src/fuse/kernel/nodes.ts";
 import { PageDropper } from "../../../src/fuse/kernel/page-dropper.ts";
 import { KernelServer } from "../../../src/fuse/kernel/server.ts";
-import { Service } from "../../../src/fuse/kernel/service.ts";
+import { Service, type ServiceOptions } from "../../../src/fuse/kernel/service.ts";
 import { inHeader, opcode, openFlag, outHeader } from "../../../src/fuse/kernel/structures.ts";
 import { PosixOperations } from "../../../src/fuse/operations.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
@@ -13,6 +15,9 @@ import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../lib/eventually.ts";
 import { MemoryFileSystem } from "../../lib/memory-file-system.ts";
+import { withTempDir } from "../../lib/temp-dir.ts";
+
+const firstNodeOf = (inode: number): Node => ({ inode: inode as InodeId, generation: 0 });
 
 class ServedFiles {
   readonly files = new MemoryFileSystem();
@@ -29,9 +34,11 @@ class ServedFiles {
   /** Whether somebody waits for answers. */
   isHeard = true;
   readonly #server: KernelServer;
+  /** Of the requests. */
+  thread = 0;
   #unique = 0;
 
-  constructor() {
+  constructor(passing?: ServiceOptions["passing"]) {
     const lifetimes = { nameMs: 0, attributesMs: 0 };
     const { operations } = this;
     const dropper = new PageDropper(undefined);
@@ -39,7 +46,7 @@ class ServedFiles {
       this.dropped.push(inode);
     };
     const onPassed = () => undefined;
-    const of = { operations, lifetimes, dropper, onPassed };
+    const of = { operations, lifetimes, dropper, onPassed, passing };
     const parts = { ...of, clock: systemClock, buffers: new Buffers() };
     const send = (reply: Buffer) => {
       const unique = reply.readUInt32LE(outHeader.unique);
@@ -59,16 +66,30 @@ class ServedFiles {
   }
 
   /** Sends a request, and resolves with its answer. */
-  async ask(operation: number, node: number, body: Buffer = Buffer.alloc(0), uid = 0) {
+  async ask(operation: number, node: number | Node, body: Buffer = Buffer.alloc(0), uid = 0) {
     const unique = ++this.#unique;
     const message = Buffer.concat([Buffer.alloc(inHeader.bytes), body]);
     message.writeUInt32LE(message.length, inHeader.length);
     message.writeUInt32LE(operation, inHeader.opcode);
     message.writeUInt32LE(unique, inHeader.unique);
-    message.writeUInt32LE(node, inHeader.node);
+    writeNode(message, inHeader.node, typeof node === "number" ? firstNodeOf(node) : node);
     message.writeUInt32LE(uid, inHeader.uid);
+    message.writeUInt32LE(this.thread, inHeader.pid);
     this.#server.onRequest(message);
     return await eventually("an answer", async () => this.answers.get(unique));
+  }
+
+  /** The node that the kernel gets for a name in the root. */
+  async lookUp(name: string): Promise<Node> {
+    await this.ask(opcode.lookup, rootInodeId, Buffer.from(`${name}\0`));
+    return readNode(this.content, 0);
+  }
+
+  /** The errno of an open with the flags of open(2). */
+  async open(node: Node, flags: number): Promise<number> {
+    const body = Buffer.alloc(8);
+    body.writeUInt32LE(flags);
+    return (await this.ask(opcode.open, node, body)).errno;
   }
 
   async make(name: string, mode = 0o644): Promise<InodeId> {
@@ -254,4 +275,62 @@ describe("The server of the kernel's requests", () => {
       assert.equal(operations.opened(handle).size, size);
     }
   });
+});
+
+describe("An open that the kernel tries for the second time, which is the last", () => {
+  const { O_RDONLY, O_WRONLY } = constants;
+  const stale = -116;
+  const [opener, other] = [7, 8];
+  const calls = { open: () => 1, close: () => undefined, mayBeWritten: () => false };
+
+  /** Puts a file in the place of "file" that is large enough for the kernel to read it by itself. */
+  async function replace({ files }: ServedFiles): Promise<void> {
+    const options = { mode: 0o644, uid: 0, gid: 0, exclusive: true };
+    const handle = await files.create(rootInodeId, "new", options);
+    await handle.write(0, Buffer.alloc(300_000));
+    await handle.close();
+    await files.rename({ parent: rootInodeId, name: "new" }, { parent: rootInodeId, name: "file" });
+  }
+
+  /** Runs `use` when the first try of `opener` was refused, since the file was replaced. */
+  const afterFirstTry = (use: (served: ServedFiles) => Promise<void>) =>
+    withTempDir(async (directory) => {
+      const served = new ServedFiles({ calls, device: 3, logger: silentLogger });
+      served.files.localDirectory = directory;
+      await replace(served);
+      served.thread = opener;
+      const former = await served.lookUp("file");
+      await replace(served);
+      assert.equal(await served.open(former, O_WRONLY), stale);
+      await use(served);
+    });
+
+  async function readByOther(served: ServedFiles): Promise<void> {
+    served.thread = other;
+    assert.equal(await served.open(await served.lookUp("file"), O_RDONLY), 0);
+    served.thread = opener;
+  }
+
+  it("gets the file that it has found, though that was replaced again; no other open does", () =>
+    afterFirstTry(async (served) => {
+      const node = await served.lookUp("file");
+      await replace(served);
+      served.thread = other;
+      assert.equal(await served.open(node, O_RDONLY), stale);
+      served.thread = opener;
+      assert.equal(await served.open(node, O_RDONLY), 0);
+    }));
+
+  it("may write to a file that the kernel read by itself before it was found", () =>
+    afterFirstTry(async (served) => {
+      await readByOther(served);
+      assert.equal(await served.open(await served.lookUp("file"), O_WRONLY), 0);
+    }));
+
+  it("may write to a file that another opens to read after it was found", () =>
+    afterFirstTry(async (served) => {
+      const node = await served.lookUp("file");
+      await readByOther(served);
+      assert.equal(await served.open(node, O_WRONLY), 0);
+    }));
 });

@@ -22,12 +22,16 @@ export interface Call {
 const names = ["a", "b", "c", "d", "e"];
 const flags = ["r", "r+", "w", "w+", "a", "a+", "wx"];
 const mostOpen = 8;
+/** Who opens a file of so many bytes to read may keep the version of that moment (passthrough, docs/operating.md). */
+const keptBytes = 256 * 1024;
 const noise = Buffer.alloc(1 << 20);
 
 /** Draws calls, and remembers what they leave open. */
 export class Calls {
   readonly #random: Random;
   readonly #open = new Map<number, string>();
+  /** Those that may read the version that they were opened with. */
+  readonly #keeping = new Set<number>();
   #next = 1;
 
   constructor(random: Random) {
@@ -63,7 +67,9 @@ export class Calls {
     return {
       text: `open ${path} ${how} as ${number}`,
       make: ({ root, open }) => {
-        open.set(number, fs.openSync(join(root, path), how));
+        const descriptor = fs.openSync(join(root, path), how);
+        open.set(number, descriptor);
+        if (how === "r" && fs.fstatSync(descriptor).size >= keptBytes) this.#keeping.add(number);
         this.#open.set(number, `${number} (${path} ${how})`);
       },
     };
@@ -75,6 +81,7 @@ export class Calls {
       text: `close ${this.#open.get(number)!}`,
       make: ({ open }) => {
         this.#open.delete(number);
+        this.#keeping.delete(number);
         const descriptor = open.get(number)!;
         open.delete(number);
         fs.closeSync(descriptor);
@@ -83,11 +90,11 @@ export class Calls {
   }
 
   /** A call on a file that is open. */
-  on(text: string, make: (descriptor: number) => unknown): Call {
+  on(text: string, make: (descriptor: number, mayKeepVersion: boolean) => unknown): Call {
     const number = this.#of([...this.#open.keys()]);
     return {
       text: `${text} on ${this.#open.get(number)!}`,
-      make: ({ open }) => make(open.get(number)!),
+      make: ({ open }) => make(open.get(number)!, this.#keeping.has(number)),
     };
   }
 
@@ -196,9 +203,10 @@ const onFiles: readonly Kind[] = [
   },
   (calls) => {
     const [length, from] = [1 + calls.size(), calls.below(400_000)];
-    return calls.on(`read ${length} at ${from}`, (file) => {
+    return calls.on(`read ${length} at ${from}`, (file, mayKeepVersion) => {
       const bytes = Buffer.alloc(length);
-      return digest(bytes.subarray(0, fs.readSync(file, bytes, 0, length, from)));
+      const got = fs.readSync(file, bytes, 0, length, from);
+      return mayKeepVersion ? undefined : digest(bytes.subarray(0, got));
     });
   },
 ];

@@ -14,7 +14,8 @@ import { MemoryBlocks } from "../lib/memory-blocks.ts";
 import { ManualClock } from "../master/services/manual-clock.ts";
 
 const inodes = [21, 22, 23] as InodeId[];
-const statusOf = (inode: InodeId) => ({ inode, kind: "file", size: 0, version: 1 }) as FileStatus;
+const statusOf = (inode: InodeId) =>
+  ({ inode, kind: "file", size: 0, version: 1, nlink: 1 }) as FileStatus;
 
 describe("what a client keeps of an answer", () => {
   let clock: ManualClock;
@@ -58,6 +59,12 @@ describe("what a client keeps of an answer", () => {
   async function listed(): Promise<void> {
     for await (const { name } of client.list(rootInodeId)) assert.match(name, /^f2/);
   }
+
+  it("is not given for a name when the file is known to have none, though the feed has not told", async () => {
+    await client.lookup(rootInodeId, "f21");
+    cache.putStatus({ ...statusOf(inodes[0]!), nlink: 0 }, { index, askedMs: clock.monotonicMs() });
+    assert.equal((await client.lookup(rootInodeId, "f21")).nlink, 1);
+  });
 
   const questions: Readonly<Record<string, () => Promise<unknown>>> = {
     "a status": () => client.getStatus(inodes[0]!),

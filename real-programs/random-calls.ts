@@ -12,17 +12,19 @@ export const randomCalls: Program = {
   run: async ({ directory, beside, seed, seconds, isShort, restart }) => {
     const count = isShort ? 1 : 4;
     const places = Array.from({ length: count }, (_, i) => `own-${i}`);
+    const over = new AbortController();
+    const call = (place: string, twin: string, ownSeed: number) =>
+      runNode(
+        "random/process.ts",
+        [join(directory, place), twin, ownSeed, seconds],
+        {},
+        over.signal,
+      );
+    // The first that fails ends the others.
     const counts = await Promise.all([
-      ...places.map((place, i) =>
-        runNode("random/process.ts", [
-          ...[join(directory, place), join(beside, place)],
-          ...[seed + i, seconds],
-        ]),
-      ),
-      ...places.map((_, i) =>
-        runNode("random/process.ts", [join(directory, "shared"), "-", seed + 100 + i, seconds]),
-      ),
-    ]);
+      ...places.map((place, i) => call(place, join(beside, place), seed + i)),
+      ...places.map((_, i) => call("shared", "-", seed + 100 + i)),
+    ]).finally(() => over.abort());
     await restart();
     for (const place of places) {
       await run(["diff", "-r", "--no-dereference", join(directory, place), place], beside);

@@ -8,16 +8,17 @@ import { promisify } from "node:util";
 
 const execute = promisify(execFile);
 
-/** Answers what a command printed. @throws Error with all that when it fails */
+/** Answers what a command printed; `signal` ends it. @throws Error with all that when it fails */
 export async function run(
   command: readonly string[],
   cwd: string,
   environment: Readonly<Record<string, string>> = {},
+  signal?: AbortSignal,
 ): Promise<string> {
   const [program, ...args] = command;
   const env = { ...process.env, ...environment };
   try {
-    return (await execute(program!, args, { cwd, env, maxBuffer: 1 << 26 })).stdout;
+    return (await execute(program!, args, { cwd, env, signal, maxBuffer: 1 << 26 })).stdout;
   } catch (cause) {
     const { stdout, stderr } = cause as { readonly stdout: string; readonly stderr: string };
     throw new Error(`${command.join(" ")} failed:\n${stdout}${stderr}`, { cause });
@@ -29,8 +30,9 @@ export function runNode(
   program: string,
   words: readonly (string | number)[],
   environment: Readonly<Record<string, string>> = {},
+  signal?: AbortSignal,
 ): Promise<string> {
   const path = join(import.meta.dirname, program);
   const command = [process.execPath, "--import", "tsx", path, ...words.map(String)];
-  return run(command, join(import.meta.dirname, ".."), environment);
+  return run(command, join(import.meta.dirname, ".."), environment, signal);
 }

@@ -6,8 +6,9 @@
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId, TreeOpId, WriteId } from "../lib/ids.ts";
-import type { FileKind, FileStatus, WriteType } from "../rpc/namespace.ts";
+import { type FileKind, type FileStatus, maxNameBytes, type WriteType } from "../rpc/namespace.ts";
 import type { AttributeChanges, Ownership, RenameOptions } from "./file-system.ts";
+import { lowerHeights } from "./heights.ts";
 import type { InodeMetadata } from "./inode-metadata.ts";
 import type { AnswerTime, MetadataCache } from "./metadata-cache.ts";
 import type { SharedFile } from "./open-file.ts";
@@ -15,6 +16,9 @@ import type { PathPlace } from "./path-names.ts";
 import type { Session } from "./session.ts";
 import type { InodeClientOptions } from "./shared-parts.ts";
 import { untilRemoved } from "./until-removed.ts";
+
+/** Tries of a move whose tree is taken for too deep: others may change it while it is measured. */
+const mostRenames = 8;
 
 export interface NewInode extends Ownership {
   readonly kind: FileKind;
@@ -130,6 +134,29 @@ export class InodeCommands {
   }
 
   async rename(source: PathPlace, target: PathPlace, options: RenameOptions): Promise<void> {
+    for (let attempt = 1; ; attempt++) {
+      try {
+        await this.#renameOnce(source, target, options);
+        return;
+      } catch (error) {
+        const mayBeTooDeep = hasCode(error, "NameTooLong") && target.name.length <= maxNameBytes;
+        if (!mayBeTooDeep || attempt === mostRenames) throw error;
+        const moved = options.exchange === true ? [source, target] : [source];
+        if (!(await this.#wereTooHigh(moved))) throw error;
+      }
+    }
+  }
+
+  /** Has the masters learn how deep some trees really are; answers whether they took any for deeper. */
+  async #wereTooHigh(places: readonly PathPlace[]): Promise<boolean> {
+    const parts = { metadata: this.#metadata, session: this.#session };
+    const lowered = places.map(async ({ parent, name }) =>
+      lowerHeights(parts, await this.#metadata.lookup(parent, name)),
+    );
+    return (await Promise.all(lowered)).includes(true);
+  }
+
+  async #renameOnce(source: PathPlace, target: PathPlace, options: RenameOptions): Promise<void> {
     const { index } = await this.#session.execute(
       {
         kind: "rename",

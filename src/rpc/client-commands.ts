@@ -249,6 +249,12 @@ export const clientCommands = {
   /** Starts a run, or a trial; `bytesPerSecond`: in the place of the policy's. Result: `id` is the operation. */
   runDataPolicy: { name: text, isTrial: boolean, bytesPerSecond: appended(unsigned()) },
 
+  /**
+   * Sets how deep the tree below a directory reaches by what the directories in it say: `below` are all of these, else it is `Stale`.
+   * Result: `id` is 1 where it was taken for deeper.
+   */
+  lowerHeight: { directory: inode, below: list(inode) },
+
   // Lineage
   /** Makes missing outputs as empty files that the lineage owns, all or none. */
   recordLineage: {
@@ -266,6 +272,9 @@ export const clientCommands = {
    */
   invalidateLineage: { lineage: lineageId, inputs: list(lineageInput), outputs: list(inode) },
 } as const;
+
+/** Most directories in one whose height is lowered: each is a row that is read. */
+export const mostLoweredDirectories = 4096;
 
 export const clientCommand = union(clientCommands);
 export type ClientCommand = Infer<typeof clientCommand>;

@@ -63,6 +63,17 @@ describe("the deepest trees", function () {
     assert.equal(await client.exists("/moved"), false);
   });
 
+  it("are not seen in flat ones that were moved into one another again and again", async () => {
+    for (const path of ["/one/stays", "/two/stays"]) await client.mkdir(path, { parents: true });
+    for (let round = 0; round < 40; round++) {
+      const [moved, other] = round % 2 === 0 ? ["one", "two"] : ["two", "one"];
+      await client.rename(`/${moved}`, `/${other}/stays/${moved}`);
+      await client.rename(`/${other}/stays/${moved}`, `/${other}/${moved}`);
+      await client.rename(`/${other}/${moved}`, `/${moved}`);
+    }
+    assert.equal((await weir(cluster.configPath, "fsck")).status, 0);
+  });
+
   it("keep what is too deep for their store, and say so", async () => {
     const path = await deepest("n".repeat(255));
     await client.writeFile(`${path}/file`, new Uint8Array([1, 2, 3]));

@@ -6,9 +6,8 @@ import { quoted } from "../../lib/shortened.ts";
 import { permission } from "../../rpc/access.ts";
 import { isHeld, obstacleTo } from "../../rpc/locks.ts";
 import { masterApi } from "../../rpc/master-api.ts";
-import type { Caller, FileKind } from "../../rpc/namespace.ts";
+import { type Caller, type FileKind, maxNameBytes } from "../../rpc/namespace.ts";
 import type { CallContext, RpcServer } from "../../rpc/server.ts";
-import { maxNameBytes } from "../state/links.ts";
 import { locksOf } from "../state/locks.ts";
 import {
   firstLinkOf,

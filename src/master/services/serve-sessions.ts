@@ -120,6 +120,7 @@ const replaceable: ReadonlySet<Command["kind"]> = new Set([
   "lock",
   "unlock",
   "endLockWait",
+  "lowerHeight",
 ]);
 
 /** Refuses what some member might not be able to read. */

@@ -4,12 +4,16 @@
  *
  * Invariants, for all directories that are counted (usage-ledger.ts, invariant 2)
  * 1. A directory's height is at least that of each directory in it and what its name adds. It is not lowered by what goes,
- *    until no directory is left in it: it may be more than there is, never less.
+ *    until no directory is left in it, or a client asks for that (`lowerHeight`): it may be more than there is, never less.
  * 2. Depth and height of a directory are together no more than `maxMovedDepth`, unless a release before this made it so.
  */
-import { type Context, patchUnseen, refuse } from "./context.ts";
+import { mostLoweredDirectories } from "../../rpc/client-commands.ts";
+import type { CommandResult } from "../../rpc/command-result.ts";
+import type { Command } from "../../rpc/commands.ts";
+import { type Context, needDirectory, patchUnseen, refuse } from "./context.ts";
 import { depthOfName, maxDepth, maxMovedDepth } from "./depths.ts";
 import type { Inode, Link } from "./model.ts";
+import { needSearch } from "./permissions.ts";
 import { firstLinkOf, inodeOf } from "./queries.ts";
 
 /** Refuses to make a directory too deep. */
@@ -62,4 +66,31 @@ export function raiseAbove(context: Context, child: Inode, link: Link): void {
     patchUnseen(context, above.id, { height });
     up = firstLinkOf(context.state, above.id);
   }
+}
+
+/** Makes the height of a directory as low as those of the directories in it allow. Their number is known, so none can be left out. */
+export function lowerHeight(
+  context: Context,
+  { directory, below }: Extract<Command, { kind: "lowerHeight" }>,
+): CommandResult {
+  const of = needDirectory(context, directory);
+  needSearch(context, of);
+  if (below.length > mostLoweredDirectories) {
+    refuse(
+      "InvalidArgument",
+      `${below.length} directories, wanted ${mostLoweredDirectories} at most`,
+    );
+  }
+  const named = new Set(below);
+  if (named.size !== of.nlink - 2) refuse("Stale", "other directories are in it");
+  let height = 0;
+  for (const id of named) {
+    const child = inodeOf(context.state, id);
+    const link = child?.kind === "directory" ? firstLinkOf(context.state, id) : undefined;
+    if (link?.parent !== directory) refuse("Stale", `directory ${id} is not in it`);
+    height = Math.max(height, (child!.height ?? 0) + depthOfName(link.name));
+  }
+  const isLower = height < (of.height ?? 0);
+  if (isLower) patchUnseen(context, directory, { height });
+  return { ok: true, id: isLower ? 1 : 0 };
 }

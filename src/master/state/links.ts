@@ -10,6 +10,7 @@
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { temporaryPrefix } from "../../lib/store-names.ts";
+import { maxNameBytes } from "../../rpc/namespace.ts";
 import { retireInode } from "./containers.ts";
 import {
   type Context,
@@ -28,7 +29,6 @@ import { unwrittenName } from "./unwritten-names.ts";
 
 /** Most names that one inode may have. */
 export const maxLinks = 1000;
-export const maxNameBytes = 255;
 /** Longest target of a symbolic link: what Linux takes. */
 export const maxTargetBytes = 4095;
 

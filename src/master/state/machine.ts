@@ -26,6 +26,7 @@ import {
 } from "./content-commands.ts";
 import { clearExtentsStep } from "./clearing.ts";
 import { compactContent, endCompaction, startCompaction } from "./compaction.ts";
+import { lowerHeight } from "./heights.ts";
 import { fenceLease } from "./leases.ts";
 import { endLockWait, lock, unlock } from "./locks.ts";
 import {
@@ -335,6 +336,8 @@ function dispatch(context: Context, command: Command): CommandResult {
       return rmdir(context, command);
     case "deleteTree":
       return deleteTree(context, command);
+    case "lowerHeight":
+      return lowerHeight(context, command);
     case "rename":
       return rename(context, command);
 

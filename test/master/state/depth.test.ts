@@ -88,6 +88,22 @@ describe("the depth of a tree", function () {
     assert.equal(machine.inode(top!).link?.parent, rootInodeId);
   });
 
+  it("is made exact by who names all directories in one, and by nobody else", () => {
+    const machine = Machine.make();
+    const [top, first] = chain(machine, rootInodeId, 2, "a");
+    const [second] = chain(machine, top!, 1, long);
+    const [elsewhere] = chain(machine, rootInodeId, 1, "b");
+    const file = machine.done(createCommand(top!, "file")).status!.inode;
+    const lower = (...below: (InodeId | undefined)[]) =>
+      ({ kind: "lowerHeight", directory: top!, below: below as InodeId[] }) as const;
+    for (const instead of [[], [first], [elsewhere], [file], [top]]) {
+      machine.refused("Stale", lower(first, ...instead));
+    }
+    assert.equal(machine.done(lower(first, second)).id, 1);
+    assert.equal(machine.inode(top!).height, depthOfName(long));
+    assert.equal(machine.done(lower(second, first)).id, 0);
+  });
+
   it("counts for both halves of an exchange, and for mounts", () => {
     const machine = Machine.make();
     const lowest = chain(machine, rootInodeId, longLevels, long).at(-1)!;
@@ -155,6 +171,7 @@ describe("the depth of a tree", function () {
         "load",
         "mount",
         "unmount",
+        "lower",
       ),
       place: fc.oneof(fc.constant(0), fc.nat(200)),
       target: fc.oneof(fc.constantFrom(0, longLevels), fc.nat(200)),
@@ -183,6 +200,10 @@ describe("the depth of a tree", function () {
               ...{ parent, name, uri: "file:///other", readOnly: true, options: {}, overlap: true },
             }),
             unmount: () => ({ kind: "unmount", parent, name }),
+            lower: () => ({
+              ...{ kind: "lowerHeight", directory: parent },
+              below: ["a", long, other].flatMap((each) => machine.child(parent, each) ?? []),
+            }),
           };
           const result = machine.run(commandOf[kind]());
           if (!result.ok) refusals.set(result.code, (refusals.get(result.code) ?? 0) + 1);

@@ -177,6 +177,11 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     inode: present.id(present.inodes(({ policies }) => policies !== undefined)),
     keys: present.once(3) ? [] : present.some(policyKeys, 9),
   }),
+  lowerHeight: (present) => {
+    const directory = present.directory();
+    const below = present.inodes((of) => of.kind === "directory" && of.link?.parent === directory);
+    return { kind: "lowerHeight", directory, below: present.once(4) ? below.slice(1) : below };
+  },
   setTtlClock: (present) => ({ kind: "setTtlClock", accept: present.once(2) }),
   truncate: (present) => ({
     kind: "truncate",

@@ -17,7 +17,7 @@ interface Parts {
 
 /**
  * Lowers the heights of a tree from its leaves upwards, as far as the caller may list it and nobody changes it meanwhile. Answers
- * whether any was too high. It takes a listing and a command for each directory that has directories in it.
+ * whether any was too high, or may still be since others changed the tree. It takes a listing and a command for each directory that has directories in it.
  */
 export async function lowerHeights(parts: Parts, top: FileStatus): Promise<boolean> {
   const { kind, nlink, inode: directory } = top;
@@ -34,7 +34,7 @@ export async function lowerHeights(parts: Parts, top: FileStatus): Promise<boole
     const { id } = await parts.session.execute({ kind: "lowerHeight", directory, below }, doing);
     return isLowered || id === 1;
   } catch (error) {
-    if (hasCode(error, "Stale", "NotFound", "PermissionDenied", "NotSupported")) return isLowered;
-    throw error;
+    // Whatever else keeps a directory from being measured, its height stays as it is, and so does the refusal.
+    return isLowered || hasCode(error, "Stale", "NotFound");
   }
 }

@@ -134,15 +134,16 @@ export class InodeCommands {
   }
 
   async rename(source: PathPlace, target: PathPlace, options: RenameOptions): Promise<void> {
-    for (let attempt = 1; ; attempt++) {
+    for (let attempt = 1, isHopeful = true; ; attempt++) {
       try {
         await this.#renameOnce(source, target, options);
         return;
       } catch (error) {
         const mayBeTooDeep = hasCode(error, "NameTooLong") && target.name.length <= maxNameBytes;
-        if (!mayBeTooDeep || attempt === mostRenames) throw error;
+        if (!mayBeTooDeep || !isHopeful || attempt === mostRenames) throw error;
         const moved = options.exchange === true ? [source, target] : [source];
-        if (!(await this.#wereTooHigh(moved))) throw error;
+        // It is tried once more in any case: another client may have had them lowered meanwhile.
+        isHopeful = await this.#wereTooHigh(moved).catch(() => false);
       }
     }
   }
@@ -150,9 +151,10 @@ export class InodeCommands {
   /** Has the masters learn how deep some trees really are; answers whether they took any for deeper. */
   async #wereTooHigh(places: readonly PathPlace[]): Promise<boolean> {
     const parts = { metadata: this.#metadata, session: this.#session };
-    const lowered = places.map(async ({ parent, name }) =>
-      lowerHeights(parts, await this.#metadata.lookup(parent, name)),
-    );
+    const lowered = places.map(async ({ parent, name }) => {
+      const { inode } = await this.#metadata.lookup(parent, name);
+      return lowerHeights(parts, await this.#metadata.freshStatus(inode));
+    });
     return (await Promise.all(lowered)).includes(true);
   }
 

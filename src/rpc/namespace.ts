@@ -28,10 +28,10 @@ import {
 } from "../lib/schema.ts";
 import { modeChange } from "./mode-change.ts";
 
-/** A point in time: seconds since 1970 (may be negative) and nanoseconds [0, 1e9). */
 /** Longest name in a directory: what Linux takes. */
 export const maxNameBytes = 255;
 
+/** A point in time: seconds since 1970 (may be negative) and nanoseconds [0, 1e9). */
 export const timestamp = struct({ sec: signed, nsec: unsigned() });
 export type Timestamp = Infer<typeof timestamp>;
 

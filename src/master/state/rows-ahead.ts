@@ -6,6 +6,7 @@
  * Left out are rows that are nearly always at hand (directories above, mounts, counters), and those of what is new.
  */
 import type { InodeId, WriteId } from "../../lib/ids.ts";
+import { mostLoweredDirectories } from "../../rpc/client-commands.ts";
 import type { Command, EntryPayload } from "../../rpc/commands.ts";
 import type { PointReader, StateWriter } from "../store/types.ts";
 import { clearingStep } from "./clearing.ts";
@@ -73,6 +74,9 @@ export class RowsAhead {
       const { sourceParent, sourceName, targetParent, targetName } = command;
       this.#names.push({ parent: sourceParent, name: sourceName });
       this.#names.push({ parent: targetParent, name: targetName });
+    } else if (command.kind === "lowerHeight") {
+      const below = command.below.slice(0, mostLoweredDirectories);
+      for (const inode of [command.directory, ...below]) this.#inodes.add(inode);
     } else if (command.kind === "touchAtimes") {
       for (const { inode } of command.reads) this.#inodes.add(inode);
     } else if (command.kind === "loadPage") {

@@ -11,20 +11,38 @@ import type { Workers } from "./workers.ts";
 /** Containers in one call. */
 const pageLength = 1000;
 
+interface SyncParts {
+  readonly layouts: Pick<Layouts, "keptContainers">;
+  readonly workers: Workers;
+  readonly operationTimeoutMs: number;
+}
+
 /**
  * Has the workers that keep a file put it on disk, where their tier is one; answers which version that was. What its store has
  * needs none of that.
  * @throws WeirError `Unavailable` when nobody could do it for a part of the file
  */
-export async function syncKept(
+export async function syncKept(inode: InodeId, of: SyncParts): Promise<number> {
+  let missing: readonly WriteId[] = [];
+  for (;;) {
+    const { status, containers } = await of.layouts.keptContainers(inode);
+    // Workers drop what the store has got meanwhile, or what was put together anew: only what is still needed is a failure.
+    if (missing.some((writeId) => containers.has(writeId))) {
+      const is = "no worker that keeps it could put all of it on disk";
+      throw new WeirError("Unavailable", `Cannot sync inode ${String(inode)}: ${is}`);
+    }
+    const synced = await syncAll(inode, containers, of);
+    missing = [...containers.keys()].filter((writeId) => !synced.has(writeId));
+    if (missing.length === 0) return status.version;
+  }
+}
+
+/** Answers the containers that one of their keepers has on disk now. */
+async function syncAll(
   inode: InodeId,
-  of: {
-    readonly layouts: Layouts;
-    readonly workers: Workers;
-    readonly operationTimeoutMs: number;
-  },
-): Promise<number> {
-  const { status, containers } = await of.layouts.keptContainers(inode);
+  containers: ReadonlyMap<WriteId, ReadonlySet<WorkerId>>,
+  of: SyncParts,
+): Promise<ReadonlySet<WriteId>> {
   const wanted = new Map<WorkerId, WriteId[]>();
   for (const [writeId, keepers] of containers) {
     for (const keeper of keepers) {
@@ -41,12 +59,7 @@ export async function syncKept(
       for (const writeId of await syncAt(worker, { inode, writeIds, ...of })) synced.add(writeId);
     }),
   );
-  const isMissing = [...containers.keys()].some((writeId) => !synced.has(writeId));
-  if (isMissing) {
-    const is = "no worker that keeps it could put all of it on disk";
-    throw new WeirError("Unavailable", `Cannot sync inode ${String(inode)}: ${is}`);
-  }
-  return status.version;
+  return synced;
 }
 
 /** Answers what the worker has on disk now. */

@@ -1,0 +1,37 @@
+import assert from "node:assert/strict";
+import { syncKept } from "../../src/client/late-sync.ts";
+import type { Workers } from "../../src/client/workers.ts";
+import type { InodeId, WorkerId, WriteId } from "../../src/lib/ids.ts";
+import type { FileStatus } from "../../src/rpc/namespace.ts";
+
+describe("fsync of what was written earlier", () => {
+  const gone = 7;
+
+  /** `told`: the containers that the masters name, each time they are asked. The worker has all but one. */
+  function sync(...told: readonly (readonly number[])[]): Promise<number> {
+    let version = 0;
+    const keptContainers = async () => {
+      const containers = told[version++]!.map(
+        (writeId) => [writeId as WriteId, new Set([1 as WorkerId])] as const,
+      );
+      return { status: { version } as FileStatus, containers: new Map(containers) };
+    };
+    const call = async (_: unknown, of: { containers: readonly { writeId: number }[] }) => ({
+      failed: of.containers.flatMap(({ writeId }, place) => (writeId === gone ? [place] : [])),
+    });
+    const workers = { live: async () => [], get: () => ({}), connection: () => ({ call }) };
+    return syncKept(5 as InodeId, {
+      ...{ layouts: { keptContainers }, workers: workers as unknown as Workers },
+      operationTimeoutMs: 1000,
+    });
+  }
+
+  it("does not miss a container that was dropped as the store got it, or as it was put together anew", async () => {
+    assert.equal(await sync([gone], []), 2);
+    assert.equal(await sync([6, gone], [8]), 2);
+  });
+
+  it("fails for one that the file still needs", async () => {
+    await assert.rejects(sync([6, gone], [6, gone]), { code: "Unavailable" });
+  });
+});

@@ -10,6 +10,8 @@ import type { Workers } from "./workers.ts";
 
 /** Containers in one call. */
 const pageLength = 1000;
+/** Times that workers are asked: others may write on while none of them can sync. */
+const mostRounds = 5;
 
 interface SyncParts {
   readonly layouts: Pick<Layouts, "keptContainers">;
@@ -24,10 +26,10 @@ interface SyncParts {
  */
 export async function syncKept(inode: InodeId, of: SyncParts): Promise<number> {
   let missing: readonly WriteId[] = [];
-  for (;;) {
+  for (let round = 0; ; round++) {
     const { status, containers } = await of.layouts.keptContainers(inode);
     // Workers drop what the store has got meanwhile, or what was put together anew: only what is still needed is a failure.
-    if (missing.some((writeId) => containers.has(writeId))) {
+    if (round === mostRounds || missing.some((writeId) => containers.has(writeId))) {
       const is = "no worker that keeps it could put all of it on disk";
       throw new WeirError("Unavailable", `Cannot sync inode ${String(inode)}: ${is}`);
     }

@@ -5,9 +5,9 @@ import type { InodeId, WorkerId, WriteId } from "../../src/lib/ids.ts";
 import type { FileStatus } from "../../src/rpc/namespace.ts";
 
 describe("fsync of what was written earlier", () => {
-  const gone = 7;
+  const gone = 70;
 
-  /** `told`: the containers that the masters name, each time they are asked. The worker has all but one. */
+  /** `told`: the containers that the masters name, each time they are asked. The worker has none from `gone` on. */
   function sync(...told: readonly (readonly number[])[]): Promise<number> {
     let version = 0;
     const keptContainers = async () => {
@@ -17,7 +17,7 @@ describe("fsync of what was written earlier", () => {
       return { status: { version } as FileStatus, containers: new Map(containers) };
     };
     const call = async (_: unknown, of: { containers: readonly { writeId: number }[] }) => ({
-      failed: of.containers.flatMap(({ writeId }, place) => (writeId === gone ? [place] : [])),
+      failed: of.containers.flatMap(({ writeId }, place) => (writeId >= gone ? [place] : [])),
     });
     const workers = { live: async () => [], get: () => ({}), connection: () => ({ call }) };
     return syncKept(5 as InodeId, {
@@ -29,6 +29,11 @@ describe("fsync of what was written earlier", () => {
   it("does not miss a container that was dropped as the store got it, or as it was put together anew", async () => {
     assert.equal(await sync([gone], []), 2);
     assert.equal(await sync([6, gone], [8]), 2);
+  });
+
+  it("comes to an end though the file has other containers each time", async () => {
+    const told = Array.from({ length: 20 }, (_, round) => [gone + round]);
+    await assert.rejects(sync(...told), { code: "Unavailable" });
   });
 
   it("fails for one that the file still needs", async () => {

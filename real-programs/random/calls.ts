@@ -30,8 +30,8 @@ const noise = Buffer.alloc(1 << 20);
 export class Calls {
   readonly #random: Random;
   readonly #open = new Map<number, string>();
-  /** Those that may read the version that they were opened with. */
-  readonly #keeping = new Set<number>();
+  /** Of those that may keep their version: the bytes when they were opened, as the last of the trees had them. */
+  readonly #kept = new Map<number, Buffer>();
   #next = 1;
 
   constructor(random: Random) {
@@ -69,7 +69,9 @@ export class Calls {
       make: ({ root, open }) => {
         const descriptor = fs.openSync(join(root, path), how);
         open.set(number, descriptor);
-        if (how === "r" && fs.fstatSync(descriptor).size >= keptBytes) this.#keeping.add(number);
+        const size = how === "r" ? fs.fstatSync(descriptor).size : 0;
+        if (size >= keptBytes)
+          this.#kept.set(number, readAt(descriptor, { from: 0, length: size }));
         this.#open.set(number, `${number} (${path} ${how})`);
       },
     };
@@ -81,7 +83,7 @@ export class Calls {
       text: `close ${this.#open.get(number)!}`,
       make: ({ open }) => {
         this.#open.delete(number);
-        this.#keeping.delete(number);
+        this.#kept.delete(number);
         const descriptor = open.get(number)!;
         open.delete(number);
         fs.closeSync(descriptor);
@@ -90,11 +92,11 @@ export class Calls {
   }
 
   /** A call on a file that is open. */
-  on(text: string, make: (descriptor: number, mayKeepVersion: boolean) => unknown): Call {
+  on(text: string, make: (descriptor: number, kept: Buffer | undefined) => unknown): Call {
     const number = this.#of([...this.#open.keys()]);
     return {
       text: `${text} on ${this.#open.get(number)!}`,
-      make: ({ open }) => make(open.get(number)!, this.#keeping.has(number)),
+      make: ({ open }) => make(open.get(number)!, this.#kept.get(number)),
     };
   }
 
@@ -203,13 +205,21 @@ const onFiles: readonly Kind[] = [
   },
   (calls) => {
     const [length, from] = [1 + calls.size(), calls.below(400_000)];
-    return calls.on(`read ${length} at ${from}`, (file, mayKeepVersion) => {
-      const bytes = Buffer.alloc(length);
-      const got = fs.readSync(file, bytes, 0, length, from);
-      return mayKeepVersion ? undefined : digest(bytes.subarray(0, got));
+    // The mount comes first. Where it gives the bytes of the time of the open, these are right; else it must give those of the disk.
+    let hasKept: boolean | undefined;
+    return calls.on(`read ${length} at ${from}`, (file, kept) => {
+      const bytes = readAt(file, { from, length });
+      const former = kept?.subarray(from, from + length);
+      hasKept ??= former?.equals(bytes) === true;
+      return digest(hasKept ? former! : bytes);
     });
   },
 ];
+
+function readAt(file: number, { from, length }: { from: number; length: number }): Buffer {
+  const bytes = Buffer.alloc(length);
+  return bytes.subarray(0, fs.readSync(file, bytes, 0, length, from));
+}
 
 function digest(bytes: Buffer): readonly unknown[] {
   return [bytes.length, createHash("md5").update(bytes).digest("hex")];

@@ -82,11 +82,11 @@ describe("Pauses on a virtual machine", () => {
     assert.deepEqual(toldOf([100, 90], { lateMs: 150 }), { pauseMs: 120, turnMs: 120 });
   });
 
-  it("are told of each processor by Linux", function () {
-    if (process.platform !== "linux") this.skip();
+  it("are told of each processor by Linux, and of none elsewhere", () => {
     const waits = processorWaits();
     const stolenMs = waits.stolenMs();
     waits.close();
-    assert.ok(stolenMs.length >= availableParallelism() && stolenMs.every(Number.isInteger));
+    assert.equal(stolenMs.length >= availableParallelism(), process.platform === "linux");
+    assert.ok(stolenMs.every(Number.isInteger));
   });
 });

@@ -146,7 +146,7 @@ export class BlockConnection {
 
   /**
    * Sends a small message.
-   * @throws WeirError `Unavailable`; `InvalidArgument` without a subject, as of a message that wants no answer
+   * @throws WeirError `Unavailable`; `InvalidArgument` for a subject with white space, or none, as of a message that wants no answer
    */
   send(subject: string, body: Uint8Array, reply?: string): void {
     const nats = this.#toSendWith(subject, reply);

@@ -1,6 +1,7 @@
 /**
  * The NATS client's transport for Node, fitted to large messages: the socket reads each straight into memory of its length, and writes
- * each from where it lies. Connecting, TLS and all of the protocol stay the client's.
+ * each from where it lies. TLS and the protocol stay the client's, but for the line PUB of such a message; what comes by TLS is
+ * read in the client's way.
  */
 import { once } from "node:events";
 import { createConnection, type Socket } from "node:net";

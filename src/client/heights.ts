@@ -17,7 +17,8 @@ interface Parts {
 
 /**
  * Lowers the heights of a tree from its leaves upwards, as far as the caller may list it and nobody changes it meanwhile. Answers
- * whether any was too high, or may still be since others changed the tree. It takes a listing and a command for each directory that has directories in it.
+ * whether any was too high, or may still be since others changed the tree. It takes a listing and a command for each
+ * directory that has directories in it.
  */
 export async function lowerHeights(parts: Parts, top: FileStatus): Promise<boolean> {
   const { kind, nlink, inode: directory } = top;

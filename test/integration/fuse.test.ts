@@ -109,6 +109,13 @@ describe("a mount of a cluster [needs: fuse]", function () {
     assert.equal(await sh(script, join(mnt, "posix")), await sh(script, join(directory, "local")));
   });
 
+  it("tells who has a directory open what it was, when it is removed [needs: root]", async () => {
+    const script = `
+      mkdir gone; exec 3<gone; chmod 750 gone; rmdir gone
+      stat -L --cached=never -c '%F %a %h' /proc/self/fd/3`;
+    assert.equal(await sh(script, mnt), "directory 750 0\n");
+  });
+
   it("A1: serves 64 readers of a cold file at once", async () => {
     await sh(
       'cp tree/large mnt/shared; pids=; for i in $(seq 64); do cmp tree/large mnt/data/large & pids="$pids $!"; done; for p in $pids; do wait $p; done',

@@ -16,6 +16,7 @@ import type { Buffers } from "./buffers.ts";
 import { Callers } from "./callers.ts";
 import { DirectoryStream } from "./directory-stream.ts";
 import { KernelLocks } from "./locks.ts";
+import { OpenDirectories } from "./open-directories.ts";
 import { PageCache } from "./page-cache.ts";
 import { Passthrough, type PassthroughOptions } from "./passthrough.ts";
 import type { PageDropper } from "./page-dropper.ts";
@@ -107,8 +108,7 @@ export class Service {
   readonly #locks: KernelLocks;
   readonly #passthrough: Passthrough | undefined;
   readonly #secondTries: SecondTries;
-  readonly #directories = new Map<number, DirectoryStream>();
-  #nextDirectory = 1;
+  readonly #directories = new OpenDirectories();
   /** Handles through which something was written: what that takes away is gone. */
   readonly #written = new Set<number>();
 
@@ -176,7 +176,7 @@ export class Service {
       case "readdirplus":
         return this.#readDirectory(node, body);
       case "releasedir":
-        this.#directories.delete(body.handle);
+        this.#directories.close(body.handle);
         return done;
       case "fsyncdir":
       case "access":
@@ -519,22 +519,18 @@ export class Service {
 
   async #openDirectory(header: Header): Promise<Answer> {
     const by = this.#by(header);
-    const handle = this.#nextDirectory++;
-    this.#directories.set(handle, new DirectoryStream((after) => by.entries(header.node, after)));
+    const stream = new DirectoryStream((after) => by.entries(header.node, after));
+    const handle = this.#directories.open(await this.#statusOf(header.node, undefined), stream);
     return {
       reply: openReply(handle, 0),
       onLost: () => {
-        this.#directories.delete(handle);
+        this.#directories.close(handle);
       },
     };
   }
 
   async #readDirectory(node: InodeId, { kind, handle, offset, size }: ReadBody): Promise<Answer> {
-    const stream = this.#directories.get(handle);
-    if (stream === undefined) {
-      const text = `Cannot read directory ${String(node)}: handle ${String(handle)} is not open`;
-      throw new WeirError("InvalidArgument", text);
-    }
+    const stream = this.#directories.streamOf(handle);
     const reply = new DirectoryReply(size, kind === "readdirplus" ? this.#lifetimes : undefined);
     const own = { inode: node, kind: "directory" } as const;
     // Positions are counted from the two that every directory has.
@@ -550,21 +546,25 @@ export class Service {
     return { reply: reply.bytes };
   }
 
-  /** Of an inode, or of an open file that has no name any more and that the masters do not show. */
+  /** Of an inode, or of an open file or directory that has no name any more and that the masters do not show. */
   async #statusOf(node: InodeId, handle: number | undefined): Promise<FileStatus> {
     try {
       return await this.#own.getStatus(node);
     } catch (error) {
-      if (handle === undefined || !hasCode(error, "NotFound")) throw error;
-      return { ...this.#own.opened(handle), nlink: 0 };
+      if (!hasCode(error, "NotFound")) throw error;
+      const last = handle === undefined ? this.#directories.lastOf(node) : this.#own.opened(handle);
+      if (last === undefined) throw error;
+      return { ...last, nlink: 0 };
     }
   }
 
   #attributes(status: FileStatus): Answer {
+    this.#directories.note(status);
     return { reply: attrReply(status, this.#lifetimes) };
   }
 
   #entry(status: FileStatus): Answer {
+    this.#directories.note(status);
     return { reply: entryReply(status, this.#lifetimes) };
   }
 

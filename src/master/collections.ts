@@ -18,5 +18,4 @@ export function collectAlone(): void {
   setFlagsFromString("--no-compact");
   setFlagsFromString("--no-parallel-compaction");
   setFlagsFromString("--no-parallel-pointer-update");
-  setFlagsFromString("--no-parallel-weak-ref-clearing");
 }

@@ -169,6 +169,12 @@ describe("Masters", function () {
     await cluster.close();
   });
 
+  it("say nothing at their start but lines of their log, and that they are ready", async () => {
+    const lines = (await cluster.masters[0]!.log()).trimEnd().split("\n");
+    const others = lines.filter((line) => !/^(READY )?[{]/.test(line));
+    assert.deepEqual(others, []);
+  });
+
   it("create, list, rename and remove names, equal on all masters", async () => {
     const directory = (await session.create(home, "data", "directory")).status!.inode;
     await Promise.all(

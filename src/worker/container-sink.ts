@@ -97,11 +97,7 @@ export class ContainerWriters {
   sync(id: ContainerId): Promise<void> {
     const key = containerName(id);
     return this.#inTurn(key, async () => {
-      const sink = this.#sinks.get(key);
-      if (sink !== undefined) {
-        await sink.flush({ sync: true });
-        return;
-      }
+      if ((await this.#sinks.get(key)?.syncUnlessEnded()) === true) return;
       const container = await this.#store.lookUp(id);
       if (container === undefined) {
         throw new WeirError("NotFound", `Cannot sync container "${key}": it is not here`);
@@ -236,6 +232,16 @@ class StoreSink implements ContainerSink, LentContainer {
     return this.#inTurn(async () => {
       this.#check();
       await this.#flush(options);
+    });
+  }
+
+  /** For others than its writer, who may be closing it: false when he came first. */
+  syncUnlessEnded(): Promise<boolean> {
+    return this.#inTurn(async () => {
+      if (this.#ended) return false;
+      this.#check();
+      await this.#flush({ sync: true });
+      return true;
     });
   }
 

@@ -5,7 +5,9 @@
 import { timingSafeEqual } from "node:crypto";
 import { stat } from "node:fs/promises";
 import { type BlockClient, containerName } from "../blocks/types.ts";
+import { hasCode } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
+import type { Logger } from "../lib/logger.ts";
 import type { RpcServer } from "../rpc/server.ts";
 import { workerApi } from "../rpc/worker-api.ts";
 import type { BlockLoader } from "./block-loader.ts";
@@ -24,6 +26,7 @@ export interface ControlOptions {
   /** To other workers. */
   readonly client: Pick<BlockClient, "read">;
   readonly uuid: string;
+  readonly logger: Logger;
   /** Undefined until a master knows the worker. */
   worker(): WorkerId | undefined;
   counters(): readonly { readonly name: string; readonly value: number }[];
@@ -119,7 +122,12 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     const failed: number[] = [];
     // One after the other: a disk does them no sooner side by side.
     for (const [place, container] of containers.entries()) {
-      await options.writers.sync(container).catch(() => failed.push(place));
+      await options.writers.sync(container).catch((err: unknown) => {
+        failed.push(place);
+        // What is not here was dropped when the store got it, as a rule.
+        const level = hasCode(err, "NotFound") ? "debug" : "warn";
+        options.logger[level]({ err, container }, "a container could not be put on disk");
+      });
     }
     return { failed };
   });

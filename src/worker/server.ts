@@ -173,6 +173,7 @@ export async function startWorker(
     leases,
     client,
     uuid,
+    logger,
     worker: () => id,
     counters: () => [
       { name: "bytesStreamed", value: service.streamedBytes },

@@ -56,6 +56,7 @@ describe("what is written to a worker that shares its storage", () => {
     const mounts = { get: () => Promise.reject(new Error("there are no mounts")) };
     serveControl(server, {
       ...{ store, writers, leases, uuid: "u", worker: () => here, counters: () => [] },
+      logger: silentLogger,
       loader: new BlockLoader({ store, mounts, logger: silentLogger }),
       client: { read: () => assert.fail("no other worker is there") },
     });

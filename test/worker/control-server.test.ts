@@ -61,6 +61,7 @@ describe("short circuit", () => {
       leases,
       client: { read: () => assert.fail("no other worker is there") },
       uuid: "u",
+      logger: silentLogger,
       worker: () => (isKnown ? (1 as WorkerId) : undefined),
       counters: () => [{ name: "x", value: 3 }],
     });
@@ -94,6 +95,15 @@ describe("short circuit", () => {
     await writers.sync(containerOf(3));
     assert(store.peek(containerOf(3))!.syncedRevision > 0);
     await sink.abort();
+  });
+
+  it("has a container on disk whose writer is just closing it", async () => {
+    await start(30_000);
+    const sink = await writers.open(containerOf(3), { resumeAt: 0 });
+    await sink.append(bytes.subarray(0, 100));
+    await Promise.all([sink.close({ keep: true }), writers.sync(containerOf(3))]);
+    const { revision, syncedRevision } = store.peek(containerOf(3))!;
+    assert.equal(syncedRevision, revision);
   });
 
   it("A21: is opened by the nonce alone: host names and addresses play no role", async () => {

@@ -84,7 +84,14 @@ describe("a cold file beside the worker that loads it", () => {
     leases = new BlockLeases({ store, clock: systemClock, leaseMs: 30_000 });
     server = await RpcServer.listen({ host: "127.0.0.1", port: 0, logger: silentLogger });
     const shown = { uuid: "u", worker: () => worker, counters: () => [] };
-    serveControl(server, { ...opened, loader, leases, client: others, ...shown });
+    serveControl(server, {
+      ...opened,
+      loader,
+      leases,
+      client: others,
+      logger: silentLogger,
+      ...shown,
+    });
     client = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
     const info = { id: worker, address: client.address } as WorkerInfo;
     local = new LocalStorage({

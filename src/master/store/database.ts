@@ -179,7 +179,8 @@ export class Database {
 
   /** The rows of a range as they are now, the last one first, for who needs few of them. */
   openBackwards(range: KeyRange): Cursor {
-    return this.#cursor(range, { reverse: true, highWaterMarkBytes: 1024 });
+    // A step back searches anew for each former value and each removed row on its way, of which a file that is overwritten has many.
+    return this.#cursor(range, { reverse: true, highWaterMarkBytes: 65_536, firstRows: 2 });
   }
 
   /** The state as it is now; read by a thread of its own where things are done in the background. */

@@ -48,6 +48,8 @@ export interface CursorOptions {
   readonly snapshot?: LdbSnapshot;
   readonly fillCache?: boolean;
   readonly highWaterMarkBytes: number;
+  /** Rows of the first page, for who may need no more; each further one has twice as many. */
+  readonly firstRows?: number;
 }
 
 /** How a directory is opened, by whoever opens it. */
@@ -153,13 +155,16 @@ export class StoredRows {
 
   /** All rows that the cursor gives are added to `sum`. */
   open({ from, to }: KeyRange, options: CursorOptions, sum?: StateHash): Cursor {
-    const iterator = this.#level.iterator({ gte: bytesOf(from), lt: bytesOf(to), ...options });
+    const { firstRows = rowsPerTurn, ...ofLevel } = options;
+    const iterator = this.#level.iterator({ gte: bytesOf(from), lt: bytesOf(to), ...ofLevel });
+    let pageRows = firstRows;
     return {
       next: async () => {
         for (;;) {
-          const found = await iterator.nextv(rowsPerTurn).catch((thrown: unknown) => {
+          const found = await iterator.nextv(pageRows).catch((thrown: unknown) => {
             throw this.damaged(String(thrown), thrown);
           });
+          pageRows = Math.min(2 * pageRows, rowsPerTurn);
           const rows: KeyValue[] = [];
           for (const [bytes, row] of found) {
             const key = stringOf(bytes);

@@ -76,6 +76,8 @@ export interface ContainerWriter {
   readonly length: number;
   /** Takes the next bytes; resolves when there is credit for more. The buffer is the callee's until then. */
   write(chunk: Uint8Array): Promise<void>;
+  /** As `write` of one after the other, where that is done sooner at once. */
+  writeAll?(chunks: readonly Uint8Array[]): Promise<void>;
   /** Resolves when every worker of the chain holds all bytes so far (on disk, with `sync`). */
   flush(options: { sync: boolean }): Promise<void>;
   close(options: { keep: boolean }): Promise<void>;

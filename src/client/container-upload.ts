@@ -24,6 +24,8 @@ import type { WriteTargets } from "./write-targets.ts";
 const othersPauseMs = 200;
 /** What is no longer is handed to a worker with the opening of the container, where nothing more is to follow. */
 const wholeBytes = 64 * 1024;
+/** So much of what waits is handed over at once. */
+const batchBytes = 4 * 1024 * 1024;
 /** How long it is tried again where workers are full, though no store is about to take anything from them. */
 const fullMs = 5000;
 /** The first pause then, on average, and by how much the longest is longer. */
@@ -143,16 +145,16 @@ export class ContainerUpload {
     for (let attempt = 0; ; attempt++) {
       try {
         while (this.#sent < to) {
-          const chunk = this.#log.chunkAt(this.#sent, flush !== undefined);
-          if (chunk === undefined) break;
+          const { chunks, end } = this.#unsent(to, { sealing: flush !== undefined });
+          const [first] = chunks;
+          if (first === undefined) break;
           const isWhole =
             flush?.isLast === true &&
-            this.#sent + chunk.length === to &&
-            chunk.length <= wholeBytes;
-          const whole = isWhole ? { content: chunk, sync: flush.sync } : undefined;
+            this.#sent + first.length === to &&
+            first.length <= wholeBytes;
+          const whole = isWhole ? { content: first, sync: flush.sync } : undefined;
           const { writer, base } = (this.#container ??= await this.#open(endMs, attempt, whole));
-          const end = this.#sent + chunk.length;
-          if (writer.length < end - base) await writer.write(chunk);
+          if (writer.length < end - base) await writeAll(writer, chunks);
           this.#sent = end;
         }
         if (flush !== undefined) await this.#flushed(flush, endMs);
@@ -165,6 +167,19 @@ export class ContainerUpload {
         await this.#replace(why, { attempt, endMs });
       }
     }
+  }
+
+  /** The next chunks of the log that begin before `to`, and where they end. */
+  #unsent(to: number, { sealing }: { sealing: boolean }): { chunks: Uint8Array[]; end: number } {
+    const chunks: Uint8Array[] = [];
+    let end = this.#sent;
+    while (end < Math.min(to, this.#sent + batchBytes)) {
+      const chunk = this.#log.chunkAt(end, sealing);
+      if (chunk === undefined) break;
+      chunks.push(chunk);
+      end += chunk.length;
+    }
+    return { chunks, end };
   }
 
   /** @throws WeirError `Unavailable` when there are too few workers in the chain, and others could take part */
@@ -363,6 +378,11 @@ export class ContainerUpload {
       return false;
     }
   }
+}
+
+async function writeAll(writer: ContainerWriter, chunks: readonly Uint8Array[]): Promise<void> {
+  if (writer.writeAll !== undefined) await writer.writeAll(chunks);
+  else for (const chunk of chunks) await writer.write(chunk);
 }
 
 /** Lets a container go without waiting. What no commit ever needs after all, the leader's sweep of orphans drops. */

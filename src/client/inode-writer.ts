@@ -25,6 +25,8 @@ import type { WriteTargets } from "./write-targets.ts";
 const chunkBytes = 1024 * 1024;
 /** Bytes taken and not sent yet before a write waits. */
 const unsentLimitBytes = 8 * chunkBytes;
+/** With this part of its share of memory a writer begins to commit, and has the rest for what comes until the masters answer. */
+const commitAheadPart = 2 / 3;
 /** How long bytes wait to be committed although nobody asks: a log that is never flushed is read by others, too, and kept. */
 const uncommittedLimitMs = 30_000;
 /** Pieces of one commit: each is a row or two of the masters' state, which serve nobody else while they write them. */
@@ -58,6 +60,7 @@ export class InodeWriter {
   #isEmptied = false;
   #queue: Promise<unknown> = Promise.resolve();
   #pumping: Promise<void> | undefined;
+  #committingAhead: Promise<void> | undefined;
   #failure: WeirError | undefined;
   /** Wall time of the last write: what `stat` shows until the commit has the masters' own, and for good where it was shown. */
   #writtenAt: Timestamp = { sec: 0, nsec: 0 };
@@ -171,11 +174,13 @@ export class InodeWriter {
     const { unsentBytes } = this.#upload;
     if (unsentBytes >= chunkBytes) this.#pump();
     this.#targets.budget.hold(this);
-    const full =
-      this.#upload.unpublishedBytes > this.#targets.budget.shareBytes ||
-      this.#pending.count > pendingPiecesLimit;
-    if (full) await this.flush({ release: false, sync: false });
-    else if (unsentBytes > unsentLimitBytes) await this.#pumping;
+    const filled = this.#upload.unpublishedBytes / this.#targets.budget.shareBytes;
+    if (filled > commitAheadPart) this.#commitAhead();
+    if (this.#pending.count > pendingPiecesLimit) await this.flush({ release: false, sync: false });
+    else if (filled > 1) await this.#committingAhead;
+    else if (unsentBytes > unsentLimitBytes && this.#committingAhead === undefined) {
+      await this.#pumping;
+    }
     this.#throwFailure();
   }
 
@@ -382,6 +387,14 @@ export class InodeWriter {
   #pump(): void {
     this.#pumping ??= this.#exclusively(() => this.#upload.send(this.#log.end)).finally(() => {
       this.#pumping = undefined;
+    });
+  }
+
+  /** Makes room in the log, in the background. */
+  #commitAhead(): void {
+    const commit = () => this.#commit({ release: false, sync: false });
+    this.#committingAhead ??= this.#exclusively(commit).finally(() => {
+      this.#committingAhead = undefined;
     });
   }
 

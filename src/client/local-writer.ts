@@ -71,19 +71,30 @@ export class LocalWriter implements ContainerWriter {
     return this.#length;
   }
 
-  async write(chunk: Uint8Array): Promise<void> {
+  write(chunk: Uint8Array): Promise<void> {
+    return this.writeAll([chunk]);
+  }
+
+  /** Between two writes the thread that makes them waits for this one, which is busy with the next bytes. */
+  async writeAll(chunks: readonly Uint8Array[]): Promise<void> {
     await this.#both(
       async () => {
-        const end = this.#length + chunk.length;
+        const end = chunks.reduce((sum, { length }) => sum + length, this.#length);
         if (end > this.#room) await this.#makeRoom(end);
         this.#check();
-        const written = this.#file.write(chunk, this.#length);
+        const written = this.#file.write(chunks, this.#length);
         // Another thread writes meanwhile; where that fails nobody asks for the sums any more.
-        this.#blocks.add(this.#length, chunk);
+        let at = this.#length;
+        for (const chunk of chunks) {
+          this.#blocks.add(at, chunk);
+          at += chunk.length;
+        }
         await written;
         this.#length = end;
       },
-      (next) => next.write(chunk),
+      async (next) => {
+        for (const chunk of chunks) await next.write(chunk);
+      },
     );
   }
 

@@ -6,7 +6,7 @@
  * 2. Every call has an end. A disk that hangs holds up some threads of this process, and nobody who waits here.
  * 3. The descriptor lives as long as anything is under way with it: what comes late never goes to another file.
  */
-import { constants, fstatSync, writeSync } from "node:fs";
+import { constants, fstatSync, writevSync } from "node:fs";
 import { normalize } from "node:path";
 import type { DiskCalls } from "../lib/disk-calls.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
@@ -67,20 +67,21 @@ export class OwnFile {
   }
 
   /**
-   * Writes all of `bytes`; a few in memory at once, as it is read.
+   * Writes all of `chunks`, one behind the other; a few bytes in memory at once, as it is read.
    * @throws WeirError `DeadlineExceeded` when the disk hangs, `Unavailable` for all else
    */
-  async write(bytes: Uint8Array, position: number): Promise<void> {
+  async write(chunks: readonly Uint8Array[], position: number): Promise<void> {
     const { path } = this.#place;
-    for (let at = 0; at < bytes.length; ) {
-      const rest = [at, bytes.length - at, position + at] as const;
+    const length = chunks.reduce((sum, each) => sum + each.length, 0);
+    const isAtOnce = this.#inMemory && length < fewBytes;
+    for (let at = 0; at < length; ) {
+      const rest = behind(chunks, at);
       try {
-        at +=
-          this.#inMemory && bytes.length < fewBytes
-            ? writeSync(this.#file.fd, bytes, ...rest)
-            : (await this.#file.write(bytes, ...rest)).bytesWritten;
+        at += isAtOnce
+          ? writevSync(this.#file.fd, rest, position + at)
+          : (await this.#file.writev(rest, position + at)).bytesWritten;
       } catch (cause) {
-        this.#late = untilFree(bytes)?.then(() => (this.#late = undefined));
+        this.#late = untilFree(rest[0]!)?.then(() => (this.#late = undefined));
         if (!this.#calls.hangs) throw unavailable(path, cause as Error);
         const why = "its disk does not answer";
         throw new WeirError("DeadlineExceeded", `Cannot write "${path}": ${why}`, { cause });
@@ -94,6 +95,17 @@ export class OwnFile {
     await this.#file.close().catch(() => undefined);
     return isOver;
   }
+}
+
+/** What follows the first `count` bytes. */
+function behind(chunks: readonly Uint8Array[], count: number): Uint8Array[] {
+  const rest: Uint8Array[] = [];
+  let left = count;
+  for (const chunk of chunks) {
+    if (left < chunk.length) rest.push(chunk.subarray(Math.max(0, left)));
+    left -= chunk.length;
+  }
+  return rest;
 }
 
 /** Whatever it is: to judge the disk is the worker's part. */

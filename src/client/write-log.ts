@@ -60,10 +60,10 @@ export class WriteLog {
     while (taken < data.length) {
       let chunk = this.#chunks[this.#chunks.length - 1];
       if (chunk === undefined || chunk.sealed || chunk.length === chunkBytes) {
-        const allocation = Math.min(
-          chunkBytes,
-          Math.max(firstAllocationBytes, data.length - taken, chunk === undefined ? 0 : chunkBytes),
-        );
+        // What the kernel splits off a large write may be all that comes before the next loan.
+        const mayStaySmall = chunk === undefined || chunk.giveBack !== undefined;
+        const wanted = Math.max(firstAllocationBytes, data.length - taken);
+        const allocation = mayStaySmall ? Math.min(chunkBytes, wanted) : chunkBytes;
         chunk = {
           position: this.#end,
           bytes: (allocation === chunkBytes && spares.pop()) || new Uint8Array(allocation),

@@ -72,15 +72,15 @@ class GuardedFile implements TierFile {
   }
 
   read(buffer: Uint8Array, offset: number, length: number, position: number) {
-    return this.#with(buffer, () => this.#file.read(buffer, offset, length, position));
+    return this.#with([buffer], () => this.#file.read(buffer, offset, length, position));
   }
 
   write(bytes: Uint8Array, offset: number, length: number, position: number) {
-    return this.#with(bytes, () => this.#file.write(bytes, offset, length, position));
+    return this.#with([bytes], () => this.#file.write(bytes, offset, length, position));
   }
 
   writev(pieces: readonly Uint8Array[], position: number) {
-    return this.#calls.run(() => this.#file.writev(pieces, position));
+    return this.#with(pieces, () => this.#file.writev(pieces, position));
   }
 
   stat() {
@@ -95,12 +95,13 @@ class GuardedFile implements TierFile {
     return this.#calls.run(() => this.#file.datasync(), { syncs: true });
   }
 
-  async #with<T>(memory: Uint8Array, call: () => Promise<T>): Promise<T> {
+  async #with<T>(memory: readonly Uint8Array[], call: () => Promise<T>): Promise<T> {
     let underWay: Promise<T> | undefined;
     try {
       return await this.#calls.run(() => (underWay = call()));
     } catch (error) {
-      if (underWay !== undefined && this.#calls.hangs) noteHeld(memory, underWay);
+      if (underWay === undefined || !this.#calls.hangs) throw error;
+      for (const each of memory) noteHeld(each, underWay);
       throw error;
     }
   }

@@ -723,12 +723,19 @@ describe("the writer of a file", () => {
     assert.equal(file.content().length, 0);
   });
 
-  it("commits by itself before it holds more than its bound", async () => {
+  it("commits by itself while it is written on, and waits for that before it holds more than its bound", async () => {
     const chunk = Buffer.alloc(8 * 1024 * 1024, 1);
-    for (let i = 0; i < 10; i++) await writer.write(i * chunk.length, chunk);
-    assert.equal(file.commits, 1);
+    const mostChunks = new WriteBudget().shareBytes / chunk.length;
+    const write = async (chunks: number) => {
+      for (let i = 0; i < chunks; i++) await writer.write(undefined, chunk);
+    };
+    await write(mostChunks);
+    assert.equal(file.commits, 0, "no write has waited for the masters");
+    await eventually("a commit that nobody asked for", async () => file.commits === 1);
+    await write(mostChunks + 1);
+    assert.equal(file.commits, 2);
     await writer.flush({ release: true, sync: false });
-    assert.equal(file.status.size, 10 * chunk.length);
+    assert.equal(file.status.size, (2 * mostChunks + 1) * chunk.length);
   });
 
   it("A3, A4: any writes, appends, truncations and flushes read back as from a local file, failures included", async () => {

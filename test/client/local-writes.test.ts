@@ -124,6 +124,19 @@ describe("what is written to a worker that shares its storage", () => {
     assert.equal(container.damaged.size, 0);
   });
 
+  it("takes several chunks at once, few bytes or many, also for the workers behind", async () => {
+    const bytes = randomBytes(3 * MiB);
+    const writer = await begin([here, there]);
+    const between = (...ends: number[]) =>
+      ends.slice(1).map((end, place) => bytes.subarray(ends[place], end));
+    await writer.writeAll!(between(0, 10, 5000));
+    await writer.writeAll!(between(5000, MiB - 16, MiB, 3 * MiB));
+    await writer.flush({ sync: false });
+    await writer.close({ keep: true });
+    assert.ok((await read(bytes.length)).equals(bytes));
+    assert.ok(streamed.containers.get("7.100")!.equals(bytes));
+  });
+
   it("is one message where it is small and nothing more is to follow, over NATS where that is not to be had", async () => {
     const content = randomBytes(5000);
     const options = { resumeAt: 0, signal: never, whole: { content, sync: true } };

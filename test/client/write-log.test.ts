@@ -56,6 +56,13 @@ describe("the write log", () => {
     assert.deepEqual(given, ["many"]);
   });
 
+  it("takes little memory for the few bytes between two loans", () => {
+    const log = new WriteLog();
+    const position = log.append(Buffer.alloc(700_000), { take: () => () => undefined }) + 700_000;
+    log.append(Buffer.alloc(16));
+    assert.ok(log.chunkAt(position, true)!.buffer.byteLength <= 16 * 1024);
+  });
+
   it("gives no chunk that can still grow, unless it is sealed", () => {
     const log = new WriteLog();
     log.append(Buffer.alloc(10, 1));

@@ -6,6 +6,8 @@
  * 1. The pages of an inode are of one version, `cached`, or follow from it by what this mount wrote: who opens a later one that
  *    others made begins without them. So what was closed elsewhere is seen by who opens the file here.
  * 2. Who opens another version than that which somebody still reads here goes past the cache.
+ * 3. Who alone fills an empty file, and cannot read it, goes past the cache too: to put each byte there first takes longer than all
+ *    that is done with it here. So does whoever opens a file while somebody writes it so.
  */
 import { dropOldest } from "../../lib/drop-oldest.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -19,6 +21,15 @@ interface OpenFile {
   readonly inode: InodeId;
   /** The version that it reads now; undefined where it only writes. */
   readonly version: () => number | undefined;
+  /** It writes past the cache, by invariant 3. */
+  readonly writesPast: boolean;
+}
+
+/** What is done through a handle. */
+export interface Use {
+  /** The version that it reads, at any time; absent where it only writes. */
+  readonly reads?: (() => number) | undefined;
+  readonly writes?: boolean;
 }
 
 export class PageCache {
@@ -27,6 +38,8 @@ export class PageCache {
   /** Inode → its handles. */
   readonly #open = new Map<InodeId, Set<number>>();
   readonly #isOwn: (inode: InodeId, from: number, to: number) => boolean;
+  /** Whether invariant 3 applies: before Linux 6.6 nobody could map what was opened so, and such writes left the pages as they were. */
+  mayWritePast = false;
 
   /** `isOwn`: whether this mount alone made the versions of a file behind `from`, up to `to`. */
   constructor(isOwn: (inode: InodeId, from: number, to: number) => boolean) {
@@ -38,15 +51,19 @@ export class PageCache {
     return this.#open.has(inode);
   }
 
-  /** The flags for a file that was opened. `reads`: the version that the handle reads, at any time. */
-  open(
-    handle: number,
-    { inode, version }: FileStatus,
-    reads: () => number | undefined = () => undefined,
-  ): number {
-    const others = [...(this.#open.get(inode) ?? [])];
-    this.#enter(handle, { inode, version: reads });
-    const isOther = (each: number) => (this.#files.get(each)!.version() ?? version) !== version;
+  /** The flags for a file that was opened. */
+  open(handle: number, status: FileStatus, { reads, writes = false }: Use = {}): number {
+    const { inode, version, size } = status;
+    const others = [...(this.#open.get(inode) ?? [])].map((each) => this.#files.get(each)!);
+    const fillsAlone = writes && reads === undefined && size === 0 && others.length === 0;
+    const isPast = (fillsAlone && this.mayWritePast) || others.some((each) => each.writesPast);
+    const writesPast = isPast && writes;
+    this.#enter(handle, { inode, version: () => reads?.(), writesPast });
+    if (isPast) {
+      this.forget(inode);
+      return openFlag.directIo;
+    }
+    const isOther = (each: OpenFile) => (each.version() ?? version) !== version;
     if (others.some(isOther)) return openFlag.directIo;
     const cached = this.#cached.get(inode);
     this.#cached.delete(inode);
@@ -74,13 +91,16 @@ export class PageCache {
     this.#cached.delete(inode);
   }
 
-  close(handle: number): void {
+  /** Answers whether others may have mapped pages while it wrote past them: of these some kernels keep what was there before. */
+  close(handle: number): boolean {
     const file = this.#files.get(handle);
-    if (file === undefined) return;
+    if (file === undefined) return false;
     this.#files.delete(handle);
     const open = this.#open.get(file.inode)!;
     open.delete(handle);
     if (open.size === 0) this.#open.delete(file.inode);
+    if (file.writesPast) this.forget(file.inode);
+    return file.writesPast && open.size > 0;
   }
 
   #enter(handle: number, file: OpenFile): void {

@@ -28,7 +28,7 @@ const interrupted = -4;
 
 export interface KernelServerOptions {
   readonly device: Pick<Device, "keep" | "send">;
-  readonly service: Pick<Service, "serve">;
+  readonly service: Pick<Service, "serve" | "allowDirectFiles">;
   readonly activity: Activity;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -110,7 +110,7 @@ export class KernelServer implements DeviceListener {
   }
 
   #init(unique: number, offered: Extract<Body, { kind: "init" }>): void {
-    const { onReady, areLocksShared, isPassing } = this.#options;
+    const { service, onReady, areLocksShared, isPassing } = this.#options;
     const agreed = negotiate(offered, { mostBytes, areLocksShared, isPassing });
     if (agreed === undefined) {
       const { major, minor } = offered;
@@ -119,6 +119,7 @@ export class KernelServer implements DeviceListener {
       onReady(new WeirError("NotSupported", text));
       return;
     }
+    if ((agreed.flags2 & initFlag2.directMmap) !== 0) service.allowDirectFiles();
     this.#send(unique, { reply: initReply(protocol.major, agreed) });
     onReady(undefined, { isPassing: (agreed.flags2 & initFlag2.passthrough) !== 0 });
   }

@@ -138,6 +138,11 @@ export class Service {
     });
   }
 
+  /** The kernel can map files that are read and written past its pages. */
+  allowDirectFiles(): void {
+    this.#pages.mayWritePast = true;
+  }
+
   /** `signal`: ends the wait for a lock. @throws WeirError as the operations do */
   async serve(header: Header, body: Served, signal?: AbortSignal): Promise<Answer> {
     const { node } = header;
@@ -158,7 +163,7 @@ export class Service {
         return this.#published(node, this.#flush(node, body));
       case "release":
         if (body.handle === forgetting) return done;
-        this.#pages.close(body.handle);
+        if (this.#pages.close(body.handle)) this.#dropPages(node);
         this.#passthrough?.closed(body.handle);
         this.#written.delete(body.handle);
         return this.#published(node, this.#release(node, body));
@@ -293,13 +298,12 @@ export class Service {
     await this.#own.write(handle, data, isAppended ? undefined : offset, loan);
     const reply = sizeReply(data.length);
     const isWhereKernelHasIt = !isAppended || this.#own.sizeOf(handle) === offset + data.length;
+    // Others had appended before: the kernel has the bytes that were written now in the place of theirs, for whoever reads or maps
+    // that page. It holds the page until the write is answered.
     return isWhereKernelHasIt ? { reply } : { reply, onDone: () => this.#dropPages(node) };
   }
 
-  /**
-   * Others had appended before: the kernel has the bytes that were written now in the place of theirs, for whoever reads or maps that
-   * page. It holds the page until the write is answered.
-   */
+  /** Has the kernel forget what it has of a file that is open, soon. */
   #dropPages(node: InodeId): void {
     this.#pages.forget(node);
     const isUnderWay = this.#misplaced.has(node);
@@ -430,8 +434,10 @@ export class Service {
 
   #openFlags(handle: number, flags: number): number {
     const version = () => this.#own.opened(handle).version;
-    const reads = (flags & accessMode) !== writeOnly;
-    const cache = this.#pages.open(handle, this.#own.opened(handle), reads ? version : undefined);
+    const cache = this.#pages.open(handle, this.#own.opened(handle), {
+      reads: (flags & accessMode) === writeOnly ? undefined : version,
+      writes: (flags & accessMode) !== 0,
+    });
     return cache | this.#flushFlag(handle, flags);
   }
 

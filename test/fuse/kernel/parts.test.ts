@@ -1,11 +1,12 @@
 /** The parts of the kernel transport that need no kernel. */
 import assert from "node:assert/strict";
 import { DirectoryStream } from "../../../src/fuse/kernel/directory-stream.ts";
-import { PageCache } from "../../../src/fuse/kernel/page-cache.ts";
+import { PageCache, type Use } from "../../../src/fuse/kernel/page-cache.ts";
 import { openFlag } from "../../../src/fuse/kernel/structures.ts";
 import { Unanswered } from "../../../src/fuse/kernel/unanswered.ts";
 import { OwnVersions } from "../../../src/client/own-versions.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
+import type { FileStatus } from "../../../src/rpc/namespace.ts";
 import { statusOfFile } from "../status.ts";
 
 const inode = 5 as InodeId;
@@ -135,26 +136,41 @@ describe("Pages of files in the kernel", () => {
   it("are not used by who opens a version while another one is read", () => {
     const pages = new PageCache(() => false);
     let read = 1;
-    assert.equal(
-      pages.open(1, statusOfFile(inode, 1), () => read),
-      0,
-    );
-    assert.equal(
-      pages.open(2, statusOfFile(inode, 2), () => 2),
-      directIo,
-    );
+    assert.equal(pages.open(1, statusOfFile(inode, 1), { reads: () => read }), 0);
+    assert.equal(pages.open(2, statusOfFile(inode, 2), { reads: () => 2 }), directIo);
     pages.close(2);
     read = 2;
-    assert.equal(
-      pages.open(3, statusOfFile(inode, 2), () => 2),
-      0,
-    );
+    assert.equal(pages.open(3, statusOfFile(inode, 2), { reads: () => 2 }), 0);
     pages.close(1);
     pages.close(3);
-    assert.equal(
-      pages.open(4, statusOfFile(inode, 3), () => 3),
-      0,
-    );
+    assert.equal(pages.open(4, statusOfFile(inode, 3), { reads: () => 3 }), 0);
+  });
+
+  it("are passed by who alone fills an empty file, and by all who open it before its last writer is gone", () => {
+    const pages = new PageCache(() => true);
+    const empty = { ...statusOfFile(inode, 1), size: 0 };
+    const [writer, reader] = [{ writes: true }, { reads: () => 1 }];
+    const flagsAlone = (status: FileStatus, use: Use) => {
+      const flags = pages.open(9, status, use);
+      assert.equal(pages.close(9), false);
+      return flags & directIo;
+    };
+    assert.equal(flagsAlone(empty, writer), 0, "the kernel is too old");
+    pages.mayWritePast = true;
+    assert.equal(flagsAlone(empty, writer), directIo);
+    assert.equal(flagsAlone({ ...empty, size: 1 }, writer), 0);
+    assert.equal(flagsAlone(empty, { ...writer, ...reader }), 0);
+
+    pages.open(1, empty, reader);
+    assert.equal(flagsAlone(empty, writer), 0, "somebody reads by the pages");
+    pages.close(1);
+
+    pages.open(1, empty, writer);
+    assert.equal(pages.open(2, empty, { ...writer, ...reader }), directIo);
+    assert.equal(pages.close(1), true, "the other may have mapped it");
+    assert.equal(pages.open(3, empty, reader), directIo);
+    pages.close(2);
+    assert.equal(pages.open(4, empty, reader), 0, "nothing is kept of before");
   });
 });
 

@@ -16,12 +16,20 @@ const directories = 40;
 const filesPerDirectory = 250;
 const files = directories * filesPerDirectory;
 const options = { deadlineMs: 30_000, idempotent: true };
+const attempts = 5;
+
+/** What a leader does in the background. */
+interface Work {
+  readonly hasBegun: () => Promise<boolean>;
+  readonly isOver: () => Promise<boolean>;
+}
 
 describe("A tree that is changed when the leader is killed", function () {
   this.timeout(180_000);
   let directory: string;
   let cluster: LocalCluster;
   let client: WeirClient;
+  let trees = 0;
 
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-tree-failover-"));
@@ -51,41 +59,60 @@ describe("A tree that is changed when the leader is killed", function () {
     }
   }
 
-  /** Kills the leader once `isUnderWay`, and starts it again when another one leads. */
-  async function killLeader(isUnderWay: () => Promise<boolean>): Promise<void> {
+  /** Kills the leader once the work has begun, and starts it again. Answers whether the next leader was seen to have some left. */
+  async function killLeader({ hasBegun, isOver }: Work): Promise<boolean> {
     const { leader } = await status();
     const master = cluster.masters.find(({ name }) => name === leader)!;
-    await eventually("the work to begin", isUnderWay, 60_000);
+    await eventually("the work to begin", hasBegun, 60_000);
     await master.kill();
     await client.stat("/");
+    const wasLeft = !(await isOver());
     master.start();
     await master.ready();
+    return wasLeft;
   }
 
-  it("gets its owner and mode all the same, and is removed to the last inode", async () => {
-    const before = (await status()).inodes;
-    await makeTree("/tree");
-    const made = (await status()).inodes;
-    const mode = parseModeChange("600");
-    const { id } = await client.treeOps.start("/tree", { mode, uid: 7, gid: undefined });
-    await killLeader(async () => (await client.treeOps.get(id)).done > 0);
-    const isOver = async () => (await client.treeOps.get(id)).openDirectories === 0;
-    await eventually("the change to end", isOver, 60_000);
+  /** Does work on a new tree until a leader was killed in the middle of it, which it may outrun; answers the path of that tree. */
+  async function acrossFailover(begin: (path: string) => Promise<Work>): Promise<string> {
+    for (let attempt = 0; attempt < attempts; attempt++) {
+      const path = `/tree-${String(trees++)}`;
+      await makeTree(path);
+      const work = await begin(path);
+      const wasLeft = await killLeader(work);
+      await eventually("the work to end", work.isOver, 90_000);
+      if (wasLeft) return path;
+    }
+    assert.fail(`the work was over before the next leader answered, ${String(attempts)} times`);
+  }
+
+  it("gets its owner and mode from the next leader", async () => {
+    const tree = await acrossFailover(async (path) => {
+      const mode = parseModeChange("600");
+      const { id } = await client.treeOps.start(path, { mode, uid: 7, gid: undefined });
+      return {
+        hasBegun: async () => (await client.treeOps.get(id)).done > 0,
+        isOver: async () => (await client.treeOps.get(id)).openDirectories === 0,
+      };
+    });
     let changed = 0;
-    for await (const { name } of client.list("/tree")) {
-      for await (const { status: file } of client.list(`/tree/${name}`)) {
+    for await (const { name } of client.list(tree)) {
+      for await (const { status: file } of client.list(`${tree}/${name}`)) {
         if (file.uid === 7 && file.mode === 0o600) changed += 1;
       }
     }
     assert.equal(changed, files);
+  });
 
-    await client.remove("/tree", { recursive: true });
-    await killLeader(async () => (await status()).inodes < made);
-    // The trash is made with the first tree that goes there.
-    await eventually(
-      "all to be reclaimed",
-      async () => (await status()).inodes <= before + 1,
-      90_000,
-    );
+  it("is removed to the last inode by the next leader", async () => {
+    await acrossFailover(async (path) => {
+      const { inodes: made } = await status();
+      await client.remove(path, { recursive: true });
+      // The trash is made with the first tree that goes there, so there may be one more.
+      const left = made - files - directories;
+      return {
+        hasBegun: async () => (await status()).inodes < made,
+        isOver: async () => (await status()).inodes <= left,
+      };
+    });
   });
 });

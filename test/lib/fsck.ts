@@ -1,6 +1,6 @@
 /** The checker of a master's state, for the end of tests with faults. */
 import { systemClock } from "../../src/lib/clock.ts";
-import { hasCode } from "../../src/lib/errors.ts";
+import { hasCode, type WeirError } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { checkOffline } from "../../src/master/fsck/offline.ts";
 import type { RpcClient } from "../../src/rpc/client.ts";
@@ -66,12 +66,19 @@ async function damageOfRunning(running: readonly EndingMaster[]): Promise<Findin
   }
 }
 
+/** A test may have wiped masters, or ruined the files of some on purpose. @throws WeirError `Corrupt` where none is left to read */
 async function damageOnDisk(masters: readonly EndingMaster[]): Promise<Finding[] | undefined> {
+  let ruin: WeirError | undefined;
   for (const { dataDir } of masters) {
-    const options = { limit: mostFindings, told: () => undefined };
-    const end = await checkOffline(dataDir, options).catch(unlessThereIsNone);
-    if (end !== undefined && end.index > 0) return without(byFaults, end.findings);
+    try {
+      const end = await checkOffline(dataDir, { limit: mostFindings, told: () => undefined });
+      if (end.index > 0) return without(byFaults, end.findings);
+    } catch (thrown) {
+      if (hasCode(thrown, "Corrupt")) ruin = thrown;
+      else if (!hasCode(thrown, "NotFound")) throw thrown;
+    }
   }
+  if (ruin !== undefined) throw ruin;
   return undefined;
 }
 
@@ -87,11 +94,5 @@ function unchecked(why: string): Finding[] {
 /** A test may have told a master to end, and not waited. */
 function unlessItEnds(thrown: unknown): undefined {
   if (hasCode(thrown, "Unavailable", "Cancelled")) return undefined;
-  throw thrown;
-}
-
-/** A test may have wiped a master, or ruined its files on purpose. */
-function unlessThereIsNone(thrown: unknown): undefined {
-  if (hasCode(thrown, "NotFound", "Corrupt")) return undefined;
   throw thrown;
 }

@@ -177,6 +177,7 @@ export class InodeCommands {
 
   async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
     const { mode, uid, gid, atime, mtime, touch } = changes;
+    await this.#files.get(inode)?.writer?.committingAhead;
     const { status, ...at } = await this.#session.execute(
       { kind: "setAttributes", inode, mode, uid, gid, atime, mtime, touch },
       `Cannot change the attributes of inode ${String(inode)}`,

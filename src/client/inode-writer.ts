@@ -192,6 +192,11 @@ export class InodeWriter {
     return overlaid(target, offset, { layers: [this.#pending, this.#committing], log: this.#log });
   }
 
+  /** The commit that runs in the background, if there is one: it would set its times over those that are set now. Never rejects. */
+  get committingAhead(): Promise<void> | undefined {
+    return this.#committingAhead;
+  }
+
   /** The next commit sets this modification time, unless there is a later write. */
   setModified(mtime: Timestamp): void {
     this.#mtime = mtime;
@@ -447,7 +452,8 @@ export class InodeWriter {
       ...{ kind: "commit", inode: this.#inode, writeId },
       baseVersion: this.#status.version,
       ...changes,
-      seenAt: this.#isSeen ? this.#writtenAt : undefined,
+      // The program runs on beside a commit in the background, and may look while it is under way.
+      seenAt: this.#isSeen || this.#committingAhead !== undefined ? this.#writtenAt : undefined,
     };
     const doing = `Cannot commit inode ${String(this.#inode)}`;
     let mayBeInPart = false;

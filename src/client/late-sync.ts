@@ -13,6 +13,9 @@ const pageLength = 1000;
 /** Times that workers are asked: others may write on while none of them can sync. */
 const mostRounds = 5;
 
+/** Containers, each with the workers that have it. */
+type Kept = ReadonlyMap<WriteId, ReadonlySet<WorkerId>>;
+
 interface SyncParts {
   readonly layouts: Pick<Layouts, "keptContainers">;
   readonly workers: Workers;
@@ -25,24 +28,35 @@ interface SyncParts {
  * @throws WeirError `Unavailable` when nobody could do it for a part of the file
  */
 export async function syncKept(inode: InodeId, of: SyncParts): Promise<number> {
-  let missing: readonly WriteId[] = [];
+  let failed: Kept = new Map();
   for (let round = 0; ; round++) {
     const { status, containers } = await of.layouts.keptContainers(inode);
-    // Workers drop what the store has got meanwhile, or what was put together anew: only what is still needed is a failure.
-    if (round === mostRounds || missing.some((writeId) => containers.has(writeId))) {
+    if (containers.size === 0) return status.version;
+    if (round === mostRounds || isHopeless(containers, failed)) {
       const is = "no worker that keeps it could put all of it on disk";
       throw new WeirError("Unavailable", `Cannot sync inode ${String(inode)}: ${is}`);
     }
     const synced = await syncAll(inode, containers, of);
-    missing = [...containers.keys()].filter((writeId) => !synced.has(writeId));
-    if (missing.length === 0) return status.version;
+    failed = new Map([...containers].filter(([writeId]) => !synced.has(writeId)));
+    if (failed.size === 0) return status.version;
   }
+}
+
+/**
+ * Workers drop what the store has got meanwhile, what was put together anew, and what others keep now: a failure is what is still
+ * needed, of none but those who have failed.
+ */
+function isHopeless(needed: Kept, failed: Kept): boolean {
+  return [...failed].some(([writeId, asked]) => {
+    const keepers = needed.get(writeId);
+    return keepers !== undefined && [...keepers].every((each) => asked.has(each));
+  });
 }
 
 /** Answers the containers that one of their keepers has on disk now. */
 async function syncAll(
   inode: InodeId,
-  containers: ReadonlyMap<WriteId, ReadonlySet<WorkerId>>,
+  containers: Kept,
   of: SyncParts,
 ): Promise<ReadonlySet<WriteId>> {
   const wanted = new Map<WorkerId, WriteId[]>();

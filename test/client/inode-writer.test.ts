@@ -732,6 +732,7 @@ describe("the writer of a file", () => {
     await write(mostChunks);
     assert.equal(file.commits, 0, "no write has waited for the masters");
     await eventually("a commit that nobody asked for", async () => file.commits === 1);
+    assert.notEqual(file.seenAt, undefined, "its times may have been shown meanwhile");
     await write(mostChunks + 1);
     assert.equal(file.commits, 2);
     await writer.flush({ release: true, sync: false });

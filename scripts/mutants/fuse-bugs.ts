@@ -82,8 +82,8 @@ export const fuseMutants: readonly Mutant[] = [
   {
     name: "takes the rights of the file that a copy is read from",
     file: "src/fuse/kernel/service.ts",
-    find: "await this.#dropPrivilegesOnce(inode, body.to.handle, header.uid !== 0);",
-    replace: "await this.#dropPrivilegesOnce(node, body.to.handle, header.uid !== 0);",
+    find: "this.#privileges.beforeWrite(body.to.handle, header.uid !== 0);",
+    replace: "this.#privileges.beforeWrite(body.from.handle, header.uid !== 0);",
     suites: ["test/fuse/kernel/server.test.ts"],
   },
   {

@@ -16,6 +16,7 @@ import {
 } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { text as textOf } from "node:stream/consumers";
 import { promisify } from "node:util";
 import { logOfMount } from "../../src/cli/fuse-mounts/background.ts";
 import { WeirClient } from "../../src/client/client.ts";
@@ -114,6 +115,20 @@ describe("a mount of a cluster [needs: fuse]", function () {
       mkdir gone; exec 3<gone; chmod 750 gone; rmdir gone
       stat -L --cached=never -c '%F %a %h' /proc/self/fd/3`;
     assert.equal(await sh(script, mnt), "directory 750 0\n");
+  });
+
+  it("has published a synchronous write when that returns, to a new file and to an old one [needs: root]", async () => {
+    let written = "";
+    for (const text of ["first", "second"]) {
+      const file = await open(join(mnt, "journal"), "as");
+      try {
+        await file.write(text);
+        written += text;
+        assert.equal(await textOf(client.readFile("/journal")), written);
+      } finally {
+        await file.close();
+      }
+    }
   });
 
   it("A1: serves 64 readers of a cold file at once", async () => {

@@ -9,7 +9,8 @@ import type { DirectoryStream } from "./directory-stream.ts";
 
 /** What the handles of a directory share. */
 interface Opened {
-  status: FileStatus;
+  readonly inode: InodeId;
+  status?: FileStatus;
   handles: number;
 }
 
@@ -19,10 +20,10 @@ export class OpenDirectories {
   #nextHandle = 1;
 
   /** Answers its handle. */
-  open(status: FileStatus, stream: DirectoryStream): number {
-    const opened = this.#byInode.get(status.inode) ?? { status, handles: 0 };
+  open(inode: InodeId, stream: DirectoryStream): number {
+    const opened = this.#byInode.get(inode) ?? { inode, handles: 0 };
     opened.handles++;
-    this.#byInode.set(status.inode, opened);
+    this.#byInode.set(inode, opened);
     this.#byHandle.set(this.#nextHandle, { opened, stream });
     return this.#nextHandle++;
   }
@@ -50,6 +51,6 @@ export class OpenDirectories {
     const opened = this.#byHandle.get(handle)?.opened;
     if (opened === undefined) return;
     this.#byHandle.delete(handle);
-    if (--opened.handles === 0) this.#byInode.delete(opened.status.inode);
+    if (--opened.handles === 0) this.#byInode.delete(opened.inode);
   }
 }

@@ -20,6 +20,7 @@ import {
   releaseUnlocks,
   seekHole,
   setattrFlag,
+  syncsData,
   writeIsOfPages,
   writeKillsSetId,
 } from "./structures.ts";
@@ -66,6 +67,8 @@ export interface WriteBody {
   readonly offset: number;
   /** It belongs to the end of the file, wherever that is by now; `offset` is where the kernel believes that to be. */
   readonly isAppended: boolean;
+  /** It is to be on disk before the call returns. */
+  readonly isSynchronous: boolean;
   readonly data: Buffer;
   readonly killsSetId: boolean;
   /** Of the message. */
@@ -230,6 +233,7 @@ function bodyOf(message: Buffer): Body {
         offset: u64(input.write.offset),
         // Pages that were changed through a memory map belong where they are, however the file was opened.
         isAppended: (u32(input.write.flags) & appends) !== 0 && !isOfPages,
+        isSynchronous: (u32(input.write.flags) & syncsData) !== 0,
         data: message.subarray(start, start + size),
         killsSetId: (writeFlags & writeKillsSetId) !== 0,
       };

@@ -8,7 +8,6 @@ import type { AttributeChanges } from "../../client/file-system.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { withoutSetId } from "../../rpc/access.ts";
 import type { FileStatus } from "../../rpc/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 import { isOwnFile } from "../own-files.ts";
@@ -20,6 +19,7 @@ import { OpenDirectories } from "./open-directories.ts";
 import { PageCache } from "./page-cache.ts";
 import { Passthrough, type PassthroughOptions } from "./passthrough.ts";
 import type { PageDropper } from "./page-dropper.ts";
+import { capabilities, Privileges } from "./privileges.ts";
 import {
   attrReply,
   bytesReply,
@@ -50,7 +50,6 @@ import { appends, openFlag, outHeader } from "./structures.ts";
 const accessMode = 0o3;
 const writeOnly = 1;
 const truncates = 0o1000;
-const capabilities = "security.capability";
 const accessLists = "system.posix_acl_";
 
 /** ERANGE, ENXIO. */
@@ -109,8 +108,9 @@ export class Service {
   readonly #passthrough: Passthrough | undefined;
   readonly #secondTries: SecondTries;
   readonly #directories = new OpenDirectories();
-  /** Handles through which something was written: what that takes away is gone. */
-  readonly #written = new Set<number>();
+  readonly #privileges: Privileges;
+  /** Handles that go past the kernel's pages. */
+  readonly #direct = new Set<number>();
 
   constructor(options: ServiceOptions) {
     const { operations, buffers, clock, lifetimes, dropper, passing, onPassed } = options;
@@ -119,6 +119,7 @@ export class Service {
     this.#buffers = buffers;
     this.#clock = clock;
     this.#secondTries = new SecondTries(clock);
+    this.#privileges = new Privileges(operations);
     this.#callers = new Callers(operations, clock);
     this.#pages = new PageCache((inode, from, to) => operations.isOwn(inode, from, to));
     this.#dropper = dropper;
@@ -165,7 +166,8 @@ export class Service {
         if (body.handle === forgetting) return done;
         if (this.#pages.close(body.handle)) this.#dropPages(node);
         this.#passthrough?.closed(body.handle);
-        this.#written.delete(body.handle);
+        this.#privileges.closed(body.handle);
+        this.#direct.delete(body.handle);
         return this.#published(node, this.#release(node, body));
       case "getlk":
         return this.#locks.test(node, body);
@@ -224,6 +226,7 @@ export class Service {
         return { reply: statfsReply(await this.#own.statFs(node)) };
       case "setxattr":
         await this.#by(header).setXattr(node, body.name, body.value, body.flags);
+        this.#privileges.onSet(body.name);
         return done;
       case "getxattr":
         return this.#getXattr(header, body);
@@ -243,13 +246,10 @@ export class Service {
           ? { ...done, errno: notInFile }
           : { reply: offsetReply(offset) };
       }
-      case "copyFileRange": {
-        // The request is about the file that is read.
-        const { inode } = this.#own.opened(body.to.handle);
+      case "copyFileRange":
         // Of a copy the kernel does not say whether it is by somebody who may leave them.
-        await this.#dropPrivilegesOnce(inode, body.to.handle, header.uid !== 0);
+        await this.#privileges.beforeWrite(body.to.handle, header.uid !== 0);
         return { reply: sizeReply(await this.#own.copyRange(body.from, body.to, body.length)) };
-      }
     }
   }
 
@@ -294,8 +294,10 @@ export class Service {
 
   async #write(node: InodeId, body: WriteBody): Promise<Answer> {
     const { handle, offset, isAppended, data, killsSetId, loan } = body;
-    await this.#dropPrivilegesOnce(node, handle, killsSetId);
+    await this.#privileges.beforeWrite(handle, killsSetId);
     await this.#own.write(handle, data, isAppended ? undefined : offset, loan);
+    // Behind a write by its pages the kernel asks for that itself.
+    if (body.isSynchronous && this.#direct.has(handle)) await this.#own.sync(handle);
     const reply = sizeReply(data.length);
     const isWhereKernelHasIt = !isAppended || this.#own.sizeOf(handle) === offset + data.length;
     // Others had appended before: the kernel has the bytes that were written now in the place of theirs, for whoever reads or maps
@@ -356,7 +358,7 @@ export class Service {
     const handle = await this.#openNamed(header, flags);
     let reply: Buffer;
     try {
-      if (killsSetId) await this.#dropPrivileges(header.node);
+      if (killsSetId) await this.#privileges.drop(header.node);
       reply = await this.#opened(header, handle, flags);
     } catch (error) {
       this.#abandon(handle);
@@ -390,6 +392,7 @@ export class Service {
       if (backing === "cached") return openReply(handle, open);
       // What the kernel has of the present node is no newer for that.
       this.#pages.forget(node);
+      this.#direct.add(handle);
       return openReply(handle, open | openFlag.directIo);
     }
     this.#onPassed();
@@ -438,6 +441,7 @@ export class Service {
       reads: (flags & accessMode) === writeOnly ? undefined : version,
       writes: (flags & accessMode) !== 0,
     });
+    if ((cache & openFlag.directIo) !== 0) this.#direct.add(handle);
     return cache | this.#flushFlag(handle, flags);
   }
 
@@ -451,6 +455,7 @@ export class Service {
   /** Closes a file that was opened for somebody who is gone. */
   #abandon(handle: number): void {
     this.#pages.close(handle);
+    this.#direct.delete(handle);
     this.#passthrough?.closed(handle);
     this.#own.release(handle).catch(() => undefined);
   }
@@ -468,7 +473,7 @@ export class Service {
     if (Object.values(changes).some((each) => each !== undefined)) {
       status = await by.setAttributes(node, changes);
     }
-    if (body.killsSetId && (await this.#dropPrivileges(node))) status = undefined;
+    if (body.killsSetId && (await this.#privileges.drop(node))) status = undefined;
     return this.#attributes(status ?? (await this.#statusOf(node, handle)));
   }
 
@@ -484,36 +489,6 @@ export class Service {
     };
   }
 
-  /** Before a write; `killsSetId`: by others than the superuser, whose writes leave setuid and setgid, and take capabilities alone. */
-  async #dropPrivilegesOnce(node: InodeId, handle: number, killsSetId: boolean): Promise<void> {
-    const isFirst = !this.#written.has(handle);
-    if (isFirst) this.#written.add(handle);
-    if (killsSetId) await this.#dropPrivileges(node);
-    else if (isFirst && this.#own.opened(handle).hasXattrs === true) {
-      await this.#dropCapabilities(node);
-    }
-  }
-
-  /** Nobody runs with the rights of one user what another one wrote. Answers whether there was anything to drop. */
-  async #dropPrivileges(node: InodeId): Promise<boolean> {
-    const status = await this.#own.getStatus(node);
-    const mode = withoutSetId(status);
-    if (mode !== status.mode) await this.#own.setAttributes(node, { mode });
-    if (status.hasXattrs !== true) return mode !== status.mode;
-    await this.#dropCapabilities(node);
-    return true;
-  }
-
-  async #dropCapabilities(node: InodeId): Promise<void> {
-    try {
-      // Reading it first spares the masters a change where there is none.
-      await this.#own.getXattr(node, capabilities);
-      await this.#own.removeXattr(node, capabilities);
-    } catch (error) {
-      if (!hasCode(error, "NoData")) throw error;
-    }
-  }
-
   async #getXattr(header: Header, { name, size }: GetxattrBody): Promise<Answer> {
     // The kernel asks before the first write to a file, and to judge others by the lists: nearly always in vain.
     const isForKernel = name === capabilities || name.startsWith(accessLists);
@@ -526,7 +501,10 @@ export class Service {
   async #openDirectory(header: Header): Promise<Answer> {
     const by = this.#by(header);
     const stream = new DirectoryStream((after) => by.entries(header.node, after));
-    const handle = this.#directories.open(await this.#statusOf(header.node, undefined), stream);
+    const handle = this.#directories.open(header.node, stream);
+    // Of one that is gone already, reading it tells.
+    const status = await this.#own.getStatus(header.node).catch(() => undefined);
+    if (status !== undefined) this.#directories.note(status);
     return {
       reply: openReply(handle, 0),
       onLost: () => {

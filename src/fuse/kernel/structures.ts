@@ -199,6 +199,8 @@ export type LockType = (typeof lockTypes)[number];
 
 /** O_APPEND of open(2) and fcntl(2). */
 export const appends = 0o2000;
+/** O_DSYNC, which is a part of O_SYNC; the kernel sets it for RWF_DSYNC of pwritev2(2) too. */
+export const syncsData = 0o10000;
 
 /** lseek(2): the other one that the kernel asks for is SEEK_DATA. */
 export const seekHole = 4;

@@ -54,7 +54,7 @@ const requests: readonly (readonly [string, Body])[] = [
     "56000000 10000000 0e00000000000000 0200000000000000 0000000000000000 6a0f000000000000 0100000000000000 0000000000000000 06000000 00000000 0000000000000000 0180000000000000 68656c6c6f0a",
     {
       ...({ kind: "write", handle: 1, offset: 0, isAppended: false } as const),
-      ...{ data: Buffer.from("hello\n"), killsSetId: false },
+      ...{ data: Buffer.from("hello\n"), killsSetId: false, isSynchronous: false },
     },
   ],
   [

@@ -1,0 +1,44 @@
+import assert from "node:assert/strict";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { capabilities, Privileges } from "../../../src/fuse/kernel/privileges.ts";
+import type { PosixOperations } from "../../../src/fuse/operations.ts";
+import type { InodeId } from "../../../src/lib/ids.ts";
+import { statusOfFile } from "../status.ts";
+
+describe("What a write takes from a file", () => {
+  const handle = 1;
+  let mode: number;
+  let removals: number;
+  let privileges: Privileges;
+
+  beforeEach(() => {
+    [mode, removals] = [0o755, 0];
+    const status = () => ({ ...statusOfFile(5), mode, hasXattrs: true });
+    const operations = {
+      opened: status,
+      statusOfOpen: async () => status(),
+      setAttributes: async (_: InodeId, changes: { mode: number }) => (mode = changes.mode),
+      getXattr: () => nextTurn(),
+      removeXattr: async () => removals++,
+    };
+    privileges = new Privileges(operations as unknown as PosixOperations);
+  });
+
+  it("is setuid each time, and capabilities once, or again when they were set anew", async () => {
+    await privileges.beforeWrite(handle, true);
+    mode = 0o4755;
+    await privileges.beforeWrite(handle, true);
+    assert.deepEqual([mode, removals], [0o755, 1]);
+    privileges.onSet(capabilities);
+    await privileges.beforeWrite(handle, false);
+    assert.equal(removals, 2);
+  });
+
+  it("lets no later write of a handle pass one that waits for the masters", async () => {
+    const order: number[] = [];
+    const write = (place: number) =>
+      privileges.beforeWrite(handle, false).then(() => order.push(place));
+    await Promise.all([write(1), write(2)]);
+    assert.deepEqual([order, removals], [[1, 2], 1]);
+  });
+});

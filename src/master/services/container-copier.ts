@@ -235,11 +235,9 @@ export class ContainerCopier {
   /** Workers that have bytes of a container, those first that have all. */
   #holdersOf(of: ContainerOfSize): WorkerId[] {
     const { reader, locations } = this.#options;
-    const some = locations.containersOf(of.inode).filter(({ writeId, worker }) => {
-      return writeId === of.writeId && workerOf(reader, worker)?.state === "live";
-    });
+    const some = locations.workersOf(of).filter((each) => workerOf(reader, each)?.state === "live");
     const whole = wholeCopies(reader, locations, of);
-    return [...new Set([...whole, ...some.map(({ worker }) => worker)])];
+    return [...new Set([...whole, ...some])];
   }
 
   #all(): Promise<void>[] {
@@ -277,8 +275,7 @@ export class ContainerCopier {
 
   /** Workers that have some of a container. */
   #begunBy(inode: InodeId, writeId: WriteId): ReadonlySet<WorkerId> {
-    const known = this.#options.locations.containersOf(inode);
-    return new Set(known.filter((each) => each.writeId === writeId).map(({ worker }) => worker));
+    return new Set(this.#options.locations.workersOf({ inode, writeId }));
   }
 
   /** As `#begin`; does not wait, and remembers why it failed. */

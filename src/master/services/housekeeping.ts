@@ -44,6 +44,8 @@ const clearingSteps = 200;
 /** Inodes whose containers are compared with the state in one go, and how often that is done in one step. */
 const sweepLimit = 200;
 const sweepsPerStep = 10;
+/** Of one go, where a file has very many. */
+const mostSweptCopies = 1000;
 
 interface Copy {
   readonly worker: WorkerId;
@@ -222,6 +224,7 @@ function* copiesIn(locations: Locations): Generator<readonly Copy[], void> {
   for (const inode of locations.inodes()) {
     if (inode !== undefined) {
       for (const of of locations.containersOf(inode)) copies.push({ inode, ...of });
+      while (copies.length > mostSweptCopies) yield copies.splice(0, mostSweptCopies);
       if (++inodes % sweepLimit !== 0) continue;
     }
     yield copies;

@@ -3,7 +3,8 @@
  * knows it already. A copy takes about 50 bytes in typed arrays; workers have millions of them.
  *
  * Invariants
- * 1. The copies of one inode are a list in the order in which they were told of first; its first place is in the index.
+ * 1. The copies of one inode are a list in the order in which they were told of first; its first place is in the index. An inode that
+ *    came to have many, as a log does with each append, has a list for each container instead, until it has no copy any more.
  * 2. A copy belongs to a life of its worker. Whoever reads passes over those of lives that are over; their places are given
  *    back a few at a time, so forgetting all that a worker had takes no time.
  */
@@ -17,6 +18,8 @@ const none = -1;
 const scattered = -1;
 /** Places that are looked at for each report of a copy, as long as lives that are over have some. */
 const sweptPerPut = 8;
+/** Copies of an inode that are one list, at most. */
+const mostListed = 32;
 /** Places after which whoever walks over all may rest: about a millisecond. */
 const placesPerRest = 5000;
 
@@ -30,7 +33,7 @@ interface Chunk {
   readonly lives: Uint32Array;
   /** A count n stands for the usual [0, n). */
   readonly blocks: Int32Array;
-  /** Of the next copy of the same inode, or of the next free place. */
+  /** Of the next copy of the same list, or of the next free place. */
   readonly nexts: Int32Array;
 }
 
@@ -40,6 +43,11 @@ interface Life {
   copies: number;
 }
 
+interface Copy {
+  readonly place: number;
+  readonly worker: WorkerId;
+}
+
 export class Locations {
   readonly endangered = new EndangeredCopies();
   readonly #chunks: Chunk[] = [];
@@ -47,6 +55,8 @@ export class Locations {
   #end = 0;
   #firstFree = none;
   readonly #index = new LocationIndex((place) => this.#inodeAt(place));
+  /** Of inodes with a list for each container: the first places of these. */
+  readonly #crowded = new Map<InodeId, Map<WriteId, number>>();
   readonly #scattered = new Map<number, Set<number>>();
   readonly #lives = new Map<number, Life>();
   readonly #lifeOf = new Map<WorkerId, Life>();
@@ -65,17 +75,18 @@ export class Locations {
   ): void {
     this.#sweep();
     const life = this.#lifeOfWorker(worker);
-    const first = this.#index.get(inode);
     let last = none;
-    let place = first;
-    while (place !== none && !this.#isCopy(place, life.id, writeId)) {
+    let listed = 0;
+    let place = this.#firstOf(inode, writeId);
+    for (; place !== none && !this.#isCopy(place, life.id, writeId); listed++) {
       last = place;
       place = this.#nextOf(place);
     }
     if (place === none) {
       place = this.#take(inode, writeId, life);
-      if (first === none) this.#index.set(inode, place);
+      if (last === none) this.#setFirst(inode, writeId, place);
       else this.#setNext(last, place);
+      if (listed >= mostListed && !this.#crowded.has(inode)) this.#split(inode);
     }
     const { chunk, row } = this.#at(place);
     chunk.lengths[row] = length ?? -1;
@@ -95,9 +106,7 @@ export class Locations {
     writeId: WriteId,
     { from, to }: { readonly from: number; readonly to: number },
   ): void {
-    const life = this.#lifeOf.get(worker);
-    const copies = [...this.#copiesOf(inode)];
-    const copy = life && copies.find(({ place }) => this.#isCopy(place, life.id, writeId));
+    const copy = [...this.#copiesOf(inode, writeId)].find((each) => each.worker === worker);
     const at = copy && this.#at(copy.place);
     const known = copy && this.#scattered.get(copy.place);
     if (at !== undefined && known !== undefined) {
@@ -114,15 +123,18 @@ export class Locations {
     this.endangered.note(worker, { inode, writeId }, false);
     const life = this.#lifeOf.get(worker);
     if (life === undefined) return;
-    this.#drop(inode, (place) => this.#isCopy(place, life.id, writeId));
+    this.#drop(inode, writeId, (place) => this.#isCopy(place, life.id, writeId));
   }
 
   /** Whether what a worker is to keep lies on a disk that fails or hangs, as far as it can tell. */
   isEndangered(worker: WorkerId, of: { inode: InodeId; writeId: WriteId }): boolean {
     if (this.endangered.has(worker, of)) return true;
-    const isOfIt = (each: { worker: WorkerId; writeId: WriteId }) =>
-      each.worker === worker && each.writeId === of.writeId;
-    return this.endangered.untold.has(worker) && !this.containersOf(of.inode).some(isOfIt);
+    return this.endangered.untold.has(worker) && !this.workersOf(of).includes(worker);
+  }
+
+  /** Workers that told of a container, whichever blocks of it they have. */
+  workersOf({ inode, writeId }: { inode: InodeId; writeId: WriteId }): WorkerId[] {
+    return Array.from(this.#copiesOf(inode, writeId), ({ worker }) => worker);
   }
 
   /** Forgets all that `worker` has. */
@@ -141,9 +153,9 @@ export class Locations {
    */
   workersWith(inode: InodeId, writeId: WriteId, blockIndex: number, reach = 0): WorkerId[] {
     const found: WorkerId[] = [];
-    for (const { place, worker } of this.#copiesOf(inode)) {
+    for (const { place, worker } of this.#copiesOf(inode, writeId)) {
       const { chunk, row } = this.#at(place);
-      if (chunk.writeIds[row] !== writeId || !this.#includes(place, blockIndex)) continue;
+      if (!this.#includes(place, blockIndex)) continue;
       const length = chunk.lengths[row]!;
       if (length < 0 || length >= reach) found.push(worker);
     }
@@ -157,9 +169,9 @@ export class Locations {
     size: number,
     blockSizeBytes: number,
   ): boolean {
-    for (const copy of this.#copiesOf(of.inode)) {
+    for (const copy of this.#copiesOf(of.inode, of.writeId)) {
       const { chunk, row } = this.#at(copy.place);
-      if (copy.worker !== worker || chunk.writeIds[row] !== of.writeId) continue;
+      if (copy.worker !== worker) continue;
       if (chunk.lengths[row]! >= 0) return chunk.lengths[row]! >= size;
       const count = Math.ceil(size / blockSizeBytes);
       for (let block = 0; block < count; block++) {
@@ -175,9 +187,8 @@ export class Locations {
     inode: InodeId,
   ): readonly { readonly worker: WorkerId; readonly writeId: WriteId }[] {
     const found: { worker: WorkerId; writeId: WriteId }[] = [];
-    for (const { place, worker } of this.#copiesOf(inode)) {
-      const { chunk, row } = this.#at(place);
-      found.push({ worker, writeId: chunk.writeIds[row] as WriteId });
+    for (const { place, worker } of this.#allCopiesOf(inode)) {
+      found.push({ worker, writeId: this.#writeIdAt(place) });
     }
     return found;
   }
@@ -192,8 +203,12 @@ export class Locations {
       const inode = chunk.inodes[row] as InodeId;
       // The first copy stands for all of its inode.
       const isFirst = chunk.lives[row] !== 0 && this.#index.get(inode) === place;
-      if (isFirst && !this.#copiesOf(inode).next().done) yield inode;
+      if (isFirst && !this.#allCopiesOf(inode).next().done) yield inode;
       if (place % placesPerRest === placesPerRest - 1) yield undefined;
+    }
+    // Last, since some may have left the index meanwhile.
+    for (const inode of this.#crowded.keys()) {
+      yield this.#allCopiesOf(inode).next().done ? undefined : inode;
     }
   }
 
@@ -206,13 +221,60 @@ export class Locations {
     return life;
   }
 
-  /** Copies of an inode by lives that go on. */
-  *#copiesOf(inode: InodeId): Generator<{ place: number; worker: WorkerId }, void> {
-    for (let place = this.#index.get(inode); place !== none; place = this.#nextOf(place)) {
+  *#copiesOf(inode: InodeId, writeId: WriteId): Generator<Copy, void> {
+    for (const copy of this.#listFrom(this.#firstOf(inode, writeId))) {
+      if (this.#writeIdAt(copy.place) === writeId) yield copy;
+    }
+  }
+
+  *#allCopiesOf(inode: InodeId): Generator<Copy, void> {
+    const firsts = this.#crowded.get(inode)?.values() ?? [this.#index.get(inode)];
+    for (const first of firsts) yield* this.#listFrom(first);
+  }
+
+  /** The copies of a list, by lives that go on. */
+  *#listFrom(first: number): Generator<Copy, void> {
+    for (let place = first; place !== none; place = this.#nextOf(place)) {
       const { chunk, row } = this.#at(place);
       const life = this.#lives.get(chunk.lives[row]!);
       if (life !== undefined) yield { place, worker: life.worker };
     }
+  }
+
+  /** Where the list begins that has the copies of a container. */
+  #firstOf(inode: InodeId, writeId: WriteId): number {
+    const lists = this.#crowded.get(inode);
+    return lists === undefined ? this.#index.get(inode) : (lists.get(writeId) ?? none);
+  }
+
+  #setFirst(inode: InodeId, writeId: WriteId, place: number): void {
+    const lists = this.#crowded.get(inode);
+    if (lists === undefined) {
+      if (place === none) this.#index.delete(inode);
+      else this.#index.set(inode, place);
+      return;
+    }
+    if (place === none) lists.delete(writeId);
+    else lists.set(writeId, place);
+    if (lists.size === 0) this.#crowded.delete(inode);
+  }
+
+  /** Makes one for each container of the list of an inode. */
+  #split(inode: InodeId): void {
+    const firsts = new Map<WriteId, number>();
+    const lasts = new Map<WriteId, number>();
+    for (let place = this.#index.get(inode); place !== none; ) {
+      const next = this.#nextOf(place);
+      const writeId = this.#writeIdAt(place);
+      const last = lasts.get(writeId);
+      if (last === undefined) firsts.set(writeId, place);
+      else this.#setNext(last, place);
+      this.#setNext(place, none);
+      lasts.set(writeId, place);
+      place = next;
+    }
+    this.#index.delete(inode);
+    this.#crowded.set(inode, firsts);
   }
 
   #isCopy(place: number, life: number, writeId: WriteId): boolean {
@@ -243,16 +305,15 @@ export class Locations {
     return place;
   }
 
-  /** Takes the copies out of an inode's list that `isGone` says. */
-  #drop(inode: InodeId, isGone: (place: number) => boolean): void {
+  /** Takes the copies that `isGone` says out of the list that has those of a container. */
+  #drop(inode: InodeId, writeId: WriteId, isGone: (place: number) => boolean): void {
     let before = none;
-    for (let place = this.#index.get(inode); place !== none; ) {
+    for (let place = this.#firstOf(inode, writeId); place !== none; ) {
       const next = this.#nextOf(place);
       if (!isGone(place)) before = place;
       else {
         if (before !== none) this.#setNext(before, next);
-        else if (next === none) this.#index.delete(inode);
-        else this.#index.set(inode, next);
+        else this.#setFirst(inode, writeId, next);
         this.#free(place);
       }
       place = next;
@@ -277,7 +338,8 @@ export class Locations {
       const { chunk, row } = this.#at(this.#sweepAt++);
       const life = chunk.lives[row]!;
       if (life === 0 || this.#lives.has(life)) continue;
-      this.#drop(chunk.inodes[row] as InodeId, (place) => this.#isStale(place));
+      const [inode, writeId] = [chunk.inodes[row] as InodeId, chunk.writeIds[row] as WriteId];
+      this.#drop(inode, writeId, (place) => this.#isStale(place));
     }
   }
 
@@ -289,6 +351,11 @@ export class Locations {
   #inodeAt(place: number): InodeId {
     const { chunk, row } = this.#at(place);
     return chunk.inodes[row] as InodeId;
+  }
+
+  #writeIdAt(place: number): WriteId {
+    const { chunk, row } = this.#at(place);
+    return chunk.writeIds[row] as WriteId;
   }
 
   #nextOf(place: number): number {

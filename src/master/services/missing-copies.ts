@@ -56,8 +56,7 @@ export class MissingCopies {
   };
 
   #isHeld(inode: InodeId, writeId: WriteId): boolean {
-    const { locations } = this.#parts;
-    return locations.containersOf(inode).some((each) => each.writeId === writeId);
+    return this.#parts.locations.workersOf({ inode, writeId }).length > 0;
   }
 
   /** What turns out to be missing, once the keepers have reported again. */

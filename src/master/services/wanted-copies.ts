@@ -136,11 +136,10 @@ export function wholeCopies(
   of: { readonly inode: InodeId; readonly writeId: WriteId; readonly size: number },
 ): WorkerId[] {
   const { blockSizeBytes } = clusterOf(reader)!;
-  const found = locations.containersOf(of.inode).filter(({ worker, writeId }) => {
-    const isLive = writeId === of.writeId && workerOf(reader, worker)?.state === "live";
+  return locations.workersOf(of).filter((worker) => {
+    const isLive = workerOf(reader, worker)?.state === "live";
     return isLive && locations.holds(worker, of, of.size, blockSizeBytes);
   });
-  return found.map(({ worker }) => worker);
 }
 
 /** What is shown of a file's copies; undefined of what has no bytes. */

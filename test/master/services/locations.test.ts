@@ -43,47 +43,66 @@ interface Copy {
 describe("Locations", () => {
   it("are those of a plain list, whatever workers tell and in whichever order", () => {
     fc.assert(
-      fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
-        const locations = new Locations();
-        let copies: Copy[] = [];
-        for (const of of steps) {
-          const is = (copy: Copy) =>
-            "inode" in of &&
-            copy.worker === of.worker &&
-            copy.inode === of.inode &&
-            copy.writeId === of.writeId;
-          if ("blocks" in of) {
-            const { blocks, length } = of;
-            locations.put(
-              of.worker as WorkerId,
-              of.inode as InodeId,
-              of.writeId as WriteId,
-              blocks,
-              length,
-            );
-            const known = copies.find(is);
-            if (known === undefined) copies.push({ ...of });
-            else Object.assign(known, { blocks, length });
-          } else if ("from" in of) {
-            const { from, count } = of;
-            locations.add(of.worker as WorkerId, of.inode as InodeId, of.writeId as WriteId, {
-              ...{ from, to: from + count },
-            });
-            const added = Array.from({ length: count }, (_, i) => from + i);
-            const known = copies.find(is);
-            if (known === undefined) copies.push({ ...of, blocks: added, length: undefined });
-            else Object.assign(known, { blocks: [...known.blocks, ...added], length: undefined });
-          } else if ("inode" in of) {
-            locations.remove(of.worker as WorkerId, of.inode as InodeId, of.writeId as WriteId);
-            copies = copies.filter((copy) => !is(copy));
-          } else {
-            locations.removeWorker(of.worker as WorkerId);
-            copies = copies.filter((copy) => copy.worker !== of.worker);
+      fc.property(
+        fc.array(step, { maxLength: 60 }),
+        fc.integer({ min: 0, max: 35 }),
+        (steps, more) => {
+          const locations = new Locations();
+          // So that this inode comes to have too many for one list, sooner or later.
+          let copies: Copy[] = Array.from({ length: more }, (_, i) => {
+            locations.put(3 as WorkerId, 1 as InodeId, (10 + i) as WriteId, [0]);
+            return { worker: 3, inode: 1, writeId: 10 + i, blocks: [0], length: undefined };
+          });
+          for (const of of steps) {
+            const is = (copy: Copy) =>
+              "inode" in of &&
+              copy.worker === of.worker &&
+              copy.inode === of.inode &&
+              copy.writeId === of.writeId;
+            if ("blocks" in of) {
+              const { blocks, length } = of;
+              locations.put(
+                of.worker as WorkerId,
+                of.inode as InodeId,
+                of.writeId as WriteId,
+                blocks,
+                length,
+              );
+              const known = copies.find(is);
+              if (known === undefined) copies.push({ ...of });
+              else Object.assign(known, { blocks, length });
+            } else if ("from" in of) {
+              const { from, count } = of;
+              locations.add(of.worker as WorkerId, of.inode as InodeId, of.writeId as WriteId, {
+                ...{ from, to: from + count },
+              });
+              const added = Array.from({ length: count }, (_, i) => from + i);
+              const known = copies.find(is);
+              if (known === undefined) copies.push({ ...of, blocks: added, length: undefined });
+              else Object.assign(known, { blocks: [...known.blocks, ...added], length: undefined });
+            } else if ("inode" in of) {
+              locations.remove(of.worker as WorkerId, of.inode as InodeId, of.writeId as WriteId);
+              copies = copies.filter((copy) => !is(copy));
+            } else {
+              locations.removeWorker(of.worker as WorkerId);
+              copies = copies.filter((copy) => copy.worker !== of.worker);
+            }
+            compare(locations, copies);
           }
-          compare(locations, copies);
-        }
-      }),
+        },
+      ),
     );
+  });
+
+  // With one list for the file this takes minutes.
+  it("of a file with a container for each of 100,000 appends are told, found and taken back one by one", () => {
+    const locations = new Locations();
+    const [keeper, log] = [1 as WorkerId, 7 as InodeId];
+    const writeIds = Array.from({ length: 100_000 }, (_, i) => (i + 1) as WriteId);
+    for (const each of writeIds) locations.put(keeper, log, each, [0], 10);
+    assert.ok(writeIds.every((each) => locations.workersWith(log, each, 0).length === 1));
+    for (const each of writeIds.reverse()) locations.remove(keeper, log, each);
+    assert.deepEqual([...locations.inodes()].filter(Boolean), []);
   });
 
   it("A12: of two million containers are taken in pages, in little memory, and forgotten at once", function () {
@@ -135,14 +154,18 @@ describe("Locations", () => {
   });
 });
 
+function byContainer(one: { writeId: number }, other: { writeId: number }): number {
+  return one.writeId - other.writeId;
+}
+
 function compare(locations: Locations, copies: readonly Copy[]): void {
   const inodes = new Set(copies.map((copy) => copy.inode));
-  assert.deepEqual(new Set(locations.inodes()), inodes);
+  assert.deepEqual(new Set([undefined, ...locations.inodes()]), new Set([undefined, ...inodes]));
   for (const of of [1, 2, 3, 4, 5, 6, 2 ** 32 + 1, 2 ** 40]) {
     const own = copies.filter((copy) => copy.inode === of);
     assert.deepEqual(
-      locations.containersOf(of as InodeId),
-      own.map((copy) => ({ worker: copy.worker, writeId: copy.writeId })),
+      locations.containersOf(of as InodeId).toSorted(byContainer),
+      own.map((copy) => ({ worker: copy.worker, writeId: copy.writeId })).sort(byContainer),
     );
     for (const write of [1, 2, 3]) {
       for (const block of [0, 1, 4]) {

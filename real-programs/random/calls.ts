@@ -10,6 +10,8 @@ import type { Random } from "../../src/lib/clock.ts";
 /** A directory in which the calls are made, and what is open there, by a number that is the same in all. */
 export interface Tree {
   readonly root: string;
+  /** Other processes make calls in it too. */
+  readonly isShared: boolean;
   readonly open: Map<number, number>;
 }
 
@@ -147,10 +149,11 @@ const onNames: readonly Kind[] = [
   ),
   between("rename", (from, to) => fs.renameSync(from, to)),
   between("link", (from, to) => fs.linkSync(from, to)),
-  between("copy", (from, to) => {
-    // What comes of a directory depends on its size, which is each file system's own.
-    if (!fs.statSync(from).isDirectory()) fs.copyFileSync(from, to);
-  }),
+  (calls) => {
+    const [from, to] = [calls.path(), calls.path()];
+    const make = (tree: Tree) => copy(join(tree.root, from), join(tree.root, to), tree);
+    return { text: `copy ${from} ${to}`, make };
+  },
   (calls) => {
     const [target, path] = [calls.path(), calls.path()];
     const make = ({ root }: Tree) => fs.symlinkSync(target, join(root, path));
@@ -215,6 +218,14 @@ const onFiles: readonly Kind[] = [
     });
   },
 ];
+
+function copy(from: string, to: string, { isShared }: Tree): void {
+  // What comes of a directory depends on its size, which is each file system's own.
+  if (fs.statSync(from).isDirectory()) return;
+  // Node's own copy asks for the rest for ever when somebody cuts the file meanwhile, on any file system.
+  if (isShared) fs.writeFileSync(to, fs.readFileSync(from));
+  else fs.copyFileSync(from, to);
+}
 
 function readAt(file: number, { from, length }: { from: number; length: number }): Buffer {
   const bytes = Buffer.alloc(length);

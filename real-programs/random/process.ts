@@ -16,7 +16,7 @@ const [place, twin, seed, seconds] = process.argv.slice(2) as [string, string, s
 const calls = new Calls(seededRandom(Number(seed)));
 const trees: Tree[] = [place, ...(twin === "-" ? [] : [twin])].map((root) => {
   mkdirSync(root, { recursive: true });
-  return { root, open: new Map() };
+  return { root, isShared: twin === "-", open: new Map() };
 });
 const untilMs = performance.now() + Number(seconds) * 1000;
 const steps: string[] = [];

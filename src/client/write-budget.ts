@@ -2,7 +2,7 @@
 
 const totalBytes = 512 * 1024 * 1024;
 /** A commit costs the masters an entry: one writer alone makes no more of them than that takes. */
-const mostBytes = 96 * 1024 * 1024;
+const mostBytes = 64 * 1024 * 1024;
 const leastBytes = 1024 * 1024;
 
 export class WriteBudget {

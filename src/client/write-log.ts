@@ -62,8 +62,8 @@ export class WriteLog {
       if (chunk === undefined || chunk.sealed || chunk.length === chunkBytes) {
         // What the kernel splits off a large write may be all that comes before the next loan.
         const mayStaySmall = chunk === undefined || chunk.giveBack !== undefined;
-        const wanted = Math.max(firstAllocationBytes, data.length - taken);
-        const allocation = mayStaySmall ? Math.min(chunkBytes, wanted) : chunkBytes;
+        const least = Math.max(firstAllocationBytes, data.length - taken);
+        const allocation = mayStaySmall ? Math.min(chunkBytes, least) : chunkBytes;
         chunk = {
           position: this.#end,
           bytes: (allocation === chunkBytes && spares.pop()) || new Uint8Array(allocation),

@@ -725,7 +725,8 @@ describe("the writer of a file", () => {
 
   it("commits by itself while it is written on, and waits for that before it holds more than its bound", async () => {
     const chunk = Buffer.alloc(8 * 1024 * 1024, 1);
-    const mostChunks = new WriteBudget().shareBytes / chunk.length;
+    // 64 MiB.
+    const mostChunks = 8;
     const write = async (chunks: number) => {
       for (let i = 0; i < chunks; i++) await writer.write(undefined, chunk);
     };

@@ -6,7 +6,7 @@ const sizes = [4, 16, 64, 128, 256, 1024].map((kibibytes) => kibibytes * 1024);
 /** For the headers of a request or an answer. */
 const headRoom = 4096;
 /** Of one size; those beyond it are left to the garbage collector. As many as a file that is written has before it is committed. */
-const mostIdle = 96;
+const mostIdle = 72;
 /** How many are kept for longer than `idleMs`. */
 const fewIdle = 16;
 const idleMs = 10_000;

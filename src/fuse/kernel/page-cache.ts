@@ -6,8 +6,8 @@
  * 1. The pages of an inode are of one version, `cached`, or follow from it by what this mount wrote: who opens a later one that
  *    others made begins without them. So what was closed elsewhere is seen by who opens the file here.
  * 2. Who opens another version than that which somebody still reads here goes past the cache.
- * 3. Who alone fills an empty file, and cannot read it, goes past the cache too: to put each byte there first takes longer than all
- *    that is done with it here. So does whoever opens a file while somebody writes it so.
+ * 3. Who alone fills an empty file, and cannot read it, goes past the cache too: to put each byte there first is a third of what
+ *    a large write costs. So does whoever opens a file while somebody writes it so.
  */
 import { dropOldest } from "../../lib/drop-oldest.ts";
 import type { InodeId } from "../../lib/ids.ts";

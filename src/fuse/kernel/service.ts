@@ -501,9 +501,12 @@ export class Service {
   async #openDirectory(header: Header): Promise<Answer> {
     const by = this.#by(header);
     const stream = new DirectoryStream((after) => by.entries(header.node, after));
+    const status = await this.#own.getStatus(header.node).catch((error: unknown) => {
+      // Of one that is gone already, reading it tells.
+      if (hasCode(error, "NotFound")) return undefined;
+      throw error;
+    });
     const handle = this.#directories.open(header.node, stream);
-    // Of one that is gone already, reading it tells.
-    const status = await this.#own.getStatus(header.node).catch(() => undefined);
     if (status !== undefined) this.#directories.note(status);
     return {
       reply: openReply(handle, 0),

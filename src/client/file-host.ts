@@ -35,7 +35,8 @@ export function makeFileHost(
     defaultWriteType: writeType,
     freshStatus: (inode) => metadata.freshStatus(inode),
     // In the name of all: who may write a file need not be able to ask where it lies.
-    syncKept: (inode) => syncKept(inode, { layouts: shared.layouts, workers, operationTimeoutMs }),
+    syncKept: (inode) =>
+      syncKept(inode, { layouts: shared.layouts, workers, clock, operationTimeoutMs }),
     ...callbacks,
   };
 }

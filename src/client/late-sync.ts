@@ -2,6 +2,7 @@
  * fsync of what was written earlier: by a writer that has let the file go, through another handle, or by another client. Writers
  * put on disk what they write themselves.
  */
+import { type Clock, sleep } from "../lib/clock.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../lib/ids.ts";
 import { workerApi } from "../rpc/worker-api.ts";
@@ -12,6 +13,8 @@ import type { Workers } from "./workers.ts";
 const pageLength = 1000;
 /** Times that workers are asked: others may write on while none of them can sync. */
 const mostRounds = 5;
+/** Before keepers are asked again that were away. */
+const awayPauseMs = 200;
 
 /** Containers, each with the workers that have it. */
 type Kept = ReadonlyMap<WriteId, ReadonlySet<WorkerId>>;
@@ -19,26 +22,44 @@ type Kept = ReadonlyMap<WriteId, ReadonlySet<WorkerId>>;
 interface SyncParts {
   readonly layouts: Pick<Layouts, "keptContainers">;
   readonly workers: Workers;
+  readonly clock: Pick<Clock, "monotonicMs">;
   readonly operationTimeoutMs: number;
+}
+
+/** What came of asking all keepers once. */
+interface Round {
+  /** Containers that one of their keepers has on disk now. */
+  readonly synced: Set<WriteId>;
+  /** Keepers that did not answer. */
+  readonly away: Set<WorkerId>;
 }
 
 /**
  * Has the workers that keep a file put it on disk, where their tier is one; answers which version that was. What its store has
- * needs none of that.
+ * needs none of that. Keepers that are away are waited for, as readers wait for them.
  * @throws WeirError `Unavailable` when nobody could do it for a part of the file
  */
 export async function syncKept(inode: InodeId, of: SyncParts): Promise<number> {
+  const endMs = of.clock.monotonicMs() + of.operationTimeoutMs;
   let failed: Kept = new Map();
-  for (let round = 0; ; round++) {
+  for (let round = 0; ; ) {
     const { status, containers } = await of.layouts.keptContainers(inode);
     if (containers.size === 0) return status.version;
     if (round === mostRounds || isHopeless(containers, failed)) {
       const is = "no worker that keeps it could put all of it on disk";
       throw new WeirError("Unavailable", `Cannot sync inode ${String(inode)}: ${is}`);
     }
-    const synced = await syncAll(inode, containers, of);
-    failed = new Map([...containers].filter(([writeId]) => !synced.has(writeId)));
-    if (failed.size === 0) return status.version;
+    const { synced, away } = await syncAll(inode, containers, of);
+    const left = [...containers].filter(([writeId]) => !synced.has(writeId));
+    if (left.length === 0) return status.version;
+    const mayComeBack = (keepers: ReadonlySet<WorkerId>) =>
+      of.clock.monotonicMs() < endMs && [...keepers].some((each) => away.has(each));
+    failed = new Map(left.filter(([, keepers]) => !mayComeBack(keepers)));
+    if (failed.size > 0) round++;
+    if (failed.size === left.length) continue;
+    await sleep(awayPauseMs);
+    // They come back at other addresses.
+    await of.workers.refresh().catch(() => undefined);
   }
 }
 
@@ -53,12 +74,7 @@ function isHopeless(needed: Kept, failed: Kept): boolean {
   });
 }
 
-/** Answers the containers that one of their keepers has on disk now. */
-async function syncAll(
-  inode: InodeId,
-  containers: Kept,
-  of: SyncParts,
-): Promise<ReadonlySet<WriteId>> {
+async function syncAll(inode: InodeId, containers: Kept, of: SyncParts): Promise<Round> {
   const wanted = new Map<WorkerId, WriteId[]>();
   for (const [writeId, keepers] of containers) {
     for (const keeper of keepers) {
@@ -69,16 +85,14 @@ async function syncAll(
   }
   // Only keepers that are alive can be asked: a list may be too old to have them.
   await of.workers.live();
-  const synced = new Set<WriteId>();
+  const round: Round = { synced: new Set(), away: new Set() };
   await Promise.all(
-    [...wanted].map(async ([worker, writeIds]) => {
-      for (const writeId of await syncAt(worker, { inode, writeIds, ...of })) synced.add(writeId);
-    }),
+    [...wanted].map(([worker, writeIds]) => syncAt(worker, { inode, writeIds, ...of }, round)),
   );
-  return synced;
+  return round;
 }
 
-/** Answers what the worker has on disk now. */
+/** Notes in `round` what the worker has on disk now, or that it is away. */
 async function syncAt(
   worker: WorkerId,
   of: {
@@ -87,11 +101,14 @@ async function syncAt(
     readonly workers: Workers;
     readonly operationTimeoutMs: number;
   },
-): Promise<readonly WriteId[]> {
+  { synced, away }: Round,
+): Promise<void> {
   const { inode, writeIds, workers, operationTimeoutMs: deadlineMs } = of;
   const info = workers.get(worker);
-  if (info === undefined) return [];
-  const synced: WriteId[] = [];
+  if (info === undefined) {
+    away.add(worker);
+    return;
+  }
   try {
     for (let from = 0; from < writeIds.length; from += pageLength) {
       const page = writeIds.slice(from, from + pageLength);
@@ -103,11 +120,11 @@ async function syncAt(
         { deadlineMs },
       );
       const failed = new Set(answer.failed);
-      synced.push(...page.filter((_, place) => !failed.has(place)));
+      for (const [place, writeId] of page.entries()) if (!failed.has(place)) synced.add(writeId);
     }
   } catch (error) {
+    if (hasCode(error, "Unavailable")) away.add(worker);
     // One of an earlier version does nothing of the kind.
-    if (hasCode(error, "NotSupported")) return writeIds;
+    else if (hasCode(error, "NotSupported")) for (const writeId of writeIds) synced.add(writeId);
   }
-  return synced;
 }

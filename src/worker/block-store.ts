@@ -449,7 +449,7 @@ export class BlockStore {
       .sort((a, b) => a - b);
     const isDense = !loaded && damaged.size === 0;
     const length = isDense ? container.prefixLength : undefined;
-    const of = { ...container.id, blocks, kept, length };
+    const of = { blocks, kept, length, ...container.id };
     return isEndangered ? { ...of, isEndangered } : of;
   }
 

@@ -185,8 +185,8 @@ export interface Described {
 /** The bytes of a sidecar, their crc at the end. */
 export function encodeSidecar(container: Container, { synced }: { synced: boolean }): Buffer {
   const body = encode(sidecar, {
-    ...container.id,
     blockSizeBytes: container.blockSizeBytes,
+    ...container.id,
     loaded: container.loaded,
     kept: container.kept,
     blocks: [...container.blocks].map(([index, { length, crcs }]) => ({

@@ -156,8 +156,8 @@ export function changeContent(
   const data = of.size - (of.holes ?? 0) - taken + bytesOf(added);
   const compaction = compactionAfter(context, of, { removed, extentCount, size });
   patchInode(context, of.id, {
-    ...keepForJobs(context, of),
     form: "extents",
+    ...keepForJobs(context, of),
     extentCount,
     size,
     source: sourceAfter(context, of, { size, extentCount }),

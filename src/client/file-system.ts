@@ -19,6 +19,8 @@ export interface Ownership {
 export interface DirectoryEntry {
   readonly name: string;
   readonly status: FileStatus;
+  /** The name may be gone since it was listed, or its inode changed: nothing is to be kept of it. */
+  readonly isDated?: boolean | undefined;
 }
 
 export interface AttributeChanges {

@@ -147,7 +147,9 @@ export class InodeMetadata {
         this.#cache.putStatus(status, at);
       }
       for (const { name, status } of page.entries) {
-        yield { name, status: this.overlaid(status) };
+        const isNamed = this.#cache.name(directory, name) === status.inode;
+        const present = isNamed ? this.#cache.status(status.inode) : undefined;
+        yield { name, status: this.overlaid(present ?? status), isDated: present === undefined };
         after = name;
       }
       if (!page.more || page.entries.length === 0) return;

@@ -65,8 +65,8 @@ export abstract class DerivedFiles implements FileSystem {
   }
 
   async *list(directory: InodeId, after?: string): AsyncGenerator<DirectoryEntry> {
-    for await (const { name, status } of this.below.list(this.inward(directory), after)) {
-      yield { name, status: this.outward(status) };
+    for await (const { name, status, isDated } of this.below.list(this.inward(directory), after)) {
+      yield { name, status: this.outward(status), isDated };
     }
   }
 

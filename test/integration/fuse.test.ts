@@ -117,6 +117,22 @@ describe("a mount of a cluster [needs: fuse]", function () {
     assert.equal(await sh(script, mnt), "directory 750 0\n");
   });
 
+  it("does not take back what a program changes while it reads the directory [needs: root]", async () => {
+    // A few names at a time, as the libraries of Go and musl read them.
+    const script = `
+import ctypes, os
+os.mkdir("listed"); os.chdir("listed")
+names = [f"{i:03}" for i in range(100)]
+for name in names: os.mknod(name)
+directory, room = os.open(".", os.O_RDONLY), ctypes.create_string_buffer(256)
+read_on = lambda: ctypes.CDLL(None).getdents64(directory, room, len(room))
+read_on()
+os.unlink("090"); os.truncate("091", 7)
+while read_on() > 0: [os.stat(name) for name in names[:90]]
+print(os.path.exists("090"), os.path.getsize("091"))`;
+    assert.equal((await run("python3", ["-c", script], { cwd: mnt })).stdout, "False 7\n");
+  });
+
   it("has published a synchronous write when that returns, to a new file and to an old one [needs: root]", async () => {
     let written = "";
     for (const text of ["first", "second"]) {
@@ -245,6 +261,15 @@ describe("a mount of a cluster [needs: fuse]", function () {
     await sh("cmp random mnt/random");
     victim!.start();
     await victim!.ready(60_000);
+  });
+
+  it("has an fsync wait while all workers that keep the file are being restarted", async () => {
+    await client.writeFile("/unstored", Buffer.from("in no store"), { writeType: "MUST_CACHE" });
+    const file = await open(join(mnt, "unstored"), "r+");
+    await Promise.all(cluster.workers.map((each) => each.kill()));
+    const syncing = file.sync().finally(() => file.close());
+    for (const each of cluster.workers) each.start();
+    await Promise.all([syncing, ...cluster.workers.map((each) => each.ready(60_000))]);
   });
 
   it("has programs wait that need NATS while it is gone, and go on when it is back", async () => {

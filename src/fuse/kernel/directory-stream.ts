@@ -4,7 +4,8 @@
  * Invariants
  * 1. A position is a count of names that came before. Reading goes on behind the last name that was given, so names that
  *    come and go meanwhile make it neither skip nor repeat others.
- * 2. What is held is bounded, whatever the directory has: the names around the position, and one of each `markEvery`.
+ * 2. An entry that is given once more is dated: the program has run meanwhile.
+ * 3. What is held is bounded, whatever the directory has: the names around the position, and one of each `markEvery`.
  */
 import type { DirectoryEntry } from "../../client/file-system.ts";
 
@@ -29,9 +30,9 @@ export class DirectoryStream {
   /** The entry at a position; undefined at the end. Calls are not to overlap. Position 0 begins anew. */
   async at(position: number): Promise<DirectoryEntry | undefined> {
     if (position === 0 || position < this.#start) this.#goTo(position);
+    const known = this.#entries[position - this.#start];
+    if (known !== undefined) return { name: known.name, status: known.status, isDated: true };
     for (;;) {
-      const known = this.#entries[position - this.#start];
-      if (known !== undefined) return known;
       const entry = await this.#next();
       if (entry === undefined) return undefined;
       this.#entries.push(entry);
@@ -41,6 +42,7 @@ export class DirectoryStream {
         this.#entries = this.#entries.slice(keptEntries);
         this.#start += keptEntries;
       }
+      if (count > position) return entry;
     }
   }
 

@@ -150,8 +150,8 @@ export class DirectoryReply {
   }
 
   /**
-   * Adds an entry, unless there is no room for it. `next` is where reading goes on behind it. `status` is left out for `.` and
-   * `..`, of which the kernel takes no attributes.
+   * Adds an entry, unless there is no room for it. `next` is where reading goes on behind it. Without `status` the kernel learns
+   * nothing of the name but that it is listed.
    */
   add(
     name: string,

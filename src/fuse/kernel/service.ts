@@ -527,7 +527,9 @@ export class Service {
     while (position >= 2) {
       const entry = await stream.at(position - 2);
       if (entry === undefined) break;
-      if (!reply.add(entry.name, entry.status, position + 1, entry.status)) break;
+      // The kernel would take it for the latest word, and undo what the program has done since.
+      const attributes = entry.isDated === true ? undefined : entry.status;
+      if (!reply.add(entry.name, entry.status, position + 1, attributes)) break;
       position++;
     }
     return { reply: reply.bytes };

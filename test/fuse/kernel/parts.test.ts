@@ -39,6 +39,12 @@ describe("A directory that is read page by page", () => {
     assert.equal(listings.count, 1);
   });
 
+  it("says of an entry that it gives again that it may have changed", async () => {
+    const stream = streamOf(numbered(0, 3));
+    const isDatedAt = async (position: number) => (await stream.at(position))?.isDated === true;
+    assert.deepEqual([await isDatedAt(2), await isDatedAt(2)], [false, true]);
+  });
+
   it("neither skips nor repeats what stays while other names come and go", async () => {
     const names = numbered(0, 10);
     const stream = streamOf(names);

@@ -41,6 +41,8 @@ const runBytes = 128 * 1024;
 const aheadOfRun = 2;
 const aheadOfBlock = 1 / 4;
 const mostAhead = 3;
+/** A worker that has not given a lease by then is busy or away, and who waits for it may not even read. */
+const firstLeaseMs = 10;
 
 /** What all readers of a client share. */
 export interface ReadSources {
@@ -139,6 +141,25 @@ export class FileReader {
     const holders = this.#holders(first.layout, first.segment);
     const held = await this.#sources.local.hold({ inode, writeId }, holders, size);
     return held && { version, ...held };
+  }
+
+  /** Opens the container of the first bytes, if a worker of this machine is known to have it. Never rejects. */
+  async leaseFirst(): Promise<void> {
+    const layout = this.#known(0);
+    const segment = layout && segmentAt(layout, 0);
+    if (layout === undefined || segment?.block === undefined) return;
+    const { local, clock } = this.#sources;
+    const near = segment.locations.filter((worker) => local.sharesNow(worker));
+    if (near.length === 0) return;
+    const { writeId, blockIndex, offset } = segment.block;
+    const container = { inode: layout.status.inode, writeId };
+    const end = blockIndex * layout.blockSizeBytes + offset + 1;
+    const leasing = local.open(container, near, end, { promote: layout.promote });
+    await new Promise<void>((resolve) => {
+      const cancel = clock.after(firstLeaseMs, resolve);
+      // What is wrong is for the read to find out.
+      void leasing.then(cancel, cancel).then(resolve);
+    });
   }
 
   /** Fills `target` from `offset` and answers the number of bytes: fewer only at the end of the file. */

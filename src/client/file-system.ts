@@ -105,6 +105,11 @@ export interface FileHandle {
   extend(size: number): Promise<void>;
   /** All of the file as it is open, as a file of this machine; undefined where there is none, or it is being written. */
   localFile(): Promise<LocalFile | undefined>;
+  /**
+   * For who is about to read: takes the block lease for the first bytes where a worker of this machine has them, so that the first
+   * read asks nobody. It loads nothing, waits for some milliseconds at most, and never rejects.
+   */
+  prepareRead(): Promise<void>;
   /** The bytes [from, to) read as zeros from now on, and take no room; the size stays. */
   punch(from: number, to: number): Promise<void>;
   /** lseek(2) with SEEK_DATA and SEEK_HOLE; undefined: ENXIO. What a store has is data, whatever was a hole before. */

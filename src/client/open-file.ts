@@ -199,6 +199,10 @@ export class OpenFile implements FileHandle {
     return local;
   }
 
+  async prepareRead(): Promise<void> {
+    if (this.#options.read && !this.#closed) await this.#reader.leaseFirst();
+  }
+
   async punch(from: number, to: number): Promise<void> {
     this.#check(this.#options.write, "written");
     this.#wrote = true;

@@ -141,6 +141,7 @@ export class MountView extends DerivedFiles {
       truncate: (size) => handle.truncate(size),
       extend: (size) => handle.extend(size),
       localFile: () => handle.localFile(),
+      prepareRead: () => handle.prepareRead(),
       punch: (from, to) => handle.punch(from, to),
       seek: (offset, wanted) => handle.seek(offset, wanted),
       flush: () => handle.flush(),

@@ -200,6 +200,11 @@ export class PosixOperations {
     return this.#handle(handle).localFile();
   }
 
+  /** Has the first bytes of a file at hand where they lie on this machine. */
+  prepareRead(handle: number): Promise<void> {
+    return this.#handle(handle).prepareRead();
+  }
+
   /** Whether nobody but this mount made a version of the file behind `from`, up to `to`. */
   isOwn(inode: InodeId, from: number, to: number): boolean {
     return this.#fileSystem.isOwn(inode, from, to);

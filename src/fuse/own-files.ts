@@ -204,6 +204,10 @@ class OwnFile implements FileHandle {
     return undefined;
   }
 
+  async prepareRead(): Promise<void> {
+    // Its bytes are in this process.
+  }
+
   async seek(): Promise<undefined> {
     return undefined;
   }

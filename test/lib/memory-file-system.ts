@@ -43,6 +43,7 @@ export class MemoryFileSystem implements FileSystem {
   readonly #locks = new Map<InodeId, readonly FileLock[]>();
   /** Where files lie for who can read them there: with an L in the place of the first byte, so that it shows who does. */
   localDirectory: string | undefined;
+  preparedReads = 0;
   readonly readBytes = { local: 0, remote: 0 };
   /** How often it was asked to unlock anything. */
   unlocks = 0;
@@ -290,6 +291,9 @@ export class MemoryFileSystem implements FileSystem {
         writeFileSync(path, Buffer.concat([Buffer.from("L"), node.bytes.subarray(1)]));
         const descriptor = openSync(path, "r");
         return { version, descriptor, release: () => closeSync(descriptor) };
+      },
+      prepareRead: async () => {
+        this.preparedReads++;
       },
       punch: async (from, to) => {
         node.bytes.fill(0, from, to);

@@ -51,6 +51,12 @@ export class PageCache {
     return this.#open.has(inode);
   }
 
+  /** Whether the kernel may keep its pages for who opens this version. */
+  has({ inode, version }: FileStatus): boolean {
+    const cached = this.#cached.get(inode);
+    return cached !== undefined && this.#isOwn(inode, cached, version);
+  }
+
   /** The flags for a file that was opened. */
   open(handle: number, status: FileStatus, { reads, writes = false }: Use = {}): number {
     const { inode, version, size } = status;
@@ -65,20 +71,20 @@ export class PageCache {
     }
     const isOther = (each: OpenFile) => (each.version() ?? version) !== version;
     if (others.some(isOther)) return openFlag.directIo;
-    const cached = this.#cached.get(inode);
+    const isKept = this.has(status);
     this.#cached.delete(inode);
     this.#cached.set(inode, version);
     dropOldest(this.#cached, mostFiles);
-    return cached !== undefined && this.#isOwn(inode, cached, version) ? openFlag.keepCache : 0;
+    return isKept ? openFlag.keepCache : 0;
   }
 
   /**
    * Whoever has the file open reads this version from now on: makes the kernel forget what it has of earlier ones, unless it
    * follows from them by what this mount wrote.
    */
-  async renew({ inode, version }: FileStatus, drop: () => Promise<void>): Promise<void> {
-    const cached = this.#cached.get(inode);
-    if (cached === undefined || !this.#isOwn(inode, cached, version)) {
+  async renew(status: FileStatus, drop: () => Promise<void>): Promise<void> {
+    const { inode, version } = status;
+    if (!this.has(status)) {
       // Who opens it meanwhile begins without them, too.
       this.#cached.delete(inode);
       await drop();

@@ -381,6 +381,9 @@ export class Service {
     const isFit = isWanted && passthrough?.suits(this.#own.opened(handle)) === true;
     // Without it the file is opened all the same.
     const local = isFit ? await this.#own.localFile(handle).catch(() => undefined) : undefined;
+    if (isWanted && !isFit && !this.#pages.has(this.#own.opened(handle))) {
+      await this.#own.prepareRead(handle);
+    }
     const isCached = this.#pages.isOpen(node) || this.#secondTries.isAwaited(node, { by: pid });
     const backing =
       passthrough?.enter(handle, {

@@ -145,6 +145,21 @@ describe("The server of the kernel's requests", () => {
     assert.deepEqual([await keeps(), await keeps()], [false, true]);
   });
 
+  it("has the first bytes at hand for who opens a file to read it, unless the kernel may have them", async () => {
+    const served = new ServedFiles();
+    const [read, written] = [await served.make("read"), await served.make("written")];
+    const preparedAfter = async (inode: InodeId, flags: number) => {
+      await served.open(firstNodeOf(inode), flags);
+      const release = Buffer.alloc(24);
+      served.content.copy(release, 0, 0, 8);
+      await served.ask(opcode.release, inode, release);
+      return served.files.preparedReads;
+    };
+    assert.equal(await preparedAfter(written, constants.O_WRONLY), 0);
+    assert.equal(await preparedAfter(read, constants.O_RDONLY), 1);
+    assert.equal(await preparedAfter(read, constants.O_RDONLY), 1);
+  });
+
   /** Programs that lock a file, and open and close it. */
   const programsOn = (served: ServedFiles, inode: InodeId) => {
     let handle = 0;

@@ -2,7 +2,7 @@
  * What a program does with files in `fuse`, by calls that wait, as most programs make them. The bench starts several of these
  * processes, tells them their work by message, and is answered with what each has measured.
  */
-import { closeSync, fsyncSync, openSync, readSync, statSync, writeSync } from "node:fs";
+import { closeSync, fsyncSync, mkdirSync, openSync, readSync, statSync, writeSync } from "node:fs";
 import { join } from "node:path";
 
 export const requestBytes = 1024 * 1024;
@@ -37,23 +37,33 @@ const works = {
   /** Small files in a directory. */
   create: (share: Share) =>
     each(share, (i) => withFile(fileIn(share, i), "w", (file) => writeSync(file, small))),
-  stat: (share: Share) => each(share, (i) => statSync(fileIn(share, i))),
-  /** Answers for each of them the milliseconds from the end of its `open` to its first byte. */
-  firstBytes: (share: Share) => {
-    const times: number[] = [];
-    each(share, (i) =>
-      withFile(fileIn(share, i), "r", (file) => {
-        const openedMs = performance.now();
-        fill(file, small, 0);
-        times.push(performance.now() - openedMs);
-      }),
-    );
-    return times;
+  /** The same, in a directory for each process: the kernel lets one at a time make a name in each. */
+  createApart: (share: Share): void => {
+    const path = join(share.path, String(share.lane));
+    mkdirSync(path);
+    works.create({ ...share, path });
   },
+  stat: (share: Share) => each(share, (i) => statSync(fileIn(share, i))),
+  firstBytes: (share: Share) => untilFirstBytes(share, { withOpen: false }),
+  openAndFirstBytes: (share: Share) => untilFirstBytes(share, { withOpen: true }),
 };
 
 export interface Work extends Share {
   readonly kind: keyof typeof works;
+}
+
+/** Answers for each small file the milliseconds to its first byte, from the start or the end of its `open`. */
+function untilFirstBytes(share: Share, { withOpen }: { readonly withOpen: boolean }): number[] {
+  const times: number[] = [];
+  each(share, (i) => {
+    const askedMs = performance.now();
+    withFile(fileIn(share, i), "r", (file) => {
+      const fromMs = withOpen ? askedMs : performance.now();
+      fill(file, small, 0);
+      times.push(performance.now() - fromMs);
+    });
+  });
+  return times;
 }
 
 function each({ count, lane, lanes }: Share, step: (i: number) => unknown): void {

@@ -127,8 +127,9 @@ class Mount {
     await this.#remount();
     for (let round = 0; round < rounds; round++) await this.#large();
     // One process does all of them: a mount runs for long, and what V8 compiles meanwhile counts for nothing then.
-    for (let round = 0; round < rounds; round++) await this.#small(`${way}-${String(round)}`);
-    await this.#cold(`${way}-0`, treeFiles);
+    const small = Array.from({ length: rounds }, (_, round) => `${way}-${String(round)}`);
+    for (const name of small) await this.#small(name);
+    await this.#cold(small, treeFiles);
     const all = `${String(cluster.masters.length)} masters, MEM tier, MUST_CACHE, 1 keeper`;
     return [...this.#samples].map(([name, { unit, setup, ours, peers }]) =>
       compare(figure("fuse", `${way}-${name}`, percentile(ours, 0.5), unit, `${all}; ${setup}`), {
@@ -152,7 +153,9 @@ class Mount {
     await this.#sample("seq-write", "MB/s", `${size}, fsync`, stream("write"));
     await this.#remount();
     await this.#sample("seq-read", "MB/s", `${size}, cold`, stream("read"));
-    await this.#sample("warm-read", "MB/s", `${size}, once more`, stream("read"));
+    // At their second use the kernel moves pages to its list of active ones. Those of the peer were used when they were written.
+    await this.#sample("second-read", "MB/s", `${size}, once more`, stream("read"));
+    await this.#sample("warm-read", "MB/s", `${size}, a third time`, stream("read"));
     await this.#remount();
     await this.#sample("rand-read-4k", "1/s", `cold, ${String(lanes)} processes`, (place) =>
       this.#rate({ kind: "readRandomly", path: join(place, "large"), count: randomReads, lanes }),
@@ -164,31 +167,39 @@ class Mount {
 
   async #small(name: string): Promise<void> {
     const how = `4 KiB, ${String(lanes)} processes`;
-    const files = (kind: "create" | "stat") => async (place: string) => {
+    const files = (kind: "create" | "createApart" | "stat") => async (place: string) => {
       const path = join(place, name);
       await mkdir(path, { recursive: true });
       return this.#rate({ kind, path, count: smallFiles, lanes });
     };
     await this.#sample("small-create", "1/s", `${how}, one directory, no fsync`, files("create"));
+    const apart = `${how}, a directory each, no fsync`;
+    await this.#sample("small-create-apart", "1/s", apart, files("createApart"));
     for (const place of Object.values(this.#parts.places)) await files("stat")(place);
     await this.#sample("stat", "1/s", `${how}, once more`, files("stat"));
   }
 
-  async #cold(small: string, treeFiles: number): Promise<void> {
+  async #cold(small: readonly string[], treeFiles: number): Promise<void> {
     await this.#remount();
     const tree = `find -empty over ${treeFiles.toLocaleString("en-US")} files, cold`;
     await this.#sample("find", "ms", tree, async (place) => {
       const search = [join(place, "tree"), "-type", "f", "!", "-empty"];
       return 1000 * (await timed(() => promisify(execFile)("find", search)));
     });
-    const first = `${String(smallFiles)} files of 4 KiB, cold, one at a time, behind open`;
-    await this.#sample("first-byte-p99", "ms", first, async (place) => {
-      const path = join(place, small);
-      return percentile(
-        await this.#run({ kind: "firstBytes", path, count: smallFiles, lanes: 1 }),
-        0.99,
-      );
-    });
+    await this.#firstBytes("first-byte-p99", "firstBytes", "behind open", small);
+    await this.#remount();
+    await this.#firstBytes("open-first-byte-p99", "openAndFirstBytes", "with open", small);
+  }
+
+  /** A round for each of the directories. */
+  async #firstBytes(name: string, kind: Work["kind"], how: string, small: readonly string[]) {
+    const setup = `${String(smallFiles)} files of 4 KiB, cold, one at a time, ${how}`;
+    for (const directory of small) {
+      await this.#sample(name, "ms", setup, async (place) => {
+        const path = join(place, directory);
+        return percentile(await this.#run({ kind, path, count: smallFiles, lanes: 1 }), 0.99);
+      });
+    }
   }
 
   async #sample(

@@ -14,13 +14,15 @@ export const capabilities = "security.capability";
 interface Writer {
   /** What was done before its last write. */
   turn: Promise<unknown>;
-  /** The file has no capabilities, as far as this mount knows. To look takes a round of the masters. */
-  isClean: boolean;
+  /** How often capabilities had been set when the file was last found without any. To look takes a round of the masters. */
+  cleanAt: number | undefined;
 }
 
 export class Privileges {
   readonly #own: PosixOperations;
   readonly #writers = new Map<number, Writer>();
+  /** How often capabilities were set through this mount, of any file. */
+  #sets = 0;
 
   /** `own`: in the name of the mount. */
   constructor(own: PosixOperations) {
@@ -40,14 +42,16 @@ export class Privileges {
    * write, whatever the mode of the file.
    */
   beforeWrite(handle: number, killsSetId: boolean): Promise<void> {
-    const writer = this.#writers.get(handle) ?? { turn: Promise.resolve(), isClean: false };
+    const writer = this.#writers.get(handle) ?? { turn: Promise.resolve(), cleanAt: undefined };
     this.#writers.set(handle, writer);
     const dropped = writer.turn.then(async () => {
-      if (writer.isClean && !killsSetId) return;
+      const sets = this.#sets;
+      const isClean = writer.cleanAt === sets;
+      if (isClean && !killsSetId) return;
       const status = await this.#own.statusOfOpen(this.#own.opened(handle).inode);
       if (killsSetId) await this.#dropSetId(status);
-      if (!writer.isClean) await this.#dropCapabilities(status);
-      writer.isClean = true;
+      if (!isClean) await this.#dropCapabilities(status);
+      writer.cleanAt = sets;
     });
     writer.turn = dropped.catch(() => undefined);
     return dropped;
@@ -55,8 +59,7 @@ export class Privileges {
 
   /** An extended attribute was set through this mount. */
   onSet(name: string): void {
-    if (name !== capabilities) return;
-    for (const writer of this.#writers.values()) writer.isClean = false;
+    if (name === capabilities) this.#sets++;
   }
 
   closed(handle: number): void {

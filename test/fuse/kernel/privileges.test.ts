@@ -34,6 +34,15 @@ describe("What a write takes from a file", () => {
     assert.equal(removals, 2);
   });
 
+  it("is capabilities that were set while an earlier write took the former ones", async () => {
+    const first = privileges.beforeWrite(handle, false);
+    await nextTurn();
+    privileges.onSet(capabilities);
+    await first;
+    await privileges.beforeWrite(handle, false);
+    assert.equal(removals, 2);
+  });
+
   it("lets no later write of a handle pass one that waits for the masters", async () => {
     const order: number[] = [];
     const write = (place: number) =>

@@ -44,7 +44,7 @@ import type {
   WriteBody,
 } from "./requests.ts";
 import { SecondTries } from "./second-tries.ts";
-import { appends, openFlag, outHeader } from "./structures.ts";
+import { appends, openFlag, outHeader, syncsData } from "./structures.ts";
 
 /** open(2). */
 const accessMode = 0o3;
@@ -111,6 +111,8 @@ export class Service {
   readonly #privileges: Privileges;
   /** Handles that go past the kernel's pages. */
   readonly #direct = new Set<number>();
+  /** Handles that were opened with O_SYNC or O_DSYNC. */
+  readonly #synchronous = new Set<number>();
 
   constructor(options: ServiceOptions) {
     const { operations, buffers, clock, lifetimes, dropper, passing, onPassed } = options;
@@ -168,6 +170,7 @@ export class Service {
         this.#passthrough?.closed(body.handle);
         this.#privileges.closed(body.handle);
         this.#direct.delete(body.handle);
+        this.#synchronous.delete(body.handle);
         return this.#published(node, this.#release(node, body));
       case "getlk":
         return this.#locks.test(node, body);
@@ -247,9 +250,7 @@ export class Service {
           : { reply: offsetReply(offset) };
       }
       case "copyFileRange":
-        // Of a copy the kernel does not say whether it is by somebody who may leave them.
-        await this.#privileges.beforeWrite(body.to.handle, header.uid !== 0);
-        return { reply: sizeReply(await this.#own.copyRange(body.from, body.to, body.length)) };
+        return this.#copy(header, body);
     }
   }
 
@@ -303,6 +304,14 @@ export class Service {
     // Others had appended before: the kernel has the bytes that were written now in the place of theirs, for whoever reads or maps
     // that page. It holds the page until the write is answered.
     return isWhereKernelHasIt ? { reply } : { reply, onDone: () => this.#dropPages(node) };
+  }
+
+  /** Of a copy the kernel says neither whether it is by somebody who may leave privileges, nor whether it is to be synced. */
+  async #copy(header: Header, body: BodyOf<"copyFileRange">): Promise<Answer> {
+    await this.#privileges.beforeWrite(body.to.handle, header.uid !== 0);
+    const count = await this.#own.copyRange(body.from, body.to, body.length);
+    if (this.#synchronous.has(body.to.handle)) await this.#own.sync(body.to.handle);
+    return { reply: sizeReply(count) };
   }
 
   /** Has the kernel forget what it has of a file that is open, soon. */
@@ -445,6 +454,7 @@ export class Service {
       writes: (flags & accessMode) !== 0,
     });
     if ((cache & openFlag.directIo) !== 0) this.#direct.add(handle);
+    if ((flags & syncsData) !== 0) this.#synchronous.add(handle);
     return cache | this.#flushFlag(handle, flags);
   }
 
@@ -459,6 +469,7 @@ export class Service {
   #abandon(handle: number): void {
     this.#pages.close(handle);
     this.#direct.delete(handle);
+    this.#synchronous.delete(handle);
     this.#passthrough?.closed(handle);
     this.#own.release(handle).catch(() => undefined);
   }

@@ -262,6 +262,25 @@ describe("The server of the kernel's requests", () => {
     assert.deepEqual(modes, [0o4755, 0o755]);
   });
 
+  it("syncs a copy to a file that was opened for synchronous writes, and no other", async () => {
+    const served = new ServedFiles();
+    const synced: number[] = [];
+    served.operations.sync = async (handle) => void synced.push(handle);
+    const from = await served.make("from");
+    const body = Buffer.alloc(56);
+    body.writeUInt32LE(await served.operations.open(from, constants.O_RDONLY), 0);
+    const copyBy = async (flags: number) => {
+      await served.open(firstNodeOf(await served.make(String(flags))), flags);
+      const to = served.content.readUInt32LE(0);
+      body.writeUInt32LE(to, 24);
+      assert.equal((await served.ask(opcode.copyFileRange, from, body)).errno, 0);
+      return to;
+    };
+    await copyBy(constants.O_WRONLY);
+    const synchronous = await copyBy(constants.O_WRONLY | constants.O_DSYNC);
+    assert.deepEqual(synced, [synchronous]);
+  });
+
   it("takes capabilities from a file that root writes to, and leaves its mode and other attributes", async () => {
     const served = new ServedFiles();
     const inode = await served.make("file", 0o6755);

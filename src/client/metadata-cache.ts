@@ -6,8 +6,9 @@
  * 1. What is answered was true at some time within the last `blindLifetimeMs`: either it was asked for then, or the feed
  *    was confirmed then. It is checked as it is asked for, so no timer that is late makes it older. An answer may be as
  *    old as its question, however long it was under way.
- * 2. An answer that reflects log index i is not kept when a change of the same key at an index above i is known. What a
- *    command at i answered does not reflect the rest of its entry: it is not kept when a change at i is known either.
+ * 2. An answer that reflects log index i is not kept when a change of the same key at an index above i is known, or an
+ *    answer that reflects one. What a command at i answered does not reflect the rest of its entry: it is not kept when a change
+ *    at i is known either.
  * 3. The number of entries is bounded; the oldest go first.
  * 4. The feed tells no names. Of one that is known it tells when its inode gets or loses a name; that a name is absent is
  *    known until any comes or goes in that directory.
@@ -130,12 +131,14 @@ export class MetadataCache implements ChangeListener {
   /** Keeps what a read answered. */
   putStatus(status: FileStatus, { index, askedMs }: AnswerTime): void {
     if (index < this.#changed.of(status.inode).index) return;
+    if (index < (this.#statuses.get(status.inode)?.index ?? 0)) return;
     this.#statuses.set(status.inode, { value: status, index, askedMs });
   }
 
   putName(parent: InodeId, name: string, inode: InodeId, { index, askedMs }: AnswerTime): void {
     const key = nameKey(parent, name);
     if (index < this.#changed.of(key).index) return;
+    if (index < (this.#names.get(key)?.index ?? 0)) return;
     this.#names.set(key, { value: inode, index, askedMs });
   }
 

@@ -105,6 +105,15 @@ describe("the metadata cache", () => {
     assert.equal(cache.status(8 as InodeId), undefined, "also of changes that it has forgotten");
   });
 
+  it("does not go back to an answer that was overtaken by a later one", () => {
+    const { cache, at } = set();
+    for (const index of [6, 5]) {
+      cache.putStatus(status(index), at(index));
+      cache.putName(root, "a", index as InodeId, at(index));
+    }
+    assert.deepEqual([cache.status(inode)?.size, cache.name(root, "a")], [6, 6]);
+  });
+
   it("spares a read that reflects the change, but not a result of the same entry", () => {
     const { cache, at } = set();
     cache.onLive(true, 0);

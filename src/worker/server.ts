@@ -5,7 +5,7 @@
 import { hostname } from "node:os";
 import { join } from "node:path";
 import { createBlockClient } from "../blocks/client.ts";
-import { connectBlocks } from "../blocks/connection.ts";
+import { type BlockConnection, connectBlocks } from "../blocks/connection.ts";
 import { serveBlocks } from "../blocks/server.ts";
 import { systemClock } from "../lib/clock.ts";
 import { readClusterSecret } from "../lib/cluster-secret.ts";
@@ -103,10 +103,15 @@ export async function startWorker(
 
   let rpc: RpcServer;
   let ownRunner: OwnRunner | undefined;
+  let connection: BlockConnection | undefined;
   try {
     ownRunner = await openRunner(own, scratchDir, logger);
+    const name = `weir-worker-${uuid.slice(0, 8)}`;
+    connection = await connectBlocks({ ...config.nats, name, logger });
+    // Nothing is waited for from here to `serveControl`: who is told that a procedure is missing takes the worker for an earlier one.
     rpc = await RpcServer.listen({ host: own.host, port: own.port, logger });
   } catch (error) {
+    await connection?.close();
     await ownRunner?.runner.close?.();
     await store.close();
     throw error;
@@ -120,8 +125,6 @@ export async function startWorker(
     clock: systemClock,
     introduce,
   });
-  const name = `weir-worker-${uuid.slice(0, 8)}`;
-  const connection = await connectBlocks({ ...config.nats, name, logger });
   const client = createBlockClient(connection, { clusterName, logger });
   const mounts = new UfsMounts({
     targets: async () => {

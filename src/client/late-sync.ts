@@ -6,7 +6,7 @@ import { type Clock, sleep } from "../lib/clock.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../lib/ids.ts";
 import { workerApi } from "../rpc/worker-api.ts";
-import type { Layouts } from "./layouts.ts";
+import type { KeptContainer, Layouts } from "./layouts.ts";
 import type { Workers } from "./workers.ts";
 
 /** Containers in one call. */
@@ -16,8 +16,7 @@ const mostRounds = 5;
 /** Before keepers are asked again that were away. */
 const awayPauseMs = 200;
 
-/** Containers, each with the workers that have it. */
-type Kept = ReadonlyMap<WriteId, ReadonlySet<WorkerId>>;
+type Kept = ReadonlyMap<WriteId, KeptContainer>;
 
 interface SyncParts {
   readonly layouts: Pick<Layouts, "keptContainers">;
@@ -52,9 +51,9 @@ export async function syncKept(inode: InodeId, of: SyncParts): Promise<number> {
     const { synced, away } = await syncAll(inode, containers, of);
     const left = [...containers].filter(([writeId]) => !synced.has(writeId));
     if (left.length === 0) return status.version;
-    const mayComeBack = (keepers: ReadonlySet<WorkerId>) =>
-      of.clock.monotonicMs() < endMs && [...keepers].some((each) => away.has(each));
-    failed = new Map(left.filter(([, keepers]) => !mayComeBack(keepers)));
+    const mayComeBack = ({ holders }: KeptContainer) =>
+      of.clock.monotonicMs() < endMs && [...holders].some((each) => away.has(each));
+    failed = new Map(left.filter(([, container]) => !mayComeBack(container)));
     if (failed.size > 0) round++;
     if (failed.size === left.length) continue;
     await sleep(awayPauseMs);
@@ -69,17 +68,17 @@ export async function syncKept(inode: InodeId, of: SyncParts): Promise<number> {
  */
 function isHopeless(needed: Kept, failed: Kept): boolean {
   return [...failed].some(([writeId, asked]) => {
-    const keepers = needed.get(writeId);
-    return keepers !== undefined && [...keepers].every((each) => asked.has(each));
+    const holders = needed.get(writeId)?.holders;
+    return holders !== undefined && [...holders].every((each) => asked.holders.has(each));
   });
 }
 
 async function syncAll(inode: InodeId, containers: Kept, of: SyncParts): Promise<Round> {
   const wanted = new Map<WorkerId, WriteId[]>();
-  for (const [writeId, keepers] of containers) {
-    for (const keeper of keepers) {
-      const asked = wanted.get(keeper);
-      if (asked === undefined) wanted.set(keeper, [writeId]);
+  for (const [writeId, { holders }] of containers) {
+    for (const holder of holders) {
+      const asked = wanted.get(holder);
+      if (asked === undefined) wanted.set(holder, [writeId]);
       else asked.push(writeId);
     }
   }
@@ -87,7 +86,9 @@ async function syncAll(inode: InodeId, containers: Kept, of: SyncParts): Promise
   await of.workers.live();
   const round: Round = { synced: new Set(), away: new Set() };
   await Promise.all(
-    [...wanted].map(([worker, writeIds]) => syncAt(worker, { inode, writeIds, ...of }, round)),
+    [...wanted].map(([worker, writeIds]) =>
+      syncAt(worker, { inode, writeIds, kept: containers, ...of }, round),
+    ),
   );
   return round;
 }
@@ -98,12 +99,13 @@ async function syncAt(
   of: {
     readonly inode: InodeId;
     readonly writeIds: readonly WriteId[];
+    readonly kept: Kept;
     readonly workers: Workers;
     readonly operationTimeoutMs: number;
   },
   { synced, away }: Round,
 ): Promise<void> {
-  const { inode, writeIds, workers, operationTimeoutMs: deadlineMs } = of;
+  const { inode, writeIds, kept, workers, operationTimeoutMs: deadlineMs } = of;
   const info = workers.get(worker);
   if (info === undefined) {
     away.add(worker);
@@ -113,10 +115,11 @@ async function syncAt(
     for (let from = 0; from < writeIds.length; from += pageLength) {
       const page = writeIds.slice(from, from + pageLength);
       const containers = page.map((writeId) => ({ inode, writeId }));
+      const ends = page.map((writeId) => kept.get(writeId)!.end);
       const connection = workers.connection(info);
       const answer = await connection.call(
         workerApi.syncContainers,
-        { containers },
+        { containers, ends },
         { deadlineMs },
       );
       const failed = new Set(answer.failed);

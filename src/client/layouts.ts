@@ -43,6 +43,14 @@ interface LayoutsOptions {
   readonly readType: ReadType;
 }
 
+/** A container with bytes of a file that no store has. */
+export interface KeptContainer {
+  /** Its keepers, and workers with a cached copy. */
+  readonly holders: ReadonlySet<WorkerId>;
+  /** The file has none of its bytes from here on. */
+  readonly end: number;
+}
+
 export class Layouts {
   readonly #options: LayoutsOptions;
   readonly #masters: MasterConnection;
@@ -143,22 +151,23 @@ export class Layouts {
     return wanted === "hole" ? size : undefined;
   }
 
-  /** The containers of what no store has of a file as it is now, each with the workers that have it. */
+  /** The containers of what no store has of a file as it is now. */
   async keptContainers(inode: InodeId): Promise<{
     readonly status: FileStatus;
-    readonly containers: ReadonlyMap<WriteId, ReadonlySet<WorkerId>>;
+    readonly containers: ReadonlyMap<WriteId, KeptContainer>;
   }> {
     const all = { offset: 0, length: Number.MAX_SAFE_INTEGER };
-    const { status, segments, ufs } = await inPages(all, (page) =>
+    const { status, segments, ufs, blockSizeBytes } = await inPages(all, (page) =>
       this.#ask({ inode, opened: true, ...page }),
     );
-    const containers = new Map<WriteId, Set<WorkerId>>();
+    const containers = new Map<WriteId, { holders: Set<WorkerId>; end: number }>();
     if (status.persistence === "persisted") return { status, containers };
-    for (const { block, locations } of segments) {
+    for (const { block, length, locations } of segments) {
       if (block === undefined || block.writeId === ufs?.writeId) continue;
-      const known = containers.get(block.writeId);
-      if (known === undefined) containers.set(block.writeId, new Set(locations));
-      else for (const worker of locations) known.add(worker);
+      const known = containers.get(block.writeId) ?? { holders: new Set(), end: 0 };
+      containers.set(block.writeId, known);
+      for (const worker of locations) known.holders.add(worker);
+      known.end = Math.max(known.end, block.blockIndex * blockSizeBytes + block.offset + length);
     }
     return { status, containers };
   }

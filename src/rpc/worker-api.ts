@@ -141,11 +141,12 @@ export const workerApi = {
   endContainer: method("endContainer", struct({ writer, keep: boolean }), struct({})),
   /**
    * Has containers on disk, where their tier is one, whoever wrote them. Answers which are not here, or could not be synced:
-   * their places in the list.
+   * their places in the list. `ends`: for each, up to which byte this worker is to keep it; a shorter one, as a power cut leaves
+   * it, or a cached copy, has failed then.
    */
   syncContainers: method(
     "syncContainers",
-    struct({ containers: list(container) }),
+    struct({ containers: list(container), ends: appended(list(unsigned())) }),
     struct({ failed: list(unsigned()) }),
   ),
   /** One renewal for all leases of this connection. */

@@ -92,17 +92,19 @@ export class ContainerWriters {
 
   /**
    * Has what is there of a container on the disk, where its tier is one, whoever wrote it and is gone.
-   * @throws WeirError `NotFound`, `Unavailable`
+   * @throws WeirError `NotFound`, also where its bytes up to `end` are not kept here; `Unavailable`
    */
-  sync(id: ContainerId): Promise<void> {
+  sync(id: ContainerId, end?: number): Promise<void> {
     const key = containerName(id);
+    const missing = (why: string) =>
+      new WeirError("NotFound", `Cannot sync container "${key}": ${why}`);
     return this.#inTurn(key, async () => {
-      if ((await this.#sinks.get(key)?.syncUnlessEnded()) === true) return;
+      const isSynced = (await this.#sinks.get(key)?.syncUnlessEnded()) === true;
       const container = await this.#store.lookUp(id);
-      if (container === undefined) {
-        throw new WeirError("NotFound", `Cannot sync container "${key}": it is not here`);
-      }
-      await this.#store.sync(container);
+      if (container === undefined) throw missing("it is not here");
+      const keptBytes = container.kept ? container.soundLength : 0;
+      if (keptBytes < (end ?? 0)) throw missing(`${keptBytes} bytes are kept here, wanted ${end}`);
+      if (!isSynced) await this.#store.sync(container);
     });
   }
 

@@ -11,6 +11,8 @@ describe("fsync of what was written earlier", () => {
   /** It is at worker 1, which has dropped it, when the masters are asked first; and at worker 2 from then on. */
   const moved = 50;
 
+  /** The file needs more of it than the ten bytes that its keeper has. */
+  const cut = 60;
   /** For so many calls no worker answers. */
   let awayCalls: number;
 
@@ -24,15 +26,21 @@ describe("fsync of what was written earlier", () => {
     const keeperOf = (writeId: number) => (writeId === moved && version > 1 ? 2 : 1);
     const isAt = (id: number, writeId: number) => (writeId === moved ? id === 2 : writeId < gone);
     const keptContainers = async () => {
-      const containers = (told[version++] ?? told.at(-1)!).map(
-        (writeId) => [writeId as WriteId, new Set([keeperOf(writeId) as WorkerId])] as const,
-      );
+      const containers = (told[version++] ?? told.at(-1)!).map((writeId) => {
+        const holders = new Set([keeperOf(writeId) as WorkerId]);
+        return [writeId as WriteId, { holders, end: writeId === cut ? 11 : 10 }] as const;
+      });
       return { status: { version } as FileStatus, containers: new Map(containers) };
     };
     const connection = (id: number) => ({
-      call: async (_: unknown, of: { containers: readonly { writeId: number }[] }) => {
+      call: async (
+        _: unknown,
+        of: { containers: readonly { writeId: number }[]; ends: number[] },
+      ) => {
         if (awayCalls-- > 0) throw new WeirError("Unavailable", "Cannot connect: refused");
-        const failed = of.containers.flatMap(({ writeId }, i) => (isAt(id, writeId) ? [] : [i]));
+        const failed = of.containers.flatMap(({ writeId }, i) =>
+          isAt(id, writeId) && of.ends[i]! <= 10 ? [] : [i],
+        );
         return { failed };
       },
     });
@@ -65,7 +73,8 @@ describe("fsync of what was written earlier", () => {
     await assert.rejects(sync([6]), { code: "Unavailable" });
   });
 
-  it("fails for one that the file still needs", async () => {
+  it("fails for one that the file still needs, and that is gone or too short", async () => {
+    await assert.rejects(sync([cut]), { code: "Unavailable" });
     await assert.rejects(sync([6, gone], [6, gone]), { code: "Unavailable" });
   });
 });

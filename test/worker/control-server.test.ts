@@ -97,6 +97,14 @@ describe("short circuit", () => {
     await sink.abort();
   });
 
+  it("does not vouch for a container that is too short, or of which it has a cached copy alone", async () => {
+    await start(30_000);
+    await write(writers, containerOf(2), bytes.subarray(0, 100));
+    const request = { containers: [1, 2, 2].map((each) => containerOf(each)), ends: [1, 100, 101] };
+    const answer = await connect().call(workerApi.syncContainers, request, options);
+    assert.deepEqual(answer.failed, [0, 2]);
+  });
+
   it("has a container on disk whose writer is just closing it", async () => {
     await start(30_000);
     const sink = await writers.open(containerOf(3), { resumeAt: 0 });

@@ -1,4 +1,5 @@
 /** Runs real programs on mounts of a cluster and prints a line for each; exit status 1 when one did not do as on a local disk. */
+import { once } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -49,20 +50,31 @@ if (!Number.isSafeInteger(seed)) {
   refuse(`Cannot use the seed "${values.seed ?? ""}": wanted a whole number`, usage);
 }
 
+const interruption = new AbortController();
+for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => interruption.abort());
+const interrupted = once(interruption.signal, "abort").then(() => {
+  throw new Error("it was interrupted");
+});
+// It may come while no program runs.
+interrupted.catch(() => undefined);
+
 const out = values.out ?? (await mkdtemp(join(tmpdir(), "weir-programs-")));
 const cluster = await LocalCluster.start({ directory: out });
 const trial = new Trial(out, { seconds, seed, isShort: values.short });
 const say = (text: string) => process.stdout.write(`${text}\n`);
 try {
   for (const transport of ways) {
+    if (interruption.signal.aborted) break;
     const mount = mountBy(transport, cluster);
     mount.start();
     try {
       await mount.ready();
       for (const name of chosen) {
+        if (interruption.signal.aborted) break;
         const program = programs[name]!;
         try {
-          const { mounted, onDisk } = await trial.run(name, program, { transport, process: mount });
+          const running = trial.run(name, program, { transport, process: mount });
+          const { mounted, onDisk } = await Promise.race([running, interrupted]);
           const beside = onDisk && `; ${onDisk.seconds.toFixed(1)} s on the disk`;
           const what = program.isCompared ? program.does : mounted.text;
           say(`✓ ${transport} ${name}: ${what}; ${mounted.seconds.toFixed(1)} s${beside ?? ""}`);
@@ -83,5 +95,8 @@ try {
 } finally {
   await cluster.close();
 }
+if (interruption.signal.aborted) process.exitCode = 1;
 if (process.exitCode === 1) say(`  state and logs: ${out}`);
 else if (values.out === undefined) await rm(out, { recursive: true, force: true });
+// What was left running would go on by itself: it might start its mount again.
+if (interruption.signal.aborted) process.exit();

@@ -25,6 +25,7 @@ import type { Generation } from "./generation.ts";
 import { changesIn, lastLiving, Merge } from "./merge.ts";
 import { Overlay } from "./overlay.ts";
 import { PinnedRanges } from "./pinned-ranges.ts";
+import { survey } from "./survey.ts";
 import { type Named, openCurrent, openNext, type Wanted } from "./replacement.ts";
 import { RowTable } from "./row-table.ts";
 import { hashRow, type StateHash } from "./state-hash.ts";
@@ -274,11 +275,12 @@ class LevelStore implements StateStore {
 
   async load(ranges: readonly ScanRange[]): Promise<void> {
     this.#assertOpen();
+    const known = await survey(ranges, (range, limit) => this.iterate(range, limit));
     let next = 0;
     const lane = async () => {
       while (next < ranges.length) {
         const range = ranges[next++]!;
-        await this.#pins.pin(range, () => this.#rowsOf(range));
+        await this.#pins.pin(range, async () => known.get(range) ?? (await this.#rowsOf(range)));
       }
     };
     await Promise.all(Array.from({ length: Math.min(loadLanes, ranges.length) }, lane));

@@ -82,7 +82,8 @@ export interface StateStore extends StateReader, StateWriter {
   readonly appliedIndex: number;
   /**
    * Makes `scan` of these ranges possible until `release` is called with the same list. One with `since` or `limit` is good
-   * for one scan, before the entry changes a row of it: another command that needs the rows needs the whole range.
+   * for one scan, before the entry changes a row of it: another command that needs the rows needs the whole range. Nothing
+   * is to be changed until this resolves.
    */
   load(ranges: readonly ScanRange[]): Promise<void>;
   release(ranges: readonly ScanRange[]): void;

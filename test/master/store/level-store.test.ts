@@ -4,11 +4,13 @@ import { cp, mkdir, mkdtemp, readdir, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
+import { mock } from "node:test";
 import { fileURLToPath } from "node:url";
 import { type Clock, seededRandom } from "../../../src/lib/clock.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { name, struct, unsigned } from "../../../src/lib/schema.ts";
+import { Database } from "../../../src/master/store/database.ts";
 import { openStateStore, type StateStoreOptions } from "../../../src/master/store/level-store.ts";
 import { type KeyValue, prefixRange, type StateStore } from "../../../src/master/store/types.ts";
 import { bytes, scanned, texts } from "../../contract/state-store.ts";
@@ -95,6 +97,27 @@ describe("state store on LevelDB", () => {
     isOver = true;
     assert.ok(most > 0 && most <= 8, `${String(most)} rows in one turn`);
     await store.close();
+  });
+
+  it("goes through rows that were removed once, however many ranges of an entry lie among them", async () => {
+    const store = await open();
+    const keyOf = (i: number) => `a/${String(i).padStart(6, "0")}`;
+    const count = 2000;
+    for (let i = 0; i < count; i++) store.put(keyOf(i), bytes("gone"));
+    store.applied(1, 1);
+    await store.flush();
+    for (let i = 1; i < count; i++) store.delete(keyOf(i));
+    store.applied(2, 1);
+    await store.flush();
+    const ranges = Array.from({ length: 500 }, (_, i) => {
+      const from = count - 1 - 2 * i;
+      return { since: keyOf(0), from: keyOf(from), to: keyOf(from + 1), limit: 10 };
+    });
+    const cursors = mock.method(Database.prototype, "openBackwards");
+    await store.load(ranges).finally(() => cursors.mock.restore());
+    for (const range of ranges) assert.deepEqual(texts(store.scan(range)), [[keyOf(0), "gone"]]);
+    await store.close();
+    assert.equal(cursors.mock.callCount(), 1);
   });
 
   it("flushes by itself when its timer fires, and sets none while there is nothing to flush", async () => {

@@ -7,7 +7,8 @@ import { PinnedRanges } from "../../../src/master/store/pinned-ranges.ts";
 import { RowTable } from "../../../src/master/store/row-table.ts";
 import { KeysByKind, SortedKeys } from "../../../src/master/store/sorted-keys.ts";
 import { StateHash } from "../../../src/master/store/state-hash.ts";
-import { type KeyValue, prefixRange } from "../../../src/master/store/types.ts";
+import { survey } from "../../../src/master/store/survey.ts";
+import { type KeyValue, prefixRange, type ScanRange } from "../../../src/master/store/types.ts";
 
 const latin1 = fc.string({
   unit: fc.integer({ min: 0, max: 255 }).map((c) => String.fromCharCode(c)),
@@ -67,6 +68,39 @@ describe("ranges that were read ahead", () => {
     const found = pins.scan(wanted, [], () => undefined).map(([key]) => key);
     assert.deepEqual(found, [60_000, 60_002, 60_004].map(keyOf));
     assert.ok(looks < 100, `${String(looks)} looks`);
+  });
+});
+
+describe("ranges that are read as one", () => {
+  it("have the rows that each has by itself", async () => {
+    const keyOf = (i: number) => String(1000 + i);
+    const place = fc.nat(400);
+    const range = fc.tuple(place, fc.nat(100), fc.nat(9), fc.option(fc.nat(3), { nil: undefined }));
+    const many = { minLength: 16, maxLength: 80 };
+    let surveyed = 0;
+    const property = fc.asyncProperty(
+      fc.uniqueArray(place, { size: "max", maxLength: 300 }),
+      fc.array(range, { size: "max", ...many }),
+      async (places, wanted) => {
+        const rows = places
+          .map(keyOf)
+          .sort()
+          .map((key): KeyValue => [key, new Uint8Array(0)]);
+        const read = async ({ since, from, to }: ScanRange, limit?: number) => [
+          ...rows.filter(([key]) => since! <= key && key < from).slice(-1),
+          ...rows.filter(([key]) => from <= key && key < to).slice(0, limit),
+        ];
+        const ranges = wanted.map(([at, reach, length, limit]) => ({
+          ...{ since: keyOf(at - reach), from: keyOf(at), to: keyOf(at + length), limit },
+        }));
+        for (const [each, found] of await survey(ranges, read)) {
+          assert.deepEqual(found, await read(each, each.limit));
+          surveyed++;
+        }
+      },
+    );
+    await fc.assert(property);
+    assert.ok(surveyed > 100);
   });
 });
 

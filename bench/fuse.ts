@@ -153,9 +153,9 @@ class Mount {
     await this.#sample("seq-write", "MB/s", `${size}, fsync`, stream("write"));
     await this.#remount();
     await this.#sample("seq-read", "MB/s", `${size}, cold`, stream("read"));
+    await this.#sample("warm-read", "MB/s", `${size}, once more`, stream("read"));
     // At their second use the kernel moves pages to its list of active ones. Those of the peer were used when they were written.
-    await this.#sample("second-read", "MB/s", `${size}, once more`, stream("read"));
-    await this.#sample("warm-read", "MB/s", `${size}, a third time`, stream("read"));
+    await this.#sample("third-read", "MB/s", `${size}, a third time`, stream("read"));
     await this.#remount();
     await this.#sample("rand-read-4k", "1/s", `cold, ${String(lanes)} processes`, (place) =>
       this.#rate({ kind: "readRandomly", path: join(place, "large"), count: randomReads, lanes }),

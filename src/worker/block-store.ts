@@ -449,6 +449,7 @@ export class BlockStore {
       .sort((a, b) => a - b);
     const isDense = !loaded && damaged.size === 0;
     const length = isDense ? container.prefixLength : undefined;
+    // The spread comes last: for an object that begins with one and grows V8 makes a new hidden class each time.
     const of = { blocks, kept, length, ...container.id };
     return isEndangered ? { ...of, isEndangered } : of;
   }

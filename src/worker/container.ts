@@ -186,6 +186,7 @@ export interface Described {
 export function encodeSidecar(container: Container, { synced }: { synced: boolean }): Buffer {
   const body = encode(sidecar, {
     blockSizeBytes: container.blockSizeBytes,
+    // Not first: V8 would make a new hidden class each time.
     ...container.id,
     loaded: container.loaded,
     kept: container.kept,

@@ -157,6 +157,7 @@ export function changeContent(
   const compaction = compactionAfter(context, of, { removed, extentCount, size });
   patchInode(context, of.id, {
     form: "extents",
+    // Not first: V8 would make a new hidden class each time.
     ...keepForJobs(context, of),
     extentCount,
     size,

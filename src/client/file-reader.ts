@@ -144,7 +144,7 @@ export class FileReader {
   }
 
   /** Opens the container of the first bytes, if a worker of this machine is known to have it. Never rejects. */
-  async leaseFirst(): Promise<void> {
+  async prepareRead(): Promise<void> {
     const layout = this.#known(0);
     const segment = layout && segmentAt(layout, 0);
     if (layout === undefined || segment?.block === undefined) return;

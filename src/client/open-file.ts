@@ -200,7 +200,7 @@ export class OpenFile implements FileHandle {
   }
 
   async prepareRead(): Promise<void> {
-    if (this.#options.read && !this.#closed) await this.#reader.leaseFirst();
+    if (this.#options.read && !this.#closed) await this.#reader.prepareRead();
   }
 
   async punch(from: number, to: number): Promise<void> {

@@ -17,7 +17,7 @@ describe("a reader that prepares its first read", () => {
     };
     const layout = layoutInStore({ size: 100, blockSizeBytes: 4096, fingerprint: "a", locations });
     const blocks = { read: () => assert.fail("nothing is to be fetched") };
-    await readerOf(layout, blocks, [near, far], local).leaseFirst();
+    await readerOf(layout, blocks, [near, far], local).prepareRead();
     return asked;
   }
 

@@ -32,6 +32,8 @@ import type { Workers } from "./workers.ts";
 
 /** Windows of a file that are located ahead: of one that is larger a reader moves on with the version. */
 const mostWindows = 256;
+/** Questions that reach the leader together cost it one round with its followers. */
+const windowsAtOnce = 8;
 /** Who has read so much in a row will read on: a block is worth being loaded then. */
 const runBytes = 128 * 1024;
 /**
@@ -70,6 +72,8 @@ export class FileReader {
   #status: FileStatus;
   /** Where the bytes of the version are, by window: known for as long as it is read, whatever the masters say by then. */
   readonly #windows = new Map<number, FileLayout>();
+  /** The search for all of them that is under way: the open begins one, and whoever needs it next waits for the same. */
+  #locating: { readonly version: number; readonly done: Promise<void> } | undefined;
   #closed = false;
   /** Bytes of the version were given away: those of another do not belong to them. */
   #hasRead = false;
@@ -107,15 +111,15 @@ export class FileReader {
   }
 
   /** Learns where all bytes of the version are, as long as it is the file's, of the first `mostWindows` windows. */
-  async locateAll(): Promise<void> {
-    const { version, size } = this.#status;
-    const end = Math.min(size, mostWindows * layoutWindowBytes);
-    for (let at = 0; at < end && !this.#closed; at += layoutWindowBytes) {
-      if (this.#known(at) !== undefined) continue;
-      const layout = await this.#sources.layouts.fetch(this.#status.inode, at);
-      if (layout.status.version !== version || this.#status.version !== version) return;
-      this.#windows.set(at / layoutWindowBytes, layout);
+  locateAll(): Promise<void> {
+    const { version } = this.#status;
+    if (this.#locating?.version !== version) {
+      const done = this.#locateWindows().finally(() => {
+        if (this.#locating?.done === done) this.#locating = undefined;
+      });
+      this.#locating = { version, done };
     }
+    return this.#locating.done;
   }
 
   /** The file of a tier that has the version from its first byte to its last, and nothing behind that. */
@@ -421,6 +425,22 @@ export class FileReader {
     const cached = this.#sources.layouts.cached(inode, version, position);
     if (cached !== undefined) this.#windows.set(window, cached);
     return cached;
+  }
+
+  async #locateWindows(): Promise<void> {
+    const { inode, version, size } = this.#status;
+    const count = Math.min(Math.ceil(size / layoutWindowBytes), mostWindows);
+    let next = 0;
+    const lane = async () => {
+      while (next < count && !this.#closed) {
+        const window = next++;
+        if (this.#known(window * layoutWindowBytes) !== undefined) continue;
+        const layout = await this.#sources.layouts.fetch(inode, window * layoutWindowBytes);
+        if (layout.status.version !== version || this.#status.version !== version) return;
+        this.#windows.set(window, layout);
+      }
+    };
+    await Promise.all(Array.from({ length: Math.min(count, windowsAtOnce) }, lane));
   }
 
   /** The layout around `position`; the version moves on when it is no longer the one that the masters have. */

@@ -6,7 +6,7 @@
  * 1. An operation starts only when no earlier one on an equal, higher or lower path is left. One that was given up holds up
  *    others only if it moves or removes something: what it was to make is not there.
  * 2. At most `lookAhead` operations that may run are taken into memory, and at most `mostHeld` in all: beyond those that wait
- *    for a store, others on other paths go on.
+ *    for a store, others on other paths go on. Up to `mostGivenUp` that hold up nobody come on top of that.
  * 3. Files that are to be removed go together, many with one task, and count as much less. One that could not go with others goes by
  *    itself from then on.
  */
@@ -17,6 +17,8 @@ import { PathOrder } from "./path-order.ts";
 
 const lookAhead = 256;
 const mostHeld = 4096;
+/** Some tens of megabytes. Behind so many a mount waits for people, rather than the leader running out of memory. */
+const mostGivenUp = 100_000;
 /** So many files that are removed together count as one operation. */
 const filesAsOne = 8;
 
@@ -67,14 +69,10 @@ export class MountEffects {
     return this.#started;
   }
 
-  /** Those that wait for somebody to decide, and hold up nobody. */
-  get givenUp(): ReadonlySet<PendingEffect> {
-    return this.#givenUp;
-  }
-
   /** How many more may be taken into memory at once. */
   get room(): number {
-    return Math.min(lookAhead, mostHeld - this.#pending.size);
+    const held = this.#pending.size - Math.min(this.#givenUp.size, mostGivenUp);
+    return Math.min(lookAhead, mostHeld - held);
   }
 
   /** Whether enough is in memory: of what may run, or of all. */
@@ -94,6 +92,22 @@ export class MountEffects {
   /** In the order of their ids. */
   all(): Iterable<PendingEffect> {
     return this.#pending.values();
+  }
+
+  /** Whether any waits for somebody to decide, and holds up nobody. */
+  get hasGivenUp(): boolean {
+    return this.#givenUp.size > 0;
+  }
+
+  /** Up to `most` of these: the next call goes on behind them, and around. */
+  nextGivenUp(most: number): PendingEffect[] {
+    const some: PendingEffect[] = [];
+    for (const pending of this.#givenUp) if (some.push(pending) === most) break;
+    for (const pending of some) {
+      this.#givenUp.delete(pending);
+      this.#givenUp.add(pending);
+    }
+    return some;
   }
 
   /** Takes the latest operation, or one as it is now: at the place where it is. */

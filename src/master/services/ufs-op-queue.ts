@@ -51,8 +51,9 @@ const underWayUnanswered = 4;
 const restMs = 100;
 /** How often it is looked whether what goes on for earlier leaders has ended. */
 const fencePauseMs = 50;
-/** How often it is looked whether what was given up has become moot: nothing tells of that. */
+/** How often it is looked whether what was given up has become moot, since nothing tells of that; and at how many in one turn. */
 const givenUpPauseMs = 1000;
+const givenUpAtOnce = 500;
 /**
  * From the loss of the last name until the object is removed of a store that puts nothing aside for free: who has the
  * file open has said so by then.
@@ -342,10 +343,10 @@ export class UfsOpQueue {
   /** Has what was given up, and is moot by now, leave the queue; returns when to look again. */
   #startMoot(queue: MountQueue, now: number): number {
     const { effects, lookMs } = queue;
-    if (effects.givenUp.size === 0) return Infinity;
+    if (!effects.hasGivenUp) return Infinity;
     if (now < lookMs) return lookMs;
     queue.lookMs = now + givenUpPauseMs;
-    for (const pending of effects.givenUp) {
+    for (const pending of effects.nextGivenUp(givenUpAtOnce)) {
       if (!isMoot(this.#options.reader, pending.op)) continue;
       effects.start(pending);
       void this.#execute(pending);
@@ -561,9 +562,14 @@ export class UfsOpQueue {
 
   /** Proposes the ends; the operations leave the queue, or change there, when that is applied. */
   async #propose(ended: readonly PendingEffect[], commands: readonly Command[]): Promise<void> {
-    const { propose, reign, reader } = this.#options;
+    const { propose, reign, reader, clock } = this.#options;
     for (const pending of ended) pending.phase = "done";
-    await propose(commands, reign.signal);
+    await propose(commands, reign.signal).catch((thrown: unknown) => {
+      // A log that is full or busy now is so in the next turn, too.
+      const soonestMs = clock.monotonicMs() + firstPauseMs;
+      for (const pending of ended) pending.notBeforeMs = Math.max(pending.notBeforeMs, soonestMs);
+      throw thrown;
+    });
     for (const { op } of ended) {
       if (reader.read(ufsOp, ufsOpKey(op.mountId, op.id)) !== undefined) continue;
       this.#queues.get(op.mountId)?.effects.delete(op.id);

@@ -51,6 +51,8 @@ export class LeaderFixture {
   readonly dispatcher: TaskDispatcher;
   /** What the leader proposed, in order. */
   readonly proposed: Command[] = [];
+  /** Why nothing of that is applied from now on. */
+  refusal: Error | undefined;
 
   constructor(machine = ObservedMachine.start()) {
     setMaxListeners(0, this.#reign.signal);
@@ -65,6 +67,7 @@ export class LeaderFixture {
 
   readonly propose = async (commands: readonly Command[]): Promise<CommandResult[]> => {
     this.proposed.push(...commands);
+    if (this.refusal !== undefined) throw this.refusal;
     return this.machine.apply(requestOf(commands)).results.flat();
   };
 

@@ -71,13 +71,32 @@ describe("MountEffects", () => {
     effects.put({ ...remove(3, "c"), failed }, 0);
     assert.deepEqual(start(0), [2]);
     assert.deepEqual(
-      [...effects.givenUp].map(({ op }) => op.id),
+      effects.nextGivenUp(9).map(({ op }) => op.id),
       [1],
     );
     effects.put(remove(3, "c"), 0);
     assert.deepEqual(start(0), [3], "it is tried again at its old place");
     end(3);
     assert.deepEqual(start(0), [4]);
+  });
+
+  it("has room for others behind thousands that were given up, and not without end", () => {
+    let id = 0;
+    while (effects.room > 0) effects.put({ ...make(++id, String(id)), failed }, 0);
+    assert.equal(id, 100_000 + 4096);
+  });
+
+  it("hands out what was given up in turn", () => {
+    for (const id of [1, 2, 3]) effects.put({ ...make(id, String(id)), failed }, 0);
+    const next = (most: number) => effects.nextGivenUp(most).map(({ op }) => op.id);
+    assert.deepEqual(
+      [next(2), next(2), next(5)],
+      [
+        [1, 2],
+        [3, 1],
+        [2, 3, 1],
+      ],
+    );
   });
 
   it("holds up again what was about to start when an earlier one comes to its path", () => {

@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
+import { WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { InodeId, LineageId, TreeOpId, UfsOpId, WorkerId } from "../../../src/lib/ids.ts";
 import { Layouts } from "../../../src/master/services/layouts.ts";
 import { UfsOpQueue } from "../../../src/master/services/ufs-op-queue.ts";
+import type { UfsOp } from "../../../src/master/state/model.ts";
 import type { Task, TaskResult } from "../../../src/rpc/tasks.ts";
 import { eventually } from "../../lib/eventually.ts";
 import { extentsOver, pageOf } from "../state/machine-fixture.ts";
@@ -481,6 +483,21 @@ describe("UfsOpQueue", () => {
     );
     assert(fixture.proposed.some((command) => command.kind === "ufsDone"));
     assert.equal(machine.inode(inode).persistedVersion, 0);
+  });
+
+  it("rests before it tries again to tell of an end that the log did not take", async () => {
+    const { machine, clock } = fixture;
+    const session = machine.openSession();
+    machine.write("/f", 10, { keepers: [machine.worker("silent")], session });
+    machine.done({ kind: "unlink", parent: machine.at("/").id, name: "f", held: false }, session);
+    const [{ id }] = machine.pending() as [UfsOp];
+    fixture.refusal = new WeirError("DiskFull", "the journal has no room");
+    startQueue();
+    for (let i = 0; i < 20; i++) await turn();
+    assert.equal(fixture.proposed.length, 1);
+    fixture.refusal = undefined;
+    clock.advance(1000);
+    await eventually("the persist to be gone", () => machine.pending()[0]?.id !== id);
   });
 
   it("leaves alone what still goes on for an earlier leader, and what waits behind it, until that has ended", async () => {

@@ -348,7 +348,7 @@ export const ufsObject = struct({
   mountId: unsigned<MountId>(),
   /** Path below the root of the mount, without a leading slash. */
   path: name,
-  /** What tells one content from another: etag and version of an object; size, mtime and inode of a local file. */
+  /** What tells one content from another: the etag of an object; size, mtime and inode of a local file. */
   fingerprint: text,
   /**
    * Byte o of block i of the container of this write lies at i · block size + o of the object. Only blocks of this write

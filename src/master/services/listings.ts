@@ -59,6 +59,7 @@ import {
   type Container,
   container,
   edge,
+  type Inode,
   lineage,
   type Session,
   session,
@@ -79,6 +80,7 @@ import {
   mountsOf,
   liveKeepersOf,
   pathOf,
+  ufsPathOf,
 } from "../state/queries.ts";
 import type { KeyValue, ReachingRange, StateReader } from "../store/types.ts";
 
@@ -399,6 +401,30 @@ export async function* pendingUfsOps(
   for await (const [key, value] of keysOf(reader, ufsOpRange(mount))) {
     yield decode(ufsOp, value, key);
   }
+}
+
+/**
+ * How many operations are queued for an inode and for what lies below it, in whichever mount. The move of a directory above it counts
+ * too: what was queued before has another path, and is over when the move is.
+ */
+export async function countUfsOpsAt(reader: StateReader, of: Inode): Promise<number> {
+  const [path, shown] = [ufsPathOf(reader, of), pathOf(reader, of.id)];
+  if (path === undefined || shown === undefined) return 0;
+  const isBelow = (one: string, other: string) => one.startsWith(`${other}/`);
+  let count = 0;
+  for (const { id, root, pendingOps } of mountsOf(reader)) {
+    if (pendingOps === 0) continue;
+    if (id !== of.mountId) {
+      if (shown === "/" || isBelow(pathOf(reader, root) ?? "", shown)) count += pendingOps;
+      continue;
+    }
+    for await (const { action } of pendingUfsOps(reader, id)) {
+      const at = action.kind === "rename" ? action.to : action.path;
+      const bringsIt = action.kind === "rename" && isBelow(path, at);
+      if (path === "" || at === path || isBelow(at, path) || bringsIt) count++;
+    }
+  }
+  return count;
 }
 
 /** Most operations that are looked through for one that was not given up. */

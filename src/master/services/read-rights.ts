@@ -1,10 +1,10 @@
 /** Whether a caller may have what a call answers: as permissions of commands are decided, for what enters no log. */
 import { WeirError } from "../../lib/errors.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { isOwner, permission } from "../../rpc/access.ts";
 import type { Caller } from "../../rpc/namespace.ts";
 import type { Inode } from "../state/model.ts";
-import { inodeOf, may, mayReach, mountOf } from "../state/queries.ts";
+import { inodeOf, linksOf, may, mayReach, mountOf } from "../state/queries.ts";
 import type { PointReader } from "../store/types.ts";
 
 const names = [
@@ -61,16 +61,22 @@ export function needReadable(
   needRight(reader, caller, of, permission.read, `Cannot read inode ${inode}`);
 }
 
-/** Refuses who may not search some directory on the way to the inode. */
+/**
+ * Refuses who may not search some directory on the way to the inode: to its `first` name, for answers that tell of the directories
+ * above that, or to each one, where `any` will do.
+ */
 export function needReachable(
   reader: PointReader,
   caller: Caller | undefined,
   inode: InodeId,
+  by: "first" | "any",
 ): void {
-  if (mayReach(reader, inode, caller)) return;
+  if (caller === undefined || inode === rootInodeId) return;
+  const links = linksOf(reader, inode).slice(0, by === "first" ? 1 : undefined);
+  if (links.length === 0 || links.some((link) => mayReach(reader, link, caller))) return;
   throw new WeirError(
     "PermissionDenied",
-    `Cannot tell the path of inode ${inode}: ${nameOf(caller)} may not search a directory of it`,
+    `Cannot reach inode ${inode}: ${nameOf(caller)} may not search a directory of it`,
   );
 }
 

@@ -17,13 +17,11 @@ import {
   inodeOf,
   lookup,
   mountInfoOf,
-  mountOf,
   mountsOf,
   mountTargetOf,
   pathOf,
   statusOf,
   type Unknown,
-  ufsPathOf,
   workersOf,
   xattrOf,
 } from "../state/queries.ts";
@@ -33,9 +31,9 @@ import { treeOpInfoOf } from "../state/tree-op-info.ts";
 import { copiesToSpare } from "./wanted-copies.ts";
 import { isListed, xattrRefusal } from "../state/xattr-rights.ts";
 import {
+  countUfsOpsAt,
   isAnyUfsOpAlive,
   listDirectory,
-  pendingUfsOps,
   treeOpsPage,
   turnToList,
   xattrNames,
@@ -214,7 +212,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.pathOf, async ({ inode, caller }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
-    needReachable(store, caller, inode);
+    needReachable(store, caller, inode, "first");
     const path = pathOf(store, inode);
     if (path === undefined) throw noInode(inode);
     return { path };
@@ -253,15 +251,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       return { count, isAlive: await isAnyUfsOpAlive(store) };
     }
     const of = inodeOf(store, inode);
-    const path = of === undefined ? undefined : ufsPathOf(store, of);
-    if (of === undefined || path === undefined) return { count: 0 };
-    if (mountOf(store, of.mountId)?.pendingOps === 0) return { count: 0 };
-    let count = 0;
-    for await (const { action } of pendingUfsOps(store, of.mountId)) {
-      const at = action.kind === "rename" ? action.to : action.path;
-      if (path === "" || at === path || at.startsWith(`${path}/`)) count++;
-    }
-    return { count };
+    return { count: of === undefined ? 0 : await countUfsOpsAt(store, of) };
   });
 
   server.handle(masterApi.treeOps, async ({ caller }, { signal }) => {
@@ -284,7 +274,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.statFs, async ({ inode, caller }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
-    if (inode !== undefined) needReachable(store, caller, inode);
+    if (inode !== undefined) needReachable(store, caller, inode, "any");
     const { bytes, inodes } = inode === undefined ? noQuotas : tightestQuotas(store, inode);
     const live = workersOf(store).filter((worker) => worker.state === "live");
     const sum = (values: readonly number[]) => values.reduce((total, value) => total + value, 0);

@@ -24,7 +24,7 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.usageOf, ({ inodes, consistency, caller }, call) =>
     answerFrom(parts, consistency, call, () => {
       needFew(inodes.length);
-      for (const id of inodes) needReachable(store, caller, id);
+      for (const id of inodes) needReachable(store, caller, id, "any");
       const usages = inodes.flatMap((id) => inodeUsageOf(store, id) ?? []);
       return { appliedIndex: store.appliedIndex, usages };
     }),
@@ -34,7 +34,7 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
     answerFrom(parts, consistency, call, async () => {
       const of = inodeOf(store, inode);
       if (of === undefined) throw noInode(inode);
-      needReachable(store, caller, inode);
+      needReachable(store, caller, inode, "first");
       const said = {
         appliedIndex: store.appliedIndex,
         own: ownPolicy(store, of) ?? noPolicy,

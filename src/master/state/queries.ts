@@ -302,10 +302,9 @@ export function pathOf(reader: PointReader, id: InodeId): string | undefined {
   return `/${parts.reverse().join("/")}`;
 }
 
-/** Whether the caller may search every directory on the way to the inode's first name. */
-export function mayReach(reader: PointReader, id: InodeId, caller: Caller | undefined): boolean {
-  if (caller === undefined) return true;
-  for (let up = firstLinkOf(reader, id); up !== undefined; up = firstLinkOf(reader, up.parent)) {
+/** Whether the caller may search every directory on the way to a name. */
+export function mayReach(reader: PointReader, link: Link, caller: Caller): boolean {
+  for (let up: Link | undefined = link; up !== undefined; up = firstLinkOf(reader, up.parent)) {
     const directory = inodeOf(reader, up.parent)!;
     if (!may(reader, caller, directory, permission.execute)) return false;
   }

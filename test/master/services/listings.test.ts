@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import {
+  countUfsOpsAt,
   isAnyUfsOpAlive,
   listDirectory,
   turnToList,
@@ -36,6 +37,25 @@ describe("long lists", () => {
 });
 
 describe("changes of stores", () => {
+  it("count for a path as long as a directory above it is on its way, and in mounts below it", async () => {
+    const machine = Machine.make();
+    const of = { session: machine.openSession(), keepers: [machine.worker("w")] };
+    const count = (path: string) => countUfsOpsAt(machine.state, machine.at(path));
+    const parent = machine.mkdir("/top").inode;
+    const store = { uri: "file:///other", readOnly: false, options: {} };
+    machine.done({ kind: "mount", parent, name: "m", ...store });
+    machine.done(pageOf(machine.at("/top/m").id, [], { listedAtIndex: machine.index }));
+    machine.mkdir("/d");
+    machine.settle();
+    machine.write("/d/f", 10, of);
+    const from = { sourceParent: rootInodeId, sourceName: "d" };
+    const to = { targetParent: rootInodeId, targetName: "e", noReplace: false };
+    machine.done({ kind: "rename", ...from, ...to }, of.session);
+    assert.deepEqual([await count("/e/f"), await count("/top")], [1, 0]);
+    machine.write("/top/m/g", 10, of);
+    assert.deepEqual([await count("/top"), await count("/top/m"), await count("/")], [1, 1, 3]);
+  });
+
   it("that were given up make no room for anybody", async () => {
     const machine = Machine.make();
     const of = { session: machine.openSession(), keepers: [machine.worker("w")] };

@@ -8,6 +8,7 @@ import { serveBackup } from "../../../src/master/services/serve-backup.ts";
 import { serveCluster } from "../../../src/master/services/serve-cluster.ts";
 import { serveLineage } from "../../../src/master/services/serve-lineage.ts";
 import { serveNamespace } from "../../../src/master/services/serve-namespace.ts";
+import { servePaths } from "../../../src/master/services/serve-paths.ts";
 import { WorkerProofs } from "../../../src/master/services/worker-proofs.ts";
 import { permission } from "../../../src/rpc/access.ts";
 import { accessAclName, type Acl, encodeAcl } from "../../../src/rpc/acl.ts";
@@ -55,7 +56,7 @@ class Served {
     const keep = ({ name }: { name: string }, handler: Handler) =>
       this.#handlers.set(name, handler);
     const server = { handle: keep, handleStream: keep } as unknown as RpcServer;
-    for (const serve of [serveNamespace, serveLineage, serveCluster, serveBackup]) {
+    for (const serve of [serveNamespace, servePaths, serveLineage, serveCluster, serveBackup]) {
       serve(server, parts);
     }
   }
@@ -205,6 +206,18 @@ describe("a read, by a user,", () => {
     await served.denied(masterApi.pathOf, { inode, caller: bob });
     assert.equal((await served.call(masterApi.pathOf, { inode, caller: ann })).path, "/a/f");
     assert.equal((await served.call(masterApi.pathOf, { inode })).path, "/a/f");
+  });
+
+  it("of what a file takes needs a way to any of its names, and of its path one to the first", async () => {
+    dir("/a", 0o700);
+    const inode = file("/a/f", 0o644);
+    const usage = { inodes: [inode], ...stale, caller: bob };
+    await served.denied(masterApi.usageOf, usage);
+    await served.denied(masterApi.statFs, { inode, caller: bob });
+    machine.done({ kind: "link", inode, parent: dir("/open", 0o755), name: "f" });
+    assert.equal((await served.call(masterApi.usageOf, usage)).usages.length, 1);
+    await served.call(masterApi.statFs, { inode, caller: bob });
+    await served.denied(masterApi.pathOf, { inode, caller: bob });
   });
 
   it("does not begin to rebuild or to drop what its caller has no right to", async () => {

@@ -73,6 +73,8 @@ client:
   shortCircuit: true # read tier files directly where the storage is proved to be shared
   reads: leader # or any: names and attributes from any master, as consistent, which spreads the load
   atime: relatime # or noatime: what is read does not move access times
+  cacheEntries: 100000 # names that are remembered, and inodes with their attributes
+  readAheadBytes: 134217728 # what all open files together fetch ahead of their readers
 
 security: # the same on masters and clients, but for secretFile
   # Masters and workers only: a file of mode 0600 with the same text of at least 32 bytes on each of them.

@@ -52,7 +52,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     clock,
   }).as(caller);
   const { operationTimeoutMs } = config.client;
-  const cache = new MetadataCache(clock);
+  const cache = new MetadataCache(clock, config.client.cacheEntries);
   const session = new Session({
     ...{ masters, clock, logger, clientName: name, operationTimeoutMs },
     onOpened: options.onSession,

@@ -100,7 +100,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     background: new Set(),
     spent: new Set(),
     ownVersions: new OwnVersions(),
-    budget: new ReadBudget(),
+    budget: new ReadBudget(config.client.readAheadBytes),
     writeBudget: new WriteBudget(),
     synced: new SyncedVersions(),
     readBytes: { local: 0, remote: 0 },

@@ -224,6 +224,10 @@ const schema = z
         reads: z.enum(["leader", "any"]).default("leader"),
         /** Whether what this client reads moves access times: when they lag behind, as with `-o relatime`, or never. */
         atime: z.enum(["relatime", "noatime"]).default("relatime"),
+        /** How many names are remembered, and of how many inodes the attributes. */
+        cacheEntries: z.number().int().min(1000).max(5_000_000).default(100_000),
+        /** What all open files together fetch ahead of their readers. */
+        readAheadBytes: bytes.default(128 * 1024 ** 2),
       })
       .prefault({}),
     /** Who may do what. Masters and clients are to have the same here. */

@@ -17,6 +17,12 @@ describe("options of a mount", () => {
     assert.deepEqual([client.writeType, client.readType], ["THROUGH", "NO_CACHE"]);
   });
 
+  it("give the sizes of caches, that of bytes in MiB", () => {
+    const { client } = configOf("cache_entries=5000,read_ahead=0.5");
+    assert.deepEqual([client.cacheEntries, client.readAheadBytes], [5000, 512 * 1024]);
+    assert.throws(() => configOf("cache_entries=many"), /client\.cacheEntries/);
+  });
+
   it("may be those that /etc/fstab has for others, which mean nothing here", () => {
     const others =
       "defaults,_netdev,nofail,noauto,x-systemd.automount,comment=ours,nosuid,user=ann";

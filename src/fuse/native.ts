@@ -123,7 +123,6 @@ export function isConnected(): boolean {
 }
 
 function libfuseOptions({ kernelCacheMs, readOnly, noExec }: NativeMountOptions): string[] {
-  const seconds = String(kernelCacheMs / 1000);
   return [
     // Without it every write is 4 KiB.
     "big_writes",
@@ -133,8 +132,9 @@ function libfuseOptions({ kernelCacheMs, readOnly, noExec }: NativeMountOptions)
     "max_background=10",
     "atomic_o_trunc",
     "use_ino",
-    `attr_timeout=${seconds}`,
-    `entry_timeout=${seconds}`,
+    // An open does not tell the kernel how long a file is by now: it would end a read at the length that it remembers.
+    "attr_timeout=0",
+    `entry_timeout=${String(kernelCacheMs / 1000)}`,
     "negative_timeout=0",
     ...(readOnly ? ["ro"] : []),
     ...(noExec ? ["noexec"] : []),

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdir, mkdtemp, rm } from "node:fs/promises";
-import { release, tmpdir } from "node:os";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import type { LocalFile } from "../../src/client/file-system.ts";
@@ -14,6 +14,7 @@ import type { InodeId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { ManualClock } from "../master/services/manual-clock.ts";
 import { statusOfFile } from "./status.ts";
+import { hasPassthrough } from "../lib/kernel-release.ts";
 
 const inode = 5 as InodeId;
 const first = { inode, generation: 0 };
@@ -167,11 +168,8 @@ describe("large files on a mount that lie on this machine [needs: fuse] [needs: 
       cwd: join(scratch, "mnt"),
       timeout: 30_000,
     });
-    const [major = 0, minor = 0] = release().split(".").map(Number);
-    // Linux 6.9 is the first that can. Before, all are read in the usual way.
-    const byKernel = major > 6 || (major === 6 && minor >= 9);
-    const first = byKernel ? "L" : "a";
-    const rest = byKernel ? "299999" : "300003";
+    const first = hasPassthrough ? "L" : "a";
+    const rest = hasPassthrough ? "299999" : "300003";
     assert.deepEqual(stdout.replaceAll("\0", "0").trim().split("\n"), [
       first,
       "amore",
@@ -181,7 +179,7 @@ describe("large files on a mount that lie on this machine [needs: fuse] [needs: 
       rest,
       "300003",
       "new",
-      byKernel ? "L" : "0",
+      hasPassthrough ? "L" : "0",
     ]);
   });
 });

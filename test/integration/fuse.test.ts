@@ -11,6 +11,7 @@ import {
   readFile,
   rename,
   rm,
+  stat,
   symlink,
   writeFile,
 } from "node:fs/promises";
@@ -25,10 +26,12 @@ import { sleep } from "../../src/lib/clock.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { masterApi } from "../../src/rpc/master-api.ts";
 import { eventually } from "../lib/eventually.ts";
-import { type ControlledProcess, LocalCluster, programOf } from "../lib/local-cluster.ts";
+import { hasPassthrough } from "../lib/kernel-release.ts";
+import { ControlledProcess, LocalCluster, programOf } from "../lib/local-cluster.ts";
 import { weirIn } from "./weir-command.ts";
 
 const run = promisify(execFile);
+const nobody = "65534";
 
 describe("a mount of a cluster [needs: fuse]", function () {
   this.timeout(120_000);
@@ -194,33 +197,90 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     await sh("while [ -e mnt/meet ]; do sleep 0.1; done");
   });
 
-  it("shows at once to who opens a file what was closed on another mount [needs: root]", async () => {
-    const mounts = ["one", "two"].map((name) => {
-      const by = { WEIR_FUSE_TRANSPORT: "kernel" };
-      return cluster.process(name, "fuse", ["--mount", join(directory, name)], by);
-    });
-    let held: FileHandle | undefined;
-    try {
-      for (const each of mounts) each.start();
-      await Promise.all(mounts.map((each) => each.ready(60_000)));
-      const [one, two] = [join(directory, "one/both"), join(directory, "two/both")];
-      await writeFile(one, "version 0");
-      held = await open(two);
-      assert.equal((await held.readFile()).toString(), "version 0");
-      for (let i = 1; i <= 12; i++) {
-        // Each is longer than the kernel believes the file to be.
-        const text = `version ${"0123456789".repeat(i)}`;
-        const [writer, reader] = i % 2 === 0 ? [one, two] : [two, one];
-        if (i % 3 === 0) {
-          await writeFile(`${writer}.new`, text);
-          await rename(`${writer}.new`, writer);
-        } else await writeFile(writer, text, { flag: "r+" });
-        assert.equal(await readFile(reader, "utf8"), text);
-        assert.equal(await readFile(reader, "utf8"), text);
+  for (const [transport, needs] of [
+    ["kernel", " [needs: root]"],
+    ["native", ""],
+  ] as const) {
+    it(`shows at once to who opens a file what was closed on another mount, ${transport}${needs}`, async () => {
+      const mounts = ["one", "two"].map((name) => {
+        const by = { WEIR_FUSE_TRANSPORT: transport };
+        return cluster.process(name, "fuse", ["--mount", join(directory, name)], by);
+      });
+      let held: FileHandle | undefined;
+      try {
+        for (const each of mounts) each.start();
+        await Promise.all(mounts.map((each) => each.ready(60_000)));
+        const [one, two] = [join(directory, "one", transport), join(directory, "two", transport)];
+        await writeFile(one, "version 0");
+        held = await open(two);
+        assert.equal((await held.readFile()).toString(), "version 0");
+        for (let i = 1; i <= 12; i++) {
+          // Every other one is longer than the kernel believes the file to be; the rest differ in their bytes alone.
+          const text = `version ${String(i % 10).repeat(10 * Math.ceil(i / 2))}`;
+          const [writer, reader] = i % 2 === 0 ? [one, two] : [two, one];
+          await stat(reader);
+          if (i % 3 === 0) {
+            await writeFile(`${writer}.new`, text);
+            await rename(`${writer}.new`, writer);
+          } else await writeFile(writer, text, { flag: "r+" });
+          assert.equal(await readFile(reader, "utf8"), text);
+          assert.equal(await readFile(reader, "utf8"), text);
+        }
+      } finally {
+        await held?.close();
+        await Promise.all(mounts.map((each) => each.stop()));
       }
+    });
+  }
+
+  it("has the kernel read a large file by itself, to its end though another client replaces it [needs: root]", async () => {
+    const [before, after] = [Buffer.alloc(3_000_000, "before"), Buffer.alloc(2_000_000, "after")];
+    await client.writeFile("/passed", before, { writeType: "MUST_CACHE" });
+    const reader = await open(join(mnt, "passed"));
+    try {
+      const stats = await readFile(join(mnt, ".weir/stats"), "utf8");
+      assert.match(stats, hasPassthrough ? /"passedFiles":[1-9]/ : /"passedFiles":0/);
+      await client.writeFile("/passed", after);
+      assert((await readFile(join(mnt, "passed"))).equals(after));
+      const { bytesRead, buffer } = await reader.read(
+        Buffer.alloc(after.length),
+        0,
+        after.length,
+        0,
+      );
+      assert(buffer.subarray(0, bytesRead).equals(before.subarray(0, after.length)));
     } finally {
-      await held?.close();
-      await Promise.all(mounts.map((each) => each.stop()));
+      await reader.close();
+    }
+  });
+
+  it("is made by who is not root through libfuse and fusermount, and says why [needs: root]", async () => {
+    const home = join(directory, "nobody");
+    // The device is open to all on most machines. Where it is not, it stays so: this user gets his own, in a namespace of mounts.
+    // The right to read is for the code, wherever that lies.
+    const script = `
+      mkdir ${home}; mount -t tmpfs none ${home}; mknod -m 666 ${home}/fuse c 10 229; mount --bind ${home}/fuse /dev/fuse
+      exec setpriv --reuid ${nobody} --regid ${nobody} --clear-groups --inh-caps +dac_read_search --ambient-caps +dac_read_search "$@"`;
+    const program = [process.execPath, ...programOf("fuse"), "--config", cluster.configPath];
+    const own = new ControlledProcess({
+      ...{ name: "unprivileged", logPath: `${home}.log`, environment: { HOME: home } },
+      command: "unshare",
+      args: ["--mount", "sh", "-euc", script, "sh", ...program, "--mount", join(home, "mnt")],
+    });
+    await sh("chmod o+x .; mkdir -m 777 mnt/for-all");
+    own.start();
+    try {
+      await own.ready(60_000);
+      assert.match(await own.log(), /"transport":"native","why":"it takes root to mount so"/);
+      const there = `nsenter --target ${String(own.pid)} --mount --setuid ${nobody} --setgid ${nobody}`;
+      const said = await sh(
+        `${there} sh -euc 'cd ${home}/mnt; echo mine > for-all/f; cat for-all/f; ! touch roots'`,
+      );
+      assert.equal(said, "mine\n");
+      assert.equal(await sh("cat mnt/for-all/f; stat -c %u mnt/for-all/f"), `mine\n${nobody}\n`);
+      assert.equal(await own.stop(), 0);
+    } finally {
+      await own.kill();
     }
   });
 

@@ -10,17 +10,17 @@ import { type ControlledProcess, LocalCluster } from "../lib/local-cluster.ts";
 const transports = ["kernel", "native"] as const;
 /** By the kernel transport alone: what takes long, and random calls, which soon meet a limit of libfuse 2. */
 const onKernelAlone = ["git", "fio", "lanes", "calls"];
+/** For how long random calls are made: who waits for the tests at a terminal gets a taste. */
+const callsSeconds = process.env.CI === "true" ? 120 : 1;
 
 describe("a mount does as a local disk [needs: fuse] [needs: root] [needs: programs]", function () {
-  this.timeout(180_000);
+  this.timeout(180_000 + 1000 * callsSeconds);
   let directory: string;
   let cluster: LocalCluster;
   let mounts: readonly ControlledProcess[];
-  let trial: Trial;
 
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-programs-"));
-    trial = new Trial(directory, { seconds: 1, seed: 1, isShort: true });
     cluster = await LocalCluster.start({
       ...{ directory, masters: 1, workers: 1, startTimeoutMs: 60_000 },
       // The locks of a mount that is killed are in the way for so long.
@@ -43,6 +43,8 @@ describe("a mount does as a local disk [needs: fuse] [needs: root] [needs: progr
     // It installs some ten thousand files.
     if (name === "npm") continue;
     it(`to ${name}: ${program.does}`, async () => {
+      const seconds = name === "calls" ? callsSeconds : 1;
+      const trial = new Trial(directory, { seconds, seed: 1, isShort: true });
       const running = transports.map(async (transport, i) => {
         if (transport === "native" && onKernelAlone.includes(name)) return;
         await trial.run(name, program, { transport, process: mounts[i]! });

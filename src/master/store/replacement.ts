@@ -4,6 +4,7 @@
  */
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { WeirError } from "../../lib/errors.ts";
 import { currentDatabase, nextDatabase, pointTo } from "./current.ts";
 import { Database, type DatabaseOptions } from "./database.ts";
@@ -13,6 +14,8 @@ import { everything, type KeyValue } from "./types.ts";
 
 /** What is written at once. */
 const batchBytes = 512 * 1024;
+/** A chunk has ten thousand rows, and a master that has just started takes 4 µs for each. */
+const rowsPerTurn = 1000;
 
 /** A database of a store's directory. */
 export interface Named {
@@ -95,7 +98,7 @@ async function fill(
   const hash = new StateHash();
   const row = { low: 0, high: 0 };
   let batch = fresh.batch();
-  let bytes = 0;
+  let [bytes, rows] = [0, 0];
   const write = async () => {
     await batch.write({ index: 0, term: 0, hash: hash.digest() });
     batch = fresh.batch();
@@ -107,6 +110,7 @@ async function fill(
       hash.addRow(row);
       batch.put(key, value, row);
       bytes += key.length + value.length;
+      if (++rows % rowsPerTurn === 0) await nextTurn();
     }
     if (bytes >= batchBytes) await write();
   }

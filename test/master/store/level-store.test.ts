@@ -384,6 +384,23 @@ describe("state store on LevelDB", () => {
     assert.deepEqual((await readdir(join(root, "state"))).sort(), ["CURRENT", "state-2"]);
   });
 
+  it("lets others have turns while it installs a chunk of many rows", async () => {
+    const store = await open();
+    let turns = 0;
+    async function* one(): AsyncGenerator<readonly KeyValue[]> {
+      let next = setImmediate(function count() {
+        turns++;
+        next = setImmediate(count);
+      });
+      // Too few bytes for a write to the disk between them.
+      yield Array.from({ length: 5000 }, (_, i) => [`inode/${String(i)}`, bytes("")] as const);
+      clearImmediate(next);
+    }
+    await store.install(50, 2, one());
+    assert.ok(turns >= 4, `${String(turns)} turns`);
+    await store.close();
+  });
+
   it("R17: keeps the old state when it was killed while a snapshot was being installed", async () => {
     const store = await open();
     store.put("inode/1", bytes("old"));

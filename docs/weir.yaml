@@ -26,7 +26,7 @@ master:
   reservedDiskBytes: 67108864 # writes are refused below this much free disk
   sessionTimeoutMs: 30000 # silence after which a client's leases end
   workerTimeoutMs: 10000 # silence after which a worker's copies count no more
-  retiredGraceMs: 600000 # how long replaced and unlinked content stays for those who have it open
+  retiredGraceMs: 600000 # how long replaced and unlinked content stays for those who have it open; two session timeouts while tiers are crowded
   recoveryWaitMs: 120000 # longest wait of a reader for a lost file to be made again
   # How old what is known of a store may get before it is asked again, in milliseconds, where neither a path
   # (weir fs sync-interval) nor a mount (option syncIntervalMs) says otherwise. -1: as old as it likes; 0: every time.

@@ -99,7 +99,7 @@ const schema = z
         sessionTimeoutMs: milliseconds.default(30_000),
         /** Silence after which a worker's copies count no more. */
         workerTimeoutMs: milliseconds.default(10_000),
-        /** Grace before unlinked and replaced content is reclaimed. */
+        /** Grace before unlinked and replaced content is reclaimed; at most twice `sessionTimeoutMs` while tiers are crowded. */
         retiredGraceMs: milliseconds.default(600_000),
         /** Longest wait of a reader for the recovery of a lost file. */
         recoveryWaitMs: milliseconds.default(120_000),

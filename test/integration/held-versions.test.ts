@@ -5,6 +5,7 @@ import { tmpdir } from "node:os";
 import { basename, join } from "node:path";
 import { WeirClient } from "../../src/client/client.ts";
 import type { FileHandle } from "../../src/client/file-system.ts";
+import { hasCode } from "../../src/lib/errors.ts";
 import type { InodeId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { eventually } from "../lib/eventually.ts";
@@ -12,6 +13,44 @@ import { damageIn } from "../lib/fsck.ts";
 import { ControlledProcess, LocalCluster } from "../lib/local-cluster.ts";
 
 const holding = join(import.meta.dirname, "holding-program.ts");
+
+describe("What was overwritten", function () {
+  this.timeout(120_000);
+
+  it("gives its room back long before its grace is over where tiers are crowded, unless it is read", async () => {
+    const directory = await mkdtemp(join(tmpdir(), "weir-crowded-"));
+    const mib = 1024 ** 2;
+    const cluster = await LocalCluster.start({
+      ...{ directory, masters: 1, workers: 1, quotaBytes: { MEM: 16 * mib, SSD: 16 * mib } },
+      overrides: { master: { sessionTimeoutMs: 3000 }, client: { writeType: "MUST_CACHE" } },
+    });
+    const connect = (name: string) =>
+      WeirClient.connect({ config: cluster.config, logger: silentLogger, name });
+    const [reader, writer] = await Promise.all([connect("reader"), connect("writer")]);
+    try {
+      const write = (byte: number) => writer.writeFile("/f", Buffer.alloc(4 * mib, byte));
+      await write(0);
+      const handle = await reader.open("/f");
+      await handle.read(0, 1);
+      // Ten versions, of which the tiers have room for seven.
+      for (let byte = 1; byte < 10; byte++) {
+        const isWritten = () => write(byte).then(Boolean, unlessFull);
+        await eventually(`room for version ${String(byte)}`, isWritten, 30_000);
+      }
+      assert.deepEqual([...(await handle.read(3 * mib, 2))], [0, 0]);
+      await handle.close();
+    } finally {
+      await Promise.all([reader.close(), writer.close()]);
+      await cluster.close();
+      await rm(directory, { recursive: true, force: true });
+    }
+  });
+
+  function unlessFull(thrown: unknown): false {
+    if (hasCode(thrown, "NoSpace")) return false;
+    throw thrown;
+  }
+});
 
 describe("Versions that are open", function () {
   this.timeout(120_000);

@@ -24,7 +24,7 @@ import type { PendingMoves } from "./pending-moves.ts";
 import { persistLongWrites } from "./long-writes.ts";
 import { PolicySchedule } from "./policy-schedule.ts";
 import type { Proposer } from "./proposer.ts";
-import { Reaper } from "./reaper.ts";
+import { graceMs, Reaper } from "./reaper.ts";
 import { RecoveryService } from "./recovery.ts";
 import { Releases } from "./releases.ts";
 import { TaskDispatcher } from "./task-dispatcher.ts";
@@ -73,6 +73,11 @@ export class LeaderServices {
     const { proposer, leadership, locations, registry, moves } = options;
     const { workerTimeoutMs } = config.master;
     const propose = proposer.propose.bind(proposer);
+    /** Whether half of some worker's room is taken by what it may not drop. */
+    const isCrowded = () =>
+      workersOf(reader).some(
+        ({ id, state, tiers }) => state === "live" && registry.keptBytes(id) > quotaOf(tiers) / 2,
+      );
     this.reign = reign;
     this.dispatcher = new TaskDispatcher({
       clock,
@@ -107,10 +112,7 @@ export class LeaderServices {
         if (live.some(({ id }) => registry.lastHeardMs(id) === undefined)) return undefined;
         return jobHosts(reader, registry).reduce((sum, { slots }) => sum + slots, 0);
       },
-      isCrowded: () =>
-        workersOf(reader).some(
-          ({ id, state, tiers }) => state === "live" && registry.keptBytes(id) > quotaOf(tiers) / 2,
-        ),
+      isCrowded,
       lostJobs: (mount) => this.effects.lostJobs(mount),
       clusterTimeMs: () => leadership.clusterTimeMs(),
     });
@@ -250,7 +252,7 @@ export class LeaderServices {
     });
     new Reaper({
       ...{ reader, propose, leadership, reign, clock, logger },
-      retiredGraceMs: config.master.retiredGraceMs,
+      graceMs: () => graceMs(config.master, isCrowded()),
       isRetained: (inode) =>
         levelOfState(reader) >= 6 &&
         (this.recovery.isInput(inode) || this.checkpoints.isNeeded(inode)),

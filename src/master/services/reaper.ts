@@ -9,6 +9,7 @@
  * 2. State changes by explicit commands alone; each step looks at the state afresh.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
+import type { Config } from "../../lib/config.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
@@ -39,13 +40,26 @@ export interface ReaperOptions {
   readonly reign: Reign;
   readonly clock: Clock;
   readonly logger: Logger;
-  readonly retiredGraceMs: number;
+  /** For how long garbage stays, as things are now. */
+  readonly graceMs: () => number;
   /** Whether the bytes of a file without a name are needed: then it is looked at again after the same grace. */
   readonly isRetained: (inode: InodeId) => boolean;
   /** For how long the event loop of this process was not idle, since its start. */
   readonly busyMs: () => number;
   /** How many requests of clients the leader has taken to be decided. */
   readonly requestsTaken: () => number;
+}
+
+/**
+ * The grace of garbage, in which who reads it has to say so. Where tiers are crowded it is two timeouts of a session at most: who
+ * overwrites a small file all the time would else fill them with its former versions. A client that stays silent for so long has lost its session,
+ * and with that what it holds, in any case.
+ */
+export function graceMs(
+  { retiredGraceMs, sessionTimeoutMs }: Config["master"],
+  isCrowded: boolean,
+): number {
+  return isCrowded ? Math.min(retiredGraceMs, 2 * sessionTimeoutMs) : retiredGraceMs;
 }
 
 export class Reaper {
@@ -72,8 +86,8 @@ export class Reaper {
 
   /** Takes a page of it away; whether there may be more that can go now: of large files the extents go first. */
   async #reapGarbage(): Promise<boolean> {
-    const { reader, leadership, retiredGraceMs } = this.#options;
-    const before = leadership.clusterTimeMs() - retiredGraceMs;
+    const { reader, leadership } = this.#options;
+    const before = leadership.clusterTimeMs() - this.#options.graceMs();
     if (before < 0) return false;
     const all = await garbageBefore(reader, before, pageSize);
     for (const keys of piecesOf(all)) {

@@ -25,7 +25,7 @@ describe("what is reclaimed", () => {
       machine.done({ kind: "deleteTree", parent: rootInodeId, name: "many" });
       let [busyMs, taken] = [0, 0];
       new Reaper({
-        ...{ reader: machine.state, reign, clock, logger: silentLogger, retiredGraceMs: 60_000 },
+        ...{ reader: machine.state, reign, clock, logger: silentLogger, graceMs: () => 60_000 },
         leadership: { clusterTimeMs: () => machine.clusterTimeMs },
         isRetained: () => false,
         propose: (commands) => {
@@ -62,7 +62,7 @@ describe("Housekeeping", () => {
     const { state: reader } = machine;
     new Reaper({
       ...{ reader, propose, leadership, reign, clock, logger: silentLogger },
-      retiredGraceMs: 60_000,
+      graceMs: () => 60_000,
       isRetained: (inode) => retained.has(inode),
       busyMs: () => 0,
       requestsTaken: () => 0,

@@ -2,6 +2,7 @@
  * `npm run bench -- NAME [--json] [options of the bench]`: runs one bench and prints its figures, as a table or as one
  * JSON object per line. Exit status 1 when it, or its peer, could not be run.
  */
+import { availableParallelism } from "node:os";
 import { readCommandLine, refuse } from "../scripts/command-line.ts";
 import { type Figure, table } from "./figure.ts";
 
@@ -40,13 +41,13 @@ export interface BenchOptions {
   readonly masters: 1 | 3;
   /** `scale`: one master finds the files in its state, and what is measured is a start with them, and a new member. */
   readonly filled: boolean;
-  /** `scale`: the leader gets a processor before the other masters and the clients, as on a machine of its own. It takes root. */
-  readonly favoured: boolean;
+  /** `scale`: while pauses are measured the leader has one processor to itself, and the other masters and the clients share the rest. */
+  readonly apart: boolean;
 }
 
 const known = Object.keys(benches).join(", ");
 const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [--files N] [--masters N]
-                                [--filled] [--favoured] [--job-kib N] [--only LIST] [--profile DIR]
+                                [--filled] [--apart] [--job-kib N] [--only LIST] [--profile DIR]
   NAME          one of ${known}
   --json        one JSON object per line instead of a table
   --seconds N   length of one measurement (default: 10)
@@ -55,7 +56,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 finds in containers (1000000)
   --masters N   masters of scale and fuse, 1 or 3 (default: 3)
   --filled      scale: put the files into the state of one master, and measure its start and a new member alone
-  --favoured    scale: the leader gets a processor before all others, as on a machine of its own (as root)
+  --apart       scale: the leader has one processor to itself, as on a small machine of its own
   --job-kib N   lineage: KiB of text that each job sorts (default: 1024)
   --only LIST   metadata: only these of alone, create, batched, stat, stale, any, stale-any, list, rename, delete; without the peer
                 lineage: only these of chain, fan, grid, write
@@ -75,7 +76,7 @@ const { values, positionals } = readCommandLine("run a bench", usage, {
     "job-kib": { type: "string" },
     masters: { type: "string" },
     filled: { type: "boolean", default: false },
-    favoured: { type: "boolean", default: false },
+    apart: { type: "boolean", default: false },
   },
 });
 const name = positionals[0] ?? "";
@@ -97,8 +98,8 @@ const masters = Number(values.masters ?? 3);
 if (masters !== 1 && masters !== 3) {
   refuse(`Cannot run "${values.masters ?? ""}" masters: wanted 1 or 3`, usage);
 }
-if (values.favoured && process.geteuid?.() !== 0) {
-  refuse("Cannot favour the leader: it takes root to raise a priority", usage);
+if (values.apart && availableParallelism() < 2) {
+  refuse("Cannot set the leader apart: it takes two processors", usage);
 }
 const jobKib = Number(values["job-kib"] ?? 1024);
 if (!(Number.isInteger(jobKib) && jobKib >= 1 && jobKib <= 8192)) {
@@ -112,7 +113,7 @@ try {
     jobKib,
     masters: values.filled ? 1 : masters,
     filled: values.filled,
-    favoured: values.favoured,
+    apart: values.apart,
     only: values.only?.split(",") ?? [],
     profile: values.profile,
   });

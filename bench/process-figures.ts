@@ -1,6 +1,7 @@
-/** CPU time, memory and priority of processes, all their threads together, as the kernel has them (Linux). */
-import { readdir, readFile } from "node:fs/promises";
-import { setPriority } from "node:os";
+/** CPU time, memory and processors of processes, all their threads together, as the kernel has them (Linux). */
+import { execFile } from "node:child_process";
+import { readFile } from "node:fs/promises";
+import { promisify } from "node:util";
 
 /** Length of a kernel clock tick in µs: USER_HZ is 100 on every Linux of today. */
 const tickUs = 10_000;
@@ -28,14 +29,20 @@ export async function memoryOf(pid: number): Promise<{ resident: number; peak: n
   return { resident: field("VmRSS"), peak: field("VmHWM") };
 }
 
-/** Sets the nice value, -20 to 19, of all threads of a process; those that it starts later inherit it. */
-export async function setNice(pid: number, nice: number): Promise<void> {
-  for (const thread of await readdir(`/proc/${String(pid)}/task`)) {
-    try {
-      setPriority(Number(thread), nice);
-    } catch (error) {
-      // A thread may have ended since.
-      if ((error as { info?: { code?: string } }).info?.code !== "ESRCH") throw error;
-    }
-  }
+/** The numbers of the processors on which this process may run. */
+export async function ownProcessors(): Promise<number[]> {
+  const status = await readFile("/proc/self/status", "latin1");
+  return /^Cpus_allowed_list:\s+(.*)$/m
+    .exec(status)![1]!
+    .split(",")
+    .flatMap((range) => {
+      const [from = 0, to = from] = range.split("-").map(Number);
+      return Array.from({ length: to - from + 1 }, (_, i) => from + i);
+    });
+}
+
+/** Has all threads of a process run on these processors alone; those that it starts later inherit that. */
+export async function confine(pid: number, processors: readonly number[]): Promise<void> {
+  const options = ["--all-tasks", "--cpu-list", "--pid"];
+  await promisify(execFile)("taskset", [...options, processors.join(","), String(pid)]);
 }

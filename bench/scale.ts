@@ -10,8 +10,8 @@
  *
  * Pauses are those of the leader's event loop; a turn is a pause without the time in which the leader waited for a
  * processor, as it does where the clients and a new member have to share two with it, or the host of a virtual machine has them.
- * The CPU time per operation is told beside the rates for the same reason. A turn still has the time in which it waits for another
- * thread of the leader that has no processor: `--favoured` gives them all the first place.
+ * The CPU time per operation is told beside the rates for the same reason. With `--apart` nothing need be taken off: the leader has one
+ * processor for all its threads, and everybody else the others. Its pauses are what counts then; rates are those of who is crowded.
  */
 import { rmSync } from "node:fs";
 import { mkdtemp, readdir, stat } from "node:fs/promises";
@@ -35,7 +35,7 @@ import { fillState } from "./filled-state.ts";
 import { onInterruption } from "./interruption.ts";
 import type { BenchOptions } from "./main.ts";
 import { type Longest, longestOf, noPauses, PauseWatch } from "./pause-watch.ts";
-import { cpuUs, memoryOf, setNice } from "./process-figures.ts";
+import { confine, cpuUs, memoryOf, ownProcessors } from "./process-figures.ts";
 
 const batchSize = 64;
 /** Batches that are under way. */
@@ -65,8 +65,6 @@ const aloneMs = 30_000;
 const writeType = "MUST_CACHE";
 /** Creates before a measurement: those of the compiler. */
 const warmFiles = 4096;
-/** Of a leader that is favoured: beside a thread of another process one of its own gets 28 parts of 29. */
-const favouredNice = -15;
 
 export async function run(options: BenchOptions): Promise<Figure[]> {
   buildForBench();
@@ -152,7 +150,7 @@ class Scale {
   readonly #cluster: MasterCluster;
   readonly #connection: MasterConnection;
   readonly #files: number;
-  readonly #isFavoured: boolean;
+  readonly #isApart: boolean;
   readonly #rows: Figure[] = [];
   readonly #setup: string;
   /** Of narrow ones, in their order. */
@@ -162,12 +160,12 @@ class Scale {
   #wide = 0 as InodeId;
 
   constructor(cluster: MasterCluster, connection: MasterConnection, options: BenchOptions) {
-    const { masters, favoured, files = defaultFiles } = options;
+    const { masters, apart, files = defaultFiles } = options;
     this.#cluster = cluster;
     this.#connection = connection;
     this.#files = files;
-    this.#isFavoured = favoured;
-    const which = `${String(masters)} masters${favoured ? ", the leader favoured" : ""}`;
+    this.#isApart = apart;
+    const which = `${String(masters)} masters${apart ? ", the leader on a processor of its own" : ""}`;
     this.#setup = `${which}, ${files.toLocaleString("en-US")} files, fsync`;
   }
 
@@ -465,19 +463,22 @@ class Scale {
     const process = await this.#cluster.define(name);
     await this.#cluster.startEmpty(name);
     const { host, raftPort, rpcPort } = this.#cluster.configs.at(-1)!;
+    const toNew = this.#cluster.connect();
     let seconds = 0;
-    let longest = noPauses;
+    let [longest, restoring] = [noPauses, noPauses];
     const beside = await rateOf(async () => {
       const cost = await this.#during(async () => {
         const request = { name, host, raftPort, rpcPort, promote: false };
         const options = { deadlineMs: startMs, idempotent: true };
         const { commitIndex } = await this.#members();
         await this.#connection.call(masterApi.addMember, request, options);
+        const watch = await PauseWatch.start(toNew.each.at(-1)!);
         await eventually("the new member to catch up", () => this.#has(name, commitIndex), joinMs);
+        restoring = await watch.end();
       });
       seconds = cost.seconds;
       longest = cost;
-    });
+    }).finally(() => toNew.close());
     await process.ready(startMs);
     const how = "creates while a learner gets a snapshot, over those without";
     this.#row("snapshot-create-ratio", beside / alone, "×", how);
@@ -488,6 +489,15 @@ class Scale {
       "until the learner has all that was there when it was added",
     );
     this.#longest("snapshot", longest, how);
+    this.#longest("restore", restoring, "of the learner, which shares its processors in any case");
+    const { pid } = this.#cluster.masters[await this.#cluster.leader(this.#connection)]!;
+    const { peak } = await memoryOf(pid!);
+    this.#row(
+      "snapshot-resident-peak",
+      peak,
+      "MiB",
+      "leader, with the log that it held for the learner",
+    );
   }
 
   async #members() {
@@ -504,23 +514,32 @@ class Scale {
   async #during(use: () => Promise<unknown>): Promise<Cost> {
     const place = await this.#cluster.leader(this.#connection);
     const { pid } = this.#cluster.masters[place]!;
-    if (this.#isFavoured) {
-      for (const each of this.#cluster.masters) {
-        if (each.pid !== undefined) await setNice(each.pid, each.pid === pid ? favouredNice : 0);
-      }
-    }
+    const rejoin = this.#isApart ? await this.#setApart(pid!) : undefined;
     const pauses = await PauseWatch.start(this.#connection.each[place]!);
     const before = await cpuUs(pid!);
     const begin = performance.now();
     await use();
     const seconds = (performance.now() - begin) / 1000;
     const leaderUs = (await cpuUs(pid!)) - before;
-    return { seconds, leaderUs, ...(await pauses.end()) };
+    const longest = await pauses.end();
+    await rejoin?.();
+    return { seconds, leaderUs, ...longest };
+  }
+
+  /** Leaves the first processor to one master; resolves with what gives all of them back to everybody. */
+  async #setApart(leader: number): Promise<() => Promise<void>> {
+    const all = await ownProcessors();
+    const pids = [process.pid, ...this.#cluster.masters.flatMap(({ pid }) => pid ?? [])];
+    for (const pid of pids) await confine(pid, pid === leader ? all.slice(0, 1) : all.slice(1));
+    return async () => {
+      for (const pid of pids) await confine(pid, all);
+    };
   }
 
   #longest(name: string, { pauseMs, turnMs, sleeperMs }: Longest, how: string): void {
+    // It sleeps among the clients: of a processor that they have not it tells nothing.
     const sleeper = { name: "a thread that only sleeps", value: sleeperMs, lowerIsBetter: true };
-    this.#row(`${name}-pause-max`, pauseMs, "ms", how, sleeper);
+    this.#row(`${name}-pause-max`, pauseMs, "ms", how, this.#isApart ? undefined : sleeper);
     this.#row(`${name}-turn-max`, turnMs, "ms", `${how}; without waiting for a processor`);
   }
 

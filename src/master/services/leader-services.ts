@@ -4,7 +4,7 @@ import type { Config } from "../../lib/config.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Worker } from "../state/model.ts";
-import { isStaying, levelOfState, workerOf, workersOf } from "../state/queries.ts";
+import { isStaying, workerOf, workersOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import { type Copy, dropCopies } from "./cached-copies.ts";
 import { Checkpoints } from "./checkpoints.ts";
@@ -252,10 +252,9 @@ export class LeaderServices {
     });
     new Reaper({
       ...{ reader, propose, leadership, reign, clock, logger },
-      graceMs: () => graceMs(config.master, isCrowded()),
-      isRetained: (inode) =>
-        levelOfState(reader) >= 6 &&
-        (this.recovery.isInput(inode) || this.checkpoints.isNeeded(inode)),
+      graceMs: () =>
+        graceMs(config.master, { isCrowded: isCrowded(), persistingMs: this.effects.persistingMs }),
+      isRetained: (inode) => this.recovery.isInput(inode) || this.checkpoints.isNeeded(inode),
       busyMs: () => performance.eventLoopUtilization().active,
       requestsTaken: () => proposer.requestsTaken,
     });

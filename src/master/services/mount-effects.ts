@@ -35,6 +35,8 @@ export interface PendingEffect {
   isLost: boolean;
   /** Monotonic. */
   notBeforeMs: number;
+  /** Of the latest attempt; monotonic. */
+  beganMs: number;
   /** The last pause after a failure; 0 where the next is to be a short one. */
   pauseMs: number;
   /** It is a file that is removed together with others. */
@@ -121,6 +123,7 @@ export class MountEffects {
       error: undefined,
       isLost: false,
       notBeforeMs,
+      beganMs: 0,
       pauseMs: 0,
       isWithOthers: op.action.kind === "delete" && op.action.of === "file",
       cancel: undefined,

@@ -16,6 +16,7 @@ import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import { parseGarbageKey, wholeInode } from "../state/keys.ts";
 import { trashInodeId } from "../state/model.ts";
+import { inodeOf, levelOfState } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import { repeatWhileLeading } from "./leader-loop.ts";
 import type { Leadership, Reign } from "./leadership.ts";
@@ -53,13 +54,17 @@ export interface ReaperOptions {
 /**
  * The grace of garbage, in which who reads it has to say so. Where tiers are crowded it is two timeouts of a session at most: who
  * overwrites a small file all the time would else fill them with its former versions. A client that stays silent for so long has lost its session,
- * and with that what it holds, in any case.
+ * and with that what it holds, in any case. Nothing holds what a persist reads: the `persistingMs` for which the oldest one has been
+ * under way come on top.
  */
 export function graceMs(
-  { retiredGraceMs, sessionTimeoutMs }: Config["master"],
-  isCrowded: boolean,
+  {
+    retiredGraceMs,
+    sessionTimeoutMs,
+  }: Pick<Config["master"], "retiredGraceMs" | "sessionTimeoutMs">,
+  { isCrowded, persistingMs }: { readonly isCrowded: boolean; readonly persistingMs: number },
 ): number {
-  return isCrowded ? Math.min(retiredGraceMs, 2 * sessionTimeoutMs) : retiredGraceMs;
+  return isCrowded ? Math.min(retiredGraceMs, 2 * sessionTimeoutMs + persistingMs) : retiredGraceMs;
 }
 
 export class Reaper {
@@ -98,11 +103,15 @@ export class Reaper {
     return all.length === pageSize && all.some((key) => reader.get(key) === undefined);
   }
 
-  /** The inode that a key is about, if somebody still needs its bytes. */
+  /** The inode that a key is about, if somebody still needs its bytes, or a removal the fingerprint of its object. */
   #retainedBy(key: string): InodeId | undefined {
     const garbage = parseGarbageKey(key);
     if (garbage?.writeId !== wholeInode) return undefined;
-    return this.#options.isRetained(garbage.inode) ? garbage.inode : undefined;
+    const { reader, isRetained } = this.#options;
+    if (levelOfState(reader) < 6) return undefined;
+    const of = inodeOf(reader, garbage.inode);
+    const isBeingRemoved = of?.removeOp !== undefined && of.source !== undefined;
+    return isBeingRemoved || isRetained(garbage.inode) ? garbage.inode : undefined;
   }
 
   /** Takes a page of names out of the trash, of which directories are emptied first; whether there is more. */

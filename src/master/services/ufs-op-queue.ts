@@ -202,6 +202,14 @@ export class UfsOpQueue {
     return jobs.size;
   }
 
+  /** For how long the oldest persist has been under way; 0 where none is. */
+  get persistingMs(): number {
+    const now = this.#options.clock.monotonicMs();
+    const started = [...this.#queues.values()].flatMap(({ effects }) => [...effects.started]);
+    const persists = started.filter(({ op }) => op.action.kind === "persist");
+    return persists.reduce((most, { beganMs }) => Math.max(most, now - beganMs), 0);
+  }
+
   /** For how long nothing has gone well that a store was asked for. */
   quietMs(mount: MountId): number {
     const now = this.#options.clock.monotonicMs();
@@ -389,6 +397,7 @@ export class UfsOpQueue {
     const { reader, dispatcher, reign, layoutOf } = this.#options;
     const cancel = new AbortController();
     pending.cancel = cancel;
+    pending.beganMs = this.#options.clock.monotonicMs();
     try {
       if (this.#options.isAwaited(op) && !isMoot(reader, op)) {
         pending.notBeforeMs = this.#options.clock.monotonicMs() + awaitedPauseMs;

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { type InodeId, rootInodeId, type SessionId } from "../../../src/lib/ids.ts";
 import { Housekeeping } from "../../../src/master/services/housekeeping.ts";
-import { Reaper } from "../../../src/master/services/reaper.ts";
+import { graceMs, Reaper } from "../../../src/master/services/reaper.ts";
 import { inodeOf, sessionOf, workerOf } from "../../../src/master/state/queries.ts";
 import { eventually } from "../../lib/eventually.ts";
 import { entryOf, pageOf } from "../state/machine-fixture.ts";
@@ -10,6 +10,13 @@ import { LeaderFixture, obey } from "./leader-fixture.ts";
 import { turn } from "./manual-clock.ts";
 
 describe("what is reclaimed", () => {
+  it("has less grace where tiers are crowded, but outlasts the persists that may read it", () => {
+    const config = { retiredGraceMs: 600_000, sessionTimeoutMs: 30_000 };
+    const crowded = (persistingMs: number) => graceMs(config, { isCrowded: true, persistingMs });
+    assert.equal(graceMs(config, { isCrowded: false, persistingMs: 0 }), 600_000);
+    assert.deepEqual([0, 100_000, 900_000].map(crowded), [60_000, 160_000, 600_000]);
+  });
+
   it("takes a quarter of the time beside clients, and half of it where nobody proposes", async () => {
     for (const [asked, restMs] of [
       [0, 10],
@@ -279,6 +286,22 @@ describe("Housekeeping", () => {
       assert.equal(inodeOf(machine.state, inode)?.size, 100);
     }
     retained.clear();
+    machine.clusterTimeMs += 61_000;
+    await steps("it is gone", () => inodeOf(machine.state, inode) === undefined);
+  });
+
+  it("keeps a removed file until its store has followed: it alone knows which object is to go", async () => {
+    const { machine } = fixture;
+    const session = machine.openSession();
+    const { inode } = machine.write("/f", 100, { keepers: [machine.worker("w")], session });
+    machine.settle();
+    machine.done({ kind: "unlink", parent: rootInodeId, name: "f", held: false }, session);
+    machine.clusterTimeMs += 61_000;
+    await steps("it is looked at", () =>
+      fixture.proposed.some(({ kind }) => kind === "reapGarbage"),
+    );
+    assert.equal(inodeOf(machine.state, inode)?.source?.fingerprint, "print");
+    machine.settle();
     machine.clusterTimeMs += 61_000;
     await steps("it is gone", () => inodeOf(machine.state, inode) === undefined);
   });

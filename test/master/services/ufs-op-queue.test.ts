@@ -485,6 +485,22 @@ describe("UfsOpQueue", () => {
     assert.equal(machine.inode(inode).persistedVersion, 0);
   });
 
+  it("tells for how long the oldest persist has been under way", async () => {
+    const { machine, clock } = fixture;
+    let end = (): void => undefined;
+    const { seen, worker } = recorder(
+      (task) => new Promise((resolve) => (end = () => resolve(obey(task)))),
+    );
+    const queue = startQueue();
+    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    await eventually("it to begin", () => seen.length === 1);
+    clock.advance(700);
+    assert.equal(queue.persistingMs, 700);
+    end();
+    await drained();
+    assert.equal(queue.persistingMs, 0);
+  });
+
   it("rests before it tries again to tell of an end that the log did not take", async () => {
     const { machine, clock } = fixture;
     const session = machine.openSession();

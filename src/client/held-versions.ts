@@ -64,7 +64,7 @@ export class HeldVersions {
     }
     const status = await this.#status(file.inode);
     if (status === undefined) return;
-    const read = file.versionsRead;
+    const read = file.versionsRead(status.version);
     for (const version of read) {
       const isSafe = version === status.version && status.nlink > 0;
       if (!isSafe && !file.held.has(version) && this.#isOpen(file)) await this.#hold(file, version);

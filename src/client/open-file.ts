@@ -72,11 +72,12 @@ export class SharedFile {
     return { ...status, size, mtime, ctime: laterOf(status.ctime, ctime) };
   }
 
-  /** Versions that its handles read and can go on reading when they are others' past. */
-  get versionsRead(): ReadonlySet<number> {
+  /** Versions that its handles read and can go on reading when they are others' past; `latest`: the one that the masters have. */
+  versionsRead(latest: number): ReadonlySet<number> {
     const versions = new Set<number>();
-    for (const { versionRead } of this.handles) {
-      if (versionRead !== undefined) versions.add(versionRead);
+    for (const handle of this.handles) {
+      const version = handle.versionRead(latest);
+      if (version !== undefined) versions.add(version);
     }
     return versions;
   }
@@ -133,10 +134,11 @@ export class OpenFile implements FileHandle {
     }
   }
 
-  /** The version that it reads, if it knows where all of that is. */
-  get versionRead(): number | undefined {
+  /** The version that it reads, if it reads at all. One that does not know where all of its own is moves on to the `latest`. */
+  versionRead(latest: number): number | undefined {
+    if (!this.#options.read) return undefined;
     const { status, isLocated } = this.#reader;
-    return this.#options.read && isLocated ? status.version : undefined;
+    return isLocated ? status.version : latest;
   }
 
   get status(): FileStatus {

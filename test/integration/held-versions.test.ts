@@ -128,6 +128,21 @@ describe("Versions that are open", function () {
     );
   });
 
+  it("are read on after another client unlinked the file, though it is too large to be located ahead", async () => {
+    const held = await write("/huge", "the content");
+    await writer.inodes.truncate(held, 2 ** 37);
+    const control = await write("/small", "the content");
+    const handle = await reader.open("/huge");
+    for (const path of ["/huge", "/small"]) await writer.remove(path);
+    await eventually(
+      "what nobody reads to be gone",
+      async () => (await containersOf(control)) === 0,
+    );
+    assert.equal(Buffer.from(await handle.read(0, 11)).toString(), "the content");
+    await handle.close();
+    await eventually("what was read to be gone", async () => (await containersOf(held)) === 0);
+  });
+
   it("are read on by who opened the file as it lost its name", async () => {
     const held = await write("/late", "the content");
     await writer.remove("/late");

@@ -33,6 +33,7 @@ interface Fuse {
   readonly ops: Readonly<Record<string, Handler>>;
   _op_getxattr: (signal: Signal, path: string, name: string, room: Buffer) => void;
   _op_listxattr: (signal: Signal, path: string, room: Buffer) => void;
+  _op_fgetattr: (signal: Signal, path: string, handle: number) => void;
   mount(callback: (error: Error | null) => void): void;
   /** What the native half calls, by its number of the operation. */
   readonly _handlers: (
@@ -53,7 +54,7 @@ export interface NativeMountOptions {
   readonly readOnly: boolean;
   readonly noExec: boolean;
   readonly source: string;
-  /** Lifetime of attributes and names in the kernel, in milliseconds. */
+  /** Lifetime of names in the kernel, in milliseconds. */
   readonly kernelCacheMs: number;
 }
 
@@ -98,6 +99,7 @@ export async function mountNative(
   );
   repairUtimens(fuse);
   repairXattrs(fuse);
+  repairFgetattr(fuse);
   await new Promise<void>((resolve, reject) => {
     fuse.mount((cause) => {
       if (cause === null) resolve();
@@ -175,6 +177,15 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
         "stat",
         reply,
         async () => attributesOf(await statusAt(path)),
+        (attributes) => [0, attributes],
+      );
+    },
+    // Before a read behind what the kernel takes for the end: the path may be another file's by now.
+    fgetattr: (_path: string, handle: number, reply: Reply) => {
+      run(
+        "stat",
+        reply,
+        async () => attributesOf(await operations.statusOfOpen(operations.opened(handle).inode)),
         (attributes) => [0, attributes],
       );
     },
@@ -463,6 +474,16 @@ function repairUtimens(fuse: Fuse): void {
     } else {
       original.call(fuse, native, operation, ...values);
     }
+  };
+}
+
+/** fuse-native 2.2.6 calls `getattr` in the place of `fgetattr`, without the handle. It is given one that knows it. */
+function repairFgetattr(fuse: Fuse): void {
+  const original = fuse._op_fgetattr;
+  const fgetattr = fuse.ops.fgetattr as (path: string, handle: number, reply: Reply) => void;
+  fuse._op_fgetattr = (signal, path, handle) => {
+    const getattr = (_path: string, reply: Reply) => fgetattr(path, handle, reply);
+    original.call({ ops: { fgetattr, getattr } }, signal, path, handle);
   };
 }
 

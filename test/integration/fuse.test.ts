@@ -226,6 +226,15 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
           assert.equal(await readFile(reader, "utf8"), text);
           assert.equal(await readFile(reader, "utf8"), text);
         }
+        // Who has it open reads it to its end, whatever has its name by then.
+        await writeFile(one, "the last but one");
+        await held.close();
+        held = await open(two);
+        await writeFile(`${one}.new`, "last");
+        await rename(`${one}.new`, one);
+        await eventually("the name to show the last", async () => (await stat(two)).size === 4);
+        const { buffer, bytesRead } = await held.read();
+        assert.equal(buffer.toString("utf8", 0, bytesRead), "the last but one");
       } finally {
         await held?.close();
         await Promise.all(mounts.map((each) => each.stop()));

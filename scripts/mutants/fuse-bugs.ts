@@ -26,7 +26,7 @@ export const fuseMutants: readonly Mutant[] = [
   {
     name: "mixes the pages of two versions of a file",
     file: "src/fuse/kernel/page-cache.ts",
-    find: "if (others.some(isOther)) return openFlag.directIo;",
+    find: "if (isBeside) return openFlag.directIo | openFlag.keepCache;",
     replace: "",
     suites: parts,
   },

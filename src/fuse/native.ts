@@ -21,6 +21,7 @@ import { HiddenFiles } from "./hidden-files.ts";
 import { nameOf, textOf } from "./names.ts";
 import { type Attributes, attributesOf } from "./attributes.ts";
 import type { Place, PosixOperations } from "./operations.ts";
+import { ReadOrder } from "./read-order.ts";
 
 /** A callback of fuse-native: the first argument is a negative errno, or what the operation answers. */
 type Reply = (result: number, ...values: unknown[]) => void;
@@ -157,6 +158,7 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
     );
   };
   const hidden = new HiddenFiles();
+  const order = new ReadOrder();
   const statusAt = (path: string): Promise<FileStatus> => {
     const names = namesOf(path);
     const inode = hidden.inodeOf(names.at(-1));
@@ -213,7 +215,10 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
       run(
         "open",
         reply,
-        async () => operations.open((await statusAt(path)).inode, flags),
+        async () =>
+          hidden.open(namesOf(path).at(-1) ?? "", async () =>
+            operations.open((await statusAt(path)).inode, flags),
+          ),
         (handle) => [0, handle],
       );
     },
@@ -226,7 +231,7 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
       );
     },
     read: (
-      _path: string,
+      path: string,
       handle: number,
       buffer: Buffer,
       length: number,
@@ -238,7 +243,9 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
         reply,
         async () => {
           try {
-            return await operations.read(handle, buffer.subarray(0, length), offset);
+            return await order.read({ file: path, from: offset, to: offset + length }, () =>
+              operations.read(handle, buffer.subarray(0, length), offset),
+            );
           } finally {
             // With the answer libfuse frees the memory.
             await untilFree(buffer);
@@ -248,7 +255,7 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
       );
     },
     write: (
-      _path: string,
+      path: string,
       handle: number,
       buffer: Buffer,
       length: number,
@@ -258,7 +265,10 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
       run(
         "write",
         reply,
-        async () => operations.write(handle, buffer.subarray(0, length), offset),
+        async () =>
+          order.write({ file: path, from: offset, to: offset + length }, () =>
+            operations.write(handle, buffer.subarray(0, length), offset),
+          ),
         () => [length],
       );
     },
@@ -270,6 +280,7 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
       run("sync", reply, async () => operations.sync(handle));
     },
     release: (_path: string, handle: number, reply: Reply) => {
+      hidden.closed(handle);
       run("close", reply, async () => operations.release(handle));
     },
     truncate: (path: string, size: number, reply: Reply) => {

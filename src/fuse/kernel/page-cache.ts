@@ -23,6 +23,8 @@ interface OpenFile {
   readonly version: () => number | undefined;
   /** It writes past the cache, by invariant 3. */
   readonly writesPast: boolean;
+  /** The same by invariant 2. */
+  readonly writesBeside: boolean;
 }
 
 /** What is done through a handle. */
@@ -63,14 +65,15 @@ export class PageCache {
     const others = [...(this.#open.get(inode) ?? [])].map((each) => this.#files.get(each)!);
     const fillsAlone = writes && reads === undefined && size === 0 && others.length === 0;
     const isPast = (fillsAlone && this.mayWritePast) || others.some((each) => each.writesPast);
-    const writesPast = isPast && writes;
-    this.#enter(handle, { inode, version: () => reads?.(), writesPast });
+    const isBeside = others.some((each) => (each.version() ?? version) !== version);
+    const ways = { writesPast: isPast && writes, writesBeside: isBeside && writes };
+    this.#enter(handle, { inode, version: () => reads?.(), ...ways });
     if (isPast) {
       this.forget(inode);
       return openFlag.directIo;
     }
-    const isOther = (each: OpenFile) => (each.version() ?? version) !== version;
-    if (others.some(isOther)) return openFlag.directIo;
+    // Without the second flag the kernel would drop the pages of those others, and in the middle of what they write.
+    if (isBeside) return openFlag.directIo | openFlag.keepCache;
     const isKept = this.has(status);
     this.#cached.delete(inode);
     this.#cached.set(inode, version);
@@ -105,8 +108,9 @@ export class PageCache {
     const open = this.#open.get(file.inode)!;
     open.delete(handle);
     if (open.size === 0) this.#open.delete(file.inode);
-    if (file.writesPast) this.forget(file.inode);
-    return file.writesPast && open.size > 0;
+    const wrotePast = file.writesPast || file.writesBeside;
+    if (wrotePast) this.forget(file.inode);
+    return wrotePast && open.size > 0;
   }
 
   #enter(handle: number, file: OpenFile): void {

@@ -11,6 +11,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 import { isOwnFile } from "../own-files.ts";
+import { ReadOrder } from "../read-order.ts";
 import type { Buffers } from "./buffers.ts";
 import { Callers } from "./callers.ts";
 import { DirectoryStream } from "./directory-stream.ts";
@@ -100,6 +101,7 @@ export class Service {
   readonly #lifetimes: Lifetimes;
   readonly #callers: Callers;
   readonly #pages: PageCache;
+  readonly #order = new ReadOrder();
   /** Files whose pages the kernel is just forgetting, and whether it has to once more. */
   readonly #misplaced = new Map<InodeId, boolean>();
   readonly #dropper: PageDropper;
@@ -151,9 +153,11 @@ export class Service {
     const { node } = header;
     switch (body.kind) {
       case "read":
-        return this.#read(body);
-      case "write":
-        return this.#write(node, body);
+        return this.#read(node, body);
+      case "write": {
+        const range = { file: node, from: body.offset, to: body.offset + body.data.length };
+        return this.#order.write(range, () => this.#write(node, body));
+      }
       case "getattr":
         return this.#attributes(await this.#statusOf(node, body.handle));
       case "lookup":
@@ -280,11 +284,12 @@ export class Service {
     }
   }
 
-  async #read({ handle, offset, size }: ReadBody): Promise<Answer> {
+  async #read(node: InodeId, { handle, offset, size }: ReadBody): Promise<Answer> {
     // Where this fails somebody may still write to the buffer: then it is not used again.
     const buffer = this.#buffers.take(size);
     const target = buffer.subarray(outHeader.bytes, outHeader.bytes + size);
-    const count = await this.#own.read(handle, target, offset);
+    const read = () => this.#own.read(handle, target, offset);
+    const count = await this.#order.read({ file: node, from: offset, to: offset + size }, read);
     return {
       reply: buffer.subarray(0, outHeader.bytes + count),
       onDone: () => {

@@ -143,8 +143,10 @@ describe("Pages of files in the kernel", () => {
     const pages = new PageCache(() => false);
     let read = 1;
     assert.equal(pages.open(1, statusOfFile(inode, 1), { reads: () => read }), 0);
-    assert.equal(pages.open(2, statusOfFile(inode, 2), { reads: () => 2 }), directIo);
-    pages.close(2);
+    assert.equal(pages.open(2, statusOfFile(inode, 2), { reads: () => 2 }), directIo | keepCache);
+    assert.equal(pages.close(2), false);
+    pages.open(2, statusOfFile(inode, 2), { writes: true });
+    assert.equal(pages.close(2), true, "the reader has pages of before that write");
     read = 2;
     assert.equal(pages.open(3, statusOfFile(inode, 2), { reads: () => 2 }), 0);
     pages.close(1);

@@ -10,6 +10,7 @@ import { type FileHandle, open, rename } from "node:fs/promises";
 import { join } from "node:path";
 import { bytesOf } from "../jepsen-like/bytes/content.ts";
 import { type Random, seededRandom } from "../src/lib/clock.ts";
+import { differenceOf } from "./difference.ts";
 
 const laneCount = 64;
 const mostBytes = 1 << 20;
@@ -55,8 +56,8 @@ async function verify(path: string): Promise<number> {
     const bytes = await file.readFile();
     const size = bytes.length - headBytes;
     const version = bytes.readUInt32LE();
-    const isWhole = bytes.subarray(headBytes).equals(noise(version, 0, size));
-    assert.ok(isWhole, `${path}: ${size} bytes are not those of version ${version}`);
+    const difference = differenceOf(bytes.subarray(headBytes), noise(version, 0, size));
+    assert.equal(difference, undefined, `${path}, version ${version}: ${String(difference)}`);
     total.read += size;
     return size;
   } finally {

@@ -17,7 +17,7 @@ const usage = `Usage: npm run programs -- [options]
 ${names.map((name) => `                       ${name.padEnd(9)} ${programs[name]!.does}\n`).join("")}\
   --transport LIST     of the mount: some of ${transports.join(",")} (default: both)
   --short              as little of each as npm test does
-  --time SECONDS       how long lanes and calls go on (default: 60)
+  --time SECONDS       how long appends, lanes and calls go on (default: 60)
   --seed N             of what they do (default: one by chance)
   --out DIR            where state and logs stay (default: a new one, removed after a good run)
 `;

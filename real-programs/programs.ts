@@ -4,15 +4,18 @@ import { randomCalls } from "./random-calls.ts";
 import { runNode } from "./run.ts";
 import { sqlite } from "./sqlite.ts";
 
-const lanes: Program = {
-  does: "64 readers and writers at a time, all data verified",
-  isCompared: false,
-  run: async ({ directory, seconds, seed }) => {
-    // As many calls are under way at a time as there are lanes.
-    const environment = { UV_THREADPOOL_SIZE: "64" };
-    return (await runNode("lanes.ts", [directory, seconds, seed], environment)).trim();
-  },
-};
+/** One process with many lanes, which knows by itself what is right. */
+function inLanes(file: string, does: string): Program {
+  return {
+    does,
+    isCompared: false,
+    run: async ({ directory, seconds, seed }) => {
+      // As many calls are under way at a time as there are lanes.
+      const environment = { UV_THREADPOOL_SIZE: "64" };
+      return (await runNode(file, [directory, seconds, seed], environment)).trim();
+    },
+  };
+}
 
 export const programs: Readonly<Record<string, Program>> = {
   git: script("git.sh", "clone of this repository, commits, a merge, gc, fsck"),
@@ -23,6 +26,7 @@ export const programs: Readonly<Record<string, Program>> = {
   sqlite,
   fio: script("fio.sh", "fio --verify in all patterns"),
   npm: script("npm.sh", "npm ci of this project from a cache, and tests"),
-  lanes,
+  appends: inLanes("appends.ts", "small files that grow while many open and read them"),
+  lanes: inLanes("lanes.ts", "64 readers and writers at a time, all data verified"),
   calls: randomCalls,
 };

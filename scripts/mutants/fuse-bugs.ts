@@ -26,7 +26,7 @@ export const fuseMutants: readonly Mutant[] = [
   {
     name: "mixes the pages of two versions of a file",
     file: "src/fuse/kernel/page-cache.ts",
-    find: "if (isBeside) return openFlag.directIo | openFlag.keepCache;",
+    find: "if (isBeside) return openFlag.directIo | (isWritten ? openFlag.keepCache : 0);",
     replace: "",
     suites: parts,
   },

@@ -21,10 +21,10 @@ interface OpenFile {
   readonly inode: InodeId;
   /** The version that it reads now; undefined where it only writes. */
   readonly version: () => number | undefined;
-  /** It writes past the cache, by invariant 3. */
-  readonly writesPast: boolean;
-  /** The same by invariant 2. */
-  readonly writesBeside: boolean;
+  /** How, if at all: by the kernel's pages, `beside` them by invariant 2, or `past` them by invariant 3. */
+  readonly writes: "cached" | "beside" | "past" | undefined;
+  /** It fills the file past the pages, and nobody else has opened that since. */
+  isAlone: boolean;
 }
 
 /** What is done through a handle. */
@@ -36,6 +36,8 @@ export interface Use {
 
 export class PageCache {
   readonly #cached = new Map<InodeId, number>();
+  /** Files that were filled past the pages and not opened since: nothing need be dropped, which might come as late as an append. */
+  readonly #pageless = new Map<InodeId, true>();
   readonly #files = new Map<number, OpenFile>();
   /** Inode → its handles. */
   readonly #open = new Map<InodeId, Set<number>>();
@@ -63,18 +65,26 @@ export class PageCache {
   open(handle: number, status: FileStatus, { reads, writes = false }: Use = {}): number {
     const { inode, version, size } = status;
     const others = [...(this.#open.get(inode) ?? [])].map((each) => this.#files.get(each)!);
+    const isPageless = this.#pageless.delete(inode);
     const fillsAlone = writes && reads === undefined && size === 0 && others.length === 0;
-    const isPast = (fillsAlone && this.mayWritePast) || others.some((each) => each.writesPast);
+    const isPast =
+      (fillsAlone && this.mayWritePast) || others.some((each) => each.writes === "past");
     const isBeside = others.some((each) => (each.version() ?? version) !== version);
-    const ways = { writesPast: isPast && writes, writesBeside: isBeside && writes };
-    this.#enter(handle, { inode, version: () => reads?.(), ...ways });
+    const way = isPast ? "past" : isBeside ? "beside" : "cached";
+    for (const each of others) each.isAlone = false;
+    this.#enter(handle, {
+      ...{ inode, version: () => reads?.(), writes: writes ? way : undefined },
+      isAlone: isPast && fillsAlone,
+    });
     if (isPast) {
       this.forget(inode);
       return openFlag.directIo;
     }
-    // Without the second flag the kernel would drop the pages of those others, and in the middle of what they write.
-    if (isBeside) return openFlag.directIo | openFlag.keepCache;
-    const isKept = this.has(status);
+    // The kernel drops the pages even for such an open. That is good for sendfile(2), which reads by them in any case, but must not
+    // come in the middle of a write to them (read-order.ts).
+    const isWritten = others.some((each) => each.writes === "cached");
+    if (isBeside) return openFlag.directIo | (isWritten ? openFlag.keepCache : 0);
+    const isKept = isPageless || this.has(status);
     this.#cached.delete(inode);
     this.#cached.set(inode, version);
     dropOldest(this.#cached, mostFiles);
@@ -108,8 +118,10 @@ export class PageCache {
     const open = this.#open.get(file.inode)!;
     open.delete(handle);
     if (open.size === 0) this.#open.delete(file.inode);
-    const wrotePast = file.writesPast || file.writesBeside;
+    const wrotePast = file.writes === "past" || file.writes === "beside";
     if (wrotePast) this.forget(file.inode);
+    if (file.isAlone) this.#pageless.set(file.inode, true);
+    dropOldest(this.#pageless, mostFiles);
     return wrotePast && open.size > 0;
   }
 

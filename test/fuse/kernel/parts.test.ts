@@ -143,7 +143,7 @@ describe("Pages of files in the kernel", () => {
     const pages = new PageCache(() => false);
     let read = 1;
     assert.equal(pages.open(1, statusOfFile(inode, 1), { reads: () => read }), 0);
-    assert.equal(pages.open(2, statusOfFile(inode, 2), { reads: () => 2 }), directIo | keepCache);
+    assert.equal(pages.open(2, statusOfFile(inode, 2), { reads: () => 2 }), directIo);
     assert.equal(pages.close(2), false);
     pages.open(2, statusOfFile(inode, 2), { writes: true });
     assert.equal(pages.close(2), true, "the reader has pages of before that write");
@@ -152,6 +152,16 @@ describe("Pages of files in the kernel", () => {
     pages.close(1);
     pages.close(3);
     assert.equal(pages.open(4, statusOfFile(inode, 3), { reads: () => 3 }), 0);
+  });
+
+  it("are not dropped by an open while somebody writes to them, nor behind who filled a file without any", () => {
+    const pages = new PageCache(() => true);
+    pages.mayWritePast = true;
+    pages.open(1, { ...statusOfFile(inode, 1), size: 0 }, { writes: true });
+    pages.close(1);
+    const filled = { ...statusOfFile(inode, 2), size: 9 };
+    assert.equal(pages.open(2, filled, { reads: () => 2, writes: true }), keepCache);
+    assert.equal(pages.open(3, statusOfFile(inode, 3), { reads: () => 3 }), directIo | keepCache);
   });
 
   it("are passed by who alone fills an empty file, and by all who open it before its last writer is gone", () => {

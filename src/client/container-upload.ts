@@ -26,6 +26,8 @@ const othersPauseMs = 200;
 const wholeBytes = 64 * 1024;
 /** So much of what waits is handed over at once. */
 const batchBytes = 4 * 1024 * 1024;
+/** No shorter container is left for being mostly overwritten: each costs a command, and a row. */
+const leastLeftBytes = 64 * 1024 * 1024;
 /** How long it is tried again where workers are full, though no store is about to take anything from them. */
 const fullMs = 5000;
 /** The first pause then, on average, and by how much the longest is longer. */
@@ -75,6 +77,8 @@ export class ContainerUpload {
   #published = 0;
   /** A container that was never seen open may have bytes all the same: its name is not used again. */
   #isNameSpent = false;
+  /** The container of the lease's write id is closed: the next one needs another. */
+  #isLeft = false;
   #leftUnsynced = false;
   /** Until when it is tried again though workers are full. */
   #hopeUntilMs = 0;
@@ -252,6 +256,7 @@ export class ContainerUpload {
   end(): void {
     const container = this.#container;
     this.#container = undefined;
+    this.#isLeft = false;
     if (container === undefined) return;
     this.#leftUnsynced ||= container.unsynced;
     const closed = container.writer.close({ keep: true }).catch((error: unknown) => {
@@ -260,6 +265,18 @@ export class ContainerUpload {
       logger.debug({ inode: this.#inode, error: String(error) }, "container not closed");
     });
     this.#targets.inBackground(closed);
+  }
+
+  /**
+   * After a commit that kept the lease, of a file of `size` bytes. A container is reclaimed as a whole, and never while it is written
+   * to: one that has twice what the file has is left, or a database that stays open would keep all that it ever wrote.
+   */
+  leaveIfOverwritten(size: number): void {
+    if (this.#container === undefined) return;
+    if (this.#published - this.#container.base < Math.max(leastLeftBytes, 2 * size)) return;
+    this.end();
+    this.#isLeft = true;
+    this.#sent = this.#published;
   }
 
   /** Gives up all that is not published. */
@@ -276,6 +293,8 @@ export class ContainerUpload {
   }
 
   async #open(endMs: number, attempt: number, whole?: Whole): Promise<Container> {
+    if (this.#isLeft) await this.#lease.renew();
+    this.#isLeft = false;
     const keepers = this.#keepers();
     const chain = await this.#targets.chain({ inode: this.#inode, keepers, attempt });
     this.#isNameSpent = whole !== undefined;

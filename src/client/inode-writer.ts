@@ -436,9 +436,10 @@ export class InodeWriter {
       if (this.#pending.count === 0) this.#size = fresh.size;
       this.#targets.onCommitted(fresh, at, version);
       this.#noteSynced(fresh.version, version, { sync, nothing });
-      if (!release) return;
-      this.#lease.ended();
-      this.#upload.end();
+      if (release) {
+        this.#lease.ended();
+        this.#upload.end();
+      } else this.#upload.leaveIfOverwritten(fresh.size);
     } finally {
       this.#ending = false;
     }

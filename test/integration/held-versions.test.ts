@@ -1,5 +1,6 @@
 /** Open files, while others overwrite and unlink them: what is read stays for as long as it is open, and no longer. */
 import assert from "node:assert/strict";
+import { statSync } from "node:fs";
 import { mkdtemp, readdir, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { basename, join } from "node:path";
@@ -91,6 +92,16 @@ describe("Versions that are open", function () {
     return new Set(own.map((name) => name.split(".")[1])).size;
   }
 
+  /** What these take. */
+  async function bytesOf(inode: InodeId): Promise<number> {
+    const files = await readdir(join(directory, "worker-1"), { recursive: true });
+    const own = files.filter((file) => basename(file).startsWith(`${inode}.`));
+    const sizes = own.map((file) =>
+      statSync(join(directory, "worker-1", file), { throwIfNoEntry: false }),
+    );
+    return sizes.reduce((sum, each) => sum + (each?.size ?? 0), 0);
+  }
+
   async function contentOf(handle: FileHandle): Promise<string> {
     return Buffer.from(await handle.read(0, 100)).toString();
   }
@@ -141,6 +152,25 @@ describe("Versions that are open", function () {
     assert.equal(Buffer.from(await handle.read(0, 11)).toString(), "the content");
     await handle.close();
     await eventually("what was read to be gone", async () => (await containersOf(held)) === 0);
+  });
+
+  it("do not pile up in one container of who keeps a file open, and overwrites it again and again", async () => {
+    const inode = await write("/table", "the content");
+    const handle = await writer.inodes.open(inode, { read: true, write: true });
+    const mib = 1024 ** 2;
+    for (let byte = 1; byte <= 70; byte++) {
+      await handle.write(0, Buffer.alloc(mib, byte));
+      // What is written meanwhile belongs to the next commit.
+      await Promise.all([handle.sync(), handle.write(mib, Buffer.from([byte]))]);
+    }
+    await eventually(
+      "what was overwritten to be gone",
+      async () => (await bytesOf(inode)) < 10 * mib,
+    );
+    await handle.close();
+    const reading = await reader.open("/table");
+    assert(Buffer.alloc(mib + 1, 70).equals(await reading.read(0, 2 * mib)));
+    await reading.close();
   });
 
   it("are read on by who opened the file as it lost its name", async () => {

@@ -2,7 +2,7 @@
 import { type Layout, readLayout } from "../blocks/layout-reader.ts";
 import type { BlockClient, BlockRead } from "../blocks/types.ts";
 import { dropOldest } from "../lib/drop-oldest.ts";
-import { hasCode } from "../lib/errors.ts";
+import { hasCode, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import { unitBytes } from "../lib/unit-sums.ts";
 import type { FileLayout } from "../rpc/namespace.ts";
@@ -70,7 +70,7 @@ async function* gathered(source: AsyncIterable<Uint8Array>): AsyncIterable<Uint8
 }
 
 /** As `readWholeFile`, of a part of the file that the layout has. */
-export function readRangeOf(
+export async function* readRangeOf(
   layout: FileLayout,
   range: { readonly offset: number; readonly length: number },
   options: LayoutSourceOptions,
@@ -90,11 +90,18 @@ export function readRangeOf(
     })),
   };
   const units = new Map<string, Uint8Array>();
-  return readLayout(others, range, {
+  /** Why the last piece was not to be had here, of the own copy or from the store. */
+  let failure: unknown;
+  const here = (request: BlockRead) =>
+    readHere(request, options, signal, (error) => {
+      failure = error;
+    });
+  const bytes = readLayout(others, range, {
     client: options.client,
     anyWorker: () => [],
     signal,
     local: async (container, blockIndex, offset, length) => {
+      failure = undefined;
       const block = `${container.writeId}.${blockIndex}`;
       const blockLength = lengths.get(block);
       if (blockLength === undefined) return undefined;
@@ -104,22 +111,30 @@ export function readRangeOf(
           : undefined;
       const of = { container, blockIndex, blockLength, ufs: source, cache: true };
       if (length >= unitBytes) {
-        return readHere({ ...of, offset, length: Math.min(length, pieceBytes) }, options, signal);
+        return here({ ...of, offset, length: Math.min(length, pieceBytes) });
       }
       const start = offset - (offset % unitBytes);
       const name = `${block}.${start}`;
       let unit = units.get(name);
       if (unit === undefined) {
         const wanted = { ...of, offset: start, length: Math.min(unitBytes, blockLength - start) };
-        unit = await readHere(wanted, options, signal);
+        unit = await here(wanted);
         if (unit === undefined) return undefined;
         units.set(name, unit);
         dropOldest(units, unitsHeld);
       }
-      const bytes = unit.subarray(offset - start, offset - start + length);
-      return bytes.length === 0 ? undefined : bytes;
+      const piece = unit.subarray(offset - start, offset - start + length);
+      return piece.length === 0 ? undefined : piece;
     },
   });
+  try {
+    yield* bytes;
+  } catch (error) {
+    if (!hasCode(error, "Unavailable") || !(failure instanceof Error)) throw error;
+    // Else a store that refuses would be told of as bytes that nobody has.
+    const text = `${error.message}; this worker tried first: ${failure.message}`;
+    throw new WeirError("Unavailable", text, { cause: failure });
+  }
 }
 
 /** What this worker can give of a stretch of a block, from its start on; undefined: nothing. */
@@ -127,6 +142,7 @@ async function readHere(
   request: BlockRead,
   { read }: LayoutSourceOptions,
   signal: AbortSignal,
+  onFailure: (error: unknown) => void,
 ): Promise<Uint8Array | undefined> {
   const parts: Uint8Array[] = [];
   try {
@@ -134,6 +150,7 @@ async function readHere(
   } catch (error) {
     signal.throwIfAborted();
     if (hasCode(error, "Stale")) throw error;
+    onFailure(error);
   }
   // What came before an error is good; the rest is looked for elsewhere.
   return parts.length === 0 ? undefined : Buffer.concat(parts);

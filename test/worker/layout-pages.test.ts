@@ -61,6 +61,16 @@ describe("A file whose layout comes in pages", () => {
     assert.ok(wanted.equals(Buffer.concat(parts)));
   });
 
+  it("says why the worker could not read it itself, where no other one has it", async () => {
+    const { first, ask } = master({ size: 200, perPage: 7 });
+    const read = () => assert.fail("the store refuses");
+    const reading = readWholeFile(first, { ...worker(ask), read }, going)[Symbol.asyncIterator]();
+    await assert.rejects(
+      reading.next(),
+      /no worker has them; this worker tried first: the store refuses/,
+    );
+  });
+
   it("is never a mix of two versions: the read ends", async () => {
     const { first, ask } = master({ size: 200, perPage: 7, versionAt: 100 });
     let read = 0;

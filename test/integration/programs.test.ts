@@ -10,11 +10,12 @@ import { type ControlledProcess, LocalCluster } from "../lib/local-cluster.ts";
 const transports = ["kernel", "native"] as const;
 /** By the kernel transport alone: what takes long, and random calls, which soon meet a limit of libfuse 2. */
 const onKernelAlone = ["git", "fio", "lanes", "calls"];
-/** For how long random calls are made: who waits for the tests at a terminal gets a taste. */
-const callsSeconds = process.env.CI === "true" ? 120 : 1;
+/** Seconds of those that find what they do by chance. Who waits for the tests at a terminal gets one of each. */
+const longer: Readonly<Record<string, number>> =
+  process.env.CI === "true" ? { calls: 120, appends: 30 } : {};
 
 describe("a mount does as a local disk [needs: fuse] [needs: root] [needs: programs]", function () {
-  this.timeout(180_000 + 1000 * callsSeconds);
+  this.timeout(180_000 + 1000 * (longer.calls ?? 0));
   let directory: string;
   let cluster: LocalCluster;
   let mounts: readonly ControlledProcess[];
@@ -43,7 +44,7 @@ describe("a mount does as a local disk [needs: fuse] [needs: root] [needs: progr
     // It installs some ten thousand files.
     if (name === "npm") continue;
     it(`to ${name}: ${program.does}`, async () => {
-      const seconds = name === "calls" ? callsSeconds : 1;
+      const seconds = longer[name] ?? 1;
       const trial = new Trial(directory, { seconds, seed: 1, isShort: true });
       const running = transports.map(async (transport, i) => {
         if (transport === "native" && onKernelAlone.includes(name)) return;

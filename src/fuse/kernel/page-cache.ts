@@ -8,6 +8,8 @@
  * 2. Who opens another version than that which somebody still reads here goes past the cache.
  * 3. Who alone fills an empty file, and cannot read it, goes past the cache too: to put each byte there first is a third of what
  *    a large write costs. So does whoever opens a file while somebody writes it so.
+ * 4. An open by invariant 2 leaves the pages alone that somebody writes to, and the first one behind a filler drops none: see
+ *    read-order.ts for what a drop does to a write.
  */
 import { dropOldest } from "../../lib/drop-oldest.ts";
 import type { InodeId } from "../../lib/ids.ts";

@@ -102,6 +102,11 @@ export class InodeMetadata {
     return this.#cache.status(inode);
   }
 
+  /** The masters do not know it, which the feed may not have told yet: its names are asked for anew. */
+  forget(inode: InodeId): void {
+    this.#cache.forgetStatus(inode);
+  }
+
   /** The masters' word on it, now. `access`: a sum of permissions that the caller must have. */
   async freshStatus(inode: InodeId, access?: number): Promise<FileStatus> {
     const { askedMs } = this.#cache.mark();

@@ -195,6 +195,11 @@ export class MetadataCache implements ChangeListener {
     if (held !== undefined && held.index < index) this.#statuses.delete(inode);
   }
 
+  /** Something has changed, at an index that is not known. */
+  forgetStatus(inode: InodeId): void {
+    this.#statuses.delete(inode);
+  }
+
   invalidateName(parent: InodeId, name: string, index: number): void {
     const key = nameKey(parent, name);
     this.#changed.note(key, this.#hear(index));

@@ -82,7 +82,10 @@ export class OpenFiles {
   }
 
   async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
-    const status = await this.#opened(inode, options);
+    const status = await this.#opened(inode, options).catch((error: unknown) => {
+      if (hasCode(error, "NotFound")) this.#metadata.forget(inode);
+      throw error;
+    });
     if (status.kind === "directory") {
       throw new WeirError("IsDirectory", `Cannot open inode ${String(inode)}: it is a directory`);
     }

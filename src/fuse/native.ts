@@ -215,10 +215,14 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
       run(
         "open",
         reply,
-        async () =>
-          hidden.open(namesOf(path).at(-1) ?? "", async () =>
-            operations.open((await statusAt(path)).inode, flags),
-          ),
+        async () => {
+          const names = namesOf(path);
+          const name = names.at(-1) ?? "";
+          const inode = hidden.inodeOf(name);
+          return hidden.open(name, () =>
+            inode === undefined ? operations.openAt(names, flags) : operations.open(inode, flags),
+          );
+        },
         (handle) => [0, handle],
       );
     },

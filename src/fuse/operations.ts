@@ -129,6 +129,25 @@ export class PosixOperations {
     );
   }
 
+  /**
+   * Opens what a walk from the root leads to. Names are cached, but an open asks the masters: where the file that it finds has lost
+   * its name, another client may have put a new one in its place.
+   */
+  async openAt(names: readonly string[], flags: number): Promise<number> {
+    for (let attempt = 1; ; attempt++) {
+      const { inode } = await this.walk(names);
+      // By then it had the name within this very open(2), which is all that a local disk promises.
+      if (attempt === mostAttempts) return this.open(inode, flags);
+      try {
+        const handle = await this.open(inode, flags);
+        if (this.opened(handle).nlink > 0) return handle;
+        await this.release(handle);
+      } catch (error) {
+        if (!hasCode(error, "NotFound")) throw error;
+      }
+    }
+  }
+
   /** Makes a file that was not there and opens it to read and write. */
   async create({ parent, name }: Place, mode: number): Promise<number> {
     this.#refuseReadOnly(`create "${name}"`);

@@ -12,7 +12,7 @@ import { serveNamespace } from "../../src/master/services/serve-namespace.ts";
 import { WorkerProofs } from "../../src/master/services/worker-proofs.ts";
 import { serveSessions } from "../../src/master/services/serve-sessions.ts";
 import type { AppliedEntry } from "../../src/master/state/machine.ts";
-import { statusOf } from "../../src/master/state/queries.ts";
+import { inodeOf, statusOf } from "../../src/master/state/queries.ts";
 import type { Command, Request } from "../../src/rpc/commands.ts";
 import { masterApi } from "../../src/rpc/master-api.ts";
 import type { FileLayout } from "../../src/rpc/namespace.ts";
@@ -127,7 +127,9 @@ export class StateMaster {
   }
 
   #layoutOf(inode: InodeId): FileLayout {
-    const status = statusOf(this.machine.inode(inode));
+    const of = inodeOf(this.machine.state, inode);
+    if (of === undefined) throw new WeirError("NotFound", `Cannot locate inode ${String(inode)}`);
+    const status = statusOf(of);
     return { status, blockSizeBytes, segments: [], ufs: undefined };
   }
 }

@@ -1,0 +1,56 @@
+/** Opening by a path, as libfuse does, with a client that hears nothing of what others change. */
+import assert from "node:assert/strict";
+import { WeirClient } from "../../src/client/client.ts";
+import { PosixOperations } from "../../src/fuse/operations.ts";
+import { loadConfig } from "../../src/lib/config.ts";
+import { silentLogger } from "../../src/lib/logger.ts";
+import { StateMaster } from "../client/state-master.ts";
+
+describe("a path that is opened when another client has replaced its file", () => {
+  const root = { uid: 0, gid: 0, groups: [] };
+  let master: StateMaster;
+  let clients: WeirClient[];
+  let other: WeirClient;
+  let operations: PosixOperations;
+
+  beforeEach(async () => {
+    master = await StateMaster.start();
+    const { masters, ...config } = loadConfig({ flags: { "client.writeType": "MUST_CACHE" } });
+    const here = { ...masters[0]!, host: "127.0.0.1", rpcPort: master.port };
+    const options = { config: { ...config, masters: [here] }, logger: silentLogger, caller: root };
+    clients = await Promise.all(
+      ["mount", "other"].map((name) => WeirClient.connect({ ...options, name })),
+    );
+    other = clients[1]!;
+    operations = new PosixOperations(clients[0]!.inodes, { readOnly: false, owner: root });
+    for (const name of ["/a", "/a.new"]) await other.writeFile(name, new Uint8Array(0));
+  });
+
+  afterEach(async () => {
+    await Promise.all(clients.map((each) => each.close()));
+    await master.stop();
+  });
+
+  const opened = async () => operations.opened(await operations.openAt(["a"], 0)).inode;
+
+  it("is the new one, though the former is still kept", async () => {
+    await opened();
+    await other.rename("/a.new", "/a");
+    assert.equal(await opened(), (await other.stat("/a")).inode);
+  });
+
+  it("is the new one when the former is gone", async () => {
+    await operations.walk(["a"]);
+    await other.rename("/a.new", "/a");
+    const keys = master.machine.state.entries("garbage/").map(([key]) => key);
+    master.machine.done({ kind: "reapGarbage", keys });
+    assert.equal(await opened(), (await other.stat("/a")).inode);
+  });
+
+  it("is none when it was removed, and leaves nothing open", async () => {
+    await operations.walk(["a"]);
+    await other.remove("/a");
+    await assert.rejects(opened(), { code: "NotFound" });
+    assert.equal(operations.openHandles, 0);
+  });
+});

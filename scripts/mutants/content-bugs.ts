@@ -147,9 +147,9 @@ export const contentMutants: readonly Mutant[] = [
   },
   {
     name: "puts bytes in the place of others that fewer workers keep",
-    file: "src/master/services/compactor.ts",
-    find: "keepers.length < chain.length || ",
-    replace: "",
+    file: "src/master/services/container-maker.ts",
+    find: "result.keepers.length < chain.length",
+    replace: "result.keepers.length === 0",
     suites: compactor,
   },
   {

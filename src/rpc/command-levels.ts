@@ -16,11 +16,12 @@ export const sinceVersion = { refuseMount: 3, raiseLevel: 4 } as const satisfies
  * The newest level of the state. A state begins at level 1, and `raiseLevel` raises it once all members speak the version
  * of the protocol that came with the level: from there on commands may do what masters before would not have done alike.
  */
-export const newestLevel = 9;
+export const newestLevel = 10;
 
 /** The newest level that masters know who speak this version of the protocol. */
 export function levelOfVersion(version: number): number {
-  if (version >= 11) return 9;
+  if (version >= 12) return 10;
+  if (version === 11) return 9;
   if (version === 10) return 8;
   if (version === 9) return 7;
   if (version === 8) return 6;
@@ -65,6 +66,9 @@ const sinceLevel: Partial<Record<Command["kind"], number>> = {
   invalidateLineage: 5,
   filesRemoved: 6,
   lowerHeight: 9,
+  startEvacuation: 10,
+  moveExtents: 10,
+  endEvacuation: 10,
 };
 
 /** The level that the state must have for a command: by its kind, or by a field that it has. */

@@ -213,6 +213,15 @@ export const leaderCommands = {
    * `version`; `Stale` when it has another one.
    */
   endCompaction: { inode, writeId: optional(writeId), version: appended(unsigned()) },
+  /** What is left in containers of a file that are mostly overwritten is to be copied. The result's `writeId` names the new one. */
+  startEvacuation: { inode },
+  /**
+   * The container has the bytes of these extents one behind the other, at these keepers: those that the file still has name it from
+   * now on. Result: `id` is how many they are.
+   */
+  moveExtents: { inode, writeId, keepers: list(workerId), extents: list(extent) },
+  /** No container is being made, and so many of the bytes that the file has lost are dealt with; with 0 it stays to be evacuated. */
+  endEvacuation: { inode, deadBytes: unsigned() },
   /** Takes up to a bounded number of names out of a directory in the trash. */
   reapTrash: { directory: inode, names: list(name) },
   /** Counts inodes [from, to), at most 1,000, that were made before totals were kept; `id` 1: there are more. */

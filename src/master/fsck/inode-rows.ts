@@ -37,6 +37,7 @@ export const inodeTables = [
   "lock/",
   "clearing/",
   "compact/",
+  "sparse/",
   "extent/",
   "extents/",
   "container/",
@@ -64,6 +65,7 @@ export class InodeRows {
   readonly #clearings = new Map<number, number>();
   #isRecalled = false;
   #isToCompact = false;
+  #isToEvacuate = false;
   #locks: model.Locks | undefined;
   #readings: model.Readings = [];
   /** Of the extents, by write: their number, how far they reach in the container, and whether any is not to be taken away. */
@@ -135,6 +137,9 @@ export class InodeRows {
       case "compact/":
         this.#isToCompact = true;
         break;
+      case "sparse/":
+        this.#isToEvacuate = true;
+        break;
       case "lock/":
         this.#locks = recordOf(this.#context, model.locks, key, value);
         break;
@@ -191,7 +196,7 @@ export class InodeRows {
     this.#extentCount = this.#contentEnd = this.#edgeCount = this.#directoryCount = 0;
     this.#uses.clear();
     this.#clearings.clear();
-    this.#isRecalled = this.#isToCompact = false;
+    this.#isRecalled = this.#isToCompact = this.#isToEvacuate = false;
     this.#readings = [];
     this.#locks = undefined;
     this.#ownerless.clear();
@@ -388,6 +393,7 @@ export class InodeRows {
       this.#report("content", subject, is, "what its inode says of the tail");
     }
     this.#compaction(of);
+    this.#evacuation(of);
     const shown = of.source?.shown ?? 0;
     if (shown > of.size || shown > (of.source?.size ?? 0)) {
       const is = `shows ${shown} bytes of a store's object of ${of.source?.size ?? 0}`;
@@ -424,6 +430,13 @@ export class InodeRows {
     if (indexOfPosition(writeId) > this.#context.index) {
       this.#report("content", subject, `is compacted by write ${writeId}`, "one that was applied");
     }
+  }
+
+  #evacuation({ id, evacuation }: model.Inode): void {
+    const isWanted = evacuation?.isWanted === true;
+    if (this.#isToEvacuate === isWanted) return;
+    const is = isWanted ? "wants evacuation without a row for it" : "has a row of no evacuation";
+    this.#report("content", `inode ${id}`, is, "both or none");
   }
 
   #others(of: model.Inode): void {

@@ -67,6 +67,7 @@ const words = [
   "retained/",
   "session/",
   "short/",
+  "sparse/",
   "tomb/",
   "treedir/",
   "treeop/",

@@ -3,27 +3,23 @@
  *
  * Invariants
  * 1. One range is under way at a time. What is under way in the state and not here is of an earlier attempt: it is ended.
- * 2. What was put together takes the place of what was there only when as many workers keep it as kept that.
- * 3. What did not come to its end is tried again, later each time; where a range was written meanwhile, those behind it
+ * 2. What did not come to its end is tried again, later each time; where a range was written meanwhile, those behind it
  *    come first.
  */
-import { type Clock, timeoutSignal } from "../../lib/clock.ts";
+import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { type CommandResult, unwrap } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { FileLayout } from "../../rpc/namespace.ts";
-import type { TaskResult } from "../../rpc/tasks.ts";
 import { replaceLimit } from "../state/extent-rows.ts";
 import type { Inode } from "../state/model.ts";
-import { clusterOf, containerOf, inodeOf, isOpen } from "../state/queries.ts";
-import type { StateReader } from "../store/types.ts";
+import { clusterOf, inodeOf, isOpen } from "../state/queries.ts";
 import { nextRange, type Range } from "./compaction-range.ts";
+import { type ContainerMaker, makeContainer } from "./container-maker.ts";
 import { repeatWhileLeading } from "./leader-loop.ts";
-import type { Reign } from "./leadership.ts";
 import { inodesToCompact } from "./listings.ts";
-import type { NewTask, Placement } from "./task-dispatcher.ts";
 
 const everyMs = 1000;
 /** Files that are looked at in one step, and ranges that are put together in a row. */
@@ -33,18 +29,12 @@ const rangesPerTurn = 20;
 const fewestExtents = 50;
 /** How long the end of a write is waited for, when the file is persisted after it. */
 const writeEndMs = 30_000;
-const taskTimeoutMs = 120_000;
 const firstPauseMs = 1000;
 const longestPauseMs = 60_000;
 
-export interface CompactorOptions {
-  readonly reader: StateReader;
+export interface CompactorOptions extends ContainerMaker {
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   readonly layoutOf: (inode: InodeId, offset: number, length: number) => Promise<FileLayout>;
-  readonly run: (task: NewTask, placement: Placement, signal: AbortSignal) => Promise<TaskResult>;
-  /** Workers that answer, and whether they can put containers together. */
-  readonly workers: () => readonly { readonly id: WorkerId; readonly compacts: boolean }[];
-  readonly reign: Reign;
   readonly clock: Clock;
   readonly logger: Logger;
 }
@@ -170,24 +160,16 @@ export class Compactor {
 
   /** False when somebody has written the range meanwhile. */
   async #compact(inode: InodeId, range: Range): Promise<boolean> {
-    const { reader, layoutOf, run, reign, logger } = this.#options;
+    const { reader, layoutOf, reign, logger } = this.#options;
     const doing = `Cannot compact inode ${inode}`;
     const { from, to } = range;
     const started = await this.#propose({ kind: "startCompaction", inode, from, to }, doing);
     const writeId = started.writeId!;
     try {
       const layout = await layoutOf(inode, from, to - from);
-      const chain = this.#chainOf(layout);
-      const task = { kind: "compact", writeId, from, to, layout, chain } as const;
-      const patience = timeoutSignal(taskTimeoutMs);
-      const signal = AbortSignal.any([reign.signal, patience]);
-      const result = await run(task, { only: chain[0], urgent: false }, signal);
-      if (result.kind !== "compacted") {
-        throw new WeirError("Unavailable", `${doing}: ${failureOf(result)}`);
-      }
-      const { keepers } = result;
-      if (keepers.length < chain.length || inodeOf(reader, inode)?.persistOp !== undefined) {
-        throw new WeirError("Unavailable", `${doing}: it is persisted, or a worker has failed`);
+      const keepers = await makeContainer(this.#options, { writeId, from, to, layout }, doing);
+      if (inodeOf(reader, inode)?.persistOp !== undefined) {
+        throw new WeirError("Unavailable", `${doing}: it is being persisted`);
       }
       await this.#propose({ kind: "compactContent", inode, writeId, keepers }, doing);
       logger.debug({ inode, from, to, extents: range.extentCount }, "extents were put together");
@@ -197,28 +179,6 @@ export class Compactor {
       if (!reign.signal.aborted) await this.#end(inode, writeId);
       throw error;
     }
-  }
-
-  /** As many workers as keep what is there, those first that keep most of it. */
-  #chainOf({ status, segments }: FileLayout): WorkerId[] {
-    const { reader, workers } = this.#options;
-    const bytes = new Map<WorkerId, number>();
-    let wanted = 1;
-    for (const { block, length } of segments) {
-      if (block === undefined) continue;
-      const keepers = containerOf(reader, status.inode, block.writeId)?.keepers ?? [];
-      wanted = Math.max(wanted, keepers.length);
-      for (const keeper of keepers) bytes.set(keeper, (bytes.get(keeper) ?? 0) + length);
-    }
-    const kept = (id: WorkerId) => bytes.get(id) ?? 0;
-    const able = [...workers()].sort((a, b) => kept(b.id) - kept(a.id) || a.id - b.id);
-    const first = able.find(({ compacts }) => compacts)?.id;
-    if (first === undefined || able.length < wanted) {
-      const is = `${able.length} workers answer`;
-      throw new WeirError("Unavailable", `Cannot compact inode ${status.inode}: ${is}`);
-    }
-    const others = able.map(({ id }) => id).filter((id) => id !== first);
-    return [first, ...others.slice(0, wanted - 1)];
   }
 
   /** `writeId` undefined: nothing of the file is to be done for now, as it was at `version`. Answers whether that is so. */
@@ -238,8 +198,4 @@ export class Compactor {
 
 function isOver({ form, nlink }: Inode): boolean {
   return form !== "extents" || nlink === 0;
-}
-
-function failureOf(result: TaskResult): string {
-  return result.kind === "failed" ? result.message : `the worker answered "${result.kind}"`;
 }

@@ -9,7 +9,7 @@ import {
   type Segment,
   type UfsObject,
 } from "../../rpc/namespace.ts";
-import { endOf, wholeBlocks, withSource } from "../state/extents.ts";
+import { type ByteRange, endOf, wholeBlocks, withSource } from "../state/extents.ts";
 import { arrivalKey, ufsOpKey } from "../state/keys.ts";
 import {
   type Inode,
@@ -75,21 +75,11 @@ export class Layouts {
     length = Number.MAX_SAFE_INTEGER,
     most?: number,
   ): Promise<FileLayout> {
-    const file = inodeOf(this.#reader, inode);
-    if (file === undefined) {
-      throw new WeirError("NotFound", `Cannot locate inode ${String(inode)}: it does not exist`);
-    }
-    if (file.kind !== "file") {
-      throw new WeirError(
-        file.kind === "directory" ? "IsDirectory" : "InvalidArgument",
-        `Cannot locate inode ${String(inode)}: it is a ${file.kind}`,
-      );
-    }
+    const file = this.#fileOf(inode);
     const { blockSizeBytes } = clusterOf(this.#reader)!;
     const from = Math.min(offset, file.size);
     const asked = Math.min(file.size, from + Math.min(length, file.size - from));
     const ufs = this.#objectOf(file);
-    const containerSizes = new Map<WriteId, number>();
     // Everything below but the extents is read in one turn: the answer is of one version.
     const reach =
       most === undefined ? asked : Math.min(asked, from + Math.max(1, most) * blockSizeBytes);
@@ -103,38 +93,29 @@ export class Layouts {
       const fewer = most === undefined ? undefined : Math.max(Math.ceil(most / 2), fewestExtents);
       return this.layoutOf(inode, offset, length, fewer);
     }
-    const segments: Segment[] = [];
-    let at = from;
-    for (const stretch of stretches) {
-      if (stretch.fileOffset > at) segments.push(hole(at, stretch.fileOffset));
-      const { writeId, blockIndex } = stretch;
-      const size = containerSizes.get(writeId) ?? this.#sizeOf(file, writeId);
-      containerSizes.set(writeId, size);
-      const blockStart = blockIndex * blockSizeBytes;
-      segments.push({
-        fileOffset: stretch.fileOffset,
-        length: stretch.length,
-        block: {
-          writeId,
-          blockIndex,
-          offset: stretch.offset,
-          length: Math.max(
-            stretch.offset + stretch.length,
-            Math.min(blockSizeBytes, size - blockStart),
-          ),
-        },
-        locations: this.#workersWith(inode, stretch, blockStart),
-      });
-      at = stretch.fileOffset + stretch.length;
-    }
-    if (at < to) segments.push(hole(at, to));
     return {
       status: statusOf(file),
       blockSizeBytes,
-      segments,
+      segments: this.#segmentsOf(file, stretches, { from, to }),
       ufs,
       ...this.#readingOf(inode),
       end: to < asked ? to : undefined,
+    };
+  }
+
+  /** The layout of a file that would consist of some extents of this one, in containers, one behind the other. @throws WeirError `NotFound` */
+  packedLayoutOf(inode: InodeId, extents: readonly Extent[]): FileLayout {
+    const file = this.#fileOf(inode);
+    let size = 0;
+    const packed = extents.map((extent) => {
+      size += extent.length;
+      return { ...extent, fileOffset: size - extent.length };
+    });
+    return {
+      status: { ...statusOf(file), size },
+      blockSizeBytes: clusterOf(this.#reader)!.blockSizeBytes,
+      segments: this.#segmentsOf(file, packed, { from: 0, to: size }),
+      ...{ ufs: undefined, cache: undefined, end: undefined },
     };
   }
 
@@ -232,6 +213,52 @@ export class Layouts {
     return (file !== undefined && isUnmade(this.#reader, file)) || hasLostBytes(layout);
   }
 
+  #fileOf(inode: InodeId): Inode {
+    const file = inodeOf(this.#reader, inode);
+    if (file === undefined) {
+      throw new WeirError("NotFound", `Cannot locate inode ${String(inode)}: it does not exist`);
+    }
+    if (file.kind !== "file") {
+      throw new WeirError(
+        file.kind === "directory" ? "IsDirectory" : "InvalidArgument",
+        `Cannot locate inode ${String(inode)}: it is a ${file.kind}`,
+      );
+    }
+    return file;
+  }
+
+  /** Bytes [from, to) of a file, of which `stretches` are no holes. */
+  #segmentsOf(file: Inode, stretches: readonly Extent[], { from, to }: ByteRange): Segment[] {
+    const { blockSizeBytes } = clusterOf(this.#reader)!;
+    const containerSizes = new Map<WriteId, number>();
+    const segments: Segment[] = [];
+    let at = from;
+    for (const stretch of stretches) {
+      if (stretch.fileOffset > at) segments.push(hole(at, stretch.fileOffset));
+      const { writeId, blockIndex } = stretch;
+      const size = containerSizes.get(writeId) ?? this.#sizeOf(file, writeId);
+      containerSizes.set(writeId, size);
+      const blockStart = blockIndex * blockSizeBytes;
+      segments.push({
+        fileOffset: stretch.fileOffset,
+        length: stretch.length,
+        block: {
+          writeId,
+          blockIndex,
+          offset: stretch.offset,
+          length: Math.max(
+            stretch.offset + stretch.length,
+            Math.min(blockSizeBytes, size - blockStart),
+          ),
+        },
+        locations: this.#workersWith(file.id, stretch, blockStart),
+      });
+      at = stretch.fileOffset + stretch.length;
+    }
+    if (at < to) segments.push(hole(at, to));
+    return segments;
+  }
+
   async #extentStretches(
     file: Inode,
     range: { readonly from: number; readonly to: number; readonly limit: number | undefined },
@@ -322,14 +349,15 @@ export class Layouts {
   }
 }
 
-/** Whether a file's bytes are still where they were: persists and compactions move them without another version. */
+/** Whether a file's bytes are still where they were: persists, compactions and evacuations move them without another version. */
 function isSameContent(now: Inode | undefined, before: Inode): boolean {
   return (
     now?.version === before.version &&
     now.form === before.form &&
     now.source?.writeId === before.source?.writeId &&
     now.cleared?.generation === before.cleared?.generation &&
-    now.compaction?.done === before.compaction?.done
+    now.compaction?.done === before.compaction?.done &&
+    now.evacuation?.done === before.evacuation?.done
   );
 }
 

@@ -9,6 +9,7 @@ import type { StateReader } from "../store/types.ts";
 import { type Copy, dropCopies } from "./cached-copies.ts";
 import { Checkpoints } from "./checkpoints.ts";
 import { Compactor } from "./compactor.ts";
+import { Evacuator } from "./evacuator.ts";
 import { Copies } from "./copies.ts";
 import { runDataJob } from "./data-job.ts";
 import { DirectoryLoader } from "./directory-loader.ts";
@@ -179,16 +180,10 @@ export class LeaderServices {
     const isInformed = () =>
       answering().every(({ id }) => registry.hasToldAll(id, reign.term) || hangs(id));
     const run = dispatcher.run.bind(dispatcher);
-    new Compactor({
-      reader,
-      propose,
-      layoutOf: (inode, offset, length) => layouts.layoutOf(inode, offset, length),
-      run,
-      workers: () => staying().map(({ id }) => ({ id, compacts: registry.compacts(id) })),
-      reign,
-      clock,
-      logger,
-    });
+    const copiers = () => staying().map(({ id }) => ({ id, compacts: registry.compacts(id) }));
+    const copying = { reader, propose, run, workers: copiers, reign, clock, logger };
+    new Compactor({ ...copying, layoutOf: layouts.layoutOf.bind(layouts) });
+    new Evacuator({ ...copying, packedLayoutOf: layouts.packedLayoutOf.bind(layouts) });
     void raiseLevel({ reader, oldestVersion, propose, reign, clock, logger });
     const drop = (copies: readonly Copy[], signal: AbortSignal) => {
       const patience = timeoutSignal(dropTimeoutMs);

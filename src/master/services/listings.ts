@@ -54,6 +54,8 @@ import {
   ufsOpRange,
   writeIdOfContainer,
   xattrRange,
+  sparseKey,
+  sparseRange,
 } from "../state/keys.ts";
 import {
   type Container,
@@ -349,11 +351,21 @@ export async function clearingsPage(
   return page.map(([key]) => clearingOfKey(key));
 }
 
-/** Files that are to be compacted, in the order of their ids, `after` exclusive. */
-export async function inodesToCompact(
-  reader: StateReader,
-  page: { readonly after: InodeId | undefined; readonly limit: number },
-): Promise<InodeId[]> {
+/** Of inodes in the order of their ids, `after` exclusive. */
+interface InodePage {
+  readonly after: InodeId | undefined;
+  readonly limit: number;
+}
+
+/** Files of which containers are to be evacuated. */
+export async function inodesToEvacuate(reader: StateReader, page: InodePage): Promise<InodeId[]> {
+  const last = page.after === undefined ? undefined : sparseKey(page.after);
+  const found = await reader.iterate(after(sparseRange, last), page.limit);
+  return found.map(([key]) => inodeAtEnd(key));
+}
+
+/** Files that are to be compacted. */
+export async function inodesToCompact(reader: StateReader, page: InodePage): Promise<InodeId[]> {
   const last = page.after === undefined ? undefined : compactKey(page.after);
   const found = await reader.iterate(after(compactRange, last), page.limit);
   return found.map(([key]) => inodeAtEnd(key));

@@ -15,14 +15,14 @@ import {
   refuse,
 } from "./context.ts";
 import { replaceLimit } from "./extent-rows.ts";
-import { flawOf, reachOf } from "./extents.ts";
+import { bytesOf, flawOf, reachOf } from "./extents.ts";
 import { holeIn, makeHole, needNameable } from "./holes.ts";
 import { readingKey, retainedKey } from "./keys.ts";
 import { endLease, grantLease, needFile, needNoOtherLease } from "./leases.ts";
 import { type Inode, readings } from "./model.ts";
 import { shown } from "./namespace-commands.ts";
 import { modeAfterWrite, needWrite, needWriteOrOwn } from "./permissions.ts";
-import { inodeOf, isUnmade, readingsOf, ufsPathOf } from "./queries.ts";
+import { containerOf, inodeOf, isUnmade, readingsOf, ufsPathOf } from "./queries.ts";
 import { earliestSeen, needTime } from "./times.ts";
 import {
   persistByWriteType,
@@ -68,15 +68,18 @@ export function commit(context: Context, command: Of<"commit">): CommandResult {
   const { blockSizeBytes } = context;
   const flaw = flawOf(extents, { writeId, size, blockSizeBytes });
   if (flaw !== undefined) refuse("InvalidArgument", flaw);
+  let unnamedBytes = 0;
   if (extents.length > 0) {
     needKeepers(context, keepers);
     if (!isRest) needStaying(context, keepers);
     const length = reachOf(extents, blockSizeBytes);
+    const grown = length - (containerOf(context.state, of.id, writeId)?.size ?? 0);
+    unnamedBytes = Math.max(0, grown - bytesOf(extents));
     const keeping = { keepers, size: length, wanted: command.wanted };
     setKeepers(context, { inode: of.id, writeId }, keeping);
   }
   if (extents.length > 0 || size !== of.size) {
-    const { isWhole } = changeContent(context, of, { added: extents, size });
+    const { isWhole } = changeContent(context, of, { added: extents, size, unnamedBytes });
     dropSetId(context, of);
     if (!isWhole) return partDone(context, of.id, command.baseVersion);
     keepSeen(context, of, command.seenAt);

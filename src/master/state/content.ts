@@ -16,6 +16,7 @@ import type { Extent } from "../../rpc/namespace.ts";
 import { clearExtents, startClearing } from "./clearing.ts";
 import { compactionAfter, withoutRunning } from "./compaction.ts";
 import { type Context, patchInode, patchUnseen, refuse } from "./context.ts";
+import { evacuationAfter } from "./evacuation.ts";
 import {
   clearStepLimit,
   type ContentChange,
@@ -29,6 +30,7 @@ import {
 } from "./extent-rows.ts";
 import {
   type ByteRange,
+  bytesOf,
   coveredBy,
   cut,
   dataIn,
@@ -115,12 +117,12 @@ function met(context: Context, of: Inode, change: ContentChange): Met {
 /**
  * The next version of a file: `added` (in order) replaces what it overlaps, all beyond `size` is cut. The link to a lineage
  * is broken, the store has an older version. Of a change that replaces too many extents only the first part is done:
- * `isWhole` false, and the file keeps its size.
+ * `isWhole` false, and the file keeps its size. `unnamedBytes` came to the container with it, and were overwritten before it.
  */
 export function changeContent(
   context: Context,
   of: Inode,
-  change: ContentChange,
+  change: ContentChange & { readonly unnamedBytes?: number },
 ): { readonly isWhole: boolean } {
   needOutsideTail(of, change.added);
   const isStored = of.form === "extents" || context.level >= 2;
@@ -155,6 +157,8 @@ export function changeContent(
   const taken = dataIn(removed, extents, (isStored ? shownSource(of)?.end : undefined) ?? 0);
   const data = of.size - (of.holes ?? 0) - taken + bytesOf(added);
   const compaction = compactionAfter(context, of, { removed, extentCount, size });
+  const lost = of.extentCount === 0 ? 0 : taken + (isTailLong ? of.size - size : 0);
+  const deadBytes = lost + (change.unnamedBytes ?? 0);
   patchInode(context, of.id, {
     form: "extents",
     // Not first: V8 would make a new hidden class each time.
@@ -164,6 +168,7 @@ export function changeContent(
     source: sourceAfter(context, of, { size, extentCount }),
     cleared,
     compaction,
+    evacuation: evacuationAfter(context, of, { deadBytes, extentCount }),
     holes: isTailLong ? undefined : holesBeside(context, data, size),
     version: of.version + 1,
     persistence: of.persistOp === undefined ? "none" : "pending",
@@ -189,12 +194,6 @@ function formerObject({ level, state }: Context, of: Inode): Inode["former"] {
   if (of.form !== "source" || of.source === undefined) return of.former;
   const { writeId, fingerprint, size } = of.source;
   return of.persistedVersion === of.version ? { writeId, fingerprint, size } : undefined;
-}
-
-function bytesOf(extents: readonly Extent[]): number {
-  let bytes = 0;
-  for (const { length } of extents) bytes += length;
-  return bytes;
 }
 
 /** What of a file's size is no data, as its inode has it. */

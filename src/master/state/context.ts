@@ -278,6 +278,7 @@ export function patchUnseen(
       | "aside"
       | "syncedAtMs"
       | "compaction"
+      | "evacuation"
       | "holes"
       | "height"
       | "readers"

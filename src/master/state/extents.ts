@@ -16,6 +16,13 @@ export function endOf(extent: Extent): number {
   return extent.fileOffset + extent.length;
 }
 
+/** Their lengths together. */
+export function bytesOf(extents: readonly Extent[]): number {
+  let bytes = 0;
+  for (const { length } of extents) bytes += length;
+  return bytes;
+}
+
 /** Bytes [0, size) of the container of `writeId`, at equal offsets, one extent per block. */
 export function wholeBlocks(of: {
   readonly writeId: WriteId;

@@ -6,6 +6,7 @@
 import { compactionAfter } from "./compaction.ts";
 import { keepForJobs } from "./content.ts";
 import { type Context, patchInode, refuse } from "./context.ts";
+import { evacuationAfter } from "./evacuation.ts";
 import {
   decodeExtent,
   ExtentRows,
@@ -71,6 +72,7 @@ export function makeHole(
     ...{ form: "extents", extentCount, holes: (of.holes ?? 0) + taken },
     source: sourceBeside(of, { isNamed: isShown, extentCount }),
     compaction: compactionAfter(context, of, { removed: [hole], extentCount, size: of.size }),
+    evacuation: evacuationAfter(context, of, { deadBytes: taken, extentCount }),
     version: of.version + 1,
     persistence: of.persistOp === undefined ? "none" : "pending",
     lineageId: undefined,

@@ -249,6 +249,12 @@ export function compactKey(inode: InodeId): string {
 }
 export const compactRange = prefixRange("compact/");
 
+/** Says that containers of a file may be mostly overwritten. */
+export function sparseKey(inode: InodeId): string {
+  return `sparse/${id(inode)}`;
+}
+export const sparseRange = prefixRange("sparse/");
+
 export function containerKey(inode: InodeId, writeId: WriteId): string {
   return `container/${id(inode)}/${id(writeId)}`;
 }
@@ -364,7 +370,7 @@ export function readingKey(inode: InodeId): string {
 export function retainedRange(session: SessionId): KeyRange {
   return prefixRange(`retained/${id(session)}/`);
 }
-/** The inode in a `leaseKey`, a `lockerKey`, a `recallKey`, a `compactKey`, a `retainedKey`, a `treeDirectoryKey` or a `policyRowKey`. */
+/** The inode in a `leaseKey`, a `lockerKey`, a `recallKey`, a `compactKey`, a `sparseKey`, a `retainedKey`, a `treeDirectoryKey` or a `policyRowKey`. */
 export function inodeAtEnd(key: string): InodeId {
   return idAt(key, key.length - idLength) as InodeId;
 }

@@ -26,6 +26,7 @@ import {
 } from "./content-commands.ts";
 import { clearExtentsStep } from "./clearing.ts";
 import { compactContent, endCompaction, startCompaction } from "./compaction.ts";
+import { endEvacuation, moveExtents, startEvacuation } from "./evacuation.ts";
 import { lowerHeight } from "./heights.ts";
 import { fenceLease } from "./leases.ts";
 import { endLockWait, lock, unlock } from "./locks.ts";
@@ -315,6 +316,9 @@ const leaderOnly: ReadonlySet<Command["kind"]> = new Set([
   "startCompaction",
   "compactContent",
   "endCompaction",
+  "startEvacuation",
+  "moveExtents",
+  "endEvacuation",
   "reapTrash",
   "stepTreeOp",
   "countUsage",
@@ -478,6 +482,12 @@ function dispatch(context: Context, command: Command): CommandResult {
       return compactContent(context, command);
     case "endCompaction":
       return endCompaction(context, command);
+    case "startEvacuation":
+      return startEvacuation(context, command);
+    case "moveExtents":
+      return moveExtents(context, command);
+    case "endEvacuation":
+      return endEvacuation(context, command);
     case "reapTrash":
       return reapTrash(context, command);
     case "stepTreeOp":

@@ -243,6 +243,19 @@ export const inode = struct({
   former: appended(struct({ writeId, fingerprint: text, size: unsigned() })),
   /** Of a directory: the last log index at which it got another name or place, from level 8 on. */
   movedIndex: appended(unsigned()),
+  /** Of a file that has lost a part of what its containers have, from level 10 on. */
+  evacuation: appended(
+    struct({
+      /** Overwritten, cut off or made a hole since its containers were last looked at. An estimate. */
+      deadBytes: unsigned(),
+      /** The key `sparse/<id>` is there. */
+      isWanted: boolean,
+      /** Extents are being copied into the container of this write. */
+      running: optional(writeId),
+      /** The last one to which some were moved. */
+      done: optional(writeId),
+    }),
+  ),
 });
 export type Inode = Infer<typeof inode>;
 

@@ -469,6 +469,7 @@ export function containerUse(
   if (owner.source?.writeId === of.writeId) return "source";
   if (owner.lease?.writeId === of.writeId) return "writing";
   if (owner.compaction?.running?.writeId === of.writeId) return "writing";
+  if (owner.evacuation?.running === of.writeId) return "writing";
   if (owner.lineageId === undefined) return "unknown";
   const running = lineageOf(reader, owner.lineageId)?.running;
   return running?.epoch === of.writeId ? "writing" : "unknown";

@@ -24,6 +24,7 @@ import {
   extentRange,
   parseGarbageKey,
   ufsOpKey,
+  sparseKey,
   wholeInode,
   writeIdOfContainer,
 } from "./keys.ts";
@@ -102,6 +103,7 @@ function reapInode(context: Context, of: Inode): { rows: number; isGone: boolean
   if (isGone) {
     dropXattrs(context, of);
     if (of.compaction?.isWanted === true) context.state.delete(compactKey(of.id));
+    if (of.evacuation?.isWanted === true) context.state.delete(sparseKey(of.id));
     if (of.aside === true) queueForgetAside(context, of.mountId, of.id);
     forgetLocks(context, of.id);
     if (of.readers === undefined) deleteInode(context, of.id);
@@ -114,7 +116,7 @@ function reapInode(context: Context, of: Inode): { rows: number; isGone: boolean
 function hollowOut(context: Context, { id }: Inode): void {
   patchInode(context, id, {
     ...{ form: "extents", extentCount: 0, source: undefined, aside: undefined, isHollow: true },
-    ...{ persistence: "none", compaction: undefined },
+    ...{ persistence: "none", compaction: undefined, evacuation: undefined },
     ...{ xattrCount: undefined, xattrBytes: undefined, acl: undefined },
   });
 }

@@ -532,6 +532,7 @@ describe("content", () => {
           "extents/",
           "clearing/",
           "compact/",
+          "sparse/",
           "container/",
           "kept/",
           "short/",

@@ -447,6 +447,7 @@ function checkOwners(state: InspectableState, inodes: readonly model.Inode[]): v
     "extents/",
     "clearing/",
     "compact/",
+    "sparse/",
     "container/",
     "recall/",
     "reading/",

@@ -1,9 +1,11 @@
 /** Commands that the leader proposes, about what there is. */
 import type { InodeId, TreeOpId, WriteId } from "../../../../src/lib/ids.ts";
 import { decode } from "../../../../src/lib/schema.ts";
+import { decodeExtent } from "../../../../src/master/state/extent-rows.ts";
 import {
   clearingOfKey,
   containerOfKept,
+  extentRange,
   firstIdOf,
   inodeAtEnd,
   parseGarbageKey,
@@ -49,6 +51,13 @@ function compacted(present: Present) {
   const inode = present.id(running.length > 0 && !present.once(4) ? running : wanted);
   const of = inodeOf(present.machine.state, inode);
   return { inode, of, writeId: of?.compaction?.running?.writeId ?? (1 as WriteId) };
+}
+
+/** A file of which containers wait to be evacuated, and to which one. */
+function evacuated(present: Present) {
+  const inode = present.id(present.marked("sparse/"));
+  const of = inodeOf(present.machine.state, inode);
+  return { inode, of, writeId: of?.evacuation?.running ?? (1 as WriteId) };
 }
 
 export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]>> = {
@@ -185,6 +194,19 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     return present.once(2)
       ? { kind: "endCompaction", inode, writeId }
       : { kind: "endCompaction", inode, writeId: undefined, version: of?.version ?? 1 };
+  },
+  startEvacuation: (present) => ({ kind: "startEvacuation", inode: evacuated(present).inode }),
+  moveExtents: (present) => {
+    const { inode, of, writeId } = evacuated(present);
+    // Without the offset.
+    const rows = of ? present.machine.state.entries(extentRange(of).from.slice(0, -8)) : [];
+    const extents = present.some(rows, 3).map(decodeExtent);
+    return { kind: "moveExtents", inode, writeId, keepers: present.keepers(), extents };
+  },
+  endEvacuation: (present) => {
+    const { inode, of } = evacuated(present);
+    const deadBytes = present.once(3) ? (of?.evacuation?.deadBytes ?? 1) : 0;
+    return { kind: "endEvacuation", inode, deadBytes };
   },
   reapTrash: (present) => {
     const inTrash = present.edges().filter(({ parent }) => parent === model.trashInodeId);

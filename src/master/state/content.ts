@@ -154,7 +154,11 @@ export function changeContent(
   rows.settle();
   const cleared = isTailLong ? startClearing(context, of, size) : of.cleared;
   const extentCount = isTailLong && size === 0 ? 0 : rows.count;
-  const taken = dataIn(removed, extents, (isStored ? shownSource(of)?.end : undefined) ?? 0);
+  const taken = dataIn(
+    removed,
+    counting(context, of, extents),
+    (isStored ? shownSource(of)?.end : undefined) ?? 0,
+  );
   const data = of.size - (of.holes ?? 0) - taken + bytesOf(added);
   const compaction = compactionAfter(context, of, { removed, extentCount, size });
   const lost = of.extentCount === 0 ? 0 : taken + (isTailLong ? of.size - size : 0);
@@ -194,6 +198,12 @@ function formerObject({ level, state }: Context, of: Inode): Inode["former"] {
   if (of.form !== "source" || of.source === undefined) return of.former;
   const { writeId, fingerprint, size } = of.source;
   return of.persistedVersion === of.version ? { writeId, fingerprint, size } : undefined;
+}
+
+/** Without those of a tail that is being taken away, which members of before level 10 take for data. */
+function counting({ level }: Context, of: Inode, extents: readonly Extent[]): readonly Extent[] {
+  const end = level < 10 ? undefined : of.cleared?.tailFrom;
+  return end === undefined ? extents : partBefore(extents, end);
 }
 
 /** What of a file's size is no data, as its inode has it. */

@@ -42,6 +42,9 @@ const step = fc.oneof(
   }),
   fc.record({ kind: fc.constant("compacted"), how: fc.constantFrom("done", "twice", "given up") }),
   fc.record({ kind: fc.constant("compactedAll") }),
+  /** Of one in so many extents. */
+  fc.record({ kind: fc.constant("evacuate"), every: fc.integer({ min: 1, max: 20 }) }),
+  fc.record({ kind: fc.constant("evacuated") }),
   fc.record({ kind: fc.constant("punch"), from: fc.nat(1500), bytes: fc.nat(1500) }),
   fc.record({ kind: fc.constant("truncate"), size: fc.oneof(fc.nat(500), fc.nat(1500)) }),
   fc.record({ kind: fc.constant("truncateTwice"), sizes: fc.tuple(fc.nat(500), fc.nat(500)) }),
@@ -77,6 +80,27 @@ const compactedBesideWrite: Step[] = [
   { kind: "compacted", how: "twice" },
 ];
 
+/** A file is made longer and cut again over a tail that is still being taken away. */
+const cutOverTail: Step[] = [
+  { kind: "cover", over: 1 },
+  { kind: "scatter", at: 3, count: 501 },
+  { kind: "truncateTwice", sizes: [1, 3] },
+  { kind: "truncateTwice", sizes: [2, 1] },
+];
+
+/** Extents are copied, and some of them overwritten, cut off and persisted before they are moved. */
+const evacuatedBesideWrite: Step[] = [
+  { kind: "write", ranges: [{ at: 20, length: 60 }], release: true, cutTo: undefined },
+  { kind: "write", ranges: [{ at: 260, length: 30 }], release: true, cutTo: undefined },
+  { kind: "retain" },
+  { kind: "evacuate", every: 1 },
+  { kind: "start" },
+  { kind: "write", ranges: [{ at: 40, length: 10 }], release: true, cutTo: 280 },
+  { kind: "finish", fails: false },
+  { kind: "evacuated" },
+  { kind: "reap" },
+];
+
 /** One file, one writer that appends to its container, and the store's object. */
 class World {
   readonly machine: Machine;
@@ -93,6 +117,8 @@ class World {
   held: { version: number; extents: readonly Extent[] } | undefined;
   /** What a worker has read to put it together, and the write id of that. */
   compacting: { writeId: WriteId; bytes: readonly Byte[] } | undefined;
+  /** What a worker has read to move it. */
+  evacuating: { writeId: WriteId; extents: readonly Extent[] } | undefined;
   /** A persist that a worker executes: it read the content when it started. */
   underWay: { op: UfsOpId; bytes: readonly Byte[]; version: number } | undefined;
 
@@ -128,6 +154,8 @@ class World {
     else if ("length" in of) this.compact(of.from, of.length);
     else if ("how" in of) this.compacted(of.how);
     else if (of.kind === "compactedAll") this.compactedAll();
+    else if ("every" in of) this.evacuate(of.every);
+    else if (of.kind === "evacuated") this.evacuated();
     else if ("size" in of) this.truncate(of.size);
     else if ("sizes" in of) this.truncate(...of.sizes);
     else if (of.kind === "start") this.start();
@@ -371,6 +399,44 @@ class World {
     else machine.done(command);
   }
 
+  /** A worker is asked to copy extents, whichever they are, and reads them. */
+  evacuate(every: number): void {
+    const { machine, inode } = this;
+    if (levelOfState(machine.state) < newestLevel) return;
+    // Files of this size lose too little for it to be wanted.
+    if (machine.inode(inode).evacuation?.isWanted !== true) this.#waste();
+    if (machine.inode(inode).evacuation?.isWanted !== true) return;
+    const extents: Extent[] = [];
+    const bytes: Byte[] = [];
+    for (const [i, extent] of this.#stored().entries()) {
+      if (i % every > 0 || bytes.length + extent.length > blockSizeBytes) continue;
+      extents.push(extent);
+      bytes.push(...this.bytes.slice(extent.fileOffset, extent.fileOffset + extent.length));
+    }
+    const writeId = machine.done({ kind: "startEvacuation", inode }).writeId!;
+    this.containers.set(writeId, bytes);
+    this.evacuating = { writeId, extents };
+  }
+
+  evacuated(): void {
+    const { machine, inode, evacuating, worker } = this;
+    if (evacuating === undefined) return;
+    this.evacuating = undefined;
+    const { version, extentCount } = machine.inode(inode);
+    machine.done({ kind: "moveExtents", inode, keepers: [worker], ...evacuating });
+    const after = machine.inode(inode);
+    assert.deepEqual([after.version, after.extentCount], [version, extentCount]);
+  }
+
+  /** Writes the first byte behind very many that were overwritten before their commit. */
+  #waste(): void {
+    const { writeId } = this.machine.done({ kind: "lease", inode: this.inode }, this.session);
+    const container = this.containers.get(writeId!) ?? [];
+    container.length += 10_000_000;
+    this.containers.set(writeId!, container);
+    this.write([{ at: 0, length: 1 }], true);
+  }
+
   /** Where something waits to be taken away nothing is added: a client tries again. */
   #refusedAtTail(): void {
     const { machine, inode, session } = this;
@@ -486,6 +552,8 @@ describe("content", () => {
         examples: [
           [250, newestLevel, holeBehindObject],
           [250, newestLevel, compactedBesideWrite],
+          [250, newestLevel, evacuatedBesideWrite],
+          [0, newestLevel, cutOverTail],
         ],
       },
     );

@@ -1,0 +1,70 @@
+/** A file whose containers are overwritten in part, for the tests of evacuation. */
+import type { InodeId, SessionId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
+import { extentsOf } from "../../../src/master/services/listings.ts";
+import { sparseKey } from "../../../src/master/state/keys.ts";
+import { containerOf } from "../../../src/master/state/queries.ts";
+import type { Extent } from "../../../src/rpc/namespace.ts";
+import { blockSizeBytes, commitCommand, type Machine } from "./machine-fixture.ts";
+
+interface Writing {
+  readonly release?: boolean;
+  /** Bytes in front of them in the container, that were overwritten before the commit. */
+  readonly unnamed?: number;
+  readonly keepers?: readonly WorkerId[];
+}
+
+export class OverwrittenFile {
+  readonly inode: InodeId;
+  readonly #machine: Machine;
+  readonly #session: SessionId;
+  readonly #keepers: readonly WorkerId[];
+
+  constructor(machine: Machine, path: string, keepers: readonly WorkerId[]) {
+    this.#machine = machine;
+    this.#keepers = keepers;
+    this.#session = machine.openSession(1e9);
+    this.inode = machine.create(path, { writeType: "MUST_CACHE" }).inode;
+  }
+
+  get of() {
+    return this.#machine.inode(this.inode);
+  }
+
+  get isWanted(): boolean {
+    return this.#machine.state.get(sparseKey(this.inode)) !== undefined;
+  }
+
+  container(writeId: WriteId) {
+    return containerOf(this.#machine.state, this.inode, writeId);
+  }
+
+  extents(): Promise<Extent[]> {
+    return extentsOf(this.#machine.state, this.inode, { from: 0, to: this.of.size });
+  }
+
+  /** Bytes [from, to) in one commit; answers the container. */
+  write(from: number, to: number, how: Writing = {}): WriteId {
+    const { release = true, unnamed = 0, keepers = this.#keepers } = how;
+    const { inode } = this;
+    const leased = this.#machine.done({ kind: "lease", inode }, this.#session);
+    const writeId = leased.writeId!;
+    const shift = (this.container(writeId)?.size ?? 0) + unnamed - from;
+    const extents: Extent[] = [];
+    for (let fileOffset = from; fileOffset < to; ) {
+      const offset = (fileOffset + shift) % blockSizeBytes;
+      const blockIndex = (fileOffset + shift - offset) / blockSizeBytes;
+      const length = Math.min(to - fileOffset, blockSizeBytes - offset);
+      extents.push({ fileOffset, length, writeId, blockIndex, offset });
+      fileOffset += length;
+    }
+    const { size, version: baseVersion } = leased.status!;
+    const commit = { inode, writeId, baseVersion, extents, keepers, release };
+    this.#machine.done(commitCommand({ ...commit, size: Math.max(size, to) }), this.#session);
+    return writeId;
+  }
+
+  /** Writes the first block again and again, each time a container, until the file is to be looked at. */
+  churn(): void {
+    while (!this.isWanted) this.write(0, blockSizeBytes - 10, { unnamed: 10 * blockSizeBytes });
+  }
+}

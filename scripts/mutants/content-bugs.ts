@@ -6,6 +6,7 @@ const content = [
 ];
 const compaction = ["test/master/state/compaction.test.ts"];
 const compactor = ["test/master/services/compactor.test.ts"];
+const evacuation = ["test/master/state/evacuation.test.ts test/master/services/evacuator.test.ts"];
 const writer = ["test/client/inode-writer.test.ts"];
 
 const ranges = ["test/master/state/ranges.test.ts"];
@@ -151,6 +152,48 @@ export const contentMutants: readonly Mutant[] = [
     find: "result.keepers.length < chain.length",
     replace: "result.keepers.length === 0",
     suites: compactor,
+  },
+  {
+    name: "moves an extent whose bytes were written anew into the same container",
+    file: "src/master/state/evacuation.ts",
+    find: " && now.offset === offset;",
+    replace: ";",
+    suites: evacuation,
+  },
+  {
+    name: "moves an extent that has grown since it was copied",
+    file: "src/master/state/evacuation.ts",
+    find: "isSame && now.length <= copied.length ?",
+    replace: "isSame ?",
+    suites: evacuation,
+  },
+  {
+    name: "looks for moved bytes where shortened extents would end",
+    file: "src/master/state/evacuation.ts",
+    find: "    offset += copied.length;",
+    replace: "    offset += left?.length ?? 0;",
+    suites: evacuation,
+  },
+  {
+    name: "takes a container for nobody's while extents are copied to it",
+    file: "src/master/state/queries.ts",
+    find: '  if (owner.evacuation?.running === of.writeId) return "writing";\n',
+    replace: "",
+    suites: evacuation,
+  },
+  {
+    name: "leaves the row of a file that goes while it is to be evacuated",
+    file: "src/master/state/reap-commands.ts",
+    find: "    if (of.evacuation?.isWanted === true) context.state.delete(sparseKey(of.id));\n",
+    replace: "",
+    suites: evacuation,
+  },
+  {
+    name: "forgets a sparse container that is still written to",
+    file: "src/master/services/evacuator.ts",
+    find: "if (isWaiting) progress",
+    replace: "if (isWaiting && deadBytes < 0) progress",
+    suites: evacuation,
   },
   {
     name: "shows in a hole what the store has there",

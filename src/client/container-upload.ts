@@ -28,6 +28,8 @@ const wholeBytes = 64 * 1024;
 const batchBytes = 4 * 1024 * 1024;
 /** No shorter container is left for being mostly overwritten: each costs a command, and a row. */
 const leastLeftBytes = 64 * 1024 * 1024;
+/** Of a large file it is not known how much is overwritten: no container gets longer that cannot become the whole file. */
+const mostScatteredBytes = 256 * 1024 * 1024;
 /** How long it is tried again where workers are full, though no store is about to take anything from them. */
 const fullMs = 5000;
 /** The first pause then, on average, and by how much the longest is longer. */
@@ -43,6 +45,8 @@ interface Container {
   named: boolean;
   /** Some of what is published of it may not be on disk. */
   unsynced: boolean;
+  /** Some of its bytes lie elsewhere in the file. */
+  isScattered: boolean;
 }
 
 /** How the bytes of a commit are to be had by the workers. */
@@ -133,6 +137,9 @@ export class ContainerUpload {
         const container = this.#container!;
         const result = await this.#name((keepers) => commit(extents, keepers));
         container.unsynced = !flush.sync;
+        container.isScattered ||= pieces.some(
+          (each) => each.fileOffset !== each.logOffset - container.base,
+        );
         return result;
       } catch (error) {
         if (!hasCode(error, "Stale")) throw error;
@@ -273,7 +280,9 @@ export class ContainerUpload {
    */
   leaveIfOverwritten(size: number): void {
     if (this.#container === undefined) return;
-    if (this.#published - this.#container.base < Math.max(leastLeftBytes, 2 * size)) return;
+    const { base, isScattered } = this.#container;
+    const most = isScattered ? Math.min(2 * size, mostScatteredBytes) : 2 * size;
+    if (this.#published - base < Math.max(leastLeftBytes, most)) return;
     this.end();
     this.#isLeft = true;
     this.#sent = this.#published;
@@ -299,7 +308,7 @@ export class ContainerUpload {
     const chain = await this.#targets.chain({ inode: this.#inode, keepers, attempt });
     this.#isNameSpent = whole !== undefined;
     const writer = await this.#openOn(chain, { resumeAt: 0, endMs, whole });
-    return { writer, chain, base: this.#sent, named: false, unsynced: false };
+    return { writer, chain, base: this.#sent, named: false, unsynced: false, isScattered: false };
   }
 
   async #openOn(

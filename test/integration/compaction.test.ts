@@ -8,7 +8,7 @@ import { silentLogger } from "../../src/lib/logger.ts";
 import { eventually } from "../lib/eventually.ts";
 import { damageIn } from "../lib/fsck.ts";
 import { LocalCluster } from "../lib/local-cluster.ts";
-import { weirJson } from "./weir-command.ts";
+import { killLeader } from "./kill-leader.ts";
 
 const pageBytes = 4096;
 const writes = 1200;
@@ -109,7 +109,7 @@ describe("Compaction", function () {
     await worker!.kill();
     worker!.start();
     await worker!.ready();
-    await killLeader();
+    await killLeader(cluster);
     await isCompact("/killed");
     assert.ok(wanted.equals(await contentOf("/killed")), "another content");
     await eventually(
@@ -144,17 +144,6 @@ describe("Compaction", function () {
     await handle.close();
     assert.ok(wanted.equals(await contentOf("/busy")), "another content");
   });
-
-  async function killLeader(): Promise<void> {
-    const { members } = await weirJson<{
-      members: readonly { readonly name: string; readonly isLeader: boolean }[];
-    }>(cluster.configPath, "cluster", "members");
-    const { name } = members.find(({ isLeader }) => isLeader)!;
-    const leader = cluster.masters.find((master) => master.name === name)!;
-    await leader.kill();
-    leader.start();
-    await leader.ready();
-  }
 
   it("one write over very many extents is done in parts, and whole in the end", async () => {
     const wanted = await scattered("/covered", 2 * writes);

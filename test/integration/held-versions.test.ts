@@ -173,6 +173,25 @@ describe("Versions that are open", function () {
     await reading.close();
   });
 
+  it("do not pile up in one container where a small part of a very large file is overwritten", async () => {
+    const inode = await write("/huge", "the content");
+    const handle = await writer.inodes.open(inode, { read: true, write: true });
+    const page = Buffer.alloc(16 * 1024 ** 2);
+    await handle.truncate(1024 ** 4);
+    for (let round = 0; round < 17; round++) {
+      await handle.write(0, page);
+      await handle.sync();
+    }
+    const isLittle = async () => {
+      // A lease that is not used ends, and its container with it.
+      await handle.write(0, page.subarray(0, 1));
+      return (await bytesOf(inode)) < 2 * page.length;
+    };
+    await eventually("what was overwritten to be gone", isLittle);
+    await handle.close();
+    await writer.remove("/huge");
+  });
+
   it("are read on by who opened the file as it lost its name", async () => {
     const held = await write("/late", "the content");
     await writer.remove("/late");

@@ -191,8 +191,8 @@ export const contentMutants: readonly Mutant[] = [
   {
     name: "forgets a sparse container that is still written to",
     file: "src/master/services/evacuator.ts",
-    find: "if (isWaiting) progress",
-    replace: "if (isWaiting && deadBytes < 0) progress",
+    find: "if (closed.length < sparse.length) progress",
+    replace: "if (closed.length > sparse.length) progress",
     suites: evacuation,
   },
   {

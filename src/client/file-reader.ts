@@ -19,6 +19,7 @@ import type { CopyChoice } from "./copy-choice.ts";
 import type { LocalFile } from "./file-system.ts";
 import {
   firstIn,
+  isMoved,
   type Layouts,
   layoutWindowBytes,
   nextSegmentStart,
@@ -74,6 +75,7 @@ export class FileReader {
   readonly #windows = new Map<number, FileLayout>();
   /** The search for all of them that is under way: the open begins one, and whoever needs it next waits for the same. */
   #locating: { readonly version: number; readonly done: Promise<void> } | undefined;
+  #relocating: Promise<void> = Promise.resolve();
   #closed = false;
   /** Bytes of the version were given away: those of another do not belong to them. */
   #hasRead = false;
@@ -120,6 +122,21 @@ export class FileReader {
       this.#locating = { version, done };
     }
     return this.#locating.done;
+  }
+
+  /** Learns anew where those bytes of its version are that have moved, as of `now`: once the file has another one, nobody can tell. */
+  relocate(now: FileStatus): Promise<void> {
+    const run = this.#relocating.then(async () => {
+      for (const [window, layout] of this.#windows) {
+        if (this.#closed || this.#status.version !== now.version) return;
+        if (!isMoved(layout, now)) continue;
+        const found = await this.#sources.layouts.fetch(now.inode, window * layoutWindowBytes);
+        if (found.status.version !== this.#status.version) return;
+        this.#windows.set(window, found);
+      }
+    });
+    this.#relocating = run.catch(() => undefined);
+    return run;
   }
 
   /** The file of a tier that has the version from its first byte to its last, and nothing behind that. */
@@ -421,8 +438,7 @@ export class FileReader {
     const window = Math.floor(position / layoutWindowBytes);
     const own = this.#windows.get(window);
     if (own !== undefined) return own;
-    const { inode, version } = this.#status;
-    const cached = this.#sources.layouts.cached(inode, version, position);
+    const cached = this.#sources.layouts.cached(this.#status, position);
     if (cached !== undefined) this.#windows.set(window, cached);
     return cached;
   }

@@ -46,6 +46,8 @@ export interface OpenOptions {
   /** Every write goes to the end of the file, whatever its offset. */
   readonly append?: boolean | undefined;
   readonly truncate?: boolean | undefined;
+  /** It was found by a name, which may be another file's by now: if it has none any more it is `NotFound`, and is not cut. */
+  readonly named?: boolean | undefined;
   /** What the caller must be permitted, a sum of `permission`; by default to read and to write as asked for above. */
   readonly access?: number | undefined;
   /** Copies of data that is not persisted; by default what the configuration says. */

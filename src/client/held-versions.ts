@@ -4,7 +4,8 @@
  *
  * Invariants
  * 1. A version is held while a handle reads it and the masters have another one, or no name leads to the file any more.
- * 2. What is held is released when no handle reads it, at the latest with the last handle of the file, or with the session.
+ * 2. Handles that read the masters' version follow its bytes when these are moved: what is held of it later is where they are then.
+ * 3. What is held is released when no handle reads it, at the latest with the last handle of the file, or with the session.
  */
 import type { Clock } from "../lib/clock.ts";
 import { hasCode } from "../lib/errors.ts";
@@ -77,6 +78,7 @@ export class HeldVersions {
     }
     // Nothing held by version keeps the inode itself: that is released with the last handle.
     if (status.nlink === 0) file.unlinked = true;
+    for (const handle of file.handles) await handle.relocate(status);
   }
 
   async #hold(file: SharedFile, version: number): Promise<void> {

@@ -86,10 +86,12 @@ export class Layouts {
   }
 
   /** The window around `offset` at `version`, if it is known: for who has opened the file. */
-  cached(inode: InodeId, version: number, offset: number): FileLayout | undefined {
+  cached(status: FileStatus, offset: number): FileLayout | undefined {
+    const { inode, version } = status;
     const known = this.#known.get(inode);
     if (known?.version !== version) return undefined;
-    return known.windows.get(Math.floor(offset / layoutWindowBytes));
+    const layout = known.windows.get(Math.floor(offset / layoutWindowBytes));
+    return layout === undefined || isMoved(layout, status) ? undefined : layout;
   }
 
   /**
@@ -215,6 +217,11 @@ export class Layouts {
     this.#known.set(inode, known);
     dropOldest(this.#known, capacity);
   }
+}
+
+/** Whether bytes of a version have gone to other containers since its layout was made. */
+export function isMoved(layout: FileLayout, now: FileStatus): boolean {
+  return (layout.status.placement ?? 0) < (now.placement ?? 0);
 }
 
 /** The layout with what the client has done about copies that its reads leave, unless a policy says it. */

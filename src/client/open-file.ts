@@ -275,6 +275,11 @@ export class OpenFile implements FileHandle {
     if (status.version >= this.#reader.status.version) this.#reader.adopt(status);
   }
 
+  /** As `FileReader.relocate`. */
+  relocate(now: FileStatus): Promise<void> {
+    return this.#reader.relocate(now);
+  }
+
   /** What was written through this handle is lost: says so from now on. */
   stick(error: WeirError): void {
     if (this.#wrote) this.lose(error);

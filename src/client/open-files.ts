@@ -86,6 +86,9 @@ export class OpenFiles {
       if (hasCode(error, "NotFound")) this.#metadata.forget(inode);
       throw error;
     });
+    if (options.named === true && status.nlink === 0) {
+      throw new WeirError("NotFound", `Cannot open inode ${String(inode)}: it has lost its name`);
+    }
     if (status.kind === "directory") {
       throw new WeirError("IsDirectory", `Cannot open inode ${String(inode)}: it is a directory`);
     }
@@ -173,7 +176,7 @@ export class OpenFiles {
       const fresh = await this.#metadata.freshStatus(inode, asks);
       const own = writer.show();
       // It may not have heard yet that its lease was taken from it, and that others have written.
-      return fresh.version > own.version ? fresh : own;
+      return fresh.version > own.version ? fresh : { ...own, nlink: fresh.nlink };
     }
     if (!options.read || options.truncate === true) return this.#metadata.freshStatus(inode, asks);
     try {
@@ -202,7 +205,7 @@ export class OpenFiles {
 
   #isLocated(inode: InodeId): boolean {
     const cached = this.#metadata.cachedStatus(inode);
-    return cached !== undefined && this.#layouts.cached(inode, cached.version, 0) !== undefined;
+    return cached !== undefined && this.#layouts.cached(cached, 0) !== undefined;
   }
 
   #cut(inode: InodeId, size: number, options: { lease: boolean }): Promise<FileStatus> {

@@ -110,7 +110,8 @@ export class PosixOperations {
     return entries;
   }
 
-  async open(inode: InodeId, flags: number): Promise<number> {
+  /** `named`: see `OpenOptions`. */
+  async open(inode: InodeId, flags: number, { named = false } = {}): Promise<number> {
     const access = flags & flagBits.accessMode;
     const write = access !== flagBits.readOnly;
     const truncate = (flags & flagBits.truncate) !== 0;
@@ -122,6 +123,7 @@ export class PosixOperations {
         write,
         append: (flags & flagBits.append) !== 0,
         truncate,
+        named,
         access:
           (access === flagBits.writeOnly ? 0 : permission.read) |
           (write || truncate ? permission.write : 0),
@@ -139,9 +141,7 @@ export class PosixOperations {
       // By then it had the name within this very open(2), which is all that a local disk promises.
       if (attempt === mostAttempts) return this.open(inode, flags);
       try {
-        const handle = await this.open(inode, flags);
-        if (this.opened(handle).nlink > 0) return handle;
-        await this.release(handle);
+        return await this.open(inode, flags, { named: true });
       } catch (error) {
         if (!hasCode(error, "NotFound")) throw error;
       }

@@ -249,6 +249,8 @@ export const fileStatus = struct({
   strictKeepers: appended(boolean),
   /** Bytes of its size that were never written, or were taken away, as far as that is counted. Absent: none. */
   holes: appended(unsigned()),
+  /** Rises when bytes of it go to other containers without another version: layouts from before name what is about to be reclaimed. Absent: 0. */
+  placement: appended(unsigned()),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 

@@ -1,5 +1,6 @@
 /** Opening by a path, as libfuse does, with a client that hears nothing of what others change. */
 import assert from "node:assert/strict";
+import { constants } from "node:fs";
 import { WeirClient } from "../../src/client/client.ts";
 import { PosixOperations } from "../../src/fuse/operations.ts";
 import { loadConfig } from "../../src/lib/config.ts";
@@ -45,6 +46,15 @@ describe("a path that is opened when another client has replaced its file", () =
     const keys = master.machine.state.entries("garbage/").map(([key]) => key);
     master.machine.done({ kind: "reapGarbage", keys });
     assert.equal(await opened(), (await other.stat("/a")).inode);
+  });
+
+  it("is emptied, and not the former", async () => {
+    const former = await other.stat("/a");
+    await other.inodes.truncate(former.inode, 5);
+    await operations.walk(["a"]);
+    await other.rename("/a.new", "/a");
+    await operations.openAt(["a"], constants.O_WRONLY | constants.O_TRUNC);
+    assert.equal(master.machine.inode(former.inode).size, 5);
   });
 
   it("is none when it was removed, and leaves nothing open", async () => {

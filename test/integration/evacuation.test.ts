@@ -86,6 +86,25 @@ describe("A file that is overwritten again and again", function () {
     await assertContent("/open", wanted);
   });
 
+  it("is read on by who opened it before its bytes were moved, when it is written after that", async () => {
+    const { handle, wanted } = await overwrite("/read", { rounds: 15 });
+    await handle.close();
+    const { config } = cluster;
+    const other = await WeirClient.connect({ config, logger: silentLogger, name: "reader" });
+    try {
+      const reading = await other.open("/read");
+      await reading.read(0, 1);
+      await shrinks("/read");
+      const writing = await client.open("/read", "r+");
+      await writing.write(fileBytes - 1, Buffer.from("!"));
+      await writing.close();
+      assert.ok(wanted.equals(await reading.read(0, fileBytes)), "another content");
+      await reading.close();
+    } finally {
+      await other.close();
+    }
+  });
+
   it("loses nothing when workers and leaders are killed meanwhile", async () => {
     const between = async (round: number) => {
       if (round % 17 !== 1 || round === 1) return;

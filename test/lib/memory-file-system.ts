@@ -204,6 +204,7 @@ export class MemoryFileSystem implements FileSystem {
   async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
     const node = this.#get(inode);
     if (node.status.kind !== "file") fail("IsDirectory", String(inode));
+    if (options.named === true && node.status.nlink === 0) fail("NotFound", String(inode));
     if (options.truncate === true) await this.truncate(inode, 0);
     return this.#handle(node, options);
   }

@@ -428,9 +428,7 @@ export class Service {
     const wasNamed = this.#secondTries.isOf(pid, node);
     try {
       // Each write says whether it appends: fcntl(2) may change that, and a memory map writes by the same file.
-      const handle = await this.#by(header).open(node, flags & ~appends);
-      if (isOpen || wasNamed || this.#own.opened(handle).nlink > 0) return handle;
-      await this.#own.release(handle);
+      return await this.#by(header).open(node, flags & ~appends, { named: !isOpen && !wasNamed });
     } catch (error) {
       if (!hasCode(error, "NotFound")) throw error;
     }

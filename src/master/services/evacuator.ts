@@ -13,9 +13,11 @@ import type { Logger } from "../../lib/logger.ts";
 import { type CommandResult, unwrap } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { Extent, FileLayout } from "../../rpc/namespace.ts";
+import { isInodeUnused } from "../state/containers.ts";
+import { isWorthALook } from "../state/evacuation.ts";
 import { sparseKey } from "../state/keys.ts";
-import type { Container } from "../state/model.ts";
-import { inodeOf } from "../state/queries.ts";
+import type { Container, Inode } from "../state/model.ts";
+import { clusterOf, inodeOf } from "../state/queries.ts";
 import { type ContainerMaker, makeContainer } from "./container-maker.ts";
 import { repeatWhileLeading } from "./leader-loop.ts";
 import { inodesToEvacuate } from "./listings.ts";
@@ -25,6 +27,10 @@ const everyMs = 1000;
 /** Files that are looked at in one step, and containers that are made for one of them in a row. */
 const filesPerStep = 100;
 const containersPerTurn = 20;
+/** Through the extents of the same containers: writes split some while they are copied, and fewer each time. */
+const mostRounds = 8;
+/** How long a persist is waited for: its store may be away. */
+const persistMs = 600_000;
 const firstPauseMs = 1000;
 const longestPauseMs = 60_000;
 
@@ -39,9 +45,11 @@ export interface EvacuatorOptions extends ContainerMaker {
 /** What is known of a file that is to be evacuated. */
 interface Progress {
   /** The way through its extents that is under way: a step is a container. */
-  pass: AsyncGenerator<void, void> | undefined;
-  /** Sparse, and still written to. */
-  waitsFor: WriteId | undefined;
+  pass?: AsyncGenerator<void, void> | undefined;
+  /** A sparse container that is still written to, and what the file had lost when that was found. */
+  written?: { readonly writeId: WriteId; readonly deadBytes: number };
+  /** The version that is on its way to the store, and until when it is waited for. */
+  persisting?: { readonly version: number; readonly untilMs: number } | undefined;
   failures: number;
   notBeforeMs: number;
 }
@@ -71,17 +79,16 @@ export class Evacuator {
   }
 
   #progressOf(inode: InodeId): Progress {
-    const begun = { pass: undefined, waitsFor: undefined, failures: 0, notBeforeMs: 0 };
-    if (!this.#progress.has(inode)) this.#progress.set(inode, begun);
+    if (!this.#progress.has(inode)) this.#progress.set(inode, { failures: 0, notBeforeMs: 0 });
     return this.#progress.get(inode)!;
   }
 
   async #turn(inode: InodeId, progress: Progress): Promise<void> {
     const { reader, clock, reign, logger } = this.#options;
-    const written = inodeOf(reader, inode)?.lease?.writeId;
-    if (written !== undefined && written === progress.waitsFor) return;
-    if (clock.monotonicMs() < progress.notBeforeMs) return;
-    const pass = (progress.pass ??= this.#pass(inode, progress));
+    const of = inodeOf(reader, inode);
+    if (of === undefined || clock.monotonicMs() < progress.notBeforeMs) return;
+    if (progress.pass === undefined && this.#isToWait(of, progress)) return;
+    const pass = (progress.pass ??= this.#pass(of, progress));
     try {
       for (let made = 0; made < containersPerTurn; made++) {
         if ((await pass.next()).done !== true) continue;
@@ -99,23 +106,45 @@ export class Evacuator {
     }
   }
 
-  async *#pass(inode: InodeId, progress: Progress): AsyncGenerator<void, void> {
-    const { reader } = this.#options;
-    const deadBytes = inodeOf(reader, inode)?.evacuation?.deadBytes ?? 0;
-    const sparse = await sparseContainers(reader, inode);
-    // Most of what is left in it would be overwritten before it can go.
-    const written = inodeOf(reader, inode)?.lease?.writeId;
-    const isWaiting = written !== undefined && sparse.delete(written);
-    const movable = new Set([...sparse].filter(([, of]) => this.#canCopy(of)).map(([id]) => id));
-    for await (const extents of extentsToMove(reader, inode, movable)) {
-      await this.#move(inode, extents);
-      yield;
+  /** Whether a look at the file now would be in vain. */
+  #isToWait(of: Inode, progress: Progress): boolean {
+    const { reader, clock } = this.#options;
+    const nowMs = clock.monotonicMs();
+    if (of.lease === undefined && of.persistOp !== undefined) {
+      // Unless it is written again, its extents go by themselves.
+      progress.persisting ??= { version: of.version, untilMs: nowMs + persistMs };
+      const { version, untilMs } = progress.persisting;
+      if (version === of.version && nowMs < untilMs) return true;
     }
-    if (movable.size < sparse.size) {
-      const is = `keepers of ${sparse.size - movable.size} containers are away`;
+    const { written } = progress;
+    if (written === undefined || written.writeId !== of.lease?.writeId) return false;
+    const lostSince = (of.evacuation?.deadBytes ?? 0) - written.deadBytes;
+    return !isWorthALook(clusterOf(reader)!, lostSince, of.extentCount);
+  }
+
+  async *#pass(of: Inode, progress: Progress): AsyncGenerator<void, void> {
+    const { reader } = this.#options;
+    const { id: inode } = of;
+    const deadBytes = of.evacuation?.deadBytes ?? 0;
+    const sparse = isInodeUnused(of) ? [] : await sparseContainers(reader, inode);
+    // Most of what is left in it would be overwritten before it can go.
+    const writeId = inodeOf(reader, inode)?.lease?.writeId;
+    const closed = sparse.filter((each) => each.writeId !== writeId);
+    const movable = closed.filter((each) => this.#canCopy(each)).map((each) => each.writeId);
+    for (let round = 0, isLeft = true; isLeft && round < mostRounds; round++) {
+      isLeft = false;
+      for await (const extents of extentsToMove(reader, inode, new Set(movable))) {
+        await this.#move(inode, extents);
+        isLeft = true;
+        yield;
+      }
+    }
+    if (movable.length < closed.length) {
+      const is = `keepers of ${closed.length - movable.length} containers are away`;
       throw new WeirError("Unavailable", `${doing(inode)}: ${is}`);
     }
-    if (isWaiting) progress.waitsFor = written;
+    progress.persisting = undefined;
+    if (closed.length < sparse.length) progress.written = { writeId: writeId!, deadBytes };
     else await this.#propose({ kind: "endEvacuation", inode, deadBytes });
   }
 

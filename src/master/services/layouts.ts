@@ -357,7 +357,7 @@ function isSameContent(now: Inode | undefined, before: Inode): boolean {
     now.source?.writeId === before.source?.writeId &&
     now.cleared?.generation === before.cleared?.generation &&
     now.compaction?.done === before.compaction?.done &&
-    now.evacuation?.done === before.evacuation?.done
+    now.placement === before.placement
   );
 }
 

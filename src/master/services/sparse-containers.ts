@@ -1,34 +1,34 @@
 /** Which containers of a file are worth to be evacuated, and what is left in them. */
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { Extent } from "../../rpc/namespace.ts";
-import { moveLimit, movableContainer } from "../state/evacuation.ts";
+import { isOfSource, moveLimit } from "../state/evacuation.ts";
 import { endOf } from "../state/extents.ts";
 import type { Container } from "../state/model.ts";
 import { clusterOf, inodeOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
-import { extentsOf } from "./listings.ts";
+import { containersOf, extentsOf } from "./listings.ts";
 
 const pageExtents = 1000;
 
 /**
- * Containers of which extents name half at most: so no more is copied than is given back. The file may be written meanwhile; then
+ * Containers that somebody keeps, and of which extents name half at most: so no more is copied than is given back. The file may be written meanwhile; then
  * this is an estimate.
  */
 export async function sparseContainers(
   reader: StateReader,
   inode: InodeId,
-): Promise<Map<WriteId, Container>> {
+): Promise<(Container & { readonly writeId: WriteId })[]> {
   const named = new Map<WriteId, number>();
   for await (const { writeId, length } of everyExtent(reader, inode)) {
     named.set(writeId, (named.get(writeId) ?? 0) + length);
   }
+  const containers = await containersOf(reader, inode);
   const of = inodeOf(reader, inode);
-  const sparse = new Map<WriteId, Container>();
-  for (const [writeId, bytes] of named) {
-    const container = of && movableContainer(reader, of, writeId);
-    if (container !== undefined && 2 * bytes <= container.size) sparse.set(writeId, container);
-  }
-  return sparse;
+  if (of === undefined) return [];
+  return containers.filter(({ writeId, size, keepers }) => {
+    const bytes = named.get(writeId) ?? Number.POSITIVE_INFINITY;
+    return 2 * bytes <= size && keepers.length > 0 && !isOfSource(of, writeId);
+  });
 }
 
 /** The extents that name these containers, in the order of the file, as many at a time as one command moves. */

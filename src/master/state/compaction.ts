@@ -13,7 +13,7 @@ import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { Extent } from "../../rpc/namespace.ts";
 import { needKeepers, needStaying, setKeepers } from "./containers.ts";
-import { type Context, needInode, patchUnseen, refuse } from "./context.ts";
+import { type Context, needInode, patchInode, patchUnseen, refuse } from "./context.ts";
 import { decodeExtent, ExtentRows, replacedRanges, replaceLimit } from "./extent-rows.ts";
 import { type ByteRange, coveredBy, cut, dataIn } from "./extents.ts";
 import { compactKey } from "./keys.ts";
@@ -138,6 +138,7 @@ export function compactContent(context: Context, command: Of<"compactContent">):
     holes: holes === 0 ? undefined : holes,
     compaction: { ...compaction, running: undefined, done: writeId },
   });
+  if (context.level >= 10) patchInode(context, of.id, { placement: context.position });
   return { ok: true };
 }
 

@@ -52,12 +52,12 @@ interface Keeping {
   readonly wanted?: number | undefined;
 }
 
-/** Says who keeps the container from now on, and how long it is; makes its record if there is none. */
+/** Says who keeps the container from now on, and how long it is; makes its record if there is none. Answers by how many bytes it grew. */
 export function setKeepers(
   context: Context,
   { inode, writeId }: ContainerName,
   { keepers, size, wanted }: Keeping,
-): void {
+): number {
   const before = containerOf(context.state, inode, writeId);
   endDuties(context, { inode, writeId }, before);
   const version = context.level < 2 ? undefined : inodeOf(context.state, inode)?.version;
@@ -73,6 +73,7 @@ export function setKeepers(
   for (const worker of keepers) context.state.put(keptKey(worker, inode, writeId), presence);
   if (isShort(now)) context.state.put(shortKey(keepers.length, inode, writeId), presence);
   context.state.write(container, containerKey(inode, writeId), now);
+  return now.size - (before?.size ?? 0);
 }
 
 function isShort({ keepers, wanted = 0 }: Container): boolean {

@@ -22,7 +22,7 @@ import { endLease, grantLease, needFile, needNoOtherLease } from "./leases.ts";
 import { type Inode, readings } from "./model.ts";
 import { shown } from "./namespace-commands.ts";
 import { modeAfterWrite, needWrite, needWriteOrOwn } from "./permissions.ts";
-import { containerOf, inodeOf, isUnmade, readingsOf, ufsPathOf } from "./queries.ts";
+import { inodeOf, isUnmade, readingsOf, ufsPathOf } from "./queries.ts";
 import { earliestSeen, needTime } from "./times.ts";
 import {
   persistByWriteType,
@@ -73,10 +73,9 @@ export function commit(context: Context, command: Of<"commit">): CommandResult {
     needKeepers(context, keepers);
     if (!isRest) needStaying(context, keepers);
     const length = reachOf(extents, blockSizeBytes);
-    const grown = length - (containerOf(context.state, of.id, writeId)?.size ?? 0);
-    unnamedBytes = Math.max(0, grown - bytesOf(extents));
     const keeping = { keepers, size: length, wanted: command.wanted };
-    setKeepers(context, { inode: of.id, writeId }, keeping);
+    const grown = setKeepers(context, { inode: of.id, writeId }, keeping);
+    unnamedBytes = Math.max(0, grown - bytesOf(extents));
   }
   if (extents.length > 0 || size !== of.size) {
     const { isWhole } = changeContent(context, of, { added: extents, size, unnamedBytes });

@@ -7,19 +7,18 @@
  * 1. `sparse/<inode>` exists exactly if the inode says that evacuation is wanted: so any leader finds the file.
  * 2. Bytes of a container never change. So an extent that still names the bytes which were copied may name the copy, whatever was
  *    written meanwhile: writers need not be fenced, and fence nothing.
- * 3. A move adds no extent, and makes `done` another: in one version, equal `done` means the same extents.
+ * 3. A move adds no extent, and raises `placement`: readers hear of that, and ask where their bytes are now.
  */
 import type { WriteId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { Extent } from "../../rpc/namespace.ts";
-import type { PointReader } from "../store/types.ts";
 import { needKeepers, needStaying, setKeepers } from "./containers.ts";
-import { type Context, needInode, patchUnseen, refuse } from "./context.ts";
+import { type Context, needInode, patchInode, patchUnseen, refuse } from "./context.ts";
 import { ExtentRows } from "./extent-rows.ts";
 import { bytesOf } from "./extents.ts";
 import { extentKey, sparseKey } from "./keys.ts";
-import { type Container, type Inode, presence, storedExtent } from "./model.ts";
+import { type Inode, presence, storedExtent } from "./model.ts";
 import { containerOf, namedSource } from "./queries.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
@@ -44,21 +43,21 @@ export function evacuationAfter(
   const wasWanted = known?.isWanted === true;
   const isWanted = wasWanted || isWorthALook(context, deadBytes, now.extentCount);
   if (isWanted && !wasWanted) context.state.put(sparseKey(of.id), presence);
-  return { deadBytes, isWanted, running: known?.running, done: known?.done };
+  return { deadBytes, isWanted, running: known?.running };
 }
 
-function isWorthALook({ blockSizeBytes }: Context, deadBytes: number, extents: number): boolean {
+/** Whether a file of so many extents has lost enough for its containers to be looked at. */
+export function isWorthALook(
+  { blockSizeBytes }: { readonly blockSizeBytes: number },
+  deadBytes: number,
+  extents: number,
+): boolean {
   return deadBytes >= Math.max(leastBlockPart * blockSizeBytes, extents * bytesPerExtent);
 }
 
-/** The container of a write, unless its bytes are those of the store's object, which extents name without counting. */
-export function movableContainer(
-  reader: PointReader,
-  of: Inode,
-  writeId: WriteId,
-): Container | undefined {
-  const isStored = writeId === of.source?.writeId || writeId === namedSource(of);
-  return isStored ? undefined : containerOf(reader, of.id, writeId);
+/** Whether the bytes of a write are those of the store's object by now, which need no container. */
+export function isOfSource(of: Inode, writeId: WriteId): boolean {
+  return writeId === of.source?.writeId || writeId === namedSource(of);
 }
 
 /** Result: `writeId` names the container. One that was under way is nobody's from now on. */
@@ -90,8 +89,8 @@ export function moveExtents(context: Context, command: Of<"moveExtents">): Comma
   let offset = 0;
   for (const copied of extents) {
     const left = leftOf(context, of, copied);
-    const from = movableContainer(context.state, of, copied.writeId);
-    if (left !== undefined && from !== undefined) {
+    const from = containerOf(context.state, of.id, copied.writeId);
+    if (left !== undefined && from !== undefined && !isOfSource(of, copied.writeId)) {
       rows.put({ ...left, writeId, blockIndex: 0, offset }, left);
       if (from.wanted !== undefined) wanted = Math.max(from.wanted, wanted ?? 0);
       moved++;
@@ -100,11 +99,12 @@ export function moveExtents(context: Context, command: Of<"moveExtents">): Comma
   }
   if (moved > 0) setKeepers(context, { inode: of.id, writeId }, { keepers, size, wanted });
   rows.settle();
-  patchUnseen(context, of.id, { evacuation: { ...evacuation, running: undefined, done: writeId } });
+  patchUnseen(context, of.id, { evacuation: { ...evacuation, running: undefined } });
+  if (moved > 0) patchInode(context, of.id, { placement: context.position });
   return { ok: true, id: moved };
 }
 
-/** An extent that was copied, or the beginning of it, if the file still has that. What is left behind a write in it waits for the next time. */
+/** An extent that was copied, or the beginning of it, if the file still has that. What is left behind a write in it stays. */
 function leftOf({ state }: Context, of: Inode, copied: Extent): Extent | undefined {
   const { fileOffset, writeId, blockIndex, offset } = copied;
   const now = state.read(storedExtent, extentKey(of, fileOffset));
@@ -119,8 +119,6 @@ export function endEvacuation(context: Context, command: Of<"endEvacuation">): C
   const deadBytes = Math.max(0, evacuation.deadBytes - command.deadBytes);
   const isWanted = command.deadBytes === 0 || isWorthALook(context, deadBytes, extentCount);
   if (!isWanted) context.state.delete(sparseKey(id));
-  patchUnseen(context, id, {
-    evacuation: { deadBytes, isWanted, running: undefined, done: evacuation.done },
-  });
+  patchUnseen(context, id, { evacuation: { deadBytes, isWanted, running: undefined } });
   return { ok: true };
 }

@@ -252,10 +252,10 @@ export const inode = struct({
       isWanted: boolean,
       /** Extents are being copied into the container of this write. */
       running: optional(writeId),
-      /** The last one to which some were moved. */
-      done: optional(writeId),
     }),
   ),
+  /** Position of the last command by which bytes of a file went to another container without another version, from level 10 on. */
+  placement: appended(unsigned()),
 });
 export type Inode = Infer<typeof inode>;
 

@@ -170,6 +170,7 @@ export function statusOf(of: Inode): FileStatus {
     hasAcl: ((of.acl ?? 0) & accessAclBit) === 0 ? undefined : true,
     hasXattrs: of.xattrCount === undefined ? undefined : true,
     holes: of.holes,
+    placement: of.placement,
   };
 }
 

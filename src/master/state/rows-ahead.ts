@@ -16,6 +16,7 @@ import {
   clearingKey,
   containerKey,
   edgeKey,
+  extentKey,
   inodeAtEnd,
   inodeKey,
   keptKey,
@@ -77,6 +78,9 @@ export class RowsAhead {
     } else if (command.kind === "lowerHeight") {
       const below = command.below.slice(0, mostLoweredDirectories);
       for (const inode of [command.directory, ...below]) this.#inodes.add(inode);
+    } else if (command.kind === "moveExtents") {
+      const from = new Set(command.extents.map(({ writeId }) => writeId));
+      for (const writeId of from) this.#containers.push({ inode: command.inode, writeId });
     } else if (command.kind === "touchAtimes") {
       for (const { inode } of command.reads) this.#inodes.add(inode);
     } else if (command.kind === "loadPage") {
@@ -126,6 +130,7 @@ export class RowsAhead {
       ...Array.from(this.#inodes, inodeKey),
       ...this.#containers.slice(known).map(keyOf),
       ...this.#locked.map(lockKey),
+      ...this.#commands.flatMap((command) => movedBy(state, command)),
     ];
     yield [
       ...Array.from(this.#inodes, (inode) => besides(state, inode)).flat(),
@@ -167,6 +172,13 @@ export class RowsAhead {
       }
     }
   }
+}
+
+/** The rows of the extents that a command moves. */
+function movedBy(reader: PointReader, command: Command): string[] {
+  if (command.kind !== "moveExtents") return [];
+  const of = inodeOf(reader, command.inode);
+  return of ? command.extents.map(({ fileOffset }) => extentKey(of, fileOffset)) : [];
 }
 
 /** Rows that an inode has beside its own. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { WorkerId } from "../../../src/lib/ids.ts";
+import { rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { Evacuator } from "../../../src/master/services/evacuator.ts";
 import { Layouts } from "../../../src/master/services/layouts.ts";
@@ -87,9 +87,46 @@ describe("Evacuator", () => {
       file.write(450, 451, { release: false });
       return succeed(task);
     };
-    await until(() => tasks.length === 5);
-    file.write(0, 1, { unnamed });
     await until(() => file.container(sparse)!.references === 0);
+  });
+
+  it("moves what is left behind a write in an extent that it copied, though nothing is written after that", async () => {
+    const sparse = file.write(0, 90, { unnamed });
+    answer = (task) => {
+      if (tasks.length === 1) file.write(10, 11);
+      return succeed(task);
+    };
+    await until(() => !file.isWanted);
+    assert.equal(file.container(sparse)!.references, 0);
+  });
+
+  it("copies nothing of a file that nobody has any more, and nothing that no worker keeps", async () => {
+    const { machine } = fixture;
+    const removed = new OverwrittenFile(machine, "/b", able);
+    removed.write(0, 10, { unnamed });
+    machine.done({ kind: "unlink", parent: rootInodeId, name: "b", held: false });
+    const worker = able[0]!;
+    const writeId = file.write(0, 10, { unnamed, keepers: [worker] });
+    machine.done({ kind: "workerLost", worker });
+    machine.done({ kind: "keeperGone", worker, containers: [{ inode: file.inode, writeId }] });
+    await until(() => !file.isWanted && !removed.isWanted);
+    assert.equal(tasks.length, 0);
+  });
+
+  it("waits while the file is persisted as it is, but not for ever", async () => {
+    const sparse = file.write(0, 10, { unnamed });
+    fixture.machine.done({ kind: "persist", inode: file.inode });
+    await pass(500);
+    assert.equal(tasks.length, 0);
+    await until(() => file.container(sparse)!.references === 0);
+  });
+
+  it("does not wait for the end of a container with what else the file loses meanwhile", async () => {
+    const cut = file.write(100, 20_000);
+    file.write(0, 10, { unnamed: 10 * unnamed, release: false });
+    await pass(10);
+    file.truncate(110);
+    await until(() => file.container(cut)!.references === 0);
   });
 
   it("waits for the end of a container that is still written to", async () => {

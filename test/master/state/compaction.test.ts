@@ -97,14 +97,15 @@ describe("compaction of extents", function () {
     assert.ok(!world.isWanted());
   });
 
-  it("tells nobody of a change", () => {
+  it("tells readers that the bytes lie elsewhere", () => {
     const world = new Scattered();
     const writeId = world.start();
     const { machine } = world;
     const command = world.compactCommand(writeId);
     const request = { session: 0 as SessionId, sequence: 0, acknowledgedBelow: 0, atomic: false };
     const { changes } = machine.apply({ ...request, commands: [command] });
-    assert.deepEqual([...changes.inodes], []);
+    assert.deepEqual([...changes.inodes], [world.inode]);
+    assert.ok(world.of.placement! > writeId);
   });
 
   it("gives the containers that it takes the place of to the garbage, once nothing else names them", () => {

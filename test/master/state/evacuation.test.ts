@@ -93,14 +93,15 @@ describe("evacuation of containers", () => {
 
   it("leaves the container to the garbage, and the file as it was", async () => {
     const { sparse, extents } = await leftovers();
-    const { evacuation, ...before } = file.of;
+    const before = file.of;
     const writeId = start();
     assert.equal(containerUse(machine.state, { inode: file.inode, writeId }), "writing");
     assert.equal(machine.done(move(writeId, extents)).id, 2);
     const [first, , last] = await places();
     assert.deepEqual(first, [90, 10, writeId, 0]);
     assert.deepEqual(last, [160, 40, writeId, 10]);
-    assert.deepEqual({ ...file.of, evacuation }, { ...before, evacuation });
+    assert.deepEqual({ ...file.of, placement: undefined }, before);
+    assert.ok(file.of.placement! > writeId);
     const { references, size, keepers } = file.container(writeId)!;
     assert.deepEqual([references, size, keepers], [2, 50, [worker]]);
     machine.clusterTimeMs += 1000;

@@ -63,6 +63,10 @@ export class OverwrittenFile {
     return writeId;
   }
 
+  truncate(size: number): void {
+    this.#machine.done({ kind: "truncate", inode: this.inode, size }, this.#session);
+  }
+
   /** Writes the first block again and again, each time a container, until the file is to be looked at. */
   churn(): void {
     while (!this.isWanted) this.write(0, blockSizeBytes - 10, { unnamed: 10 * blockSizeBytes });

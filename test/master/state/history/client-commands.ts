@@ -41,7 +41,13 @@ function written(present: Present, writeId: WriteId, before: number) {
   }
   const from = present.below(250);
   const to = from + 1 + present.below(250);
-  return { extents: extentsOver(writeId, from, to), size: Math.max(to, before) };
+  // Far into the container: all before it was overwritten.
+  const skipped = present.once(6) ? 1000 : 0;
+  const extents = extentsOver(writeId, from, to).map((each) => ({
+    ...each,
+    blockIndex: each.blockIndex + skipped,
+  }));
+  return { extents, size: Math.max(to, before) };
 }
 
 function policy(present: Present): PathPolicy {

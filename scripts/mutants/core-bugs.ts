@@ -205,8 +205,8 @@ export const coreMutants: readonly Mutant[] = [
   {
     name: "goes back further than where the logs part",
     file: "src/raft/log.ts",
-    find: "this.#at(at)!.term > term",
-    replace: "this.#at(at)!.term >= term",
+    find: "this.termAt(at)! > term",
+    replace: "this.termAt(at)! >= term",
     suites,
   },
   {

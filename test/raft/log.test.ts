@@ -6,6 +6,15 @@ import { entry } from "./lib/core-cluster.ts";
 
 const start = { index: 0 as Index, term: 0 as Term };
 
+const large = Buffer.alloc(300_000, "large");
+
+/** Of every kind, and with a payload of its own; some are empty, a few large. */
+function varied(index: number, term: number): Entry {
+  const kind = (["command", "noop", "configuration"] as const)[index % 3]!;
+  const payload = index % 500 < 4 ? large : Buffer.from(String(index).repeat(index % 4));
+  return { ...entry(index, term), kind, payload };
+}
+
 describe("raft log", () => {
   it("behaves as a plain list does, through appends, truncations and compactions", () => {
     const step = fc.record({
@@ -22,12 +31,12 @@ describe("raft log", () => {
           if (kind === "append") {
             for (let i = 0; i < amount * 10; i++) {
               const last = model.at(-1)?.term ?? baseTerm;
-              const next = entry(base + model.length + 1, last + (i % 9 === 0 ? 1 : 0));
+              const next = varied(base + model.length + 1, last + (i % 9 === 0 ? 1 : 0));
               log.append(next);
               model.push(next);
             }
           } else if (kind === "truncate" && model.length > 0) {
-            const keep = amount % model.length;
+            const keep = Math.floor((amount / 41) * model.length);
             log.truncateFrom(base + keep + 1);
             model = model.slice(0, keep);
           } else if (kind === "compact" && model.length > 0) {
@@ -43,10 +52,22 @@ describe("raft log", () => {
           assert.equal(log.termAt(base), baseTerm);
           const middle = base + 1 + Math.floor(model.length / 2);
           assert.equal(log.termAt(middle), model[middle - base - 1]?.term);
+          assert.equal(log.termAt(base - 1), undefined);
+          const some = model.slice(middle - base - 1).slice(0, 3);
+          assert.deepEqual(log.slice(middle, middle + 3), some);
         }
         assert.deepEqual(log.slice(base + 1, base + model.length + 1), model);
       }),
     );
+  });
+
+  it("keeps no buffer alive of which an old entry had a part", () => {
+    const shared = Buffer.alloc(1000);
+    const log = new Log(start, []);
+    for (let index = 1; index <= 1000; index++) {
+      log.append({ ...entry(index, 1), payload: shared.subarray(index - 1, index) });
+    }
+    assert.ok(log.slice(1, 500).every(({ payload }) => payload.buffer !== shared.buffer));
   });
 
   it("returns at least one entry, and no more than asked for in bytes", () => {

@@ -217,9 +217,9 @@ export const stateMutants: readonly Mutant[] = [
   },
   {
     name: "does not have LevelDB sync its batches",
-    file: "src/master/store/database.ts",
-    find: "await batch.write({ sync: true });",
-    replace: "await batch.write({ sync: false });",
+    file: "src/master/store/write-batches.ts",
+    find: "await batch._write({ sync: true });",
+    replace: "await batch._write({ sync: false });",
     suites: store,
   },
   {

@@ -33,6 +33,7 @@ import { summedRow } from "./summed-row.ts";
 import { TableScrub } from "./table-scrub.ts";
 import type { KeyRange } from "./types.ts";
 import { currentBoot, VerifiedTables } from "./verified-tables.ts";
+import { WriteBatches } from "./write-batches.ts";
 
 /** Changes that reach the disk together. */
 export interface Batch {
@@ -59,6 +60,7 @@ export class Database {
   readonly place: Place;
   readonly #level: Ldb;
   readonly #rows: StoredRows;
+  readonly #batches: WriteBatches;
   /** Whether threads may open the directory too. */
   readonly #isShared: boolean;
   #scrub: TableScrub | undefined;
@@ -70,6 +72,7 @@ export class Database {
     this.path = path;
     this.#level = level;
     this.#rows = new StoredRows(path, level);
+    this.#batches = new WriteBatches(level);
     this.#isShared = isShared;
     this.place = this.#rows.place();
   }
@@ -146,7 +149,7 @@ export class Database {
 
   /** Begins a batch of changes; nobody waits for one that is given up. */
   batch(): Batch {
-    const batch = this.#level.batch();
+    const batch = this.#batches.take();
     const putOwn = (key: string, value: Uint8Array) => {
       hashRow(key, value, scratchHash);
       batch.put(keyBytes(key), summedRow(value, scratchHash));
@@ -156,14 +159,14 @@ export class Database {
         batch.put(keyBytes(key), summedRow(value, hash));
       },
       delete: (key) => {
-        batch.del(keyBytes(key));
+        batch.delete(keyBytes(key));
       },
       write: async (place) => {
         putOwn(appliedKey, appliedValue(place));
         putOwn(hashKey, bytesOf(place.hash));
         this.#enter();
         try {
-          await batch.write({ sync: true });
+          await batch.write();
           this.#files?.wake();
         } finally {
           this.#leave();

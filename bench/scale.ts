@@ -6,7 +6,7 @@
  * files are made.
  *
  * With `--filled` one master begins with all files in its state (filled-state.ts), and what is measured is what it weighs, its
- * start, and a new member: ten million files take minutes then, not an hour.
+ * start, and a new member, first at rest and then beside creates: ten million files take minutes then, not an hour.
  *
  * Pauses are those of the leader's event loop; a turn is a pause without the time in which the leader waited for a
  * processor, as it does where the clients and a new member have to share two with it, or the host of a virtual machine has them.
@@ -146,6 +146,9 @@ interface Cost extends Longest {
   readonly leaderUs: number;
 }
 
+/** What a new member cost the leader, and its own pauses. */
+type Joined = Cost & { readonly restoring: Longest };
+
 class Scale {
   readonly #cluster: MasterCluster;
   readonly #connection: MasterConnection;
@@ -200,6 +203,7 @@ class Scale {
     this.#directories.push(...directories);
     await this.#restart("restart-clean", "SIGTERM", (each) => each.stop());
     await this.#restart("restart-kill", "SIGKILL", (each) => each.kill());
+    await this.#joinAtRest();
     const session = await TestSession.open(this.#connection);
     const keeping = keep(session);
     try {
@@ -460,26 +464,10 @@ class Scale {
     const alone = await rateOf(() => sleep(aloneMs));
     await sleep(forgottenMs);
     const name = "master-new";
-    const process = await this.#cluster.define(name);
-    await this.#cluster.startEmpty(name);
-    const { host, raftPort, rpcPort } = this.#cluster.configs.at(-1)!;
-    const toNew = this.#cluster.connect();
-    let seconds = 0;
-    let [longest, restoring] = [noPauses, noPauses];
-    const beside = await rateOf(async () => {
-      const cost = await this.#during(async () => {
-        const request = { name, host, raftPort, rpcPort, promote: false };
-        const options = { deadlineMs: startMs, idempotent: true };
-        const { commitIndex } = await this.#members();
-        await this.#connection.call(masterApi.addMember, request, options);
-        const watch = await PauseWatch.start(toNew.each.at(-1)!);
-        await eventually("the new member to catch up", () => this.#has(name, commitIndex), joinMs);
-        restoring = await watch.end();
-      });
-      seconds = cost.seconds;
-      longest = cost;
-    }).finally(() => toNew.close());
-    await process.ready(startMs);
+    await this.#startLearner(name);
+    let joined: Joined | undefined;
+    const beside = await rateOf(async () => (joined = await this.#add(name)));
+    const { seconds, restoring, ...longest } = joined!;
     const how = "creates while a learner gets a snapshot, over those without";
     this.#row("snapshot-create-ratio", beside / alone, "×", how);
     this.#row(
@@ -498,6 +486,43 @@ class Scale {
       "MiB",
       "leader, with the log that it held for the learner",
     );
+  }
+
+  /** A new member gets a snapshot while nothing else is done, and leaves again: what snapshot and restore cost by themselves. */
+  async #joinAtRest(): Promise<void> {
+    const name = "master-passing";
+    const learner = await this.#startLearner(name);
+    const { seconds, restoring, ...longest } = await this.#add(name);
+    const how = "a learner gets a snapshot, and no files are made meanwhile";
+    this.#row("snapshot-at-rest", seconds, "s", how);
+    this.#longest("snapshot-at-rest", longest, how);
+    this.#longest("restore-at-rest", restoring, `${how}; of the learner`);
+    const options = { deadlineMs: startMs, idempotent: false };
+    await this.#connection.call(masterApi.removeMember, { name }, options);
+    await learner.kill();
+  }
+
+  async #startLearner(name: string): Promise<ControlledProcess> {
+    await this.#cluster.define(name);
+    return this.#cluster.startEmpty(name);
+  }
+
+  /** Adds the master that was started last, and waits until it has all that is there now. */
+  async #add(name: string): Promise<Joined> {
+    const { host, raftPort, rpcPort } = this.#cluster.configs.at(-1)!;
+    const toNew = this.#cluster.connect();
+    let restoring = noPauses;
+    const cost = await this.#during(async () => {
+      const request = { name, host, raftPort, rpcPort, promote: false };
+      const options = { deadlineMs: startMs, idempotent: true };
+      const { commitIndex } = await this.#members();
+      await this.#connection.call(masterApi.addMember, request, options);
+      const watch = await PauseWatch.start(toNew.each.at(-1)!);
+      await eventually("the new member to catch up", () => this.#has(name, commitIndex), joinMs);
+      restoring = await watch.end();
+    }).finally(() => toNew.close());
+    await this.#cluster.masters.at(-1)!.ready(startMs);
+    return { ...cost, restoring };
   }
 
   async #members() {

@@ -478,6 +478,7 @@ class Scale {
     );
     this.#longest("snapshot", longest, how);
     this.#longest("restore", restoring, "of the learner, which shares its processors in any case");
+    await rateOf(() => this.#catchUp(name));
     const { pid } = this.#cluster.masters[await this.#cluster.leader(this.#connection)]!;
     const { peak } = await memoryOf(pid!);
     this.#row(
@@ -486,6 +487,17 @@ class Scale {
       "MiB",
       "leader, with the log that it held for the learner",
     );
+  }
+
+  /** A snapshot is of no use to the last master unless the log behind it is still there. */
+  async #catchUp(name: string): Promise<void> {
+    const begin = performance.now();
+    const { commitIndex } = await this.#members();
+    await eventually("the log behind the snapshot", () => this.#has(name, commitIndex), joinMs);
+    const how = "until the learner has what was made during its snapshot too; creates go on";
+    this.#row("snapshot-catch-up", (performance.now() - begin) / 1000, "s", how);
+    const log = await this.#cluster.log(this.#cluster.masters.length - 1);
+    this.#row("snapshots", log.split("snapshot installed").length - 1, "snapshots", how);
   }
 
   /** A new member gets a snapshot while nothing else is done, and leaves again: what snapshot and restore cost by themselves. */

@@ -101,6 +101,20 @@ export const hostMutants: readonly Mutant[] = [
     suites: node,
   },
   {
+    name: "sends a snapshot to who could have the overflow of the log",
+    file: "src/raft/host/snapshot-sender.ts",
+    find: "(isNear ? this",
+    replace: "(isNear && match < 0 ? this",
+    suites: ["test/raft/log-overflow.test.ts test/raft/node-snapshots.test.ts"],
+  },
+  {
+    name: "takes for overflow what does not follow it",
+    file: "src/raft/host/log-overflow.ts",
+    find: "    if (this.#parts.at(-1)?.lastIndex !== prevIndex) this.forget();\n",
+    replace: "",
+    suites: ["test/raft/log-overflow.test.ts test/raft/node-snapshots.test.ts"],
+  },
+  {
     name: "lets a compaction pass the reset before it",
     file: "src/raft/host/persister.ts",
     find: "      if (reset !== undefined) return 0;\n",
@@ -153,8 +167,8 @@ export const hostMutants: readonly Mutant[] = [
   {
     name: "keeps the log without end for who gets a snapshot",
     file: "src/raft/host/driver.ts",
-    find: "const floor = Math.max(snapshotFloor((tail + core.lastIndex) / 2), atMostHeld);",
-    replace: "const floor = snapshotFloor((tail + core.lastIndex) / 2);\n    void atMostHeld;",
+    find: "const floor = Math.max(needed, atMostHeld);",
+    replace: "const floor = needed;\n    void atMostHeld;",
     suites: kept,
   },
   {

@@ -309,13 +309,13 @@ describe("raft host", () => {
     );
   });
 
-  it("keeps the log for who gets a snapshot, but at most four times the bytes that it keeps anyway", async () => {
+  it("keeps the log for who gets a snapshot, but in memory at most twice the bytes that it keeps anyway", async () => {
     const loop = new HandLoop();
     const journal = await initialized();
     const machine = new ListMachine();
     const core = makeCore({ voters: ["n1"] });
     // One needs all of it, and gets no further.
-    const options = { retainedBytes: 20_000, retainedEntries: 1, snapshotFloor: () => 1 };
+    const options = { retainedBytes: 40_000, retainedEntries: 1, snapshotFloor: () => 1 };
     const { driver } = drive(core, loop, { journal, machine, ...options });
     const goOn = async (until: number) => {
       for (let count = core.lastIndex; count < until; count++) driver.propose(Buffer.alloc(1000));

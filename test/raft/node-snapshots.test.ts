@@ -28,9 +28,17 @@ describe("raft node: snapshots", function () {
     count: number;
     versions?: RaftNodeOptions["versions"];
     logger?: Logger;
+    retainedBytes?: number;
   }): Promise<{ late: number[]; startLate: () => Promise<void> }> {
-    const { masters, behind, count, versions, logger = silentLogger } = options;
-    cluster = await LoopbackCluster.make(masters, { retainedEntries: 5 });
+    const {
+      masters,
+      behind,
+      count,
+      versions,
+      logger = silentLogger,
+      retainedBytes = 2 ** 26,
+    } = options;
+    cluster = await LoopbackCluster.make(masters, { retainedEntries: 5, retainedBytes });
     const late = Array.from({ length: behind }, (_, i) => masters - behind + i);
     proxies = await Promise.all(late.map((place) => RaftProxy.start(cluster.places[place]!.port)));
     const peers = cluster.peers.map((peer, place) => {
@@ -69,6 +77,45 @@ describe("raft node: snapshots", function () {
       },
     };
   }
+
+  /** A follower installs a snapshot while so many large entries come, of which memory holds four. Answers how many it needs. */
+  async function snapshotsBeside(count: number, logger = silentLogger): Promise<number> {
+    const options = { masters: 3, behind: 1, count: 20, retainedBytes: 2 * text.length, logger };
+    const { startLate } = await withFollowersBehind(options);
+    const { machine } = cluster.members[2]!;
+    const install = machine.install.bind(machine);
+    let installs = 0;
+    let isHeld = true;
+    machine.install = async (meta, chunks) => {
+      installs++;
+      await eventually("the commands to be over", () => !isHeld, 50_000);
+      await install(meta, chunks);
+    };
+    await startLate();
+    await eventually("the first snapshot", () => installs === 1);
+    for (let i = 0; i < count; i++) {
+      await cluster.write(`later ${i} ${text}`);
+      for (const place of [0, 1]) cluster.members[place]!.machine.flush();
+    }
+    const { journal, machine: leading } = cluster.members[await cluster.leader()]!;
+    const isForgotten = () => journal.state.baseIndex > leading.appliedIndex - 10;
+    await eventually("the log to leave the snapshot behind", isForgotten);
+    isHeld = false;
+    await cluster.converged();
+    assert.deepEqual(machine.texts, leading.texts);
+    return installs;
+  }
+
+  it("goes on behind one with what has left the log meanwhile, and needs no other", async () => {
+    assert.equal(await snapshotsBeside(40), 1);
+  });
+
+  it("sends another one when too much has come meanwhile, and says what to do", async () => {
+    const warnings: string[] = [];
+    const logger = { ...silentLogger, warn: (of: object) => warnings.push(JSON.stringify(of)) };
+    assert.equal(await snapshotsBeside(90, logger), 2);
+    assert.equal(warnings.filter((each) => each.includes("raise master.retainedBytes")).length, 1);
+  });
 
   it("lets heartbeats and writes pass while a large one is on a slow connection, within bounded memory", async () => {
     const { startLate } = await withFollowersBehind({ masters: 3, behind: 1, count: 300 });

@@ -95,6 +95,8 @@ describe("raft: sender of snapshots", () => {
       matchOf: () => match as Index | undefined,
       lastIndex: () => (isBusy ? ++lastIndex : lastIndex) as Index,
       isUrgent: () => isUrgent,
+      overflow: { follows: () => false, appendsBehind: () => assert.fail("there is none") },
+      self: "a",
       onOver: () => over++,
     });
   });

@@ -175,6 +175,8 @@ class Transfers {
       matchOf: () => undefined,
       lastIndex: () => zeroIndex,
       isUrgent: () => false,
+      overflow: { follows: () => false, appendsBehind: () => assert.fail("there is none") },
+      self: "a",
       onOver: () => this.#whenOver(),
     });
   }

@@ -17,12 +17,13 @@ import type { ReadResult } from "../read-index.ts";
 import type { TransferStarted } from "../transfer.ts";
 import type { Entry, Index, Message, NodeId } from "../types.ts";
 import { Applier } from "./applier.ts";
+import type { LogOverflow } from "./log-overflow.ts";
 import { LogWeight } from "./log-weight.ts";
 import { Persister } from "./persister.ts";
 import { Ticker } from "./ticker.ts";
 
-/** A follower that gets a snapshot, or goes on behind one, keeps so many times the bytes that are kept anyway. */
-const heldFactor = 4;
+/** A follower that gets a snapshot, or goes on behind one, keeps so many times the bytes in memory that are kept anyway. */
+const heldFactor = 2;
 /** What an entry takes besides its payload, about. */
 const entryOverheadBytes = 128;
 /** Entries are forgotten in steps of this share of those that are kept, not one by one. */
@@ -54,6 +55,8 @@ export interface DriverOptions {
    * `caughtUp` yet; infinite when there are none.
    */
   readonly snapshotFloor: (caughtUp: number) => number;
+  /** Takes what they need beyond what memory holds for them. */
+  readonly overflow?: Pick<LogOverflow, "keep" | "forget">;
   /** Role, term or leader changed. */
   readonly onChange: () => void;
   /** A turn is over: its output was carried out. */
@@ -282,9 +285,9 @@ export class Driver {
     if (this.#answers.length > 0) this.#wake();
   }
 
-  /** Whether half of what is held for snapshots at most has come behind `index` by now. */
-  isHalfHeld(index: number): boolean {
-    return this.#heldWeight.behind(index) * 2 > heldFactor * this.#options.retainedBytes;
+  /** Whether more has come behind `index` by now than memory holds for snapshots. */
+  isOverHeld(index: number): boolean {
+    return this.#heldWeight.behind(index) > heldFactor * this.#options.retainedBytes;
   }
 
   #weigh({ index, payload }: Entry): void {
@@ -297,7 +300,7 @@ export class Driver {
    * alone, so that no follower gets a snapshot, which its disk may have no room for either, for want of a few entries.
    */
   #compact(): void {
-    const { journal, machine, retainedEntries, snapshotFloor } = this.#options;
+    const { journal, machine, retainedEntries, snapshotFloor, overflow } = this.#options;
     const { core } = this;
     const flushed = machine.flushedIndex().index;
     const limit = Math.min(flushed, core.appliedIndex);
@@ -306,13 +309,19 @@ export class Driver {
     const tail = Math.max(Math.min(flushed - retainedEntries, limit), byBytes);
     // Followers that are being brought up to date hold it back, but not without end.
     const atMostHeld = this.#heldWeight.forgettable(limit);
-    const floor = Math.max(snapshotFloor((tail + core.lastIndex) / 2), atMostHeld);
+    const needed = snapshotFloor((tail + core.lastIndex) / 2);
+    overflow?.forget(needed);
+    const floor = Math.max(needed, atMostHeld);
     const wanted = Math.min(tail, floor);
     if (wanted <= core.baseIndex) return;
     const step = Math.max(1, Math.floor(retainedEntries * compactionStep));
     const isMark = wanted === byBytes || wanted === atMostHeld;
     if (wanted < core.baseIndex + step && !isMark) return;
     const index = wanted as Index;
+    if (needed < index) {
+      const prevTerm = core.termAt(core.baseIndex)!;
+      overflow?.keep(core.entries(core.baseIndex + 1, index + 1), { prevTerm, needed });
+    }
     this.#compactJournal(index);
     core.step({ kind: "compact", index });
   }

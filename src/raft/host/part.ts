@@ -13,6 +13,7 @@ import { Driver } from "./driver.ts";
 import { fittingLog } from "./fitting-log.ts";
 import { HandOver } from "./hand-over.ts";
 import type { Identity } from "./handshake.ts";
+import { LogOverflow } from "./log-overflow.ts";
 import { MemberChanges } from "./member-changes.ts";
 import { Members, type PlacedConfiguration, startingConfiguration } from "./members.ts";
 import { Moves } from "./moves.ts";
@@ -23,6 +24,8 @@ import { SnapshotSender } from "./snapshot-sender.ts";
 export const idleTimeouts = 10;
 /** Election timeouts for which a member that was removed is still told, and still answers. */
 export const leavingTimeouts = 3;
+/** So many times the bytes of the log that are kept anyway lie on disk at most for followers that get a snapshot. */
+const overflowFactor = 32;
 
 export interface PartOptions extends Omit<RaftNodeOptions, "onStatus" | "onFatal"> {
   /** Of a member. */
@@ -47,6 +50,7 @@ export class Part {
   readonly handOver: HandOver;
   readonly #options: PartOptions;
   readonly #start: PlacedConfiguration;
+  readonly #overflow: LogOverflow;
   #cancelPruning: () => void = () => undefined;
   #cancelWatch: () => void = () => undefined;
 
@@ -67,6 +71,12 @@ export class Part {
     const { identity, transport, machine, clock, notLeader, onRemoved, onFatal } = options;
     const { nodeId, clusterId, members: bindings = [] } = identity;
     this.handOver = new HandOver({ clock, longestMs: 2 * this.#electionMs });
+    this.#overflow = new LogOverflow({
+      directory: options.snapshotDirectory,
+      mostBytes: overflowFactor * options.retainedBytes,
+      isDiskFull: () => options.journal.diskFull,
+      logger: options.logger,
+    });
     const driver = this.#makeDriver(log);
     this.driver = driver;
     this.members = new Members({
@@ -90,7 +100,9 @@ export class Part {
       term: () => driver.core.term,
       matchOf: (follower) => driver.core.progressOf(follower)?.matchIndex,
       lastIndex: () => driver.core.lastIndex,
-      isUrgent: (index) => driver.isHalfHeld(index),
+      isUrgent: (index) => driver.isOverHeld(index),
+      overflow: this.#overflow,
+      self: nodeId!,
       // If all went well the follower has said so itself by now, or will before this makes for another attempt.
       onOver: (to) => driver.step({ kind: "snapshotDone", to, ok: false, index: zeroIndex }),
     });
@@ -132,6 +144,7 @@ export class Part {
     this.#cancelWatch();
     this.changes.stop();
     await Promise.all([this.receiver.stop(), this.sender.stop()]);
+    await this.#overflow.close();
   }
 
   get #electionMs(): number {
@@ -181,6 +194,7 @@ export class Part {
       send: (messages) => transport.send(messages),
       sendSnapshot: (to) => this.sender.send(to),
       snapshotFloor: (caughtUp) => this.sender.floor(caughtUp),
+      overflow: this.#overflow,
       onChange: () => {
         this.handOver.observe(core);
         onStatus();

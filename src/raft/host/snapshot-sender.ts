@@ -10,7 +10,8 @@
  * 4. In memory is what the socket has not taken of at most two chunks, one that is read ahead, and `highWaterBytes` of
  *    FramedSocket.
  * 5. Commands go first: while the log grows, snapshots leave at a bounded rate, unless so much of the log has come behind
- *    one that it may be of no use when it arrives.
+ *    one that memory does not hold it.
+ * 6. Who is behind the log, and not behind its overflow, gets that in the place of a snapshot: one append at a time, as any other.
  */
 import { randomUUID } from "node:crypto";
 import { crc32 } from "../../lib/crc32.ts";
@@ -19,8 +20,9 @@ import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { decode, encode } from "../../lib/schema.ts";
 import type { Transport } from "../transport.ts";
-import type { Index, NodeId } from "../types.ts";
+import type { Index, NodeId, Term } from "../types.ts";
 import type { FramedSocket } from "./framed-socket.ts";
+import type { LogOverflow } from "./log-overflow.ts";
 import {
   end,
   type HeldSnapshot,
@@ -39,6 +41,9 @@ const oldestReader = 2;
 export const besideCommandsBytesPerSecond = 6 * 1024 * 1024;
 /** A chunk that leaves late, because the commands took the turn, is made good by those behind it: so far back. */
 const madeGoodMs = 50;
+/** How often it is looked whether a follower has an append of the overflow, and when it gets it again: one that has much to apply drops it. */
+const lookMs = 5;
+const againMs = 500;
 
 export interface SnapshotSenderOptions {
   readonly take: () => Promise<HeldSnapshot>;
@@ -53,6 +58,8 @@ export interface SnapshotSenderOptions {
   readonly lastIndex: () => Index;
   /** Whether so much of the log has come behind an index that a snapshot of it has to arrive soon. */
   readonly isUrgent: (index: number) => boolean;
+  readonly overflow: Pick<LogOverflow, "follows" | "appendsBehind">;
+  readonly self: NodeId;
   /** A transfer is over, well or not. */
   readonly onOver: (to: NodeId) => void;
 }
@@ -116,11 +123,13 @@ export class SnapshotSender {
     return floor;
   }
 
-  /** Sends the state machine's snapshot; without effect while one is on its way to that follower. */
+  /** Sends the state machine's snapshot, or the overflow of the log; without effect while one is on its way to that follower. */
   send(to: NodeId): void {
     if (this.#running.has(to) || this.#isStopped) return;
-    const { logger, onOver } = this.#options;
-    const running = this.#sendTo(to)
+    const { logger, onOver, overflow, matchOf } = this.#options;
+    const match = matchOf(to);
+    const isNear = match !== undefined && overflow.follows(match);
+    const running = (isNear ? this.#sendOverflow(to, match) : this.#sendTo(to))
       .catch((error: unknown) => {
         // It is tried again and again: what a person has to change is said once.
         const isUnread = hasCode(error, "NotSupported");
@@ -141,6 +150,25 @@ export class SnapshotSender {
     for (const socket of this.#sockets) socket.close();
     await Promise.all(this.#running.values());
     await Promise.all([...this.#held.keys()].map((to) => this.#drop(to)));
+  }
+
+  async #sendOverflow(to: NodeId, from: number): Promise<void> {
+    const { overflow, transport, clock, logger, self, term, matchOf } = this.#options;
+    logger.info({ to, index: from }, "sending the log behind a snapshot");
+    for await (const append of overflow.appendsBehind(from)) {
+      const endMs = clock.monotonicMs() + stallTimeoutMs;
+      for (let dueMs = 0; ; ) {
+        const match = matchOf(to);
+        const nowMs = clock.monotonicMs();
+        if (match === undefined || this.#isStopped || nowMs >= endMs) return;
+        if (match >= append.commit) break;
+        if (nowMs >= dueMs) {
+          transport.send([{ ...append, from: self, to, term: term() as Term }]);
+          dueMs = nowMs + againMs;
+        }
+        await sleepOn(clock, lookMs, this.#stopping.signal);
+      }
+    }
   }
 
   async #sendTo(to: NodeId): Promise<void> {

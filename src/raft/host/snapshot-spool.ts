@@ -1,6 +1,7 @@
 /**
  * Chunks of a snapshot on their way in, in a file of their own until all are there: the heap stays small, and a transfer
- * that broke goes on where it stopped. Nothing depends on the file after a crash, so it is never synced.
+ * that broke goes on where it stopped. Nothing depends on the file after a crash. It is synced now and then all the same: gigabytes
+ * that wait for the disk would hold up the next sync of the journal, and whoever writes beside it.
  *
  * record: length u32 | crc32 u32 | chunk
  */
@@ -10,6 +11,7 @@ import { crc32 } from "../../lib/crc32.ts";
 import { WeirError } from "../../lib/errors.ts";
 
 const headerBytes = 8;
+const syncBytes = 32 * 1024 * 1024;
 
 export class SnapshotSpool {
   readonly #path: string;
@@ -17,6 +19,7 @@ export class SnapshotSpool {
   #count = 0;
   #bytes = 0;
   #crc = 0;
+  #syncedBytes = 0;
 
   private constructor(path: string, file: FileHandle) {
     this.#path = path;
@@ -46,6 +49,10 @@ export class SnapshotSpool {
     const record = Buffer.concat([header, chunk]);
     // At its place, so that a write that failed half-way leaves nothing behind.
     await writeAll(this.#file, record, this.#bytes);
+    if (this.#bytes - this.#syncedBytes >= syncBytes) {
+      await this.#file.datasync();
+      this.#syncedBytes = this.#bytes;
+    }
     this.#bytes += record.length;
     this.#crc = crc32(chunk, this.#crc);
     this.#count++;

@@ -130,7 +130,9 @@ export class FileReader {
       for (const [window, layout] of this.#windows) {
         if (this.#closed || this.#status.version !== now.version) return;
         if (!isMoved(layout, now)) continue;
-        const found = await this.#sources.layouts.fetch(now.inode, window * layoutWindowBytes);
+        const { layouts } = this.#sources;
+        const offset = window * layoutWindowBytes;
+        const found = layouts.cached(now, offset) ?? (await layouts.fetch(now.inode, offset));
         if (found.status.version !== this.#status.version) return;
         this.#windows.set(window, found);
       }

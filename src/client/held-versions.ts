@@ -44,6 +44,7 @@ export class HeldVersions {
       this.#look(file).catch((error: unknown) => {
         const { logger } = this.#options;
         logger.debug({ inode: file.inode, error: String(error) }, "a version could not be held");
+        if (hasCode(error, "Unavailable", "DeadlineExceeded")) this.changed(file);
       });
     });
     this.#planned.set(file, cancel);

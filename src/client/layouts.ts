@@ -251,7 +251,9 @@ export async function inPages(
       last = await ask({ offset: last.end, length: offset + length - last.end, most });
       for (const segment of last.segments) segments.push(segment);
     }
-    if (isSame(first, last)) return { ...last, segments };
+    // Bytes may have moved between two pages: it is as old as its first one.
+    const status = { ...last.status, placement: first.status.placement };
+    if (isSame(first, last)) return { ...last, status, segments };
   }
 }
 

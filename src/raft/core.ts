@@ -181,6 +181,10 @@ export class RaftCore {
   entries(from: number, to: number): readonly Entry[] {
     return this.#state.log.slice(from, to);
   }
+  /** The same for one who takes his time, once. */
+  lazyEntries(from: number, to: number): Iterable<Entry> {
+    return this.#state.log.lazySlice(from, to);
+  }
 
   /**
    * Appends a command to the leader's log. `Busy`: too much is appended and not applied, or the leadership is being handed

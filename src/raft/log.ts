@@ -89,6 +89,20 @@ export class Log {
     return entries;
   }
 
+  /** Entries [from, to), which it has: they are unpacked as they are taken, whatever has become of the log by then. */
+  lazySlice(from: number, to: number): Iterable<Entry> {
+    assert(from > this.#baseIndex, "a slice reaches behind the base");
+    const packs = this.#packs.filter((pack) => pack.lastIndex >= from && pack.firstIndex < to);
+    const recent = this.slice(Math.max(from, this.#packedTo + 1), to);
+    return (function* () {
+      for (const pack of packs) {
+        const end = Math.min(to, pack.lastIndex + 1);
+        for (let at = Math.max(from, pack.firstIndex); at < end; at++) yield pack.at(at);
+      }
+      yield* recent;
+    })();
+  }
+
   /** The largest index at or before `index` whose term is at most `term`, and the term there (fast backtrack). */
   lastAtOrBelow(index: number, term: number): { index: Index; term: Term } {
     let at = Math.min(index, this.lastIndex);

@@ -33,6 +33,15 @@ describe("A layout in pages", () => {
     assert.equal(asked.length, 4);
   });
 
+  it("is as old as its first answer when bytes move meanwhile", async () => {
+    const { ask, asked } = answering(() => 1);
+    const layout = await inPages(range, async (page) => {
+      const answer = await ask(page);
+      return { ...answer, status: { ...answer.status, placement: asked.length } };
+    });
+    assert.equal(layout.status.placement, 1);
+  });
+
   it("is of one version: it begins anew when another one comes", async () => {
     const { ask, asked } = answering((n) => (n < 3 ? 1 : 2));
     const layout = await inPages(range, ask);

@@ -4,11 +4,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { LogOverflow } from "../../src/raft/host/log-overflow.ts";
-import type { Entry, Term } from "../../src/raft/types.ts";
+import type { Entry, Index } from "../../src/raft/types.ts";
 import { eventually } from "../lib/eventually.ts";
 import { entry } from "./lib/core-cluster.ts";
 
-/** Two fit an append. The term is a tenth of the index. */
+/** Two fill an append. The term is a tenth of the index. */
 const large = (index: number): Entry => ({
   ...entry(index, Math.floor(index / 10)),
   payload: Buffer.alloc(400_000, index),
@@ -39,7 +39,8 @@ describe("the overflow of the log", () => {
   /** Entries `from` to `to`, for a follower that has those up to 17. */
   function keep(from: number, to: number): void {
     const entries = Array.from({ length: to - from + 1 }, (_, i) => large(from + i));
-    overflow.keep(entries, { prevTerm: Math.floor((from - 1) / 10) as Term, needed: 17 });
+    const { index: prevIndex, term: prevTerm } = large(from - 1);
+    overflow.keep({ prevIndex, prevTerm, lastIndex: to as Index, entries }, 17);
   }
 
   async function behind(match: number): Promise<number[][]> {

@@ -55,6 +55,8 @@ describe("raft log", () => {
           assert.equal(log.termAt(base - 1), undefined);
           const some = model.slice(middle - base - 1).slice(0, 3);
           assert.deepEqual(log.slice(middle, middle + 3), some);
+          const half = model.slice(1, middle - base - 1);
+          assert.deepEqual([...log.lazySlice(base + 2, middle)], half);
         }
         assert.deepEqual(log.slice(base + 1, base + model.length + 1), model);
       }),

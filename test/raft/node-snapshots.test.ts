@@ -28,17 +28,10 @@ describe("raft node: snapshots", function () {
     count: number;
     versions?: RaftNodeOptions["versions"];
     logger?: Logger;
-    retainedBytes?: number;
+    tuning?: Partial<RaftNodeOptions>;
   }): Promise<{ late: number[]; startLate: () => Promise<void> }> {
-    const {
-      masters,
-      behind,
-      count,
-      versions,
-      logger = silentLogger,
-      retainedBytes = 2 ** 26,
-    } = options;
-    cluster = await LoopbackCluster.make(masters, { retainedEntries: 5, retainedBytes });
+    const { masters, behind, count, versions, logger = silentLogger, tuning } = options;
+    cluster = await LoopbackCluster.make(masters, { retainedEntries: 5, ...tuning });
     const late = Array.from({ length: behind }, (_, i) => masters - behind + i);
     proxies = await Promise.all(late.map((place) => RaftProxy.start(cluster.places[place]!.port)));
     const peers = cluster.peers.map((peer, place) => {
@@ -78,9 +71,16 @@ describe("raft node: snapshots", function () {
     };
   }
 
-  /** A follower installs a snapshot while so many large entries come, of which memory holds four. Answers how many it needs. */
-  async function snapshotsBeside(count: number, logger = silentLogger): Promise<number> {
-    const options = { masters: 3, behind: 1, count: 20, retainedBytes: 2 * text.length, logger };
+  /**
+   * A follower installs a snapshot while so many large entries come, of which memory holds four and the overflow 64; and until the
+   * leader has said what is `awaited`. Answers how many snapshots it needs.
+   */
+  async function snapshotsBeside(count: number, awaited = ""): Promise<number> {
+    let warnings = "";
+    const logger = { ...silentLogger, warn: (of: object) => (warnings += JSON.stringify(of)) };
+    // Another leader would have no overflow.
+    const tuning = { retainedBytes: 2 * text.length, electionTicks: 150 };
+    const options = { masters: 3, behind: 1, count: 20, tuning, logger };
     const { startLate } = await withFollowersBehind(options);
     const { machine } = cluster.members[2]!;
     const install = machine.install.bind(machine);
@@ -93,13 +93,16 @@ describe("raft node: snapshots", function () {
     };
     await startLate();
     await eventually("the first snapshot", () => installs === 1);
-    for (let i = 0; i < count; i++) {
-      await cluster.write(`later ${i} ${text}`);
-      for (const place of [0, 1]) cluster.members[place]!.machine.flush();
-    }
     const { journal, machine: leading } = cluster.members[await cluster.leader()]!;
-    const isForgotten = () => journal.state.baseIndex > leading.appliedIndex - 10;
-    await eventually("the log to leave the snapshot behind", isForgotten);
+    for (let i = 1; i <= count; i++) {
+      await cluster.write(`later ${i} ${text}`);
+      // In so few parts that the speed of the disk does not matter.
+      if (i % 10 > 0) continue;
+      leading.flush();
+      const isForgotten = () => journal.state.baseIndex > leading.appliedIndex - 10;
+      await eventually("the log to leave the snapshot behind", isForgotten);
+    }
+    await eventually(`the warning "${awaited}"`, () => warnings.includes(awaited));
     isHeld = false;
     await cluster.converged();
     assert.deepEqual(machine.texts, leading.texts);
@@ -111,10 +114,7 @@ describe("raft node: snapshots", function () {
   });
 
   it("sends another one when too much has come meanwhile, and says what to do", async () => {
-    const warnings: string[] = [];
-    const logger = { ...silentLogger, warn: (of: object) => warnings.push(JSON.stringify(of)) };
-    assert.equal(await snapshotsBeside(90, logger), 2);
-    assert.equal(warnings.filter((each) => each.includes("raise master.retainedBytes")).length, 1);
+    assert.equal(await snapshotsBeside(90, "raise master.retainedBytes"), 2);
   });
 
   it("lets heartbeats and writes pass while a large one is on a slow connection, within bounded memory", async () => {

@@ -42,6 +42,7 @@ describe("raft: sender of snapshots", () => {
   let match: number | undefined;
   let over: number;
   let chunkBytes: number;
+  let baseIndex: number;
   let lastIndex: number;
   /** The log grows with each chunk. */
   let isBusy: boolean;
@@ -54,6 +55,7 @@ describe("raft: sender of snapshots", () => {
   beforeEach(async () => {
     clock = new ManualClock();
     applied = 100;
+    baseIndex = 0;
     match = 0;
     over = 0;
     chunkBytes = 1000;
@@ -93,6 +95,7 @@ describe("raft: sender of snapshots", () => {
       logger: silentLogger,
       term: () => 1,
       matchOf: () => match as Index | undefined,
+      baseIndex: () => baseIndex as Index,
       lastIndex: () => (isBusy ? ++lastIndex : lastIndex) as Index,
       isUrgent: () => isUrgent,
       overflow: { follows: () => false, appendsBehind: () => assert.fail("there is none") },
@@ -143,6 +146,15 @@ describe("raft: sender of snapshots", () => {
       // What is held is not older than the time that a transfer may stand still, and the attempt after it.
       assert.ok(floor >= applied - (floors.length - minute + 2) * 60, `${floor} of ${applied}`);
     }
+  });
+
+  it("holds nothing for a follower whose entries are gone, which would stand for all others", async () => {
+    follow = installAll;
+    match = 100;
+    await attempt();
+    assert.equal(sender.floor(1000), 100);
+    baseIndex = 101;
+    assert.equal(sender.floor(1000), Number.POSITIVE_INFINITY);
   });
 
   it("holds the log for a follower that has installed one until that one has caught up", async () => {

@@ -173,6 +173,7 @@ class Transfers {
       logger: silentLogger,
       term: () => 1,
       matchOf: () => undefined,
+      baseIndex: () => zeroIndex,
       lastIndex: () => zeroIndex,
       isUrgent: () => false,
       overflow: { follows: () => false, appendsBehind: () => assert.fail("there is none") },

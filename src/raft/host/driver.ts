@@ -319,8 +319,10 @@ export class Driver {
     if (wanted < core.baseIndex + step && !isMark) return;
     const index = wanted as Index;
     if (needed < index) {
-      const prevTerm = core.termAt(core.baseIndex)!;
-      overflow?.keep(core.entries(core.baseIndex + 1, index + 1), { prevTerm, needed });
+      const { baseIndex: prevIndex } = core;
+      const entries = core.lazyEntries(prevIndex + 1, index + 1);
+      const prevTerm = core.termAt(prevIndex)!;
+      overflow?.keep({ prevIndex, prevTerm, lastIndex: index, entries }, needed);
     }
     this.#compactJournal(index);
     core.step({ kind: "compact", index });

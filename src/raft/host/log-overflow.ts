@@ -7,8 +7,9 @@
  * 1. All entries are committed, so whoever leads may send them in any term. The parts follow each other without a gap.
  * 2. Nothing depends on it: when it is too long, or its disk is full or fails, all of it goes, and the follower gets another snapshot.
  */
-import { rm } from "node:fs/promises";
+import { rm, statfs } from "node:fs/promises";
 import { join } from "node:path";
+import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { decodeMessage, encodeMessage } from "../messages.ts";
 import type { Entry, Index, Message, NodeId, Term } from "../types.ts";
@@ -16,26 +17,35 @@ import { SnapshotSpool } from "./snapshot-spool.ts";
 
 type Append = Extract<Message, { kind: "append" }>;
 
-/** Of the payloads of one append. */
-const appendBytes = 1024 * 1024;
-/** Parts that may wait for the disk, in memory. */
-const mostUnwritten = 4;
+/** With payloads of so many bytes an append takes no further entry. */
+const appendBytes = 512 * 1024;
+/** Of the most that it may take, so much stays free on its disk: journal and state come first. */
+const leastFreePart = 1 / 4;
+/** Parts that may wait for the disk, in memory: as much again as the log holds. */
+const mostUnwritten = 16;
 const nobody = "" as NodeId;
 
 export interface LogOverflowOptions {
   /** Made when it is missing. */
   readonly directory: string;
-  /** Of payloads. */
+  /** It may have one part more. */
   readonly mostBytes: number;
   readonly isDiskFull: () => boolean;
   readonly logger: Logger;
 }
 
-/** What left the log at one time: the entries behind `prevIndex`. */
+/** What leaves the log at one time: at least one entry, behind that of `prevIndex` and `prevTerm`. */
+export interface Stretch {
+  readonly prevIndex: Index;
+  readonly prevTerm: Term;
+  readonly lastIndex: Index;
+  readonly entries: Iterable<Entry>;
+}
+
+/** A stretch on disk, or on its way there. */
 interface Part {
   readonly prevIndex: number;
   readonly lastIndex: number;
-  readonly bytes: number;
   /** Undefined: it could not be written. */
   readonly spool: Promise<SnapshotSpool | undefined>;
 }
@@ -46,6 +56,8 @@ export class LogOverflow {
   /** Files are written and removed one after the other. */
   #work: Promise<unknown> = Promise.resolve();
   #unwritten = 0;
+  /** Of the files that are open. */
+  #bytes = 0;
   #isClosed = false;
 
   constructor(options: LogOverflowOptions) {
@@ -57,33 +69,28 @@ export class LogOverflow {
     return this.#partBehind(index) !== undefined;
   }
 
-  /** Takes at least one entry that leaves the log, behind one of `prevTerm`. The slowest follower goes on behind `needed`. */
-  keep(entries: readonly Entry[], { prevTerm, needed }: { prevTerm: Term; needed: number }): void {
-    const prevIndex = entries[0]!.index - 1;
+  /** Takes entries that leave the log. The slowest follower goes on behind `needed`. */
+  keep(stretch: Stretch, needed: number): void {
+    const { prevIndex, lastIndex } = stretch;
     if (this.#parts.at(-1)?.lastIndex !== prevIndex) this.forget();
     // What lies between is gone already.
     if (needed < (this.#parts[0]?.prevIndex ?? prevIndex) || this.#isClosed) return;
-    const bytes = entries.reduce((sum, { payload }) => sum + payload.length, 0);
-    const { mostBytes } = this.#options;
-    if (this.#parts.reduce((sum, part) => sum + part.bytes, bytes) > mostBytes) {
-      this.#giveUp(`it has more than ${mostBytes} bytes; raise master.retainedBytes`);
-    } else if (this.#unwritten >= mostUnwritten) this.#giveUp("its disk is too slow");
-    else if (this.#options.isDiskFull()) this.#giveUp("its disk is full");
-    else {
-      this.#unwritten++;
-      const spool = this.#work.then(() => this.#write(entries, prevTerm));
-      this.#work = spool.then(() => this.#unwritten--);
-      this.#parts.push({ prevIndex, lastIndex: entries.at(-1)!.index, bytes, spool });
+    if (this.#unwritten >= mostUnwritten) {
+      this.#giveUp("its disk is too slow");
+      return;
     }
+    this.#unwritten++;
+    const spool = this.#work.then(() => this.#write(stretch));
+    this.#work = spool.then(() => this.#unwritten--);
+    this.#parts.push({ prevIndex, lastIndex, spool });
   }
 
   /** Removes the parts that end at or before an index; by default, and when the disk is full, all. */
   forget(upTo = Number.POSITIVE_INFINITY): void {
     const { isDiskFull } = this.#options;
     while (this.#parts.length > 0 && (this.#parts[0]!.lastIndex <= upTo || isDiskFull())) {
-      const { spool } = this.#parts.shift()!;
-      // Its room is given back with the process at the latest.
-      this.#work = this.#work.then(async () => (await spool)?.remove()).catch(() => undefined);
+      const part = this.#parts.shift()!;
+      this.#work = this.#work.then(() => this.#remove(part));
     }
   }
 
@@ -115,19 +122,43 @@ export class LogOverflow {
     return this.#parts.find(({ prevIndex, lastIndex }) => prevIndex <= index && index < lastIndex);
   }
 
-  async #write(entries: readonly Entry[], prevTerm: Term): Promise<SnapshotSpool | undefined> {
+  async #write(stretch: Stretch): Promise<SnapshotSpool | undefined> {
+    // It was forgotten before its turn.
+    if (!this.follows(stretch.prevIndex)) return undefined;
     const path = join(this.#options.directory, "log.overflow");
     let spool: SnapshotSpool | undefined;
     try {
       spool = await SnapshotSpool.create(path);
       await rm(path);
-      for (const append of appendsOf(entries, prevTerm)) await spool.add(encodeMessage(append));
+      await this.#needRoom();
+      for (const append of appendsOf(stretch)) await spool.add(encodeMessage(append));
+      await spool.sync();
+      this.#bytes += spool.bytes;
       return spool;
     } catch (thrown) {
       await spool?.remove().catch(() => undefined);
       this.#giveUp(String(thrown));
       return undefined;
     }
+  }
+
+  async #needRoom(): Promise<void> {
+    const { directory, mostBytes } = this.#options;
+    const doing = `Cannot keep more than ${this.#bytes} bytes of the log in "${directory}"`;
+    if (this.#bytes >= mostBytes) {
+      throw new WeirError("NoSpace", `${doing}: raise master.retainedBytes`);
+    }
+    const { bavail, bsize } = await statfs(directory);
+    if (bavail * bsize < mostBytes * leastFreePart) {
+      throw new WeirError("NoSpace", `${doing}: its disk is nearly full`);
+    }
+  }
+
+  async #remove({ spool }: Part): Promise<void> {
+    const written = await spool;
+    this.#bytes -= written?.bytes ?? 0;
+    // Its room is given back with the process at the latest.
+    await written?.remove().catch(() => undefined);
   }
 
   #giveUp(why: string): void {
@@ -138,16 +169,16 @@ export class LogOverflow {
 }
 
 /** Each says that all of it is committed. */
-function* appendsOf(entries: readonly Entry[], prevTerm: Term): Generator<Append, void, undefined> {
-  for (let from = 0, to = 0; from < entries.length; from = to) {
-    let bytes = entries[to++]!.payload.length;
-    while (to < entries.length && (bytes += entries[to]!.payload.length) <= appendBytes) to++;
-    const { index: commit, term } = entries[to - 1]!;
-    yield {
-      ...{ kind: "append", from: nobody, to: nobody, term, commit },
-      prevIndex: (entries[from]!.index - 1) as Index,
-      prevTerm: entries[from - 1]?.term ?? prevTerm,
-      entries: entries.slice(from, to),
-    };
+function* appendsOf(stretch: Stretch): Generator<Append, void, undefined> {
+  let { prevIndex, prevTerm } = stretch;
+  let entries: Entry[] = [];
+  let bytes = 0;
+  for (const entry of stretch.entries) {
+    entries.push(entry);
+    bytes += entry.payload.length;
+    const { index: commit, term } = entry;
+    if (bytes < appendBytes && commit < stretch.lastIndex) continue;
+    yield { kind: "append", from: nobody, to: nobody, term, prevIndex, prevTerm, entries, commit };
+    [prevIndex, prevTerm, entries, bytes] = [commit, term, [], 0];
   }
 }

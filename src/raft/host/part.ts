@@ -99,6 +99,7 @@ export class Part {
       take: () => machine.snapshot(),
       term: () => driver.core.term,
       matchOf: (follower) => driver.core.progressOf(follower)?.matchIndex,
+      baseIndex: () => driver.core.baseIndex,
       lastIndex: () => driver.core.lastIndex,
       isUrgent: (index) => driver.isOverHeld(index),
       overflow: this.#overflow,

@@ -41,7 +41,7 @@ const oldestReader = 2;
 export const besideCommandsBytesPerSecond = 6 * 1024 * 1024;
 /** A chunk that leaves late, because the commands took the turn, is made good by those behind it: so far back. */
 const madeGoodMs = 50;
-/** How often it is looked whether a follower has an append of the overflow, and when it gets it again: one that has much to apply drops it. */
+/** How often it is looked whether a follower has an append of the overflow, and how soon it gets it again: one that has much to apply drops it. */
 const lookMs = 5;
 const againMs = 500;
 
@@ -55,6 +55,7 @@ export interface SnapshotSenderOptions {
   /** How much of the log a follower is known to hold; undefined when this node does not lead it. */
   readonly matchOf: (follower: NodeId) => Index | undefined;
   /** Of this node's log. */
+  readonly baseIndex: () => Index;
   readonly lastIndex: () => Index;
   /** Whether so much of the log has come behind an index that a snapshot of it has to arrive soon. */
   readonly isUrgent: (index: number) => boolean;
@@ -107,8 +108,8 @@ export class SnapshotSender {
    * up to `caughtUp`. Infinite when there is nobody.
    */
   floor(caughtUp: number): number {
-    let floor = Number.POSITIVE_INFINITY;
-    for (const { snapshot } of this.#held.values()) floor = Math.min(floor, snapshot.meta.index);
+    const { baseIndex, overflow } = this.#options;
+    const needed = Array.from(this.#held.values(), ({ snapshot }) => snapshot.meta.index);
     const nowMs = this.#options.clock.monotonicMs();
     for (const [to, progress] of this.#catchingUp) {
       const match = this.#options.matchOf(to);
@@ -118,9 +119,10 @@ export class SnapshotSender {
       }
       const isStuck = nowMs - progress.advancedMs >= keepMs;
       if (match === undefined || match >= caughtUp || isStuck) this.#catchingUp.delete(to);
-      else floor = Math.min(floor, progress.match);
+      else needed.push(progress.match);
     }
-    return floor;
+    // For one whose entries are gone nothing is to be kept, and he must not stand for those who can be served.
+    return Math.min(...needed.filter((index) => index >= baseIndex() || overflow.follows(index)));
   }
 
   /** Sends the state machine's snapshot, or the overflow of the log; without effect while one is on its way to that follower. */
@@ -155,19 +157,23 @@ export class SnapshotSender {
   async #sendOverflow(to: NodeId, from: number): Promise<void> {
     const { overflow, transport, clock, logger, self, term, matchOf } = this.#options;
     logger.info({ to, index: from }, "sending the log behind a snapshot");
+    this.#catchingUp.set(to, { match: from, advancedMs: clock.monotonicMs() });
+    let tookMs = 0;
     for await (const append of overflow.appendsBehind(from)) {
-      const endMs = clock.monotonicMs() + stallTimeoutMs;
+      const beganMs = clock.monotonicMs();
       for (let dueMs = 0; ; ) {
         const match = matchOf(to);
         const nowMs = clock.monotonicMs();
-        if (match === undefined || this.#isStopped || nowMs >= endMs) return;
+        if (match === undefined || this.#isStopped || nowMs >= beganMs + stallTimeoutMs) return;
         if (match >= append.commit) break;
         if (nowMs >= dueMs) {
           transport.send([{ ...append, from: self, to, term: term() as Term }]);
-          dueMs = nowMs + againMs;
+          // On a slow link the next one would wait behind the copies of this one.
+          dueMs = nowMs + Math.max(againMs, 2 * tookMs, nowMs - beganMs);
         }
         await sleepOn(clock, lookMs, this.#stopping.signal);
       }
+      tookMs = clock.monotonicMs() - beganMs;
     }
   }
 

@@ -36,6 +36,10 @@ export class SnapshotSpool {
   get count(): number {
     return this.#count;
   }
+  /** Of its file. */
+  get bytes(): number {
+    return this.#bytes;
+  }
   /** Over all chunks that it holds. */
   get crc(): number {
     return this.#crc;
@@ -49,13 +53,16 @@ export class SnapshotSpool {
     const record = Buffer.concat([header, chunk]);
     // At its place, so that a write that failed half-way leaves nothing behind.
     await writeAll(this.#file, record, this.#bytes);
-    if (this.#bytes - this.#syncedBytes >= syncBytes) {
-      await this.#file.datasync();
-      this.#syncedBytes = this.#bytes;
-    }
+    if (this.#bytes - this.#syncedBytes >= syncBytes) await this.sync();
     this.#bytes += record.length;
     this.#crc = crc32(chunk, this.#crc);
     this.#count++;
+  }
+
+  /** Resolves when nothing of it waits for the disk. */
+  async sync(): Promise<void> {
+    await this.#file.datasync();
+    this.#syncedBytes = this.#bytes;
   }
 
   /**

@@ -61,8 +61,8 @@ export const fuseMutants: readonly Mutant[] = [
   {
     name: "opens the file that had a name before",
     file: "src/fuse/kernel/service.ts",
-    find: "if (isOpen || wasNamed || this.#own.opened(handle).nlink > 0) return handle;",
-    replace: "if (handle > 0) return handle;",
+    find: "{ named: !isOpen && !wasNamed }",
+    replace: "{ named: isOpen && wasNamed }",
     suites: server,
   },
   {

@@ -80,16 +80,16 @@ async function watchBatches(
 ): Promise<() => void> {
   const level = new Level(directory);
   await level.open();
-  type Writes = { write: (this: object, options?: BatchOptions) => Promise<void> };
-  let writes = Object.getPrototypeOf(level.batch()) as Writes;
-  while (!Object.hasOwn(writes, "write")) writes = Object.getPrototypeOf(writes) as Writes;
+  // What the binding is called by, whichever way a batch is written.
+  type Writes = { _write: (this: object, options?: BatchOptions) => Promise<void> };
+  const writes = Object.getPrototypeOf(level.batch()) as Writes;
   await level.close();
-  const { write } = writes;
-  writes.write = function (options) {
+  const { _write: write } = writes;
+  writes._write = function (options) {
     onWrite(options);
     return write.call(this, options);
   };
   return () => {
-    writes.write = write;
+    writes._write = write;
   };
 }

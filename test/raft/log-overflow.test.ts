@@ -19,9 +19,9 @@ describe("the overflow of the log", () => {
   let overflow: LogOverflow;
   let isDiskFull: boolean;
 
-  const open = (at: string) =>
+  const open = (at: string, mostBytes = 10_000_000) =>
     new LogOverflow({
-      ...{ directory: at, mostBytes: 10_000_000, logger: silentLogger },
+      ...{ directory: at, mostBytes, logger: silentLogger },
       isDiskFull: () => isDiskFull,
     });
 
@@ -90,6 +90,12 @@ describe("the overflow of the log", () => {
     keep(16, 20);
     await behind(17);
     await writeFile((await openFiles())[0]!, Buffer.from("\0\0\0\x10damaged"), { flag: "r+" });
+    assert.deepEqual([await behind(17), overflow.follows(17)], [[], false]);
+  });
+
+  it("leaves the room that is free to the journal and the state", async () => {
+    overflow = open(directory, Number.MAX_SAFE_INTEGER);
+    keep(16, 20);
     assert.deepEqual([await behind(17), overflow.follows(17)], [[], false]);
   });
 

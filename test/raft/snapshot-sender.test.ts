@@ -43,6 +43,8 @@ describe("raft: sender of snapshots", () => {
   let over: number;
   let chunkBytes: number;
   let baseIndex: number;
+  /** It has what follows any index, and none of it arrives. */
+  let hasOverflow: boolean;
   let lastIndex: number;
   /** The log grows with each chunk. */
   let isBusy: boolean;
@@ -56,6 +58,7 @@ describe("raft: sender of snapshots", () => {
     clock = new ManualClock();
     applied = 100;
     baseIndex = 0;
+    hasOverflow = false;
     match = 0;
     over = 0;
     chunkBytes = 1000;
@@ -98,7 +101,7 @@ describe("raft: sender of snapshots", () => {
       baseIndex: () => baseIndex as Index,
       lastIndex: () => (isBusy ? ++lastIndex : lastIndex) as Index,
       isUrgent: () => isUrgent,
-      overflow: { follows: () => false, appendsBehind: () => assert.fail("there is none") },
+      overflow: { follows: () => hasOverflow, async *appendsBehind() {} },
       self: "a",
       onOver: () => over++,
     });
@@ -146,6 +149,17 @@ describe("raft: sender of snapshots", () => {
       // What is held is not older than the time that a transfer may stand still, and the attempt after it.
       assert.ok(floor >= applied - (floors.length - minute + 2) * 60, `${floor} of ${applied}`);
     }
+  });
+
+  it("does not hold the overflow for ever for a follower that takes none of it", async () => {
+    hasOverflow = true;
+    match = 100;
+    await attempt();
+    clock.advance(keepMs - 1);
+    await attempt();
+    assert.equal(sender.floor(1000), 100);
+    clock.advance(1);
+    assert.equal(sender.floor(1000), Number.POSITIVE_INFINITY);
   });
 
   it("holds nothing for a follower whose entries are gone, which would stand for all others", async () => {

@@ -11,7 +11,7 @@
  *    FramedSocket.
  * 5. Commands go first: while the log grows, snapshots leave at a bounded rate, unless so much of the log has come behind
  *    one that memory does not hold it.
- * 6. Who is behind the log, and not behind its overflow, gets that in the place of a snapshot: one append at a time, as any other.
+ * 6. A follower whose next entries are in the overflow of the log (log-overflow.ts) gets those, one append at a time, and no snapshot.
  */
 import { randomUUID } from "node:crypto";
 import { crc32 } from "../../lib/crc32.ts";
@@ -121,7 +121,7 @@ export class SnapshotSender {
       if (match === undefined || match >= caughtUp || isStuck) this.#catchingUp.delete(to);
       else needed.push(progress.match);
     }
-    // For one whose entries are gone nothing is to be kept, and he must not stand for those who can be served.
+    // A follower whose entries are gone needs another snapshot: its floor would keep the overflow from serving the others.
     return Math.min(...needed.filter((index) => index >= baseIndex() || overflow.follows(index)));
   }
 
@@ -157,7 +157,9 @@ export class SnapshotSender {
   async #sendOverflow(to: NodeId, from: number): Promise<void> {
     const { overflow, transport, clock, logger, self, term, matchOf } = this.#options;
     logger.info({ to, index: from }, "sending the log behind a snapshot");
-    this.#catchingUp.set(to, { match: from, advancedMs: clock.monotonicMs() });
+    // A further attempt is no progress.
+    const known = this.#catchingUp.get(to);
+    this.#catchingUp.set(to, known ?? { match: from, advancedMs: clock.monotonicMs() });
     let tookMs = 0;
     for await (const append of overflow.appendsBehind(from)) {
       const beganMs = clock.monotonicMs();

@@ -31,6 +31,7 @@ export interface HeldVersionsOptions {
 export class HeldVersions {
   readonly #options: HeldVersionsOptions;
   readonly #planned = new Map<SharedFile, () => void>();
+  #isClosed = false;
 
   constructor(options: HeldVersionsOptions) {
     this.#options = options;
@@ -38,7 +39,7 @@ export class HeldVersions {
 
   /** Others, or this client, changed something of the file, or may have. */
   changed(file: SharedFile): void {
-    if (this.#planned.has(file) || file.handles.size === 0) return;
+    if (this.#isClosed || this.#planned.has(file) || file.handles.size === 0) return;
     const cancel = this.#options.clock.after(settleMs, () => {
       this.#planned.delete(file);
       this.#look(file).catch((error: unknown) => {
@@ -55,6 +56,13 @@ export class HeldVersions {
     this.#planned.get(file)?.();
     this.#planned.delete(file);
     if (file.unlinked || file.held.size > 0) this.#release({ kind: "release", inode: file.inode });
+  }
+
+  /** The client ends, whatever is still open: what is held goes with its session. */
+  close(): void {
+    this.#isClosed = true;
+    for (const cancel of this.#planned.values()) cancel();
+    this.#planned.clear();
   }
 
   async #look(file: SharedFile): Promise<void> {

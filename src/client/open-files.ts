@@ -146,6 +146,7 @@ export class OpenFiles {
 
   /** Publishes what is written. */
   async close(): Promise<void> {
+    this.#held.close();
     const writers = [...this.#files.values()].flatMap((file) => file.writer ?? []);
     await Promise.all(
       writers.map(async (writer) => {

@@ -18,6 +18,7 @@ import { extentsOf, type Piece } from "./pending-extents.ts";
 import type { Whole } from "./whole-container.ts";
 import type { WriteLease } from "./write-lease.ts";
 import type { WriteLog } from "./write-log.ts";
+import { WritePace } from "./write-pace.ts";
 import type { WriteTargets } from "./write-targets.ts";
 
 /** How often it is looked for a further worker where there have to be more. */
@@ -75,6 +76,7 @@ export class ContainerUpload {
   readonly #lease: WriteLease;
   readonly #keepers: () => number;
   readonly #isStrict: () => boolean;
+  readonly #pace: WritePace;
   #container: Container | undefined;
   /** Log positions [0, #sent) were handed to the container, [0, #published) are published. */
   #sent = 0;
@@ -94,10 +96,16 @@ export class ContainerUpload {
     this.#lease = lease;
     this.#keepers = keepers;
     this.#isStrict = isStrict;
+    this.#pace = new WritePace(targets.clock);
   }
 
   get unsentBytes(): number {
     return this.#log.end - this.#sent;
+  }
+
+  /** Whether the writer is to wait for the workers. */
+  get isBehind(): boolean {
+    return this.unsentBytes > this.#pace.mostUnsentBytes;
   }
 
   get unpublishedBytes(): number {
@@ -166,6 +174,7 @@ export class ContainerUpload {
           const whole = isWhole ? { content: first, sync: flush.sync } : undefined;
           const { writer, base } = (this.#container ??= await this.#open(endMs, attempt, whole));
           if (writer.length < end - base) await writeAll(writer, chunks);
+          this.#pace.taken(end - this.#sent);
           this.#sent = end;
         }
         if (flush !== undefined) await this.#flushed(flush, endMs);

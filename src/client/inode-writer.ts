@@ -23,8 +23,6 @@ import { WriteLog } from "./write-log.ts";
 import type { WriteTargets } from "./write-targets.ts";
 
 const chunkBytes = 1024 * 1024;
-/** Bytes taken and not sent yet before a write waits. */
-const unsentLimitBytes = 8 * chunkBytes;
 /** With this part of its share of memory a writer begins to commit, and has the rest for what comes until the masters answer. */
 const commitAheadPart = 2 / 3;
 /** How long bytes wait to be committed although nobody asks: a log that is never flushed is read by others, too, and kept. */
@@ -171,16 +169,13 @@ export class InodeWriter {
     // The masters' clock may be ahead of ours.
     this.#writtenAt = laterOf(this.#status.ctime, now);
     this.#isSeen = false;
-    const { unsentBytes } = this.#upload;
-    if (unsentBytes >= chunkBytes) this.#pump();
+    if (this.#upload.unsentBytes >= chunkBytes) this.#pump();
     this.#targets.budget.hold(this);
     const filled = this.#upload.unpublishedBytes / this.#targets.budget.shareBytes;
     if (filled > commitAheadPart) this.#commitAhead();
     if (this.#pending.count > pendingPiecesLimit) await this.flush({ release: false, sync: false });
     else if (filled > 1) await this.#committingAhead;
-    else if (unsentBytes > unsentLimitBytes && this.#committingAhead === undefined) {
-      await this.#pumping;
-    }
+    else if (this.#upload.isBehind && this.#committingAhead === undefined) await this.#pumping;
     this.#throwFailure();
   }
 

@@ -803,3 +803,42 @@ describe("the writer of a file", () => {
     );
   }).timeout(30_000);
 });
+
+describe("the writer of a large file, whose workers stop taking it", () => {
+  const chunk = Buffer.alloc(1024 * 1024);
+
+  /** Answers how many mebibytes it takes then, when they took `before` of them until `agoMs` earlier. */
+  async function takenAfter(before: number, agoMs: number): Promise<number> {
+    const { targets, status } = new FakeFile();
+    const clock = new ManualClock();
+    let isStopped = false;
+    const openContainer: WriteTargets["containers"]["openContainer"] = async (...how) => {
+      const container = await targets.containers.openContainer(...how);
+      const write = container.write.bind(container);
+      container.write = (bytes) => (isStopped ? new Promise(() => undefined) : write(bytes));
+      return container;
+    };
+    const writer = new InodeWriter({ ...targets, clock, containers: { openContainer } }, status);
+    const isTaken = async () => {
+      const writing = writer.write(undefined, chunk).then(() => true);
+      const [answer] = await Promise.all([Promise.race([writing, turns()]), turns()]);
+      return answer === true;
+    };
+    for (let i = 0; i < before; i++) assert(await isTaken());
+    clock.advance(agoMs);
+    isStopped = true;
+    let count = 0;
+    while (await isTaken()) count++;
+    writer.abandon();
+    return count;
+  }
+
+  it("takes little more, which it could not publish in time when others want the file", async () => {
+    assert.equal(await takenAfter(0, 0), 8);
+    assert.equal(await takenAfter(15, 200), 8);
+  });
+
+  it("takes as much as they did just now: it is not to stand still for a short pause", async () => {
+    assert.equal(await takenAfter(15, 100), 15);
+  });
+});

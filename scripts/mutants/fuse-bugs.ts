@@ -156,4 +156,18 @@ export const fuseMutants: readonly Mutant[] = [
     replace: "if (line.length > waitingLimitBytes) {",
     suites: own,
   },
+  {
+    name: "answers a read from memory before a write to its bytes",
+    file: "src/fuse/kernel/service.ts",
+    find: "return isInTurn && ",
+    replace: "return ",
+    suites: server,
+  },
+  {
+    name: "leaves a part of a failed answer in the pipe for the next one",
+    file: "src/fuse/kernel/splicer.ts",
+    find: "else this.#fail();",
+    replace: "",
+    suites: ["test/fuse/kernel/splicer.test.ts"],
+  },
 ];

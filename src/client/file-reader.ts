@@ -16,7 +16,7 @@ import { hasCode, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { FileLayout, FileStatus, Segment } from "../rpc/namespace.ts";
 import type { CopyChoice } from "./copy-choice.ts";
-import type { LocalFile } from "./file-system.ts";
+import type { ReadRange, BytesTaker, LocalFile } from "./file-system.ts";
 import {
   firstIn,
   isMoved,
@@ -215,6 +215,25 @@ export class FileReader {
         );
       }
     }
+  }
+
+  /** As `FileHandle.readInPlace`. Not of small files, whose reading has more to do, nor of blocks that are being loaded. */
+  readInPlace({ offset, length }: ReadRange, take: BytesTaker): boolean {
+    const { inode, size } = this.#status;
+    const end = offset + length;
+    const layout = size > runBytes && end <= size ? this.#known(offset) : undefined;
+    const segment = layout && segmentAt(layout, offset);
+    if (layout === undefined || segment?.block === undefined) return false;
+    if (end > segment.fileOffset + segment.length) return false;
+    const { writeId, blockIndex } = segment.block;
+    const inBlock = segment.block.offset + offset - segment.fileOffset;
+    const container = this.#sources.local.opened({ inode, writeId });
+    if (!container?.show(blockIndex * layout.blockSizeBytes + inBlock, length, take)) return false;
+    this.#hasRead = true;
+    this.#run.note(offset, length);
+    this.#sources.readBytes.local += length;
+    if (this.#readsOn) this.#loadAhead(layout, segment, end);
+    return true;
   }
 
   /**

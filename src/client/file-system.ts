@@ -78,6 +78,22 @@ export interface LocalFile {
   release(): void;
 }
 
+/** Bytes [offset, offset + length) of a file. */
+export interface ReadRange {
+  readonly offset: number;
+  readonly length: number;
+}
+
+/** Bytes [position, position + length) of a file that this process has open. */
+export interface FileBytes {
+  readonly descriptor: number;
+  readonly position: number;
+  readonly length: number;
+}
+
+/** Answers whether it has got all of the bytes. The descriptor may be closed as soon as it returns. */
+export type BytesTaker = (bytes: FileBytes) => boolean;
+
 /** Memory with bytes that are being written: their owner does without it for as long as somebody keeps them where they are. */
 export interface Loan {
   /** Answers what is to be called, once, when they are not needed any more. */
@@ -97,6 +113,11 @@ export interface FileHandle {
   read(offset: number, length: number): Promise<Uint8Array>;
   /** Fills `target` from `offset` and answers how many bytes there were: fewer only at the end of the file. */
   readInto(target: Uint8Array, offset: number): Promise<number>;
+  /**
+   * A read without a wait and without a copy: where all of the bytes lie together in the memory of this machine, in a file that is
+   * open, `take` is shown where. False: they are to be read by `readInto`, which also tells what is wrong. Never throws.
+   */
+  readInPlace(range: ReadRange, take: BytesTaker): boolean;
   /**
    * Takes all of `data`: it is copied, unless its memory is taken on loan. It goes to the end of the file, wherever others have
    * moved that, where `offset` is undefined, and in append mode always.

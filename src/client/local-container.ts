@@ -1,6 +1,7 @@
 /** A file of a tier that a client reads itself, through a descriptor that it opened under a block lease. */
 import { readSync } from "node:fs";
 import type { ReadableFile, TierFile } from "../lib/guarded-file.ts";
+import type { BytesTaker } from "./file-system.ts";
 
 export type LocalFileHandle = ReadableFile & Pick<TierFile, "stat">;
 
@@ -61,6 +62,12 @@ export class LocalContainer {
       this.#reads--;
       if (this.#retired && this.#reads === 0) await this.#file.close();
     }
+  }
+
+  /** Shows `take` where so many bytes from `position` on are, if they are in memory; answers whether it has got them. */
+  show(position: number, length: number, take: BytesTaker): boolean {
+    if (this.#retired || !this.#inMemory || position + length > this.length) return false;
+    return take({ descriptor: this.#file.fd, position: this.#base + position, length });
   }
 
   /** Closes the file as soon as nobody reads it. */

@@ -12,7 +12,14 @@ import type { InodeId } from "../lib/ids.ts";
 import type { FileStatus, WriteType } from "../rpc/namespace.ts";
 import { laterOf } from "../rpc/relatime.ts";
 import { FileReader, type ReadSources } from "./file-reader.ts";
-import type { FileHandle, Loan, LocalFile, OpenOptions } from "./file-system.ts";
+import type {
+  ReadRange,
+  BytesTaker,
+  FileHandle,
+  Loan,
+  LocalFile,
+  OpenOptions,
+} from "./file-system.ts";
 import { InodeWriter } from "./inode-writer.ts";
 import { layoutWindowBytes } from "./layouts.ts";
 import type { WriteTargets } from "./write-targets.ts";
@@ -170,6 +177,14 @@ export class OpenFile implements FileHandle {
     if (target.length > 0) await this.#followAtEnd(offset);
     const got = await this.#reader.readInto(target, offset);
     return got > 0 && got < target.length ? this.#readOn(target, offset, got) : got;
+  }
+
+  readInPlace(range: ReadRange, take: BytesTaker): boolean {
+    const mayRead = this.#options.read && !this.#closed && this.#failure === undefined;
+    if (!mayRead || this.#file.writer?.dirty === true) return false;
+    if (this.#options.followsCuts === true) this.#followCut();
+    // The first read of a version is told to the host.
+    return this.#reader.status.version === this.#toldRead && this.#reader.readInPlace(range, take);
   }
 
   async write(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {

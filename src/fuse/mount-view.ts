@@ -137,6 +137,7 @@ export class MountView extends DerivedFiles {
       },
       read: (offset, length) => handle.read(offset, length),
       readInto: (target, offset) => handle.readInto(target, offset),
+      readInPlace: (range, take) => handle.readInPlace(range, take),
       write: (offset, data, loan) => handle.write(offset, data, loan),
       truncate: (size) => handle.truncate(size),
       extend: (size) => handle.extend(size),

@@ -9,6 +9,8 @@
  */
 import type {
   AttributeChanges,
+  ReadRange,
+  BytesTaker,
   DirectoryEntry,
   FileHandle,
   FileSystem,
@@ -232,6 +234,11 @@ export class PosixOperations {
   /** Fills `target`; answers the number of bytes, fewer only at the end of the file. */
   read(handle: number, target: Uint8Array, offset: number): Promise<number> {
     return this.#handle(handle).readInto(target, offset);
+  }
+
+  /** As `FileHandle.readInPlace`. */
+  readInPlace(handle: number, range: ReadRange, take: BytesTaker): boolean {
+    return this.#open.handles.get(handle)?.readInPlace(range, take) === true;
   }
 
   /** `offset` undefined: at the end of the file. */

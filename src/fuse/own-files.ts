@@ -184,6 +184,10 @@ class OwnFile implements FileHandle {
     return target.subarray(0, await this.readInto(target, offset));
   }
 
+  readInPlace(): boolean {
+    return false;
+  }
+
   async write(): Promise<void> {
     throw unchangeable();
   }

@@ -60,6 +60,11 @@ export class ReadOrder {
     }
   }
 
+  /** Whether a read has to wait. One that does not, and is answered in the same turn, need not come by `read`. */
+  isWritten(range: FileRange): boolean {
+    return this.#writesTo(range).length > 0;
+  }
+
   #writesTo(range: FileRange): Promise<unknown>[] {
     const found: Promise<unknown>[] = [];
     for (const [writing, written] of this.#writes) if (overlap(written, range)) found.push(writing);

@@ -293,6 +293,7 @@ export class MemoryFileSystem implements FileSystem {
         const descriptor = openSync(path, "r");
         return { version, descriptor, release: () => closeSync(descriptor) };
       },
+      readInPlace: () => false,
       prepareRead: async () => {
         this.preparedReads++;
       },

@@ -1,10 +1,10 @@
 /**
- * The system calls by which the kernel is given files to read from by itself (Linux 6.9 and later). Node has none of them, so they
- * are made through the C library.
+ * The system calls by which the kernel is given files to read from by itself (Linux 6.9 and later).
  *
  * Source: include/uapi/linux/fuse.h (struct fuse_backing_map, FUSE_DEV_IOC_BACKING_…), fcntl(2).
  */
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { WeirError } from "../../lib/errors.ts";
+import type { CLibrary } from "./c-library.ts";
 
 const backingOpen = 0x4010e501;
 const backingClose = 0x4004e502;
@@ -22,37 +22,29 @@ export interface BackingCalls {
   mayBeWritten(descriptor: number): boolean;
 }
 
-/** @throws WeirError `NotSupported` where the C library cannot be called */
-export async function loadBackingCalls(): Promise<BackingCalls> {
-  try {
-    const { default: koffi } = await import("koffi");
-    const library = koffi.load(null);
-    // Sent to who has a lease when somebody wants to write: the default is to end the process.
-    process.on("SIGIO", () => undefined);
-    const ioctl = library.func("int ioctl(int descriptor, unsigned long request, ...)");
-    const fcntl = library.func("int fcntl(int descriptor, int command, ...)");
-    return {
-      open: (device, descriptor) => {
-        const map = Buffer.alloc(backingMap.bytes);
-        map.writeInt32LE(descriptor, backingMap.descriptor);
-        const id = ioctl(device, backingOpen, "void *", map) as number;
-        if (id > 0) return id;
-        const why = `errno ${String(koffi.errno())}`;
-        throw new WeirError("NotSupported", `Cannot give a file to the kernel: ${why}`);
-      },
-      close: (device, id) => {
-        const which = Buffer.alloc(4);
-        which.writeUInt32LE(id);
-        ioctl(device, backingClose, "void *", which);
-      },
-      mayBeWritten: (descriptor) => {
-        if (fcntl(descriptor, setLease, "int", readLease) !== 0) return true;
-        fcntl(descriptor, setLease, "int", noLease);
-        return false;
-      },
-    };
-  } catch (cause) {
-    const { message } = toWeirError(cause, "Cannot call the C library");
-    throw new WeirError("NotSupported", message, { cause });
-  }
+export function backingCallsOf(library: CLibrary): BackingCalls {
+  // Sent to who has a lease when somebody wants to write: the default is to end the process.
+  process.on("SIGIO", () => undefined);
+  const ioctl = library.declare("int ioctl(int descriptor, unsigned long request, ...)");
+  const fcntl = library.declare("int fcntl(int descriptor, int command, ...)");
+  return {
+    open: (device, descriptor) => {
+      const map = Buffer.alloc(backingMap.bytes);
+      map.writeInt32LE(descriptor, backingMap.descriptor);
+      const id = ioctl(device, backingOpen, "void *", map);
+      if (id > 0) return id;
+      const why = `errno ${String(library.errno())}`;
+      throw new WeirError("NotSupported", `Cannot give a file to the kernel: ${why}`);
+    },
+    close: (device, id) => {
+      const which = Buffer.alloc(4);
+      which.writeUInt32LE(id);
+      ioctl(device, backingClose, "void *", which);
+    },
+    mayBeWritten: (descriptor) => {
+      if (fcntl(descriptor, setLease, "int", readLease) !== 0) return true;
+      fcntl(descriptor, setLease, "int", noLease);
+      return false;
+    },
+  };
 }

@@ -12,8 +12,10 @@
  */
 import { closeSync, constants, openSync, writeSync } from "node:fs";
 import { Socket } from "node:net";
+import type { FileBytes } from "../../client/file-system.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Buffers } from "./buffers.ts";
+import type { Splicer } from "./splicer.ts";
 
 /** Most bytes that one request or answer carries. */
 export const mostBytes = 1024 * 1024;
@@ -40,19 +42,27 @@ export class Device {
   /** To be inherited by mount(8), which gives it to the kernel. */
   readonly descriptor: number;
   readonly #buffers: Buffers;
+  readonly #splicer: Splicer | undefined;
   #stream: DeviceStream | undefined;
   #message: Buffer;
   #isOpen = true;
 
   /** @throws WeirError `NotFound`, `PermissionDenied`, and others that opening the device ends in */
-  constructor(buffers: Buffers) {
+  constructor(buffers: Buffers, splicer: Splicer | undefined) {
     this.#buffers = buffers;
+    this.#splicer = splicer;
     this.#message = buffers.take(mostBytes);
     try {
       this.descriptor = openSync("/dev/fuse", constants.O_RDWR | constants.O_NONBLOCK);
     } catch (cause) {
       throw toWeirError(cause, 'Cannot open "/dev/fuse"');
     }
+  }
+
+  /** What the kernel is to ask for at most: two answers from a file cost less than one that is too long for that. */
+  get mostReadBytes(): number {
+    const fromFiles = this.#splicer?.mostBytes ?? 0;
+    return fromFiles < mostBytes && fromFiles >= mostBytes / 2 ? mostBytes / 2 : mostBytes;
   }
 
   /** Begins to take requests: once, when it is mounted. @throws WeirError `NotSupported` */
@@ -100,8 +110,14 @@ export class Device {
     }
   }
 
+  /** Sends an answer whose content lies in a file. False: it is still to be sent, in the other way. */
+  sendFrom(header: Buffer, content: FileBytes): boolean {
+    return this.#isOpen && this.#splicer?.send(this.descriptor, header, content) === true;
+  }
+
   /** Ends the connection: who waits for an answer gets an error. */
   close(): void {
+    this.#splicer?.close();
     if (this.#stream !== undefined) this.#stream.destroy();
     else if (this.#isOpen) {
       this.#isOpen = false;

@@ -7,13 +7,15 @@ import type { Logger } from "../../lib/logger.ts";
 import type { Activity } from "../activity.ts";
 import { mountedAt, unmount } from "../mount-point.ts";
 import type { PosixOperations } from "../operations.ts";
-import { type BackingCalls, loadBackingCalls } from "./backing-calls.ts";
+import { backingCallsOf } from "./backing-calls.ts";
 import { Buffers } from "./buffers.ts";
-import { Device, mostBytes, streamBinding } from "./device.ts";
+import { type CLibrary, loadCLibrary } from "./c-library.ts";
+import { Device, streamBinding } from "./device.ts";
 import { PageDropper } from "./page-dropper.ts";
 import { whetherLocksAreShared } from "./lock-scope.ts";
 import { KernelServer } from "./server.ts";
 import { Service } from "./service.ts";
+import { Splicer } from "./splicer.ts";
 
 const mountTimeoutMs = 10_000;
 
@@ -61,9 +63,10 @@ export async function mountKernel(
   const { mountPoint, kernelCacheMs, activity, clock, logger } = options;
   const areLocksShared = await whetherLocksAreShared(operations, options);
   const buffers = new Buffers();
-  const device = new Device(buffers);
+  const library = await cLibrary(logger);
+  const device = new Device(buffers, library && new Splicer(library, logger));
   try {
-    await mount(device.descriptor, options);
+    await mount(device, options);
   } catch (error) {
     device.close();
     throw error;
@@ -72,7 +75,7 @@ export async function mountKernel(
   const nameMs = options.rootSquash ? 0 : kernelCacheMs;
   const lifetimes = { nameMs, attributesMs: kernelCacheMs };
   const dropper = new PageDropper((await mountedAt(mountPoint))?.device);
-  const calls = options.passthrough === "off" ? undefined : await backingCalls(logger);
+  const calls = options.passthrough === "off" ? undefined : library && backingCallsOf(library);
   const passing = calls && { calls, device: device.descriptor, logger };
   const onPassed = () => {
     activity.passedFiles++;
@@ -112,9 +115,9 @@ export async function mountKernel(
   };
 }
 
-async function backingCalls(logger: Logger): Promise<BackingCalls | undefined> {
+async function cLibrary(logger: Logger): Promise<CLibrary | undefined> {
   try {
-    return await loadBackingCalls();
+    return await loadCLibrary();
   } catch (error) {
     const { message: why } = toWeirError(error, "");
     logger.info({ why }, "the kernel does not read local files by itself");
@@ -122,7 +125,7 @@ async function backingCalls(logger: Logger): Promise<BackingCalls | undefined> {
   }
 }
 
-async function mount(descriptor: number, options: KernelMountOptions): Promise<void> {
+async function mount(device: Device, options: KernelMountOptions): Promise<void> {
   const { mountPoint, allowOther, readOnly, noExec, source } = options;
   const settings = [
     // As the child sees it.
@@ -131,7 +134,7 @@ async function mount(descriptor: number, options: KernelMountOptions): Promise<v
     "user_id=0",
     "group_id=0",
     "default_permissions",
-    `max_read=${String(mostBytes)}`,
+    `max_read=${String(device.mostReadBytes)}`,
     "subtype=weir",
     "nosuid",
     "nodev",
@@ -140,7 +143,7 @@ async function mount(descriptor: number, options: KernelMountOptions): Promise<v
     ...(noExec ? ["noexec"] : []),
   ];
   const child = spawn("mount", ["-i", "-t", "fuse", "-o", settings.join(), source, mountPoint], {
-    stdio: ["ignore", "ignore", "pipe", descriptor],
+    stdio: ["ignore", "ignore", "pipe", device.descriptor],
     timeout: mountTimeoutMs,
     killSignal: "SIGKILL",
   });

@@ -35,6 +35,15 @@ export function seal(reply: Buffer, unique: number, errno = 0): void {
   writeU64(reply, outHeader.unique, unique);
 }
 
+/** The header of an answer with so many bytes, which are sent behind it. Good until the next one is made. */
+export function headerFor(unique: number, length: number): Buffer {
+  seal(header, unique);
+  header.writeUInt32LE(outHeader.bytes + length, outHeader.length);
+  return header;
+}
+
+const header = Buffer.alloc(outHeader.bytes);
+
 /** The answer that has a result and nothing else. */
 export const emptyReply = Buffer.alloc(outHeader.bytes);
 

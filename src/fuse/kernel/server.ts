@@ -15,8 +15,8 @@ import { isOwnFile } from "../own-files.ts";
 import { isDying } from "./callers.ts";
 import { type Device, type DeviceListener, mostBytes } from "./device.ts";
 import { negotiate } from "./negotiation.ts";
-import { emptyReply, initReply, seal } from "./replies.ts";
-import { type Body, decodeBody, decodeHeader, type Header } from "./requests.ts";
+import { emptyReply, headerFor, initReply, seal } from "./replies.ts";
+import { type Body, decodeBody, decodeHeader, type Header, type ReadBody } from "./requests.ts";
 import type { Answer, Served, Service } from "./service.ts";
 import { initFlag2, outHeader, protocol } from "./structures.ts";
 import { Unanswered } from "./unanswered.ts";
@@ -27,8 +27,8 @@ const notServed = -38;
 const interrupted = -4;
 
 export interface KernelServerOptions {
-  readonly device: Pick<Device, "keep" | "send">;
-  readonly service: Pick<Service, "serve" | "allowDirectFiles">;
+  readonly device: Pick<Device, "keep" | "send" | "sendFrom">;
+  readonly service: Pick<Service, "serve" | "readInPlace" | "allowDirectFiles">;
   readonly activity: Activity;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -69,11 +69,24 @@ export class KernelServer implements DeviceListener {
     else if (body.kind === "init") this.#init(unique, body);
     else if (body.kind === "destroy") this.#send(unique, { reply: emptyReply });
     else if (body.kind === "unknown") this.#send(unique, { reply: emptyReply, errno: notServed });
-    else void this.#serve(header, body);
+    else if (body.kind !== "read" || !this.#readAtOnce(header, body))
+      void this.#serve(header, body);
   }
 
   onGone(): void {
     this.#options.onGone();
+  }
+
+  /** Answers a read whose bytes are in the memory of this machine; false for all others. */
+  #readAtOnce(header: Header, body: ReadBody): boolean {
+    const { device, service, activity } = this.#options;
+    const { size } = body;
+    const startedMs = activity.nowMs();
+    const isSent = service.readInPlace(header.node, body, (bytes) =>
+      device.sendFrom(headerFor(header.unique, size), bytes),
+    );
+    if (isSent) activity.done("read", { startedMs, errno: 0, size }, () => toldOf(header, body));
+    return isSent;
   }
 
   async #serve(header: Header, asked: Served): Promise<void> {

@@ -4,7 +4,7 @@
  *
  * Invariant: what an answer opened is closed again when the answer finds nobody.
  */
-import type { AttributeChanges } from "../../client/file-system.ts";
+import type { AttributeChanges, BytesTaker } from "../../client/file-system.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -256,6 +256,12 @@ export class Service {
       case "copyFileRange":
         return this.#copy(header, body);
     }
+  }
+
+  /** As `FileHandle.readInPlace`, unless the read has to wait for writes. */
+  readInPlace(node: InodeId, { handle, offset, size }: ReadBody, take: BytesTaker): boolean {
+    const isInTurn = !this.#order.isWritten({ file: node, from: offset, to: offset + size });
+    return isInTurn && this.#own.readInPlace(handle, { offset, length: size }, take);
   }
 
   async #flush(node: InodeId, { handle, owner }: BodyOf<"flush">): Promise<void> {

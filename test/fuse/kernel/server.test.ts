@@ -56,7 +56,7 @@ class ServedFiles {
       return this.isHeard;
     };
     this.#server = new KernelServer({
-      device: { send, keep: () => () => undefined },
+      device: { send, sendFrom: () => false, keep: () => () => undefined },
       service: new Service(parts),
       ...{ clock: systemClock, logger: silentLogger, areLocksShared: true },
       activity: new Activity(systemClock),
@@ -245,6 +245,27 @@ describe("The server of the kernel's requests", () => {
     const content = Buffer.alloc(100);
     const length = await served.operations.read(handle, content, 0);
     assert.equal(content.toString("latin1", 0, length), "One TWo ");
+  });
+
+  it("answers no read at once whose bytes are just being written", async () => {
+    const served = new ServedFiles();
+    const { operations } = served;
+    const inode = await served.make("file");
+    const handle = await operations.open(inode, 2);
+    const offered: number[] = [];
+    operations.readInPlace = (_, { offset }) => {
+      offered.push(offset);
+      return false;
+    };
+    const ask = (operation: number, offset: number, data = "") => {
+      const body = Buffer.concat([Buffer.alloc(40), Buffer.from(data)]);
+      body.writeUInt32LE(handle);
+      body.writeUInt32LE(offset, 8);
+      body.writeUInt32LE(4, 16);
+      return served.ask(operation, inode, body);
+    };
+    await Promise.all([ask(opcode.write, 0, "new "), ask(opcode.read, 2), ask(opcode.read, 4)]);
+    assert.deepEqual(offered, [4]);
   });
 
   it("takes rights from the file that a copy goes to, and none from that which it is read from", async () => {

@@ -1,0 +1,69 @@
+/** With a file in the place of /dev/fuse: splice(2) takes either. */
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { closeSync, openSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { loadCLibrary } from "../../../src/fuse/kernel/c-library.ts";
+import { Splicer } from "../../../src/fuse/kernel/splicer.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { withTempDir } from "../../lib/temp-dir.ts";
+
+const header = Buffer.from("sixteen bytes...");
+const content = randomBytes(3 * 1024 * 1024);
+
+interface Rig {
+  readonly splicer: Splicer;
+  /** Bytes of `content`; to another descriptor than that of `sent`, if one is given. */
+  readonly send: (position: number, length: number, device?: number) => boolean;
+  readonly sent: () => Buffer;
+}
+
+function withRig(use: (rig: Rig) => void): Promise<void> {
+  return withTempDir(async (directory) => {
+    const splicer = new Splicer(await loadCLibrary(), silentLogger);
+    const [source, target] = [join(directory, "source"), join(directory, "target")];
+    writeFileSync(source, content);
+    const [descriptor, sink] = [openSync(source, "r"), openSync(target, "w")];
+    try {
+      use({
+        splicer,
+        send: (position, length, device = sink) =>
+          splicer.send(device, header, { descriptor, position, length }),
+        sent: () => readFileSync(target),
+      });
+    } finally {
+      splicer.close();
+      for (const each of [descriptor, sink]) closeSync(each);
+    }
+  });
+}
+
+const answerOf = (position: number, length: number) =>
+  Buffer.concat([header, content.subarray(position, position + length)]);
+
+describe("Answers that are spliced from a file [needs: fuse]", () => {
+  it("have as many bytes as it promises, wherever in a page these begin, and no more", () =>
+    withRig(({ splicer, send, sent }) => {
+      const { mostBytes } = splicer;
+      assert(mostBytes >= 512 * 1024);
+      assert(send(4095, mostBytes));
+      assert(!send(0, mostBytes + 1));
+      assert(sent().equals(answerOf(4095, mostBytes)));
+    }));
+
+  it("leave nothing to the next one when the file is too short, or nobody takes them", () =>
+    withRig(({ send, sent }) => {
+      assert(!send(content.length - 10, 100));
+      assert(!send(0, 100, -1));
+      assert(send(7, 100));
+      assert.deepEqual(sent(), answerOf(7, 100));
+    }));
+
+  it("are given up where nothing but failures come of them, which keep no descriptors", () =>
+    withRig(({ splicer, send }) => {
+      const before = readdirSync("/proc/self/fd").length;
+      for (let i = 0; i < 1000; i++) send(0, 100, -1);
+      assert.equal(splicer.mostBytes, 0);
+      assert(readdirSync("/proc/self/fd").length < before + 50);
+    }));
+});

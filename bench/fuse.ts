@@ -7,6 +7,7 @@ import { type ChildProcess, execFile, fork } from "node:child_process";
 import { once } from "node:events";
 import { closeSync, openSync } from "node:fs";
 import { mkdir, mkdtemp, readdir, rm } from "node:fs/promises";
+import { cpus } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
@@ -117,6 +118,8 @@ interface Samples {
 class Mount {
   readonly #parts: Parts;
   readonly #samples = new Map<string, Samples>();
+  /** Of the whole machine for a small file, by round. Where all processors are used up, their number over it is the rate. */
+  readonly #smallCostsMs: number[] = [];
 
   constructor(parts: Parts) {
     this.#parts = parts;
@@ -131,12 +134,15 @@ class Mount {
     for (const name of small) await this.#small(name);
     await this.#cold(small, treeFiles);
     const all = `${String(cluster.masters.length)} masters, MEM tier, MUST_CACHE, 1 keeper`;
-    return [...this.#samples].map(([name, { unit, setup, ours, peers }]) =>
+    const compared = [...this.#samples].map(([name, { unit, setup, ours, peers }]) =>
       compare(figure("fuse", `${way}-${name}`, percentile(ours, 0.5), unit, `${all}; ${setup}`), {
         ...{ name: "the tier's tmpfs", value: percentile(peers, 0.5) },
         lowerIsBetter: unit === "ms",
       }),
     );
+    const cost = percentile(this.#smallCostsMs, 0.5);
+    const how = `${all}; for each file, all processes on ${String(cpus().length)} processors`;
+    return [...compared, figure("fuse", `${way}-small-create-apart-cpu`, cost, "ms", how)];
   }
 
   async #large(): Promise<void> {
@@ -174,7 +180,13 @@ class Mount {
     };
     await this.#sample("small-create", "1/s", `${how}, one directory, no fsync`, files("create"));
     const apart = `${how}, a directory each, no fsync`;
-    await this.#sample("small-create-apart", "1/s", apart, files("createApart"));
+    await this.#sample("small-create-apart", "1/s", apart, async (place) => {
+      const beforeMs = busyMs();
+      const rate = await files("createApart")(place);
+      if (place === this.#parts.places.ours)
+        this.#smallCostsMs.push((busyMs() - beforeMs) / smallFiles);
+      return rate;
+    });
     for (const place of Object.values(this.#parts.places)) await files("stat")(place);
     await this.#sample("stat", "1/s", `${how}, once more`, files("stat"));
   }
@@ -235,6 +247,14 @@ class Mount {
     daemon.start();
     await daemon.ready();
   }
+}
+
+/** For how long the processors of the machine have worked, together. */
+function busyMs(): number {
+  return cpus().reduce(
+    (sum, { times }) => sum + times.user + times.nice + times.sys + times.irq,
+    0,
+  );
 }
 
 /** @throws WeirError `Internal` when the program ends instead */

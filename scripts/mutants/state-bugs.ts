@@ -446,8 +446,8 @@ export const stateMutants: readonly Mutant[] = [
   {
     name: "hands out a snapshot that lacks rows, when a thread reads it",
     file: "src/master/store/state-snapshot.ts",
-    find: "else if (isWhole) assertSum",
-    replace: "else if (isWhole && range === everything) assertSum",
+    find: "&& isWhole) assertSum",
+    replace: "&& isWhole && range === everything) assertSum",
     suites: ["test/master/store/rot.test.ts"],
   },
 ];

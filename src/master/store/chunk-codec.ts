@@ -7,24 +7,59 @@ import { WeirError } from "../../lib/errors.ts";
 import type { KeyValue } from "./types.ts";
 
 const headerBytes = 8;
+/** Of a row. */
+const lengthsBytes = 8;
 
-/** In memory of its own, that can be given to another thread. */
-export function encodeChunk(rows: readonly KeyValue[]): Uint8Array {
-  let length = headerBytes;
-  for (const [key, value] of rows) length += 8 + key.length + value.length;
-  const chunk = Buffer.allocUnsafeSlow(length);
-  chunk.writeUInt32BE(rows.length, 4);
-  let at = headerBytes;
-  for (const [key, value] of rows) {
-    chunk.writeUInt32BE(key.length, at);
-    chunk.write(key, at + 4, "latin1");
-    at += 4 + key.length;
-    chunk.writeUInt32BE(value.length, at);
-    chunk.set(value, at + 4);
-    at += 4 + value.length;
+/** Makes chunks row by row, and keeps no row. */
+export class ChunkWriter {
+  #memory = Buffer.allocUnsafeSlow(headerBytes);
+  #end = headerBytes;
+  #rows = 0;
+
+  /** Of the chunk under way. */
+  get rows(): number {
+    return this.#rows;
   }
-  chunk.writeUInt32BE(crc32(chunk.subarray(4)), 0);
-  return chunk;
+
+  /** Bytes of their keys and values. */
+  get weight(): number {
+    return this.#end - headerBytes - this.#rows * lengthsBytes;
+  }
+
+  add([key, value]: KeyValue): void {
+    const keyEnd = this.#end + 4 + key.length;
+    const end = keyEnd + 4 + value.length;
+    if (end > this.#memory.length) this.#memory = this.#copy(2 * end);
+    const memory = this.#memory;
+    memory.writeUInt32BE(key.length, this.#end);
+    memory.write(key, this.#end + 4, "latin1");
+    memory.writeUInt32BE(value.length, keyEnd);
+    memory.set(value, keyEnd + 4);
+    this.#end = end;
+    this.#rows++;
+  }
+
+  /** The chunk of all rows since the last one, in memory of its own that can be given to another thread. */
+  take(): Uint8Array {
+    const chunk = this.#copy(this.#end);
+    chunk.writeUInt32BE(this.#rows, 4);
+    chunk.writeUInt32BE(crc32(chunk.subarray(4)), 0);
+    this.#end = headerBytes;
+    this.#rows = 0;
+    return chunk;
+  }
+
+  #copy(length: number): Buffer<ArrayBuffer> {
+    const copy = Buffer.allocUnsafeSlow(length);
+    this.#memory.copy(copy, 0, 0, this.#end);
+    return copy;
+  }
+}
+
+export function encodeChunk(rows: readonly KeyValue[]): Uint8Array {
+  const writer = new ChunkWriter();
+  for (const row of rows) writer.add(row);
+  return writer.take();
 }
 
 /**

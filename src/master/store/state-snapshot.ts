@@ -1,6 +1,6 @@
 /** The state as of one moment, on its way out of LevelDB: in chunks, as masters ship them, and summed up. */
 import { WeirError } from "../../lib/errors.ts";
-import { decodeChunk, encodeChunk } from "./chunk-codec.ts";
+import { ChunkWriter, decodeChunk } from "./chunk-codec.ts";
 import { StateHash } from "./state-hash.ts";
 import type { Cursor, Ldb, Place, StoredRows } from "./stored-rows.ts";
 import { everything, type KeyRange, type KeyValue } from "./types.ts";
@@ -45,13 +45,13 @@ export function openSnapshot(
       const isWhole = range.from === everything.from && range.to === everything.to;
       const sum = new StateHash();
       const cursor = renewed(range, mostBytes, (rest) => rows.open(rest, options, sum));
+      const writer = new ChunkWriter();
       const chunks: Uint8Array[] = [];
       return {
         next: async () => {
           if (chunks.length === 0) {
-            const page = await gathered(cursor, isWhole ? gatheredBytes : 0);
-            if (page.length > 0) chunks.push(...pieces(page).map(encodeChunk));
-            else if (isWhole) assertSum(rows.path, sum.digest(), place.hash);
+            chunks.push(...(await gathered(cursor, writer, isWhole ? gatheredBytes : 0)));
+            if (chunks.length === 0 && isWhole) assertSum(rows.path, sum.digest(), place.hash);
           }
           return chunks.shift();
         },
@@ -91,19 +91,24 @@ function renewed(range: KeyRange, mostBytes: number, open: (range: KeyRange) => 
   };
 }
 
-/** The next rows, of so many bytes at least if there are as many; none at the end. */
-async function gathered(cursor: Cursor, leastBytes: number): Promise<readonly KeyValue[]> {
-  const rows: KeyValue[] = [];
-  let bytes = 0;
+/**
+ * The next chunks, with so many bytes at least if there are as many; none at the end. Each page is copied as it comes, so that its
+ * rows die young. Those that wait for the rest of a chunk get old, and a full collection frees them by the hundred thousand, under a
+ * lock of the allocator that the event loop needs for every message of this thread.
+ */
+async function gathered(cursor: Cursor, writer: ChunkWriter, leastBytes: number) {
+  const chunks: Uint8Array[] = [];
   do {
     const page = await cursor.next();
     if (page.length === 0) break;
     for (const row of page) {
-      rows.push(row);
-      bytes += row[0].length + row[1].length;
+      const weight = writer.weight + row[0].length + row[1].length;
+      if (writer.rows > 0 && weight > chunkBytes) chunks.push(writer.take());
+      writer.add(row);
     }
-  } while (bytes < leastBytes);
-  return rows;
+  } while (chunks.length === 0 && writer.weight < leastBytes);
+  if (writer.rows > 0) chunks.push(writer.take());
+  return chunks;
 }
 
 function assertSum(path: string, sum: string, wanted: string): void {
@@ -113,24 +118,6 @@ function assertSum(path: string, sum: string, wanted: string): void {
     `Cannot hand out the state in "${path}": its rows sum to ${sum}, wanted ${wanted}; what the disk holds is not ` +
       "what was written. Replace this master: weir cluster replace NAME",
   );
-}
-
-/** The rows in pieces of about `chunkBytes`. */
-function pieces(rows: readonly KeyValue[]): (readonly KeyValue[])[] {
-  const found: (readonly KeyValue[])[] = [];
-  let first = 0;
-  let bytes = 0;
-  for (const [i, [key, value]] of rows.entries()) {
-    const weight = key.length + value.length;
-    if (i > first && bytes + weight > chunkBytes) {
-      found.push(rows.slice(first, i));
-      first = i;
-      bytes = 0;
-    }
-    bytes += weight;
-  }
-  found.push(rows.slice(first));
-  return found;
 }
 
 /** All chunks that a cursor gives; it is closed behind them. */

@@ -18,7 +18,7 @@ import { extentsOf, type Piece } from "./pending-extents.ts";
 import type { Whole } from "./whole-container.ts";
 import type { WriteLease } from "./write-lease.ts";
 import type { WriteLog } from "./write-log.ts";
-import { WritePace } from "./write-pace.ts";
+import { mostUnsentBytes, WritePace } from "./write-pace.ts";
 import type { WriteTargets } from "./write-targets.ts";
 
 /** How often it is looked for a further worker where there have to be more. */
@@ -103,9 +103,9 @@ export class ContainerUpload {
     return this.#log.end - this.#sent;
   }
 
-  /** Whether the writer is to wait for the workers. */
-  get isBehind(): boolean {
-    return this.unsentBytes > this.#pace.mostUnsentBytes;
+  /** Whether the writer is to wait for the workers. During a commit they get nothing, however fast they are. */
+  isBehind({ isCommitting }: { readonly isCommitting: boolean }): boolean {
+    return this.unsentBytes > (isCommitting ? mostUnsentBytes : this.#pace.unsentLimitBytes);
   }
 
   get unpublishedBytes(): number {

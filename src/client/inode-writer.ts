@@ -173,9 +173,10 @@ export class InodeWriter {
     this.#targets.budget.hold(this);
     const filled = this.#upload.unpublishedBytes / this.#targets.budget.shareBytes;
     if (filled > commitAheadPart) this.#commitAhead();
+    const isCommitting = this.#committingAhead !== undefined;
     if (this.#pending.count > pendingPiecesLimit) await this.flush({ release: false, sync: false });
     else if (filled > 1) await this.#committingAhead;
-    else if (this.#upload.isBehind && this.#committingAhead === undefined) await this.#pumping;
+    else if (this.#upload.isBehind({ isCommitting })) await this.#pumping;
     this.#throwFailure();
   }
 

@@ -5,6 +5,8 @@
 import type { Clock } from "../lib/clock.ts";
 
 const leastBytes = 8 * 1024 * 1024;
+/** Workers may become slow at any time. */
+export const mostUnsentBytes = 32 * 1024 * 1024;
 const windowMs = 100;
 
 export class WritePace {
@@ -18,10 +20,10 @@ export class WritePace {
     this.#clock = clock;
   }
 
-  /** As many as the workers have taken in the last tenth of a second or two, and 8 MiB at least. */
-  get mostUnsentBytes(): number {
+  /** As many as the workers have taken in the last tenth of a second or two: 8 to 32 MiB. */
+  get unsentLimitBytes(): number {
     this.#advance();
-    return Math.max(leastBytes, this.#takenBefore + this.#taken);
+    return Math.min(mostUnsentBytes, Math.max(leastBytes, this.#takenBefore + this.#taken));
   }
 
   taken(bytes: number): void {

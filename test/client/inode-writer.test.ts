@@ -841,4 +841,9 @@ describe("the writer of a large file, whose workers stop taking it", () => {
   it("takes as much as they did just now: it is not to stand still for a short pause", async () => {
     assert.equal(await takenAfter(15, 100), 15);
   });
+
+  it("takes 32 MiB at most, however fast they were, and though a commit begins meanwhile", async () => {
+    assert.equal(await takenAfter(30, 0), 32);
+    assert.equal(await takenAfter(48, 0), 32);
+  });
 });

@@ -47,7 +47,9 @@ export class Splicer {
   /** Most bytes that it can send behind a header; 0 where it gets no pipe. */
   get mostBytes(): number {
     if (this.#failures >= mostFailures) return 0;
-    return (this.#pipe ??= this.#open())?.roomBytes ?? 0;
+    this.#pipe ??= this.#open();
+    if (this.#pipe === undefined) this.#fail();
+    return this.#pipe?.roomBytes ?? 0;
   }
 
   /** Writes `header` and the bytes to `device` in one; false where that was not done, for whatever reason. Waits for nothing. */
@@ -84,7 +86,10 @@ export class Splicer {
     const ends = new Int32Array(2);
     if (pipe(ends, constants.O_NONBLOCK | closesOnExec) !== 0) return undefined;
     const [from, to] = [ends[0]!, ends[1]!];
-    const size = pipeSizes.find((each) => control(to, setPipeBytes, "int", each) >= each) ?? 0;
-    return { from, to, roomBytes: Math.max(0, size - spareBytes) };
+    const size = pipeSizes.find((each) => control(to, setPipeBytes, "int", each) >= each);
+    if (size !== undefined) return { from, to, roomBytes: size - spareBytes };
+    closeSync(from);
+    closeSync(to);
+    return undefined;
   }
 }

@@ -21,6 +21,7 @@ import { type ControlledProcess, LocalCluster } from "../test/lib/local-cluster.
 import { compare, type Figure, figure, percentile, timed } from "./figure.ts";
 import { requestBytes, type Work } from "./file-work.ts";
 import type { BenchOptions } from "./main.ts";
+import { busyMs } from "./process-figures.ts";
 import { warmMemory } from "./warm-memory.ts";
 
 const ways = {
@@ -181,10 +182,10 @@ class Mount {
     await this.#sample("small-create", "1/s", `${how}, one directory, no fsync`, files("create"));
     const apart = `${how}, a directory each, no fsync`;
     await this.#sample("small-create-apart", "1/s", apart, async (place) => {
-      const beforeMs = busyMs();
+      const beforeMs = await busyMs();
       const rate = await files("createApart")(place);
       if (place === this.#parts.places.ours)
-        this.#smallCostsMs.push((busyMs() - beforeMs) / smallFiles);
+        this.#smallCostsMs.push(((await busyMs()) - beforeMs) / smallFiles);
       return rate;
     });
     for (const place of Object.values(this.#parts.places)) await files("stat")(place);
@@ -247,14 +248,6 @@ class Mount {
     daemon.start();
     await daemon.ready();
   }
-}
-
-/** For how long the processors of the machine have worked, together. */
-function busyMs(): number {
-  return cpus().reduce(
-    (sum, { times }) => sum + times.user + times.nice + times.sys + times.irq,
-    0,
-  );
 }
 
 /** @throws WeirError `Internal` when the program ends instead */

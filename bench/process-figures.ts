@@ -46,3 +46,10 @@ export async function confine(pid: number, processors: readonly number[]): Promi
   const options = ["--all-tasks", "--cpu-list", "--pid"];
   await promisify(execFile)("taskset", [...options, processors.join(","), String(pid)]);
 }
+
+/** For how long the processors of the machine have worked, together, in steps of 10 ms (proc_stat(5)). */
+export async function busyMs(): Promise<number> {
+  const [all] = (await readFile("/proc/stat", "latin1")).split("\n");
+  const [user, nice, system, , , irq, softIrq] = all!.split(/ +/).slice(1).map(Number);
+  return ((user! + nice! + system! + irq! + softIrq!) * tickUs) / 1000;
+}

@@ -16,7 +16,7 @@ import { hasCode, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { FileLayout, FileStatus, Segment } from "../rpc/namespace.ts";
 import type { CopyChoice } from "./copy-choice.ts";
-import type { ReadRange, BytesTaker, LocalFile } from "./file-system.ts";
+import type { BytesTaker, LocalFile, ReadRange } from "./file-system.ts";
 import {
   firstIn,
   isMoved,
@@ -225,10 +225,8 @@ export class FileReader {
     const segment = layout && segmentAt(layout, offset);
     if (layout === undefined || segment?.block === undefined) return false;
     if (end > segment.fileOffset + segment.length) return false;
-    const { writeId, blockIndex } = segment.block;
-    const inBlock = segment.block.offset + offset - segment.fileOffset;
-    const container = this.#sources.local.opened({ inode, writeId });
-    if (!container?.show(blockIndex * layout.blockSizeBytes + inBlock, length, take)) return false;
+    const container = this.#sources.local.opened({ inode, writeId: segment.block.writeId });
+    if (!container?.show(inContainer(layout, segment, offset), length, take)) return false;
     this.#hasRead = true;
     this.#run.note(offset, length);
     this.#sources.readBytes.local += length;
@@ -314,8 +312,7 @@ export class FileReader {
     const block = segment.block!;
     const { local } = this.#sources;
     const container: ContainerId = { inode: layout.status.inode, writeId: block.writeId };
-    const start =
-      block.blockIndex * layout.blockSizeBytes + block.offset + position - segment.fileOffset;
+    const start = inContainer(layout, segment, position);
     const end = start + target.length;
     const open = local.opened(container);
     if (open !== undefined && open.length >= end && (await open.read(target, start))) return true;
@@ -509,6 +506,11 @@ export class FileReader {
     this.adopt(after.status);
     this.#windows.set(window, after);
   }
+}
+
+/** Where in its container a byte of the file lies that is in a segment with a block. */
+function inContainer(layout: FileLayout, { block, fileOffset }: Segment, position: number): number {
+  return block!.blockIndex * layout.blockSizeBytes + block!.offset + position - fileOffset;
 }
 
 /** The block of a segment if a store has it, and workers are to keep it. */

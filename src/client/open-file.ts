@@ -13,12 +13,12 @@ import type { FileStatus, WriteType } from "../rpc/namespace.ts";
 import { laterOf } from "../rpc/relatime.ts";
 import { FileReader, type ReadSources } from "./file-reader.ts";
 import type {
-  ReadRange,
   BytesTaker,
   FileHandle,
   Loan,
   LocalFile,
   OpenOptions,
+  ReadRange,
 } from "./file-system.ts";
 import { InodeWriter } from "./inode-writer.ts";
 import { layoutWindowBytes } from "./layouts.ts";

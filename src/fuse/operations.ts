@@ -9,13 +9,13 @@
  */
 import type {
   AttributeChanges,
-  ReadRange,
   BytesTaker,
   DirectoryEntry,
   FileHandle,
   FileSystem,
   Loan,
   LocalFile,
+  ReadRange,
 } from "../client/file-system.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";

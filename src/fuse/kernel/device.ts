@@ -60,8 +60,8 @@ export class Device {
   }
 
   /** What the kernel is to ask for at most: two answers from a file cost less than one that is too long for that. */
-  get mostReadBytes(): number {
-    const fromFiles = this.#splicer?.mostBytes ?? 0;
+  mostReadBytes(): number {
+    const fromFiles = this.#splicer?.prepare() ?? 0;
     return fromFiles < mostBytes && fromFiles >= mostBytes / 2 ? mostBytes / 2 : mostBytes;
   }
 

@@ -120,7 +120,7 @@ async function cLibrary(logger: Logger): Promise<CLibrary | undefined> {
     return await loadCLibrary();
   } catch (error) {
     const { message: why } = toWeirError(error, "");
-    logger.info({ why }, "the kernel does not read local files by itself");
+    logger.info({ why }, "the kernel does not read local files by itself, and answers are copied");
     return undefined;
   }
 }
@@ -134,7 +134,7 @@ async function mount(device: Device, options: KernelMountOptions): Promise<void>
     "user_id=0",
     "group_id=0",
     "default_permissions",
-    `max_read=${String(device.mostReadBytes)}`,
+    `max_read=${String(device.mostReadBytes())}`,
     "subtype=weir",
     "nosuid",
     "nodev",

@@ -69,16 +69,16 @@ export class KernelServer implements DeviceListener {
     else if (body.kind === "init") this.#init(unique, body);
     else if (body.kind === "destroy") this.#send(unique, { reply: emptyReply });
     else if (body.kind === "unknown") this.#send(unique, { reply: emptyReply, errno: notServed });
-    else if (body.kind !== "read" || !this.#readAtOnce(header, body))
-      void this.#serve(header, body);
+    else if (body.kind === "read") this.#read(header, body);
+    else void this.#serve(header, body);
   }
 
   onGone(): void {
     this.#options.onGone();
   }
 
-  /** Answers a read whose bytes are in the memory of this machine; false for all others. */
-  #readAtOnce(header: Header, body: ReadBody): boolean {
+  /** At once where the bytes are in the memory of this machine, else as any request. */
+  #read(header: Header, body: ReadBody): void {
     const { device, service, activity } = this.#options;
     const { size } = body;
     const startedMs = activity.nowMs();
@@ -86,7 +86,7 @@ export class KernelServer implements DeviceListener {
       device.sendFrom(headerFor(header.unique, size), bytes),
     );
     if (isSent) activity.done("read", { startedMs, errno: 0, size }, () => toldOf(header, body));
-    return isSent;
+    else void this.#serve(header, body);
   }
 
   async #serve(header: Header, asked: Served): Promise<void> {

@@ -44,8 +44,8 @@ export class Splicer {
     };
   }
 
-  /** Most bytes that it can send behind a header; 0 where it gets no pipe. */
-  get mostBytes(): number {
+  /** Makes the pipe if there is none; answers how many bytes it can send behind a header, 0 where it gets no pipe. */
+  prepare(): number {
     if (this.#failures >= mostFailures) return 0;
     this.#pipe ??= this.#open();
     if (this.#pipe === undefined) this.#fail();
@@ -54,7 +54,7 @@ export class Splicer {
 
   /** Writes `header` and the bytes to `device` in one; false where that was not done, for whatever reason. Waits for nothing. */
   send(device: number, header: Buffer, { descriptor, position, length }: FileBytes): boolean {
-    if (length > this.mostBytes || this.#pipe === undefined) return false;
+    if (length > this.prepare() || this.#pipe === undefined) return false;
     const pipe = this.#pipe;
     const { write, splice } = this.#calls;
     const total = header.length + length;

@@ -44,7 +44,7 @@ const answerOf = (position: number, length: number) =>
 describe("Answers that are spliced from a file [needs: fuse]", () => {
   it("have as many bytes as it promises, wherever in a page these begin, and no more", () =>
     withRig(({ splicer, send, sent }) => {
-      const { mostBytes } = splicer;
+      const mostBytes = splicer.prepare();
       assert(mostBytes >= 512 * 1024);
       assert(send(4095, mostBytes));
       assert(!send(0, mostBytes + 1));
@@ -63,7 +63,7 @@ describe("Answers that are spliced from a file [needs: fuse]", () => {
     withRig(({ splicer, send }) => {
       const before = readdirSync("/proc/self/fd").length;
       for (let i = 0; i < 1000; i++) send(0, 100, -1);
-      assert.equal(splicer.mostBytes, 0);
+      assert.equal(splicer.prepare(), 0);
       assert(readdirSync("/proc/self/fd").length < before + 50);
     }));
 });

@@ -93,6 +93,18 @@ describe("the overflow of the log", () => {
     assert.deepEqual([await behind(17), overflow.follows(17)], [[], false]);
   });
 
+  it("is filling from half of what it may take, until that is forgotten", async () => {
+    overflow = open(directory, 12 * large(16).payload.length);
+    keep(16, 20);
+    await behind(17);
+    assert.equal(overflow.isFilling, false);
+    keep(21, 22);
+    await behind(17);
+    assert.equal(overflow.isFilling, true);
+    overflow.forget(20);
+    await eventually("its room to be given back", () => !overflow.isFilling);
+  });
+
   it("leaves the room that is free to the journal and the state", async () => {
     overflow = open(directory, Number.MAX_SAFE_INTEGER);
     keep(16, 20);

@@ -45,10 +45,12 @@ describe("raft: sender of snapshots", () => {
   let baseIndex: number;
   /** It has what follows any index, and none of it arrives. */
   let hasOverflow: boolean;
+  /** It has what follows this index alone. */
+  let overflowsBehind: number | undefined;
   let lastIndex: number;
   /** The log grows with each chunk. */
   let isBusy: boolean;
-  let isUrgent: boolean;
+  let isFilling: boolean;
   /** What the follower does once it has read the header. */
   let follow: (socket: FramedSocket) => Promise<void>;
   const sockets = new Set<FramedSocket>();
@@ -59,11 +61,12 @@ describe("raft: sender of snapshots", () => {
     applied = 100;
     baseIndex = 0;
     hasOverflow = false;
+    overflowsBehind = undefined;
     match = 0;
     over = 0;
     chunkBytes = 1000;
     lastIndex = 100;
-    isBusy = isUrgent = false;
+    isBusy = isFilling = false;
     server = createServer((raw) => {
       const socket = new FramedSocket(raw);
       sockets.add(socket);
@@ -100,8 +103,13 @@ describe("raft: sender of snapshots", () => {
       matchOf: () => match as Index | undefined,
       baseIndex: () => baseIndex as Index,
       lastIndex: () => (isBusy ? ++lastIndex : lastIndex) as Index,
-      isUrgent: () => isUrgent,
-      overflow: { follows: () => hasOverflow, async *appendsBehind() {} },
+      overflow: {
+        follows: (index) => hasOverflow || index === overflowsBehind,
+        get isFilling() {
+          return isFilling;
+        },
+        async *appendsBehind() {},
+      },
       self: "a",
       onOver: () => over++,
     });
@@ -297,8 +305,21 @@ describe("raft: sender of snapshots", () => {
       assert.equal(arrived, 4);
     });
 
-    it("sends at once when the log behind the snapshot is about to be forgotten", async () => {
-      isBusy = isUrgent = true;
+    it("keeps its pace while the log behind the snapshot overflows to a disk that has room", async () => {
+      [isBusy, baseIndex, overflowsBehind] = [true, applied + 1, applied];
+      sender.send("f");
+      await eventually("a chunk that waits", () => clock.waiting === 1);
+      assert.equal(await settled(), 0);
+    });
+
+    it("sends at once when that overflow is filling up", async () => {
+      [isBusy, baseIndex, overflowsBehind, isFilling] = [true, applied + 1, applied, true];
+      await attempt();
+      assert.equal(arrived, 4);
+    });
+
+    it("sends at once when there is no overflow for what has left the log", async () => {
+      [isBusy, baseIndex] = [true, applied + 1];
       await attempt();
       assert.equal(arrived, 4);
     });

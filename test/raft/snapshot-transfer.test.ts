@@ -175,8 +175,7 @@ class Transfers {
       matchOf: () => undefined,
       baseIndex: () => zeroIndex,
       lastIndex: () => zeroIndex,
-      isUrgent: () => false,
-      overflow: { follows: () => false, appendsBehind: () => assert.fail("there is none") },
+      overflow: { follows: () => false, isFilling: false, appendsBehind: () => assert.fail("there is none") },
       self: "a",
       onOver: () => this.#whenOver(),
     });

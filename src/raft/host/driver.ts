@@ -285,11 +285,6 @@ export class Driver {
     if (this.#answers.length > 0) this.#wake();
   }
 
-  /** Whether more has come behind `index` by now than memory holds for snapshots. */
-  isOverHeld(index: number): boolean {
-    return this.#heldWeight.behind(index) > heldFactor * this.#options.retainedBytes;
-  }
-
   #weigh({ index, payload }: Entry): void {
     this.#weight.add(index, payload.length);
     this.#heldWeight.add(index, payload.length + entryOverheadBytes);

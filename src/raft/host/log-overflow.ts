@@ -21,6 +21,8 @@ type Append = Extract<Message, { kind: "append" }>;
 const appendBytes = 512 * 1024;
 /** Of the most that it may take, so much stays free on its disk: journal and state come first. */
 const leastFreePart = 1 / 4;
+/** With so much of the most that it may take, the rest is needed for the end of a snapshot, its installation, and catching up. */
+const fillingPart = 1 / 2;
 /** Parts that may wait for the disk, in memory: as much again as the log holds. */
 const mostUnwritten = 16;
 const nobody = "" as NodeId;
@@ -62,6 +64,11 @@ export class LogOverflow {
 
   constructor(options: LogOverflowOptions) {
     this.#options = options;
+  }
+
+  /** Whether it has so much that the snapshots before it have to arrive soon. */
+  get isFilling(): boolean {
+    return this.#bytes >= this.#options.mostBytes * fillingPart;
   }
 
   /** Whether it has what follows that index. */

@@ -101,7 +101,6 @@ export class Part {
       matchOf: (follower) => driver.core.progressOf(follower)?.matchIndex,
       baseIndex: () => driver.core.baseIndex,
       lastIndex: () => driver.core.lastIndex,
-      isUrgent: (index) => driver.isOverHeld(index),
       overflow: this.#overflow,
       self: nodeId!,
       // If all went well the follower has said so itself by now, or will before this makes for another attempt.

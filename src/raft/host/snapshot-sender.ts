@@ -9,8 +9,8 @@
  * 3. None goes to a node of the first version, which cannot read the rows of this one's state.
  * 4. In memory is what the socket has not taken of at most two chunks, one that is read ahead, and `highWaterBytes` of
  *    FramedSocket.
- * 5. Commands go first: while the log grows, snapshots leave at a bounded rate, unless so much of the log has come behind
- *    one that memory does not hold it.
+ * 5. Commands go first: while the log grows, snapshots leave at a bounded rate, unless the overflow of the log
+ *    would not hold what comes behind one until it has arrived.
  * 6. A follower whose next entries are in the overflow of the log (log-overflow.ts) gets those, one append at a time, and no snapshot.
  */
 import { randomUUID } from "node:crypto";
@@ -57,9 +57,7 @@ export interface SnapshotSenderOptions {
   /** Of this node's log. */
   readonly baseIndex: () => Index;
   readonly lastIndex: () => Index;
-  /** Whether so much of the log has come behind an index that a snapshot of it has to arrive soon. */
-  readonly isUrgent: (index: number) => boolean;
-  readonly overflow: Pick<LogOverflow, "follows" | "appendsBehind">;
+  readonly overflow: Pick<LogOverflow, "follows" | "isFilling" | "appendsBehind">;
   readonly self: NodeId;
   /** A transfer is over, well or not. */
   readonly onOver: (to: NodeId) => void;
@@ -245,18 +243,24 @@ export class SnapshotSender {
 
   /** Waits for as long as so many bytes take, if commands came in since the chunk before. */
   async #giveWay(held: Held, bytes: number): Promise<void> {
-    const { clock, isUrgent } = this.#options;
+    const { clock } = this.#options;
     const lastIndex = this.#options.lastIndex();
     const isBusy = lastIndex > held.lastIndex;
     held.lastIndex = lastIndex;
     const nowMs = clock.monotonicMs();
-    if (!isBusy || isUrgent(held.snapshot.meta.index)) {
+    if (!isBusy || this.#isUrgent(held.snapshot.meta.index)) {
       held.dueMs = nowMs;
       return;
     }
     const seconds = (bytes * this.#running.size) / besideCommandsBytesPerSecond;
     held.dueMs = Math.max(held.dueMs, nowMs - madeGoodMs) + seconds * 1000;
     if (held.dueMs > nowMs) await sleepOn(clock, held.dueMs - nowMs, this.#stopping.signal);
+  }
+
+  /** Whether the log behind an index has left memory, and is not safe on disk for long either. */
+  #isUrgent(index: number): boolean {
+    const { baseIndex, overflow } = this.#options;
+    return index < baseIndex() && (overflow.isFilling || !overflow.follows(index));
   }
 
   #advanced(held: Held, place: number): void {

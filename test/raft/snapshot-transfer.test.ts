@@ -175,7 +175,11 @@ class Transfers {
       matchOf: () => undefined,
       baseIndex: () => zeroIndex,
       lastIndex: () => zeroIndex,
-      overflow: { follows: () => false, isFilling: false, appendsBehind: () => assert.fail("there is none") },
+      overflow: {
+        follows: () => false,
+        isFilling: false,
+        appendsBehind: () => assert.fail("there is none"),
+      },
       self: "a",
       onOver: () => this.#whenOver(),
     });

@@ -12,6 +12,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { type InodeId, maxCommandsPerEntry, type Position, type SessionId } from "../../lib/ids.ts";
+import { PassingMap } from "../../lib/passing-map.ts";
 import { encode } from "../../lib/schema.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command, Request } from "../../rpc/commands.ts";
@@ -64,7 +65,7 @@ export class Proposer {
   /** Arrived since the last turn of the consensus. */
   #arrived: Waiting[] = [];
   /** Proposed and not decided, by log index. */
-  readonly #undecided = new Map<number, Undecided>();
+  readonly #undecided = new PassingMap<number, Undecided>();
   /** Refused since this master is about to lead no more: answered with who does, or proposed if it stays. */
   #held: Waiting[] = [];
   #lastClusterTimeMs = 0;
@@ -200,7 +201,7 @@ export class Proposer {
   }
 
   #giveUp(which: (index: number, entry: Undecided) => boolean): void {
-    for (const [index, entry] of [...this.#undecided]) {
+    for (const [index, entry] of [...this.#undecided.entries()]) {
       if (!which(index, entry)) continue;
       this.#undecided.delete(index);
       for (const waiting of entry.requests) {

@@ -2,18 +2,21 @@
 import { parseArgs } from "node:util";
 import { createLogger } from "../lib/logger.ts";
 import { configOfProcess, die, sayReady, stopOnSignals } from "../lib/process.ts";
+import { lowerHelpers } from "../lib/thread-priority.ts";
 import { startMaster } from "./server.ts";
-import { collectAlone } from "./collections.ts";
+import { collectAlone, collectSeldom } from "./collections.ts";
 
 const doing = "Cannot go on as a master";
 const dieAsMaster = (thrown: unknown) => die(thrown, doing);
 
 async function main(): Promise<void> {
   collectAlone();
+  collectSeldom();
   const { values } = parseArgs({
     options: { config: { type: "string" }, name: { type: "string" } },
   });
   const config = await configOfProcess(values.config);
+  await lowerHelpers();
   const name = values.name ?? config.masters[0]!.name;
   const logger = createLogger(name, config.logLevel);
   const master = await startMaster(config, name, logger);

@@ -8,6 +8,7 @@ import { parentPort, workerData } from "node:worker_threads";
 import { Level } from "level";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { packageVersion } from "../../lib/package.ts";
+import { lowerThisThread } from "../../lib/thread-priority.ts";
 import type { Problem, ThreadData, ThreadReply, ThreadRequest } from "./snapshot-thread.ts";
 import { type ChunkCursor, type DatabaseSnapshot, openSnapshot } from "./state-snapshot.ts";
 import { encodings, type Ldb, StoredRows } from "./stored-rows.ts";
@@ -91,6 +92,7 @@ function assertRelease(): void {
 async function begin(): Promise<void> {
   try {
     assertRelease();
+    lowerThisThread();
     await level.open();
     const rows = new StoredRows(path, level);
     rows.onDamage = (error) => {

@@ -450,4 +450,18 @@ export const stateMutants: readonly Mutant[] = [
     replace: "&& isWhole && range === everything) assertSum",
     suites: ["test/master/store/rot.test.ts"],
   },
+  {
+    name: "leaves a row behind that is not on disk",
+    file: "src/master/store/level-store.ts",
+    find: "cell?.isReadAhead === true && cell.generation === 0",
+    replace: "cell?.isReadAhead === true",
+    suites: ["test/master/store/level-store.test.ts"],
+  },
+  {
+    name: "moves a cell before the place of its hash when another is deleted",
+    file: "src/master/store/cell-map.ts",
+    find: "((at - hashes[at]!) & mask) < ((at - gap) & mask)",
+    replace: "at === gap",
+    suites: ["test/master/store/cell-map.test.ts"],
+  },
 ];

@@ -141,6 +141,8 @@ export class MemoryStateStore implements StateStore {
     return undefined;
   }
 
+  leaveBehind(): void {}
+
   scan(range: ScanRange): readonly KeyValue[] {
     const { since = range.from, to } = range;
     const rows = this.#rows(range);

@@ -88,6 +88,8 @@ import type { KeyValue, ReachingRange, StateReader } from "../store/types.ts";
 
 /** Names that are listed without regard to others: they take less than a millisecond. */
 const shortList = 100;
+/** The inodes of a directory with more names would fill the heap, and be out of it again before anybody asks for them. */
+const hugeList = 100_000;
 /** Keys of one read of a stream. */
 const pageSize = 1000;
 
@@ -174,12 +176,14 @@ export async function listDirectory(
   const all = await namesBelow(reader, directory, page.limit + 1, page.after);
   const names = upTo === undefined ? all : all.filter(({ name }) => name <= upTo);
   const entries: { name: string; status: FileStatus }[] = [];
-  await reader.readAhead(names.map(({ child }) => inodeKey(child)));
+  const keys = names.map(({ child }) => inodeKey(child));
+  await reader.readAhead(keys);
   for (const { name, child } of names.slice(0, page.limit)) {
     // A name that went since the page was read may have taken its inode along.
     const status = inodeStatus(reader, child);
     if (status !== undefined) entries.push({ name, status });
   }
+  if ((inodeOf(reader, directory)?.childCount ?? 0) > hugeList) reader.leaveBehind(keys);
   return { entries, more: names.length > page.limit };
 }
 

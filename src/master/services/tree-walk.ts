@@ -33,7 +33,8 @@ export class TreeWalk {
     const page = await namesBelow(this.#reader, at.directory, limit, at.after);
     if (page.length < limit) this.#open.pop();
     else at.after = page[page.length - 1]!.name;
-    await this.#reader.readAhead(page.map(({ child }) => inodeKey(child)));
+    const keys = page.map(({ child }) => inodeKey(child));
+    await this.#reader.readAhead(keys);
     const found: { name: string; of: Inode }[] = [];
     for (const { name, child } of page) {
       const of = inodeOf(this.#reader, child);
@@ -41,6 +42,7 @@ export class TreeWalk {
       if (of.kind === "directory") this.#open.push({ directory: child, after: undefined });
       found.push({ name, of });
     }
+    this.#reader.leaveBehind(keys);
     return { directory: at.directory, found, seen: page.length };
   }
 }

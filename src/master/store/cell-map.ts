@@ -5,7 +5,7 @@
  * million cells are moved. Pure.
  *
  * Invariant: in its table a cell is at the first place that was free for it from that of its hash on, and nothing between
- * is free. The places of deleted cells are not free: they are given back when the table grows, or is dropped.
+ * is free. Cells close up behind one that is deleted (Knuth, TAOCP 6.4, algorithm R), so those that come and go let no table grow.
  */
 import type { Cell } from "./cell.ts";
 
@@ -53,7 +53,7 @@ export class CellMap {
 }
 
 class Table {
-  /** Of the cell at the same place, or of one that was deleted there; 0: free. */
+  /** Of the cell at the same place; 0: free. */
   #hashes = new Uint32Array(fewestSlots);
   #cells = new Array<Cell | undefined>(fewestSlots).fill(undefined);
   /** Places that are not free. */
@@ -87,8 +87,20 @@ class Table {
   }
 
   delete(key: string, hash: number): void {
-    const at = this.#find(key, hash);
-    if (at >= 0) this.#cells[at] = undefined;
+    let gap = this.#find(key, hash);
+    if (gap < 0) return;
+    const hashes = this.#hashes;
+    const mask = hashes.length - 1;
+    for (let at = (gap + 1) & mask; hashes[at] !== 0; at = (at + 1) & mask) {
+      // It stays if its hash points behind the gap: a search would not come to it there.
+      if (((at - hashes[at]!) & mask) < ((at - gap) & mask)) continue;
+      hashes[gap] = hashes[at]!;
+      this.#cells[gap] = this.#cells[at];
+      gap = at;
+    }
+    hashes[gap] = 0;
+    this.#cells[gap] = undefined;
+    this.#taken--;
   }
 
   /** The place of a key, or -1. */

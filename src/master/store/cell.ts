@@ -39,6 +39,7 @@ export class Cell implements Contents, Span {
   low = 0;
   high = 0;
   isStored = false;
+  isReadAhead = false;
   /** The generation that changed it last, if that is not on disk yet; else 0. */
   generation = 0;
 
@@ -56,6 +57,11 @@ export class Cell implements Contents, Span {
 
   get isAbsent(): boolean {
     return this.value === null && this.chunk === undefined;
+  }
+
+  /** Whether it is one of many that are not likely to be used again: made and not read since, or read ahead with others. */
+  get isPassing(): boolean {
+    return this.chunk !== undefined || this.isReadAhead;
   }
 
   set(schema: Schema<unknown> | undefined, value: unknown): void {

@@ -19,18 +19,23 @@ import type { Overlay, Sealed } from "./overlay.ts";
 import { hashRow, StateHash } from "./state-hash.ts";
 
 /**
- * Bytes in the heap of the rows that are encoded in one turn of the event loop: about 500 small ones, or a few large ones,
- * in about a millisecond.
+ * Bytes in the heap of the rows that are encoded in one turn of the event loop: about 1,200 small ones, or a few large ones,
+ * in about two milliseconds. That is twice what the entries of a turn make, so that writing keeps up with them.
  */
-const bytesPerTurn = 256 * 1024;
+const bytesPerTurn = 600 * 1024;
+/**
+ * While the disk has nothing to do, this part of `flushBytes` is worth a batch. Rows that are made by the thousand then leave the heap
+ * within two collections of young objects, and never come to the old generation. A slow disk gets larger batches.
+ */
+const idlePart = 1 / 4;
 
 export interface FlusherOptions {
   readonly clock: Clock;
   readonly logger: Logger;
   /** Called once: the process is to exit. */
   readonly onFailure: ((error: WeirError) => void) | undefined;
-  /** Called in the turn in which a generation leaves the overlay, with the keys of rows that are no more. */
-  readonly onFlushed: (generation: Generation, gone: readonly string[]) => void;
+  /** Called in the turn in which a generation leaves the overlay, with the keys of rows that need no room in the heap. */
+  readonly onFlushed: (generation: Generation, needless: readonly string[]) => void;
   readonly flushIntervalMs: number;
   readonly flushBytes: number;
 }
@@ -94,11 +99,17 @@ export class Flusher {
   wake(): void {
     if (this.#failure !== undefined || this.#isHeld) return;
     if (this.#overlay.canSeal) {
-      const isWanted = this.#waiters.length > 0 && this.#inFlight === undefined;
-      if (isWanted || this.#overlay.activeWeight >= this.#options.flushBytes) this.#seal();
+      if (this.#isDue) this.#seal();
       else this.#startTimer();
     }
     if (this.#inFlight === undefined) this.#writeFirst();
+  }
+
+  /** Whether the active generation is to be sealed before its time. */
+  get #isDue(): boolean {
+    const share = this.#overlay.activeWeight / this.#options.flushBytes;
+    if (this.#waiters.length > 0 && this.#inFlight === undefined) return true;
+    return share >= (this.#overlay.first === undefined ? idlePart : 1);
   }
 
   #startTimer(): void {

@@ -4,7 +4,8 @@
  * Nobody waits for that: the log is the durability of what is not flushed yet.
  *
  * Records stay values until their generation is written: what changes a thousand times between two flushes is encoded
- * and hashed once, and what came and went between them never.
+ * and hashed once, and what came and went between them never. Rows that are made or changed by the million leave the heap as they are
+ * written (`Cell.isPassing`): few of them are read soon, and V8's full collections go through all that is kept.
  *
  * Invariant: reads go to the table of rows, then to LevelDB. The table has one cell for a key, with the newest contents,
  * and all that is not on disk.
@@ -43,12 +44,6 @@ import type { StateStore, StoreSnapshot } from "./types.ts";
 /** Fewer rows are read sooner than another thread is asked for them. */
 const fewRows = 8;
 
-/**
- * A row that was just made counts so many times against the bound of the heap. Of those that come by the million few are read soon,
- * and V8 goes through all that is kept, in steps that hold up the creates which make it do so.
- */
-const madeRowFactor = 4;
-
 /** Ranges that are being read at once: one that begins takes some of this turn. */
 const loadLanes = 32;
 
@@ -66,7 +61,10 @@ export interface StateStoreOptions {
   readonly onFailure?: (error: WeirError) => void;
   /** Shortest time between the starts of two flushes: 500. Longer ones write fewer rows that soon change again. */
   readonly flushIntervalMs?: number;
-  /** Bytes in the active generation (in the heap, roughly) that start a flush before that: 4 MiB. Who scans first sorts all of its keys. */
+  /**
+   * Bytes in the active generation (in the heap, roughly) that end it before that: 4 MiB, or a quarter while nothing is being written.
+   * Who scans first sorts all of its keys.
+   */
   readonly flushBytes?: number;
   /** Bytes in the overlay from which on the store is `full`: 64 MiB. */
   readonly maxOverlayBytes?: number;
@@ -131,8 +129,8 @@ class LevelStore implements StateStore {
     this.#database = database;
     this.#overlay = new Overlay(database.place);
     this.#rows = new RowTable(options.cacheBytes, randomInt(2 ** 32));
-    const onFlushed = (generation: Generation, gone: readonly string[]) => {
-      this.#flushed(generation, gone);
+    const onFlushed = (generation: Generation, needless: readonly string[]) => {
+      this.#flushed(generation, needless);
     };
     this.#flusher = new Flusher(
       { clock, logger, onFailure, onFlushed, flushIntervalMs, flushBytes },
@@ -215,7 +213,15 @@ class LevelStore implements StateStore {
       if (this.#rows.get(cell.key) !== undefined) continue;
       const value = values[i];
       if (value !== undefined) cell.setStored(value);
+      cell.isReadAhead = true;
       this.#rows.set(cell);
+    }
+  }
+
+  leaveBehind(keys: readonly string[]): void {
+    for (const key of keys) {
+      const cell = this.#rows.get(key);
+      if (cell?.isReadAhead === true && cell.generation === 0) this.#rows.delete(key);
     }
   }
 
@@ -251,7 +257,6 @@ class LevelStore implements StateStore {
     cell.setEncoded(this.#writer, schema, value);
     this.#overlay.grew(cell.weight - weight);
     this.#rows.set(cell);
-    this.#rows.grew((madeRowFactor - 1) * cell.weight);
   }
 
   delete(key: string): void {
@@ -361,9 +366,8 @@ class LevelStore implements StateStore {
     return readAll(cursor, new Merge(changes, limit));
   }
 
-  #flushed(generation: Generation, gone: readonly string[]): void {
-    // Of what is gone nothing needs to be known.
-    for (const key of gone) this.#rows.delete(key);
+  #flushed(generation: Generation, needless: readonly string[]): void {
+    for (const key of needless) this.#rows.delete(key);
     this.#pins.flushed(generation);
   }
 

@@ -108,16 +108,16 @@ export class Overlay {
     this.#active = new Generation(generation.number + 1);
   }
 
-  /** The first sealed generation is on disk; returns the keys of its deleted rows that were not written since. */
+  /** The first sealed generation is on disk; returns the keys of its rows that need no room in the heap: deleted and passing ones. */
   removeFirst(): string[] {
     const { generation } = this.#sealed.shift()!;
-    const gone: string[] = [];
+    const needless: string[] = [];
     for (const cell of generation.cells) {
       if (cell.generation !== generation.number) continue;
       cell.generation = 0;
-      if (cell.isAbsent) gone.push(cell.key);
+      if (cell.isAbsent || cell.isPassing) needless.push(cell.key);
     }
-    return gone;
+    return needless;
   }
 
   /** Oldest first; the last one is active. */

@@ -57,6 +57,8 @@ export interface StateReader extends PointReader {
    * or so few that it is not worth it. A hint: it may come to nothing while much is applied.
    */
   readAhead(keys: readonly string[]): Promise<void> | undefined;
+  /** For who goes through more rows than the heap should hold: those that came there by `readAhead`, and are as on disk, leave it. */
+  leaveBehind(keys: readonly string[]): void;
 }
 
 /** What apply() works on. Records and bytes belong to the store from then on: nobody changes them. */

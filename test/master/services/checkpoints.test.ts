@@ -47,6 +47,7 @@ describe("checkpoints", () => {
       get: (key) => state.get(key),
       iterate: (range, limit) => state.iterate(range, limit),
       readAhead: () => undefined,
+      leaveBehind: () => undefined,
     };
     const ownClock: Clock = {
       monotonicMs: () => clock.monotonicMs() + (isSlow ? reads : 0),

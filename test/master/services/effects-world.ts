@@ -297,6 +297,7 @@ export class World {
         return rows;
       },
       readAhead: (keys) => state.readAhead(keys),
+      leaveBehind: (keys) => state.leaveBehind(keys),
     };
   }
 

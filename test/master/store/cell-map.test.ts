@@ -10,7 +10,7 @@ describe("cells by their keys", () => {
     const step = fc.record({ key, kind: fc.constantFrom("set", "set", "delete") });
     const badHash = fc.constantFrom(
       (_: string) => 1,
-      (of: string) => 0xffff_fff0 + (of.length % 3),
+      (of: string) => 0xffff_fffc + (Number(of.slice(4)) % 4),
       (of: string) => (hashOfKey(of, 9) & 7) + 1,
       (of: string) => hashOfKey(of, 9),
     );

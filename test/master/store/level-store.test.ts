@@ -168,6 +168,44 @@ describe("state store on LevelDB", () => {
     await store.close();
   });
 
+  it("flushes at a quarter of that bound while the disk is idle, and gathers more while it is not", async () => {
+    const store = await open({ flushBytes: 40_000 });
+    const put = (index: number) => {
+      store.put(`inode/${String(index)}`, new Uint8Array(6000));
+      store.applied(index, 1);
+    };
+    const batches = mock.method(Database.prototype, "batch");
+    try {
+      put(1);
+      assert.equal(batches.mock.callCount(), 0);
+      for (let index = 2; index <= 8; index++) put(index);
+      await until(() => store.flushedIndex === 8);
+      assert.equal(batches.mock.callCount(), 2);
+    } finally {
+      batches.mock.restore();
+    }
+    await store.close();
+  });
+
+  it("keeps in the heap what was made and used, and what was only made until it is on disk", async () => {
+    const store = await open();
+    const record = struct({ count: unsigned() });
+    const [unused, read, changed] = ["inode/1", "inode/2", "inode/3"];
+    for (const key of [unused, read, changed]) store.add(record, key, { count: 1 });
+    store.read(record, read);
+    store.applied(1, 1);
+    const flushing = store.flush();
+    store.write(record, changed, { count: 2 });
+    store.applied(2, 1);
+    await flushing;
+    assert.deepEqual(store.read(record, read), { count: 1 });
+    assert.deepEqual(store.read(record, changed), { count: 2 });
+    assert.equal(store.rowsWaitedFor, 0);
+    assert.deepEqual(store.read(record, unused), { count: 1 });
+    assert.equal(store.rowsWaitedFor, 1);
+    await store.close();
+  });
+
   it("tells hash, records and ranges of the newest state at every moment of a flush", async () => {
     const store = await open({ flushBytes: 400_000, cacheBytes: 200_000 });
     const model = new MemoryStateStore();
@@ -340,6 +378,46 @@ describe("state store on LevelDB", () => {
     assert.deepEqual(values, ["new", ...keys.slice(1).map(() => "old")]);
     assert.equal(store.rowsWaitedFor, rowsWaitedFor);
     await store.close();
+  });
+
+  describe("of rows that were read ahead", () => {
+    const keys = Array.from({ length: 20 }, (_, i) => `inode/${String(i)}`);
+    const [inUse, changed, other] = keys as [string, string, string];
+    let store: StateStore;
+
+    /** What each row says, and whether that came from the heap. */
+    function look(...wanted: string[]): string[] {
+      return wanted.map((key) => {
+        const { rowsWaitedFor } = store;
+        const text = Buffer.from(store.get(key)!).toString();
+        return `${text} ${store.rowsWaitedFor === rowsWaitedFor ? "in the heap" : "on disk"}`;
+      });
+    }
+
+    beforeEach(async () => {
+      store = await open();
+      for (const key of keys) store.put(key, bytes("old"));
+      store.applied(1, 1);
+      await store.close();
+      store = await open();
+      store.get(inUse);
+      await store.readAhead(keys);
+      store.put(changed, bytes("new"));
+      store.applied(2, 1);
+    });
+    afterEach(() => store.close());
+
+    it("lets go of those that are left behind, unless they were there before or are not on disk", () => {
+      store.leaveBehind(keys);
+      const found = look(inUse, changed, other);
+      assert.deepEqual(found, ["old in the heap", "new in the heap", "old on disk"]);
+    });
+
+    it("lets go of those that were changed when that is on disk", async () => {
+      await store.flush();
+      const found = look(inUse, changed, other);
+      assert.deepEqual(found, ["old in the heap", "new on disk", "old in the heap"]);
+    });
   });
 
   it("finds what is written where something was scanned and taken back", async () => {

@@ -24,8 +24,8 @@ import { hashRow, StateHash } from "./state-hash.ts";
  */
 const bytesPerTurn = 600 * 1024;
 /**
- * While the disk has nothing to do, this part of `flushBytes` is worth a batch. Rows that are made by the thousand then leave the heap
- * within two collections of young objects, and never come to the old generation. A slow disk gets larger batches.
+ * While the disk has nothing to do, this part of `flushBytes` is worth a batch. Most rows that are made by the thousand then leave the
+ * heap within two collections of young objects, before they get old. A slow disk gets larger batches.
  */
 const idlePart = 1 / 4;
 

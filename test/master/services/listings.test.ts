@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { mock } from "node:test";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import {
   countUfsOpsAt,
@@ -6,7 +7,9 @@ import {
   listDirectory,
   turnToList,
 } from "../../../src/master/services/listings.ts";
-import type { UfsOp } from "../../../src/master/state/model.ts";
+import { TreeWalk } from "../../../src/master/services/tree-walk.ts";
+import { inodeKey } from "../../../src/master/state/keys.ts";
+import { inode, type UfsOp } from "../../../src/master/state/model.ts";
 import { entryOf, Machine, pageOf } from "../state/machine-fixture.ts";
 import { ObservedMachine } from "./leader-fixture.ts";
 
@@ -33,6 +36,36 @@ describe("long lists", () => {
     );
     isOver = true;
     assert.equal(new Set(turns).size, 8, `in turns ${turns.join(" ")}`);
+  });
+});
+
+describe("the rows of inodes that were gone through", () => {
+  /** A directory with one name, which says that it has so many; `left` tells the keys that were left behind. */
+  function directoryOf(childCount: number) {
+    const machine = Machine.make();
+    machine.mkdir("/d");
+    const key = inodeKey(machine.mkdir("/d/e").inode);
+    const { state } = machine;
+    const directory = machine.at("/d");
+    state.write(inode, inodeKey(directory.id), inode.with(directory, { childCount }));
+    const { mock: leaving } = mock.method(state, "leaveBehind");
+    const left = () => leaving.calls.flatMap((call) => call.arguments).flat();
+    return { state, id: directory.id, key, left };
+  }
+  afterEach(() => mock.restoreAll());
+
+  it("are left behind by the list of a huge directory, and of no other", async () => {
+    const [large, huge] = [directoryOf(100_000), directoryOf(100_001)];
+    for (const { state, id } of [large, huge]) {
+      await listDirectory(state, id, { after: undefined, limit: 10 });
+    }
+    assert.deepEqual([large.left(), huge.left()], [[], [huge.key]]);
+  });
+
+  it("are left behind by a walk", async () => {
+    const { state, id, key, left } = directoryOf(1);
+    await new TreeWalk(state, id, () => false).next(10);
+    assert.deepEqual(left(), [key]);
   });
 });
 

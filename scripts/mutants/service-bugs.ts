@@ -211,8 +211,8 @@ export const serviceMutants: readonly Mutant[] = [
   {
     name: "ships the state to a new member in very many small chunks",
     file: "src/master/store/state-snapshot.ts",
-    find: "isWhole ? gatheredBytes : 0",
-    replace: "0",
+    find: "isWhole(range) ? gatheredBytes : pageBytes",
+    replace: "Math.min(gatheredBytes, pageBytes)",
     suites: ["test/master/store/snapshot-thread.test.ts"],
   },
   {

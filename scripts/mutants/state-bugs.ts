@@ -446,8 +446,8 @@ export const stateMutants: readonly Mutant[] = [
   {
     name: "hands out a snapshot that lacks rows, when a thread reads it",
     file: "src/master/store/state-snapshot.ts",
-    find: "&& isWhole) assertSum",
-    replace: "&& isWhole && range === everything) assertSum",
+    find: "if (isWhole(range)) assertSum",
+    replace: "if (isWhole(range) && path === '') assertSum",
     suites: ["test/master/store/rot.test.ts"],
   },
   {

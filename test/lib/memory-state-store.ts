@@ -251,6 +251,10 @@ export class MemoryStateStore implements StateStore {
     this.#loaded = [];
   }
 
+  installFiles(): Promise<void> {
+    return Promise.reject(new WeirError("NotSupported", "Cannot install files: it has none"));
+  }
+
   async close(): Promise<void> {
     await this.flush();
   }

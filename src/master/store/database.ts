@@ -3,18 +3,20 @@
  *
  * Invariants
  * 1. Every batch is synced, and says where it leads to.
- * 2. LevelDB is not closed under an open cursor or snapshot (that crashes the process): `close` waits for all.
+ * 2. LevelDB is not closed under an open cursor (that crashes the process): `close` waits for all, and for snapshots.
+ * 3. Whatever makes LevelDB hold a state for a reader, and every write, goes through `WriteOrder`.
  */
 import assert from "node:assert/strict";
 import { Level } from "level";
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { Checkpoint } from "./checkpoint.ts";
 import { HeldFiles } from "./held-files.ts";
 import { findDamage } from "./leveldb-check.ts";
-import { openInThread } from "./snapshot-thread.ts";
+import { SnapshotThread } from "./snapshot-thread.ts";
 import { hashRow, type RowHash } from "./state-hash.ts";
-import { type DatabaseSnapshot, openSnapshot } from "./state-snapshot.ts";
+import { readHere, rowsOf, SnapshotRows, type SnapshotSource } from "./state-snapshot.ts";
 import {
   appliedKey,
   appliedValue,
@@ -31,9 +33,10 @@ import {
 } from "./stored-rows.ts";
 import { summedRow } from "./summed-row.ts";
 import { TableScrub } from "./table-scrub.ts";
-import type { KeyRange } from "./types.ts";
+import { everything, type KeyRange, type StoreSnapshot } from "./types.ts";
 import { currentBoot, VerifiedTables } from "./verified-tables.ts";
 import { WriteBatches } from "./write-batches.ts";
+import { WriteOrder } from "./write-order.ts";
 
 /** Changes that reach the disk together. */
 export interface Batch {
@@ -61,20 +64,24 @@ export class Database {
   readonly #level: Ldb;
   readonly #rows: StoredRows;
   readonly #batches: WriteBatches;
-  /** Whether threads may open the directory too. */
-  readonly #isShared: boolean;
+  readonly #order = new WriteOrder();
+  /** Whether snapshots are read by threads of their own. */
+  readonly #hasThreads: boolean;
+  /** What the last batch has led to. */
+  #written: Place;
   #scrub: TableScrub | undefined;
   #files: HeldFiles | undefined;
   #users = 0;
   #onIdle: (() => void) | undefined;
 
-  private constructor(path: string, level: Ldb, isShared: boolean) {
+  private constructor(path: string, level: Ldb, hasThreads: boolean) {
     this.path = path;
     this.#level = level;
     this.#rows = new StoredRows(path, level);
     this.#batches = new WriteBatches(level);
-    this.#isShared = isShared;
+    this.#hasThreads = hasThreads;
     this.place = this.#rows.place();
+    this.#written = this.place;
   }
 
   /**
@@ -87,7 +94,6 @@ export class Database {
     await assertSound(path, verified);
     const level: Ldb = new Level(path, {
       ...encodings,
-      multithreading: clock !== undefined,
       cacheSize: options.cacheBytes,
       writeBufferSize: 16 * 1024 * 1024,
     });
@@ -139,11 +145,11 @@ export class Database {
   async getMany(
     rows: readonly (RowHash & { readonly key: string })[],
   ): Promise<(Uint8Array | undefined)[]> {
-    this.#enter();
+    const end = this.#read();
     try {
       return await this.#rows.getMany(rows);
     } finally {
-      this.#leave();
+      end();
     }
   }
 
@@ -166,7 +172,10 @@ export class Database {
         putOwn(hashKey, bytesOf(place.hash));
         this.#enter();
         try {
-          await batch.write();
+          await this.#order.write(async () => {
+            await batch.write();
+            this.#written = place;
+          });
           this.#files?.wake();
         } finally {
           this.#leave();
@@ -175,7 +184,7 @@ export class Database {
     };
   }
 
-  /** The rows of a range as they are now; at most `limit`. */
+  /** The rows of a range as they are now; at most `limit`. Writes wait for a cursor that stays open. */
   open(range: KeyRange, limit: number): Cursor {
     return this.#cursor(range, { limit: Math.min(limit, 2 ** 31 - 1), highWaterMarkBytes: 65_536 });
   }
@@ -186,18 +195,23 @@ export class Database {
     return this.#cursor(range, { reverse: true, highWaterMarkBytes: 65_536, firstRows: 2 });
   }
 
-  /** The state as it is now; read by a thread of its own where things are done in the background. */
-  async snapshot(): Promise<DatabaseSnapshot> {
+  /** The state as it is now; its rows are read by a thread of its own where things are done in the background. */
+  async snapshot(): Promise<Required<StoreSnapshot>> {
     this.#enter();
     try {
-      const snapshot = this.#isShared
-        ? await openInThread(this.path, this.#rows.onDamage)
-        : openSnapshot(this.#rows, this.#level);
+      const { checkpoint, place, source } = await this.#checkpoint();
+      const { onDamage } = this.#rows;
+      const reader = this.#hasThreads
+        ? new SnapshotThread(source, onDamage)
+        : readHere(new SnapshotRows(source, onDamage));
       return {
-        ...snapshot,
+        ...place,
+        files: () => checkpoint.chunks(),
+        chunks: () => reader.chunks(everything),
+        rows: (range = everything) => rowsOf(reader.chunks(range)),
         close: async () => {
-          await snapshot.close();
-          this.#leave();
+          await reader.close();
+          await checkpoint.close().finally(() => this.#leave());
         },
       };
     } catch (thrown) {
@@ -206,20 +220,50 @@ export class Database {
     }
   }
 
+  /**
+   * Reads all rows in one turn.
+   * @throws WeirError `Corrupt` where one is damaged, or they do not sum up to what the last batch has said
+   */
+  async assertSum(): Promise<void> {
+    const { checkpoint, source } = await this.#checkpoint();
+    try {
+      const rows = new SnapshotRows(source).rows(everything);
+      while (rows.next().done !== true) continue;
+    } finally {
+      await checkpoint.close();
+    }
+  }
+
+  async #checkpoint(): Promise<{ checkpoint: Checkpoint; place: Place; source: SnapshotSource }> {
+    const { path, hasSums } = this;
+    let place = this.#written;
+    const checkpoint = await Checkpoint.take(path, (work) =>
+      this.#order.between(() => {
+        place = this.#written;
+        return work();
+      }),
+    );
+    const source = { path, files: checkpoint.files, hash: place.hash, hasSums };
+    return { checkpoint, place, source };
+  }
+
   #cursor(range: KeyRange, options: CursorOptions): Cursor {
-    this.#enter();
+    const end = this.#read();
     const cursor = this.#rows.open(range, options);
-    return {
-      next: () => cursor.next(),
-      close: async () => {
-        await cursor.close();
-        this.#leave();
-      },
+    return { next: () => cursor.next(), close: () => cursor.close().finally(end) };
+  }
+
+  /** LevelDB holds a state for a reader, until the returned function is called. */
+  #read(): () => void {
+    this.#enter();
+    const end = this.#order.read();
+    return () => {
+      end();
+      this.#leave();
     };
   }
 
   #enter(): void {
-    // A snapshot that is still open may be read to its end.
     assert(this.#onIdle === undefined || this.#users > 0, "the database is closed");
     this.#users++;
   }

@@ -27,10 +27,9 @@ import { changesIn, lastLiving, Merge } from "./merge.ts";
 import { Overlay } from "./overlay.ts";
 import { PinnedRanges } from "./pinned-ranges.ts";
 import { survey } from "./survey.ts";
-import { type Named, openCurrent, openNext, type Wanted } from "./replacement.ts";
+import { type Contents, type Named, openCurrent, openNext, type Wanted } from "./replacement.ts";
 import { RowTable } from "./row-table.ts";
 import { hashRow, type StateHash } from "./state-hash.ts";
-import { chunksOf, rowsOf } from "./state-snapshot.ts";
 import { type Cursor, isOwnKey } from "./stored-rows.ts";
 import {
   everything,
@@ -382,36 +381,41 @@ class LevelStore implements StateStore {
     // It may be closing by now.
     this.#assertOpen();
     // A batch that is in flight by now is in it or is not: the snapshot itself says where it stands.
-    const snapshot = await this.#database.snapshot();
-    return {
-      index: snapshot.index,
-      term: snapshot.term,
-      hash: snapshot.hash,
-      chunks: () => chunksOf(snapshot.open(everything)),
-      rows: (range = everything) => rowsOf(snapshot.open(range)),
-      close: () => snapshot.close(),
-    };
+    return this.#database.snapshot();
   }
 
-  async install(
+  install(
     index: number,
     term: number,
     chunks: AsyncIterable<readonly KeyValue[]>,
     hash?: string,
   ): Promise<void> {
+    return this.#installOnce({ index, term, hash }, { kind: "rows", chunks });
+  }
+
+  installFiles(
+    index: number,
+    term: number,
+    chunks: AsyncIterable<Uint8Array>,
+    hash?: string,
+  ): Promise<void> {
+    return this.#installOnce({ index, term, hash }, { kind: "files", chunks });
+  }
+
+  async #installOnce(wanted: Wanted, contents: Contents): Promise<void> {
     this.#assertOpen();
     assert(this.#installing === undefined, "two snapshots are being installed");
-    this.#installing = this.#install({ index, term, hash }, chunks).finally(() => {
+    this.#installing = this.#install(wanted, contents).finally(() => {
       this.#installing = undefined;
       this.#flusher.resume();
     });
     await this.#installing;
   }
 
-  async #install(wanted: Wanted, chunks: AsyncIterable<readonly KeyValue[]>): Promise<void> {
+  async #install(wanted: Wanted, contents: Contents): Promise<void> {
     await this.#flusher.hold();
     const options = databaseOptionsOf(this.#options);
-    const next = await openNext(this.#directory, this.#name, options, { wanted, chunks });
+    const next = await openNext(this.#directory, this.#name, options, { wanted, contents });
     this.#changeOver(next, wanted);
   }
 

@@ -8,35 +8,15 @@
  */
 import { readdir, readFile, stat } from "node:fs/promises";
 import { join } from "node:path";
-import { type LogContent, readLog } from "./leveldb-log.ts";
-import { Bytes, damageOf } from "./leveldb-table.ts";
+import { batchHeaderBytes, type LogContent, readLog } from "./leveldb-log.ts";
+import { type Live, liveIn } from "./leveldb-manifest.ts";
+import { damageOf } from "./leveldb-table.ts";
 import type { VerifiedTables } from "./verified-tables.ts";
-
-/** The tags of a manifest's records (`VersionEdit`). */
-const edit = {
-  comparator: 1,
-  logNumber: 2,
-  nextFile: 3,
-  lastSequence: 4,
-  compactPointer: 5,
-  deletedFile: 6,
-  newFile: 7,
-  previousLog: 9,
-} as const;
-
-/** Which files count, by their numbers: others were left by a crash, and LevelDB removes them. */
-interface Live {
-  readonly tables: ReadonlySet<number>;
-  /** Logs before this one are in tables. */
-  readonly firstLog: number;
-}
 
 interface Log extends LogContent {
   readonly name: string;
   readonly number: number;
 }
-
-const batchHeaderBytes = 12;
 
 /**
  * What is wrong, in words; undefined for sound files, and for a directory in which no database was made yet. Tables that
@@ -107,41 +87,10 @@ function damageInLogs(logs: readonly Log[]): string | undefined {
   return undefined;
 }
 
-/** Numbers of the tables that count, of a database that is open; undefined where its manifest cannot be read. */
-export async function liveTables(directory: string): Promise<ReadonlySet<number> | undefined> {
+/** The tables that count, of a database that is open; undefined where its manifest cannot be read. */
+export async function liveTables(directory: string): Promise<Live["tables"] | undefined> {
   const manifest = (await readFile(join(directory, "CURRENT"), "latin1")).trimEnd();
   return liveIn(readLog(await readFile(join(directory, manifest))).appends)?.tables;
-}
-
-/** Undefined: what was appended to the manifest is none of what LevelDB writes. */
-function liveIn(appends: readonly Buffer[]): Live | undefined {
-  const tables = new Set<number>();
-  let [logNumber, previousLog] = [0, 0];
-  for (const append of appends) {
-    const bytes = new Bytes(append);
-    while (!bytes.isAtEnd) {
-      const tag = bytes.number();
-      if (tag === edit.comparator) bytes.take(bytes.number());
-      else if (tag === edit.logNumber) logNumber = bytes.number();
-      else if (tag === edit.previousLog) previousLog = bytes.number();
-      else if (tag === edit.nextFile || tag === edit.lastSequence) bytes.number();
-      else if (tag === edit.compactPointer) {
-        bytes.number();
-        bytes.take(bytes.number());
-      } else if (tag === edit.deletedFile) {
-        bytes.number();
-        tables.delete(bytes.number());
-      } else if (tag === edit.newFile) {
-        bytes.number();
-        tables.add(bytes.number());
-        bytes.number();
-        // Its least key and its greatest.
-        bytes.take(bytes.number());
-        bytes.take(bytes.number());
-      } else return undefined;
-    }
-  }
-  return { tables, firstLog: previousLog === 0 ? logNumber : Math.min(previousLog, logNumber) };
 }
 
 /** Not where a crash cut it short. */

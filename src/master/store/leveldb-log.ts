@@ -3,12 +3,15 @@
  * KiB with records of crc (4) | length (2) | type (1) | data, which are whole batches or fragments of them. Pure.
  */
 import { crc32c } from "../../lib/crc32.ts";
+import { Bytes, type Entry, isValue } from "./leveldb-bytes.ts";
 
 const blockBytes = 32_768;
 const headerBytes = 7;
 const full = 1;
 const first = 2;
 const last = 4;
+/** Of an append to the write-ahead log: sequence (8) | count (4). */
+export const batchHeaderBytes = 12;
 
 export interface LogContent {
   /** What was appended, in order, as far as it is whole. */
@@ -44,6 +47,18 @@ export function readLog(log: Buffer): LogContent {
   }
   const isCut = fragments.length > 0;
   return { appends, broken: isCut ? { offset: begun, isDamage: false } : undefined };
+}
+
+/** The changes of an append to the write-ahead log, in order: each is kind (1) | key | value, if it has one. */
+export function entriesOfBatch(append: Buffer): Entry[] {
+  const bytes = new Bytes(append.subarray(batchHeaderBytes));
+  const entries: Entry[] = [];
+  for (let sequence = append.readUIntLE(0, 6); !bytes.isAtEnd; sequence++) {
+    const kind = bytes.number8();
+    const key = bytes.counted().toString("latin1");
+    entries.push({ key, sequence, value: kind === isValue ? bytes.counted() : undefined });
+  }
+  return entries;
 }
 
 /** The type of the record at an offset; undefined where there is none. */

@@ -3,7 +3,9 @@
  * other, and a footer that says where the index of the data blocks and that of the others are. Pure.
  */
 import { crc32c } from "../../lib/crc32.ts";
+import { Bytes, type Entry, isValue, keyTrailerBytes } from "./leveldb-bytes.ts";
 import { unmasked } from "./leveldb-log.ts";
+import { decompressed } from "./snappy.ts";
 
 const trailerBytes = 5;
 const footerBytes = 48;
@@ -13,6 +15,15 @@ const snappy = 1;
 interface Handle {
   readonly offset: number;
   readonly size: number;
+}
+
+/** A table that is read piece by piece. */
+export interface TableFile {
+  readonly size: number;
+  /** Bytes that lie within it, in memory of their own. */
+  read(offset: number, size: number): Buffer;
+  /** What is thrown for damage at an offset. */
+  damaged(offset: number): Error;
 }
 
 /** Blocks between two pauses of `lookThrough`: a quarter of a megabyte. */
@@ -29,118 +40,116 @@ export function damageOf(table: Buffer): number | undefined {
 
 /** As `damageOf`, with pauses in which its caller may do other work. */
 export function* lookThrough(table: Buffer): Generator<undefined, number | undefined> {
-  const footerAt = table.length - footerBytes;
-  if (footerAt < 0 || !table.subarray(-magic.length).equals(magic)) return Math.max(0, footerAt);
-  const footer = new Bytes(table.subarray(footerAt, -magic.length));
-  const indexes = [footer.handle(), footer.handle()];
-  if (footer.rest().some((byte) => byte !== 0)) return footerAt;
+  const footerAt = Math.max(0, table.length - footerBytes);
+  const indexes = indexesIn(table.subarray(footerAt));
+  if (indexes === undefined) return footerAt;
+  const blocks = table.subarray(0, footerAt);
+  const blockOf = ({ offset, size }: Handle) =>
+    blocks.subarray(offset, offset + size + trailerBytes);
   const handles = [...indexes];
   for (const index of indexes) {
-    if (!isSound(table, index)) return index.offset;
-    handles.push(...handlesIn(contentOf(table, index)));
+    if (!isSound(blockOf(index), index)) return index.offset;
+    handles.push(...handlesIn(contentOf(blockOf(index))));
     yield;
   }
   handles.sort((a, b) => a.offset - b.offset);
   let at = 0;
   for (const [count, handle] of handles.entries()) {
     // Blocks leave no byte between them that none of their sums covers.
-    if (handle.offset !== at || !isSound(table, handle)) return at;
+    if (handle.offset !== at || !isSound(blockOf(handle), handle)) return at;
     at += handle.size + trailerBytes;
     if (count % blocksAtOnce === 0) yield;
   }
   return at === footerAt ? undefined : at;
 }
 
-function isSound(table: Buffer, { offset, size }: Handle): boolean {
-  const end = offset + size + 1;
-  if (end + 4 > table.length - footerBytes) return false;
-  return crc32c(table.subarray(offset, end)) === unmasked(table.readUInt32LE(end));
+/** The entries of a table from a key on, block by block: by their keys, and of one key the latest first. Each block's sum is checked. */
+export function* entriesOfTable(table: TableFile, from: string): Generator<Entry[], void> {
+  const footerAt = Math.max(0, table.size - footerBytes);
+  const indexes = indexesIn(table.read(footerAt, table.size - footerAt));
+  if (indexes === undefined) throw table.damaged(footerAt);
+  const entriesAt = (handle: Handle) => {
+    const { offset, size } = handle;
+    if (offset + size + trailerBytes > footerAt) throw table.damaged(footerAt);
+    const block = table.read(offset, size + trailerBytes);
+    if (!isSound(block, handle)) throw table.damaged(offset);
+    return entriesIn(contentOf(block));
+  };
+  // No key of a block is behind the one that the index has for it.
+  for (const { key: bound, value } of entriesAt(indexes[1])) {
+    if (bound < from) continue;
+    const entries = entriesAt(handleIn(new Bytes(value))).filter(({ key }) => key >= from);
+    yield entries.map((entry) => (entry.kind === isValue ? entry : { ...entry, value: undefined }));
+  }
 }
 
-function contentOf(table: Buffer, { offset, size }: Handle): Buffer {
-  const block = table.subarray(offset, offset + size);
-  return table[offset + size] === snappy ? decompressed(block) : block;
+/** Where a footer says that the index of the other blocks is, and that of the data; undefined for what is no footer. */
+function indexesIn(footer: Buffer): readonly [Handle, Handle] | undefined {
+  if (footer.length < footerBytes || !footer.subarray(-magic.length).equals(magic))
+    return undefined;
+  const bytes = new Bytes(footer.subarray(0, -magic.length));
+  const indexes = [handleIn(bytes), handleIn(bytes)] as const;
+  return bytes.rest().some((byte) => byte !== 0) ? undefined : indexes;
 }
 
-/** The values of an index block, which are handles: entries of (shared, own, value length, own part of the key, value). */
-function handlesIn(block: Buffer): Handle[] {
-  const restarts = block.readUInt32LE(block.length - 4);
-  const entries = new Bytes(block.subarray(0, block.length - 4 * (restarts + 1)));
+function handleIn(bytes: Bytes): Handle {
+  return { offset: bytes.number(), size: bytes.number() };
+}
+
+/** Of a block with its trailer. */
+function isSound(block: Buffer, { size }: Handle): boolean {
+  if (block.length !== size + trailerBytes) return false;
+  return crc32c(block.subarray(0, size + 1)) === unmasked(block.readUInt32LE(size + 1));
+}
+
+/**
+ * The entries of a sound block, without the places at its end from which one may begin to read. Each is: how much of the key is
+ * that of the one before, how much is its own, the length of the value, the own part of the key, the value.
+ */
+function contentOf(block: Buffer): Bytes {
+  const stored = block.subarray(0, -trailerBytes);
+  const content = block[stored.length] === snappy ? decompressed(stored) : stored;
+  const restarts = content.readUInt32LE(content.length - 4);
+  return new Bytes(content.subarray(0, content.length - 4 * (restarts + 1)));
+}
+
+/** The values of an index block. */
+function handlesIn(content: Bytes): Handle[] {
   const handles: Handle[] = [];
-  while (!entries.isAtEnd) {
-    entries.number();
-    const keyBytes = entries.number();
-    const valueBytes = entries.number();
-    entries.take(keyBytes);
-    handles.push(new Bytes(entries.take(valueBytes)).handle());
+  while (!content.isAtEnd) {
+    content.number();
+    const keyBytes = content.number();
+    const valueBytes = content.number();
+    content.take(keyBytes);
+    handles.push(handleIn(new Bytes(content.take(valueBytes))));
   }
   return handles;
 }
 
-/** What snappy made smaller (format_description.txt of its sources). Only for what is sound. */
-function decompressed(input: Buffer): Buffer {
-  const bytes = new Bytes(input);
-  const output = Buffer.alloc(bytes.number());
-  let at = 0;
-  while (!bytes.isAtEnd) {
-    const tag = bytes.number8();
-    const kind = tag & 3;
-    if (kind === 0) {
-      const short = tag >>> 2;
-      const length = 1 + (short < 60 ? short : bytes.little(short - 59));
-      bytes.take(length).copy(output, at);
-      at += length;
-      continue;
-    }
-    const length = kind === 1 ? 4 + ((tag >>> 2) & 7) : 1 + (tag >>> 2);
-    const back =
-      kind === 1 ? ((tag >>> 5) << 8) | bytes.number8() : bytes.little(kind === 2 ? 2 : 4);
-    // Byte by byte: what is copied may be what is being written.
-    for (const end = at + length; at < end; at++) output[at] = output[at - back]!;
-  }
-  return output;
+/** As it lies in a block, where a key that was removed has an empty value. */
+interface BlockEntry extends Entry {
+  readonly kind: number;
+  readonly value: Buffer;
 }
 
-/** Reads what LevelDB writes: numbers of seven bits a byte, the lowest first. */
-export class Bytes {
-  readonly #bytes: Buffer;
-  #at = 0;
+/** The key that was read last, with its trailer. */
+let lastKey = Buffer.alloc(1024);
 
-  constructor(bytes: Buffer) {
-    this.#bytes = bytes;
+function entriesIn(content: Bytes): BlockEntry[] {
+  const entries: BlockEntry[] = [];
+  while (!content.isAtEnd) {
+    const shared = content.number();
+    const end = shared + content.number();
+    const valueBytes = content.number();
+    if (end > lastKey.length) lastKey = Buffer.concat([lastKey], end);
+    for (let at = shared; at < end; at++) lastKey[at] = content.number8();
+    const keyEnd = end - keyTrailerBytes;
+    entries.push({
+      key: lastKey.toString("latin1", 0, keyEnd),
+      kind: lastKey[keyEnd]!,
+      sequence: lastKey.readUIntLE(keyEnd + 1, 6),
+      value: content.take(valueBytes),
+    });
   }
-
-  get isAtEnd(): boolean {
-    return this.#at >= this.#bytes.length;
-  }
-
-  number8(): number {
-    return this.#bytes[this.#at++] ?? 0;
-  }
-
-  number(): number {
-    let value = 0;
-    for (let factor = 1; ; factor *= 128) {
-      const byte = this.number8();
-      value += (byte & 127) * factor;
-      if (byte < 128) return value;
-    }
-  }
-
-  little(size: number): number {
-    return this.take(size).readUIntLE(0, size);
-  }
-
-  handle(): Handle {
-    return { offset: this.number(), size: this.number() };
-  }
-
-  take(size: number): Buffer {
-    this.#at += size;
-    return this.#bytes.subarray(this.#at - size, this.#at);
-  }
-
-  rest(): Buffer {
-    return this.#bytes.subarray(this.#at);
-  }
+  return entries;
 }

@@ -5,12 +5,13 @@
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { WeirError } from "../../lib/errors.ts";
+import { type ErrorCode, hasCode, WeirError } from "../../lib/errors.ts";
+import { runningRelease, startThread } from "../../lib/threads.ts";
+import { writeCheckpoint } from "./checkpoint.ts";
 import { currentDatabase, nextDatabase, pointTo } from "./current.ts";
 import { Database, type DatabaseOptions } from "./database.ts";
 import { hashRow, StateHash } from "./state-hash.ts";
-import { rowsOf } from "./state-snapshot.ts";
-import { everything, type KeyValue } from "./types.ts";
+import type { KeyValue } from "./types.ts";
 
 /** What is written at once. */
 const batchBytes = 512 * 1024;
@@ -31,6 +32,20 @@ export interface Wanted {
   readonly hash: string | undefined;
 }
 
+/** What a database is made of: rows in order, or the files of another one (checkpoint.ts). */
+export type Contents =
+  | { readonly kind: "rows"; readonly chunks: AsyncIterable<readonly KeyValue[]> }
+  | { readonly kind: "files"; readonly chunks: AsyncIterable<Uint8Array> };
+
+/** What the thread that checks such files begins with, and what it tells. */
+export interface CheckerData {
+  readonly path: string;
+  readonly release: string;
+}
+export type CheckerReply =
+  | { readonly isSound: true }
+  | { readonly isSound: false; readonly code: ErrorCode; readonly message: string };
+
 /**
  * Opens the database that counts. One that an earlier version wrote is written anew first, which takes microseconds a row.
  * @throws WeirError `Busy`, `Corrupt`
@@ -47,7 +62,7 @@ export async function openCurrent(directory: string, options: DatabaseOptions): 
   try {
     const next = await openNext(directory, name, options, {
       wanted: snapshot,
-      chunks: rowsOf(snapshot.open(everything)),
+      contents: { kind: "rows", chunks: snapshot.rows() },
     });
     await next.database.close();
   } finally {
@@ -60,34 +75,67 @@ export async function openCurrent(directory: string, options: DatabaseOptions): 
 
 /**
  * Fills the database after `name` and lets it count; `sum` is that of its rows.
- * @throws WeirError `Corrupt` where the rows do not sum to what is wanted; nothing has changed then
+ * @throws WeirError `Corrupt` where it is damaged, or its rows do not sum to what is wanted; nothing has changed then
  */
 export async function openNext(
   directory: string,
   name: string,
   options: DatabaseOptions,
-  { wanted, chunks }: { wanted: Wanted; chunks: AsyncIterable<readonly KeyValue[]> },
+  { wanted, contents }: { wanted: Wanted; contents: Contents },
 ): Promise<Named & { readonly sum: StateHash }> {
   const next = nextDatabase(name);
   const path = join(directory, next);
   await rm(path, { recursive: true, force: true });
-  const database = await Database.open(path, options);
+  let database: Database | undefined;
   try {
-    const sum = await fill(database, chunks);
-    const hash = sum.digest();
+    if (contents.kind === "files") await copy(path, contents.chunks, wanted);
+    database = await Database.open(path, options);
     const { index, term } = wanted;
+    const hash =
+      contents.kind === "rows"
+        ? (await fill(database, contents.chunks)).digest()
+        : database.place.hash;
     if (wanted.hash !== undefined && hash !== wanted.hash) {
       const detail = `its rows sum to ${hash}, wanted ${wanted.hash}`;
       throw new WeirError("Corrupt", `Cannot install a snapshot of index ${index}: ${detail}`);
     }
     await database.batch().write({ index, term, hash });
     await pointTo(directory, next);
-    return { name: next, database, sum };
+    return { name: next, database, sum: new StateHash(hash) };
   } catch (thrown) {
-    await database.close();
+    await database?.close();
     await rm(path, { recursive: true, force: true });
     throw thrown;
   }
+}
+
+/** Makes a database of the files of another one, and sees to it that its rows sum to what it says. */
+async function copy(path: string, chunks: AsyncIterable<Uint8Array>, { index }: Wanted) {
+  await writeCheckpoint(path, chunks);
+  await checkInThread(path).catch((cause: unknown) => {
+    if (!hasCode(cause, "Corrupt")) throw cause;
+    // What that says is for who has no other state.
+    const message = `Cannot install a snapshot of index ${index}: its files are damaged`;
+    throw new WeirError("Corrupt", message, { cause });
+  });
+}
+
+/** Settles when the thread is over. */
+function checkInThread(path: string): Promise<void> {
+  const workerData: CheckerData = { path, release: runningRelease };
+  const thread = startThread("master/store/database-checker", { name: "checker", workerData });
+  const failed = (reason: string): CheckerReply => {
+    return { isSound: false, code: "Unavailable", message: `Cannot check "${path}": ${reason}` };
+  };
+  let reply = failed("its thread has ended");
+  thread.once("message", (told: CheckerReply) => (reply = told));
+  thread.once("error", (thrown: unknown) => (reply = failed(String(thrown))));
+  return new Promise((resolve, reject) => {
+    thread.once("exit", () => {
+      if (reply.isSound) resolve();
+      else reject(new WeirError(reply.code, reply.message));
+    });
+  });
 }
 
 /** Writes all chunks to a fresh database, which is of no index yet; the sum over them. */

@@ -1,8 +1,11 @@
-/** The state as of one moment, on its way out of LevelDB: in chunks, as masters ship them, and summed up. */
+/** The rows of a checkpoint on their way out: checked, summed up, and in chunks (chunk-codec.ts). */
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { WeirError } from "../../lib/errors.ts";
+import { latestIn, type Run, runsOf } from "./checkpoint-entries.ts";
+import type { HeldFile } from "./checkpoint.ts";
 import { ChunkWriter, decodeChunk } from "./chunk-codec.ts";
-import { StateHash } from "./state-hash.ts";
-import type { Cursor, Ldb, Place, StoredRows } from "./stored-rows.ts";
+import { type RowHash, StateHash } from "./state-hash.ts";
+import { damage, isOwnKey, notWritten, storedValue } from "./stored-rows.ts";
 import { everything, type KeyRange, type KeyValue } from "./types.ts";
 
 /** A row that is larger is a chunk of its own. */
@@ -12,103 +15,107 @@ const chunkBytes = 512 * 1024;
  * other things to do: with small ones it was these that a new member waited for.
  */
 const gatheredBytes = 256 * 1024;
-/** Bytes of rows that are read with one cursor of LevelDB. */
-const cursorBytes = 32 * 1024 * 1024;
+/** Of a chunk of a range, whose reader takes it apart in one turn. */
+const pageBytes = 32 * 1024;
 
-/** The chunks of a range in order. */
-export interface ChunkCursor {
-  /** Undefined at the end. One call at a time. */
-  next(): Promise<Uint8Array | undefined>;
-  /** To be called exactly once. */
+/** A state as of one moment, as it is told to another thread. */
+export interface SnapshotSource {
+  /** Of the database. */
+  readonly path: string;
+  readonly files: readonly HeldFile[];
+  /** What its rows must sum up to. */
+  readonly hash: string;
+  /** See `StoredRows`. */
+  readonly hasSums: boolean;
+}
+
+/** Somebody who reads a snapshot. */
+export interface SnapshotReader {
+  /** The rows of a range in order, as `SnapshotRows.chunks` gives them. */
+  chunks(range: KeyRange): AsyncIterable<Uint8Array>;
+  /** The files are not read any more when it resolves. */
   close(): Promise<void>;
 }
 
-export interface DatabaseSnapshot extends Place {
-  /** Of `everything`, it ends with `Corrupt` instead of the end where the rows do not sum up to `hash`. */
-  open(range: KeyRange): ChunkCursor;
-  /** To be called exactly once, after all cursors were closed. */
-  close(): Promise<void>;
+export class SnapshotRows {
+  readonly #source: SnapshotSource;
+  readonly #onDamage: ((error: WeirError) => void) | undefined;
+  #runs: readonly Run[] | undefined;
+
+  /** `onDamage` is told when what is read is not what was written. */
+  constructor(source: SnapshotSource, onDamage?: (error: WeirError) => void) {
+    this.#source = source;
+    this.#onDamage = onDamage;
+  }
+
+  /**
+   * The rows of a range in order.
+   * @throws WeirError `Corrupt` at what is damaged; of `everything`, also in the place of the end where the rows do not sum up
+   */
+  *rows(range: KeyRange): Generator<KeyValue, void> {
+    const { path, files, hasSums } = this.#source;
+    this.#runs ??= runsOf(files, (reason) => this.#damaged(reason));
+    const sum = new StateHash();
+    const hash: RowHash = { low: 0, high: 0 };
+    for (const { key, value: row } of latestIn(this.#runs, range)) {
+      if (row === undefined || isOwnKey(key)) continue;
+      const value = storedValue(key, row, hash, hasSums);
+      if (value === undefined) throw this.#damaged(notWritten(key));
+      sum.addRow(hash);
+      yield [key, value];
+    }
+    if (isWhole(range)) assertSum(path, sum.digest(), this.#source.hash);
+  }
+
+  /** The same in chunks, each in memory of its own. */
+  *chunks(range: KeyRange): Generator<Uint8Array, void> {
+    const leastBytes = isWhole(range) ? gatheredBytes : pageBytes;
+    const writer = new ChunkWriter();
+    for (const row of this.rows(range)) {
+      const weight = writer.weight + row[0].length + row[1].length;
+      if (writer.rows > 0 && weight > chunkBytes) yield writer.take();
+      writer.add(row);
+      if (writer.weight >= leastBytes) yield writer.take();
+    }
+    if (writer.rows > 0) yield writer.take();
+  }
+
+  #damaged(reason: string): WeirError {
+    const error = damage(this.#source.path, reason);
+    this.#onDamage?.(error);
+    return error;
+  }
 }
 
-/** The state as it is now. `mostBytes`: see `renewed`. */
-export function openSnapshot(
-  rows: StoredRows,
-  level: Ldb,
-  mostBytes = cursorBytes,
-): DatabaseSnapshot {
-  const snapshot = level.snapshot();
-  const place = rows.place(snapshot);
-  const options = { snapshot, fillCache: false, highWaterMarkBytes: chunkBytes };
-  return {
-    ...place,
-    open: (range) => {
-      const isWhole = range.from === everything.from && range.to === everything.to;
-      const sum = new StateHash();
-      const cursor = renewed(range, mostBytes, (rest) => rows.open(rest, options, sum));
-      const writer = new ChunkWriter();
-      const chunks: Uint8Array[] = [];
-      return {
-        next: async () => {
-          if (chunks.length === 0) {
-            chunks.push(...(await gathered(cursor, writer, isWhole ? gatheredBytes : 0)));
-            if (chunks.length === 0 && isWhole) assertSum(rows.path, sum.digest(), place.hash);
-          }
-          return chunks.shift();
-        },
-        close: () => cursor.close(),
-      };
-    },
-    close: () => snapshot.close(),
-  };
-}
-
-/**
- * Reads a range of a snapshot with one cursor after the other, each for so many bytes. As long as one is open, LevelDB keeps every
- * table of the time when it was opened; those that have piled up by then it removes in one go, while all who read and write wait.
- * The snapshot itself holds no table.
- */
-function renewed(range: KeyRange, mostBytes: number, open: (range: KeyRange) => Cursor): Cursor {
-  let cursor = open(range);
-  let bytes = 0;
+/** Reads in this thread, a chunk in each turn of its event loop. */
+export function readHere(rows: SnapshotRows): SnapshotReader {
   let isClosed = false;
   return {
-    next: async () => {
-      const page = await cursor.next();
-      for (const [key, value] of page) bytes += key.length + value.length;
-      const last = page.at(-1);
-      if (last !== undefined && bytes >= mostBytes && !isClosed) {
-        const before = cursor;
-        cursor = open({ from: `${last[0]}\0`, to: range.to });
-        bytes = 0;
-        await before.close();
+    async *chunks(range) {
+      const chunks = rows.chunks(range);
+      for (;;) {
+        await nextTurn();
+        if (isClosed) throw new WeirError("Unavailable", "Cannot read a snapshot: it is closed");
+        const { done, value } = chunks.next();
+        if (done === true) return;
+        yield value;
       }
-      return page;
     },
-    close: () => {
+    close: async () => {
       isClosed = true;
-      return cursor.close();
     },
   };
 }
 
-/**
- * The next chunks, with so many bytes at least if there are as many; none at the end. Each page is copied as it comes, so that its
- * rows die young. Those that wait for the rest of a chunk get old, and a full collection frees them by the hundred thousand, under a
- * lock of the allocator that the event loop needs for every message of this thread.
- */
-async function gathered(cursor: Cursor, writer: ChunkWriter, leastBytes: number) {
-  const chunks: Uint8Array[] = [];
-  do {
-    const page = await cursor.next();
-    if (page.length === 0) break;
-    for (const row of page) {
-      const weight = writer.weight + row[0].length + row[1].length;
-      if (writer.rows > 0 && weight > chunkBytes) chunks.push(writer.take());
-      writer.add(row);
-    }
-  } while (chunks.length === 0 && writer.weight < leastBytes);
-  if (writer.rows > 0) chunks.push(writer.take());
-  return chunks;
+/** The rows of chunks, a page for each. */
+export async function* rowsOf(
+  chunks: AsyncIterable<Uint8Array>,
+): AsyncGenerator<readonly KeyValue[], void, undefined> {
+  for await (const chunk of chunks) yield decodeChunk(chunk);
+}
+
+function isWhole({ from, to }: KeyRange): boolean {
+  return from === everything.from && to === everything.to;
 }
 
 function assertSum(path: string, sum: string, wanted: string): void {
@@ -118,22 +125,4 @@ function assertSum(path: string, sum: string, wanted: string): void {
     `Cannot hand out the state in "${path}": its rows sum to ${sum}, wanted ${wanted}; what the disk holds is not ` +
       "what was written. Replace this master: weir cluster replace NAME",
   );
-}
-
-/** All chunks that a cursor gives; it is closed behind them. */
-export async function* chunksOf(cursor: ChunkCursor): AsyncGenerator<Uint8Array> {
-  try {
-    for (;;) {
-      const chunk = await cursor.next();
-      if (chunk === undefined) return;
-      yield chunk;
-    }
-  } finally {
-    await cursor.close();
-  }
-}
-
-/** Their rows, a page for each chunk. */
-export async function* rowsOf(cursor: ChunkCursor): AsyncGenerator<readonly KeyValue[]> {
-  for await (const chunk of chunksOf(cursor)) yield decodeChunk(chunk);
 }

@@ -3,12 +3,12 @@
  *
  * Invariants
  * 1. No row is handed out that was not written under its key: a wrong sum is `Corrupt`, and `onDamage` is told.
- * 2. Every batch contains `meta/applied` and `meta/hash`, so any LevelDB snapshot is the state at exactly the index that
+ * 2. Every batch contains `meta/applied` and `meta/hash`, so any checkpoint is the state at exactly the index that
  *    it says.
  */
 import type { Level } from "level";
 import { WeirError } from "../../lib/errors.ts";
-import { hashRow, type RowHash, type StateHash } from "./state-hash.ts";
+import { hashRow, type RowHash } from "./state-hash.ts";
 import { checkedValue } from "./summed-row.ts";
 import type { KeyRange, KeyValue } from "./types.ts";
 
@@ -20,7 +20,7 @@ const hashDigits = 16;
 const rowVersion = 2;
 const versionWithoutSums = 1;
 
-/** Rows that are taken over from LevelDB, summed up and handed on in one turn of the event loop: about a millisecond. */
+/** Rows that are taken over from LevelDB, checked and handed on in one turn of the event loop: about a millisecond. */
 const rowsPerTurn = 300;
 
 /** What a batch brings the state to. */
@@ -40,13 +40,10 @@ export interface Cursor {
 }
 
 export type Ldb = Level<Uint8Array, Uint8Array>;
-type LdbSnapshot = ReturnType<Ldb["snapshot"]>;
 
 export interface CursorOptions {
   readonly limit?: number;
   readonly reverse?: boolean;
-  readonly snapshot?: LdbSnapshot;
-  readonly fillCache?: boolean;
   readonly highWaterMarkBytes: number;
   /** Rows of the first page, for who may need no more; each further one has twice as many. */
   readonly firstRows?: number;
@@ -78,9 +75,22 @@ export function keyBytes(key: string): Buffer {
 
 const scratchHash: RowHash = { low: 0, high: 0 };
 
-/** A key for people: ids in it are bytes. */
-function shownKey(key: string): string {
-  return key.replace(/[^!-~]/g, (char) => `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`);
+/** The value of a row, with its hash in `hash`; undefined when it is not what was written. `hasSums`: see `StoredRows`. */
+export function storedValue(
+  key: string,
+  row: Uint8Array,
+  hash: RowHash,
+  hasSums: boolean,
+): Uint8Array | undefined {
+  if (hasSums) return checkedValue(key, row, hash);
+  hashRow(key, row, hash);
+  return row;
+}
+
+/** What is said of such a row: ids in its key are bytes. */
+export function notWritten(key: string): string {
+  const escaped = (char: string) => `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`;
+  return `the row "${key.replace(/[^!-~]/g, escaped)}" is not what was written`;
 }
 
 function stringOf(key: Uint8Array): string {
@@ -111,12 +121,11 @@ export class StoredRows {
     this.hasSums = level.getSync(bytesOf(appliedKey))?.[0] !== versionWithoutSums;
   }
 
-  /** Where the state stands, now or in a snapshot. */
-  place(snapshot?: LdbSnapshot): Place {
-    const options = snapshot === undefined ? {} : { snapshot };
-    const applied = this.#level.getSync(bytesOf(appliedKey), options);
+  /** Where the state stands. */
+  place(): Place {
+    const applied = this.#level.getSync(bytesOf(appliedKey));
     if (applied === undefined) return { index: 0, term: 0, hash: "0".repeat(hashDigits) };
-    const hash = this.#level.getSync(bytesOf(hashKey), options);
+    const hash = this.#level.getSync(bytesOf(hashKey));
     const bytes = Buffer.from(this.#checked(appliedKey, applied, scratchHash));
     const digits = hash && Buffer.from(this.#checked(hashKey, hash, scratchHash));
     const version = this.hasSums ? rowVersion : versionWithoutSums;
@@ -153,8 +162,7 @@ export class StoredRows {
     return found.map((row, i) => row && this.#checked(rows[i]!.key, row, rows[i]!));
   }
 
-  /** All rows that the cursor gives are added to `sum`. */
-  open({ from, to }: KeyRange, options: CursorOptions, sum?: StateHash): Cursor {
+  open({ from, to }: KeyRange, options: CursorOptions): Cursor {
     const { firstRows = rowsPerTurn, ...ofLevel } = options;
     const iterator = this.#level.iterator({ gte: bytesOf(from), lt: bytesOf(to), ...ofLevel });
     let pageRows = firstRows;
@@ -170,7 +178,6 @@ export class StoredRows {
             const key = stringOf(bytes);
             if (isOwnKey(key)) continue;
             rows.push([key, this.#checked(key, row, scratchHash)]);
-            sum?.addRow(scratchHash);
           }
           if (rows.length > 0 || found.length === 0) return rows;
         }
@@ -180,13 +187,8 @@ export class StoredRows {
   }
 
   #checked(key: string, row: Uint8Array, hash: RowHash): Uint8Array {
-    if (!this.hasSums) {
-      hashRow(key, row, hash);
-      return row;
-    }
-    const value = checkedValue(key, row, hash);
-    if (value === undefined)
-      throw this.damaged(`the row "${shownKey(key)}" is not what was written`);
+    const value = storedValue(key, row, hash, this.hasSums);
+    if (value === undefined) throw this.damaged(notWritten(key));
     return value;
   }
 

@@ -113,6 +113,13 @@ export interface StateStore extends StateReader, StateWriter {
     chunks: AsyncIterable<readonly KeyValue[]>,
     hash?: string,
   ): Promise<void>;
+  /** The same from what `StoreSnapshot.files` gave; also `Corrupt` where those are damaged. */
+  installFiles(
+    index: number,
+    term: number,
+    chunks: AsyncIterable<Uint8Array>,
+    hash?: string,
+  ): Promise<void>;
   close(): Promise<void>;
 }
 
@@ -121,7 +128,9 @@ export interface StoreSnapshot {
   readonly term: number;
   /** `hash()` as of the index: what the rows must sum up to. */
   readonly hash: string;
-  /** All rows in order, as masters ship them (chunk-codec.ts). */
+  /** The files in which the state lies, where it has any, in chunks (checkpoint.ts). Nobody has checked them. */
+  readonly files?: () => AsyncIterable<Uint8Array>;
+  /** All rows in order, in chunks (chunk-codec.ts). */
   chunks(): AsyncIterable<Uint8Array>;
   /** The rows of a range in order, or all of them, in pages. Several ranges may be read at once. */
   rows(range?: KeyRange): AsyncIterable<readonly KeyValue[]>;

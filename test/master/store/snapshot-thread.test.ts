@@ -9,7 +9,6 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { packageRoot } from "../../../src/lib/package.ts";
 import { decodeChunk } from "../../../src/master/store/chunk-codec.ts";
 import { openStateStore } from "../../../src/master/store/level-store.ts";
-import { openInThread } from "../../../src/master/store/snapshot-thread.ts";
 import type { KeyValue, StateStore } from "../../../src/master/store/types.ts";
 import { withTempDir } from "../../lib/temp-dir.ts";
 
@@ -28,6 +27,23 @@ async function all(pages: AsyncIterable<readonly KeyValue[]>): Promise<KeyValue[
 
 function texts(rows: readonly KeyValue[]): Set<string> {
   return new Set(rows.map(([, value]) => Buffer.from(value).toString()));
+}
+
+/** Runs a program that has a `store` with some rows, and may open 256 files. */
+async function runWithStore(directory: string, program: string) {
+  const store = await openStateStore({ ...common, directory });
+  write(store, 1, "row");
+  await store.close();
+  const moduleOf = (path: string) => JSON.stringify(join(packageRoot, "src", path));
+  const opening = `
+    const { openStateStore } = await import(${moduleOf("master/store/level-store.ts")});
+    const { silentLogger: logger } = await import(${moduleOf("lib/logger.ts")});
+    const { systemClock: clock } = await import(${moduleOf("lib/clock.ts")});
+    const store = await openStateStore({ directory: process.argv[1], clock, logger, scrubs: true });
+  `;
+  const node = [process.execPath, "--import", "tsx", "--input-type=module", "--eval"];
+  const run = ["-c", 'ulimit -n 256 && exec "$@"', "sh", ...node, opening + program, directory];
+  return spawnSync("sh", run, { cwd: packageRoot, encoding: "utf8" });
 }
 
 describe("a snapshot that a thread reads", function () {
@@ -100,29 +116,41 @@ describe("a snapshot that a thread reads", function () {
       await store.close();
     }));
 
-  it("is refused where there is no state, and keeps nobody waiting", () =>
-    withTempDir((directory) =>
-      assert.rejects(openInThread(join(directory, "none"), undefined), (thrown) =>
-        hasCode(thrown, "Internal", "NotFound", "Unavailable"),
-      ),
-    ));
-
-  it("holds up no process that ends while it is read", () =>
+  it("keeps nobody waiting who reads it when it is closed", () =>
     withTempDir(async (directory) => {
       const store = await openStateStore({ ...common, directory });
       write(store, 1, "row");
+      const snapshot = await store.snapshot();
+      const refused = assert.rejects(all(snapshot.rows()), (thrown) =>
+        hasCode(thrown, "Unavailable"),
+      );
+      await snapshot.close();
+      await refused;
       await store.close();
-      const module = join(packageRoot, "src/master/store/level-store.ts");
+    }));
+
+  it("says the cure where the process may not open its files, and can be taken when it may", () =>
+    withTempDir(async (directory) => {
       const program = `
-        const { openStateStore } = await import(${JSON.stringify(module)});
-        const logger = { info() {}, warn() {}, error() {}, debug() {} };
-        const { systemClock } = await import(${JSON.stringify(join(packageRoot, "src/lib/clock.ts"))});
-        const options = { directory: process.argv[1], clock: systemClock, logger, scrubs: true };
-        const snapshot = await (await openStateStore(options)).snapshot();
-        for await (const chunk of snapshot.chunks()) process.exit(7);
+        const { closeSync, openSync } = await import("node:fs");
+        const held = [];
+        try { for (;;) held.push(openSync("/dev/null")); } catch {}
+        closeSync(held.pop());
+        await store.snapshot().catch((error) => console.log(error.message));
+        held.forEach((fd) => closeSync(fd));
+        await (await store.snapshot()).close();
+        await store.close();
       `;
-      const run = ["--import", "tsx", "--input-type=module", "--eval", program, directory];
-      const ended = spawnSync(process.execPath, run, { cwd: packageRoot, encoding: "utf8" });
+      const { status, stdout } = await runWithStore(directory, program);
+      assert.equal(status, 0);
+      assert.match(stdout, /^Cannot take a snapshot of .* raise the limit of open files/);
+    }));
+
+  it("holds up no process that ends while it is read", () =>
+    withTempDir(async (directory) => {
+      const program =
+        "for await (const chunk of (await store.snapshot()).chunks()) process.exit(7);";
+      const ended = await runWithStore(directory, program);
       assert.deepEqual([ended.status, ended.stderr], [7, ""]);
     }));
 });

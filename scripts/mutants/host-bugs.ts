@@ -223,7 +223,7 @@ export const hostMutants: readonly Mutant[] = [
   {
     name: "installs a snapshot that is behind its own state",
     file: "src/raft/host/snapshot-receiver.ts",
-    find: "if (meta.index <= machine.appliedIndex) return;",
+    find: "if (meta.index <= machine.appliedIndex) return true;",
     replace: "",
     suites: snapshots,
   },

@@ -6,6 +6,25 @@ import type { Peer } from "./host/link.ts";
 import type { Journal } from "./journal.ts";
 import type { Entry, Index, NodeId, Role, Term } from "./types.ts";
 
+/** What a snapshot stands for. */
+export interface SnapshotMeta {
+  readonly index: number;
+  readonly term: number;
+  /** A sum over the state, for who installs it to compare. */
+  readonly hash?: string | undefined;
+  /** Its chunks are those of `HeldSnapshot.files`. */
+  readonly isFiles?: boolean | undefined;
+}
+
+/** A state that does not change while it is held; each call of `chunks` or `files` gives all of it, in the same pieces. */
+export interface HeldSnapshot {
+  readonly meta: SnapshotMeta;
+  chunks(): AsyncIterable<Uint8Array>;
+  /** The same as it lies on disk, where the machine can give that: it costs next to nothing, and only who installs it checks it. */
+  readonly files?: (() => AsyncIterable<Uint8Array>) | undefined;
+  close(): Promise<void>;
+}
+
 /** The replicated state machine, as the host drives it. Calls of `apply` and `install` never overlap. */
 export interface StateMachineHost {
   /** Where the state stands, durably when the node starts; the term is that of this entry. */
@@ -14,17 +33,9 @@ export interface StateMachineHost {
   /** Committed entries of all kinds, in order; the next call comes only after this one resolved. Rejecting is fatal. */
   apply(entries: readonly Entry[]): Promise<void>;
   /** The whole state as of one index that is durable. */
-  snapshot(): Promise<{
-    /** `hash`: a sum over the state, for who installs it to compare. */
-    readonly meta: { readonly index: number; readonly term: number; readonly hash?: string };
-    chunks(): AsyncIterable<Uint8Array>;
-    close(): Promise<void>;
-  }>;
-  /** Replaces the state, durably when it resolves. Rejects, the state unchanged, when `chunks` throws. */
-  install(
-    meta: { index: number; term: number; hash?: string | undefined },
-    chunks: AsyncIterable<Uint8Array>,
-  ): Promise<void>;
+  snapshot(): Promise<HeldSnapshot>;
+  /** Replaces the state, durably when it resolves. Rejects, the state unchanged, when `chunks` throws; with `Corrupt` for files that are damaged. */
+  install(meta: SnapshotMeta, chunks: AsyncIterable<Uint8Array>): Promise<void>;
   /** What is durable: the log may be compacted behind it. */
   flushedIndex(): { index: number; term: number };
   /** Index and payload of the last entry of kind `configuration` that the state has seen, itself or in a snapshot. */

@@ -3,10 +3,12 @@ import { readFile, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import fc from "fast-check";
 import type { Clock } from "../../src/lib/clock.ts";
+import { WeirError } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import type { Driver } from "../../src/raft/host/driver.ts";
 import { FramedSocket } from "../../src/raft/host/framed-socket.ts";
-import type { HeldSnapshot, SnapshotMachine } from "../../src/raft/host/snapshot-protocol.ts";
+import { filesSinceVersion, type SnapshotMachine } from "../../src/raft/host/snapshot-protocol.ts";
+import type { HeldSnapshot } from "../../src/raft/node-options.ts";
 import { SnapshotReceiver } from "../../src/raft/host/snapshot-receiver.ts";
 import { SnapshotSender } from "../../src/raft/host/snapshot-sender.ts";
 import type { Transport } from "../../src/raft/transport.ts";
@@ -28,7 +30,6 @@ interface Attempt {
   readonly chunkBytes: number;
 }
 
-const version = 2;
 const usualChunkBytes = 40;
 const attempt: fc.Arbitrary<Attempt> = fc.record({
   isNewer: fc.boolean(),
@@ -58,8 +59,8 @@ const clean: Attempt = {
 };
 
 /** The state at an index: no two have a piece in common. */
-function stateAt(index: number): Buffer {
-  return Buffer.from(`${index} `.repeat(100));
+function stateAt(index: number, isFiles = false): Buffer {
+  return Buffer.from(`${index}${isFiles ? "/" : " "}`.repeat(100));
 }
 
 class Transfers {
@@ -70,6 +71,12 @@ class Transfers {
   /** Snapshots that are held. */
   held = 0;
   attempt = clean;
+  /** Of the protocol. */
+  version = filesSinceVersion;
+  /** The sender's disk has changed its files. */
+  hasDamagedFiles = false;
+  /** What the receiver was to install, in order. */
+  readonly forms: ("files" | "rows")[] = [];
   readonly #directory: string;
   readonly #timers = new Set<() => void>();
   #sender: SnapshotSender;
@@ -159,6 +166,7 @@ class Transfers {
   #makeSender(): SnapshotSender {
     const connect: Transport["connect"] = () => {
       const { fault } = this.attempt;
+      const { version } = this;
       const [near, far] = wire(fault);
       this.#receiver.receive(new FramedSocket(far), "a", version);
       return Promise.resolve({
@@ -189,13 +197,14 @@ class Transfers {
     const { index } = this;
     const chunkBytes = () => this.attempt.chunkBytes;
     this.held++;
+    async function* chunksOf(state: Buffer) {
+      const size = chunkBytes();
+      for (let at = 0; at < state.length; at += size) yield state.subarray(at, at + size);
+    }
     return {
       meta: { index, term: 1 },
-      async *chunks() {
-        const size = chunkBytes();
-        const state = stateAt(index);
-        for (let at = 0; at < state.length; at += size) yield state.subarray(at, at + size);
-      },
+      chunks: () => chunksOf(stateAt(index)),
+      files: () => chunksOf(stateAt(index, true)),
       close: () => {
         this.held--;
         return Promise.resolve();
@@ -210,10 +219,12 @@ class Transfers {
         return appliedIndex();
       },
       snapshot: () => Promise.reject(new Error("not asked for")),
-      install: async ({ index }, chunks) => {
+      install: async ({ index, isFiles }, chunks) => {
         const pieces: Uint8Array[] = [];
         for await (const chunk of chunks) pieces.push(chunk);
-        assert.equal(Buffer.concat(pieces).toString(), stateAt(index).toString());
+        this.forms.push(isFiles === true ? "files" : "rows");
+        if (isFiles === true && this.hasDamagedFiles) throw new WeirError("Corrupt", "Cannot");
+        assert.equal(Buffer.concat(pieces).toString(), stateAt(index, isFiles).toString());
         assert.ok(index > this.appliedIndex);
         this.appliedIndex = index;
       },
@@ -247,9 +258,10 @@ describe("a snapshot's transfer", function () {
 
   it("brings the whole state or nothing, through cuts, flips, restarts and rot, and ends when they do", async () => {
     await fc.assert(
-      fc.asyncProperty(fc.array(attempt, { maxLength: 8 }), (attempts) =>
+      fc.asyncProperty(fc.array(attempt, { maxLength: 8 }), fc.boolean(), (attempts, isDamaged) =>
         withTempDir(async (directory) => {
           const transfers = new Transfers(directory);
+          transfers.hasDamagedFiles = isDamaged;
           try {
             for (const each of attempts) await transfers.run(each);
             for (let i = 0; i < 5; i++) await transfers.run(clean);
@@ -264,6 +276,32 @@ describe("a snapshot's transfer", function () {
       { numRuns: 150, endOnFailure: true },
     );
   });
+
+  it("brings rows to who found the files damaged, who lives on, and files again the next time", () =>
+    withTempDir(async (directory) => {
+      const transfers = new Transfers(directory);
+      transfers.hasDamagedFiles = true;
+      await transfers.run(clean);
+      assert.deepEqual(
+        [transfers.appliedIndex, transfers.failure, transfers.held],
+        [0, undefined, 0],
+      );
+      await transfers.run(clean);
+      assert.equal(transfers.appliedIndex, transfers.index);
+      transfers.hasDamagedFiles = false;
+      await transfers.run({ ...clean, isNewer: true });
+      await transfers.stop();
+      assert.deepEqual(transfers.forms, ["files", "rows", "files"]);
+    }));
+
+  it("brings rows to a follower of a version that knows no files", () =>
+    withTempDir(async (directory) => {
+      const transfers = new Transfers(directory);
+      transfers.version = filesSinceVersion - 1;
+      await transfers.run(clean);
+      await transfers.stop();
+      assert.deepEqual([transfers.forms, transfers.appliedIndex], [["rows"], transfers.index]);
+    }));
 
   it("begins anew when the receiver's disk has changed what it spooled", async () => {
     for (const rotsAt of [0, 7, 8, 50, 100]) {

@@ -11,14 +11,15 @@ import { decode } from "../../lib/schema.ts";
 import { PacedCalls } from "../../lib/turns.ts";
 import type { Entry } from "../../raft/types.ts";
 import type { StateMachineHost } from "../../raft/node.ts";
+import type { HeldSnapshot, SnapshotMeta } from "../../raft/node-options.ts";
 import { type EntryPayload, entryPayload } from "../../rpc/commands.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../state/machine.ts";
 import { NewNames } from "../state/new-names.ts";
 import { configurationKey } from "../state/keys.ts";
 import { storedConfiguration } from "../state/model.ts";
 import { RowsAhead } from "../state/rows-ahead.ts";
-import { decodeChunk } from "../store/chunk-codec.ts";
-import type { KeyValue, StateStore } from "../store/types.ts";
+import { rowsOf } from "../store/state-snapshot.ts";
+import type { StateStore } from "../store/types.ts";
 import { abortError } from "./signals.ts";
 
 /** What is told of each entry, right after it was applied. `payload` and `applied` are of a command alone. */
@@ -116,24 +117,26 @@ export class MachineHost implements StateMachineHost {
     return { index: this.#store.flushedIndex, term: this.#store.flushedTerm };
   }
 
-  async snapshot(): Promise<Awaited<ReturnType<StateMachineHost["snapshot"]>>> {
+  async snapshot(): Promise<HeldSnapshot> {
     const snapshot = await this.#store.snapshot();
     return {
       meta: { index: snapshot.index, term: snapshot.term, hash: snapshot.hash },
       chunks: () => snapshot.chunks(),
+      files: snapshot.files,
       close: () => snapshot.close(),
     };
   }
 
   async install(
-    meta: { index: number; term: number; hash?: string | undefined },
+    { index, term, hash, isFiles }: SnapshotMeta,
     chunks: AsyncIterable<Uint8Array>,
   ): Promise<void> {
     // What was learned is of the state that goes. Nothing is applied until the other one is there.
     this.#newNames = new NewNames(randomInt(2 ** 32));
-    await this.#store.install(meta.index, meta.term, decodeChunks(chunks), meta.hash);
-    this.#appliedTerm = meta.term;
-    this.#onInstalled(meta.index);
+    if (isFiles === true) await this.#store.installFiles(index, term, chunks, hash);
+    else await this.#store.install(index, term, rowsOf(chunks), hash);
+    this.#appliedTerm = term;
+    this.#onInstalled(index);
     this.#wake();
   }
 
@@ -163,11 +166,4 @@ export class MachineHost implements StateMachineHost {
     this.#waiting = this.#waiting.filter((each) => each.index > applied);
     this.#reached.add(ready.map(({ resolve }) => resolve));
   }
-}
-
-/** @throws WeirError `Corrupt` for a chunk that did not arrive as it was sent */
-async function* decodeChunks(
-  chunks: AsyncIterable<Uint8Array>,
-): AsyncGenerator<readonly KeyValue[], void, undefined> {
-  for await (const chunk of chunks) yield decodeChunk(chunk);
 }

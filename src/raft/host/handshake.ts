@@ -33,9 +33,9 @@ export interface Versions {
 /**
  * 1: the first. 2: answers may come back on the caller's connection; snapshots resume; followers ask for read indexes;
  * configurations change. 3 to 12: no other messages; entries may have the commands that `sinceVersion` of src/rpc/commands.ts
- * names, and those of the level that `levelOfVersion` says there.
+ * names, and those of the level that `levelOfVersion` says there. 13: snapshots may be files.
  */
-export const spokenVersions: Versions = { oldest: 1, newest: 12 };
+export const spokenVersions: Versions = { oldest: 1, newest: 13 };
 
 /** The first version whose nodes know that members change. */
 export const oldestOfChanges = 2;

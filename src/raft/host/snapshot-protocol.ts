@@ -1,12 +1,24 @@
 /**
  * What is said on a snapshot's connection. The sender: a header; the receiver: from which chunk to go on; the sender: the
  * chunks, one frame each, whose crc the framing checks, and an empty frame; the receiver: an empty frame now and then
- * while it changes over, and that it has.
+ * while it changes over, and that it has, or that the files which it got are damaged.
  *
  * A sender of version 1 of the protocol waits for no answer to its header: it begins at the first chunk. To a receiver of
  * version 1 nothing is sent: it could not read the state.
  */
-import { type Infer, optional, struct, text, unsigned } from "../../lib/schema.ts";
+import {
+  appended,
+  boolean,
+  type Infer,
+  optional,
+  struct,
+  text,
+  unsigned,
+} from "../../lib/schema.ts";
+import type { StateMachineHost } from "../node-options.ts";
+
+/** The first version of the protocol in which a snapshot may be files. */
+export const filesSinceVersion = 13;
 
 /** Longest silence of the other side during a transfer. */
 export const stallTimeoutMs = 30_000;
@@ -35,6 +47,8 @@ export const snapshotHeader = struct({
   id: optional(text),
   /** Of the state, as its machine sums it: what arrives has to come to the same. */
   hash: optional(text),
+  /** See `SnapshotMeta`. */
+  isFiles: appended(boolean),
 });
 export type SnapshotHeader = Infer<typeof snapshotHeader>;
 
@@ -45,21 +59,11 @@ export const snapshotResume = struct({ chunks: unsigned(), crc: unsigned() });
 export const end = new Uint8Array(0);
 /** The receiver's last word. */
 export const done = Buffer.from("done");
+/** In its place, to files: they cannot be installed, and neither could the same ones again. */
+export const damaged = Buffer.from("damaged");
 
-/** What a state machine offers: see StateMachineHost. */
-export interface SnapshotMachine {
-  readonly appliedIndex: number;
-  snapshot(): Promise<HeldSnapshot>;
-  install(
-    meta: { index: number; term: number; hash?: string | undefined },
-    chunks: AsyncIterable<Uint8Array>,
-  ): Promise<void>;
-  configuration(): { readonly index: number; readonly payload: Uint8Array } | undefined;
-}
-
-/** A state that does not change while it is held; each call of `chunks` gives all of it, in the same pieces. */
-export interface HeldSnapshot {
-  readonly meta: { readonly index: number; readonly term: number; readonly hash?: string };
-  chunks(): AsyncIterable<Uint8Array>;
-  close(): Promise<void>;
-}
+/** What snapshots need of a state machine. */
+export type SnapshotMachine = Pick<
+  StateMachineHost,
+  "appliedIndex" | "snapshot" | "install" | "configuration"
+>;

@@ -9,14 +9,16 @@
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import type { Clock } from "../../lib/clock.ts";
-import { WeirError } from "../../lib/errors.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { decode, encode } from "../../lib/schema.ts";
 import { decodeConfiguration } from "../configuration-codec.ts";
+import type { SnapshotMeta } from "../node-options.ts";
 import type { Index, NodeId, Term } from "../types.ts";
 import type { Driver } from "./driver.ts";
 import type { FramedSocket } from "./framed-socket.ts";
 import {
+  damaged,
   done,
   end,
   installBeatMs,
@@ -123,26 +125,27 @@ export class SnapshotReceiver {
     const { promise: over, resolve } = withResolver();
     this.#transfer = { from, term: header.term, socket, over };
     try {
-      await this.#take(socket, from, header, version);
+      socket.write([(await this.#take(socket, from, header, version)) ? done : damaged]);
     } finally {
       this.#transfer = undefined;
       resolve();
     }
-    socket.write([done]);
     // The sender closes once it has read that.
     await socket.next(stallTimeoutMs).catch(() => undefined);
   }
 
+  /** False: it is files that are damaged. */
   async #take(
     socket: FramedSocket,
     from: NodeId,
     header: SnapshotHeader,
     version: number,
-  ): Promise<void> {
+  ): Promise<boolean> {
     const { driver, logger, machine } = this.#options;
-    const { index, indexTerm: term, hash } = header;
-    const meta = hash === undefined ? { index, term } : { index, term, hash };
+    const { index, indexTerm: term, hash, isFiles } = header;
+    const meta = { index, term, hash, isFiles };
     const partial = await this.#partialOf(header.id);
+    let isSound: boolean;
     try {
       const { spool } = partial;
       if (version >= 2) {
@@ -155,12 +158,13 @@ export class SnapshotReceiver {
         await spool.add(chunk);
       }
       const stopBeats = version >= 2 ? this.#beat(socket) : () => undefined;
-      await this.#installBetweenApplies(meta, spool).finally(stopBeats);
+      isSound = await this.#installBetweenApplies(meta, spool).finally(stopBeats);
     } catch (error) {
       await this.#keep(partial, error);
       throw error;
     }
     await this.#dropPartial();
+    if (!isSound) return false;
     const stored = machine.configuration();
     driver.step({
       kind: "installed",
@@ -170,6 +174,7 @@ export class SnapshotReceiver {
       configuration: stored && decodeConfiguration(stored.payload),
       configurationIndex: stored && (stored.index as Index),
     });
+    return true;
   }
 
   /** Tells the sender now and then that this node is there; until the returned function is called. */
@@ -183,11 +188,8 @@ export class SnapshotReceiver {
     return () => cancel();
   }
 
-  #installBetweenApplies(
-    meta: { index: number; term: number; hash?: string },
-    spool: SnapshotSpool,
-  ): Promise<void> {
-    return new Promise<void>((resolve, reject) => {
+  #installBetweenApplies(meta: SnapshotMeta, spool: SnapshotSpool): Promise<boolean> {
+    return new Promise((resolve, reject) => {
       const giveUp = () => reject(new WeirError("Unavailable", "Cannot install: this node stops"));
       if (this.#isStopped) {
         // The last chunks were there before the connection was closed.
@@ -205,12 +207,9 @@ export class SnapshotReceiver {
   }
 
   /** Runs while the state machine does nothing else, so that what is checked here still holds at the end. */
-  async #install(
-    meta: { index: number; term: number; hash?: string },
-    spool: SnapshotSpool,
-  ): Promise<void> {
+  async #install(meta: SnapshotMeta, spool: SnapshotSpool): Promise<boolean> {
     const { machine, logger, onFatal } = this.#options;
-    if (meta.index <= machine.appliedIndex) return;
+    if (meta.index <= machine.appliedIndex) return true;
     logger.info({ index: meta.index, chunks: spool.count }, "installing a snapshot");
     let isWhole = false;
     const chunks = (async function* () {
@@ -220,11 +219,19 @@ export class SnapshotReceiver {
     try {
       await machine.install(meta, chunks);
     } catch (error) {
+      if (meta.isFiles === true && hasCode(error, "Corrupt")) {
+        logger.warn(
+          { error: String(error) },
+          "the files of a snapshot are damaged: rows are asked for",
+        );
+        return false;
+      }
       // With all chunks there, it is the state machine that failed.
       if (isWhole) onFatal(error);
       throw error;
     }
     logger.info({ index: meta.index }, "snapshot installed");
+    return true;
   }
 
   /** What there is of this very snapshot; an empty file when there is nothing. */

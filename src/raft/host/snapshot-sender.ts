@@ -12,6 +12,7 @@
  * 5. Commands go first: while the log grows, snapshots leave at a bounded rate, unless the overflow of the log
  *    would not hold what comes behind one until it has arrived.
  * 6. A follower whose next entries are in the overflow of the log (log-overflow.ts) gets those, one append at a time, and no snapshot.
+ * 7. A snapshot goes as files where it can. Who found those damaged gets rows, which this node checks as it reads them.
  */
 import { randomUUID } from "node:crypto";
 import { crc32 } from "../../lib/crc32.ts";
@@ -19,13 +20,15 @@ import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { decode, encode } from "../../lib/schema.ts";
+import type { HeldSnapshot } from "../node-options.ts";
 import type { Transport } from "../transport.ts";
 import type { Index, NodeId, Term } from "../types.ts";
 import type { FramedSocket } from "./framed-socket.ts";
 import type { LogOverflow } from "./log-overflow.ts";
 import {
+  damaged,
   end,
-  type HeldSnapshot,
+  filesSinceVersion,
   installSilenceMs,
   installTimeoutMs,
   keepMs,
@@ -66,6 +69,8 @@ export interface SnapshotSenderOptions {
 interface Held {
   readonly id: string;
   readonly snapshot: HeldSnapshot;
+  /** Of the snapshot, where it goes as those. */
+  readonly files: HeldSnapshot["files"];
   /** The furthest chunk that an attempt came to, and when that was. */
   furthest: number;
   advancedMs: number;
@@ -91,6 +96,8 @@ export class SnapshotSender {
   readonly #sockets = new Set<FramedSocket>();
   /** To whom none can be sent, as was said. */
   readonly #unread = new Set<NodeId>();
+  /** Who could not install files, and has installed nothing since. */
+  readonly #wantRows = new Set<NodeId>();
   readonly #stopping = new AbortController();
 
   constructor(options: SnapshotSenderOptions) {
@@ -184,15 +191,17 @@ export class SnapshotSender {
     const { socket, accepted } = await transport.connect(peer, "snapshot");
     this.#sockets.add(socket);
     try {
-      if ((accepted.version ?? 1) < oldestReader) {
+      const { version = 1 } = accepted;
+      if (version < oldestReader) {
         throw new WeirError(
           "NotSupported",
           `Cannot send a snapshot to "${peer.name}": it runs a version that cannot read it; upgrade it first`,
         );
       }
-      const held = await this.#hold(to);
+      const held = await this.#hold(to, version >= filesSinceVersion && !this.#wantRows.has(to));
       try {
         await this.#stream(to, held, socket);
+        this.#wantRows.delete(to);
         const advancedMs = this.#options.clock.monotonicMs();
         this.#catchingUp.set(to, { match: held.snapshot.meta.index, advancedMs });
         await this.#drop(to);
@@ -206,17 +215,18 @@ export class SnapshotSender {
   }
 
   async #stream(to: NodeId, held: Held, socket: FramedSocket): Promise<void> {
-    const { id, snapshot } = held;
+    const { id, snapshot, files } = held;
+    const isFiles = files !== undefined;
     const { index, term: indexTerm, hash } = snapshot.meta;
-    const header = { term: this.#options.term(), index, indexTerm, id, hash };
+    const header = { term: this.#options.term(), index, indexTerm, id, hash, isFiles };
     await socket.writeSlowly(encode(snapshotHeader, header), stallTimeoutMs);
     const reply = await socket.next(stallTimeoutMs);
     const { chunks: skip, crc } = decode(snapshotResume, reply, "snapshotResume");
-    this.#options.logger.info({ to, index, fromChunk: skip }, "sending a snapshot");
+    this.#options.logger.info({ to, index, fromChunk: skip, isFiles }, "sending a snapshot");
     let place = 0;
     let bytes = 0;
     let ownCrc = 0;
-    for await (const chunk of snapshot.chunks()) {
+    for await (const chunk of files?.() ?? snapshot.chunks()) {
       if (chunk.length === 0) continue;
       bytes += chunk.length;
       await this.#giveWay(held, chunk.length);
@@ -231,10 +241,21 @@ export class SnapshotSender {
     if (place < skip) await this.#checkPrefix(to, false);
     socket.write([end]);
     this.#advanced(held, place + 1);
+    if (!damaged.equals(await this.#lastWord(to, socket, bytes))) return;
+    this.#wantRows.add(to);
+    await this.#drop(to);
+    const reason = "it found them damaged, and gets rows in their place";
+    throw new WeirError("Corrupt", `Cannot send the files of a snapshot to ${to}: ${reason}`);
+  }
+
+  /** What a follower says when it is through with a snapshot of so many bytes. */
+  async #lastWord(to: NodeId, socket: FramedSocket, bytes: number): Promise<Uint8Array> {
     const { clock } = this.#options;
     const untilMs = clock.monotonicMs() + installTimeoutMs(bytes);
-    // Empty frames say that it is there.
-    while ((await socket.next(installSilenceMs)).length === 0) {
+    for (;;) {
+      const word = await socket.next(installSilenceMs);
+      // Empty frames say that it is there.
+      if (word.length > 0) return word;
       if (clock.monotonicMs() >= untilMs) {
         throw new WeirError("Unavailable", `Cannot wait for ${to}: it installs for too long`);
       }
@@ -276,7 +297,7 @@ export class SnapshotSender {
     throw new WeirError("Corrupt", `Cannot go on with a snapshot to ${to}: it has other chunks`);
   }
 
-  async #hold(to: NodeId): Promise<Held> {
+  async #hold(to: NodeId, takesFiles: boolean): Promise<Held> {
     const kept = this.#held.get(to);
     if (kept !== undefined) {
       kept.cancelExpiry();
@@ -287,6 +308,7 @@ export class SnapshotSender {
     const held: Held = {
       id: randomUUID(),
       snapshot,
+      files: takesFiles ? snapshot.files : undefined,
       furthest: 0,
       advancedMs: nowMs,
       dueMs: nowMs,

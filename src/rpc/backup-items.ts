@@ -29,7 +29,7 @@ const end = {
   sha256: optional(text),
 };
 
-/** `rows`: a chunk in the form in which masters ship snapshots, with a crc of its own. */
+/** `rows`: a chunk of a snapshot's rows, with a crc of its own. */
 export const backupItem = union({ header, rows: { chunk: bytes }, end });
 export type BackupItem = Infer<typeof backupItem>;
 export type BackupHeader = Extract<BackupItem, { kind: "header" }>;

@@ -6,11 +6,14 @@
 import { readSync } from "node:fs";
 import type { HeldFile } from "./checkpoint.ts";
 import type { Entry } from "./leveldb-bytes.ts";
-import { at } from "./leveldb-check.ts";
+import { at, unreadable } from "./leveldb-check.ts";
 import { entriesOfBatch, readLog } from "./leveldb-log.ts";
 import { type KeySpan, liveIn } from "./leveldb-manifest.ts";
 import { entriesOfTable, type TableFile } from "./leveldb-table.ts";
 import type { KeyRange } from "./types.ts";
+
+/** Of a page of what is in the logs. */
+const pageEntries = 256;
 
 /** Entries by their keys, and of one key the latest first. */
 export interface Run extends KeySpan {
@@ -106,7 +109,13 @@ function runOf(entries: Entry[]): Run {
   return {
     least: entries[0]!.key,
     greatest: entries.at(-1)!.key,
-    pages: (from) => [entries.filter(({ key }) => key >= from)].values(),
+    *pages(from) {
+      for (let place = 0; place < entries.length; place += pageEntries) {
+        const end = Math.min(place + pageEntries, entries.length);
+        if (entries[end - 1]!.key < from) continue;
+        yield entries.slice(place, end).filter(({ key }) => key >= from);
+      }
+    },
   };
 }
 
@@ -126,7 +135,12 @@ function readerOf({ name, fd, size }: HeldFile, damaged: (reason: string) => Err
     size,
     read: (offset, length) => {
       const bytes = Buffer.allocUnsafe(length);
-      const found = readSync(fd, bytes, 0, length, offset);
+      let found: number;
+      try {
+        found = readSync(fd, bytes, 0, length, offset);
+      } catch (thrown) {
+        throw damaged(unreadable(name, thrown));
+      }
       if (found < length) throw damaged(at(name, offset + found));
       return bytes;
     },

@@ -1,22 +1,28 @@
 /**
  * The files of a LevelDB as of one moment, held open: what a crash would have left then. Tables never change, and logs and the
- * manifest only grow, so a handle and a length keep each of them, whatever LevelDB writes and removes afterwards. It takes no
- * time to make, and nothing is left of it when the process ends. (LevelDB's own snapshots must not be held: write-order.ts.)
+ * manifest only grow, so a handle and a length keep each of them, whatever LevelDB writes and removes afterwards. Nothing is
+ * copied to make one, and nothing is left of it when the process ends. (LevelDB's own snapshots must not be held: write-order.ts.)
  *
  * A chunk of it, as masters ship them: length of a file's name (1) | name | the next bytes of that file
  */
-import { type FileHandle, mkdir, open, readdir } from "node:fs/promises";
+import { type FileHandle, mkdir, open, readdir, readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { syncDirectory } from "./current.ts";
+import { at, unreadable } from "./leveldb-check.ts";
 
 const tableName = /^\d+\.(ldb|sst)$/;
 const growingName = /^(CURRENT|MANIFEST-\d+|\d+\.log)$/;
 /** Of a file in one chunk. */
 const chunkBytes = 256 * 1024;
-/** Files that are opened or measured in one turn of the event loop. */
+/** Files that are opened, measured or closed in one turn of the event loop. */
 const filesAtOnce = 32;
+/** Of the files that the process may have open, all checkpoints take so many at most: a LevelDB that cannot open one ends its master. */
+const mostOpenPart = 1 / 2;
+
+/** Files that the checkpoints of this thread have open, or are opening. */
+let openFiles = 0;
 
 /** A file of a checkpoint, for any thread of the process. */
 export interface HeldFile {
@@ -49,7 +55,8 @@ export class Checkpoint {
       return checkpoint;
     } catch (thrown) {
       await checkpoint.close();
-      throw takingError(directory, thrown);
+      if ((thrown as NodeJS.ErrnoException).code === "EMFILE") throw tooManyFiles(directory);
+      throw toWeirError(thrown, `Cannot take a snapshot of "${directory}"`);
     }
   }
 
@@ -58,22 +65,22 @@ export class Checkpoint {
     return this.#files;
   }
 
-  /** All files one after the other, in the same chunks each time. */
-  async *chunks(): AsyncGenerator<Uint8Array, void, undefined> {
+  /** All files one after the other, in the same chunks each time. `damaged` makes the error for one that cannot be read. */
+  async *chunks(damaged: (reason: string) => Error): AsyncGenerator<Uint8Array, void, undefined> {
     for (const { name, size } of this.#files) {
+      const handle = this.#handles.get(name)!;
       const head = Buffer.from([name.length, ...Buffer.from(name, "latin1")]);
       let offset = 0;
       do {
         const length = Math.min(chunkBytes, size - offset);
         const chunk = Buffer.allocUnsafe(head.length + length);
         head.copy(chunk);
-        const { bytesRead } = await this.#handles
-          .get(name)!
-          .read(chunk, head.length, length, offset);
-        if (bytesRead < length) {
-          const path = join(this.#directory, name);
-          throw new WeirError("Corrupt", `Cannot read "${path}": it is shorter than it was`);
-        }
+        const { bytesRead } = await handle
+          .read(chunk, head.length, length, offset)
+          .catch((thrown: unknown) => {
+            throw damaged(unreadable(name, thrown));
+          });
+        if (bytesRead < length) throw damaged(at(name, offset + bytesRead));
         yield chunk;
         offset += length;
       } while (offset < size);
@@ -106,10 +113,14 @@ export class Checkpoint {
     const names = new Set((await readdir(this.#directory)).filter(isOfDatabase));
     await this.#letGo([...this.#handles.keys()].filter((name) => !names.has(name)));
     const missing = [...names].filter((name) => !this.#handles.has(name));
+    const mostFiles = (await openFilesLimit()) * mostOpenPart;
     await inTurns(missing, async (name) => {
+      if (openFiles >= mostFiles) throw tooManyFiles(this.#directory);
+      openFiles++;
       try {
         this.#handles.set(name, await open(join(this.#directory, name), "r"));
       } catch (thrown) {
+        openFiles--;
         if ((thrown as NodeJS.ErrnoException).code !== "ENOENT") throw thrown;
       }
     });
@@ -122,13 +133,13 @@ export class Checkpoint {
     });
   }
 
-  /** One at a time: with the last handle of a file its pages are given back, and the threads that do it have other work too. */
   async #letGo(names: readonly string[]): Promise<void> {
-    for (const name of names) {
+    await inTurns(names, async (name) => {
       const handle = this.#handles.get(name);
-      this.#handles.delete(name);
-      await handle?.close();
-    }
+      if (!this.#handles.delete(name)) return;
+      openFiles--;
+      await handle!.close();
+    });
   }
 }
 
@@ -179,11 +190,16 @@ async function inTurns<T, R>(all: readonly T[], work: (each: T) => Promise<R>): 
   return results;
 }
 
-function takingError(directory: string, cause: unknown): WeirError {
-  const doing = `Cannot take a snapshot of "${directory}"`;
-  if ((cause as NodeJS.ErrnoException).code !== "EMFILE") return toWeirError(cause, doing);
-  const cure = "raise the limit of open files (ulimit -Hn, LimitNOFILE of systemd)";
-  return new WeirError("Unavailable", `${doing}: each of its files has to be open; ${cure}`, {
-    cause,
-  });
+/** Of this process (proc_pid_limits(5)); infinite where the system does not tell. */
+async function openFilesLimit(): Promise<number> {
+  const limits = await readFile("/proc/self/limits", "latin1").catch(() => "");
+  return Number(/^Max open files +(\d+)/m.exec(limits)?.[1] ?? Number.POSITIVE_INFINITY);
+}
+
+function tooManyFiles(directory: string): WeirError {
+  return new WeirError(
+    "Unavailable",
+    `Cannot take a snapshot of "${directory}": each of its files has to be open; ` +
+      "raise the limit of open files (ulimit -Hn, LimitNOFILE of systemd)",
+  );
 }

@@ -1,5 +1,5 @@
 /**
- * Chunks of a snapshot as bytes, for shipping it between masters: crc32 | count | (key length, key, value length, value)…
+ * Rows of a snapshot as bytes, for threads, backups and other masters: crc32 | count | (key length, key, value length, value)…
  * with numbers of 4 bytes, big-endian. Pure.
  */
 import { crc32 } from "../../lib/crc32.ts";

@@ -206,7 +206,7 @@ export class Database {
         : readHere(new SnapshotRows(source, onDamage));
       return {
         ...place,
-        files: () => checkpoint.chunks(),
+        files: () => checkpoint.chunks((reason) => this.#rows.damaged(reason)),
         chunks: () => reader.chunks(everything),
         rows: (range = everything) => rowsOf(reader.chunks(range)),
         close: async () => {
@@ -248,8 +248,8 @@ export class Database {
   }
 
   #cursor(range: KeyRange, options: CursorOptions): Cursor {
-    const end = this.#read();
     const cursor = this.#rows.open(range, options);
+    const end = this.#read();
     return { next: () => cursor.next(), close: () => cursor.close().finally(end) };
   }
 

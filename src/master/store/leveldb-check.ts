@@ -101,3 +101,7 @@ function damageIn({ broken }: LogContent): number | undefined {
 export function at(name: string, offset: number): string {
   return `"${name}" is damaged at byte ${String(offset)}`;
 }
+
+export function unreadable(name: string, thrown: unknown): string {
+  return `"${name}" cannot be read (${String(thrown)})`;
+}

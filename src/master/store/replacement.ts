@@ -3,12 +3,12 @@
  * directory names it. A crash before that leaves the old one, after it the new one.
  */
 import { rm } from "node:fs/promises";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { type ErrorCode, hasCode, WeirError } from "../../lib/errors.ts";
+import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { runningRelease, startThread } from "../../lib/threads.ts";
 import { writeCheckpoint } from "./checkpoint.ts";
-import { currentDatabase, nextDatabase, pointTo } from "./current.ts";
+import { currentDatabase, nextDatabase, pointTo, syncDirectory } from "./current.ts";
 import { Database, type DatabaseOptions } from "./database.ts";
 import { hashRow, StateHash } from "./state-hash.ts";
 import type { KeyValue } from "./types.ts";
@@ -36,6 +36,11 @@ export interface Wanted {
 export type Contents =
   | { readonly kind: "rows"; readonly chunks: AsyncIterable<readonly KeyValue[]> }
   | { readonly kind: "files"; readonly chunks: AsyncIterable<Uint8Array> };
+
+interface Snapshot {
+  readonly wanted: Wanted;
+  readonly contents: Contents;
+}
 
 /** What the thread that checks such files begins with, and what it tells. */
 export interface CheckerData {
@@ -81,42 +86,62 @@ export async function openNext(
   directory: string,
   name: string,
   options: DatabaseOptions,
-  { wanted, contents }: { wanted: Wanted; contents: Contents },
+  snapshot: Snapshot,
 ): Promise<Named & { readonly sum: StateHash }> {
   const next = nextDatabase(name);
   const path = join(directory, next);
   await rm(path, { recursive: true, force: true });
-  let database: Database | undefined;
+  const { database, sum } = await made(path, options, snapshot).catch(async (thrown: unknown) => {
+    await rm(path, { recursive: true, force: true });
+    throw thrown;
+  });
   try {
-    if (contents.kind === "files") await copy(path, contents.chunks, wanted);
-    database = await Database.open(path, options);
+    // From here on it is not removed: a pointer that could not be synced may name it all the same.
+    await pointTo(directory, next);
+    return { name: next, database, sum };
+  } catch (thrown) {
+    await database.close();
+    throw thrown;
+  }
+}
+
+/** A new database with the wanted state, durably. */
+async function made(path: string, options: DatabaseOptions, { wanted, contents }: Snapshot) {
+  if (contents.kind === "files") await copy(path, contents.chunks, wanted);
+  const database = await Database.open(path, options);
+  try {
     const { index, term } = wanted;
-    const hash =
+    const sum =
       contents.kind === "rows"
-        ? (await fill(database, contents.chunks)).digest()
-        : database.place.hash;
+        ? await fill(database, contents.chunks)
+        : new StateHash(database.place.hash);
+    const hash = sum.digest();
     if (wanted.hash !== undefined && hash !== wanted.hash) {
       const detail = `its rows sum to ${hash}, wanted ${wanted.hash}`;
       throw new WeirError("Corrupt", `Cannot install a snapshot of index ${index}: ${detail}`);
     }
     await database.batch().write({ index, term, hash });
-    await pointTo(directory, next);
-    return { name: next, database, sum: new StateHash(hash) };
+    await syncDirectory(path);
+    await syncDirectory(dirname(path));
+    return { database, sum };
   } catch (thrown) {
-    await database?.close();
-    await rm(path, { recursive: true, force: true });
+    await database.close();
     throw thrown;
   }
 }
 
-/** Makes a database of the files of another one, and sees to it that its rows sum to what it says. */
+/**
+ * Makes a database of the files of another one, and sees to it that its rows sum to what it says.
+ * @throws WeirError `Corrupt`; `Unavailable` where that cannot be found out
+ */
 async function copy(path: string, chunks: AsyncIterable<Uint8Array>, { index }: Wanted) {
   await writeCheckpoint(path, chunks);
   await checkInThread(path).catch((cause: unknown) => {
-    if (!hasCode(cause, "Corrupt")) throw cause;
-    // What that says is for who has no other state.
-    const message = `Cannot install a snapshot of index ${index}: its files are damaged`;
-    throw new WeirError("Corrupt", message, { cause });
+    const doing = `Cannot install a snapshot of index ${index}`;
+    // The message of damage is for who has no other state. The sender will name what is wrong with its own when it reads its rows.
+    if (hasCode(cause, "Corrupt"))
+      throw new WeirError("Corrupt", `${doing}: its files are damaged`, { cause });
+    throw new WeirError("Unavailable", `${doing}: ${toWeirError(cause, doing).message}`, { cause });
   });
 }
 

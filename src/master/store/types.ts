@@ -113,7 +113,7 @@ export interface StateStore extends StateReader, StateWriter {
     chunks: AsyncIterable<readonly KeyValue[]>,
     hash?: string,
   ): Promise<void>;
-  /** The same from what `StoreSnapshot.files` gave; also `Corrupt` where those are damaged. */
+  /** The same from what `StoreSnapshot.files` gave; also `Corrupt` where those are damaged, and `Unavailable` where they cannot be checked. */
   installFiles(
     index: number,
     term: number,

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { readdirSync, readlinkSync } from "node:fs";
-import { readdir, readFile, rm, writeFile } from "node:fs/promises";
+import { mkdir, readdir, readFile, rm, truncate, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import fc from "fast-check";
 import { Level } from "level";
@@ -239,6 +239,51 @@ describe("a state that is shipped as files", function () {
       ]) {
         await assertRefused(pair, [Buffer.from(`${String.fromCharCode(name.length)}${name}text`)]);
       }
+    }));
+
+  it("ends its store where a file has become shorter", () =>
+    withPair(async ({ sender, snapshot, directory }) => {
+      const path = join(directory, "sender/state-1");
+      await truncate(join(path, (await readdir(path)).find((name) => name.endsWith(".ldb"))!), 9);
+      await assert.rejects(
+        all(snapshot.files!()),
+        /"\d+\.ldb" is damaged at byte 9\. Two ways back/,
+      );
+      await assert.rejects(sender.flush(), (thrown) => hasCode(thrown, "Corrupt"));
+    }));
+
+  it("is refused, with nothing changed, where it cannot be checked", () =>
+    withPair(async ({ snapshot, receiver, directory }) => {
+      async function* spoiled() {
+        yield* snapshot.files!();
+        await mkdir(join(directory, "receiver/state-2/LOCK"));
+      }
+      await assert.rejects(receiver.installFiles(7, 2, spoiled(), snapshot.hash), (thrown) =>
+        hasCode(thrown, "Unavailable"),
+      );
+      assert.equal(receiver.appliedIndex, 3);
+      await receiver.install(7, 2, snapshot.rows(), snapshot.hash);
+    }));
+
+  it("sums up to what it says whenever it is taken, beside writes that fill one log after the other", () =>
+    withTempDir(async (directory) => {
+      const store = await openStateStore({ ...common, directory });
+      const writing = (async () => {
+        for (let index = 1; index <= 200; index++) {
+          store.put(`inode/${String(index % 20)}`, Buffer.alloc(400 * 1024, index));
+          store.applied(index, 1);
+          await store.flush();
+        }
+      })();
+      for (let index = 0; index < 200; ) {
+        const snapshot = await store.snapshot();
+        ({ index } = snapshot);
+        const values = (await all(snapshot.rows())).flat().map(([, value]) => value[0]!);
+        assert.equal(Math.max(0, ...values), index);
+        await snapshot.close();
+      }
+      await writing;
+      await store.close();
     }));
 
   it("gives no rows of a block that has rotted, and names the table", async () => {

@@ -146,6 +146,22 @@ describe("a snapshot that a thread reads", function () {
       assert.match(stdout, /^Cannot take a snapshot of .* raise the limit of open files/);
     }));
 
+  it("leaves half of the files that the process may open to others, and counts those that were closed no more", () =>
+    withTempDir(async (directory) => {
+      const program = `
+        const { closeSync, openSync } = await import("node:fs");
+        const held = [];
+        try { for (;;) held.push(await store.snapshot()); } catch (error) { console.log(error.message); }
+        Array.from({ length: 64 }, () => openSync("/dev/null")).forEach((fd) => closeSync(fd));
+        for (const snapshot of held) await snapshot.close();
+        await (await store.snapshot()).close();
+        await store.close();
+      `;
+      const { status, stdout } = await runWithStore(directory, program);
+      assert.equal(status, 0);
+      assert.match(stdout, /raise the limit of open files/);
+    }));
+
   it("holds up no process that ends while it is read", () =>
     withTempDir(async (directory) => {
       const program =

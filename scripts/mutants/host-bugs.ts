@@ -200,6 +200,13 @@ export const hostMutants: readonly Mutant[] = [
     suites: snapshots,
   },
   {
+    name: "sends the same files again to who could not install them",
+    file: "src/raft/host/snapshot-sender.ts",
+    find: "    this.#wantRows.add(to);\n",
+    replace: "",
+    suites: ["test/raft/snapshot-transfer.test.ts"],
+  },
+  {
     name: "goes on behind other chunks than the receiver has",
     file: "src/raft/host/snapshot-sender.ts",
     find: "    if (isSame) return;\n",

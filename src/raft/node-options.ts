@@ -34,7 +34,10 @@ export interface StateMachineHost {
   apply(entries: readonly Entry[]): Promise<void>;
   /** The whole state as of one index that is durable. */
   snapshot(): Promise<HeldSnapshot>;
-  /** Replaces the state, durably when it resolves. Rejects, the state unchanged, when `chunks` throws; with `Corrupt` for files that are damaged. */
+  /**
+   * Replaces the state, durably when it resolves. Rejects, the state unchanged, when `chunks` throws; and so with `Corrupt` or
+   * `Unavailable` for files that are damaged, or that it cannot check.
+   */
   install(meta: SnapshotMeta, chunks: AsyncIterable<Uint8Array>): Promise<void>;
   /** What is durable: the log may be compacted behind it. */
   flushedIndex(): { index: number; term: number };

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { connect, createServer, type Server } from "node:net";
 import { sleep } from "../../src/lib/clock.ts";
+import { crc32 } from "../../src/lib/crc32.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { encode } from "../../src/lib/schema.ts";
 import { FramedSocket } from "../../src/raft/host/framed-socket.ts";
@@ -298,6 +299,19 @@ describe("raft: sender of snapshots", () => {
       assert.equal(await settled(), 2);
       clock.advance(1);
       await eventually("the last one", () => arrived === 3 && clock.waiting === 1);
+    });
+
+    it("does not wait for the chunks that the follower has from an earlier attempt", async () => {
+      isBusy = true;
+      const crc = crc32(
+        Buffer.concat([0, 1, 2, 3].map((place) => Buffer.alloc(chunkBytes, place))),
+      );
+      follow = async (socket) => {
+        socket.write([encode(snapshotResume, { chunks: 4, crc })]);
+        await socket.next(5000);
+        socket.write([done]);
+      };
+      await attempt();
     });
 
     it("sends at once when none come in", async () => {

@@ -3,7 +3,7 @@ import { readFile, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import fc from "fast-check";
 import type { Clock } from "../../src/lib/clock.ts";
-import { WeirError } from "../../src/lib/errors.ts";
+import { type ErrorCode, WeirError } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import type { Driver } from "../../src/raft/host/driver.ts";
 import { FramedSocket } from "../../src/raft/host/framed-socket.ts";
@@ -49,6 +49,12 @@ const attempt: fc.Arbitrary<Attempt> = fc.record({
   ),
   chunkBytes: fc.constantFrom(usualChunkBytes, usualChunkBytes, usualChunkBytes, 25),
 });
+const refusals = fc.constantFrom<ErrorCode | undefined>(
+  undefined,
+  undefined,
+  "Corrupt",
+  "Unavailable",
+);
 const clean: Attempt = {
   isNewer: false,
   restarts: "nobody",
@@ -73,8 +79,8 @@ class Transfers {
   attempt = clean;
   /** Of the protocol. */
   version = filesSinceVersion;
-  /** The sender's disk has changed its files. */
-  hasDamagedFiles = false;
+  /** Why the receiver cannot install files. */
+  refusal: ErrorCode | undefined;
   /** What the receiver was to install, in order. */
   readonly forms: ("files" | "rows")[] = [];
   readonly #directory: string;
@@ -223,7 +229,7 @@ class Transfers {
         const pieces: Uint8Array[] = [];
         for await (const chunk of chunks) pieces.push(chunk);
         this.forms.push(isFiles === true ? "files" : "rows");
-        if (isFiles === true && this.hasDamagedFiles) throw new WeirError("Corrupt", "Cannot");
+        if (isFiles === true && this.refusal) throw new WeirError(this.refusal, "Cannot");
         assert.equal(Buffer.concat(pieces).toString(), stateAt(index, isFiles).toString());
         assert.ok(index > this.appliedIndex);
         this.appliedIndex = index;
@@ -258,10 +264,10 @@ describe("a snapshot's transfer", function () {
 
   it("brings the whole state or nothing, through cuts, flips, restarts and rot, and ends when they do", async () => {
     await fc.assert(
-      fc.asyncProperty(fc.array(attempt, { maxLength: 8 }), fc.boolean(), (attempts, isDamaged) =>
+      fc.asyncProperty(fc.array(attempt, { maxLength: 8 }), refusals, (attempts, refusal) =>
         withTempDir(async (directory) => {
           const transfers = new Transfers(directory);
-          transfers.hasDamagedFiles = isDamaged;
+          transfers.refusal = refusal;
           try {
             for (const each of attempts) await transfers.run(each);
             for (let i = 0; i < 5; i++) await transfers.run(clean);
@@ -280,7 +286,7 @@ describe("a snapshot's transfer", function () {
   it("brings rows to who found the files damaged, who lives on, and files again the next time", () =>
     withTempDir(async (directory) => {
       const transfers = new Transfers(directory);
-      transfers.hasDamagedFiles = true;
+      transfers.refusal = "Corrupt";
       await transfers.run(clean);
       assert.deepEqual(
         [transfers.appliedIndex, transfers.failure, transfers.held],
@@ -288,7 +294,7 @@ describe("a snapshot's transfer", function () {
       );
       await transfers.run(clean);
       assert.equal(transfers.appliedIndex, transfers.index);
-      transfers.hasDamagedFiles = false;
+      transfers.refusal = undefined;
       await transfers.run({ ...clean, isNewer: true });
       await transfers.stop();
       assert.deepEqual(transfers.forms, ["files", "rows", "files"]);

@@ -1,7 +1,7 @@
 /**
  * What is said on a snapshot's connection. The sender: a header; the receiver: from which chunk to go on; the sender: the
  * chunks, one frame each, whose crc the framing checks, and an empty frame; the receiver: an empty frame now and then
- * while it changes over, and that it has, or that the files which it got are damaged.
+ * while it changes over, and that it has, or that it wants rows in the place of the files which it got.
  *
  * A sender of version 1 of the protocol waits for no answer to its header: it begins at the first chunk. To a receiver of
  * version 1 nothing is sent: it could not read the state.
@@ -29,7 +29,7 @@ export const stallTimeoutMs = 30_000;
 export function installTimeoutMs(bytes: number): number {
   return 600_000 + (1000 * bytes) / slowestInstallBytesPerSecond;
 }
-/** A tenth of what a processor does that it has for itself. */
+/** A tenth of what a processor that is not shared does of rows; of files it does more. */
 const slowestInstallBytesPerSecond = 1024 * 1024;
 /** How often it says meanwhile that it is there, and how long a silence ends the wait. */
 export const installBeatMs = 1000;
@@ -59,8 +59,8 @@ export const snapshotResume = struct({ chunks: unsigned(), crc: unsigned() });
 export const end = new Uint8Array(0);
 /** The receiver's last word. */
 export const done = Buffer.from("done");
-/** In its place, to files: they cannot be installed, and neither could the same ones again. */
-export const damaged = Buffer.from("damaged");
+/** In its place, to files that are damaged or cannot be checked: the same ones again would be of no use. */
+export const wantsRows = Buffer.from("rows");
 
 /** What snapshots need of a state machine. */
 export type SnapshotMachine = Pick<

@@ -18,7 +18,6 @@ import type { Index, NodeId, Term } from "../types.ts";
 import type { Driver } from "./driver.ts";
 import type { FramedSocket } from "./framed-socket.ts";
 import {
-  damaged,
   done,
   end,
   installBeatMs,
@@ -28,6 +27,7 @@ import {
   type SnapshotMachine,
   snapshotResume,
   stallTimeoutMs,
+  wantsRows,
 } from "./snapshot-protocol.ts";
 import { SnapshotSpool } from "./snapshot-spool.ts";
 
@@ -125,7 +125,7 @@ export class SnapshotReceiver {
     const { promise: over, resolve } = withResolver();
     this.#transfer = { from, term: header.term, socket, over };
     try {
-      socket.write([(await this.#take(socket, from, header, version)) ? done : damaged]);
+      socket.write([(await this.#take(socket, from, header, version)) ? done : wantsRows]);
     } finally {
       this.#transfer = undefined;
       resolve();
@@ -134,7 +134,7 @@ export class SnapshotReceiver {
     await socket.next(stallTimeoutMs).catch(() => undefined);
   }
 
-  /** False: it is files that are damaged. */
+  /** False: it is files, and they cannot be installed. */
   async #take(
     socket: FramedSocket,
     from: NodeId,
@@ -145,7 +145,7 @@ export class SnapshotReceiver {
     const { index, indexTerm: term, hash, isFiles } = header;
     const meta = { index, term, hash, isFiles };
     const partial = await this.#partialOf(header.id);
-    let isSound: boolean;
+    let isInstalled: boolean;
     try {
       const { spool } = partial;
       if (version >= 2) {
@@ -158,13 +158,13 @@ export class SnapshotReceiver {
         await spool.add(chunk);
       }
       const stopBeats = version >= 2 ? this.#beat(socket) : () => undefined;
-      isSound = await this.#installBetweenApplies(meta, spool).finally(stopBeats);
+      isInstalled = await this.#installBetweenApplies(meta, spool).finally(stopBeats);
     } catch (error) {
       await this.#keep(partial, error);
       throw error;
     }
     await this.#dropPartial();
-    if (!isSound) return false;
+    if (!isInstalled) return false;
     const stored = machine.configuration();
     driver.step({
       kind: "installed",
@@ -219,10 +219,10 @@ export class SnapshotReceiver {
     try {
       await machine.install(meta, chunks);
     } catch (error) {
-      if (meta.isFiles === true && hasCode(error, "Corrupt")) {
+      if (meta.isFiles === true && hasCode(error, "Corrupt", "Unavailable")) {
         logger.warn(
           { error: String(error) },
-          "the files of a snapshot are damaged: rows are asked for",
+          "the files of a snapshot are of no use: its rows are asked for",
         );
         return false;
       }

@@ -12,7 +12,7 @@
  * 5. Commands go first: while the log grows, snapshots leave at a bounded rate, unless the overflow of the log
  *    would not hold what comes behind one until it has arrived.
  * 6. A follower whose next entries are in the overflow of the log (log-overflow.ts) gets those, one append at a time, and no snapshot.
- * 7. A snapshot goes as files where it can. Who found those damaged gets rows, which this node checks as it reads them.
+ * 7. A snapshot goes as files where it can. Who could not install those gets rows, which this node checks as it reads them.
  */
 import { randomUUID } from "node:crypto";
 import { crc32 } from "../../lib/crc32.ts";
@@ -26,7 +26,6 @@ import type { Index, NodeId, Term } from "../types.ts";
 import type { FramedSocket } from "./framed-socket.ts";
 import type { LogOverflow } from "./log-overflow.ts";
 import {
-  damaged,
   end,
   filesSinceVersion,
   installSilenceMs,
@@ -35,12 +34,13 @@ import {
   snapshotHeader,
   snapshotResume,
   stallTimeoutMs,
+  wantsRows,
 } from "./snapshot-protocol.ts";
 
 /** The first version of the protocol between masters whose nodes can read a state as it is written now. */
 const oldestReader = 2;
 
-/** Of all snapshots that are on their way, while commands come in: a sixth of what a core reads and sums up in that time. */
+/** Of all snapshots that are on their way, while commands come in. Of rows that takes a tenth of a core; of files, a twentieth of a slow disk or link. */
 export const besideCommandsBytesPerSecond = 6 * 1024 * 1024;
 /** A chunk that leaves late, because the commands took the turn, is made good by those behind it: so far back. */
 const madeGoodMs = 50;
@@ -229,8 +229,9 @@ export class SnapshotSender {
     for await (const chunk of files?.() ?? snapshot.chunks()) {
       if (chunk.length === 0) continue;
       bytes += chunk.length;
-      await this.#giveWay(held, chunk.length);
       if (place++ >= skip) {
+        // Not for what the follower has: it would hear nothing for longer than it waits.
+        await this.#giveWay(held, chunk.length);
         await socket.writeSlowly(chunk, stallTimeoutMs);
         this.#advanced(held, place);
         continue;
@@ -241,10 +242,10 @@ export class SnapshotSender {
     if (place < skip) await this.#checkPrefix(to, false);
     socket.write([end]);
     this.#advanced(held, place + 1);
-    if (!damaged.equals(await this.#lastWord(to, socket, bytes))) return;
+    if (!wantsRows.equals(await this.#lastWord(to, socket, bytes))) return;
     this.#wantRows.add(to);
     await this.#drop(to);
-    const reason = "it found them damaged, and gets rows in their place";
+    const reason = "it cannot install them, and gets rows in their place";
     throw new WeirError("Corrupt", `Cannot send the files of a snapshot to ${to}: ${reason}`);
   }
 

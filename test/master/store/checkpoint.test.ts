@@ -1,9 +1,11 @@
 /** A state as the files in which it lies: read without LevelDB, and installed elsewhere. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import { readdirSync, readlinkSync } from "node:fs";
+import { promises, readdirSync, readlinkSync } from "node:fs";
 import { mkdir, readdir, readFile, rm, truncate, writeFile } from "node:fs/promises";
+import { syncBuiltinESMExports } from "node:module";
 import { join } from "node:path";
+import { mock } from "node:test";
 import fc from "fast-check";
 import { Level } from "level";
 import { seededRandom, systemClock } from "../../../src/lib/clock.ts";
@@ -110,21 +112,27 @@ describe("the entries of a checkpoint", function () {
       const level = new Level(directory) as Level & {
         compactRange(from: string, to: string): Promise<void>;
       };
-      for (let round = 0; round < 60; round++) {
-        await level.put(`key${String(round)}`, "value");
-        const checkpoint = await Checkpoint.take(directory, async (work) => {
-          await Promise.all([level.compactRange("a", "z"), later(round * 20, work)]);
+      await level.put("key", "value");
+      const list = promises.readdir;
+      let compactions = 0;
+      const listAndCompact = async (path: string) => {
+        const names = await list(path);
+        if (compactions++ < 2) await level.compactRange("a", "z");
+        return names;
+      };
+      const checkpoint = await Checkpoint.take(directory, async (work) => {
+        const listing = mock.method(promises, "readdir", listAndCompact);
+        syncBuiltinESMExports();
+        await work().finally(() => {
+          listing.mock.restore();
+          syncBuiltinESMExports();
         });
-        assert.equal(rowsIn(checkpoint, everything).length, round + 1);
-        await checkpoint.close();
-      }
+      });
+      assert.deepEqual(rowsIn(checkpoint, everything), [["key", Buffer.from("value")]]);
+      assert.ok(compactions > 0);
+      await checkpoint.close();
       await level.close();
     }));
-
-  async function later(turns: number, work: () => Promise<void>): Promise<void> {
-    for (let turn = 0; turn < turns; turn++) await new Promise(setImmediate);
-    await work();
-  }
 });
 
 describe("a state that is shipped as files", function () {

@@ -16,18 +16,14 @@ export const sinceVersion = { refuseMount: 3, raiseLevel: 4 } as const satisfies
  * The newest level of the state. A state begins at level 1, and `raiseLevel` raises it once all members speak the version
  * of the protocol that came with the level: from there on commands may do what masters before would not have done alike.
  */
-export const newestLevel = 10;
+export const newestLevel = 11;
+
+/** The version of the protocol that came with each level, from level 2 on. */
+const versionsOfLevels = [sinceVersion.raiseLevel, 5, 6, 7, 8, 9, 10, 11, 12, 14];
 
 /** The newest level that masters know who speak this version of the protocol. */
 export function levelOfVersion(version: number): number {
-  if (version >= 12) return 10;
-  if (version === 11) return 9;
-  if (version === 10) return 8;
-  if (version === 9) return 7;
-  if (version === 8) return 6;
-  if (version === 7) return 5;
-  if (version === 6) return 4;
-  return version >= 5 ? 3 : version >= sinceVersion.raiseLevel ? 2 : 1;
+  return 1 + versionsOfLevels.filter((since) => since <= version).length;
 }
 
 const sinceLevel: Partial<Record<Command["kind"], number>> = {

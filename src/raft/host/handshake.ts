@@ -32,10 +32,10 @@ export interface Versions {
 
 /**
  * 1: the first. 2: answers may come back on the caller's connection; snapshots resume; followers ask for read indexes;
- * configurations change. 3 to 12: no other messages; entries may have the commands that `sinceVersion` of src/rpc/commands.ts
+ * configurations change. 3 to 12, and 14: no other messages; entries may have the commands that `sinceVersion` of src/rpc/command-levels.ts
  * names, and those of the level that `levelOfVersion` says there. 13: snapshots may be files.
  */
-export const spokenVersions: Versions = { oldest: 1, newest: 13 };
+export const spokenVersions: Versions = { oldest: 1, newest: 14 };
 
 /** The first version whose nodes know that members change. */
 export const oldestOfChanges = 2;

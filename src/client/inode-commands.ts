@@ -177,13 +177,15 @@ export class InodeCommands {
 
   async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
     const { mode, uid, gid, atime, mtime, touch } = changes;
-    await this.#files.get(inode)?.writer?.committingAhead;
+    const writer = this.#files.get(inode)?.writer;
+    await writer?.committingAhead;
+    const isBehindWrites = writer?.dirty === true;
     const { status, ...at } = await this.#session.execute(
       { kind: "setAttributes", inode, mode, uid, gid, atime, mtime, touch },
       `Cannot change the attributes of inode ${String(inode)}`,
     );
     const modified = touch === true ? status?.mtime : mtime;
-    if (modified !== undefined) this.#files.get(inode)?.writer?.setModified(modified);
+    if (modified !== undefined && isBehindWrites) writer.setModified(modified);
     return this.#refreshed(inode, status, at);
   }
 

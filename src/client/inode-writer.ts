@@ -51,6 +51,7 @@ export class InodeWriter {
   /** What the answer that gave the last lease said. */
   #policy: Pick<FileStatus, "keepers" | "strictKeepers">;
   #size: number;
+  /** Set behind the last write, whose commit would put its own time over it. It goes with one commit: others may set theirs then. */
   #mtime: Timestamp | undefined;
   /** A commit that ends the lease is under way: writes wait for the next one. */
   #ending = false;
@@ -261,6 +262,7 @@ export class InodeWriter {
       const wasHeld = this.#lease.held !== undefined;
       const changed = await untilFree(this.#targets, send);
       if (changed === undefined) return;
+      if (!this.dirty) this.#mtime = undefined;
       const { status, ...at } = changed;
       const fresh = status ?? (await this.#targets.getStatus(this.#inode));
       // Others may have written before it.
@@ -409,7 +411,7 @@ export class InodeWriter {
     const target = this.#log.end;
     const batch = this.#pending;
     const size = this.#size;
-    const mtime = this.#mtime ?? (nothing ? this.#status.mtime : undefined);
+    const mtime = this.#mtime;
     this.#pending = new PendingExtents();
     this.#committing = batch;
     this.#ending = options.release;
@@ -424,6 +426,7 @@ export class InodeWriter {
               this.#sendCommit({ size, mtime, release, extents, keepers, wanted: this.#keepers }),
           );
       this.#committing = undefined;
+      if (this.#mtime === mtime && !this.dirty) this.#mtime = undefined;
       this.#upload.published(target);
       if (this.#upload.unpublishedBytes === 0) this.#targets.budget.letGo(this);
       const fresh = status ?? (await this.#targets.getStatus(this.#inode));

@@ -5,6 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { WeirClient } from "../../src/client/client.ts";
+import type { FileHandle } from "../../src/client/file-system.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { eventually } from "../lib/eventually.ts";
 import { ControlledProcess, LocalCluster } from "../lib/local-cluster.ts";
@@ -85,6 +86,46 @@ describe("The write lease between clients", function () {
     }
     await Promise.all([first.close(), second.close()]);
     assert.equal(await contentOf(a, "/shared"), "ababab");
+  });
+
+  describe("ends without putting back a time of modification", () => {
+    const path = "/timed";
+    const [early, later] = [
+      { sec: 42, nsec: 0 },
+      { sec: 4242, nsec: 0 },
+    ];
+
+    /** Writes to the file, does something, and closes it; its time then. */
+    async function timeAfter(use: (own: WeirClient, file: FileHandle) => Promise<void>) {
+      const own = await connect("own");
+      await own.writeFile(path, Buffer.from(""), {});
+      const file = await own.open(path, "r+");
+      await file.write(0, Buffer.from("some bytes"));
+      await use(own, file);
+      await file.close();
+      return (await (await connect("looking")).stat(path)).mtime;
+    }
+
+    it("that a cut has overtaken", async () => {
+      const mtime = await timeAfter(async (own, file) => {
+        await own.setAttributes(path, { mtime: early });
+        await file.truncate(4);
+      });
+      assert.notDeepEqual(mtime, early);
+    });
+
+    for (const when of ["never", "before", "after"]) {
+      it(`that another client has changed behind a sync, where the writer set one ${when}`, async () => {
+        const other = await connect("other");
+        const mtime = await timeAfter(async (own, file) => {
+          if (when === "before") await own.setAttributes(path, { mtime: early });
+          await file.sync();
+          if (when === "after") await own.setAttributes(path, { mtime: early });
+          await other.setAttributes(path, { mtime: later });
+        });
+        assert.deepEqual(mtime, later);
+      });
+    }
   });
 
   it("is taken from a stopped client, and what that one publishes later fails for good", async () => {

@@ -14,7 +14,7 @@ import {
 
 /**
  * What is looked at:
- * - `row`: a row can be read, and belongs to something that exists;
+ * - `row`: a row can be read, and belongs to something that exists; all rows sum up to the state's hash;
  * - `names`: names in directories and the names that inodes know of themselves are the same;
  * - `links`: `nlink` and `childCount`;
  * - `tree`: every directory is reached from the root;

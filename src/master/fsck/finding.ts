@@ -1,8 +1,11 @@
 /** Findings as a check reports them, and what to do about each kind. Pure. */
 import type { CheckName, Finding } from "../../rpc/fsck-items.ts";
 
-/** As a check reports it: the path is looked for later. */
-export type Found = Omit<Finding, "path" | "cure">;
+/** As a check reports it: the path is looked for later, and the cure is that of its kind unless it has one. */
+export type Found = Omit<Finding, "path" | "cure"> & { readonly cure?: string };
+
+export const cureOfOwnDamage =
+  "the disk of this master does not hold what was written: replace it (weir cluster replace NAME)";
 
 const replicated =
   "compare the masters (weir status --exact): where only one has another state hash, replace it " +

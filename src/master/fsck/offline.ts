@@ -33,8 +33,7 @@ export async function checkOffline(
   const store = await openStateStore({ directory, clock: systemClock, logger: silentLogger });
   try {
     const snapshot = await store.snapshot();
-    const source = { index: snapshot.index, rows: snapshot.rows.bind(snapshot) };
-    return await check(source, path, options).finally(() => snapshot.close());
+    return await check(snapshot, path, options).finally(() => snapshot.close());
   } finally {
     await store.close();
   }

@@ -1,11 +1,12 @@
 /** Runs a check of the state over rows from anywhere, at a pace, and gives its findings paths. */
+import { hasCode } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { decode } from "../../lib/schema.ts";
 import { inodeKey, parentKey } from "../state/keys.ts";
 import * as model from "../state/model.ts";
 import type { KeyRange, KeyValue } from "../store/types.ts";
 import type { Finding } from "../../rpc/fsck-items.ts";
-import { cures, type Found } from "./finding.ts";
+import { cureOfOwnDamage, cures, type Found } from "./finding.ts";
 import { groupOf, type Reading, StateCheck, type StateCheckOptions } from "./state-check.ts";
 
 /** The rows of one state, which does not change while they are read. */
@@ -14,6 +15,8 @@ export interface RowSource {
   readonly index: number;
   /** Rows of a range in the order of their keys, in pages. */
   rows(range: KeyRange): AsyncIterable<readonly KeyValue[]>;
+  /** All rows, of a source that knows what they must sum up to. @throws WeirError `Corrupt` at the end where they do not */
+  chunks?(): AsyncIterable<Uint8Array>;
 }
 
 export interface RunOptions {
@@ -36,8 +39,9 @@ export interface CheckResult {
 
 /** Rows between two calls of `pace`: a millisecond or so. */
 const rowsPerStep = 250;
-/** Rows between two tellings of how far it is. */
+/** Between two tellings of how far it is. */
 const rowsPerProgress = 50_000;
+const bytesPerProgress = 16 * 1024 * 1024;
 /** Directories of a path that are looked for; paths that are longer are shown by their end. */
 const deepest = 256;
 
@@ -46,14 +50,11 @@ export async function* runCheck(options: RunOptions): AsyncGenerator<number, Che
   const { source, limit } = options;
   const kept: Found[] = [];
   let found = 0;
-  const check = new StateCheck({
-    index: source.index,
-    holders: options.holders,
-    report: (each) => {
-      found++;
-      if (kept.length < limit) kept.push(each);
-    },
-  });
+  const report = (each: Found) => {
+    found++;
+    if (kept.length < limit) kept.push(each);
+  };
+  const check = new StateCheck({ index: source.index, holders: options.holders, report });
   let rows = 0;
   let told = 0;
   for (const reading of check.readings()) {
@@ -69,12 +70,43 @@ export async function* runCheck(options: RunOptions): AsyncGenerator<number, Che
       yield rows;
     }
   }
+  yield* checkSum(options, report, rows);
   const findings: Finding[] = [];
   for (const each of kept) {
     const path = each.inode === undefined ? undefined : await pathOf(source, each.inode);
-    findings.push({ ...each, path, cure: cures[each.check] });
+    findings.push({ ...each, path, cure: each.cure ?? cures[each.check] });
   }
   return { findings, found, inodes: check.inodeCount, rows };
+}
+
+/** Finds rows that are lost, or have an older value again, of which no other row tells. Yields `rows` as a sign of life. */
+async function* checkSum(
+  { source, pace }: RunOptions,
+  report: (found: Found) => void,
+  rows: number,
+): AsyncGenerator<number, void> {
+  let untoldBytes = 0;
+  try {
+    for await (const chunk of source.chunks?.() ?? []) {
+      await pace(0);
+      untoldBytes += chunk.length;
+      if (untoldBytes < bytesPerProgress) continue;
+      untoldBytes = 0;
+      yield rows;
+    }
+  } catch (thrown) {
+    if (!hasCode(thrown, "Corrupt")) throw thrown;
+    const is = "has rows that are not those which were written";
+    const wanted = "rows that sum up to its hash";
+    report({
+      check: "row",
+      inode: undefined,
+      subject: "the state",
+      is,
+      wanted,
+      cure: cureOfOwnDamage,
+    });
+  }
 }
 
 interface Head {

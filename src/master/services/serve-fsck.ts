@@ -47,9 +47,8 @@ export async function* checkLive(
   const pace = paceOf(request.rowsPerSecond, parts, signal);
   const snapshot = await store.snapshot();
   try {
-    const source = { index: snapshot.index, rows: snapshot.rows.bind(snapshot) };
     const missing = new MissingCopies(parts, limit);
-    const run = runCheck({ source, pace, limit, holders: missing.holders });
+    const run = runCheck({ source: snapshot, pace, limit, holders: missing.holders });
     let step = await run.next();
     for (; step.done !== true; step = await run.next())
       yield { kind: "progress", rows: step.value };

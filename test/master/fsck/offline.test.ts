@@ -1,0 +1,47 @@
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { Level } from "level";
+import { systemClock } from "../../../src/lib/clock.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { checkOffline } from "../../../src/master/fsck/offline.ts";
+import { inodeKey } from "../../../src/master/state/keys.ts";
+import { openStateStore } from "../../../src/master/store/level-store.ts";
+import { bytesOf, encodings, type Ldb } from "../../../src/master/store/stored-rows.ts";
+import { withTempDir } from "../../lib/temp-dir.ts";
+import { Machine } from "../state/machine-fixture.ts";
+
+async function save(machine: Machine, dataDir: string): Promise<void> {
+  const directory = join(dataDir, "state");
+  const store = await openStateStore({ directory, clock: systemClock, logger: silentLogger });
+  const snapshot = await machine.state.snapshot();
+  for await (const page of snapshot.rows()) for (const [key, value] of page) store.put(key, value);
+  store.applied(machine.index, 1);
+  await store.close();
+}
+
+/** Behind the back of the store. */
+async function inLevel<T>(dataDir: string, use: (level: Ldb) => Promise<T>): Promise<T> {
+  const level: Ldb = new Level(join(dataDir, "state/state-1"), encodings);
+  return use(level).finally(() => level.close());
+}
+
+describe("A check of a data directory", () => {
+  it("finds that a row has an older value again, though that fits all other rows", () =>
+    withTempDir(async (dataDir) => {
+      const check = () => checkOffline(dataDir, { limit: 10, told: () => undefined });
+      const machine = Machine.make();
+      const { inode } = machine.create("/secret", { writeType: "MUST_CACHE" });
+      const key = bytesOf(inodeKey(inode));
+      await save(machine, dataDir);
+      const older = await inLevel(dataDir, (level) => level.get(key));
+      const same = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+      machine.done({ kind: "setAttributes", inode, mode: 0o400, ...same });
+      await save(machine, dataDir);
+      assert.deepEqual((await check()).findings, []);
+      await inLevel(dataDir, (level) => level.put(key, older));
+      const { found, findings } = await check();
+      assert.equal(found, 1);
+      assert.match(findings[0]!.is, /not those which were written/);
+      assert.match(findings[0]!.cure, /weir cluster replace/);
+    }));
+});

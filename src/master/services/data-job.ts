@@ -9,7 +9,7 @@
  * 2. At most `mostAhead` names, and a page for each open directory, are in memory.
  */
 import { setMaxListeners } from "node:events";
-import { type Clock, sleep, timeoutSignal } from "../../lib/clock.ts";
+import { type Clock, sleep } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import { compileGlob, compileGlobAbove } from "../../lib/glob.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
@@ -28,7 +28,6 @@ const namesPerPage = 500;
 const directoriesAtOnce = 64;
 /** From one proposal to the next, while files are under way. */
 const tellMs = 100;
-const loadTimeoutMs = 60_000;
 const failurePauseMs = 1000;
 const informedLookMs = 100;
 /** Members of before that level do not know `ahead`. */
@@ -225,8 +224,7 @@ class Run {
   /** Answers why the store does not tell them. */
   async #loadNames(directory: InodeId): Promise<string | undefined> {
     try {
-      const patience = timeoutSignal(loadTimeoutMs);
-      await this.#options.load(directory, AbortSignal.any([this.#signal, patience]));
+      await this.#options.load(directory, this.#signal);
       return undefined;
     } catch (thrown) {
       this.#signal.throwIfAborted();

@@ -5,10 +5,10 @@
  * Invariants
  * 1. One proposal is under way at a time, of at most `namesPerTurn` names, and it rests as long as that took: what clients
  *    ask for comes first. Jobs on the bytes of files and removals go their own ways (data-job.ts, tree-removal.ts).
- * 2. An operation waits while its store is far behind with the changes that it is to get, and where what goes has a limit of
- *    bandwidth until the files before had their time. The others go on meanwhile.
+ * 2. An operation waits while its directories are loaded, while its store is far behind with the changes that it is to get, and
+ *    where what goes has a limit of bandwidth until the files before had their time. The others go on meanwhile.
  */
-import { type Clock, sleep, timeoutSignal } from "../../lib/clock.ts";
+import { type Clock, sleep } from "../../lib/clock.ts";
 import { compileGlob } from "../../lib/glob.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
@@ -33,7 +33,6 @@ const directoriesPerTurn = 64;
 /** How long an operation waits whose store is behind. */
 const queuePauseMs = 500;
 const failurePauseMs = 1000;
-const loadTimeoutMs = 60_000;
 /** Files that go with a limit of bandwidth do so together up to so much time. */
 const paceTurnMs = 1000;
 const longestRestMs = 3_600_000;
@@ -41,7 +40,7 @@ const longestRestMs = 3_600_000;
 export interface TreeOpsOptions {
   readonly reader: StateReader;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  /** Loads the names of a directory from its store. */
+  /** Loads the names of a directory from its store, for as long as pages come. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   /** Goes on with a job on the bytes of files, until it has nothing left to do or `signal` is aborted. */
   readonly runDataJob: (id: TreeOpId, signal: AbortSignal) => Promise<void>;
@@ -58,6 +57,8 @@ export class TreeOps {
   /** Jobs on the bytes of files, and removals: they take as long as bytes take, or as what is in the way, and hold up nobody. */
   readonly #jobs = new Map<TreeOpId, AbortController>();
   readonly #paces = new Map<TreeOpId, Pace>();
+  /** Of each operation, the directories whose loading it last waited for, and why that failed. */
+  readonly #loads = new Map<TreeOpId, Map<InodeId, string | undefined>>();
   #isRunning = false;
 
   constructor(options: TreeOpsOptions) {
@@ -151,6 +152,7 @@ export class TreeOps {
     const of = treeOpOf(reader, id);
     if (of === undefined || of.openDirectories === 0) {
       this.#paces.delete(id);
+      this.#loads.delete(id);
       return false;
     }
     const directories = await openTreeDirectories(reader, id, directoriesPerTurn);
@@ -161,6 +163,11 @@ export class TreeOps {
       if (of.state === "running" && isStoreBehind(reader, directory)) {
         if (steps.length > 0) break;
         this.#layAside(id, queuePauseMs);
+        return true;
+      }
+      if (this.#isToLoad(id, directory) && this.#loads.get(id)?.has(directory) !== true) {
+        if (steps.length > 0) break;
+        void this.#loadAside(id, directories);
         return true;
       }
       const step = await this.#stepOf(id, directory, after, Math.min(left, maxTreeStep));
@@ -191,28 +198,44 @@ export class TreeOps {
     reign.signal.addEventListener("abort", cancel, { once: true });
   }
 
+  #isToLoad(id: TreeOpId, directory: InodeId): boolean {
+    const { reader } = this.#options;
+    return (
+      inodeOf(reader, directory)?.loaded === false && treeOpOf(reader, id)?.state === "running"
+    );
+  }
+
+  /** Lays an operation aside until its next directories are loaded: one of millions of names takes minutes. */
+  async #loadAside(id: TreeOpId, next: readonly { readonly directory: InodeId }[]): Promise<void> {
+    const { load, reign } = this.#options;
+    this.#open.delete(id);
+    const errors = new Map<InodeId, string | undefined>();
+    for (const { directory } of next) {
+      if (reign.signal.aborted || !this.#isToLoad(id, directory)) continue;
+      const error = await load(directory, reign.signal).then(
+        () => undefined,
+        (thrown: unknown) => toWeirError(thrown, "Cannot load a directory").message,
+      );
+      errors.set(directory, error);
+    }
+    this.#loads.set(id, errors);
+    this.#add(id);
+  }
+
   async #stepOf(
     treeOp: TreeOpId,
     directory: InodeId,
     after: string | undefined,
     limit: number,
   ): Promise<Step> {
-    const { reader, load, reign } = this.#options;
+    const { reader } = this.#options;
     const step = { kind: "stepTreeOp", treeOp, directory, after, error: undefined } as const;
     const nothing = { names: [], upTo: undefined, scanned: 0, last: true };
     const of = inodeOf(reader, directory);
     const operation = treeOpOf(reader, treeOp);
     if (of === undefined || operation?.state !== "running") return { ...step, ...nothing };
-    if (!of.loaded) {
-      try {
-        const patience = timeoutSignal(loadTimeoutMs);
-        await load(directory, AbortSignal.any([reign.signal, patience]));
-      } catch (thrown) {
-        if (reign.signal.aborted) throw thrown;
-        const { message: error } = toWeirError(thrown, "Cannot load a directory");
-        return { ...step, ...nothing, error };
-      }
-    }
+    const error = of.loaded ? undefined : this.#loads.get(treeOp)?.get(directory);
+    if (error !== undefined) return { ...step, ...nothing, error };
     const page = await namesBelow(reader, directory, limit + 1, after);
     const isWanted = wantedNames(reader, operation, directory);
     const looked = this.#withinPace(treeOp, operation, page.slice(0, limit), isWanted);

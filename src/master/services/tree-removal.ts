@@ -7,7 +7,7 @@
  *    that is refused.
  * 2. One proposal is under way at a time, and it rests as long as that took: what clients ask for comes first.
  */
-import { type Clock, sleepOn, timeoutSignal } from "../../lib/clock.ts";
+import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -24,7 +24,6 @@ import { untilStoreKeepsUp } from "./store-backlog.ts";
 const namesPerStep = 64;
 const namesPerPage = 1000;
 const failurePauseMs = 1000;
-const loadTimeoutMs = 60_000;
 
 export interface TreeRemovalOptions {
   readonly reader: StateReader;
@@ -103,8 +102,7 @@ class TreeRemoval {
     if (!this.#may(directory, permission.read | permission.execute)) return;
     if (inodeOf(reader, directory)?.loaded === false) {
       try {
-        const patience = timeoutSignal(loadTimeoutMs);
-        await load(directory, AbortSignal.any([this.#signal, patience]));
+        await load(directory, this.#signal);
       } catch (thrown) {
         if (this.#signal.aborted) throw thrown;
         const { message: error } = toWeirError(thrown, "Cannot load a directory");

@@ -7,7 +7,7 @@ import { dataPoliciesOf, treeOpOf } from "../../../src/master/state/queries.ts";
 import { treeOpInfoOf } from "../../../src/master/state/tree-op-info.ts";
 import type { Migration } from "../../../src/rpc/namespace.ts";
 import { eventually } from "../../lib/eventually.ts";
-import { pageOf } from "../state/machine-fixture.ts";
+import { entryOf, pageOf } from "../state/machine-fixture.ts";
 import { day, migrationOf, union } from "../state/union-fixture.ts";
 import { LeaderFixture, ObservedMachine } from "./leader-fixture.ts";
 import { turn } from "./manual-clock.ts";
@@ -99,6 +99,31 @@ describe("operations on trees", () => {
     reign();
     await isOver(id);
     assert.equal(treeOpOf(machine.state, id)?.done, 301);
+  });
+
+  it("hold up no others while a directory is loaded, however long that takes", async () => {
+    const { machine } = fixture;
+    machine.mkdir("/t");
+    const { inode } = machine.mkdir("/huge");
+    machine.unload(inode);
+    let endLoad: (() => void) | undefined;
+    load = () => new Promise((resolve) => (endLoad = resolve));
+    reign();
+    const waiting = start("/huge");
+    await eventually("the load to begin", () => endLoad !== undefined);
+    await isOver(start("/t"));
+    machine.done(pageOf(inode, [entryOf("x")]));
+    endLoad!();
+    await isOver(waiting);
+    assert.equal(machine.at("/huge/x").uid, 9);
+  });
+
+  it("end where the store has a directory no more", async () => {
+    const { inode } = fixture.machine.mkdir("/gone");
+    fixture.machine.unload(inode);
+    reign();
+    await isOver(start("/gone"));
+    assert.deepEqual(loaded, [inode]);
   });
 
   it("load what is not known yet, and pass over what cannot be loaded", async () => {

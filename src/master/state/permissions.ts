@@ -43,11 +43,13 @@ export function needSearch(context: Context, directory: Inode): void {
 
 /** Refuses who may not make or take names in the directory, which he may search. */
 export function needWriteIn(context: Context, directory: Inode): void {
-  if (
-    context.caller === undefined ||
-    may(context.state, context.caller, directory, permission.write)
-  )
-    return;
+  // One entry of an access control list has to grant both (acl(5)). Below level 11 two could.
+  const search = context.level < 11 ? 0 : permission.execute;
+  needChangeable(context, directory, permission.write | search);
+}
+
+function needChangeable(context: Context, directory: Inode, wanted: number): void {
+  if (context.caller === undefined || may(context.state, context.caller, directory, wanted)) return;
   refuse("PermissionDenied", `${who(context)} may not write in directory ${directory.id}`);
 }
 
@@ -92,7 +94,7 @@ export function needMovable(
   else needRemovable(context, targetParent, target);
   // Its ".." becomes another one.
   if (source.kind === "directory" && sourceParent.id !== targetParent.id) {
-    needWriteIn(context, source);
+    needChangeable(context, source, permission.write);
   }
 }
 

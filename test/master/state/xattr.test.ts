@@ -376,6 +376,18 @@ describe("access control lists of the namespace", () => {
     assert.equal(codeOf(machine, unlink, stranger), "PermissionDenied");
   });
 
+  it("let names be changed by one entry that grants both to write and to search, not by two", () => {
+    const machine = Machine.make();
+    const { inode } = machine.mkdir("/d", { mode: 0o700 });
+    const [userObj, , groupObj, mask, other] = listFor(machine, inode);
+    const groups = [3, 5, 6].map((id) => ({ tag: "group", id, permissions: id }) as const);
+    const list = [userObj!, groupObj!, ...groups, mask!, other!];
+    machine.done(set(inode, accessAclName, encodeAcl(list)));
+    const make = createCommand(inode, "f", { uid: 3000, gid: 3000 });
+    assert.equal(codeOf(machine, make, { ...stranger, groups: [5, 6] }), "PermissionDenied");
+    assert.equal(codeOf(machine, make, { ...stranger, groups: [3] }), "done");
+  });
+
   it("take setgid away from who does not belong to the group", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f", { mode: 0o2750, gid: 5000 });

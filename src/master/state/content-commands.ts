@@ -68,6 +68,7 @@ export function commit(context: Context, command: Of<"commit">): CommandResult {
   const { blockSizeBytes } = context;
   const flaw = flawOf(extents, { writeId, size, blockSizeBytes });
   if (flaw !== undefined) refuse("InvalidArgument", flaw);
+  if (context.level >= 11) needTime(context, command.mtime);
   let unnamedBytes = 0;
   if (extents.length > 0) {
     needKeepers(context, keepers);

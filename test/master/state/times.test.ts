@@ -221,6 +221,15 @@ describe("the times of inodes", () => {
     machine.refused("InvalidArgument", attributes(inode, { mtime: { sec: 0, nsec: 1e9 } }));
   });
 
+  it("are refused in a commit too where they are none", () => {
+    const machine = Machine.make();
+    const session = machine.openSession();
+    const { inode } = machine.create("/f");
+    const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
+    const commit = commitCommand({ inode, writeId, mtime: { sec: 0, nsec: 1e9 } });
+    machine.refused("InvalidArgument", commit, session);
+  });
+
   it("are set by owners, and both to the present by who may write", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f", { mode: 0o622 });

@@ -144,6 +144,8 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
   const isFile = kind === "file";
   const writeId = context.position as number as WriteId;
   const since = context.level < 6 ? undefined : context.wallTime.sec;
+  // Times to live count from now on: of a file by its source.
+  const hasArrival = !isFile && context.level >= (kind === "directory" ? 6 : 11);
   const { mtime: modified, ctime: changed } = directory;
   const link: Link = { parent: directory.id, name: entry.name };
   const made = makeInode(
@@ -160,7 +162,7 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
       ...(isFile
         ? { size, form: "source", source: { writeId, fingerprint, size, since } }
         : { size: 0 }),
-      movedAt: kind === "directory" && context.level >= 6 ? context.wallTime : undefined,
+      movedAt: hasArrival ? context.wallTime : undefined,
     },
   );
   addEdge(context, made, link);

@@ -231,7 +231,7 @@ export const inode = struct({
   isHollow: appended(boolean),
   /**
    * Of a directory: when it last came into another one, or was found in a store. Absent: it is where it was made, or came there
-   * below level 6.
+   * below level 6. From level 11 on also of a symbolic link that was found in a store.
    */
   movedAt: appended(timestamp),
   /** Of a directory: a name went out of it in the store by our doing, from level 6 on; or is about to, from level 8 on. */

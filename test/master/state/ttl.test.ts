@@ -90,16 +90,17 @@ describe("a time to live", () => {
     machine.done({ kind: "setAttributes", inode, ...none, mtime });
     const { id: store } = machine.at("/a/store");
     machine.unload(store);
-    machine.done(pageOf(store, [entryOf("x", { mtime })]));
+    const link = entryOf("link", { kind: "symlink", target: "x", mtime });
+    machine.done(pageOf(store, [link, entryOf("x", { mtime })]));
     const [sourceParent, targetParent] = [machine.at("/home").id, machine.at("/a").id];
     const names = { sourceName: "moved", targetName: "moved", noReplace: true };
     machine.done({ kind: "rename", sourceParent, targetParent, ...names });
     const all = [expire(machine, "/a", "copied"), expire(machine, "/a/store", "x")];
-    all.push(expire(machine, "/a/moved", "x"));
+    all.push(expire(machine, "/a/moved", "x"), expire(machine, "/a/store", "link"));
     const ended = () => all.map((command) => machine.done(command).id);
-    assert.deepEqual(ended(), [0, 0, 0]);
+    assert.deepEqual(ended(), [0, 0, 0, 0]);
     pass(machine, 30 * day);
-    assert.deepEqual(ended(), [1, 1, 1]);
+    assert.deepEqual(ended(), [1, 1, 1, 1]);
   });
 
   it("that deletes ends where another store is mounted, unless it is said there", () => {

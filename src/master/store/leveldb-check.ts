@@ -8,9 +8,10 @@
  */
 import { readdir, readFile, stat } from "node:fs/promises";
 import { join } from "node:path";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { batchHeaderBytes, type LogContent, readLog } from "./leveldb-log.ts";
 import { type Live, liveIn } from "./leveldb-manifest.ts";
-import { damageOf } from "./leveldb-table.ts";
+import { lookThrough } from "./leveldb-table.ts";
 import type { VerifiedTables } from "./verified-tables.ts";
 
 interface Log extends LogContent {
@@ -49,7 +50,7 @@ export async function findDamage(
       const path = join(directory, name);
       const stats = await stat(path, { bigint: true });
       if (verified?.has(name, stats) === true) continue;
-      const damaged = damageOf(await readFile(path));
+      const damaged = await damageOf(await readFile(path));
       if (damaged !== undefined) return at(name, damaged);
       verified?.add(name, stats);
     }
@@ -59,6 +60,16 @@ export async function findDamage(
     return `"${String(live.firstLog).padStart(6, "0")}.log" is missing`;
   }
   return damageInLogs(logs.sort((a, b) => a.number - b.number));
+}
+
+/** The offset of what is damaged in a table, found in short turns of the event loop. */
+export async function damageOf(table: Buffer): Promise<number | undefined> {
+  const look = lookThrough(table);
+  for (;;) {
+    const { done, value } = look.next();
+    if (done === true) return value;
+    await nextTurn();
+  }
 }
 
 /**

@@ -29,16 +29,10 @@ export interface TableFile {
 /** Blocks between two pauses of `lookThrough`: a quarter of a megabyte. */
 const blocksAtOnce = 64;
 
-/** The offset of what is damaged; undefined for a table of which every byte is as it was written. */
-export function damageOf(table: Buffer): number | undefined {
-  const look = lookThrough(table);
-  for (;;) {
-    const { done, value } = look.next();
-    if (done === true) return value;
-  }
-}
-
-/** As `damageOf`, with pauses in which its caller may do other work. */
+/**
+ * The offset of what is damaged; undefined for a table of which every byte is as it was written. Yields where its caller may do other
+ * work.
+ */
 export function* lookThrough(table: Buffer): Generator<undefined, number | undefined> {
   const footerAt = Math.max(0, table.length - footerBytes);
   const indexes = indexesIn(table.subarray(footerAt));

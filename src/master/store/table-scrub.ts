@@ -6,11 +6,9 @@
  */
 import { open, readdir, stat } from "node:fs/promises";
 import { join } from "node:path";
-import { setImmediate as nextTurn } from "node:timers/promises";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { at, liveTables } from "./leveldb-check.ts";
-import { lookThrough } from "./leveldb-table.ts";
+import { at, damageOf, liveTables } from "./leveldb-check.ts";
 import type { VerifiedTables } from "./verified-tables.ts";
 
 /** About 3 % of a core while there is something to read: a second of it reads a GiB. */
@@ -133,16 +131,6 @@ export class TableScrub {
     const table = await this.#bytesOf(name).catch(() => undefined);
     const damaged = table === undefined ? undefined : await damageOf(table);
     if (damaged !== undefined) onDamage(at(name, offset));
-  }
-}
-
-/** The offset of what is damaged, found in short turns of the event loop. */
-async function damageOf(table: Buffer): Promise<number | undefined> {
-  const look = lookThrough(table);
-  for (;;) {
-    const { done, value } = look.next();
-    if (done === true) return value;
-    await nextTurn();
   }
 }
 

@@ -7,9 +7,8 @@ import { crc32c } from "../../../src/lib/crc32.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { openStateStore } from "../../../src/master/store/level-store.ts";
-import { findDamage } from "../../../src/master/store/leveldb-check.ts";
+import { damageOf, findDamage } from "../../../src/master/store/leveldb-check.ts";
 import { readLog } from "../../../src/master/store/leveldb-log.ts";
-import { damageOf } from "../../../src/master/store/leveldb-table.ts";
 import type { StateStore } from "../../../src/master/store/types.ts";
 import { withTempDir } from "../../lib/temp-dir.ts";
 
@@ -301,11 +300,12 @@ describe("LevelDB's files before they are opened", () => {
       const table = await readFile(
         join(root, "state-1", names.find((name) => name.endsWith("ldb"))!),
       );
-      assert.equal(damageOf(table), undefined);
-      const isDamaged = (place: number) => damageOf(flip(Buffer.from(table), place)) !== undefined;
-      for (let place = 0; place < table.length; place += 9973) assert(isDamaged(place));
+      assert.equal(await damageOf(table), undefined);
+      const isDamaged = async (place: number) =>
+        (await damageOf(flip(Buffer.from(table), place))) !== undefined;
+      for (let place = 0; place < table.length; place += 9973) assert(await isDamaged(place));
       for (let place = table.length - 3000; place < table.length; place += 13) {
-        assert(isDamaged(place), `byte ${String(place)} of ${String(table.length)}`);
+        assert(await isDamaged(place), `byte ${String(place)} of ${String(table.length)}`);
       }
     }));
 });

@@ -101,6 +101,21 @@ describe("raft applier", () => {
     assert.deepEqual(fatal, []);
     assert.deepEqual(machine.texts, ["4@1", "5@1"]);
   });
+
+  it("cuts the first megabytes of a backlog finer, for which the machine's code is not compiled yet", async () => {
+    const calls: number[] = [];
+    let applied = 0;
+    const applier = new Applier({
+      machine: { appliedIndex: 0, apply: async ({ length }) => void calls.push(length) },
+      afterPoll: (callback) => setImmediate(callback),
+      onApplied: (index) => (applied = index),
+      onFatal: assert.ifError,
+    });
+    const payload = new Uint8Array(4096);
+    applier.push(Array.from({ length: 2048 }, (_, i) => ({ ...entry(i + 1, 1), payload })));
+    await eventually("the last one", () => applied === 2048);
+    assert.deepEqual([calls[0], calls.at(-1)], [1, 4]);
+  });
 });
 
 describe("raft driver", () => {

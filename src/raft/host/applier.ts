@@ -8,6 +8,11 @@ import type { Entry, Index } from "../types.ts";
 /** Most entries, and bytes of payload, in one call (but always one entry): work for some milliseconds. */
 const maxEntriesPerCall = 128;
 const maxBytesPerCall = 16 * 1024;
+/**
+ * Until it has applied so much, a process has the machine's code interpreted, at a tenth of the speed: and just then a master that
+ * has started, or has installed a snapshot, has a backlog.
+ */
+const cold = { bytes: 4 * 1024 * 1024, maxBytesPerCall: 2 * 1024 };
 
 export interface ApplierOptions {
   readonly machine: {
@@ -25,6 +30,7 @@ export class Applier {
   #entries: Entry[] = [];
   #tasks: (() => Promise<void>)[] = [];
   #running: Promise<void> | undefined;
+  #appliedBytes = 0;
   #isStopped = false;
   /** Ends the pause between two calls. */
   #goOn: () => void = () => undefined;
@@ -90,6 +96,7 @@ export class Applier {
       const entries =
         all[0]!.index > appliedIndex ? all : all.filter((e) => e.index > appliedIndex);
       if (entries.length > 0) await machine.apply(entries);
+      for (const { payload } of entries) this.#appliedBytes += payload.length;
       if (!this.#isStopped) onApplied(all[all.length - 1]!.index);
     }
   }
@@ -97,10 +104,11 @@ export class Applier {
   /** How many of the entries go into the next call. */
   #callLength(): number {
     const limit = Math.min(this.#entries.length, maxEntriesPerCall);
+    const maxBytes = this.#appliedBytes < cold.bytes ? cold.maxBytesPerCall : maxBytesPerCall;
     let bytes = 0;
     for (let count = 0; count < limit; count++) {
       bytes += this.#entries[count]!.payload.length;
-      if (bytes > maxBytesPerCall) return Math.max(1, count);
+      if (bytes > maxBytes) return Math.max(1, count);
     }
     return limit;
   }

@@ -45,6 +45,7 @@ const step = fc.oneof(
   /** Of one in so many extents. */
   fc.record({ kind: fc.constant("evacuate"), every: fc.integer({ min: 1, max: 20 }) }),
   fc.record({ kind: fc.constant("evacuated") }),
+  fc.record({ kind: fc.constant("endEvacuation"), deadBytes: fc.constantFrom(0, 1, 2 ** 40) }),
   fc.record({ kind: fc.constant("punch"), from: fc.nat(1500), bytes: fc.nat(1500) }),
   fc.record({ kind: fc.constant("truncate"), size: fc.oneof(fc.nat(500), fc.nat(1500)) }),
   fc.record({ kind: fc.constant("truncateTwice"), sizes: fc.tuple(fc.nat(500), fc.nat(500)) }),
@@ -99,6 +100,8 @@ const evacuatedBesideWrite: Step[] = [
   { kind: "finish", fails: false },
   { kind: "evacuated" },
   { kind: "reap" },
+  { kind: "evacuate", every: 1 },
+  { kind: "endEvacuation", deadBytes: 1 },
 ];
 
 /** One file, one writer that appends to its container, and the store's object. */
@@ -156,6 +159,7 @@ class World {
     else if (of.kind === "compactedAll") this.compactedAll();
     else if ("every" in of) this.evacuate(of.every);
     else if (of.kind === "evacuated") this.evacuated();
+    else if (of.kind === "endEvacuation") this.endEvacuation(of.deadBytes);
     else if ("size" in of) this.truncate(of.size);
     else if ("sizes" in of) this.truncate(...of.sizes);
     else if (of.kind === "start") this.start();
@@ -426,6 +430,17 @@ class World {
     machine.done({ kind: "moveExtents", inode, keepers: [worker], ...evacuating });
     const after = machine.inode(inode);
     assert.deepEqual([after.version, after.extentCount], [version, extentCount]);
+  }
+
+  /** What a worker has copied by then is nobody's, and is not moved when it is told late. */
+  endEvacuation(deadBytes: number): void {
+    const { machine, inode, evacuating, worker } = this;
+    if (levelOfState(machine.state) < newestLevel) return;
+    this.evacuating = undefined;
+    machine.done({ kind: "endEvacuation", inode, deadBytes });
+    if (evacuating === undefined) return;
+    machine.refused("Stale", { kind: "moveExtents", inode, keepers: [worker], ...evacuating });
+    assert.equal(containerUse(machine.state, { inode, writeId: evacuating.writeId }), "unknown");
   }
 
   /** Writes the first byte behind very many that were overwritten before their commit. */

@@ -5,6 +5,7 @@ import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { depthOfName, maxDepth, maxMovedDepth } from "../../../src/master/state/depths.ts";
 import { nextId } from "../../../src/master/state/queries.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
+import { followInMemory } from "./history/another-master.ts";
 import { checkInvariants } from "./invariants.ts";
 import { createCommand, entryOf, Machine, pageOf, requestOf } from "./machine-fixture.ts";
 
@@ -160,7 +161,7 @@ describe("the depth of a tree", function () {
     );
   });
 
-  it("is never passed, and known above, whatever is made, moved, mounted, loaded and removed", () => {
+  it("is never passed, and known above, whatever is made, moved, mounted, loaded and removed", async () => {
     const step = fc.record({
       kind: fc.constantFrom(
         "mkdir",
@@ -179,8 +180,8 @@ describe("the depth of a tree", function () {
       to: fc.constantFrom("a", long, other),
     });
     const refusals = new Map<string, number>();
-    fc.assert(
-      fc.property(fc.array(step, { minLength: 20, maxLength: 60 }), (steps) => {
+    await fc.assert(
+      fc.asyncProperty(fc.array(step, { minLength: 20, maxLength: 60 }), async (steps) => {
         const machine = Machine.make();
         machine.isChecked = false;
         const known = [rootInodeId];
@@ -211,6 +212,7 @@ describe("the depth of a tree", function () {
           if (result.ok && made !== undefined) known.push(made);
         }
         checkInvariants(machine.state);
+        await followInMemory(machine);
       }),
       { numRuns: 50 },
     );

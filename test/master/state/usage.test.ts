@@ -10,6 +10,7 @@ import { newestLevel } from "../../../src/rpc/command-levels.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import { usageCarryBytes, wholeUsage } from "../../../src/rpc/namespace.ts";
 import { noPolicy } from "../../../src/rpc/path-policy.ts";
+import { followInMemory } from "./history/another-master.ts";
 import {
   bootstrapCommand,
   createCommand,
@@ -205,11 +206,11 @@ function totalsOf(machine: Machine): unknown[] {
 }
 
 describe("commands of one entry", () => {
-  it("add up, and meet quotas, as they would in entries of their own", function () {
+  it("add up, and meet quotas, as they would in entries of their own", async function () {
     this.timeout(120_000);
     const batches = fc.array(fc.array(step, { minLength: 1, maxLength: 8 }), { maxLength: 12 });
-    fc.assert(
-      fc.property(batches, (all) => {
+    await fc.assert(
+      fc.asyncProperty(batches, async (all) => {
         const [together, apart] = [Machine.make(), Machine.make()];
         for (const batch of all) {
           const commands = batch.flatMap((each) => commandOf(together, each) ?? []);
@@ -221,6 +222,7 @@ describe("commands of one entry", () => {
           assert.deepEqual(codes([...found!]), codes(wanted));
           assert.deepEqual(totalsOf(together), totalsOf(apart));
         }
+        await followInMemory(together);
       }),
       { numRuns: 150 },
     );
@@ -242,11 +244,12 @@ describe("commands of one entry", () => {
 });
 
 describe("the count of what was made before", () => {
-  it("is right whatever changes while it is under way", function () {
+  it("is right whatever changes while it is under way", async function () {
     this.timeout(120_000);
     const steps = fc.array(step, { minLength: 5, maxLength: 25 });
-    fc.assert(
-      fc.property(steps, steps, fc.integer({ min: 1, max: 4 }), (before, during, ids) => {
+    const idsPerStep = fc.integer({ min: 1, max: 4 });
+    await fc.assert(
+      fc.asyncProperty(steps, steps, idsPerStep, async (before, during, ids) => {
         const machine = new Machine();
         machine.done(bootstrapCommand);
         machine.done(pageOf(rootInodeId, [], { listedAtIndex: 1 }));
@@ -266,6 +269,7 @@ describe("the count of what was made before", () => {
         assert.equal(machine.done({ kind: "countUsage", from, to: 10_000 as InodeId }).id, 0);
         const { countedBelow, countedFrom } = treeOf(machine.state)!;
         assert.equal(countedBelow, countedFrom);
+        await followInMemory(machine);
       }),
       { numRuns: 80 },
     );

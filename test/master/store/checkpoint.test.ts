@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { promises, readdirSync, readlinkSync } from "node:fs";
-import { mkdir, readdir, readFile, rm, truncate, writeFile } from "node:fs/promises";
+import { cp, mkdir, readdir, readFile, rm, truncate, writeFile } from "node:fs/promises";
 import { syncBuiltinESMExports } from "node:module";
 import { join } from "node:path";
 import { mock } from "node:test";
@@ -201,6 +201,27 @@ describe("a state that is shipped as files", function () {
       const texts = (of: typeof rows) => of.map(([key, value]) => `${key} ${value.join()}`);
       assert.deepEqual(texts(rows), texts((await all(snapshot.rows())).flat()));
       assert.deepEqual([again.flushedIndex, again.flushedTerm, rows.length], [7, 2, 2999]);
+    }));
+
+  it("R17: leaves the old state to a master that is killed behind any chunk, and is installed then", () =>
+    withPair(async ({ snapshot, receiver, directory }) => {
+      await receiver.flush();
+      const images: string[] = [];
+      async function* copied(): AsyncGenerator<Uint8Array> {
+        for await (const chunk of snapshot.files!()) {
+          yield chunk;
+          images.push(join(directory, `killed-${images.length}`));
+          await cp(join(directory, "receiver"), images.at(-1)!, { recursive: true });
+        }
+      }
+      await receiver.installFiles(7, 2, copied(), snapshot.hash);
+      for (const image of images) {
+        const again = await openStateStore({ ...common, directory: image });
+        assert.deepEqual([again.appliedIndex, again.get("inode/old")?.length], [3, 3]);
+        await again.installFiles(7, 2, snapshot.files!(), snapshot.hash);
+        assert.equal(again.hash(), snapshot.hash);
+        await again.close();
+      }
     }));
 
   it("is refused, with nothing changed, where a bit of any file has flipped, or a file or a chunk is missing", () =>

@@ -52,7 +52,9 @@ export async function follow<Store extends StateStore>(
       const snapshot = await store.snapshot();
       const { index: at, term, hash } = snapshot;
       const next = await open();
-      await next.install(at, term, snapshot.rows(), hash);
+      const files = random.below(2) === 0 ? snapshot.files?.() : undefined;
+      if (files === undefined) await next.install(at, term, snapshot.rows(), hash);
+      else await next.installFiles(at, term, files, hash);
       await snapshot.close();
       await store.close();
       store = next;

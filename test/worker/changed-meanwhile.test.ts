@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { seededRandom } from "../../src/lib/clock.ts";
 import { rootInodeId } from "../../src/lib/ids.ts";
 import { isHidden } from "../lib/memory-store.ts";
-import { contentOf, World } from "../master/services/effects-world.ts";
+import { World } from "../master/services/effects-world.ts";
 
 /** The bytes have been read, and nothing is under the name; or the store is about to put them there, whoever calls it back. */
 const moments = ["beforeStep", "inFlight"] as const;
@@ -42,10 +42,7 @@ describe("a file that is being persisted", () => {
     }
   }
 
-  const newestContent = ({ machine }: World, path: string) => {
-    const { id, version, size } = machine.at(path);
-    return contentOf(id, version, size);
-  };
+  const newestContent = (world: World, path: string) => world.contentOf(world.machine.at(path).id);
 
   it("A7: and deleted meanwhile does not come back", async () => {
     for (const moment of moments) {

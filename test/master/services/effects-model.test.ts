@@ -21,7 +21,7 @@ import { isHidden, type MemoryStore } from "../../lib/memory-store.ts";
 import { checkInvariants } from "../state/invariants.ts";
 import { createCommand } from "../state/machine-fixture.ts";
 import { migrationOf } from "../state/union-fixture.ts";
-import { contentOf, layerNames, World } from "./effects-world.ts";
+import { layerNames, World } from "./effects-world.ts";
 import { turn } from "./manual-clock.ts";
 
 const names = ["a", "b"];
@@ -191,7 +191,8 @@ function* openDirectories(machine: World["machine"]) {
 }
 
 /** What the namespace shows, as the store should have it. */
-async function shownTree({ machine, top }: World): Promise<Map<string, string>> {
+async function shownTree(world: World): Promise<Map<string, string>> {
+  const { machine, top } = world;
   const tree = new Map<string, string>();
   const walk = async (directory: InodeId, path: string) => {
     for (const { name, child } of await namesBelow(machine.state, directory, 100)) {
@@ -204,7 +205,7 @@ async function shownTree({ machine, top }: World): Promise<Map<string, string>> 
       } else if (of.kind === "symlink") {
         tree.set(below, of.target!);
       } else {
-        tree.set(below, `${contentOf(of.id, of.version, of.size)} ${mode}`);
+        tree.set(below, `${world.contentOf(of.id)} ${mode}`);
         assert.equal(of.persistence, "persisted", `${below} is not persisted`);
       }
     }
@@ -381,12 +382,13 @@ async function check(
 }
 
 /** Who has a file open that has no name any more finds its bytes, where no worker has to keep them. */
-function needReadable({ machine, store, session }: World, read: ReadonlySet<InodeId>): void {
+function needReadable(world: World, read: ReadonlySet<InodeId>): void {
+  const { machine, store, session } = world;
   for (const [key] of machine.state.entries(retainedRange(session).from)) {
     const of = machine.inode(inodeAtEnd(key));
     if (!read.has(of.id) || of.form !== "source") continue;
     const aside = store.nodes.get(unlinkedPath(of.id))?.content.toString();
-    assert.equal(aside, contentOf(of.id, of.version, of.size), "an open file is lost");
+    assert.equal(aside, world.contentOf(of.id), "an open file is lost");
   }
 }
 

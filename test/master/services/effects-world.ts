@@ -1,6 +1,7 @@
 /** A cluster in the heap for side effects: the state machine, leaders one after another, workers, and one store. */
 import assert from "node:assert/strict";
 import { setMaxListeners } from "node:events";
+import { buffer, text } from "node:stream/consumers";
 import type { Random } from "../../../src/lib/clock.ts";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -12,7 +13,7 @@ import { PendingMoves } from "../../../src/master/services/pending-moves.ts";
 import { TaskDispatcher } from "../../../src/master/services/task-dispatcher.ts";
 import { UfsOpQueue } from "../../../src/master/services/ufs-op-queue.ts";
 import { WorkerRegistry } from "../../../src/master/services/worker-registry.ts";
-import { workerOf } from "../../../src/master/state/queries.ts";
+import { inodeOf, workerOf } from "../../../src/master/state/queries.ts";
 import type { StateReader } from "../../../src/master/store/types.ts";
 import type { CommandResult } from "../../../src/rpc/command-result.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
@@ -35,7 +36,7 @@ import { ManualClock, turn } from "./manual-clock.ts";
 
 export const workerTimeoutMs = 10_000;
 const beatMs = 1000;
-/** Of each file. */
+/** Of a file that is written as a whole. */
 const size = 24;
 /** Longest that a call is in flight: less than the rest of the time after which another worker may be asked. */
 const longestFlightMs = 3000;
@@ -62,15 +63,11 @@ export class Steps {
   }
 }
 
-/** What a persist writes: tells file and version. */
-export function contentOf(inode: number, version: number, size: number): string {
-  return `${String(inode)}.${String(version)}.`.padEnd(size).slice(0, size);
-}
-
 class Leader {
   readonly #controller = new AbortController();
   readonly registry: WorkerRegistry;
   readonly dispatcher: TaskDispatcher;
+  readonly layouts: Layouts;
   readonly queue: UfsOpQueue;
   readonly term: number;
 
@@ -84,7 +81,7 @@ class Leader {
     this.registry = registry;
     const isLive = (worker: WorkerId) => workerOf(machine.state, worker)?.state === "live";
     this.dispatcher = new TaskDispatcher({ clock, registry, isLive, reign });
-    const layouts = new Layouts({
+    this.layouts = new Layouts({
       reader: machine.state,
       locations,
       pendingRenames: (file) => moves.renamesOf(file.mountId),
@@ -94,7 +91,7 @@ class Leader {
       reader: world.slowly(machine.state),
       dispatcher: this.dispatcher,
       propose: (commands) => world.propose(this, commands),
-      layoutOf: (op) => layouts.layoutToPersist(op),
+      layoutOf: (op) => this.layouts.layoutToPersist(op),
       remake: async () => undefined,
       isAwaited: () => false,
       isNeeded: () => false,
@@ -126,7 +123,7 @@ class WorkerProcess {
     this.incarnation = incarnation;
     const executor = new TaskExecutor({
       mounts: { use: () => world.mounted, useOnce: () => Promise.reject(new Error("not used")) },
-      readFile: (layout: FileLayout) => bytesOf(world.mounted, layout),
+      readFile: (layout: FileLayout) => bytesOf(world, layout),
       holeBytesOf: async () => 0,
       jobs: false,
       jobSlots: 0,
@@ -204,19 +201,20 @@ class WorkerProcess {
 }
 
 /** What no worker keeps is in the store alone: copies are evicted as soon as they may be. */
-async function* bytesOf(store: UnderFileSystem, layout: FileLayout): AsyncIterable<Uint8Array> {
-  const { status, segments, ufs } = layout;
-  const { inode, version, size } = status;
-  const content = Buffer.from(contentOf(inode, version, size), "latin1");
-  if (segments.every(({ block, locations }) => block === undefined || locations.length > 0)) {
-    yield await Promise.resolve(content);
-    return;
-  }
-  if (ufs === undefined) throw new WeirError("Lost", `Cannot read inode ${String(inode)}`);
-  const { path, fingerprint } = ufs;
-  for await (const part of store.read(path, { offset: 0, length: size, fingerprint })) {
-    assert.deepEqual(part, content, `"${path}" has other bytes`);
-    yield part;
+async function* bytesOf(world: World, layout: FileLayout): AsyncIterable<Uint8Array> {
+  const { status, segments, ufs, blockSizeBytes } = layout;
+  const content = Buffer.from(world.contentOf(status.inode, status.version));
+  for (const { block, locations, fileOffset, length } of segments) {
+    if (block === undefined || locations.length > 0) {
+      yield content.subarray(fileOffset, fileOffset + length);
+      continue;
+    }
+    if (ufs === undefined) throw new WeirError("Lost", `Cannot read inode ${String(status.inode)}`);
+    const { path, fingerprint } = ufs;
+    const range = { offset: block.blockIndex * blockSizeBytes, length: block.length, fingerprint };
+    const loaded = await buffer(world.mounted.read(path, range));
+    assert.equal(loaded.length, block.length, `"${path}" ends within a block`);
+    yield loaded.subarray(block.offset, block.offset + length);
   }
 }
 
@@ -241,6 +239,8 @@ export class World {
   /** Whether things go wrong by themselves. */
   isCalm = false;
   readonly #random: Random;
+  /** By version and inode. */
+  readonly #contents = new Map<string, string>();
   #incarnations = 0;
 
   constructor(random: Random, { isUnion = false } = {}) {
@@ -370,17 +370,53 @@ export class World {
   /** A client writes a whole file; what cannot be done is refused, and that is fine. */
   write(parent: InodeId, name: string): void {
     const { machine, session } = this;
-    const isLive = ({ worker }: WorkerProcess) => workerOf(machine.state, worker)?.state === "live";
-    if (!this.workers.some(isLive)) return;
+    if (!this.#hasWorker()) return;
     const created = createCommand(parent, name, { lease: true, exclusive: false });
     const made = machine.run(created, session);
-    if (!made.ok || made.writeId === undefined) return;
-    const { inode, version } = made.status!;
-    const { writeId } = made;
-    const extents = extentsOver(writeId, 0, size);
+    if (made.ok) this.writeEnd(made.status!.inode, { from: 0, to: size, release: true });
+  }
+
+  /** A client keeps a file up to `from`, and writes on to its new end: bytes that tell file and version. */
+  writeEnd(
+    inode: InodeId,
+    { from, to, release }: { from: number; to: number; release: boolean },
+  ): void {
+    const { machine, session } = this;
+    if (!this.#hasWorker()) return;
+    const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
+    const baseVersion = machine.inode(inode).version;
+    const extents = extentsOver(writeId, from, to);
     const keepers = this.workers.map(({ worker }) => worker);
-    const commit = commitCommand({ inode, writeId, size, extents, keepers, release: true });
-    machine.done({ ...commit, baseVersion: version }, session);
+    const commit = { inode, writeId, baseVersion, size: to, extents, keepers, release };
+    const { version } = machine.done(commitCommand(commit), session).status!;
+    const key = [version, inode].join();
+    this.#contents.set(
+      key,
+      this.contentOf(inode, baseVersion).slice(0, from).padEnd(to, `${key} `),
+    );
+  }
+
+  /** Ends the write of a file, if one goes on. */
+  close(inode: InodeId): void {
+    const writeId = inodeOf(this.machine.state, inode)?.lease?.writeId;
+    if (writeId === undefined) return;
+    this.machine.done({ kind: "releaseLease", inode, writeId }, this.session);
+  }
+
+  /** What clients wrote. */
+  contentOf(inode: InodeId, version = this.machine.inode(inode).version): string {
+    return this.#contents.get([version, inode].join()) ?? "";
+  }
+
+  /** What a reader gets by the layout of now. */
+  async read(inode: InodeId): Promise<string> {
+    return text(bytesOf(this, await this.leader.layouts.layoutOf(inode)));
+  }
+
+  #hasWorker(): boolean {
+    return this.workers.some(
+      ({ worker }) => workerOf(this.machine.state, worker)?.state === "live",
+    );
   }
 
   /** All goes on, and nothing goes wrong, until `isOver`. */

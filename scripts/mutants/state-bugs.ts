@@ -82,8 +82,8 @@ export const stateMutants: readonly Mutant[] = [
   },
   {
     name: "knows a file by an object that went with the tree of its first name",
-    file: "src/master/state/reap-commands.ts",
-    find: "    forgetFirstObject(context, child.id);\n",
+    file: "src/master/state/first-names.ts",
+    find: "  forgetFirstObject(context, id);\n",
     replace: "",
     suites: ["test/master/state/store-effects.test.ts"],
   },

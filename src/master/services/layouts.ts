@@ -10,15 +10,9 @@ import {
   type UfsObject,
 } from "../../rpc/namespace.ts";
 import { type ByteRange, endOf, wholeBlocks, withSource } from "../state/extents.ts";
+import { nextNameOf } from "../state/first-names.ts";
 import { arrivalKey, ufsOpKey } from "../state/keys.ts";
-import {
-  type Inode,
-  type Link,
-  storedId,
-  type UfsOp,
-  type UfsOpAction,
-  ufsOp,
-} from "../state/model.ts";
+import { type Inode, type Link, storedId, type UfsOp, ufsOp } from "../state/model.ts";
 import { nearestValue } from "../state/path-policies.ts";
 import {
   clusterOf,
@@ -27,12 +21,11 @@ import {
   hasFormer,
   inodeOf,
   isUnmade,
-  linksOf,
+  levelOfState,
   mountOf,
   pathInStore,
   shownSource,
   statusOf,
-  ufsPathOf,
   ufsPathOfLink,
   workerOf,
   treeOf,
@@ -153,10 +146,13 @@ export class Layouts {
    * says, as long as the file is known by that object: its name there may have gone with its tree.
    * @throws WeirError `Lost` where bytes of it can be read nowhere
    */
-  async layoutToPersist({ action }: UfsOp): Promise<FileLayout | undefined> {
+  async layoutToPersist({ action, arrival }: UfsOp): Promise<FileLayout | undefined> {
     if (action.kind !== "persist") return undefined;
     if (inodeOf(this.#reader, action.inode)?.kind !== "file") return undefined;
-    const layout = await this.#layoutToCopy(action);
+    // What is no further name has the former content itself.
+    const reads =
+      arrival === undefined && levelOfState(this.#reader) >= 11 ? action.path : action.reads;
+    const layout = await this.#layoutToCopy(action.inode, reads);
     const isDerived = inodeOf(this.#reader, action.inode)?.lineageId !== undefined;
     const hasMore = isDerived && layout.end !== undefined;
     if (this.isLost(layout) || (hasMore && (await this.isMissing(action.inode)))) {
@@ -166,10 +162,7 @@ export class Layouts {
     return layout;
   }
 
-  async #layoutToCopy({
-    inode,
-    reads,
-  }: Extract<UfsOpAction, { kind: "persist" }>): Promise<FileLayout> {
+  async #layoutToCopy(inode: InodeId, reads: string | undefined): Promise<FileLayout> {
     const layout = await this.layoutOf(inode, 0, undefined, layoutPageExtents);
     const file = inodeOf(this.#reader, inode);
     if (reads === undefined || file?.source === undefined) return layout;
@@ -296,9 +289,9 @@ export class Layouts {
   #placeInStore(file: Inode): string | undefined {
     if (file.aside === true) return unlinkedPath(file.id);
     const pending = this.#pendingRenames(file);
-    const path = ufsPathOf(this.#reader, file);
-    const next = path === undefined ? this.#nextNameOf(file) : firstLinkOf(this.#reader, file.id);
-    const former = next === undefined ? undefined : this.#formerPlace(file, next, pending);
+    const next = nextNameOf(this.#reader, file) ?? firstLinkOf(this.#reader, file.id);
+    const path = next && ufsPathOfLink(this.#reader, next);
+    const former = path === undefined ? undefined : this.#formerPlace(file, next!, pending);
     if (former !== undefined) return former;
     if (path !== undefined || file.removeOp === undefined) {
       return path === undefined ? undefined : pathInStore(path, pending);
@@ -309,12 +302,6 @@ export class Layouts {
     const { action } = removal;
     const before = pending.filter(({ id }) => id < removal.id);
     return pathInStore(action.kind === "rename" ? action.to : action.path, before);
-  }
-
-  /** The name that a file is known by from now on, as the first one went with its tree. */
-  #nextNameOf(file: Inode): Link | undefined {
-    const isThere = (link: Link) => ufsPathOfLink(this.#reader, link) !== undefined;
-    return linksOf(this.#reader, file.id).find(isThere);
   }
 
   /** Where the object is whose name went with its tree, as long as it was not brought to the next name of the file. */

@@ -9,6 +9,7 @@
  *    for a store, others on other paths go on. Up to `mostGivenUp` that hold up nobody come on top of that.
  * 3. Files that are to be removed go together, many with one task, and count as much less. One that could not go with others goes by
  *    itself from then on.
+ * 4. Persists of one file, and questions for the object under its new first name, wait for each other as if they had one path.
  */
 import type { UfsOpId } from "../../lib/ids.ts";
 import { detourPath } from "../state/detours.ts";
@@ -131,7 +132,7 @@ export class MountEffects {
     this.#pending.set(op.id, pending);
     this.#lastId = Math.max(op.id, this.#lastId ?? op.id) as UfsOpId;
     if (op.failed === undefined || holdsUpOthers(op)) {
-      this.#order.put(op.id, pathsOf(op));
+      this.#order.put(op.id, [...pathsOf(op), ...contentPathOf(op)]);
     } else {
       this.#order.delete(op.id);
       this.#givenUp.add(pending);
@@ -293,6 +294,12 @@ function placeIn(ids: readonly UfsOpId[], id: UfsOpId): number {
 /** Whether what was queued later for its paths must wait for an operation that was given up. */
 function holdsUpOthers({ action }: UfsOp): boolean {
   return action.kind === "delete" || action.kind === "rename";
+}
+
+/** A path that no store has, for what reads or changes which object a file is known by: that keeps its order under whatever names. */
+function contentPathOf({ action }: UfsOp): readonly string[] {
+  const asks = action.kind === "setAttributes" && action.isAnother === true;
+  return asks || action.kind === "persist" ? [`\0${String(action.inode)}`] : [];
 }
 
 export function pathsOf({ id, action, detour }: UfsOp): readonly string[] {

@@ -15,14 +15,13 @@ import type { UfsAction } from "../../rpc/tasks.ts";
 import { ufsOpKey } from "../state/keys.ts";
 import { type Mount, type UfsOp, type UfsOpAction, ufsOp } from "../state/model.ts";
 import type { StateEvent } from "../state/context.ts";
+import { isMoot, takesLaterVersion } from "../state/moot-ops.ts";
 import {
-  isMoot,
   inodeOf,
   levelOfState,
   mountOf,
   mountsOf,
   mountTargetOf,
-  takesLaterVersion,
   touchesPath,
 } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";

@@ -20,10 +20,11 @@ import {
   patchUnseen,
   refuse,
 } from "./context.ts";
+import { promoteNextName } from "./first-names.ts";
 import { raiseAbove } from "./heights.ts";
 import { edgeKey, parentKey } from "./keys.ts";
 import { type Edge, edge, type Inode, type Link, type Links, links } from "./model.ts";
-import { edgeOf, firstLinkOf, inodeOf, linksOf, ufsPathOfLink } from "./queries.ts";
+import { edgeOf, firstLinkOf, inodeOf, isReachable, linksOf, ufsPathOfLink } from "./queries.ts";
 import { forgetFailed, queueDelete, queueRename, storeMayHold, takeOut } from "./ufsops.ts";
 import { unwrittenName } from "./unwritten-names.ts";
 
@@ -162,6 +163,12 @@ export function removeLink(context: Context, child: Inode, link: Link, nlink?: n
   context.notes.link(link.parent, child.id);
 }
 
+/** Makes one of the names of an inode its first. The store is the caller's. */
+export function putFirst(context: Context, id: InodeId, link: Link): void {
+  const rest = linksOf(context.state, id).filter((each) => !isSameLink(each, link));
+  setLinks(context, id, [link, ...rest]);
+}
+
 function isSameLink(a: Link, b: Link): boolean {
   return a.parent === b.parent && a.name === b.name;
 }
@@ -219,7 +226,8 @@ export function exchangeLinks(
  * Takes a name from a file, and queues what the store has to do: if it was the first of several names, the object moves to
  * the next one, whose content it is; else it is deleted. A name in a tree that was removed is none to move it to.
  */
-export function dropFileLink(context: Context, child: Inode, link: Link): void {
+export function dropFileLink(context: Context, of: Inode, link: Link): void {
+  const child = withoutRemovedNames(context, promoteNextName(context, of), link);
   if (storeMayHold(child)) {
     const heir = heirOf(context, child, link);
     if (heir === undefined) queueDelete(context, child, link, "file");
@@ -228,9 +236,20 @@ export function dropFileLink(context: Context, child: Inode, link: Link): void {
       const unwritten = unwrittenName(context, child, heir);
       if (unwritten !== undefined) takeOut(context, unwritten);
       queueRename(context, child, { from: link, to: heir });
+      if (context.level >= 11) putFirst(context, child.id, heir);
     }
   }
   forgetFileLink(context, child, link);
+}
+
+/** The inode with `link` as its only name, if all others are in removed trees: its object is then kept for who has it open. */
+function withoutRemovedNames(context: Context, of: Inode, link: Link): Inode {
+  const { state, level } = context;
+  if (level < 11 || of.nlink < 2 || !isReachable(state, link.parent)) return of;
+  const others = linksOf(state, of.id).filter((each) => !isSameLink(each, link));
+  if (others.some(({ parent }) => isReachable(state, parent))) return of;
+  for (const other of others) forgetFileLink(context, inodeOf(state, of.id)!, other);
+  return inodeOf(state, of.id)!;
 }
 
 /** The name that the object at the first of several names moves to when that goes. */

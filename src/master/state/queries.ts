@@ -555,34 +555,6 @@ export function refusalOf(reader: PointReader, of: Inode): string | undefined {
   return reader.read(ufsOp, ufsOpKey(of.mountId, of.persistOp))?.failed?.error;
 }
 
-/**
- * Whether a persist is to write the version that it finds, and not the one that it was queued for. A file that is being written
- * would else have moved on each time. Not one with several names: all of them are to get the same.
- */
-export function takesLaterVersion(reader: PointReader, { action }: UfsOp): boolean {
-  if (action.kind !== "persist" || !action.primary || levelOfState(reader) < 4) return false;
-  const file = inodeOf(reader, action.inode);
-  return file?.lease !== undefined && file.nlink === 1;
-}
-
-/**
- * True when executing a persist would be wasted or wrong: its file is gone, was queued again, or no longer has the
- * name. The leader then proposes `ufsDone` without a fingerprint at once.
- */
-export function isMoot(reader: PointReader, op: UfsOp): boolean {
-  const { action } = op;
-  if (action.kind !== "persist" && action.kind !== "migrate") return false;
-  const file = inodeOf(reader, action.inode);
-  if (file === undefined || file.nlink === 0) return true;
-  if (file.version !== action.version && !takesLaterVersion(reader, op)) return true;
-  if (action.kind === "migrate") {
-    const isWhole = file.form === "source" && file.persistedVersion === file.version;
-    return !isWhole || treeOpOf(reader, action.treeOp)?.state === "cancelled";
-  }
-  // What is under a further name is all that the store will have where the first one goes with its tree.
-  return action.primary && file.persistOp !== op.id;
-}
-
 /** The paths below the mount that an operation reads or changes. */
 function pathsOf(op: UfsOp): readonly string[] {
   return op.action.kind === "rename" ? [op.action.from, op.action.to] : [op.action.path];

@@ -2,7 +2,7 @@
  * What left the namespace goes for good, in bounded steps. The leader says when (grace, in cluster time); each step looks
  * again whether the thing is still unused.
  */
-import type { InodeId, UfsOpId } from "../../lib/ids.ts";
+import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { ScanRange } from "../store/types.ts";
@@ -18,19 +18,19 @@ import {
   refuse,
 } from "./context.ts";
 import { clearStepLimit, isClearedAtOnce } from "./extent-rows.ts";
+import { forgetFirstObject, promoteNextName } from "./first-names.ts";
 import {
   compactKey,
   containerRange,
   extentRange,
   parseGarbageKey,
-  ufsOpKey,
   sparseKey,
   wholeInode,
   writeIdOfContainer,
 } from "./keys.ts";
 import { forgetLocks } from "./locks.ts";
 import { forgetDirectory, forgetFileLink } from "./links.ts";
-import { type Inode, type Link, trashInodeId, ufsOp } from "./model.ts";
+import { type Inode, type Link, trashInodeId } from "./model.ts";
 import { ancestorsOf, edgeOf, firstLinkOf, inodeOf } from "./queries.ts";
 import { moveToTrash } from "./tree-removal.ts";
 import { persistUnderNewFirstName, queueAttributes, queueForgetAside } from "./ufsops.ts";
@@ -166,6 +166,10 @@ function takeOut(context: Context, child: Inode, link: Link): void {
  * ended when the tree was removed is not known to be in the store.
  */
 function takeOutFile(context: Context, child: Inode, link: Link): void {
+  if (context.level >= 11) {
+    forgetFileLink(context, promoteNextName(context, child), link);
+    return;
+  }
   const first = firstLinkOf(context.state, child.id);
   forgetFileLink(context, child, link);
   if (child.nlink === 1) return;
@@ -178,28 +182,5 @@ function takeOutFile(context: Context, child: Inode, link: Link): void {
   queueAttributes(context, inodeOf(context.state, child.id)!, {
     ...{ mode, uid, gid, mtime },
     isAnother: context.level >= 2 || undefined,
-  });
-}
-
-/**
- * The object under the first name of a file goes with its tree, and the file is known by the one under its next name from here
- * on. What is still queued for the former tells nothing of the file any more.
- */
-function forgetFirstObject(context: Context, id: InodeId): void {
-  const { mountId, persistOp, persistence, attributesOp } = inodeOf(context.state, id)!;
-  const read = (op: UfsOpId | undefined) =>
-    op === undefined ? undefined : context.state.read(ufsOp, ufsOpKey(mountId, op));
-  const asking = read(attributesOp);
-  if (asking?.action.kind === "setAttributes" && asking.action.isAnother === true) {
-    const action = { ...asking.action, isAnother: undefined };
-    context.state.write(ufsOp, ufsOpKey(mountId, asking.id), { ...asking, action });
-  }
-  const persist = read(persistOp);
-  if (persist?.action.kind !== "persist" || persist.failed !== undefined) return;
-  const action = { ...persist.action, primary: false };
-  context.state.write(ufsOp, ufsOpKey(mountId, persist.id), { ...persist, action });
-  patchInode(context, id, {
-    persistence: persistence === "pending" ? "none" : persistence,
-    persistOp: undefined,
   });
 }

@@ -240,8 +240,10 @@ function settle(context: Context, op: UfsOp, done: End): void {
   switch (action.kind) {
     case "persist": {
       const { written = action } = done;
-      if (!isWritten || !action.primary || isOvertaken(context, of, written)) break;
-      if (isKept(context, of)) markPersisted(context, of, written, fingerprint);
+      // Under what was the first name it has replaced the object that further names are still to be read from.
+      const isOfFirst = action.primary || (context.level >= 11 && !isOfFurtherName(op));
+      if (!isWritten || !isOfFirst || isOvertaken(context, of, written)) break;
+      if (action.primary && isKept(context, of)) markPersisted(context, of, written, fingerprint);
       else if (context.level >= 2) moveSource(context, of, written.size, fingerprint);
       break;
     }
@@ -260,6 +262,10 @@ function settle(context: Context, op: UfsOp, done: End): void {
         return;
       if (isWritten && of.source !== undefined && (of.nlink > 0 || context.level >= 2)) {
         patchUnseen(context, of.id, { source: { ...of.source, fingerprint } });
+        if (mayBeLater(context, op, of)) {
+          const size = of.source.shown ?? Math.min(of.source.size, of.size);
+          moveSource(context, of, size, fingerprint);
+        }
       }
       return;
   }
@@ -267,6 +273,12 @@ function settle(context: Context, op: UfsOp, done: End): void {
   if (now.persistOp !== op.id || now.nlink === 0) return;
   const persistence = now.persistence === "pending" ? "none" : now.persistence;
   patchInode(context, of.id, { persistence, persistOp: undefined });
+}
+
+/** Whether the object that was asked for may be of a later version than the source: then it is alike only in what shows of that. */
+function mayBeLater({ level }: Context, { action }: UfsOp, { form }: Inode): boolean {
+  if (level < 11 || form === "source") return false;
+  return action.kind === "setAttributes" && action.isAnother === true;
 }
 
 /**

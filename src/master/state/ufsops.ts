@@ -19,6 +19,7 @@ import type { InodeId, MountId, UfsOpId } from "../../lib/ids.ts";
 import { exchangePath, unlinkedPath } from "../../lib/store-names.ts";
 import { setGroupId, setUserId } from "../../rpc/access.ts";
 import { type Context, patchInode, patchMount, patchUnseen, refuse, takeId } from "./context.ts";
+import { promoteNextName } from "./first-names.ts";
 import { ufsOpKey } from "./keys.ts";
 import { type Inode, type Link, type UfsOp, type UfsOpAction, ufsOp } from "./model.ts";
 import { enterNames, leaveNames } from "./pending-names.ts";
@@ -31,7 +32,7 @@ import {
   ufsPathOf,
   ufsPathOfLink,
 } from "./queries.ts";
-import { countUnwritten } from "./unwritten-names.ts";
+import { countUnwritten, isAskedAnew } from "./unwritten-names.ts";
 
 /** Whether the store may hold something under the inode's name: it does, did, or will when its queue is executed. */
 export function storeMayHold(of: Inode): boolean {
@@ -280,7 +281,7 @@ export function persistLink(context: Context, of: Inode, link: Link, primary: bo
 /** Queues what brings a further name into the store, of an inode that this has under another one. */
 export function writeFurtherName(context: Context, of: Inode, link: Link): void {
   if (of.kind === "file") {
-    persistLink(context, of, link, false);
+    persistLink(context, promoteNextName(context, of), link, false);
     return;
   }
   const path = ufsPathOfLink(context.state, link);
@@ -325,8 +326,9 @@ export function persistByWriteType(context: Context, id: InodeId): void {
 
 /** Queues the write of a file's present version, if the store does not have or get it. */
 export function persistFile(context: Context, of: Inode): void {
-  if (of.kind !== "file" || isPersistedOrQueued(context, of)) return;
-  queuePersist(context, of);
+  if (of.kind !== "file") return;
+  const file = promoteNextName(context, of, { persists: false });
+  if (!isPersistedOrQueued(context, file)) queuePersist(context, file);
 }
 
 /**
@@ -368,9 +370,12 @@ export function queueAttributes(
   }
   for (const [path, link] of paths) {
     if (path === undefined) continue;
+    // The inode knows the latest of these alone, which so has to say that an answer is still to come.
+    const asks = context.level >= 11 && link === first && isAskedAnew(context.state, of);
+    const asking = asks ? { isAnother: true } : {};
     const op = queue(context, {
       mountId: of.mountId,
-      action: { kind: "setAttributes", path, inode: of.id, ...attributes, ...owner },
+      action: { kind: "setAttributes", path, inode: of.id, ...attributes, ...owner, ...asking },
       directories: link === undefined ? [] : [link.parent],
     });
     const isItsObject = link === first && of.source !== undefined;

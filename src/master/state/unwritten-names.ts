@@ -65,7 +65,11 @@ export function asMove(context: Context, op: UfsOp): UfsOp | undefined {
  * Whether the name that a file was known by went with its tree, and the store was not heard yet of what is under the next one.
  */
 export function isFirstGone(reader: PointReader, of: Inode): boolean {
-  if (ufsPathOf(reader, of) === undefined) return true;
+  return ufsPathOf(reader, of) === undefined || isAskedAnew(reader, of);
+}
+
+/** Whether the store has yet to tell what the object under a new first name is recognised by. */
+export function isAskedAnew(reader: PointReader, of: Inode): boolean {
   if (of.attributesOp === undefined) return false;
   const asking = reader.read(ufsOp, ufsOpKey(of.mountId, of.attributesOp));
   return asking?.action.kind === "setAttributes" && asking.action.isAnother === true;

@@ -11,7 +11,8 @@ import { DirectoryLoader } from "../../../src/master/services/directory-loader.t
 import type { SyncCounts } from "../../../src/master/services/directory-sync.ts";
 import { isContentName } from "../../../src/master/state/load-commands.ts";
 import type { UfsOp } from "../../../src/master/state/model.ts";
-import { isMoot, movesPath } from "../../../src/master/state/queries.ts";
+import { isMoot } from "../../../src/master/state/moot-ops.ts";
+import { movesPath } from "../../../src/master/state/queries.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import type { UfsEntry } from "../../../src/rpc/leader-commands.ts";
 import type { Task, TaskResult } from "../../../src/rpc/tasks.ts";

@@ -6,12 +6,8 @@ import { rootInodeId } from "../../../src/lib/ids.ts";
 import { extentsOf } from "../../../src/master/services/listings.ts";
 import { clearStepLimit, decodeExtent } from "../../../src/master/state/extent-rows.ts";
 import { clearingOfKey, extentRange } from "../../../src/master/state/keys.ts";
-import {
-  containerOf,
-  containerUse,
-  isMoot,
-  levelOfState,
-} from "../../../src/master/state/queries.ts";
+import { isMoot } from "../../../src/master/state/moot-ops.ts";
+import { containerOf, containerUse, levelOfState } from "../../../src/master/state/queries.ts";
 import { newestLevel } from "../../../src/rpc/command-levels.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import type { Extent } from "../../../src/rpc/namespace.ts";

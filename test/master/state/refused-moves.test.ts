@@ -10,7 +10,8 @@ import { decode } from "../../../src/lib/schema.ts";
 import { PathOrder } from "../../../src/master/services/path-order.ts";
 import { detourPath, detourStep } from "../../../src/master/state/detours.ts";
 import { type Inode, inode, type UfsOp } from "../../../src/master/state/model.ts";
-import { isMoot, pathInStore, pathOf, ufsPathOf } from "../../../src/master/state/queries.ts";
+import { isMoot } from "../../../src/master/state/moot-ops.ts";
+import { pathInStore, pathOf, ufsPathOf } from "../../../src/master/state/queries.ts";
 import { createCommand, entryOf, Machine, pageOf } from "./machine-fixture.ts";
 
 const runs = Number(process.env["WEIR_MODEL_RUNS"] ?? 150);

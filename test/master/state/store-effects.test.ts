@@ -9,8 +9,8 @@ import {
 import type { UfsOp } from "../../../src/master/state/model.ts";
 import { directoriesToLoad } from "../../../src/master/state/preload.ts";
 import { rangesOf } from "../../../src/master/state/ranges.ts";
+import { isMoot } from "../../../src/master/state/moot-ops.ts";
 import {
-  isMoot,
   mountInfoOf,
   mountOf,
   mountsOf,
@@ -440,7 +440,8 @@ describe("side effects", () => {
   });
 
   it("A7: write what is left of a file's names when the tree of its first one was deleted, and know it afterwards", () => {
-    const machine = Machine.make();
+    // From level 11 on the change itself makes the next name the first.
+    const machine = Machine.make(10);
     const keepers = [machine.worker("w")];
     machine.mkdir("/d");
     const session = machine.openSession();
@@ -612,7 +613,8 @@ describe("side effects", () => {
   }
 
   it("A7: know a file by no earlier version that comes under its former first name after a later one under the next", () => {
-    const machine = Machine.make();
+    // From level 11 on they end in their order.
+    const machine = Machine.make(10);
     machine.mkdir("/d");
     const { inode } = machine.create("/d/a");
     machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
@@ -638,7 +640,8 @@ describe("side effects", () => {
   });
 
   it("A7: know a file by what is under its first name, though that went with its tree before it was asked for", () => {
-    const machine = Machine.make();
+    // From level 11 on they end in their order.
+    const machine = Machine.make(10);
     for (const name of ["d", "e"]) machine.mkdir(`/${name}`);
     const { inode } = machine.create("/d/a");
     const [d, e] = [machine.at("/d").id, machine.at("/e").id];

@@ -47,6 +47,17 @@ function renameCommand(machine: Machine, from: string, to: string): Command {
 }
 
 describe("the usage of directories", () => {
+  it("lets a file shrink that comes to count above a quota since the tree of its first name went", () => {
+    const machine = Machine.make();
+    const session = machine.openSession();
+    machine.mkdir("/d");
+    const { inode } = machine.write("/d/a", 250, { keepers: [machine.worker("w")], session });
+    machine.done({ kind: "link", inode, parent: machine.mkdir("/e").inode, name: "b" });
+    limit(machine, "/e", { bytes: 100 });
+    machine.done({ kind: "deleteTree", parent: rootInodeId, name: "d" });
+    machine.done({ kind: "truncate", inode, size: 200 });
+  });
+
   it("counts bytes, files and directories at any depth", () => {
     const machine = Machine.make();
     const session = machine.openSession();

@@ -100,6 +100,7 @@ export class StateMaster {
     const layouts = {
       layoutOf: (inode: InodeId) => Promise.resolve(this.#layoutOf(inode)),
       isLost: () => false,
+      awaitsObject: () => false,
     };
     const appliedIndex = () => machine.index;
     return {

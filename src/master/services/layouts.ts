@@ -30,7 +30,7 @@ import {
   workerOf,
   treeOf,
 } from "../state/queries.ts";
-import { isFirstGone } from "../state/unwritten-names.ts";
+import { isAskedAnew, isFirstGone } from "../state/unwritten-names.ts";
 import type { StateReader } from "../store/types.ts";
 import { extentsOf } from "./listings.ts";
 import type { Locations } from "./locations.ts";
@@ -204,6 +204,21 @@ export class Layouts {
   isLost(layout: FileLayout): boolean {
     const file = inodeOf(this.#reader, layout.status.inode);
     return (file !== undefined && isUnmade(this.#reader, file)) || hasLostBytes(layout);
+  }
+
+  /**
+   * Whether bytes of a layout are to be read under a name that follows one in a removed tree, whose object would not be recognised
+   * yet. `changed`: the fingerprint by which the reader found nothing.
+   */
+  awaitsObject(layout: FileLayout, changed?: string): boolean {
+    const file = inodeOf(this.#reader, layout.status.inode);
+    if (file?.source === undefined) return false;
+    const next = nextNameOf(this.#reader, file);
+    if (next === undefined && !isAskedAnew(this.#reader, file)) return false;
+    if (changed === file.source.fingerprint) return true;
+    const name = next ?? firstLinkOf(this.#reader, file.id);
+    if (name !== undefined && this.#formerPlace(file, name, []) !== undefined) return false;
+    return hasLostBytes({ ...layout, ufs: undefined });
   }
 
   #fileOf(inode: InodeId): Inode {

@@ -46,7 +46,7 @@ class Served {
       locations: { containersOf: () => [] },
       leader: () =>
         Promise.resolve({
-          layouts: { layoutOf, isLost: () => false },
+          layouts: { layoutOf, isLost: () => false, awaitsObject: () => false },
           recovery: {
             recover: () => Promise.resolve({ jobs: 0 }),
             run: () => Promise.resolve(),

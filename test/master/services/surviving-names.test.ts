@@ -2,9 +2,37 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
+import type { MasterParts } from "../../../src/master/services/parts.ts";
+import { serveNamespace } from "../../../src/master/services/serve-namespace.ts";
 import { isMoot } from "../../../src/master/state/moot-ops.ts";
+import type { Command } from "../../../src/rpc/commands.ts";
+import type { FileLayout } from "../../../src/rpc/namespace.ts";
+import type { RpcServer } from "../../../src/rpc/server.ts";
 import { entryOf, pageOf } from "../state/machine-fixture.ts";
 import { World } from "./effects-world.ts";
+
+/** What the leader answers a reader, while all else goes on. */
+async function locate(world: World, inode: InodeId): Promise<FileLayout> {
+  const { machine, clock, leader } = world;
+  const parts = {
+    ...{ store: machine.state, machine: { appliedIndex: 0 }, clock },
+    config: { master: { recoveryWaitMs: 600_000 } },
+    proofs: { only: () => undefined },
+    proposer: { propose: (commands: readonly Command[]) => world.propose(leader, commands) },
+    leader: () => Promise.resolve(leader),
+  } as unknown as MasterParts;
+  type Handler = (request: unknown, call: unknown) => Promise<{ layout: FileLayout }>;
+  const handlers = new Map<string, Handler>();
+  const handle = ({ name }: { name: string }, handler: Handler) => handlers.set(name, handler);
+  serveNamespace({ handle } as unknown as RpcServer, parts);
+  let isOver = false;
+  const request = { inode, offset: 0, length: 100, consistency: "stale" };
+  const answer = handlers.get("layout")!(request, new AbortController()).finally(
+    () => (isOver = true),
+  );
+  const [{ layout }] = await Promise.all([answer, world.runUntil(() => isOver)]);
+  return layout;
+}
 
 describe("a name that outlives the tree of the first one", function () {
   this.timeout(60_000);
@@ -103,10 +131,15 @@ describe("a name that outlives the tree of the first one", function () {
     assert.equal(world.machine.inode(inode).version, version);
   });
 
-  it("is not lost before the reaper comes", async () => {
+  it("is not lost, and is found by a reader, before the reaper comes", async () => {
     await world.settle();
     removeTree();
     await world.settle();
     assert.equal(await world.leader.layouts.isMissing(inode), false);
+    const { ufs } = await locate(world, inode);
+    assert.deepEqual(
+      [ufs?.path, ufs?.fingerprint],
+      ["b", world.store.nodes.get("b")!.stat.fingerprint],
+    );
   });
 });

@@ -14,8 +14,8 @@ import {
   nameOfEdge,
   retainedRange,
 } from "../../../src/master/state/keys.ts";
-import { trashInodeId, type UfsOp } from "../../../src/master/state/model.ts";
-import { inodeOf } from "../../../src/master/state/queries.ts";
+import { type Link, trashInodeId, type UfsOp } from "../../../src/master/state/model.ts";
+import { inodeOf, isReachable, linksOf } from "../../../src/master/state/queries.ts";
 import type { Migration } from "../../../src/rpc/namespace.ts";
 import { isHidden, type MemoryStore } from "../../lib/memory-store.ts";
 import { checkInvariants } from "../state/invariants.ts";
@@ -36,6 +36,8 @@ class Client {
   readonly #links: boolean;
   readonly #names: readonly string[];
   #symlinks = 0;
+  /** Files whose write may go on. */
+  readonly #written = new Set<InodeId>();
   /** Files that were open when their last name went by itself, and that were in the store as a whole by then. */
   readonly read = new Set<InodeId>();
 
@@ -67,7 +69,7 @@ class Client {
     const { machine, session } = this.#world;
     const [parent, name] = [this.#directory(), this.#name()];
     const child = machine.child(parent, name);
-    switch (this.#random.below(this.#links ? 13 : 11)) {
+    switch (this.#random.below(this.#links ? 15 : 11)) {
       case 0:
       case 1:
         this.#world.write(parent, name);
@@ -102,6 +104,10 @@ class Client {
         machine.run(createCommand(parent, name, { fileKind: "symlink", target }), session);
         break;
       }
+      case 11:
+      case 12:
+        if (child !== undefined) this.#edit(child);
+        break;
       default:
         this.#link();
     }
@@ -122,9 +128,49 @@ class Client {
     const { machine, session } = this.#world;
     const child = machine.child(parent, name);
     if (!machine.run({ kind: "unlink", parent, name, held }, session).ok || !held) return;
-    const about = machine.pending().filter(({ action }) => action.inode === child);
-    if (about.length === 1 && about[0]!.id === machine.inode(child!).removeOp)
-      this.read.add(child!);
+    const { id, form } = machine.inode(child!);
+    const isShown = (link: Link) => isReachable(machine.state, link.parent);
+    if (form === "source" && !linksOf(machine.state, id).some(isShown)) this.read.add(id);
+  }
+
+  /** Appends to a file, shortens it, or writes its end anew; it may stay open. */
+  #edit(inode: InodeId): void {
+    const { kind, size } = this.#world.machine.inode(inode);
+    if (kind !== "file") return;
+    const from = Math.max(1, size - 5 * this.#random.below(2));
+    const to = from + 5 * this.#random.below(3);
+    this.#world.writeEnd(inode, { from, to, release: this.#random.below(2) === 0 });
+    this.#written.add(inode);
+  }
+
+  closeAll(): void {
+    for (const inode of this.#written) this.#world.close(inode);
+    this.#written.clear();
+  }
+
+  /** A file in each directory of the root; those that are not there are made. */
+  writeBelow(): void {
+    const { machine, session, top } = this.#world;
+    for (const name of names) {
+      machine.run(createCommand(top, name, { fileKind: "directory", mode: 0o755 }), session);
+      this.#world.write(machine.child(top, name)!, this.#name());
+    }
+  }
+
+  /** A file gets a name outside its tree, which is removed; the file may change before and after, and lose that name too. */
+  outliveTree(): void {
+    const { machine, session, top } = this.#world;
+    const [tree, name] = [this.#name(), this.#name()];
+    const inode = machine.child(machine.child(top, tree) ?? top, this.#name());
+    if (inode === undefined) return;
+    const parent = this.#directory();
+    this.#unlink(parent, name, false);
+    if (!machine.run({ kind: "link", inode, parent, name }, session).ok) return;
+    for (let left = this.#random.below(3); left > 0; left--) this.#edit(inode);
+    machine.run({ kind: "deleteTree", parent: top, name: tree }, session);
+    if (!isReachable(machine.state, parent)) return;
+    if (this.#random.below(2) === 0) this.#edit(inode);
+    if (this.#random.below(4) === 0) this.#unlink(parent, name, true);
   }
 
   /** All files that are in a layer are to go to the other one; now and then that is taken back at once. */
@@ -260,6 +306,7 @@ async function live(world: World, random: Random, client: Client, rounds = 1500)
     if (chance < 3 && world.store.refused === undefined) {
       // What is in the store goes together, and is written anew before that is over.
       for (let files = 0; files < 6; files++) client.write();
+      client.closeAll();
       await reapTrash(world);
       await world.settle();
       world.isCalm = false;
@@ -289,6 +336,20 @@ async function liveInLayers(world: World, random: Random, client: Client): Promi
     client.migrate();
     if (random.below(2) === 0) client.act();
     await live(world, random, client, 300);
+  }
+}
+
+/** Files that are in the store alone lose their first names with trees, and the reaper may be late. */
+async function outliveTrees(world: World, random: Random, client: Client): Promise<void> {
+  for (let run = 0; run < 6; run++) {
+    client.writeBelow();
+    client.closeAll();
+    await world.settle();
+    world.isCalm = false;
+    for (let times = 0; times < 3; times++) {
+      client.outliveTree();
+      await live(world, random, client, random.below(100));
+    }
   }
 }
 
@@ -351,7 +412,9 @@ async function check(
   world.store.refused = refused;
   try {
     const client = new Client(world, random, links);
+    if (links && refused === undefined) await outliveTrees(world, random, client);
     await (isUnion ? liveInLayers : live)(world, random, client);
+    client.closeAll();
     // A further name of a file that went with its tree has nowhere to be written from, until it is known that it has gone as well.
     if (links) await reapTrash(world);
     await settleRefused(world);

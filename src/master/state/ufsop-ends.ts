@@ -158,11 +158,16 @@ export function retryEffect(context: Context, command: Of<"retryEffect">): Comma
   return { ok: true };
 }
 
-/** Has a file written under the name that a move was to give it, if that is a further one. */
+/** Has a file written under the name that a move was to give it, if that is a further one; a symbolic link under any. */
 function persistMoved(context: Context, { arrival }: UfsOp, inode: InodeId): void {
   const of = inodeOf(context.state, inode);
-  if (of?.kind !== "file" || !storeMayHold(of)) return;
+  if (of === undefined || !storeMayHold(of)) return;
   const isIt = ({ parent, name }: Link) => parent === arrival?.directory && name === arrival.name;
+  if (of.kind === "symlink" && context.level >= 11) {
+    const link = linksOf(context.state, inode).find(isIt);
+    if (link !== undefined) writeFurtherName(context, of, link);
+  }
+  if (of.kind !== "file") return;
   const first = firstLinkOf(context.state, inode);
   if (first !== undefined && !isIt(first)) writeAgain(context, of, isIt);
 }

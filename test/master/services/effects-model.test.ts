@@ -484,6 +484,9 @@ describe("side effects with failures", () => {
       await check(seed, { links: true, refused: badName });
   });
 
+  it("make a symbolic link anew whose refused name was moved, and has become its first", () =>
+    check(40, { links: true, refused: badName }));
+
   it("A7: do so for files that policies move from store to store meanwhile", async function () {
     this.timeout(300_000);
     for (let seed = first; seed < first + seeds; seed++) await check(seed, { isUnion: true });

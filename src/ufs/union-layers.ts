@@ -9,6 +9,7 @@ import { secondsOf } from "./local-stat.ts";
 import { placesOf, shown, splitPath } from "./paths.ts";
 import type { Going, UfsStat, UnderFileSystem } from "./types.ts";
 import {
+  dropProvenance,
   formerOf,
   hasMask,
   isCopyOf,
@@ -133,6 +134,16 @@ export class UnionLayers {
   async mask(path: string, going: Going): Promise<void> {
     await this.makeParents(path, going);
     await putMask(this.write.store, path, going);
+  }
+
+  /** Takes what is shown no more out of the other layers, as far as they may be changed. */
+  async dropHidden(path: string, of: "file" | "emptyDirectory", going: Going): Promise<void> {
+    const writable = this.others.filter(({ store }) => !store.readOnly);
+    for (const { store } of await this.having(writable, path)) {
+      // First: without its object no further attempt would look for it.
+      if (of === "file") await dropProvenance(store, path, going);
+      await store.delete(path, { of, ...going });
+    }
   }
 
   /** Makes the directories above a path that a layer does not have, as they are shown. */

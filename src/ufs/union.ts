@@ -186,11 +186,14 @@ export class UnionFileSystem implements UnderFileSystem {
     if ((await this.#layers.find(to, doing)) === undefined) {
       throw new WeirError("NotFound", `${doing}: there is no ${shown(from)}`);
     }
-    // It was done before: the layer knows what of it.
-    return await this.#layers.write.store.rename(from, to, how).catch((thrown: unknown) => {
-      if (hasCode(thrown, "NotFound")) return { aside: false };
+    // It was done before: the layer knows what of it. What follows may be left.
+    const moved = await this.#layers.write.store.rename(from, to, how).catch((thrown: unknown) => {
+      if (hasCode(thrown, "NotFound")) return undefined;
       throw thrown;
     });
+    if (moved === undefined) return { aside: false };
+    await this.#endMove(from, to, how);
+    return moved;
   }
 
   async mkdir(path: string, attributes?: UfsAttributes, going: Going = {}): Promise<void> {
@@ -364,21 +367,23 @@ export class UnionFileSystem implements UnderFileSystem {
       own = (await write.store.stat(from))?.fingerprint ?? own;
     }
     // First the mask: when it has moved, what others have of that name would be shown in its place.
-    const others = await layers.having(layers.others, from);
-    if (others.length > 0) await layers.mask(from, going);
+    if ((await layers.having(layers.others, from)).length > 0) await layers.mask(from, going);
     if (isWriteLayers) await layers.mendCopy(from, write, found.stat, going);
     const former = isDirectory ? [] : await formerOf(write.store, from, own);
     if (former.length > 0) await putProvenance(write.store, to, { former, now: own }, going);
     const moved = await write.store.rename(from, to, how);
-    await this.#show(to, going);
-    if (isDirectory) return moved;
-    await dropProvenance(write.store, from, going);
-    for (const { store } of others) {
-      if (store.readOnly) continue;
-      await store.delete(from, { of: "file", ...going });
-      await dropProvenance(store, from, going);
-    }
+    await this.#endMove(from, to, how);
     return moved;
+  }
+
+  /** What is left to do when the write layer has moved something. */
+  async #endMove(from: string, to: string, how: Move & Going): Promise<void> {
+    const layers = this.#layers;
+    const going = goingOf(how);
+    await this.#show(to, going);
+    if (how.of === "directory") return;
+    await dropProvenance(layers.write.store, from, going);
+    await layers.dropHidden(from, "file", going);
   }
 
   /** Brings what another layer shows into the write layer, where it is shown from then on. */

@@ -9,6 +9,7 @@ import { secondsOf } from "./local-stat.ts";
 import { placesOf, shown, splitPath } from "./paths.ts";
 import type { Going, UfsStat, UnderFileSystem } from "./types.ts";
 import {
+  dropMask,
   dropProvenance,
   formerOf,
   hasMask,
@@ -134,6 +135,12 @@ export class UnionLayers {
   async mask(path: string, going: Going): Promise<void> {
     await this.makeParents(path, going);
     await putMask(this.write.store, path, going);
+  }
+
+  /** Takes the mask of a path away if it hides nothing. */
+  async dropIdleMask(path: string, going: Going): Promise<void> {
+    if ((await this.having(this.others, path)).length > 0) return;
+    await dropMask(this.write.store, path, going);
   }
 
   /** Takes what is shown no more out of the other layers, as far as they may be changed. */

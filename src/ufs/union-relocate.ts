@@ -63,6 +63,7 @@ export async function relocate(
     const isCopied = copy !== undefined && (await isCopy(path, [source, stat], [target, copy]));
     if (isCopied) return printIn(source, stat.fingerprint);
   }
+  if (target !== layers.write) await unmaskAbove(layers, path, going, doing);
   await needShownIn(layers, path, { source, target, keep }, doing);
   await layers.copy(path, { source, stat, target }, going);
   // Both layers have the same now: whichever is shown, it is the right one.
@@ -101,6 +102,26 @@ async function isCopy(
   return await isCopyOf(target.store, path, { former, now: copy.fingerprint });
 }
 
+/** Lets all layers count in the directories above a path; refuses where a mask still hides something. */
+async function unmaskAbove(
+  layers: UnionLayers,
+  path: string,
+  going: Going,
+  doing: string,
+): Promise<void> {
+  const { parent } = splitPath(path);
+  for (const prefix of parent === "" ? [] : prefixesOf(parent)) {
+    if (!(await layers.hasMask(prefix))) continue;
+    await layers.dropIdleMask(prefix, going);
+    // Asked anew: the move of another file may have dropped it, and made the directory, meanwhile.
+    if (!(await layers.hasMask(prefix))) continue;
+    throw new WeirError(
+      "InvalidArgument",
+      `${doing}: of a directory above it, layer "${layers.write.name}" alone is shown`,
+    );
+  }
+}
+
 /** Refuses a move after which something else would be shown at the path than what was moved. */
 async function needShownIn(
   layers: UnionLayers,
@@ -108,16 +129,6 @@ async function needShownIn(
   { source, target, keep }: { source: UnionLayer; target: UnionLayer; keep: boolean },
   doing: string,
 ): Promise<void> {
-  if (target !== layers.write) {
-    const { parent } = splitPath(path);
-    for (const prefix of parent === "" ? [] : prefixesOf(parent)) {
-      if (!(await layers.hasMask(prefix))) continue;
-      throw new WeirError(
-        "InvalidArgument",
-        `${doing}: of a directory above it, layer "${layers.write.name}" alone is shown`,
-      );
-    }
-  }
   for (const layer of layers.all) {
     if (layer === target || (layer === source && keep)) return;
     if (layer === source || (await layers.statIn(layer, path)) === undefined) continue;

@@ -163,6 +163,8 @@ export class UnionFileSystem implements UnderFileSystem {
     this.#needTarget(path, doing);
     const found = await this.#layers.find(path, doing);
     if (what.of === "file") return await this.#deleteFile(path, found, what);
+    // An earlier attempt may have come as far as the mask.
+    if (found === undefined) await this.#layers.dropHidden(path, "emptyDirectory", goingOf(what));
     if (found?.stat.kind !== "directory") return { aside: false };
     if (what.of === "tree") await this.#deleteTree(path, what);
     else await this.#deleteEmpty(path, what);

@@ -137,6 +137,12 @@ export class UnionLayers {
     await putMask(this.write.store, path, going);
   }
 
+  /** Sees to it that of a path the write layer is shown. */
+  async show(path: string, going: Going): Promise<void> {
+    if (this.all[0] === this.write) return;
+    if ((await this.having(this.others, path)).length > 0) await this.mask(path, going);
+  }
+
   /** Takes the mask of a path away if it hides nothing. */
   async dropIdleMask(path: string, going: Going): Promise<void> {
     if ((await this.having(this.others, path)).length > 0) return;
@@ -207,6 +213,12 @@ export class UnionLayers {
       printIn(source, fingerprint),
     ];
     await putProvenance(target.store, path, { former, now }, going);
+  }
+
+  /** Brings what another layer shows into the write layer, where it is shown from then on. */
+  async copyUp(path: string, { layer, stat }: Found, going: Going): Promise<void> {
+    await this.copy(path, { source: layer, stat, target: this.write }, going);
+    await this.show(path, going);
   }
 
   /**

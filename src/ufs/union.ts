@@ -141,7 +141,7 @@ export class UnionFileSystem implements UnderFileSystem {
     const kept = options.keeps === undefined ? undefined : parsePrint(options.keeps);
     const keeps = kept?.layer === write.name ? kept.own : undefined;
     const own = await write.store.write(path, source, { ...options, keeps });
-    await this.#show(path, options);
+    await this.#layers.show(path, goingOf(options));
     return printIn(write, own);
   }
 
@@ -218,7 +218,7 @@ export class UnionFileSystem implements UnderFileSystem {
     this.#needTarget(path, cannot(this, "make symbolic link", path));
     await this.#layers.makeParents(path, going);
     await this.#layers.write.store.symlink(path, target, going);
-    await this.#show(path, going);
+    await this.#layers.show(path, goingOf(going));
   }
 
   /**
@@ -293,7 +293,7 @@ export class UnionFileSystem implements UnderFileSystem {
     }
     if (aside?.must === true && found.layer.store.readOnly && found.stat.kind === "file") {
       // It cannot lie aside where it is.
-      await this.#copyUp(path, found, going);
+      await layers.copyUp(path, found, going);
       found = (await layers.find(path, cannot(this, "delete", path))) ?? found;
     }
     const stays = await layers.having(
@@ -365,7 +365,7 @@ export class UnionFileSystem implements UnderFileSystem {
     }
     let own = found.stat.fingerprint;
     if (!isWriteLayers) {
-      await this.#copyUp(from, found, going);
+      await layers.copyUp(from, found, going);
       own = (await write.store.stat(from))?.fingerprint ?? own;
     }
     // First the mask: when it has moved, what others have of that name would be shown in its place.
@@ -382,16 +382,10 @@ export class UnionFileSystem implements UnderFileSystem {
   async #endMove(from: string, to: string, how: Move & Going): Promise<void> {
     const layers = this.#layers;
     const going = goingOf(how);
-    await this.#show(to, going);
+    await layers.show(to, going);
     if (how.of === "directory") return;
     await dropProvenance(layers.write.store, from, going);
     await layers.dropHidden(from, "file", going);
-  }
-
-  /** Brings what another layer shows into the write layer, where it is shown from then on. */
-  async #copyUp(path: string, { layer, stat }: Found, going: Going): Promise<void> {
-    await this.#layers.copy(path, { source: layer, stat, target: this.#layers.write }, going);
-    await this.#show(path, going);
   }
 
   /**
@@ -441,14 +435,6 @@ export class UnionFileSystem implements UnderFileSystem {
       }
     }
     await this.#deleteEmpty(from, going);
-  }
-
-  /** Sees to it that of a path the write layer is shown. */
-  async #show(path: string, going: Going): Promise<void> {
-    const layers = this.#layers;
-    if (layers.all[0] === layers.write) return;
-    if ((await layers.having(layers.others, path)).length === 0) return;
-    await layers.mask(path, goingOf(going));
   }
 
   #needTarget(path: string, doing: string): void {

@@ -76,11 +76,11 @@ export const storeMutants: readonly Mutant[] = [
     suites: ["test/worker/layout-pages.test.ts"],
   },
   {
-    name: "makes a directory of a union where things change places",
-    file: "src/ufs/union.ts",
-    find: "if (!isExchangePath(path)) {",
-    replace: 'if (path !== "") {',
-    suites: ["test/ufs/union.test.ts"],
+    name: "takes a file out of its layer before its copy is known for one",
+    file: "src/ufs/union-gather.ts",
+    find: "await layers.mendCopy(path, write, found.stat, going);",
+    replace: "await Promise.resolve();",
+    suites: ["test/ufs/union-moves.test.ts"],
   },
   {
     name: "takes a kept object for an earlier one where all etags are alike",

@@ -12,9 +12,9 @@
  * 4. A write needs the write layer alone. Of a layer that does not answer it is assumed that it has the name.
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
-import { isExchangePath, isUnlinkedPath } from "../lib/store-names.ts";
+import { isUnlinkedPath } from "../lib/store-names.ts";
 import { deleteEach } from "./files-removal.ts";
-import { cannot, cannotRename, needBelowRoot, needOutside, shown, splitPath } from "./paths.ts";
+import { cannot, cannotRename, needBelowRoot, needOutside, shown } from "./paths.ts";
 import type {
   FileEnd,
   FileToRemove,
@@ -29,6 +29,7 @@ import type {
   UnderFileSystem,
   WriteOptions,
 } from "./types.ts";
+import { gather, movedAtOnce } from "./union-gather.ts";
 import {
   checkPath,
   type Found,
@@ -57,9 +58,6 @@ export interface Whereabouts {
   /** Layers that have an object there, in order of priority, whether it is shown or not. */
   readonly layers: readonly { readonly name: string; readonly stat: UfsStat }[];
 }
-
-/** Names of a directory that are moved before it is listed again, which costs a local one as much as it is large. */
-const movedAtOnce = 5000;
 
 type FileRemoval = Extract<Removal, { of: "file" }> & Going;
 
@@ -183,7 +181,9 @@ export class UnionFileSystem implements UnderFileSystem {
     const found = await this.#layers.find(from, doing);
     if (found !== undefined) {
       await this.#layers.makeParents(to, how);
-      return await this.#move(found, from, to, how);
+      if (found.stat.kind !== "directory") return await this.#moveFile(found, from, to, how);
+      await this.#moveTree(found, from, to, goingOf(how));
+      return { aside: false };
     }
     if ((await this.#layers.find(to, doing)) === undefined) {
       throw new WeirError("NotFound", `${doing}: there is no ${shown(from)}`);
@@ -348,7 +348,7 @@ export class UnionFileSystem implements UnderFileSystem {
   }
 
   /** Moves what is shown at a path, whose new parent is in the write layer. */
-  async #move(
+  async #moveFile(
     found: Found,
     from: string,
     to: string,
@@ -357,12 +357,7 @@ export class UnionFileSystem implements UnderFileSystem {
     const layers = this.#layers;
     const { write } = layers;
     const going = goingOf(how);
-    const isDirectory = found.stat.kind === "directory";
-    const isWriteLayers = found.layer === write && found.counting.length === 1;
-    if (isDirectory && !(isWriteLayers && (await this.#hasRoom(to, going)))) {
-      await this.#moveTree(found, from, to, going);
-      return { aside: false };
-    }
+    const isWriteLayers = found.layer === write;
     let own = found.stat.fingerprint;
     if (!isWriteLayers) {
       await layers.copyUp(from, found, going);
@@ -371,7 +366,7 @@ export class UnionFileSystem implements UnderFileSystem {
     // First the mask: when it has moved, what others have of that name would be shown in its place.
     if ((await layers.having(layers.others, from)).length > 0) await layers.mask(from, going);
     if (isWriteLayers) await layers.mendCopy(from, write, found.stat, going);
-    const former = isDirectory ? [] : await formerOf(write.store, from, own);
+    const former = await formerOf(write.store, from, own);
     if (former.length > 0) await putProvenance(write.store, to, { former, now: own }, going);
     const moved = await write.store.rename(from, to, how);
     await this.#endMove(from, to, how);
@@ -404,27 +399,22 @@ export class UnionFileSystem implements UnderFileSystem {
     return true;
   }
 
-  /** Stores let nothing be made where objects change places: it is moved there. */
-  async #makeDirectory(path: string, attributes: UfsAttributes, going: Going): Promise<void> {
-    const { store } = this.#layers.write;
-    if (!isExchangePath(path)) {
-      await store.mkdir(path, attributes, going);
-      return;
-    }
-    // An earlier attempt came as far as this.
-    if ((await store.stat(path)) !== undefined) return;
-    const { parent, name } = splitPath(path);
-    const made = joined(parent, `${markPrefix}made-${name}`);
-    await store.mkdir(made, attributes, going);
-    await store.rename(made, path, { of: "directory", ...going });
-  }
-
-  /** Name by name, each of which is there or here at any time. */
+  /** The move in the write layer comes last: from then on readers find nothing, until they are told of the new place. */
   async #moveTree(found: Found, from: string, to: string, going: Going): Promise<void> {
     const layers = this.#layers;
-    if ((await layers.having(layers.others, to)).length > 0) await layers.mask(to, going);
+    await gather({ union: this, layers, going, doing: cannotRename(this, from, to) }, from, found);
+    if ((await layers.having(layers.others, from)).length > 0) await layers.mask(from, going);
+    if (await this.#hasRoom(to, going)) {
+      await layers.write.store.rename(from, to, { of: "directory", ...going });
+    } else {
+      await this.#mergeTree(found, from, to, going);
+    }
+  }
+
+  /** Into a directory that has names: name by name, each of which is there or here at any time. */
+  async #mergeTree(found: Found, from: string, to: string, going: Going): Promise<void> {
     const { mode, uid, gid } = found.stat;
-    await this.#makeDirectory(to, { mode, uid, gid }, going);
+    await this.#layers.write.store.setAttributes(to, { mode, uid, gid }, going);
     for (;;) {
       // Always the first page: what was moved is listed no more.
       const { entries } = await this.list(from, { limit: movedAtOnce });

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { put } from "../contract/ufs.ts";
-import { atEveryCut, orders, text } from "./watched-union.ts";
+import { atEveryCut, orders, text, withUnion } from "./watched-union.ts";
 
 for (const order of orders) {
   describe(`moves in a union of ${order.join(", ")}`, () => {
@@ -27,6 +27,42 @@ for (const order of orders) {
         for (const path of paths) {
           assert.deepEqual([await text(store, path), await text(cold, path)], [path, path]);
         }
+      }));
+
+    it("leave all files of a directory readable where they were, up to the last step", () =>
+      withUnion(order, async ({ store, hot, cold, archive, watched }) => {
+        const places = { a: hot, b: cold, c: archive, "sub/d": cold, "sub/e": archive };
+        const known = new Map<string, string>();
+        for (const [name, layer] of Object.entries(places)) {
+          await put(layer, `d/${name}`, name);
+          known.set(name, (await store.stat(`d/${name}`))!.fingerprint);
+        }
+        const readAll = async (directory: string) => {
+          for (const [name, fingerprint] of known) {
+            assert.equal(await text(store, `${directory}/${name}`, fingerprint), name);
+          }
+        };
+        await watched(() => readAll("d")).rename("d", "e", { of: "directory" });
+        await readAll("e");
+        assert.equal(await cold.stat("d"), undefined);
+        assert.match(await store.relocate("e/sub/e", { from: "hot", to: "cold" }), /^cold:/);
+      }));
+
+    it("take along what others put into the directory meanwhile", () =>
+      withUnion(order, async ({ store, hot, cold, watched }) => {
+        await put(cold, "d/b", "b");
+        let late: string | undefined;
+        await watched(async () => {
+          if ((await hot.stat("d/b")) !== undefined) late ??= await put(cold, "d/a", "late");
+        }).rename("d", "e", { of: "directory" });
+        assert.equal(await text(store, "e/a"), "late");
+      }));
+
+    it("leave a file below a directory known as it was, wherever they were cut short", () =>
+      atEveryCut(order, async ({ store, cold }, retried) => {
+        const known = `cold:${await put(cold, "d/f", "content")}`;
+        await retried((union) => union.rename("d", "e", { of: "directory" }));
+        assert.equal(await text(store, "e/f", known), "content");
       }));
   });
 }

@@ -5,7 +5,6 @@
 import { createHash } from "node:crypto";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import { isUnlinkedPath } from "../lib/store-names.ts";
-import { secondsOf } from "./local-stat.ts";
 import { placesOf, shown, splitPath } from "./paths.ts";
 import type { Going, UfsStat, UnderFileSystem } from "./types.ts";
 import {
@@ -16,6 +15,7 @@ import {
   isCopyOf,
   isSameContent,
   isStill,
+  looksAlike,
   markPrefix,
   putMask,
   putProvenance,
@@ -234,9 +234,7 @@ export class UnionLayers {
         if (isAway(thrown)) return undefined;
         throw thrown;
       });
-      if (original?.kind !== "file" || original.size !== size) continue;
-      // A copy's time may be rounded.
-      if (Math.abs(secondsOf(original.mtime) - secondsOf(stat.mtime)) > 0.001) continue;
+      if (original?.kind !== "file" || !looksAlike(original, stat)) continue;
       const { fingerprint } = original;
       const isSame = await areSameBytes(
         source.store.read(path, { offset: 0, length: size, fingerprint }),

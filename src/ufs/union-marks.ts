@@ -10,9 +10,9 @@
  */
 import { createHash } from "node:crypto";
 import { hasCode } from "../lib/errors.ts";
-import { contentPart } from "./local-stat.ts";
+import { contentPart, secondsOf } from "./local-stat.ts";
 import { splitPath } from "./paths.ts";
-import type { Going, UnderFileSystem } from "./types.ts";
+import type { Going, UfsAttributes, UfsStat, UnderFileSystem } from "./types.ts";
 
 export const markPrefix = ".weir-layer-";
 const maskPrefix = `${markPrefix}mask-`;
@@ -90,6 +90,15 @@ interface Provenance {
   readonly former: readonly string[];
   /** Its own in the layer. */
   readonly now: string;
+  /** While it is given another time, and with that a fingerprint that nobody can foretell: what it is known by then. */
+  readonly next?: Looks | undefined;
+}
+
+type Looks = Pick<UfsStat, "size" | "mtime">;
+
+/** Whether size and time are the same; a store may round the time that it is given. */
+export function looksAlike(a: Looks, b: Looks): boolean {
+  return a.size === b.size && Math.abs(secondsOf(a.mtime) - secondsOf(b.mtime)) <= 0.001;
 }
 
 /** Whether two fingerprints, of one layer, are of one content: a move or a chmod changes a part of some. */
@@ -114,7 +123,29 @@ export async function formerOf(
 ): Promise<readonly string[]> {
   const found = await provenanceOf(store, path);
   if (found === undefined) return [];
-  return (await isStill(store, path, { known: found.now, now })) ? found.former : [];
+  if (await isStill(store, path, { known: found.now, now })) return found.former;
+  if (found.next === undefined) return [];
+  const stat = await store.stat(path);
+  return stat?.fingerprint === now && looksAlike(stat, found.next) ? found.former : [];
+}
+
+/** As the store's `setAttributes`, of the object with `stat`; a copy stays known as one, wherever this is cut short. */
+export async function changeAttributes(
+  store: UnderFileSystem,
+  path: string,
+  { stat, attributes }: { stat: UfsStat; attributes: UfsAttributes },
+  going: Going,
+): Promise<string | undefined> {
+  const { kind, size, fingerprint: now } = stat;
+  const { mtime } = attributes;
+  const change = () => store.setAttributes(path, attributes, going);
+  if (kind !== "file" || mtime === undefined) return await change();
+  const former = await formerOf(store, path, now);
+  if (former.length === 0) return await change();
+  await putProvenance(store, path, { former, now, next: { size, mtime } }, going);
+  const changed = await change();
+  await putProvenance(store, path, { former, now: changed ?? now }, going);
+  return changed;
 }
 
 /** Whether the object at `path` is the one that its store knew by another fingerprint, perhaps before it moved it. */
@@ -133,7 +164,7 @@ export async function putProvenance(
   of: Provenance,
   going: Going,
 ): Promise<void> {
-  const value = { former: of.former.slice(-maxFormer), now: of.now };
+  const value = { ...of, former: of.former.slice(-maxFormer) };
   const content = Buffer.from(JSON.stringify(value));
   await putMark(store, markPath(provenancePrefix, path), content, going);
 }
@@ -152,8 +183,8 @@ async function provenanceOf(store: UnderFileSystem, path: string): Promise<Prove
     const range = { offset: 0, length: maxMarkBytes };
     for await (const part of store.read(markPath(provenancePrefix, path), range)) parts.push(part);
     const value = JSON.parse(Buffer.concat(parts).toString()) as Partial<Provenance>;
-    const { former, now } = value;
-    return Array.isArray(former) && typeof now === "string" ? { former, now } : undefined;
+    const { former, now, next } = value;
+    return Array.isArray(former) && typeof now === "string" ? { former, now, next } : undefined;
   } catch (thrown) {
     if (hasCode(thrown, "NotFound", "NotDirectory") || thrown instanceof SyntaxError) return;
     throw thrown;

@@ -42,6 +42,7 @@ import {
 } from "./union-layers.ts";
 import { mergedNames } from "./union-list.ts";
 import {
+  changeAttributes,
   dropMarksIn,
   dropProvenance,
   formerOf,
@@ -233,10 +234,11 @@ export class UnionFileSystem implements UnderFileSystem {
     const doing = cannot(this, "change attributes of", path);
     const found = await this.#layers.find(path, doing);
     if (found === undefined) throw new WeirError("NotFound", `${doing}: it is not there`);
+    const { stat } = found;
     let changed: string | undefined;
     for (const layer of found.counting) {
       if (layer.store.readOnly) continue;
-      const own = await layer.store.setAttributes(path, attributes, going);
+      const own = await changeAttributes(layer.store, path, { stat, attributes }, going);
       if (layer === found.layer && own !== undefined) changed = printIn(layer, own);
     }
     return changed;

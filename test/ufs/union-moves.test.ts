@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { hasCode } from "../../src/lib/errors.ts";
 import { put } from "../contract/ufs.ts";
 import { atEveryCut, orders, text, withUnion } from "./watched-union.ts";
 
@@ -63,6 +64,22 @@ for (const order of orders) {
         const known = `cold:${await put(cold, "d/f", "content")}`;
         await retried((union) => union.rename("d", "e", { of: "directory" }));
         assert.equal(await text(store, "e/f", known), "content");
+      }));
+
+    it("leave a file known as it was when it gets another time, and no other one", () =>
+      atEveryCut(order, async ({ store, hot, cold }, retried) => {
+        const known = `cold:${await put(cold, "d/f", "content")}`;
+        const replaced = `cold:${await put(cold, "d/g", "content")}`;
+        await store.rename("d", "e", { of: "directory" });
+        const touch = { mtime: { sec: 5, nsec: 123_456_789 } };
+        await retried((union) => union.setAttributes("e/f", touch));
+        assert.equal(await text(store, "e/f", known), "content");
+        await store.delete("e/f", { of: "file", fingerprint: known });
+        assert.equal(await store.stat("e/f"), undefined);
+        await store.setAttributes("e/g", touch);
+        await put(hot, "e/g", "another");
+        await store.setAttributes("e/g", touch);
+        await assert.rejects(text(store, "e/g", replaced), (e) => hasCode(e, "NotFound"));
       }));
   });
 }

@@ -3,6 +3,7 @@
  * from one to another. What is written goes to the write layer; masks (union-marks.ts) count in that one alone.
  */
 import { createHash } from "node:crypto";
+import { buffer } from "node:stream/consumers";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import { isUnlinkedPath } from "../lib/store-names.ts";
 import { placesOf, shown, splitPath } from "./paths.ts";
@@ -17,6 +18,7 @@ import {
   isStill,
   looksAlike,
   markPrefix,
+  printOfCopy,
   putMask,
   putProvenance,
 } from "./union-marks.ts";
@@ -261,6 +263,12 @@ export class UnionLayers {
     return await isCopyOf(layer.store, path, { former: wanted, now });
   }
 
+  /** By which fingerprint the write layer knows an object, or its copy of it; undefined: it had neither. */
+  async printInWrite(path: string, known: string): Promise<string | undefined> {
+    const { layer, own } = parsePrint(known);
+    return layer === this.write.name ? own : await printOfCopy(this.write.store, path, known);
+  }
+
   /** Where to read what has the fingerprint, or what is shown. @throws WeirError `NotFound` */
   async sourceOf(
     path: string,
@@ -291,6 +299,12 @@ export class UnionLayers {
     }
     // What it replaced may be kept there: the layer knows.
     if (layer !== undefined && there !== undefined) return { layer, fingerprint: own };
+    const copy = isUnlinkedPath(path)
+      ? undefined
+      : await printOfCopy(this.write.store, path, wanted);
+    if (copy !== undefined && (await isKept(this.write.store, path, copy))) {
+      return { layer: this.write, fingerprint: copy };
+    }
     throw new WeirError("NotFound", `${doing}: layer "${name}" has it no more`);
   }
 }
@@ -333,6 +347,17 @@ export function inUnion<S extends UfsStat>(layer: UnionLayer, stat: S): S {
 export function parsePrint(fingerprint: string): { layer: string; own: string } {
   const colon = fingerprint.indexOf(":");
   return { layer: fingerprint.slice(0, colon), own: fingerprint.slice(colon + 1) };
+}
+
+/** Whether what a write replaced can still be read. */
+async function isKept(store: UnderFileSystem, path: string, fingerprint: string): Promise<boolean> {
+  try {
+    await buffer(store.read(path, { offset: 0, length: 1, fingerprint }));
+    return true;
+  } catch (thrown) {
+    if (hasCode(thrown, "NotFound", "Stale")) return false;
+    throw thrown;
+  }
 }
 
 async function areSameBytes(

@@ -115,6 +115,16 @@ export async function isCopyOf(
   return (await formerOf(store, path, now)).some((each) => isSameContent(each, former));
 }
 
+/** The fingerprint of the copy that was made at `path` of what had `former`, whether it still lies there or not. */
+export async function printOfCopy(
+  store: UnderFileSystem,
+  path: string,
+  former: string,
+): Promise<string | undefined> {
+  const found = await provenanceOf(store, path);
+  return found?.former.some((each) => isSameContent(each, former)) ? found.now : undefined;
+}
+
 /** Former fingerprints of the object at `path`, if it still is that copy. */
 export async function formerOf(
   store: UnderFileSystem,

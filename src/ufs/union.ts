@@ -136,9 +136,8 @@ export class UnionFileSystem implements UnderFileSystem {
     this.#needTarget(path, cannot(this, "write", path));
     const { write } = this.#layers;
     await this.#layers.makeParents(path, options);
-    // What another layer has stays there, hidden: nothing has to be kept for a repetition.
-    const kept = options.keeps === undefined ? undefined : parsePrint(options.keeps);
-    const keeps = kept?.layer === write.name ? kept.own : undefined;
+    // What another layer has stays there, hidden; but its copy here may be all that is left of it.
+    const keeps = options.keeps && (await this.#layers.printInWrite(path, options.keeps));
     const own = await write.store.write(path, source, { ...options, keeps });
     await this.#layers.show(path, goingOf(options));
     return printIn(write, own);
@@ -146,9 +145,8 @@ export class UnionFileSystem implements UnderFileSystem {
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
     this.#needTarget(path, cannot(this, "forget what was replaced at", path));
-    const { layer, own } = parsePrint(fingerprint);
-    const { write } = this.#layers;
-    if (layer === write.name) await write.store.forgetReplaced(path, own);
+    const own = await this.#layers.printInWrite(path, fingerprint);
+    if (own !== undefined) await this.#layers.write.store.forgetReplaced(path, own);
   }
 
   async delete(path: string, what: Removal & Going): Promise<{ aside: boolean }> {

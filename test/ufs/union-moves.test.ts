@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { hasCode } from "../../src/lib/errors.ts";
-import { put } from "../contract/ufs.ts";
+import { chunksOf, put } from "../contract/ufs.ts";
 import { atEveryCut, orders, text, withUnion } from "./watched-union.ts";
 
 for (const order of orders) {
@@ -80,6 +80,20 @@ for (const order of orders) {
         await put(hot, "e/g", "another");
         await store.setAttributes("e/g", touch);
         await assert.rejects(text(store, "e/g", replaced), (e) => hasCode(e, "NotFound"));
+      }));
+
+    it("leave what a write replaces readable as it was known, until that is forgotten", () =>
+      atEveryCut(order, async ({ store, cold }, retried) => {
+        const keeps = `cold:${await put(cold, "d/f", "old")}`;
+        await store.rename("d", "e", { of: "directory" });
+        await store.setAttributes("e/f", { mode: 0o600 });
+        await retried(async (union) => {
+          const appended = `${await text(union, "e/f", keeps)}new`;
+          await union.write("e/f", chunksOf(appended), { size: 6, keeps });
+        });
+        assert.equal(await text(store, "e/f"), "oldnew");
+        await store.forgetReplaced("e/f", keeps);
+        await assert.rejects(text(store, "e/f", keeps), (e) => hasCode(e, "NotFound"));
       }));
   });
 }

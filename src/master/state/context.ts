@@ -266,6 +266,7 @@ export function patchUnseen(
       | "removedIndex"
       | "movedIndex"
       | "hasLostNames"
+      | "hasFurtherObjects"
       | "persistOp"
       | "source"
       | "holds"

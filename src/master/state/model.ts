@@ -256,6 +256,8 @@ export const inode = struct({
   ),
   /** Position of the last command by which bytes of a file went to another container without another version, from level 10 on. */
   placement: appended(unsigned()),
+  /** A file was to be written under a further name: its store may have that, whatever became of the first. From level 11 on. */
+  hasFurtherObjects: appended(boolean),
 });
 export type Inode = Infer<typeof inode>;
 

@@ -179,9 +179,9 @@ function persistMoved(context: Context, { arrival }: UfsOp, inode: InodeId): voi
 function writeAgain(context: Context, of: Inode, fits: (link: Link) => boolean): void {
   const links = linksOf(context.state, of.id);
   const fitting = links.filter(fits);
-  for (const link of fitting.length > 0 ? fitting : links.slice(1)) {
-    writeFurtherName(context, of, link);
-  }
+  // It may be the first by now: for a file that is seen to as it becomes so.
+  const all = of.kind === "symlink" && context.level >= 11 ? links : links.slice(1);
+  for (const link of fitting.length > 0 ? fitting : all) writeFurtherName(context, of, link);
 }
 
 /**

@@ -36,6 +36,7 @@ import { countUnwritten, isAskedAnew } from "./unwritten-names.ts";
 
 /** Whether the store may hold something under the inode's name: it does, did, or will when its queue is executed. */
 export function storeMayHold(of: Inode): boolean {
+  if (of.hasFurtherObjects === true) return true;
   return of.persistence !== "none" || of.persistedVersion > 0 || of.persistOp !== undefined;
 }
 
@@ -276,6 +277,7 @@ export function persistLink(context: Context, of: Inode, link: Link, primary: bo
     ...(primary ? {} : { arrival: link }),
   });
   if (primary) patchInode(context, of.id, { persistence: "pending", persistOp: op });
+  else if (context.level >= 11) patchUnseen(context, of.id, { hasFurtherObjects: true });
 }
 
 /** Queues what brings a further name into the store, of an inode that this has under another one. */

@@ -484,8 +484,12 @@ describe("side effects with failures", () => {
       await check(seed, { links: true, refused: badName });
   });
 
-  it("make a symbolic link anew whose refused name was moved, and has become its first", () =>
-    check(40, { links: true, refused: badName }));
+  it("make a symbolic link anew whose refused name was moved, and has become its first", async () => {
+    for (const seed of [40, 1114]) await check(seed, { links: true, refused: badName });
+  });
+
+  it("move the object under a further name of a file that never was persisted under its first", () =>
+    check(1085, { links: true }));
 
   it("A7: do so for files that policies move from store to store meanwhile", async function () {
     this.timeout(300_000);

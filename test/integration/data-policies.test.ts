@@ -123,6 +123,19 @@ describe("Data policies on a union mount", function () {
     await leader.ready(60_000);
   });
 
+  it("moves again what came into the write layer with a renamed directory", async () => {
+    await client.mkdir("/u/d");
+    await client.mkdir("/u/d/below");
+    await client.writeFile("/u/d/below/f", contentOf(1), { writeType: "CACHE_THROUGH" });
+    await weir(cluster.configPath, "policy", "set", "all", "/u/d", "--from", "hot", "--to", "cold");
+    assert.equal((await on("policy", "run", "all")).done, 1);
+    await client.rename("/u/d", "/u/e");
+    const run = await on("policy", "run", "all");
+    assert.deepEqual([run.done, run.failed], [1, 0]);
+    assert.ok((await readdir(join(directory, "cold/e/below"))).includes("f"));
+    assert.equal(await read("/u/e/below/f"), hashOf(1));
+  });
+
   it("refuses what cannot be, in words that name it", async () => {
     const refused = async (wanted: RegExp, ...args: string[]) => {
       const { status, stderr } = await weir(cluster.configPath, "policy", ...args);

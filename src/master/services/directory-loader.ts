@@ -15,6 +15,7 @@ import type { Logger } from "../../lib/logger.ts";
 import { RecentMap } from "../../lib/recent-map.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
+import { unlistedMoveOf } from "../state/migrations.ts";
 import { edgeOf, firstLinkOf, inodeOf } from "../state/queries.ts";
 import {
   DirectorySync,
@@ -107,6 +108,16 @@ export class DirectoryLoader {
       if ((await abortable(ended, signal, waitingToLoad)) === "gone") return;
     }
     this.#walkFrom(directory);
+  }
+
+  /** As `load`; and in a union it is known in which layers the files lie since the directory was last moved. */
+  async loadSinceMove(directory: InodeId, signal: AbortSignal): Promise<void> {
+    const { reader } = this.#options;
+    await this.load(directory, signal);
+    const of = inodeOf(reader, directory);
+    const movedAtMs = of && unlistedMoveOf(reader, of);
+    if (movedAtMs === undefined) return;
+    await abortable(this.#runSince(directory, movedAtMs + 1), signal, waitingToSync);
   }
 
   /**

@@ -221,7 +221,8 @@ export class LeaderServices {
       logger,
     });
     this.#treeOps = new TreeOps({
-      ...{ reader, propose, load, reign, clock, logger },
+      ...{ reader, propose, reign, clock, logger },
+      load: (directory, signal) => this.loader.loadSinceMove(directory, signal),
       runDataJob: (id, signal) =>
         runDataJob(id, signal, {
           ...{ reader, locations, propose, drop, load, isInformed, clock, logger },

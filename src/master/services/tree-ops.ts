@@ -17,7 +17,7 @@ import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import { maxTreeStep } from "../../rpc/leader-commands.ts";
 import type { StateEvent } from "../state/context.ts";
-import { fitsMigration, isLeft, mayMigrate } from "../state/migrations.ts";
+import { fitsMigration, isLeft, mayMigrate, unlistedMoveOf } from "../state/migrations.ts";
 import type { TreeOp } from "../state/model.ts";
 import { inodeOf, treeOpOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
@@ -40,7 +40,7 @@ const longestRestMs = 3_600_000;
 export interface TreeOpsOptions {
   readonly reader: StateReader;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  /** Loads the names of a directory from its store, for as long as pages come. */
+  /** Loads the names of a directory from its store, for as long as pages come; anew, if a union has moved it since. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   /** Goes on with a job on the bytes of files, until it has nothing left to do or `signal` is aborted. */
   readonly runDataJob: (id: TreeOpId, signal: AbortSignal) => Promise<void>;
@@ -200,9 +200,10 @@ export class TreeOps {
 
   #isToLoad(id: TreeOpId, directory: InodeId): boolean {
     const { reader } = this.#options;
-    return (
-      inodeOf(reader, directory)?.loaded === false && treeOpOf(reader, id)?.state === "running"
-    );
+    const [of, operation] = [inodeOf(reader, directory), treeOpOf(reader, id)];
+    if (of === undefined || operation?.state !== "running") return false;
+    if (!of.loaded) return true;
+    return operation.work.kind === "migrate" && unlistedMoveOf(reader, of) !== undefined;
   }
 
   /** Lays an operation aside until its next directories are loaded: one of millions of names takes minutes. */
@@ -234,7 +235,7 @@ export class TreeOps {
     const of = inodeOf(reader, directory);
     const operation = treeOpOf(reader, treeOp);
     if (of === undefined || operation?.state !== "running") return { ...step, ...nothing };
-    const error = of.loaded ? undefined : this.#loads.get(treeOp)?.get(directory);
+    const error = this.#loads.get(treeOp)?.get(directory);
     if (error !== undefined) return { ...step, ...nothing, error };
     const page = await namesBelow(reader, directory, limit + 1, after);
     const isWanted = wantedNames(reader, operation, directory);

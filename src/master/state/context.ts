@@ -265,6 +265,7 @@ export function patchUnseen(
       Inode,
       | "removedIndex"
       | "movedIndex"
+      | "gatheredAtMs"
       | "hasLostNames"
       | "hasFurtherObjects"
       | "persistOp"

@@ -24,7 +24,15 @@ import { promoteNextName } from "./first-names.ts";
 import { raiseAbove } from "./heights.ts";
 import { edgeKey, parentKey } from "./keys.ts";
 import { type Edge, edge, type Inode, type Link, type Links, links } from "./model.ts";
-import { edgeOf, firstLinkOf, inodeOf, isReachable, linksOf, ufsPathOfLink } from "./queries.ts";
+import {
+  edgeOf,
+  firstLinkOf,
+  inodeOf,
+  isReachable,
+  linksOf,
+  mountOf,
+  ufsPathOfLink,
+} from "./queries.ts";
 import { forgetFailed, queueDelete, queueRename, storeMayHold, takeOut } from "./ufsops.ts";
 import { unwrittenName } from "./unwritten-names.ts";
 
@@ -117,6 +125,9 @@ function setLinks(context: Context, id: InodeId, all: Links, nlink?: number): vo
   } else if (now.link !== link) patchUnseen(context, id, { link });
   if (now.kind === "directory" && first !== undefined && context.level >= 8) {
     patchUnseen(context, id, { movedIndex: context.index });
+    if (context.level >= 11 && mountOf(context.state, now.mountId)?.layers !== undefined) {
+      patchUnseen(context, id, { gatheredAtMs: context.clusterTimeMs });
+    }
   }
   if (from !== first?.parent) context.usage.moved(now, from, first?.parent);
 }

@@ -11,9 +11,11 @@
 import type { TreeOpId } from "../../lib/ids.ts";
 import type { Timestamp, TreeWork } from "../../rpc/namespace.ts";
 import { isLater } from "../../rpc/relatime.ts";
+import type { PointReader } from "../store/types.ts";
 import type { Context } from "./context.ts";
 import { layerOf } from "./migration-layers.ts";
 import type { Inode } from "./model.ts";
+import { ancestorsOf, inodeOf } from "./queries.ts";
 import type { TreeProgress } from "./tree-ops.ts";
 import { queueMigration } from "./ufsops.ts";
 
@@ -36,6 +38,21 @@ export function migrateFile(
   if (work.isTrial) return;
   if (queueMigration(context, child, { ...work.migration, treeOp })) progress.pendingFiles++;
   else progress.fail(child.id, "NotFound", "no name leads to it");
+}
+
+/**
+ * Cluster time of the last move of a directory, or of one above it, if it was not listed since: that brings its files into the
+ * write layer, while their fingerprints go on naming the former one.
+ */
+export function unlistedMoveOf(reader: PointReader, directory: Inode): number | undefined {
+  if (directory.persistence !== "persisted") return undefined;
+  let movedAtMs = -1;
+  for (const id of ancestorsOf(reader, directory.id)) {
+    const of = inodeOf(reader, id);
+    if (of === undefined || of.mountPoint) break;
+    movedAtMs = Math.max(movedAtMs, of.gatheredAtMs ?? -1);
+  }
+  return movedAtMs >= (directory.syncedAtMs ?? 0) ? movedAtMs : undefined;
 }
 
 /** Whether the store has exactly what the file is. */

@@ -258,6 +258,8 @@ export const inode = struct({
   placement: appended(unsigned()),
   /** A file was to be written under a further name: its store may have that, whatever became of the first. From level 11 on. */
   hasFurtherObjects: appended(boolean),
+  /** Of a directory in a union: cluster time at which it last got another name or place, from level 11 on. */
+  gatheredAtMs: appended(unsigned()),
 });
 export type Inode = Infer<typeof inode>;
 

@@ -229,7 +229,8 @@ export class UnionLayers {
    */
   async mendCopy(path: string, layer: UnionLayer, stat: UfsStat, going: Going): Promise<void> {
     const { kind, size, fingerprint: now } = stat;
-    if (kind !== "file" || (await formerOf(layer.store, path, now)).length > 0) return;
+    if (kind !== "file" || layer.store.readOnly) return;
+    if ((await formerOf(layer.store, path, now)).length > 0) return;
     for (const source of this.all) {
       if (source === layer) continue;
       const original = await this.statIn(source, path).catch((thrown: unknown) => {

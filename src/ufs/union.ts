@@ -283,7 +283,10 @@ export class UnionFileSystem implements UnderFileSystem {
     const layers = this.#layers;
     let found = shownNow;
     if (found?.stat.kind === "directory") return { aside: false };
-    if (found === undefined) return { aside: await this.#isAside(aside?.path) };
+    if (found === undefined) {
+      await this.#deleteMasked(path, what);
+      return { aside: await this.#isAside(aside?.path) };
+    }
     if (fingerprint !== undefined) await layers.mendCopy(path, found.layer, found.stat, going);
     if (
       fingerprint !== undefined &&
@@ -301,7 +304,12 @@ export class UnionFileSystem implements UnderFileSystem {
       path,
       ({ kind }, { store }) => store.readOnly || kind === "directory",
     );
-    if (stays.length > 0) await layers.mask(path, going);
+    if (stays.length > 0) {
+      // The mask would show what the write layer has hidden there.
+      if (found.layer !== layers.write)
+        await layers.write.store.delete(path, { of: "file", ...going });
+      await layers.mask(path, going);
+    }
     // From the last on: what is shown goes when nothing is left that it hides.
     let isAside = false;
     for (const layer of [...layers.all].reverse()) {
@@ -313,6 +321,19 @@ export class UnionFileSystem implements UnderFileSystem {
       await dropProvenance(layer.store, path, going);
     }
     return { aside: isAside };
+  }
+
+  /** An earlier attempt may have come as far as the mask: who has the file open will look for it aside. */
+  async #deleteMasked(path: string, what: FileRemoval): Promise<void> {
+    const layers = this.#layers;
+    if (what.fingerprint === undefined) return;
+    for (const layer of layers.others) {
+      const stat = layer.store.readOnly ? undefined : await layers.statIn(layer, path);
+      if (stat?.kind !== "file") continue;
+      if (!(await layers.isKnownAs(path, what.fingerprint, layer, stat))) continue;
+      await layer.store.delete(path, { ...what, fingerprint: stat.fingerprint });
+      await dropProvenance(layer.store, path, goingOf(what));
+    }
   }
 
   async #isAside(path: string | undefined): Promise<boolean> {

@@ -13,6 +13,7 @@ import { putFirst } from "./links.ts";
 import { type Inode, type Link, ufsOp } from "./model.ts";
 import { inodeOf, isReachable, linksOf } from "./queries.ts";
 import { persistUnderNewFirstName, queueAttributes } from "./ufsops.ts";
+import { markHeir } from "./unwritten-names.ts";
 
 /** The name that is to take the place of a first one in a removed tree; undefined where none is to, or none is left. */
 export function nextNameOf(reader: PointReader, of: Inode): Link | undefined {
@@ -28,6 +29,7 @@ export function promoteNextName(context: Context, of: Inode, { persists = true }
   if (next === undefined) return of;
   const { id, source, mode, uid, gid, mtime } = of;
   putFirst(context, id, next);
+  markHeir(context, of, next);
   forgetFirstObject(context, id);
   if (source !== undefined)
     queueAttributes(context, of, { mode, uid, gid, mtime, isAnother: true });

@@ -487,6 +487,8 @@ export const ufsOp = struct({
   arrivalChain: appended(neighbours),
   /** Of a move that is being given up, how far that is; see detours.ts. */
   detour: appended(struct({ at: name, upTo: unsigned<UfsOpId>(), isWritten: boolean })),
+  /** Of the write of a further name: that has become the first meanwhile, since the one that it reads went with its tree. */
+  isOfHeir: appended(boolean),
 });
 export type UfsOp = Infer<typeof ufsOp>;
 

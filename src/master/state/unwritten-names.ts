@@ -50,15 +50,25 @@ export function asMove(context: Context, op: UfsOp): UfsOp | undefined {
   if (action.kind !== "persist" || action.reads === undefined || op.failed !== undefined) return;
   const of = inodeOf(context.state, action.inode);
   if (of?.source === undefined) return;
-  const isShown = (link: Link) => ufsPathOfLink(context.state, link) !== undefined;
-  const next = linksOf(context.state, of.id).find(isShown);
-  if (next === undefined) return;
-  const latest = latestArrival(context, of, next);
-  // It may have another name by now: then the store is to move there what it was to have here.
-  const isMoved = latest?.action.kind === "rename" && isFirstGone(context.state, of);
-  if (latest?.id !== op.id && !isMoved) return;
+  if (op.isOfHeir !== true && !isOfNextName(context, op, of)) return;
   const { path: to, reads: from, inode } = action;
   return { ...op, action: { kind: "rename", from, to, inode, of: "file", replaces: undefined } };
+}
+
+function isOfNextName(context: Context, op: UfsOp, of: Inode): boolean {
+  const isShown = (link: Link) => ufsPathOfLink(context.state, link) !== undefined;
+  const next = linksOf(context.state, of.id).find(isShown);
+  const latest = next && latestArrival(context, of, next);
+  // It may have another name by now: then the store is to move there what it was to have here.
+  const isMoved = latest?.action.kind === "rename" && isFirstGone(context.state, of);
+  return latest?.id === op.id || isMoved;
+}
+
+/** A name becomes the first. Its write is told so now: by the time that the store refuses it, the name may have gone in its turn. */
+export function markHeir(context: Context, of: Inode, link: Link): void {
+  const op = latestArrival(context, of, link);
+  if (op?.action.kind !== "persist") return;
+  context.state.write(ufsOp, ufsOpKey(op.mountId, op.id), { ...op, isOfHeir: true });
 }
 
 /**

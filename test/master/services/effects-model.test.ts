@@ -488,6 +488,9 @@ describe("side effects with failures", () => {
     for (const seed of [40, 1114]) await check(seed, { links: true, refused: badName });
   });
 
+  it("keep the only object of a file whose further names are refused, and whose first goes with its tree twice", () =>
+    check(1199, { links: true, refused: badName }));
+
   it("move the object under a further name of a file that never was persisted under its first", () =>
     check(1085, { links: true }));
 

@@ -65,7 +65,7 @@ export const metadataMutants: readonly Mutant[] = [
   {
     name: "removes the tree that has the only object of a file, whose other name the store refused",
     file: "src/master/state/unwritten-names.ts",
-    find: "if (latest?.id !== op.id && !isMoved) return;",
+    find: "if (op.isOfHeir !== true && !isOfNextName(context, op, of)) return;",
     replace: "if (of.id > 0) return;",
     suites: ["test/master/state/store-effects.test.ts"],
   },

@@ -128,10 +128,21 @@ export class PlainTree {
   }
 
   #drop(id: number, node: Node, parent: Node, name: string, isGone: boolean): void {
+    const wasShown = this.#isShown(id);
     parent.children.delete(name);
     if (!node.isDirectory) node.nlink--;
     else if (isGone) this.#nodes.delete(id);
     else node.parent = undefined;
+    if (node.isDirectory || !wasShown || this.#isShown(id)) return;
+    // With the last name that anybody sees, those in removed trees go.
+    node.nlink = 0;
+    for (const { children } of this.#nodes.values()) {
+      for (const [each, child] of children) if (child === id) children.delete(each);
+    }
+  }
+
+  #isShown(id: number): boolean {
+    return [...this.directories().values()].some((names) => [...names.values()].includes(id));
   }
 
   #rename(command: Of<"rename">): Expected {

@@ -28,7 +28,8 @@ import { isStoreBehind } from "./store-backlog.ts";
 import { removeTree } from "./tree-removal.ts";
 import { type NameBelow, namesBelow, openTreeDirectories, treeOpsPage } from "./listings.ts";
 
-const namesPerTurn = 200;
+/** The first steps that a master applies take 0.15 ms a name: their code is not compiled yet. */
+const namesPerTurn = 100;
 const directoriesPerTurn = 64;
 /** How long an operation waits whose store is behind. */
 const queuePauseMs = 500;

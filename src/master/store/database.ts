@@ -186,7 +186,7 @@ export class Database {
 
   /** The rows of a range as they are now; at most `limit`. Writes wait for a cursor that stays open. */
   open(range: KeyRange, limit: number): Cursor {
-    return this.#cursor(range, { limit: Math.min(limit, 2 ** 31 - 1), highWaterMarkBytes: 65_536 });
+    return this.#cursor(range, { limit, highWaterMarkBytes: 65_536 });
   }
 
   /** The rows of a range as they are now, the last one first, for who needs few of them. */

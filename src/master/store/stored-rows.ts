@@ -22,6 +22,11 @@ const versionWithoutSums = 1;
 
 /** Rows that are taken over from LevelDB, checked and handed on in one turn of the event loop: about a millisecond. */
 const rowsPerTurn = 300;
+/**
+ * The binding keeps the last page of a cursor until V8 collects that: after a long list it freed a thousand pages in one turn. A page
+ * of so many rows is replaced by a single row first, in another thread. (One that has reached the end of its range cannot be.)
+ */
+const heavyPageRows = 64;
 
 /** What a batch brings the state to. */
 export interface Place {
@@ -163,15 +168,22 @@ export class StoredRows {
   }
 
   open({ from, to }: KeyRange, options: CursorOptions): Cursor {
-    const { firstRows = rowsPerTurn, ...ofLevel } = options;
+    const { firstRows = rowsPerTurn, limit = Number.POSITIVE_INFINITY, ...ofLevel } = options;
     const iterator = this.#level.iterator({ gte: bytesOf(from), lt: bytesOf(to), ...ofLevel });
     let pageRows = firstRows;
+    let keptRows = 0;
+    const read = async (most: number) => {
+      if (most === 0) return [];
+      const found = await iterator.nextv(most).catch((thrown: unknown) => {
+        throw this.damaged(String(thrown), thrown);
+      });
+      keptRows = found.length;
+      return found;
+    };
     return {
       next: async () => {
         for (;;) {
-          const found = await iterator.nextv(pageRows).catch((thrown: unknown) => {
-            throw this.damaged(String(thrown), thrown);
-          });
+          const found = await read(Math.min(pageRows, limit - iterator.count));
           pageRows = Math.min(2 * pageRows, rowsPerTurn);
           const rows: KeyValue[] = [];
           for (const [bytes, row] of found) {
@@ -182,7 +194,9 @@ export class StoredRows {
           if (rows.length > 0 || found.length === 0) return rows;
         }
       },
-      close: () => iterator.close(),
+      close: async () => {
+        await read(keptRows < heavyPageRows ? 0 : 1).finally(() => iterator.close());
+      },
     };
   }
 

@@ -26,7 +26,7 @@ export function isNothingToDo(
 /** Nothing moves what is not there; who took it from the store knows whether it comes back. */
 export function isHopeless({ action }: UfsOp, code: ErrorCode): boolean {
   if (hopeless.has(code)) return true;
-  // The object that a further name is to be read from has left its place: who tries again reads it where it is by then.
+  // The object that a further name is to be read from has left its place: only `retryEffect` names the new one.
   if (action.kind === "persist" && action.reads !== undefined) return code === "NotFound";
   return code === "NotFound" && (action.kind === "rename" || action.kind === "setAttributes");
 }

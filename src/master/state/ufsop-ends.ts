@@ -179,7 +179,7 @@ function persistMoved(context: Context, { arrival }: UfsOp, inode: InodeId): voi
 function writeAgain(context: Context, of: Inode, fits: (link: Link) => boolean): void {
   const links = linksOf(context.state, of.id);
   const fitting = links.filter(fits);
-  // It may be the first by now: for a file that is seen to as it becomes so.
+  // The name may have become the first. A file gets its object there as that happens; a symbolic link does not.
   const all = of.kind === "symlink" && context.level >= 11 ? links : links.slice(1);
   for (const link of fitting.length > 0 ? fitting : all) writeFurtherName(context, of, link);
 }

@@ -18,8 +18,8 @@ x-weir: &weir
   stop_grace_period: 10s
 
 x-healthcheck: &healthcheck
-  # Exit status 0 while a leader answers.
-  test: ["CMD", "weir", "status", "--json"]
+  # Healthy while a leader answers. The exit status would also count problems of other containers.
+  test: ["CMD-SHELL", "weir status --json | grep -q '\"leader\":\"'"]
   interval: 10s
   timeout: 5s
   retries: 3

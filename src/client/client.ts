@@ -8,6 +8,7 @@ import { permission } from "../rpc/access.ts";
 import { masterApi } from "../rpc/master-api.ts";
 import type { MasterConnection } from "../rpc/master-connection.ts";
 import type { Caller, FileKind, FileStatus, WriteType } from "../rpc/namespace.ts";
+import type { Problem } from "../rpc/problems.ts";
 import { type AccessLists, readAcls, writeAcls } from "./access-lists.ts";
 import { type ClientOptions, type Connection, inNameOf, openConnection } from "./connection.ts";
 import { Copies } from "./copies.ts";
@@ -21,6 +22,7 @@ import { Mounts } from "./mounts.ts";
 import { splitPath } from "./path-names.ts";
 import { PathPolicies } from "./path-policies.ts";
 import { type FollowOptions, Paths } from "./paths.ts";
+import { listProblems } from "./problems.ts";
 import { removeTree } from "./removal.ts";
 import { TreeOps } from "./tree-ops.ts";
 import { TreeSync, type TreeSyncOptions, type TreeSyncProgress } from "./tree-sync.ts";
@@ -70,6 +72,11 @@ export class WeirClient {
   /** The same client in the name of another caller (undefined: the superuser); closing one closes all. */
   as(caller: Caller | undefined): WeirClient {
     return new WeirClient(inNameOf(caller, this.#connection));
+  }
+
+  /** Lists the conditions that need an operator; see `listProblems`. */
+  problems(): Promise<Problem[]> {
+    return listProblems(this.masters, this.#connection.config);
   }
 
   /** Ends the session of a client that is gone, with its locks and leases; without effect if there is none of that name. */

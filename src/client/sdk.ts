@@ -24,6 +24,7 @@ import type {
   MountInfo,
   WorkerInfo,
 } from "../rpc/namespace.ts";
+import type { Problem } from "../rpc/problems.ts";
 import type { AccessLists } from "./access-lists.ts";
 import { WeirClient, type WriteFileOptions } from "./client.ts";
 import type { RecoveryWait } from "./layouts.ts";
@@ -51,7 +52,7 @@ export type {
   MountOptions,
   UnionOptions,
 } from "./mount-options.ts";
-export type { RecoveryWait };
+export type { Problem, RecoveryWait };
 
 export interface ConnectOptions {
   /** Path of weir.yaml; WEIR_* variables of the environment override it. */
@@ -268,6 +269,14 @@ export class Weir {
 
   mounts(): Promise<readonly MountInfo[]> {
     return this.#client.mounts.all();
+  }
+
+  /**
+   * Lists the conditions that need an operator, each with a hint on how to fix it; none for a
+   * healthy cluster. A cluster without a leader yields `noQuorum` after 5 s instead of an error.
+   */
+  problems(): Promise<readonly Problem[]> {
+    return this.#client.problems();
   }
 
   workers(): Promise<readonly WorkerInfo[]> {

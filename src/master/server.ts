@@ -30,6 +30,7 @@ import { Proposer } from "./services/proposer.ts";
 import { serveBackup } from "./services/serve-backup.ts";
 import { serveFsck } from "./services/serve-fsck.ts";
 import { serveCluster } from "./services/serve-cluster.ts";
+import { serveProblems } from "./services/problems.ts";
 import { serveEffects } from "./services/serve-effects.ts";
 import { serveLineage } from "./services/serve-lineage.ts";
 import { serveNamespace } from "./services/serve-namespace.ts";
@@ -270,6 +271,7 @@ async function start(
     leading: () => (leadership.reign === undefined ? undefined : late.services),
   };
   serveEffects(server, parts);
+  serveProblems(server, parts);
   serveSessions(server, parts);
   serveNamespace(server, parts);
   servePaths(server, parts);

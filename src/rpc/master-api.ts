@@ -23,6 +23,7 @@ import { commandResult } from "./command-result.ts";
 import { fsckItem } from "./fsck-items.ts";
 import { inodeId as inode, sessionId as session } from "./ids.ts";
 import { fileLock } from "./locks.ts";
+import { problem } from "./problems.ts";
 import { method, streamMethod } from "./method.ts";
 import {
   aftermath,
@@ -362,6 +363,8 @@ export const masterApi = {
       refusal: appended(text),
     }),
   ),
+  /** Lists the conditions that need an operator. Only the leader answers. */
+  problems: method("problems", struct({ caller: by }), struct({ problems: list(problem) })),
   /**
    * Files that have fewer copies than were asked for, as the leader has come across them: how many, and for the
    * superuser up to `limit` of them with the reason.

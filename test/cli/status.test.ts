@@ -11,6 +11,7 @@ describe("weir status", () => {
       disks,
     };
     const text = statusText({
+      problems: [],
       ...{ clusterName: "c", clusterId: undefined, leader: "m", inodes: 1, shortCopies: 0 },
       ...{ masters: [], mounts: [], workers: [worker], mount: { path: "/mnt", mounted: false } },
     });

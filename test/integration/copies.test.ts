@@ -115,7 +115,9 @@ describe("copies that policies ask for", function () {
     await second!.kill();
     await areWhole();
     await eventually("it to be said that copies are missing", async () =>
-      /files have fewer than asked for/.test(await ok("status")) ? true : undefined,
+      /files have fewer than asked for/.test((await weir(cluster.configPath, "status")).stdout)
+        ? true
+        : undefined,
     );
     assert.match(await ok("path", "copies"), /MUST_CACHE-0 +1, wanted at least 2 +no further/);
     for (const worker of [first!, second!]) {
@@ -151,7 +153,9 @@ describe("copies that policies ask for", function () {
     );
     assert.match(await ok("path", "pin", "/pinned", "HDD"), /No worker has HDD tiers now/);
     await eventually("the workers to say that they have no such tier", async () =>
-      /has no HDD tier: 300 kB/.test(await ok("status")) ? true : undefined,
+      /has no HDD tier: 300 kB/.test((await weir(cluster.configPath, "status")).stdout)
+        ? true
+        : undefined,
     );
     await ok("path", "unpin", "/pinned");
   });

@@ -3,6 +3,7 @@ import { type Command, InvalidArgumentError } from "commander";
 import type { LayerChange, MountChanges } from "../../client/mount-options.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { MountInfo } from "../../rpc/namespace.ts";
+import type { Problem } from "../../rpc/problems.ts";
 import { withPaths } from "../attempt.ts";
 import { type CliContext, type CommonOptions, type commandsBelow, withClient } from "../context.ts";
 import { answer, countOf, table } from "../output.ts";
@@ -189,11 +190,13 @@ export function registerMounts(
         answer(output, { path, ...(force ? { givenUp } : {}) }, () => `Unmounted ${path}${lost}`);
       }),
     );
-  command("mounts", "list the mounts, and whether their stores answer", ["mounts"]).action(
+  command("mounts", "list the mounts, and their health", ["mounts"]).action(
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
-        const mounts = (await client.mounts.all()).map((mount) => ({
+        const [all, problems] = await Promise.all([client.mounts.all(), client.problems()]);
+        const mounts = all.map((mount) => ({
           ...mount,
+          problems: problems.filter(({ mountId }) => mountId === mount.id),
           path: showPath(mount.path),
         }));
         answer(output, mounts, mountsText);
@@ -222,7 +225,7 @@ function ownOf(
 }
 
 /** The mounts as people read them. */
-function mountsText(mounts: readonly MountInfo[]): string {
+function mountsText(mounts: readonly (MountInfo & { problems: readonly Problem[] })[]): string {
   return table(
     ["PATH", "STORE", "ACCESS", "HEALTH", "OPTIONS"],
     mounts.flatMap((mount) => [
@@ -230,7 +233,7 @@ function mountsText(mounts: readonly MountInfo[]): string {
         mount.path,
         mount.uri,
         `${mount.readOnly ? "read-only" : "read-write"}${mount.shared === false ? ", private" : ""}`,
-        healthText(mount),
+        healthText(mount, mount.problems),
         optionsText(mount.options),
       ],
       ...(mount.layers ?? []).map(({ name, uri, readOnly, options }) => [
@@ -251,9 +254,15 @@ function optionsText(options: MountInfo["options"]): string {
 }
 
 /** Whether the store of a mount answers the workers. */
-export function healthText({ unhealthy = [] }: Pick<MountInfo, "unhealthy">): string {
+function healthText(
+  { unhealthy = [] }: Pick<MountInfo, "unhealthy">,
+  problems: readonly Problem[] = [],
+): string {
   const [worst] = [...unhealthy].sort((a, b) => b.forMs - a.forMs);
-  if (worst === undefined) return "ok";
+  if (worst === undefined) {
+    const kinds = problems.map(({ kind }) => kind).join(", ");
+    return problems.length === 0 ? "ok" : `${kinds}: see weir status`;
+  }
   const workers = unhealthy.map(({ worker }) => String(worker)).join(", ");
   const seconds = String(Math.round(worst.forMs / 1000));
   return `no answer to worker ${workers} for ${seconds} s: ${worst.reason}`;

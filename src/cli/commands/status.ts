@@ -1,7 +1,10 @@
-/** `weir status`: who leads, how far the masters are, which workers live, where it is mounted. */
+/** `weir status`: the cluster's problems, then its masters, its workers and the mount. */
 import type { Command } from "commander";
+import { listProblems } from "../../client/problems.ts";
+import { shortened } from "../../lib/shortened.ts";
+import type { Problem } from "../../rpc/problems.ts";
 import { mountAt } from "../../lib/mount-table.ts";
-import { type ClusterView, viewCluster } from "../cluster-view.ts";
+import { type ClusterView, connectLeader, viewCluster } from "../cluster-view.ts";
 import type { MisplacedPins } from "../../rpc/namespace.ts";
 import {
   type CliContext,
@@ -13,10 +16,10 @@ import {
 import { disksText } from "../disks-text.ts";
 import { answer, bytesText, countOf, countText, sheet, table } from "../output.ts";
 import { showPath } from "../paths.ts";
-import { healthText } from "./mounts.ts";
 import { stateOf } from "./workers.ts";
 
 interface Status extends ClusterView {
+  readonly problems: readonly Problem[];
   /** Of this machine: the configured mount point, and whether something is mounted there. */
   readonly mount: { readonly path: string; readonly mounted: boolean };
 }
@@ -24,22 +27,38 @@ interface Status extends ClusterView {
 export function registerStatus(program: Command, context: CliContext): void {
   withCommonOptions(program.command("status"))
     .description(
-      "show the leader, the masters, the workers and the mount; exit status 1 without a leader",
+      "show problems, masters, workers and the mount; exit status 1 if there is a problem",
     )
-    .addHelpText("after", "\nExamples:\n  $ weir status\n  $ weir status --json | jq .leader")
+    .addHelpText("after", "\nExamples:\n  $ weir status\n  $ weir status --json | jq .problems")
     .action(async (options: CommonOptions) => {
       const config = configOf(context, options);
-      const view = await viewCluster(config);
+      const [view, masters] = await Promise.all([viewCluster(config), connectLeader(config)]);
+      // Do not wait for an election: the answer is about now.
+      const deadlineMs = view.leader === undefined ? 500 : undefined;
+      const problems = await listProblems(masters, config, deadlineMs).finally(() =>
+        masters.close(),
+      );
       const path = config.fuse.mountPoint;
       const mounts = view.mounts.map((each) => ({ ...each, path: showPath(each.path) }));
       const status: Status = {
+        problems,
         ...view,
         mounts,
         mount: { path, mounted: mountAt(path) !== undefined },
       };
       answer(outputOf(context, options), status, statusText);
-      context.setExitCode(status.leader === undefined ? 1 : 0);
+      context.setExitCode(problems.length > 0 || status.leader === undefined ? 1 : 0);
     });
+}
+
+function problemsText(problems: readonly Problem[]): string {
+  if (problems.length === 0) return "";
+  const lines = problems.flatMap(({ message, hint, examples }) => [
+    `- ${message}`,
+    ...examples.map(({ path, detail }) => `    ${shortened(path, 100)}: ${shortened(detail, 300)}`),
+    `  Hint: ${hint}`,
+  ]);
+  return `${countOf(problems.length, "problem")}:\n${lines.join("\n")}\n\n`;
 }
 
 function misplacedText(worker: number, { medium, bytes, hasTier }: MisplacedPins): string {
@@ -91,11 +110,5 @@ export function statusText(status: Status): string {
     (worker.misplaced ?? []).map((pins) => misplacedText(worker.id, pins)),
   );
   const workers = `${workerTable}${misplaced.join("")}${disksText(status.workers)}`;
-  const silent = status.mounts.filter(({ unhealthy = [] }) => unhealthy.length > 0);
-  if (silent.length === 0) return `${head}\n${masters}\n${workers}`;
-  const mounts = table(
-    ["MOUNT", "STORE", "HEALTH"],
-    silent.map((mount) => [mount.path, mount.uri, healthText(mount)]),
-  );
-  return `${head}\n${masters}\n${workers}\n${mounts}`;
+  return `${problemsText(status.problems)}${head}\n${masters}\n${workers}`;
 }

@@ -83,6 +83,7 @@ import {
   liveKeepersOf,
   pathOf,
   ufsPathOf,
+  workersOf,
 } from "../state/queries.ts";
 import type { KeyValue, ReachingRange, StateReader } from "../store/types.ts";
 
@@ -322,12 +323,24 @@ async function* filesOf(reader: StateReader, range: ReachingRange): AsyncGenerat
 }
 
 /** Files that have lost bytes because this worker and all other keepers of them are lost. */
-export async function* lostFilesOf(
+export function lostFilesOf(reader: StateReader, worker: WorkerId): AsyncGenerator<InodeId, void> {
+  return lostFilesIn(reader, keptRange(worker));
+}
+
+/** All files with unpersisted data that no live worker holds. A file may be listed repeatedly. */
+export async function* lostFiles(reader: StateReader): AsyncGenerator<InodeId, void> {
+  yield* lostFilesIn(reader, shortRange(1));
+  for (const { id, state } of workersOf(reader)) {
+    if (state !== "live") yield* lostFilesOf(reader, id);
+  }
+}
+
+async function* lostFilesIn(
   reader: StateReader,
-  worker: WorkerId,
+  range: ReachingRange,
 ): AsyncGenerator<InodeId, void> {
   let previous: InodeId | undefined;
-  for await (const [key] of keysOf(reader, keptRange(worker))) {
+  for await (const [key] of keysOf(reader, range)) {
     const { inode, writeId } = containerOfKept(key);
     const kept = containerOf(reader, inode, writeId);
     if (inode === previous || kept === undefined || !isContainerLost(reader, kept)) continue;

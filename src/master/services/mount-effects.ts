@@ -12,6 +12,7 @@
  * 4. Persists of one file, and questions for the object under its new first name, wait for each other as if they had one path.
  */
 import type { UfsOpId } from "../../lib/ids.ts";
+import { maxExamples } from "../../rpc/problems.ts";
 import { detourPath } from "../state/detours.ts";
 import type { UfsOp } from "../state/model.ts";
 import { PathOrder } from "./path-order.ts";
@@ -22,6 +23,13 @@ const mostHeld = 4096;
 const mostGivenUp = 100_000;
 /** So many files that are removed together count as one operation. */
 const filesAsOne = 8;
+/** Fewer failures in a row are taken for a transient fault. */
+const stuckAttempts = 3;
+
+export interface StuckOps {
+  readonly count: number;
+  readonly examples: readonly { readonly op: UfsOp; readonly error: string }[];
+}
 
 export interface PendingEffect {
   readonly op: UfsOp;
@@ -95,6 +103,17 @@ export class MountEffects {
   /** In the order of their ids. */
   all(): Iterable<PendingEffect> {
     return this.#pending.values();
+  }
+
+  /** Counts the operations that were given up or keep failing. */
+  stuck(): StuckOps {
+    const examples: { op: UfsOp; error: string }[] = [];
+    let count = 0;
+    for (const { op, attempts, error } of this.#pending.values()) {
+      if (op.failed === undefined && attempts < stuckAttempts) continue;
+      if (count++ < maxExamples) examples.push({ op, error: op.failed?.error ?? error ?? "" });
+    }
+    return { count, examples };
   }
 
   /** Whether any waits for somebody to decide, and holds up nobody. */

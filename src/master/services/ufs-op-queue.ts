@@ -31,7 +31,7 @@ import { failureOf } from "./store-lister.ts";
 import { removeTogether } from "./files-removal.ts";
 import type { Reign } from "./leadership.ts";
 import { pendingUfsOpsPage } from "./listings.ts";
-import { MountEffects, pathsOf, type PendingEffect } from "./mount-effects.ts";
+import { MountEffects, pathsOf, type PendingEffect, type StuckOps } from "./mount-effects.ts";
 import type { TaskDispatcher } from "./task-dispatcher.ts";
 
 /** Operations of one mount that are handed to the dispatcher at once. */
@@ -189,6 +189,11 @@ export class UfsOpQueue {
     if (pending === undefined) return undefined;
     const { phase, attempts, error } = pending;
     return { isUnderWay: phase === "underWay", attempts, error };
+  }
+
+  /** Counts the operations of a mount that were given up or keep failing. */
+  stuck(mount: MountId): StuckOps {
+    return this.#queues.get(mount)?.effects.stuck() ?? { count: 0, examples: [] };
   }
 
   /** How many recorded jobs made files that were lost on their way to the mount, and are not there again. */

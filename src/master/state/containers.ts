@@ -76,7 +76,7 @@ export function setKeepers(
   return now.size - (before?.size ?? 0);
 }
 
-function isShort({ keepers, wanted = 0 }: Container): boolean {
+function isShort({ keepers, wanted = 1 }: Container): boolean {
   return keepers.length < wanted;
 }
 

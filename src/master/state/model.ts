@@ -303,7 +303,7 @@ export const container = struct({
    */
   since: appended(unsigned()),
   until: appended(unsigned()),
-  /** How many keepers its writer wanted. Absent: nobody said. With fewer, lost ones counted, there is a `shortKey`. */
+  /** How many keepers its writer wanted. Absent: one. With fewer, lost ones counted, there is a `shortKey`. */
   wanted: appended(unsigned()),
 });
 export type Container = Infer<typeof container>;

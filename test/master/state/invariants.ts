@@ -294,7 +294,7 @@ function checkInode(
     for (const keeper of container.keepers) {
       assert.ok(state.get(keptKey(keeper, inode.id, writeId)), "a keeper does not know");
     }
-    const isShort = container.keepers.length < (container.wanted ?? 0);
+    const isShort = container.keepers.length < (container.wanted ?? 1);
     const mark = state.get(shortKey(container.keepers.length, inode.id, writeId));
     assert.equal(mark !== undefined, isShort, "too few keepers, or enough, and nobody is told");
     if (container.references === 0 && inode.lease?.writeId !== writeId) {

@@ -299,7 +299,7 @@ export class InodeRows {
       this.#report("keepers", subject, `is kept by worker ${worker}`, "a registered worker");
     }
     const { length: count } = container.keepers;
-    if (count < (container.wanted ?? 0)) relation.add(facts.short(count, of.id, writeId), -1);
+    if (count < (container.wanted ?? 1)) relation.add(facts.short(count, of.id, writeId), -1);
     const live = container.keepers.filter((keeper) => tables.live.has(keeper));
     if (container.references > 0 && !this.#holders({ inode: of.id, writeId }, live)) {
       const is = "is named by the file, and no live worker has it";

@@ -1,8 +1,14 @@
-/** Which configuration a command means: the first of --config, $WEIR_CONFIG, ./weir.yaml, ./.weir/weir.yaml. */
+/**
+ * Which configuration a command means: --config, $WEIR_CONFIG, that of a running `weir start`,
+ * ./weir.yaml, ./.weir/weir.yaml. A ./weir.yaml that lists no masters comes last: it holds
+ * settings for `weir start`, and the generated file includes them.
+ */
 import { existsSync, readFileSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { type Config, loadConfig } from "../lib/config.ts";
+import { type Config, loadConfig, parseConfigFile } from "../lib/config.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
+import { layoutOf } from "./start/layout.ts";
+import { lockHolder } from "./start/lock.ts";
 
 export interface ConfigPlace {
   readonly cwd: string;
@@ -16,13 +22,23 @@ export interface ConfigPlace {
 export function findConfig(place: ConfigPlace, flag: string | undefined): string {
   const named = flag ?? place.environment["WEIR_CONFIG"];
   if (named !== undefined && named !== "") return resolve(place.cwd, named);
-  const candidates = ["weir.yaml", join(".weir", "weir.yaml")].map((file) => join(place.cwd, file));
-  const found = candidates.find((file) => existsSync(file));
+  const own = join(place.cwd, "weir.yaml");
+  const { config: saved, lock } = layoutOf(place.cwd);
+  const running =
+    lockHolder(lock) === undefined ? [] : [layoutOf(place.cwd, { ephemeral: true }).config, saved];
+  const candidates = existsSync(saved) && !listsMasters(own) ? [saved] : [own, saved];
+  const found = [...running, ...candidates].find((file) => existsSync(file));
   if (found !== undefined) return found;
   throw new WeirError(
     "ConfigInvalid",
     `Cannot find a cluster: neither "${candidates.join('" nor "')}" exists. ` +
       "Cure: start one here (weir start), or name its file: --config FILE",
+  );
+}
+
+function listsMasters(path: string): boolean {
+  return (
+    existsSync(path) && "masters" in parseConfigFile({ path, text: readFileSync(path, "utf8") })
   );
 }
 

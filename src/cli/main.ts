@@ -7,8 +7,11 @@ import type { CliContext } from "./context.ts";
 import { runProgram } from "./program.ts";
 import { mainOf } from "./start/programs.ts";
 
+let interrupted = false;
 // `weir fs cat … | head` ends with a closed pipe, which is no failure.
 process.stdout.on("error", (error: NodeJS.ErrnoException) => {
+  // Ctrl-C also ends the `tee` of `weir start | tee`, and the shutdown must still finish.
+  if (interrupted) return;
   process.exit(error.code === "EPIPE" ? 0 : 74);
 });
 
@@ -24,6 +27,7 @@ const context: CliContext = {
     for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
       // npm passes on what the terminal has sent already: the second of a pair means no more than the first.
       process.on(signal, () => {
+        interrupted = true;
         controller.abort(new WeirError("Cancelled", "Cannot go on: interrupted"));
       });
     }

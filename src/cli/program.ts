@@ -3,6 +3,7 @@ import { Command, CommanderError } from "commander";
 import { exitCodeOf, toWeirError } from "../lib/errors.ts";
 import { registerBackup } from "./commands/backup.ts";
 import { registerCluster } from "./commands/cluster.ts";
+import { registerDestroy } from "./commands/destroy.ts";
 import { registerFs } from "./commands/fs.ts";
 import { registerFsck } from "./commands/fsck.ts";
 import { registerFuse } from "./commands/fuse.ts";
@@ -33,6 +34,7 @@ export function buildProgram(context: CliContext, version: string): Command {
     .showSuggestionAfterError();
   registerStart(program, context);
   registerStop(program, context);
+  registerDestroy(program, context);
   registerStatus(program, context);
   registerParts(program, context);
   registerFuse(program, context);

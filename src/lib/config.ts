@@ -358,7 +358,7 @@ export interface ConfigSources {
  * @throws WeirError `ConfigInvalid`: every wrong key with its value and what would be right, one line each
  */
 export function loadConfig(sources: ConfigSources): Config {
-  const raw = readFile(sources.file);
+  const raw = parseConfigFile(sources.file);
   for (const [variable, value] of Object.entries(sources.environment ?? {})) {
     if (!variable.startsWith("WEIR_") || value === undefined) continue;
     const path = keyOfVariable.get(variable);
@@ -380,7 +380,8 @@ export function loadConfig(sources: ConfigSources): Config {
   throw new WeirError("ConfigInvalid", `Cannot use ${source}:\n${lines.join("\n")}`);
 }
 
-function readFile(file: ConfigSources["file"]): Record<string, unknown> {
+/** Parses the YAML without validating its keys. @throws WeirError `ConfigInvalid` */
+export function parseConfigFile(file: ConfigSources["file"]): Record<string, unknown> {
   if (file === undefined) return {};
   try {
     const value: unknown = parseYaml(file.text);

@@ -12,7 +12,7 @@ import {
   localConfigText,
   masterEnvironment,
   sizesFor,
-  sizesOf,
+  type Sizes,
   workerEnvironment,
   workerTiers,
 } from "../../src/cli/start/local-config.ts";
@@ -32,6 +32,7 @@ const sizes = sizesFor(space);
 
 describe("the configuration of a local cluster", () => {
   const layout = layoutOf("/home/somebody/data 100%");
+  const configOf = (of: Sizes) => localConfig(layout, localConfigText(layout, usualPorts, of));
 
   it("is accepted by the schema, with three masters on their ports", () => {
     const config = localConfig(layout, localConfigText(layout, usualPorts, sizes));
@@ -51,7 +52,7 @@ describe("the configuration of a local cluster", () => {
     const text = localConfigText(layout, usualPorts, sizes);
     const file = { path: "weir.yaml", text };
     const directories = ["worker-1", "worker-2"].flatMap((name) => {
-      const environment = workerEnvironment(layout, name, sizes);
+      const environment = workerEnvironment(layout, name, configOf(sizes));
       const { worker } = loadConfig({ file, environment });
       return [worker.scratchDir, ...worker.tiers.flatMap((tier) => tier.directories)];
     });
@@ -63,12 +64,12 @@ describe("the configuration of a local cluster", () => {
 
   it("takes at most half of what the memory file system has free, and none where there is little", () => {
     const small = sizesFor({ ...space, memoryBytes: 200 * mebibyte });
-    assert.deepEqual(workerTiers(layout, "worker-1", small)[0], {
+    assert.deepEqual(workerTiers(configOf(small), "worker-1")[0], {
       medium: "MEM",
       directories: [join(layout.memory, "worker-1")],
       quotaBytes: 50 * mebibyte,
     });
-    const none = workerTiers(layout, "worker-1", sizesFor({ ...space, memoryBytes: 0 }));
+    const none = workerTiers(configOf(sizesFor({ ...space, memoryBytes: 0 })), "worker-1");
     assert.deepEqual(
       none.map(({ medium }) => medium),
       ["SSD"],
@@ -80,16 +81,6 @@ describe("the configuration of a local cluster", () => {
       const { blockSizeBytes } = sizesFor({ ...space, memoryBytes });
       assert.ok(Number.isInteger(Math.log2(blockSizeBytes)), String(blockSizeBytes));
       assert.ok(blockSizeBytes >= mebibyte && blockSizeBytes <= 64 * mebibyte);
-    }
-  });
-
-  it("keeps the block size and the tiers of the first start, and renews the ports", () => {
-    for (const memoryBytes of [0, 200 * mebibyte, 8 * gibibyte]) {
-      const first = sizesFor({ ...space, memoryBytes });
-      const text = localConfigText(layout, usualPorts, first);
-      assert.deepEqual(sizesOf(layout, text), first);
-      const again = localConfigText(layout, { ...usualPorts, nats: 4333 }, sizesOf(layout, text));
-      assert.equal(again, text.replace(String(usualPorts.nats), "4333"));
     }
   });
 });

@@ -101,6 +101,7 @@ describe("the weir command", () => {
     ...[
       "start",
       "stop",
+      "destroy",
       "status",
       "master",
       "worker",

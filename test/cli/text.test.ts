@@ -215,7 +215,7 @@ describe("a line of the tour", () => {
   it("sums up which steps failed, and gives advice only while the cluster stays", () => {
     const good = { ...step, passed: true, figures: [] };
     const bad = failedRecord({ ...step, title: "Leader killed" }, new Error("x"), "/logs");
-    const about = { number: 3, logs: "/logs", mount: "/mnt", keep: false, leftOut: [] as string[] };
+    const about = { number: 3, logs: "/logs", mount: "/mnt", leftOut: [] as string[] };
     const failed = summaryText(
       [good, bad],
       { ...about, once: true, leftOut: ["the mount"] },
@@ -225,10 +225,8 @@ describe("a line of the tour", () => {
       failed,
       /^ 3 ✗ Summary .* 1 passed, 1 failed: Leader killed · logs \/logs · left out: the mount\n$/,
     );
-    const gone = summaryText([good], { ...about, once: true, keep: false }, plain);
+    const gone = summaryText([good], { ...about, once: true }, plain);
     assert.match(gone, /all 1 steps passed · logs and state are removed\n$/);
-    const kept = summaryText([good], { ...about, once: true, keep: true }, plain);
-    assert.match(kept, /all 1 steps passed · logs \/logs\n$/);
     const passed = summaryText([good], { ...about, once: false }, plain);
     assert.match(passed, /^ 3 ✓ Summary .* all 1 steps passed/);
     assert.match(passed, /npx weir status/);

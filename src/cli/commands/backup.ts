@@ -140,7 +140,7 @@ export function registerBackup(program: Command, context: CliContext): void {
       const next =
         local === undefined
           ? nextSteps(config, name, start)
-          : "\nNow start the cluster:\n  weir start --keep\n";
+          : "\nNow start the cluster:\n  weir start\n";
       answer(outputOf(context, options), { dataDir, name, ...restored }, () =>
         sheet([
           ["restored", `${of.path} (index ${String(of.header.index)})`],

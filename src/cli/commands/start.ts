@@ -13,7 +13,7 @@ import { type TourOutcome, runTour } from "../tour/tour.ts";
 interface StartOptions extends CommonOptions {
   readonly tour?: true;
   readonly once?: true;
-  readonly keep?: true;
+  readonly ephemeral?: true;
   readonly s3?: true;
   readonly fuse: boolean;
   readonly data?: string;
@@ -24,14 +24,14 @@ export function registerStart(program: Command, context: CliContext): void {
   program
     .command("start")
     .description(
-      "bring up a cluster on this machine: nats-server, three masters, two workers, a mount at ./mnt; state in ./.weir",
+      "bring up a cluster on this machine: nats-server, three masters, two workers, a mount at ./mnt; state is kept in ./.weir",
     )
     .option("--tour", "then show, on real data, what it does")
     .option(
       "--once",
-      "leave right after the tour (or after the start), with its verdict as exit status",
+      "exit after the tour (or the start), with its result as exit status; implies --ephemeral",
     )
-    .option("--keep", "use the state of the last start, and keep that of this one")
+    .option("--ephemeral", "use a temporary state and delete it on exit; saved state is untouched")
     .option("--s3", "the tour also mounts a bucket of an S3 server that it starts")
     .option("--no-fuse", "no mount: the tour reads and writes through the CLI and the SDK")
     .option("--data <dir>", "the directory tree that the tour reads")
@@ -46,10 +46,13 @@ export function registerStart(program: Command, context: CliContext): void {
       "after",
       `
 Examples:
-  $ weir start                     a cluster until Ctrl-C
+  $ weir start                     a cluster until Ctrl-C, with the files of the last start
   $ weir start --tour --once       show what it does, then leave nothing behind
-  $ weir start --keep              the files of the last start are there again
-  $ weir start --tour --data /srv/photos --no-fuse`,
+  $ weir start --ephemeral         an empty cluster that is deleted on exit
+  $ weir start --tour --data /srv/photos --no-fuse
+
+Settings are read from ./weir.yaml. For example, the tiers of each worker:
+  worker: { tiers: [{ medium: MEM, quotaBytes: 4e9 }, { medium: SSD, quotaBytes: 1e11 }] }`,
     )
     .action((options: StartOptions) => start(options, context));
 }
@@ -68,7 +71,7 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
         home: context.cwd,
         ports: options.ports,
         fuse: options.fuse,
-        keep: options.keep === true,
+        ephemeral: options.ephemeral === true || options.once === true,
         onEvent: (line) => events.add(line),
       },
       signal,
@@ -80,12 +83,16 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
 
   let outcome: TourOutcome = "passed";
   try {
-    if (options.tour === true) {
+    // The tour erases a worker, so it never runs on a cluster that may hold data.
+    if (options.tour === true && cluster.isNew) {
       events.quiet = true; // the tour kills on purpose, and says so itself
       outcome = await tourOf(cluster, options, output, signal);
       events.quiet = false;
     } else {
       tell(output, readyText(cluster));
+      if (options.tour === true) {
+        tell(output, "Using the saved state. To see the tour on a temporary one, add --once.");
+      }
     }
     if (options.once !== true && !signal.aborted) {
       tell(output, "The cluster stays up. Ctrl-C takes everything down.", "dim");
@@ -118,7 +125,6 @@ async function tourOf(
       data: options.data,
       s3: options.s3 === true,
       once: options.once === true,
-      keep: options.keep === true,
     });
   } finally {
     await client.close().catch(() => undefined);

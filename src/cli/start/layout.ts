@@ -1,6 +1,7 @@
 /**
  * Where a local cluster keeps its things: all below `./.weir`, but for the memory tier, which lies on tmpfs, and the
- * mount point `./mnt`.
+ * mount point `./mnt`. An ephemeral cluster has its own state, so that deleting it never touches
+ * saved state. Both kinds share the lock and the mount point.
  */
 import { createHash } from "node:crypto";
 import { join, resolve } from "node:path";
@@ -8,6 +9,8 @@ import { join, resolve } from "node:path";
 export interface Layout {
   /** The directory in which `weir start` was called. */
   readonly home: string;
+  /** Whether the state is deleted when the cluster stops. */
+  readonly ephemeral: boolean;
   readonly state: string;
   readonly config: string;
   /** What masters and workers share, and nobody else has. */
@@ -21,23 +24,25 @@ export interface Layout {
   readonly tour: string;
   /** State of the S3 server, with --s3. */
   readonly s3: string;
-  /** Directory of the memory tiers, on tmpfs: its name is made of the home's path, so that two homes never meet. */
+  /** Directory of the memory tiers, on tmpfs: its name is made of the state's path, so that two states never meet. */
   readonly memory: string;
   readonly mountPoint: string;
 }
 
-export function layoutOf(home: string): Layout {
+export function layoutOf(home: string, { ephemeral = false } = {}): Layout {
   const absolute = resolve(home);
-  const state = join(absolute, ".weir");
-  const hash = createHash("sha256").update(absolute).digest("hex").slice(0, 12);
+  const run = join(absolute, ".weir", "run");
+  const state = join(absolute, ".weir", ephemeral ? "ephemeral" : "");
+  const hash = createHash("sha256").update(state).digest("hex").slice(0, 12);
   return {
     home: absolute,
+    ephemeral,
     state,
     config: join(state, "weir.yaml"),
     secret: join(state, "secret"),
     logs: join(state, "logs"),
-    run: join(state, "run"),
-    lock: join(state, "run", "supervisor.pid"),
+    run,
+    lock: join(run, "supervisor.pid"),
     root: join(state, "root"),
     tour: join(state, "tour"),
     s3: join(state, "s3"),

@@ -2,13 +2,13 @@
  * What a start that was killed left behind: processes that still match their pid files, a mount whose daemon is gone,
  * directories on tmpfs. Called with the lock held, so nothing here belongs to a live supervisor.
  */
-import { readdirSync } from "node:fs";
+import { readdirSync, rmdirSync } from "node:fs";
 import { join } from "node:path";
 import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { isOfWeir, mountAt } from "../../lib/mount-table.ts";
 import { isAlive, signalProcess } from "../../lib/process-identity.ts";
-import type { Layout } from "./layout.ts";
+import { type Layout, layoutOf } from "./layout.ts";
 import { abortConnection, unmount } from "./mounts.ts";
 import { readPidFiles, removePidFile } from "./pid-file.ts";
 import { removeTree } from "./remove-tree.ts";
@@ -48,7 +48,10 @@ export async function clearLeftovers(layout: Layout): Promise<string[]> {
     graceMs,
   );
   for (const { name } of left) removePidFile(layout.run, name);
-  await stopS3(layout);
+  const ephemeral = layoutOf(layout.home, { ephemeral: true });
+  await Promise.all([stopS3(layoutOf(layout.home)), stopS3(ephemeral)]);
+  wipeState(ephemeral);
+  removeIfEmpty(ephemeral.state);
   return done;
 }
 
@@ -58,6 +61,17 @@ export function wipeState(layout: Layout, except: readonly string[] = []): void 
     if (name !== "run" && !except.includes(name)) removeTree(join(layout.state, name));
   }
   removeTree(layout.memory);
+}
+
+/** Removes directories that are empty, and leaves others alone. */
+export function removeIfEmpty(...directories: readonly string[]): void {
+  for (const directory of directories) {
+    try {
+      rmdirSync(directory);
+    } catch {
+      // It holds something: not ours to remove.
+    }
+  }
 }
 
 function safeList(directory: string): string[] {

@@ -4,10 +4,11 @@
  *
  * Invariants
  * 1. While this object lives, its process holds the lock of the state directory.
- * 2. After `stop` there is no process, no mount and, unless `keep`, no file of it.
+ * 2. After `stop` there is no process, no mount and, if it is ephemeral, no file of it.
  */
 import { randomBytes } from "node:crypto";
-import { existsSync, mkdirSync, readFileSync, renameSync, rmdirSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, renameSync, writeFileSync } from "node:fs";
+import { dirname } from "node:path";
 import { sleep } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -15,14 +16,12 @@ import { mountAt } from "../../lib/mount-table.ts";
 import { type ClusterView, connectMasters, viewThrough } from "../cluster-view.ts";
 import { SupervisedChild } from "./child.ts";
 import { type Layout, layoutOf } from "./layout.ts";
-import { clearLeftovers, wipeState } from "./leftovers.ts";
+import { clearLeftovers, removeIfEmpty, wipeState } from "./leftovers.ts";
 import {
   localConfig,
   localConfigText,
   masterEnvironment,
-  type Sizes,
   sizesFor,
-  sizesOf,
   workerEnvironment,
   workerNames,
 } from "./local-config.ts";
@@ -31,20 +30,24 @@ import { abortConnection, unmount } from "./mounts.ts";
 import { autoPorts, type ClusterPorts, requireFree, usualPorts } from "./ports.ts";
 import { requireFuse, requireNatsServer, requireSpace } from "./preflight.ts";
 import { argumentsOf } from "./programs.ts";
-import { addMasters, mastersToAdd } from "./restored.ts";
+import { addMasters, mastersToAdd, mastersWithData } from "./restored.ts";
 import { stopS3 } from "./s3-server.ts";
+import { requireCompatible, savedConfig } from "./saved-state.ts";
+import { readSettings } from "./settings.ts";
 
 export interface LocalClusterOptions {
   readonly home: string;
   readonly ports: "usual" | "auto";
   readonly fuse: boolean;
-  /** State of an earlier start is used, and that of this one kept. */
-  readonly keep: boolean;
+  /** Use a temporary state, which is deleted when the cluster stops. */
+  readonly ephemeral: boolean;
   /** What happens by itself: a process that ended, leftovers that were removed. */
   readonly onEvent: (line: string) => void;
 }
 
 const readyLimitMs = 30_000;
+/** Free space for a later start: saved data must stay reachable on a disk that has filled up. */
+const restartDiskBytes = 64 * 1024 ** 2;
 const fuseGraceMs = 3000;
 const graceMs = 4000;
 
@@ -58,7 +61,8 @@ export class LocalCluster {
   readonly mount: SupervisedChild | undefined;
   /** Time from the first process to a leader, all workers and a live mount. */
   readonly upAfterMs: number;
-  readonly #keep: boolean;
+  /** Whether this start created the cluster. */
+  readonly isNew: boolean;
   readonly #lock: Lock;
 
   private constructor(parts: Parts, upAfterMs: number) {
@@ -69,7 +73,7 @@ export class LocalCluster {
     this.masters = parts.masters;
     this.workers = parts.workers;
     this.mount = parts.mount;
-    this.#keep = parts.keep;
+    this.isNew = parts.isNew;
     this.#lock = parts.lock;
     this.upAfterMs = upAfterMs;
   }
@@ -79,7 +83,7 @@ export class LocalCluster {
    * @throws WeirError with one line and its cure when something stands in the way; nothing is left running then
    */
   static async start(options: LocalClusterOptions, signal: AbortSignal): Promise<LocalCluster> {
-    const layout = layoutOf(options.home);
+    const layout = layoutOf(options.home, options);
     mkdirSync(layout.run, { recursive: true });
     const lock = takeLock(layout.lock);
     let parts: Parts | undefined;
@@ -90,12 +94,7 @@ export class LocalCluster {
       if (options.fuse) requireFuse(layout);
       const ports = options.ports === "auto" ? await autoPorts(3) : usualPorts;
       await requireFree(ports);
-      if (!options.keep) wipeState(layout);
-      const space = requireSpace(layout);
-      const sizes = existsSync(layout.config)
-        ? sizesOf(layout, readFileSync(layout.config, "utf8"))
-        : sizesFor(space);
-      parts = prepare({ layout, lock, nats, ports, sizes, options });
+      parts = prepare({ layout, lock, nats, ports, options });
       const toAdd = mastersToAdd(layout, parts.config);
       const startedMs = performance.now();
       const all = [
@@ -115,9 +114,9 @@ export class LocalCluster {
       if (parts === undefined) {
         // Nothing ran: what others keep here stays, an empty directory goes.
         lock.release();
-        if (!options.keep) removeIfEmpty(layout.run, layout.state);
+        removeIfEmpty(layout.run, layout.state, dirname(layout.run));
       } else {
-        await takeDown(parts, { keepLogs: true });
+        await takeDown(parts, { keepLogs: true, failedToStart: true });
       }
       throw error;
     }
@@ -148,7 +147,7 @@ export class LocalCluster {
         masters: this.masters,
         workers: this.workers,
         mount: this.mount,
-        keep: this.#keep,
+        isNew: this.isNew,
         lock: this.#lock,
       },
       options,
@@ -163,7 +162,7 @@ interface Parts {
   readonly masters: readonly SupervisedChild[];
   readonly workers: readonly SupervisedChild[];
   readonly mount: SupervisedChild | undefined;
-  readonly keep: boolean;
+  readonly isNew: boolean;
   readonly lock: Lock;
 }
 
@@ -172,18 +171,24 @@ function prepare(from: {
   lock: Lock;
   nats: string;
   ports: ClusterPorts;
-  sizes: Sizes;
   options: LocalClusterOptions;
 }): Parts {
-  const { layout, lock, ports, sizes, options } = from;
+  const { layout, lock, ports, options } = from;
+  const isNew = !existsSync(layout.root) && !existsSync(layout.config);
+  const settings = readSettings(layout);
+  const saved = savedConfig(layout);
+  const space = requireSpace(layout, isNew ? undefined : restartDiskBytes);
+  const sizes = sizesFor(space, settings.worker?.tiers);
+  const { blockSizeBytes } = saved?.worker ?? sizes;
+  const text = localConfigText(layout, ports, { ...sizes, blockSizeBytes }, settings);
+  const config = localConfig(layout, text);
+  if (saved !== undefined) requireCompatible(saved, config);
   for (const directory of [layout.logs, layout.root]) mkdirSync(directory, { recursive: true });
   if (!existsSync(layout.secret)) {
     const secret = randomBytes(32).toString("hex");
     writeWhole(layout.secret, `${secret}\n`);
   }
-  const text = localConfigText(layout, ports, sizes);
   writeWhole(layout.config, text);
-  const config = localConfig(layout, text);
   const child = (
     part: "master" | "worker" | "fuse",
     name: string,
@@ -208,7 +213,7 @@ function prepare(from: {
     layout,
     config,
     lock,
-    keep: options.keep,
+    isNew,
     nats: new SupervisedChild(
       {
         name: "nats-server",
@@ -230,7 +235,7 @@ function prepare(from: {
         UV_THREADPOOL_SIZE: "32",
         // Memory of large buffers goes back to the system as soon as they are done with (glibc).
         MALLOC_MMAP_THRESHOLD_: "131072",
-        ...workerEnvironment(layout, name, sizes),
+        ...workerEnvironment(layout, name, config),
       }),
     ),
     mount: options.fuse
@@ -239,9 +244,9 @@ function prepare(from: {
   };
 }
 
-/** A file for its owner alone, whole or not at all: the next start with --keep reads it. */
+/** A file for its owner alone, whole or not at all: the next start reads it. */
 function writeWhole(path: string, text: string): void {
-  writeFileSync(`${path}.new`, text, { mode: 0o600 });
+  writeFileSync(`${path}.new`, text, { mode: 0o600, flush: true });
   renameSync(`${path}.new`, path);
 }
 
@@ -278,7 +283,10 @@ async function untilServing(parts: Parts, signal: AbortSignal): Promise<void> {
   }
 }
 
-async function takeDown(parts: Parts, options: { keepLogs: boolean }): Promise<void> {
+async function takeDown(
+  parts: Parts,
+  options: { keepLogs: boolean; failedToStart?: true },
+): Promise<void> {
   const { layout, mount } = parts;
   const others = [...parts.workers, ...parts.masters];
   for (const child of [parts.nats, ...others]) child.suspend();
@@ -289,21 +297,13 @@ async function takeDown(parts: Parts, options: { keepLogs: boolean }): Promise<v
   }
   await Promise.all(others.map((child) => child.stop(graceMs)));
   await Promise.all([parts.nats.stop(1000), stopS3(layout)]);
-  if (!parts.keep) {
+  // A first start that ended before all masters ran has stored nothing, and cannot be resumed.
+  const neverFormed =
+    parts.isNew && mastersWithData(layout, parts.config).length <= 1 && options.failedToStart;
+  if (layout.ephemeral || neverFormed) {
     wipeState(layout, options.keepLogs ? ["logs"] : []);
   }
   parts.lock.release();
-  if (!parts.keep) removeIfEmpty(layout.run, layout.state);
+  removeIfEmpty(layout.run, layout.state, dirname(layout.run));
   if (existsSync(layout.mountPoint)) removeIfEmpty(layout.mountPoint);
-}
-
-/** Removes directories that are empty, and leaves others alone. */
-function removeIfEmpty(...directories: readonly string[]): void {
-  for (const directory of directories) {
-    try {
-      rmdirSync(directory);
-    } catch {
-      // It holds something: not ours to remove.
-    }
-  }
 }

@@ -2,11 +2,12 @@
  * The configuration of a local cluster: one weir.yaml for all its processes and clients, and the few values in which
  * one process differs from the next, as environment variables.
  */
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { stringify } from "yaml";
 import { type Config, loadConfig, type TierConfig } from "../../lib/config.ts";
 import { fileUri, type Layout } from "./layout.ts";
 import type { ClusterPorts } from "./ports.ts";
+import type { Settings, TierSetting } from "./settings.ts";
 
 /** Space that the tiers may use, in bytes. */
 export interface Space {
@@ -16,10 +17,7 @@ export interface Space {
   readonly diskBytes: number;
 }
 
-/**
- * What the tiers and blocks of a local cluster measure, in bytes. The first start chooses; the block size is fixed from
- * then on by the masters' log, so a later start of the same state takes these from weir.yaml.
- */
+/** Default sizes of blocks and tiers, in bytes, for those that the user does not set. */
 export interface Sizes {
   /** A power of two. */
   readonly blockSizeBytes: number;
@@ -33,15 +31,17 @@ export const workerNames = ["worker-1", "worker-2"] as const;
 
 const mebibyte = 1024 ** 2;
 const gibibyte = 1024 ** 3;
+const smallestBlockBytes = 64 * 1024;
 const largestBlockBytes = 64 * mebibyte;
 /** A smaller memory tier is not worth its directory. */
 const leastMemoryTierBytes = 16 * mebibyte;
 
-/** Sizes for a first start: half of the memory that is free, shared by the workers; a quarter of the disk each. */
-export function sizesFor(space: Space): Sizes {
+/** Default sizes: half of the memory that is free, shared by the workers; a quarter of the disk each. */
+export function sizesFor(space: Space, tiers?: readonly TierSetting[]): Sizes {
   const wanted = Math.min(gibibyte, Math.floor(space.memoryBytes / 2 / workerNames.length));
   const memoryQuotaBytes = wanted < leastMemoryTierBytes ? 0 : wanted;
-  const eighth = memoryQuotaBytes === 0 ? largestBlockBytes : memoryQuotaBytes / 8;
+  const quotas = tiers?.map((tier) => tier.quotaBytes) ?? [memoryQuotaBytes || Infinity];
+  const eighth = Math.max(smallestBlockBytes, Math.min(...quotas) / 8);
   return {
     blockSizeBytes: 2 ** Math.floor(Math.log2(Math.min(largestBlockBytes, eighth))),
     memoryQuotaBytes,
@@ -52,17 +52,15 @@ export function sizesFor(space: Space): Sizes {
   };
 }
 
-/** The sizes that an earlier start wrote into its weir.yaml. @throws WeirError `ConfigInvalid` */
-export function sizesOf(layout: Layout, text: string): Sizes {
-  const { blockSizeBytes, tiers } = localConfig(layout, text).worker;
-  const quotaOf = (medium: TierConfig["medium"]) =>
-    tiers.find((tier) => tier.medium === medium)?.quotaBytes ?? 0;
-  return { blockSizeBytes, memoryQuotaBytes: quotaOf("MEM"), diskQuotaBytes: quotaOf("SSD") };
-}
-
 /** The text of weir.yaml. Its tiers are those of the first worker; each worker's own come by its environment. */
-export function localConfigText(layout: Layout, ports: ClusterPorts, sizes: Sizes): string {
+export function localConfigText(
+  layout: Layout,
+  ports: ClusterPorts,
+  sizes: Sizes,
+  settings: Settings = {},
+): string {
   const values = {
+    ...settings,
     masters: ports.masters.map((master, index) => ({
       name: `master-${String(index + 1)}`,
       host: "127.0.0.1",
@@ -73,19 +71,21 @@ export function localConfigText(layout: Layout, ports: ClusterPorts, sizes: Size
     master: {
       rootUri: fileUri(layout.root),
       // One machine, no network between: a silent worker is known to be gone sooner than the default.
-      workerTimeoutMs: 5000,
+      workerTimeoutMs: Math.max(5000, 2 * (settings.worker?.heartbeatMs ?? 0)),
       // Three masters share this disk; each fills a quarter of this before it opens the next segment.
       segmentBytes: 16 * mebibyte,
+      ...settings.master,
     },
     worker: {
       heartbeatMs: 500,
       blockSizeBytes: sizes.blockSizeBytes,
-      tiers: workerTiers(layout, workerNames[0], sizes),
+      ...settings.worker,
+      tiers: firstWorkerTiers(layout, settings.worker?.tiers ?? defaultTiers(sizes)),
     },
-    security: { secretFile: layout.secret },
-    fuse: { mountPoint: layout.mountPoint },
+    security: { ...settings.security, secretFile: layout.secret },
+    fuse: { ...settings.fuse, mountPoint: layout.mountPoint },
   };
-  return `# Made by "weir start"; made anew at each start; with --keep, the sizes stay.\n${stringify(values)}`;
+  return `# Overwritten by each "weir start". Put your settings in weir.yaml beside .weir.\n${stringify(values)}`;
 }
 
 /** The configuration that this text means, for the supervisor itself. */
@@ -102,25 +102,32 @@ export function masterEnvironment(layout: Layout, name: string): Record<string, 
 export function workerEnvironment(
   layout: Layout,
   name: string,
-  sizes: Sizes,
+  config: Config,
 ): Record<string, string> {
   return {
-    WEIR_WORKER_TIERS: JSON.stringify(workerTiers(layout, name, sizes)),
+    WEIR_WORKER_TIERS: JSON.stringify(workerTiers(config, name)),
     WEIR_WORKER_SCRATCH_DIR: join(layout.state, name, "jobs"),
   };
 }
 
-/** The tiers of one worker, memory first. */
-export function workerTiers(layout: Layout, name: string, sizes: Sizes): TierConfig[] {
-  const memory: TierConfig = {
-    medium: "MEM",
-    directories: [join(layout.memory, name)],
-    quotaBytes: sizes.memoryQuotaBytes,
-  };
-  const disk: TierConfig = {
-    medium: "SSD",
-    directories: [join(layout.state, name, "blocks")],
-    quotaBytes: sizes.diskQuotaBytes,
-  };
-  return sizes.memoryQuotaBytes === 0 ? [disk] : [memory, disk];
+/** The tiers of one worker. The last component of each directory is the worker's name. */
+export function workerTiers(config: Config, name: string): TierConfig[] {
+  return config.worker.tiers.map((tier) => ({
+    ...tier,
+    directories: tier.directories.map((directory) => join(dirname(directory), name)),
+  }));
+}
+
+function firstWorkerTiers(layout: Layout, tiers: readonly TierSetting[]): TierConfig[] {
+  return tiers.map(({ medium, quotaBytes, directories }) => {
+    const usual = medium === "MEM" ? layout.memory : join(layout.state, medium.toLowerCase());
+    const own = (directories ?? [usual]).map((parent) => join(parent, workerNames[0]));
+    return { medium, directories: own, quotaBytes };
+  });
+}
+
+function defaultTiers(sizes: Sizes): TierSetting[] {
+  const memory = { medium: "MEM", quotaBytes: sizes.memoryQuotaBytes } as const;
+  const disk = { medium: "SSD", quotaBytes: sizes.diskQuotaBytes } as const;
+  return memory.quotaBytes < sizes.blockSizeBytes ? [disk] : [memory, disk];
 }

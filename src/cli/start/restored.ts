@@ -74,7 +74,7 @@ export async function addMasters(
   }
 }
 
-function mastersWithData(layout: Layout, config: Config): readonly string[] {
+export function mastersWithData(layout: Layout, config: Config): readonly string[] {
   const names = config.masters.map(({ name }) => name);
   return names.filter((name) => existsSync(join(layout.state, name, "journal")));
 }

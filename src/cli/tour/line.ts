@@ -45,8 +45,8 @@ export function failedRecord(
 }
 
 /** Whether there will be logs to look at when the tour is over. */
-export function logsStay(about: { once: boolean; keep: boolean; failed: number }): boolean {
-  return !about.once || about.keep || about.failed > 0;
+export function logsStay(about: { once: boolean; failed: number }): boolean {
+  return !about.once || about.failed > 0;
 }
 
 /** What the tour came to, and what to try next. */
@@ -56,9 +56,8 @@ export function summaryText(
     number: number;
     logs: string;
     mount: string | undefined;
-    /** The cluster goes away now; its logs too, unless something failed or `keep`. */
+    /** The cluster goes away now; its logs too, unless something failed. */
     once: boolean;
-    keep: boolean;
     leftOut: readonly string[];
   },
   output: Output,

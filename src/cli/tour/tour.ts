@@ -25,8 +25,6 @@ export interface TourOptions {
   readonly s3: boolean;
   /** The cluster goes away after the tour: no advice what to try next. */
   readonly once: boolean;
-  /** State and logs stay when it goes. */
-  readonly keep: boolean;
 }
 
 /** Runs all steps, also after one failed, and prints a line for each. */
@@ -66,7 +64,6 @@ export async function runTour(options: TourOptions): Promise<TourOutcome> {
       logs: layout.logs,
       mount: context.mount,
       once: options.once,
-      keep: options.keep,
       leftOut: cluster.fuse
         ? []
         : ["the mount (--no-fuse): reads and writes went through the CLI and the SDK"],

@@ -107,10 +107,9 @@ function childAt({ cluster }: TourContext, { address, worker }: Location): Super
 }
 
 function wipeTiers({ cluster }: TourContext, worker: string): void {
-  // The sizes do not matter, but that there are two tiers.
-  const sizes = { blockSizeBytes: 1, memoryQuotaBytes: 1, diskQuotaBytes: 1 };
-  for (const tier of workerTiers(cluster.layout, worker, sizes)) {
-    for (const directory of tier.directories) removeTree(directory);
+  for (const tier of workerTiers(cluster.config, worker)) {
+    // Its identity stays, or the cluster would list a lost worker from then on.
+    for (const directory of tier.directories) removeTree(join(directory, "containers"));
   }
 }
 

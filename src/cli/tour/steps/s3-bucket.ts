@@ -66,6 +66,8 @@ export const s3Bucket: Step = {
         "equal",
         cluster.layout.logs,
       );
+      // The S3 server will not be there at the next start.
+      if (!cluster.layout.ephemeral) await runner.weir(["fs", "unmount", "/bucket"]);
       return [
         `${countText(size.files)} objects, ${bytesText(size.bytes)}: no difference, in ${durationText(readMs)}`,
         "a file written through Weir is equal in the bucket",

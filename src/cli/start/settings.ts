@@ -1,0 +1,45 @@
+/** The user's `./weir.yaml`, which `weir start` lays over the configuration that it generates. */
+import { existsSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+import { stringify } from "yaml";
+import { type Config, loadConfig, parseConfigFile, type TierConfig } from "../../lib/config.ts";
+import type { Layout } from "./layout.ts";
+
+/** A tier of each worker. Workers use subdirectories of `directories`, or else the state's own. */
+export type TierSetting = Omit<TierConfig, "directories"> & { directories?: readonly string[] };
+
+/** Only the keys that the user wrote, without defaults. */
+export type Settings = {
+  readonly [Key in Exclude<keyof Config, "worker">]?: Partial<Config[Key]>;
+} & {
+  readonly worker?: Partial<Omit<Config["worker"], "tiers">> & { tiers?: readonly TierSetting[] };
+};
+
+/**
+ * Reads and validates the settings; empty if there is no file.
+ * @throws WeirError `ConfigInvalid`
+ */
+export function readSettings(layout: Layout): Settings {
+  const path = join(layout.home, "weir.yaml");
+  if (!existsSync(path)) return {};
+  const settings = parseConfigFile({ path, text: readFileSync(path, "utf8") }) as Settings;
+  const tiers = settings.worker?.tiers;
+  const flags = Array.isArray(tiers)
+    ? { "worker.tiers": tiers.map((tier: object) => ({ directories: ["/"], ...tier })) }
+    : {};
+  const valid = loadConfig({ file: { path, text: stringify(settings) }, flags });
+
+  // Two clusters must not share a root or tier directories. These belong to another cluster if the
+  // file lists its masters, or if this one is ephemeral.
+  const ownsPaths = settings.masters === undefined && !layout.ephemeral;
+  const master = { ...settings.master };
+  if (!ownsPaths) {
+    delete master.rootUri;
+    delete master.rootOptions;
+  }
+  if (tiers === undefined) return { ...settings, master };
+  const own = valid.worker.tiers.map(({ directories, ...size }, index) =>
+    ownsPaths && settings.worker?.tiers?.[index]?.directories ? { ...size, directories } : size,
+  );
+  return { ...settings, master, worker: { ...settings.worker, tiers: own } };
+}

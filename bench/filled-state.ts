@@ -13,7 +13,6 @@ import { NewNames } from "../src/master/state/new-names.ts";
 import { clockOf } from "../src/master/state/queries.ts";
 import { openStateStore } from "../src/master/store/level-store.ts";
 import type { Index, Term } from "../src/raft/types.ts";
-import { newestLevel } from "../src/rpc/command-levels.ts";
 import type { Command } from "../src/rpc/commands.ts";
 import { createCommand, requestOf } from "../test/master/state/machine-fixture.ts";
 
@@ -47,7 +46,6 @@ export async function fillState(filling: Filling): Promise<InodeId[]> {
     });
   };
   // What the leader does with its first turns: it may have been stopped before.
-  await apply([{ kind: "raiseLevel", level: newestLevel }]);
   const listedAtIndex = store.appliedIndex;
   await apply([
     { kind: "loadPage", directory: rootInodeId, entries: [], listedAtIndex, last: true },

@@ -161,7 +161,7 @@ export const leaderCommands = {
   // Mounts
   /**
    * In the place of a client's `mount` or `updateMount`, in its request and under its sequence: the store could not be read. The result is
-   * this refusal, so that every copy of the request gets it; its code is kept as it is sent. See `sinceVersion`.
+   * this refusal, so that every copy of the request gets it; its code is kept as it is sent.
    */
   refuseMount: { code: text, detail: text },
 
@@ -224,8 +224,6 @@ export const leaderCommands = {
   endEvacuation: { inode, deadBytes: unsigned() },
   /** Takes up to a bounded number of names out of a directory in the trash. */
   reapTrash: { directory: inode, names: list(name) },
-  /** Counts inodes [from, to), at most 1,000, that were made before totals were kept; `id` 1: there are more. */
-  countUsage: { from: inode, to: inode },
   /**
    * Removes those of the names, at most `maxExpired`, whose time to live is over by then and that nobody uses: files, and
    * directories that have become empty. Result: `id` is how many there were.
@@ -243,6 +241,4 @@ export const leaderCommands = {
     uid: unsigned(),
     gid: unsigned(),
   },
-  /** All members know the state as of this level; it never goes back. See `levelOf`. */
-  raiseLevel: { level: unsigned() },
 } as const;

@@ -41,33 +41,6 @@ function connectionTo({ port }: StateMaster): MasterConnection {
 }
 
 const own = { mode: 0o644, uid: 0, gid: 0 };
-const levelBeforeLocks = 4;
-
-describe("a client of masters of which one may be of an earlier release", () => {
-  it("knows that they take no locks, and writes zeros where it cannot make a hole", async () => {
-    const master = await StateMaster.start(undefined, levelBeforeLocks);
-    const connection = connectionTo(master);
-    const { session, files } = clientOf(connection, "one");
-    assert.equal(await files.takesLocks(), false);
-    const handle = await files.create(rootInodeId, "file", { ...own, exclusive: true });
-    await handle.write(0, Buffer.from("text"));
-    await handle.punch(1, 3);
-    await handle.close();
-    const commands = master.requests.flatMap((request) => request.commands);
-    const written = commands.flatMap((each) => (each.kind === "commit" ? each.extents : []));
-    assert.deepEqual(
-      written.map(({ fileOffset, length }) => [fileOffset, length]),
-      [
-        [0, 4],
-        [1, 2],
-      ],
-    );
-    await files.close();
-    await session.close();
-    connection.close();
-    await master.stop();
-  });
-});
 
 describe("locks of a client", () => {
   let master: StateMaster;

@@ -32,11 +32,7 @@ export class StateMaster {
   onApplied: (applied: AppliedEntry) => void = () => undefined;
   readonly #rpc: RpcServer;
 
-  /** `level`: of the state. */
-  static async start(
-    security: SecurityConfig = loadConfig({}).security,
-    level?: number,
-  ): Promise<StateMaster> {
+  static async start(security: SecurityConfig = loadConfig({}).security): Promise<StateMaster> {
     const clock = new ManualClock();
     const identities = await Identities.open({
       security,
@@ -50,7 +46,7 @@ export class StateMaster {
       logger: silentLogger,
       identify: (request) => identities.identified(request),
     });
-    return new StateMaster(rpc, Machine.make(level));
+    return new StateMaster(rpc, Machine.make());
   }
 
   private constructor(rpc: RpcServer, machine: Machine) {
@@ -115,7 +111,7 @@ export class StateMaster {
         whenReigning: () => Promise.resolve(),
         error: () => new Error("it leads"),
       },
-      raft: { readIndex: () => Promise.resolve(0), oldestVersion: 99 },
+      raft: { readIndex: () => Promise.resolve(0) },
       machine: { appliedIndex: 0, waitApplied: () => Promise.resolve() },
       locations: { containersOf: () => [] },
       leader: () => Promise.resolve({ layouts }),

@@ -6,7 +6,6 @@ import { indexOfPosition, rootInodeId, type SessionId, type WorkerId } from "../
 import { decodeConfiguration } from "../../src/raft/configuration-codec.ts";
 import type { Entry } from "../../src/raft/types.ts";
 import { decode, encode } from "../../src/lib/schema.ts";
-import { newestLevel } from "../../src/rpc/command-levels.ts";
 import type { CommandResult } from "../../src/rpc/command-result.ts";
 import { type Command, type EntryPayload, entryPayload } from "../../src/rpc/commands.ts";
 import { type AppliedEvent, MachineHost } from "../../src/master/services/machine-host.ts";
@@ -43,7 +42,6 @@ function begin(): MemoryStateStore {
     },
     ...Array.from({ length: sessionCount }, () => open),
     // Behind the sessions: their ids are their places.
-    { kind: "raiseLevel", level: newestLevel },
     registered,
     { kind: "loadPage", directory: rootInodeId, entries: [], listedAtIndex: 1, last: true },
   ];

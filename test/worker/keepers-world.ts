@@ -83,7 +83,7 @@ class Master {
     const clusterTimeMs = () => machine.clusterTimeMs;
     this.services = new LeaderServices({
       ...{ config, reader: state, proposer, locations, registry, reign, clock },
-      ...{ moves: this.#moves, logger: silentLogger, oldestVersion: () => 99 },
+      ...{ moves: this.#moves, logger: silentLogger },
       appliedIndex: () => state.appliedIndex,
       leadership: { clusterTimeMs } as unknown as Leadership,
     });

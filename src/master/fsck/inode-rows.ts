@@ -23,7 +23,7 @@ import {
 import * as model from "../state/model.ts";
 import { namedSource } from "../state/queries.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
-import { isCounted, UsageRows } from "./usage-rows.ts";
+import { UsageRows } from "./usage-rows.ts";
 import { XattrRows } from "./xattr-rows.ts";
 import type { DirectoryTree } from "./directory-tree.ts";
 import type { CheckName } from "../../rpc/fsck-items.ts";
@@ -359,10 +359,7 @@ export class InodeRows {
     if (this.#context.mode !== "check") return;
     const link = wanted === 0 ? undefined : links[0];
     const height = of.height ?? 0;
-    const reach =
-      link !== undefined && isCounted(of.id, this.#context.tables.tree)
-        ? height + depthOfName(link.name)
-        : 0;
+    const reach = link !== undefined ? height + depthOfName(link.name) : 0;
     this.#tree.add(of.id, wanted === 0 ? 0 : (link?.parent ?? of.id), { height, reach });
   }
 

@@ -16,11 +16,6 @@ import type { CheckName } from "../../rpc/fsck-items.ts";
 /** What is and what was wanted. */
 type Problem = readonly [check: CheckName, is: string, wanted: string];
 
-/** Whether totals and heights above the inode know of it. */
-export function isCounted(id: InodeId, tree: model.Tree | undefined): boolean {
-  return tree !== undefined && (id < tree.countedBelow || id >= tree.countedFrom);
-}
-
 export class UsageRows {
   readonly #context: CheckContext;
   #policy: PathPolicy | undefined;
@@ -59,7 +54,7 @@ export class UsageRows {
   }
 
   #charge(of: model.Inode, parent: InodeId | undefined): void {
-    const { relation, tables } = this.#context;
+    const { relation } = this.#context;
     const add = (directory: InodeId, usage: Usage, sign: 1 | -1) => {
       const { bytesAbove = 0, unpersistedBytesAbove = 0, ...exact } = usage;
       const say = (field: keyof typeof exact, value: number) => {
@@ -73,8 +68,7 @@ export class UsageRows {
     const { usage } = of;
     if (usage !== undefined) add(of.id, usage, 1);
     if (parent === undefined) return;
-    const { tree } = tables;
-    if (isCounted(of.id, tree)) add(parent, weightOf(of), -1);
+    add(parent, weightOf(of), -1);
     if (usage !== undefined) add(parent, usage, -1);
   }
 

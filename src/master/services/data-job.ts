@@ -18,7 +18,7 @@ import type { Caller, DataJob } from "../../rpc/namespace.ts";
 import { unwrap } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import { type FilesDone, maxFailures, maxTreeStep } from "../../rpc/leader-commands.ts";
-import { inodeOf, levelOfState, treeOpOf } from "../state/queries.ts";
+import { inodeOf, treeOpOf } from "../state/queries.ts";
 import { FileBytes, type FileBytesOptions } from "./file-bytes.ts";
 import { directoriesBelow, type NameBelow, namesBelow, openTreeDirectories } from "./listings.ts";
 import { pathBetween } from "./path-between.ts";
@@ -30,8 +30,6 @@ const directoriesAtOnce = 64;
 const tellMs = 100;
 const failurePauseMs = 1000;
 const informedLookMs = 100;
-/** Members of before that level do not know `ahead`. */
-const levelOfAhead = 4;
 
 export interface DataJobOptions extends FileBytesOptions {
   /** Loads the names of a directory from its store. */
@@ -339,8 +337,7 @@ class Run {
     const unsettled = looked.findIndex(({ end }) => end === undefined);
     const settled = unsettled === -1 ? looked.length : unsettled;
     const isEnd = isWhole && !isReading && unsettled === -1;
-    const isCounted = levelOfState(this.#options.reader) >= levelOfAhead;
-    const laterBytes = isCounted ? bytesOf(looked.slice(settled)) : 0;
+    const laterBytes = bytesOf(looked.slice(settled));
     const steps: { readonly open: Open; readonly step: Step }[] = [];
     let { after, aheadBytes: was, movedBytes } = open;
     const add = (from: number, to: number, of: Pick<Step, "last" | "error">) => {
@@ -349,7 +346,7 @@ class Run {
       // A leader of before may have told of more than has had its turn here.
       const is = Math.max(was - sum.matchedBytes, to === settled ? laterBytes : 0);
       const matchedBytes = sum.matchedBytes + is - was;
-      const ahead = isCounted ? { was, is } : undefined;
+      const ahead = { was, is };
       const step: Step = {
         ...{ kind: "stepTreeOp", treeOp: this.#id, directory, after, names: [], ...of },
         ...{ upTo: part.at(-1)?.name, scanned: part.length },

@@ -24,7 +24,7 @@ import {
   isSameKind,
   staysWithout,
 } from "../state/load-commands.ts";
-import { edgeOf, inodeOf, levelOfState, mountOf } from "../state/queries.ts";
+import { edgeOf, inodeOf, mountOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import { namesBelow } from "./listings.ts";
 import { type Listing, pageLength, type StoreLister } from "./store-lister.ts";
@@ -189,7 +189,6 @@ export class DirectorySync {
   ): Promise<Difference> {
     const { reader } = this.#options;
     const difference: Difference = { entries: [], missing: [] };
-    const level = levelOfState(reader);
     for (const { name, child } of known) {
       const entry = listed.get(name) ?? (await this.#elsewhere(run.directory, name, signal));
       listed.delete(name);
@@ -200,12 +199,12 @@ export class DirectorySync {
           isRefreshable(of) &&
           of.source?.fingerprint !== entry.fingerprint &&
           isContentName(reader, of, { parent: run.directory, name });
-        if (isChanged || isCacheDirectory(of, level)) difference.entries.push(entry);
+        if (isChanged || isCacheDirectory(of)) difference.entries.push(entry);
         continue;
       }
       const mount = mountOf(reader, of.mountId);
       const isReplaced = entry !== undefined;
-      if (mount === undefined || staysWithout(of, mount, { level, isReplaced })) {
+      if (mount === undefined || staysWithout(of, mount, { isReplaced })) {
         if (entry === undefined && !of.mountPoint) run.counts.kept++;
         continue;
       }
@@ -277,8 +276,8 @@ export class DirectorySync {
       entries,
       listedAtIndex: listing.listedAtIndex,
       last: isLast,
-      // Masters of an earlier version know of neither.
-      ...(levelOfState(reader) < 2 ? {} : { missing, startedAtMs }),
+      missing,
+      startedAtMs,
     };
     const [result] = await propose([command], signal);
     if (result?.ok === true) {

@@ -16,7 +16,7 @@ import type { Command } from "../../rpc/commands.ts";
 import type { FileLayout, Job, LineageOutput } from "../../rpc/namespace.ts";
 import type { TaskResult } from "../../rpc/tasks.ts";
 import type { Lineage } from "../state/model.ts";
-import { levelOfState, lineageOf, workerOf } from "../state/queries.ts";
+import { lineageOf, workerOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import { type Fault, judge, type Made } from "./attempt-verdict.ts";
 
@@ -155,8 +155,8 @@ export class JobAttempts {
   ): Promise<"committed" | "failed" | Fault> {
     const { logger, propose, reader, keepersFor, pause } = this.#options;
     const keepers = keepersFor(lineage, durationMs);
-    const wanted = keepers > 1 && levelOfState(reader) >= 6 ? { wanted: keepers } : {};
-    const logged = log !== "" && levelOfState(reader) >= 8 ? { log } : {};
+    const wanted = keepers > 1 ? { wanted: keepers } : {};
+    const logged = log !== "" ? { log } : {};
     const attempt = { lineage, epoch, worker, outputs, durationMs, ...wanted, ...logged };
     for (let pauseMs = firstPauseMs; ; pauseMs = Math.min(2 * pauseMs, longestPauseMs)) {
       const committed = await propose({ kind: "commitAttempt", ...attempt });

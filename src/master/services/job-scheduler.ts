@@ -9,7 +9,6 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import { hasNewOptions } from "../../rpc/command-levels.ts";
 import type { Job } from "../../rpc/namespace.ts";
 import type { Reign } from "./leadership.ts";
 import { abortError } from "./signals.ts";
@@ -172,7 +171,7 @@ function ableOf(rooms: readonly Room[], wish: JobWish): readonly Room[] {
   const { asksForPages, job } = wish;
   const able = rooms.filter((room) => {
     if (job.mount !== undefined && room.mountPoint === undefined) return false;
-    return (room.asksForPages || !asksForPages) && (room.takesOptions || !hasNewOptions(job));
+    return room.asksForPages || !asksForPages;
   });
   const fitting = able.filter(({ limitsJobs, mountPoint }) => {
     if (job.mount !== undefined && job.mount.point !== mountPoint) return false;

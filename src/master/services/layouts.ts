@@ -21,7 +21,6 @@ import {
   hasFormer,
   inodeOf,
   isUnmade,
-  levelOfState,
   mountOf,
   pathInStore,
   shownSource,
@@ -150,8 +149,7 @@ export class Layouts {
     if (action.kind !== "persist") return undefined;
     if (inodeOf(this.#reader, action.inode)?.kind !== "file") return undefined;
     // What is no further name has the former content itself.
-    const reads =
-      arrival === undefined && levelOfState(this.#reader) >= 11 ? action.path : action.reads;
+    const reads = arrival === undefined ? action.path : action.reads;
     const layout = await this.#layoutToCopy(action.inode, reads);
     const isDerived = inodeOf(this.#reader, action.inode)?.lineageId !== undefined;
     const hasMore = isDerived && layout.end !== undefined;

@@ -18,7 +18,6 @@ import { Housekeeping } from "./housekeeping.ts";
 import { Layouts } from "./layouts.ts";
 import type { JobHost } from "./job-scheduler.ts";
 import type { Leadership, Reign } from "./leadership.ts";
-import { raiseLevel } from "./level-raiser.ts";
 import type { Locations } from "./locations.ts";
 import type { AppliedEvent } from "./machine-host.ts";
 import type { PendingMoves } from "./pending-moves.ts";
@@ -32,7 +31,6 @@ import { TaskDispatcher } from "./task-dispatcher.ts";
 import { TimeToLive } from "./time-to-live.ts";
 import { TreeOps } from "./tree-ops.ts";
 import { UfsOpQueue } from "./ufs-op-queue.ts";
-import { countUsage } from "./usage-count.ts";
 import type { WorkerRegistry } from "./worker-registry.ts";
 
 /** How often it is looked whether a worker was heard of. */
@@ -46,7 +44,6 @@ export interface LeaderServicesOptions {
   readonly config: Config;
   readonly reader: StateReader;
   readonly appliedIndex: () => number;
-  readonly oldestVersion: () => number;
   readonly proposer: Proposer;
   readonly leadership: Leadership;
   readonly locations: Locations;
@@ -70,7 +67,7 @@ export class LeaderServices {
   readonly #treeOps: TreeOps;
 
   constructor(options: LeaderServicesOptions) {
-    const { config, reader, appliedIndex, oldestVersion, reign, clock, logger } = options;
+    const { config, reader, appliedIndex, reign, clock, logger } = options;
     const { proposer, leadership, locations, registry, moves } = options;
     const { workerTimeoutMs } = config.master;
     const propose = proposer.propose.bind(proposer);
@@ -184,7 +181,6 @@ export class LeaderServices {
     const copying = { reader, propose, run, workers: copiers, reign, clock, logger };
     new Compactor({ ...copying, layoutOf: layouts.layoutOf.bind(layouts) });
     new Evacuator({ ...copying, packedLayoutOf: layouts.packedLayoutOf.bind(layouts) });
-    void raiseLevel({ reader, oldestVersion, propose, reign, clock, logger });
     const drop = (copies: readonly Copy[], signal: AbortSignal) => {
       const patience = timeoutSignal(dropTimeoutMs);
       return dropCopies(dispatcher, locations, copies, AbortSignal.any([signal, patience]));
@@ -230,7 +226,6 @@ export class LeaderServices {
           workers: () => staying().length,
         }),
     });
-    void countUsage({ reader, propose, reign, clock, logger });
     void persistLongWrites({ reader, propose, reign, clock, logger });
     new Housekeeping({
       reader,

@@ -16,7 +16,7 @@ import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import { parseGarbageKey, wholeInode } from "../state/keys.ts";
 import { trashInodeId } from "../state/model.ts";
-import { inodeOf, levelOfState } from "../state/queries.ts";
+import { inodeOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import { repeatWhileLeading } from "./leader-loop.ts";
 import type { Leadership, Reign } from "./leadership.ts";
@@ -108,7 +108,6 @@ export class Reaper {
     const garbage = parseGarbageKey(key);
     if (garbage?.writeId !== wholeInode) return undefined;
     const { reader, isRetained } = this.#options;
-    if (levelOfState(reader) < 6) return undefined;
     const of = inodeOf(reader, garbage.inode);
     const isBeingRemoved = of?.removeOp !== undefined && of.source !== undefined;
     return isBeingRemoved || isRetained(garbage.inode) ? garbage.inode : undefined;

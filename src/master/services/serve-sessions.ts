@@ -5,15 +5,14 @@
  * (a store, a worker) is decided there too: that has no second say in any copy of a request.
  */
 import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
-import { type InodeId, positionOf, type SessionId } from "../../lib/ids.ts";
-import { levelOf, sinceVersion } from "../../rpc/command-levels.ts";
+import type { InodeId, SessionId } from "../../lib/ids.ts";
 import { unwrap } from "../../rpc/command-result.ts";
 import type { Command, Request } from "../../rpc/commands.ts";
 import { withSealedCredentials } from "../../rpc/credentials.ts";
 import { masterApi } from "../../rpc/master-api.ts";
 import type { RpcServer } from "../../rpc/server.ts";
 import { directoriesToLoad, unknownNames } from "../state/preload.ts";
-import { levelOfState, sessionOf } from "../state/queries.ts";
+import { sessionOf } from "../state/queries.ts";
 import { isDecided, sequenceWindow } from "../state/session-table.ts";
 import { aftermathOf } from "./aftermath.ts";
 import { checkStore, storeToCheck } from "./mount-check.ts";
@@ -58,7 +57,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.mutate, (received, call) => {
-    const request = sealed(parts, readable(parts, received));
+    const request = sealed(parts, received);
     if (request.commands.length === 0) {
       throw new WeirError("InvalidArgument", "Cannot take a request without commands");
     }
@@ -69,7 +68,6 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
         `Cannot take sequence ${String(request.sequence)}: wanted one below ${String(sequencesEnd)}`,
       );
     }
-    needLevel(parts, request.commands);
     const isReady =
       parts.leadership.reign !== undefined &&
       directoriesOf(parts, request.commands).length === 0 &&
@@ -90,19 +88,6 @@ function asksStores({ caller, commands }: Request): boolean {
   return caller === undefined && commands.some(changesStores);
 }
 
-/**
- * The request as all members read it: those of before level 2 would pass over its caller, and over a umask, which nothing
- * but a mode without its bits can take the place of then.
- */
-function readable({ store }: MasterParts, request: Request): Request {
-  if (levelOfState(store) >= 2) return request;
-  const commands = request.commands.map((command) => {
-    if (command.kind !== "create" || command.umask === undefined) return command;
-    return { ...command, mode: command.mode & ~command.umask, umask: undefined };
-  });
-  return { ...request, commands, caller: undefined };
-}
-
 /** The request without credentials in the clear, if there is a secret to seal them with. */
 function sealed({ secret }: MasterParts, request: Request): Request {
   if (secret === undefined || !request.commands.some(changesStores)) return request;
@@ -114,33 +99,13 @@ function changesStores({ kind }: Command): boolean {
   return kind === "mount" || kind === "updateMount";
 }
 
-/** What clients do in another way where it is not there yet. */
-const replaceable: ReadonlySet<Command["kind"]> = new Set([
-  "punch",
-  "lock",
-  "unlock",
-  "endLockWait",
-  "lowerHeight",
-]);
-
-/** Refuses what some member might not be able to read. */
-function needLevel({ store }: MasterParts, commands: readonly Command[]): void {
-  for (const command of commands) {
-    if (levelOf(command) <= levelOfState(store)) continue;
-    throw new WeirError(
-      replaceable.has(command.kind) ? "NotSupported" : "Unavailable",
-      `Cannot take ${command.kind}: a master of an earlier release, or one that is away, may not know it yet`,
-    );
-  }
-}
-
 /** For requests that have to wait for something before they can be proposed. */
 async function mutateWhenReady(
   parts: MasterParts,
   received: Request,
   signal: AbortSignal,
 ): Promise<Outcome> {
-  const { leadership, proposer, store, raft } = parts;
+  const { leadership, proposer, store } = parts;
   const reign = await leadership.whenReigning(signal);
   if (isDecided(store, received)) return await proposer.submit(received, signal);
   const absent = await loadForCommands(parts, received.commands, signal);
@@ -151,16 +116,7 @@ async function mutateWhenReady(
   // Another leader may have moved, meanwhile, the directories that stores were asked about.
   if (absent.length > 0 && leadership.reign !== reign) throw leadership.error();
   if (refusal === undefined) return await proposer.submit(request, signal);
-  if (raft.oldestVersion >= sinceVersion.refuseMount) {
-    return await proposer.submit(refused(request, refusal), signal);
-  }
-  // A copy of it may be in the log, not applied yet: what is behind that in the log is applied later.
-  const { session } = request;
-  await proposer.propose([{ kind: "touchSessions", sessions: [session] }], signal);
-  if (isDecided(store, request)) return await proposer.submit(request, signal);
-  const { code, detail } = refusal;
-  const position = positionOf(store.appliedIndex, 0);
-  return { position, results: request.commands.map(() => ({ ok: false, code, detail })) };
+  return await proposer.submit(refused(request, refusal), signal);
 }
 
 /** The request as the log takes it when one of its mounts is refused: nothing of it is done, and its session knows so. */
@@ -199,11 +155,7 @@ async function loadForCommands(
   const { loader } = await parts.leader(signal);
   const unknown = commands.flatMap((command) => unknownNames(store, command));
   const areLacking = await Promise.all(
-    unknown.map(async ({ directory, name }) => {
-      if (levelOfState(store) >= 6) return loader.lacks(directory, name, signal);
-      await loader.know(directory, name, signal);
-      return false;
-    }),
+    unknown.map(({ directory, name }) => loader.lacks(directory, name, signal)),
   );
   const absent = unknown.filter((_, place) => areLacking[place]);
   for (let round = 0; round < loadRounds; round++) {

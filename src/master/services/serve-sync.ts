@@ -9,7 +9,7 @@ import { masterApi } from "../../rpc/master-api.ts";
 import type { Caller } from "../../rpc/namespace.ts";
 import type { RpcServer } from "../../rpc/server.ts";
 import type { Inode } from "../state/model.ts";
-import { inodeOf, levelOfState } from "../state/queries.ts";
+import { inodeOf } from "../state/queries.ts";
 import { syncIntervalOf } from "../state/sync-interval.ts";
 import { noCounts } from "./directory-sync.ts";
 import { directoriesBelow } from "./listings.ts";
@@ -27,7 +27,6 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
     const { directory, caller } = request;
     await readPoint(parts, "linearizable", { signal });
     const { loader } = await parts.leader(signal);
-    needLevel(parts);
     const wanted = request.since ?? leadership.clusterTimeMs();
     const { loaded } = directoryFor(parts, caller, directory);
     if (wanted < 0 && loaded) return { since: wanted, done: true, ...noCounts() };
@@ -41,7 +40,6 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.syncName, async ({ parent, name, caller }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
     const { loader } = await parts.leader(signal);
-    needLevel(parts);
     directoryFor(parts, caller, parent);
     return loader.syncName(parent, name, signal);
   });
@@ -80,13 +78,4 @@ function directoryFor({ store }: MasterParts, caller: Caller | undefined, id: In
   const needed = permission.read | permission.execute;
   needRight(store, caller, found, needed, `Cannot list inode ${String(id)}`);
   return found;
-}
-
-/** Below it, names are only ever added. */
-function needLevel({ store }: MasterParts): void {
-  if (levelOfState(store) >= 2) return;
-  throw new WeirError(
-    "Unavailable",
-    "Cannot bring a directory in line with its store: a master of an earlier release, or one that is away, may not know how",
-  );
 }

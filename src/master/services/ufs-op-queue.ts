@@ -16,14 +16,7 @@ import { ufsOpKey } from "../state/keys.ts";
 import { type Mount, type UfsOp, type UfsOpAction, ufsOp } from "../state/model.ts";
 import type { StateEvent } from "../state/context.ts";
 import { isMoot, takesLaterVersion } from "../state/moot-ops.ts";
-import {
-  inodeOf,
-  levelOfState,
-  mountOf,
-  mountsOf,
-  mountTargetOf,
-  touchesPath,
-} from "../state/queries.ts";
+import { inodeOf, mountOf, mountsOf, mountTargetOf, touchesPath } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import { type EffectWork, isReadStill, laterVersion, workOf } from "./effect-work.ts";
 import { isHopeless, isNothingToDo } from "./effect-errors.ts";
@@ -453,7 +446,7 @@ export class UfsOpQueue {
       const gone = files.filter(({ op }) => !errors.has(op.id));
       for (let from = 0; from < gone.length; from += endsPerEntry) {
         const some = gone.slice(from, from + endsPerEntry);
-        await this.#propose(some, endsOf(reader, some, aside));
+        await this.#propose(some, endsOf(some, aside));
       }
       for (const pending of files) {
         const error = errors.get(pending.op.id);
@@ -511,7 +504,7 @@ export class UfsOpQueue {
       return;
     }
     const isGivenUp = isHopeless(op, error.code) && attempts >= hopelessAttempts;
-    if (isGivenUp && levelOfState(reader) >= 2) {
+    if (isGivenUp) {
       logger.error({ op: op.id, error: error.message }, "a side effect on a store is given up");
       const { message, code } = error;
       const failed = { kind: "ufsFailed" as const, op: op.id, error: message, attempts, code };
@@ -592,14 +585,7 @@ export class UfsOpQueue {
 }
 
 /** Of files that are gone. */
-function endsOf(
-  reader: StateReader,
-  files: readonly PendingEffect[],
-  asides: ReadonlySet<UfsOpId>,
-): readonly Command[] {
-  if (levelOfState(reader) < 6) {
-    return files.map(({ op }) => done(op, { aside: asides.has(op.id) }));
-  }
+function endsOf(files: readonly PendingEffect[], asides: ReadonlySet<UfsOpId>): readonly Command[] {
   const all = files.map(({ op }) => ({ op: op.id, aside: asides.has(op.id) }));
   return [{ kind: "filesRemoved", files: all }];
 }

@@ -43,7 +43,7 @@ export function startClearing(context: Context, of: Inode, from: number): NonNul
  */
 export function clearExtents(context: Context, of: Inode, except?: WriteId): Cleared {
   if (except !== undefined) dropContainer(context, of.id, except);
-  if (context.level >= 2 && !isClearedAtOnce(of)) return startClearing(context, of, 0);
+  if (!isClearedAtOnce(of)) return startClearing(context, of, 0);
   const rows = new ExtentRows(context, of);
   if (of.extentCount > 0) {
     for (const row of context.state.scan(extentRange(of))) rows.delete(decodeExtent(row));

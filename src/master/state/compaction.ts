@@ -72,7 +72,7 @@ export function compactionAfter(
     now.removed.some(({ from, to }) => from < running.to && to > running.from);
   const after = isHit ? withoutRunning(known) : known;
   const { above = fewExtents, isWanted = false } = known ?? {};
-  if (context.level < 2 || isWanted || now.extentCount <= above) return after;
+  if (isWanted || now.extentCount <= above) return after;
   // Extents of a quarter of a block in the mean are large ones.
   if (now.size >= (now.extentCount * context.blockSizeBytes) / 4) return after;
   context.state.put(compactKey(of.id), presence);
@@ -138,7 +138,7 @@ export function compactContent(context: Context, command: Of<"compactContent">):
     holes: holes === 0 ? undefined : holes,
     compaction: { ...compaction, running: undefined, done: writeId },
   });
-  if (context.level >= 10) patchInode(context, of.id, { placement: context.position });
+  patchInode(context, of.id, { placement: context.position });
   return { ok: true };
 }
 

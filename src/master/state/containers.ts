@@ -29,8 +29,6 @@ export function needKeepers(context: Context, keepers: readonly WorkerId[]): voi
  * So a worker that is drained gets no new duty, and nothing is acknowledged that nobody has.
  */
 export function needStaying(context: Context, keepers: readonly WorkerId[]): void {
-  // Members of before level 3 take all.
-  if (context.level < 3) return;
   const all = keepers.map((keeper) => workerOf(context.state, keeper)!);
   const leaving = all.find(({ state, draining }) => state === "gone" || draining === true);
   if (leaving !== undefined) refuse("Stale", `worker ${leaving.id} is to keep nothing new`);
@@ -60,7 +58,7 @@ export function setKeepers(
 ): number {
   const before = containerOf(context.state, inode, writeId);
   endDuties(context, { inode, writeId }, before);
-  const version = context.level < 2 ? undefined : inodeOf(context.state, inode)?.version;
+  const version = inodeOf(context.state, inode)?.version;
   const now: Container = {
     references: before?.references ?? 0,
     size: Math.max(before?.size ?? 0, size),
@@ -68,7 +66,7 @@ export function setKeepers(
     since: before === undefined ? version : before.since,
     until: before?.until,
     // Members of before level 3 do not read what a writer says of it.
-    wanted: context.level < 3 ? undefined : (wanted ?? before?.wanted),
+    wanted: wanted ?? before?.wanted,
   };
   for (const worker of keepers) context.state.put(keptKey(worker, inode, writeId), presence);
   if (isShort(now)) context.state.put(shortKey(keepers.length, inode, writeId), presence);
@@ -102,8 +100,7 @@ export function addReferences(
     if (before === undefined || delta === 0) continue;
     const references = before.references + delta;
     // The version that the command found may name it; where extents go in steps, that is later than need be.
-    const until =
-      context.level < 2 || references > 0 ? undefined : inodeOf(context.state, inode)!.version + 1;
+    const until = references > 0 ? undefined : inodeOf(context.state, inode)!.version + 1;
     context.state.write(container, containerKey(inode, writeId), { ...before, references, until });
     retireContainer(context, inode, writeId);
   }

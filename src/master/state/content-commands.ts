@@ -60,7 +60,7 @@ export function commit(context: Context, command: Of<"commit">): CommandResult {
   const of = needLease(context, command);
   needWritable(context, of);
   const { writeId, size, extents } = command;
-  const keepers = context.level < 2 ? command.keepers : [...new Set(command.keepers)];
+  const keepers = [...new Set(command.keepers)];
   const part = of.lease?.part;
   const isRest = part?.of === command.baseVersion && part.is === of.version;
   if (command.baseVersion !== of.version && !isRest) {
@@ -69,7 +69,7 @@ export function commit(context: Context, command: Of<"commit">): CommandResult {
   const { blockSizeBytes } = context;
   const flaw = flawOf(extents, { writeId, size, blockSizeBytes });
   if (flaw !== undefined) refuse("InvalidArgument", flaw);
-  if (context.level >= 11) needTime(context, command.mtime);
+  needTime(command.mtime);
   let unnamedBytes = 0;
   if (extents.length > 0) {
     needKeepers(context, keepers);
@@ -92,8 +92,8 @@ export function commit(context: Context, command: Of<"commit">): CommandResult {
 
 /** Gives a file that was written to the times that somebody was shown before: not long ago, nor to come. */
 function keepSeen(context: Context, { id, ctime }: Inode, time: Timestamp | undefined): void {
-  const seenAt = needTime(context, time);
-  if (seenAt === undefined || context.level < 5 || isLater(seenAt, context.wallTime)) return;
+  const seenAt = needTime(time);
+  if (seenAt === undefined || isLater(seenAt, context.wallTime)) return;
   if (!isLater(seenAt, earliestSeen(context.wallTime))) return;
   patchInode(context, id, { mtime: seenAt, ctime: laterOf(ctime, seenAt) });
 }
@@ -128,7 +128,7 @@ export function truncate(context: Context, command: Of<"truncate">): CommandResu
   needNoOtherLease(context, of);
   const { size } = command;
   // Who empties what a job has yet to make wants none of that.
-  const isReplaced = context.level >= 7 && size === 0 && isUnmade(context.state, of);
+  const isReplaced = size === 0 && isUnmade(context.state, of);
   if (size === of.size && !isReplaced) {
     patchInode(context, of.id, { mtime: context.wallTime, ctime: context.wallTime });
     return shown(context, of.id);
@@ -151,7 +151,7 @@ export function punch(context: Context, command: Of<"punch">): CommandResult {
   needNameable(context, of, range);
   const { isWhole } = makeHole(context, of, range);
   const isChanged = inodeOf(context.state, of.id)!.version !== of.version;
-  if (isChanged && context.level >= 8) dropSetId(context, of);
+  if (isChanged) dropSetId(context, of);
   if (!isWhole) {
     const detail = `it takes more than ${replaceLimit} extents away, the first part is done`;
     return { ok: false, code: "Busy", detail };

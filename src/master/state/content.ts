@@ -23,7 +23,6 @@ import {
   cutRanges,
   decodeExtent,
   ExtentRows,
-  extentsFrom,
   isClearedAtOnce,
   replacedRanges,
   replaceLimit,
@@ -39,17 +38,10 @@ import {
   joined,
   partBefore,
   singleWriteOf,
-  wholeBlocks,
 } from "./extents.ts";
 import { extentRange, offsetOfExtent } from "./keys.ts";
 import type { Inode } from "./model.ts";
-import { canBeMadeAgain, containerOf, namedSource, shownSource } from "./queries.ts";
-
-/**
- * Most blocks of a store's object that may become extents at once below level 2, when a part of it is overwritten: each is
- * a row then, and the master that writes them serves nobody meanwhile. With blocks of 64 MiB, files of 16 TiB.
- */
-const maxBlocksAtOnce = 2 ** 18;
+import { containerOf, namedSource, shownSource } from "./queries.ts";
 
 /** Stored extents that each range of a change may overlap or touch and that do not count: a commit has few ranges. */
 const rowsPerRange = 3;
@@ -58,21 +50,6 @@ const rowsPerRange = 3;
 function storedExtents(context: Context, of: Inode): Extent[] {
   if (of.extentCount === 0) return [];
   return context.state.scan(extentRange(of)).map(decodeExtent);
-}
-
-/** The blocks of a store's object that may stay when the file gets `size`. */
-function sourceBlocks(
-  { blockSizeBytes }: Context,
-  source: NonNullable<Inode["source"]>,
-  size: number,
-): Extent[] {
-  const kept = Math.min(source.size, size);
-  const blocks = Math.ceil(kept / blockSizeBytes);
-  if (blocks > maxBlocksAtOnce) {
-    const wanted = `at most ${maxBlocksAtOnce} to change a part of it`;
-    refuse("NotSupported", `the file has ${blocks} blocks in the store, wanted ${wanted}`);
-  }
-  return wholeBlocks({ writeId: source.writeId, size: kept, blockSizeBytes });
 }
 
 interface Met {
@@ -85,13 +62,8 @@ interface Met {
 
 /** The stored extents that a change overlaps, and those that end where it begins. */
 function met(context: Context, of: Inode, change: ContentChange): Met {
-  const { state, blockSizeBytes, level } = context;
+  const { state, blockSizeBytes } = context;
   if (of.extentCount === 0) return { extents: [], isTailLong: false };
-  if (level < 2) {
-    const begin = Math.min(change.added[0]?.fileOffset ?? change.size, change.size);
-    const extents = state.scan(extentsFrom(of, begin, blockSizeBytes)).map(decodeExtent);
-    return { extents, isTailLong: false };
-  }
   const byOffset = new Map<number, Extent>();
   const inOrder = () => [...byOffset.values()].sort((a, b) => a.fileOffset - b.fileOffset);
   let left = replaceLimit;
@@ -125,11 +97,7 @@ export function changeContent(
   change: ContentChange & { readonly unnamedBytes?: number },
 ): { readonly isWhole: boolean } {
   needOutsideTail(of, change.added);
-  const isStored = of.form === "extents" || context.level >= 2;
-  const found: Met = isStored
-    ? met(context, of, change)
-    : { extents: sourceBlocks(context, of.source!, change.size), isTailLong: false };
-  const { extents, isTailLong, until } = found;
+  const { extents, isTailLong, until } = met(context, of, change);
   const isWhole = until === undefined;
   const added = isWhole ? change.added : partBefore(change.added, until);
   const size = isWhole ? change.size : of.size;
@@ -140,25 +108,21 @@ export function changeContent(
   const ends = new Map<number, Extent>();
   for (const { extent, pieces } of cut(extents, removed)) {
     for (const piece of pieces) ends.set(endOf(piece), piece);
-    if (isStored && pieces[0] === extent) continue;
-    const stays = isStored && pieces[0]?.fileOffset === extent.fileOffset;
-    if (isStored && !stays) rows.delete(extent);
+    if (pieces[0] === extent) continue;
+    const stays = pieces[0]?.fileOffset === extent.fileOffset;
+    if (!stays) rows.delete(extent);
     for (const [i, piece] of pieces.entries())
       rows.put(piece, stays && i === 0 ? extent : undefined);
   }
-  for (const extent of context.level < 2 ? added : joined(added)) {
-    const before = context.level < 2 ? undefined : ends.get(extent.fileOffset);
+  for (const extent of joined(added)) {
+    const before = ends.get(extent.fileOffset);
     if (before === undefined || !follows(before, extent)) rows.put(extent);
     else rows.put({ ...before, length: before.length + extent.length }, before);
   }
   rows.settle();
   const cleared = isTailLong ? startClearing(context, of, size) : of.cleared;
   const extentCount = isTailLong && size === 0 ? 0 : rows.count;
-  const taken = dataIn(
-    removed,
-    counting(context, of, extents),
-    (isStored ? shownSource(of)?.end : undefined) ?? 0,
-  );
+  const taken = dataIn(removed, counting(of, extents), shownSource(of)?.end ?? 0);
   const data = of.size - (of.holes ?? 0) - taken + bytesOf(added);
   const compaction = compactionAfter(context, of, { removed, extentCount, size });
   const lost = of.extentCount === 0 ? 0 : taken + (isTailLong ? of.size - size : 0);
@@ -169,11 +133,11 @@ export function changeContent(
     ...keepForJobs(context, of),
     extentCount,
     size,
-    source: sourceAfter(context, of, { size, extentCount }),
+    source: sourceAfter(of, { size, extentCount }),
     cleared,
     compaction,
     evacuation: evacuationAfter(context, of, { deadBytes, extentCount }),
-    holes: isTailLong ? undefined : holesBeside(context, data, size),
+    holes: isTailLong ? undefined : holesBeside(data, size),
     version: of.version + 1,
     persistence: of.persistOp === undefined ? "none" : "pending",
     lineageId: undefined,
@@ -186,29 +150,28 @@ export function changeContent(
 /** Tells of a file that is being changed if recorded jobs read it; answers the fields by which they still find what they read. */
 export function keepForJobs(context: Context, of: Inode): Pick<Inode, "former" | "madeVersion"> {
   if (of.readers !== undefined) context.notes.events.push({ kind: "inputChanged", inode: of.id });
-  const former = formerObject(context, of);
+  const former = formerObject(of);
   const isOfJob = former !== undefined && of.lineageId !== undefined;
   return { former, madeVersion: isOfJob ? of.version : of.madeVersion };
 }
 
 /** What recorded jobs read in the store when the file is changed. With that, no job makes it again that did. */
-function formerObject({ level, state }: Context, of: Inode): Inode["former"] {
-  if (level < 6 || of.readers === undefined) return undefined;
-  if (level < 8 && canBeMadeAgain(state, of)) return undefined;
+function formerObject(of: Inode): Inode["former"] {
+  if (of.readers === undefined) return undefined;
   if (of.form !== "source" || of.source === undefined) return of.former;
   const { writeId, fingerprint, size } = of.source;
   return of.persistedVersion === of.version ? { writeId, fingerprint, size } : undefined;
 }
 
-/** Without those of a tail that is being taken away, which members of before level 10 take for data. */
-function counting({ level }: Context, of: Inode, extents: readonly Extent[]): readonly Extent[] {
-  const end = level < 10 ? undefined : of.cleared?.tailFrom;
+/** Without those of a tail that is being taken away. */
+function counting(of: Inode, extents: readonly Extent[]): readonly Extent[] {
+  const end = of.cleared?.tailFrom;
   return end === undefined ? extents : partBefore(extents, end);
 }
 
 /** What of a file's size is no data, as its inode has it. */
-function holesBeside({ level }: Context, data: number, size: number): number | undefined {
-  return level < 5 || data >= size ? undefined : size - Math.max(0, data);
+function holesBeside(data: number, size: number): number | undefined {
+  return data >= size ? undefined : size - Math.max(0, data);
 }
 
 /** Refuses to add extents where others wait to be taken away. */
@@ -221,12 +184,11 @@ function needOutsideTail(of: Inode, added: readonly Extent[]): void {
 
 /** What is left of the source when the file has changed. */
 function sourceAfter(
-  { level }: Context,
   { form, source }: Inode,
   now: { readonly size: number; readonly extentCount: number },
 ): Inode["source"] {
   if (source === undefined) return undefined;
-  const shown = form === "source" && level >= 2 ? source.size : source.shown;
+  const shown = form === "source" ? source.size : source.shown;
   if (shown === undefined) return now.extentCount === 0 ? undefined : source;
   return Math.min(shown, now.size) === 0
     ? undefined
@@ -255,7 +217,7 @@ export function setContent(
     form: "extents",
     extentCount: rows.count,
     size: content.size,
-    holes: holesBeside(context, bytesOf(content.extents), content.size),
+    holes: holesBeside(bytesOf(content.extents), content.size),
     version: content.version,
     source: undefined,
     cleared,
@@ -315,7 +277,7 @@ export function moveSource(context: Context, of: Inode, size: number, fingerprin
 function adoptableWrite(context: Context, of: Inode): WriteId | undefined {
   if (of.form === "source") return of.source!.writeId;
   // A file of so many extents gets another id: cached copies are loaded anew.
-  if (context.level >= 2 && !isClearedAtOnce(of)) return undefined;
+  if (!isClearedAtOnce(of)) return undefined;
   const { blockSizeBytes } = context;
   const writeId = singleWriteOf(storedExtents(context, of), { size: of.size, blockSizeBytes });
   if (writeId === undefined || of.lease?.writeId === writeId) return undefined;
@@ -336,13 +298,5 @@ function moveToNewObject(
   const { shown } = of.source;
   if (shown !== undefined) return { writeId, fingerprint, size, shown };
   // However many extents name it, none is written for that.
-  if (context.level >= 5) return { writeId, fingerprint, size, named: namedSource(of) };
-  let isNamed = false;
-  for (const extent of storedExtents(context, of)) {
-    if (extent.writeId !== of.source.writeId) continue;
-    // Neither the old object nor the new one is a container that counts.
-    new ExtentRows(context, of).put({ ...extent, writeId }, extent);
-    isNamed = true;
-  }
-  return isNamed ? { writeId, fingerprint, size } : undefined;
+  return { writeId, fingerprint, size, named: namedSource(of) };
 }

@@ -213,8 +213,6 @@ export interface Context {
   readonly caller: Caller | undefined;
   /** Names of directories that are not loaded, which their stores do not have. */
   readonly absent: Request["absent"];
-  /** Of the state: what a later level brought must not be done below it. */
-  readonly level: number;
   readonly clusterTimeMs: number;
   readonly wallTime: Timestamp;
   readonly blockSizeBytes: number;
@@ -303,7 +301,7 @@ export function countPolicy(
   before: PathPolicy | undefined,
   after: PathPolicy | undefined,
 ): void {
-  const known = context.usage.tree!;
+  const known = context.usage.tree;
   const [less, more] = [countsOf(before), countsOf(after)];
   const counts: Partial<Record<keyof PolicyCounts, number>> = {};
   for (const name of Object.keys(more) as (keyof PolicyCounts)[]) {

@@ -96,7 +96,7 @@ function redirect(
       takeOut(context, later);
       forgetPersist(context, later, action.inode);
     } else if (action.kind !== "rename") {
-      const reads = action.kind === "persist" && context.level >= 3 ? action.reads : undefined;
+      const reads = action.kind === "persist" ? action.reads : undefined;
       if (instead(action.path) !== action.path) {
         put(context, { ...later, action: { ...action, path: instead(action.path) } });
       } else if (action.kind === "persist" && reads !== undefined && instead(reads) !== reads) {

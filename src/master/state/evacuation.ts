@@ -38,7 +38,7 @@ export function evacuationAfter(
 ): Evacuation {
   const known = of.evacuation;
   // Without extents, no container is left in part.
-  if (context.level < 10 || now.deadBytes === 0 || now.extentCount === 0) return known;
+  if (now.deadBytes === 0 || now.extentCount === 0) return known;
   const deadBytes = Math.min((known?.deadBytes ?? 0) + now.deadBytes, Number.MAX_SAFE_INTEGER);
   const wasWanted = known?.isWanted === true;
   const isWanted = wasWanted || isWorthALook(context, deadBytes, now.extentCount);

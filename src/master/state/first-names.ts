@@ -2,7 +2,7 @@
  * A file is known by the object under its first name. Where that name goes with its tree, the next one takes its place: when the
  * reaper comes to it, or before, as soon as anything is to be queued that depends on which is the first.
  *
- * Invariant, from level 11 on: the store is asked for the object under the new first name behind all persists that read the former
+ * Invariant: the store is asked for the object under the new first name behind all persists that read the former
  * one, and before all that read this one. So each finds, in its turn, the object that the file is known by.
  */
 import type { InodeId, UfsOpId } from "../../lib/ids.ts";
@@ -25,7 +25,7 @@ export function nextNameOf(reader: PointReader, of: Inode): Link | undefined {
 
 /** The inode with its next name as the first, if that is due. `persists` false: the caller has its present version written. */
 export function promoteNextName(context: Context, of: Inode, { persists = true } = {}): Inode {
-  const next = context.level < 11 ? undefined : nextNameOf(context.state, of);
+  const next = nextNameOf(context.state, of);
   if (next === undefined) return of;
   const { id, source, mode, uid, gid, mtime } = of;
   putFirst(context, id, next);
@@ -48,14 +48,9 @@ export function promoteUncharged(context: Context, id: InodeId): void {
  * on. What is still queued for the former does not make the file persisted.
  */
 export function forgetFirstObject(context: Context, id: InodeId): void {
-  const { mountId, persistOp, persistence, attributesOp } = inodeOf(context.state, id)!;
+  const { mountId, persistOp, persistence } = inodeOf(context.state, id)!;
   const read = (op: UfsOpId | undefined) =>
     op === undefined ? undefined : context.state.read(ufsOp, ufsOpKey(mountId, op));
-  const asking = context.level < 11 ? read(attributesOp) : undefined;
-  if (asking?.action.kind === "setAttributes" && asking.action.isAnother === true) {
-    const action = { ...asking.action, isAnother: undefined };
-    context.state.write(ufsOp, ufsOpKey(mountId, asking.id), { ...asking, action });
-  }
   const persist = read(persistOp);
   if (persist?.action.kind !== "persist" || persist.failed !== undefined) return;
   const action = { ...persist.action, primary: false };

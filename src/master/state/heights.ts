@@ -19,20 +19,20 @@ import { firstLinkOf, inodeOf } from "./queries.ts";
 /** Refuses to make a directory too deep. */
 export function needRoomToMake(context: Context, link: Link): void {
   const depth = depthOfLink(context, link);
-  if (context.level >= 2 && depth > maxDepth) refuse("NameTooLong", flawOf(depth, maxDepth));
+  if (depth > maxDepth) refuse("NameTooLong", flawOf(depth, maxDepth));
 }
 
 /** Refuses to show a directory of a store that lies too deep. */
 export function needRoomToShow(context: Context, link: Link): void {
   const depth = depthOfLink(context, link);
-  if (context.level >= 2 && depth > maxMovedDepth) {
+  if (depth > maxMovedDepth) {
     refuse("NameTooLong", `"${link.name}" of the store: ${flawOf(depth, maxMovedDepth)}`);
   }
 }
 
 /** Refuses to move a directory down so far that it, or one below, is too deep. One that goes no deeper may go. */
 export function needRoomToMove(context: Context, of: Inode, from: Link, to: Link): void {
-  if (context.level < 2 || of.kind !== "directory") return;
+  if (of.kind !== "directory") return;
   const depth = depthOfLink(context, to);
   const deepest = depth + (of.height ?? 0);
   if (deepest <= maxMovedDepth || depth <= depthOfLink(context, from)) return;
@@ -52,7 +52,7 @@ const stepBytes = 1024;
 
 /** Tells the directories above of a directory that has a name there now. */
 export function raiseAbove(context: Context, child: Inode, link: Link): void {
-  if (context.level < 2 || child.kind !== "directory") return;
+  if (child.kind !== "directory") return;
   let height = child.height ?? 0;
   const reach = height + depthOfName(link.name);
   if ((inodeOf(context.state, link.parent)!.height ?? 0) >= reach) return;

@@ -68,7 +68,7 @@ export function makeHole(
   rows.settle();
   const extentCount = rows.count;
   patchInode(context, of.id, {
-    ...(context.level < 8 ? {} : keepForJobs(context, of)),
+    ...keepForJobs(context, of),
     ...{ form: "extents", extentCount, holes: (of.holes ?? 0) + taken },
     source: sourceBeside(of, { isNamed: isShown, extentCount }),
     compaction: compactionAfter(context, of, { removed: [hole], extentCount, size: of.size }),

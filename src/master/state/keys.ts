@@ -69,8 +69,6 @@ export const clockKey = "meta/clock";
 export const configurationKey = "meta/configuration";
 /** Ids of all mounts. */
 export const mountIdsKey = "meta/mounts";
-/** The level of the state; see `levelOf` in rpc/commands.ts. */
-export const levelKey = "meta/level";
 /** Wall time and cluster time as they were when they were last taken as right. */
 export const ttlClockKey = "meta/ttlClock";
 /** What holds for the tree as a whole. */

@@ -64,7 +64,7 @@ export function needNoOtherLease(context: Context, of: Inode): void {
 /** Tells the holder that another session waits; that it was told before counts. */
 function recall(context: Context, id: InodeId): void {
   const lease = inodeOf(context.state, id)?.lease;
-  if (context.level < 2 || lease === undefined || lease.recalledAtMs !== undefined) return;
+  if (lease === undefined || lease.recalledAtMs !== undefined) return;
   patchUnseen(context, id, { lease: { ...lease, recalledAtMs: context.clusterTimeMs } });
   context.state.put(recallKey(id), presence);
   context.notes.changes.recalled.push(id);

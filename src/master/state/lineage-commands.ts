@@ -88,9 +88,9 @@ export function recordLineage(context: Context, command: Of<"recordLineage">): C
     committed: false,
     attempts: [],
     failures: 0,
-    isCounted: context.level < 5 ? undefined : true,
+    isCounted: true,
   });
-  if (context.level >= 5) countReader(context, inputs, 1);
+  countReader(context, inputs, 1);
   context.notes.events.push({ kind: "lineageRecorded", lineage: id });
   return { ok: true, id };
 }
@@ -117,7 +117,7 @@ function needReproducible(context: Context, input: LineageInput): void {
     );
   }
   // Below level 5 it was enough that a store was to have it some day.
-  const isSafe = of.persistence === "persisted" || (context.level < 5 && of.persistence !== "none");
+  const isSafe = of.persistence === "persisted";
   if (!isSafe && of.lineageId === undefined) {
     refuse(
       "InvalidArgument",
@@ -187,12 +187,12 @@ export function commitAttempt(context: Context, command: Of<"commitAttempt">): C
     putLineage(context, command.lineage, { ...failed, failures: of.failures + 1 });
     return { ok: false, code: "Corrupt", detail };
   }
-  if (context.level >= 7 && !of.committed) needUnwritten(context, command.lineage, of);
+  if (!of.committed) needUnwritten(context, command.lineage, of);
   for (const output of byInode.values()) {
     const file = inodeOf(context.state, output.inode);
     if (file?.lineageId !== command.lineage) continue;
     // The store has these bytes already; they need no keeper. Of a file without names it may have lost them.
-    const isInStore = file.form === "source" && (file.nlink > 0 || context.level < 5);
+    const isInStore = file.form === "source" && file.nlink > 0;
     if (of.committed && isInStore) continue;
     if (output.extents.length > 0) {
       const size = reachOf(output.extents, context.blockSizeBytes);
@@ -203,10 +203,10 @@ export function commitAttempt(context: Context, command: Of<"commitAttempt">): C
     // What was made before it was invalidated is in the store still, or was to come there.
     const isMeantForStore = file.persistedVersion > 0 || file.persistOp !== undefined;
     const isOutdated = !of.committed && isMeantForStore && file.nlink > 0;
-    if (context.level >= 5 && isOutdated) persistFile(context, inodeOf(context.state, file.id)!);
+    if (isOutdated) persistFile(context, inodeOf(context.state, file.id)!);
     if (areUnique && file.nlink > 0) persistFile(context, inodeOf(context.state, file.id)!);
     // One without names was made for other jobs alone.
-    if (context.level >= 5) retireInode(context, file.id);
+    retireInode(context, file.id);
   }
   putLineage(context, command.lineage, {
     ...ended(of, { durationMs, exitCode: 0, error: undefined, log: command.log }),
@@ -330,13 +330,13 @@ export function resetLineage(context: Context, command: Of<"resetLineage">): Com
 export function deleteLineage(context: Context, command: Of<"deleteLineage">): CommandResult {
   needSuperuser(context);
   const of = needLineage(context, command.lineage);
-  if (context.level >= 5) needDispensable(context, command.lineage, of);
+  needDispensable(context, command.lineage, of);
   for (const { inode } of of.outputs) {
     const file = inodeOf(context.state, inode);
     if (file?.lineageId !== command.lineage) continue;
     if (!of.committed) dropNames(context, inode);
     if (inodeOf(context.state, inode) === undefined) continue;
-    const madeVersion = context.level < 5 ? undefined : file.version;
+    const madeVersion = file.version;
     patchInode(context, inode, { lineageId: undefined, madeVersion });
   }
   if (of.isCounted === true) countReader(context, of.inputs, -1);

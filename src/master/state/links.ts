@@ -63,8 +63,8 @@ export function needValidName(name: string): void {
 }
 
 /** Refuses to give a name that is ours in stores: they would refuse it for good, or take it for one that we gave. */
-export function needUnreserved({ level }: Context, name: string): void {
-  if (level < 8 || !name.startsWith(temporaryPrefix)) return;
+export function needUnreserved(name: string): void {
+  if (!name.startsWith(temporaryPrefix)) return;
   refuse("InvalidArgument", `names that begin with "${temporaryPrefix}" are reserved`);
 }
 
@@ -98,7 +98,7 @@ export function needKnown({ absent }: Context, directory: Inode, name: string): 
 /** Refuses a name that is not to be given, exists, or may exist in the store. */
 export function needFree(context: Context, parent: Inode, name: string): void {
   needValidName(name);
-  needUnreserved(context, name);
+  needUnreserved(name);
   if (edgeIfAny(context, parent.id, name) !== undefined) {
     refuse("AlreadyExists", `"${name}" exists already`);
   }
@@ -120,12 +120,12 @@ function setLinks(context: Context, id: InodeId, all: Links, nlink?: number): vo
   if (nlink !== undefined) {
     const ctime = context.wallTime;
     const isMoved = from !== undefined && first !== undefined && from !== first.parent;
-    const movesAll = now.kind === "directory" && isMoved && context.level >= 6;
+    const movesAll = now.kind === "directory" && isMoved;
     patchKnown(context, now, { nlink, ctime, link, movedAt: movesAll ? ctime : now.movedAt });
   } else if (now.link !== link) patchUnseen(context, id, { link });
-  if (now.kind === "directory" && first !== undefined && context.level >= 8) {
+  if (now.kind === "directory" && first !== undefined) {
     patchUnseen(context, id, { movedIndex: context.index });
-    if (context.level >= 11 && mountOf(context.state, now.mountId)?.layers !== undefined) {
+    if (mountOf(context.state, now.mountId)?.layers !== undefined) {
       patchUnseen(context, id, { gatheredAtMs: context.clusterTimeMs });
     }
   }
@@ -247,7 +247,7 @@ export function dropFileLink(context: Context, of: Inode, link: Link): void {
       const unwritten = unwrittenName(context, child, heir);
       if (unwritten !== undefined) takeOut(context, unwritten);
       queueRename(context, child, { from: link, to: heir });
-      if (context.level >= 11) putFirst(context, child.id, heir);
+      putFirst(context, child.id, heir);
     }
   }
   forgetFileLink(context, child, link);
@@ -255,8 +255,8 @@ export function dropFileLink(context: Context, of: Inode, link: Link): void {
 
 /** The inode with `link` as its only name, if all others are in removed trees: its object is then kept for who has it open. */
 function withoutRemovedNames(context: Context, of: Inode, link: Link): Inode {
-  const { state, level } = context;
-  if (level < 11 || of.nlink < 2 || !isReachable(state, link.parent)) return of;
+  const { state } = context;
+  if (of.nlink < 2 || !isReachable(state, link.parent)) return of;
   const others = linksOf(state, of.id).filter((each) => !isSameLink(each, link));
   if (others.some(({ parent }) => isReachable(state, parent))) return of;
   for (const other of others) forgetFileLink(context, inodeOf(state, of.id)!, other);
@@ -267,7 +267,6 @@ function withoutRemovedNames(context: Context, of: Inode, link: Link): Inode {
 function heirOf(context: Context, child: Inode, link: Link): Link | undefined {
   const [first, ...others] = linksOf(context.state, child.id);
   if (first === undefined || !isSameLink(first, link)) return undefined;
-  if (context.level < 2) return others[0];
   return others.find((each) => ufsPathOfLink(context.state, each) !== undefined);
 }
 

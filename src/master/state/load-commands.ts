@@ -44,7 +44,7 @@ export function loadPage(
   if (mount === undefined || !isReachable(context.state, directory.id)) {
     refuse("NotFound", `directory ${directory.id} was removed`);
   }
-  const movedIndex = Math.max(mount.movedIndex, movedIndexOf(context.state, directory));
+  const movedIndex = movedIndexOf(context.state, directory);
   if (command.listedAtIndex < Math.max(directory.removedIndex, movedIndex)) {
     refuse("Stale", `the store was listed at index ${command.listedAtIndex}, before a change`);
   }
@@ -97,10 +97,6 @@ function takeEntry(context: Context, at: Place, entry: UfsEntry): void {
     return;
   }
   const of = inodeOf(context.state, existing.child)!;
-  if (context.level < 2) {
-    refresh(context, of, entry);
-    return;
-  }
   if (hasArrival(context, at, entry.name)) return;
   if (isSameKind(of, entry)) {
     const link: Link = { parent: directory.id, name: entry.name };
@@ -113,14 +109,14 @@ function takeEntry(context: Context, at: Place, entry: UfsEntry): void {
 
 /** The store has the directory, and so those above it: it is to see them moved and removed, whoever made them there. */
 function takeAsStored(context: Context, directory: Inode): void {
-  for (let of = directory; isCacheDirectory(of, context.level); of = parentOf(context.state, of)) {
+  for (let of = directory; isCacheDirectory(of); of = parentOf(context.state, of)) {
     patchInode(context, of.id, { persistence: "persisted" });
   }
 }
 
-/** Whether it is a directory that only a listing can show to be in the store. Masters of before level 8 take no note of that. */
-export function isCacheDirectory(of: Inode, level: number): boolean {
-  return level >= 8 && of.kind === "directory" && !of.mountPoint && !storeMayHold(of);
+/** Whether it is a directory that only a listing can show to be in the store. */
+export function isCacheDirectory(of: Inode): boolean {
+  return of.kind === "directory" && !of.mountPoint && !storeMayHold(of);
 }
 
 /** Whether the inode can stand for what the store shows now: neither kind nor target of an inode ever change. */
@@ -144,9 +140,8 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
   if (kind === "directory") needRoomToShow(context, { parent: directory.id, name: entry.name });
   const isFile = kind === "file";
   const writeId = context.position as number as WriteId;
-  const since = context.level < 6 ? undefined : context.wallTime.sec;
+  const since = context.wallTime.sec;
   // Times to live count from now on: of a file by its source.
-  const hasArrival = !isFile && context.level >= (kind === "directory" ? 6 : 11);
   const { mtime: modified, ctime: changed } = directory;
   const link: Link = { parent: directory.id, name: entry.name };
   const made = makeInode(
@@ -163,13 +158,12 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
       ...(isFile
         ? { size, form: "source", source: { writeId, fingerprint, size, since } }
         : { size: 0 }),
-      movedAt: hasArrival ? context.wallTime : undefined,
+      movedAt: !isFile ? context.wallTime : undefined,
     },
   );
   addEdge(context, made, link);
-  // One that was not loaded did not change itself, it became known. Masters of before level 2 kept its mtime alone.
-  if (context.level < 2) patchInode(context, directory.id, { mtime: modified });
-  else if (!directory.loaded) {
+  // One that was not loaded did not change itself, it became known.
+  if (!directory.loaded) {
     patchInode(context, directory.id, { mtime: modified, ctime: changed });
   }
 }
@@ -180,11 +174,11 @@ function refresh(context: Context, of: Inode, entry: UfsEntry): void {
   const { size, fingerprint, mtime } = entry;
   const source = of.source!;
   if (source.fingerprint === fingerprint) return;
-  if (context.level >= 11 && isAskedAnew(context.state, of)) return;
+  if (isAskedAnew(context.state, of)) return;
   // The end of the change that was asked for here says how the object looks with it.
   const isChanging = of.attributesOp !== undefined;
   if (isChanging && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: true })) return;
-  if (context.level >= 2 && saysMore(fingerprint, source.fingerprint)) {
+  if (saysMore(fingerprint, source.fingerprint)) {
     patchUnseen(context, of.id, { source: { ...source, fingerprint } });
     return;
   }
@@ -197,7 +191,7 @@ function refresh(context: Context, of: Inode, entry: UfsEntry): void {
     version: of.version + 1,
     persistedVersion: of.version + 1,
     // A job that made the former content makes this one no more.
-    lineageId: context.level < 7 ? of.lineageId : undefined,
+    lineageId: undefined,
   });
 }
 
@@ -224,11 +218,10 @@ function takeAway(
   { inode, isReplaced }: { readonly inode: InodeId; readonly isReplaced: boolean },
 ): boolean {
   const { directory, mount } = at;
-  const { level } = context;
   if (edgeOf(context.state, directory.id, name)?.child !== inode) return false;
   if (hasTomb(context, at, name) || hasArrival(context, at, name)) return false;
   const of = inodeOf(context.state, inode)!;
-  if (of.childCount > 0 || staysWithout(of, mount, { level, isReplaced })) return false;
+  if (of.childCount > 0 || staysWithout(of, mount, { isReplaced })) return false;
   const link: Link = { parent: directory.id, name };
   if (of.kind === "directory") forgetDirectory(context, of, link);
   else forgetFileLink(context, of, link);
@@ -243,11 +236,10 @@ function takeAway(
 export function staysWithout(
   of: Inode,
   mount: Pick<Mount, "uri" | "layers" | "writeLayer">,
-  { level, isReplaced }: { readonly level: number; readonly isReplaced: boolean },
+  { isReplaced }: { readonly isReplaced: boolean },
 ): boolean {
   if (of.mountPoint || of.persistence !== "persisted" || of.lease !== undefined) return true;
   if (of.kind !== "directory") return of.kind === "file" && of.form !== "source";
-  if (level < 6) return of.removedIndex > 0 && !mount.uri.startsWith("file:");
   return of.hasLostNames === true && !isReplaced && hasOnlyKeys(mount);
 }
 

@@ -10,7 +10,6 @@
  * 3. Neither cluster time nor wall time ever goes back.
  */
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
-import { levelOf, newestLevel } from "../../rpc/command-levels.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command, EntryPayload, Request } from "../../rpc/commands.ts";
 import { isLater } from "../../rpc/relatime.ts";
@@ -56,15 +55,13 @@ import { type StateClock, stateClock } from "./model.ts";
 import { bootstrap, mount, refuseMount, unmount, updateMount } from "./mount-commands.ts";
 import { create, link, rename, rmdir, setAttributes, unlink } from "./namespace-commands.ts";
 import { NewNames } from "./new-names.ts";
-import { raiseLevel } from "./level-commands.ts";
-import { clockOf, clusterOf, levelOfState } from "./queries.ts";
+import { clockOf, clusterOf } from "./queries.ts";
 import { reapGarbage, reapTrash } from "./reap-commands.ts";
 import { closeSession, openSession, touchSessions } from "./session-commands.ts";
 import { admit, remember } from "./session-table.ts";
 import { cancelTreeOp, startDataJob, startTreeOp, stepTreeOp } from "./tree-op-commands.ts";
 import { deleteTree } from "./tree-removal.ts";
 import { discardEffect, filesRemoved, retryEffect, ufsDone, ufsFailed } from "./ufsop-ends.ts";
-import { countUsage } from "./usage-commands.ts";
 import { clearPathPolicy, setPathPolicy } from "./policy-commands.ts";
 import { limitedCommands, needQuotas } from "./quotas.ts";
 import { expire, setTtlClock } from "./ttl-commands.ts";
@@ -245,7 +242,6 @@ function contextOf(at: Place, request: Request, i: number): Context {
     session: request.session,
     caller: request.caller,
     absent: request.absent,
-    level: levelOfState(at.state),
     clusterTimeMs: at.clock.clusterTimeMs,
     wallTime: at.clock.wallTime,
     blockSizeBytes: clusterOf(at.state)?.blockSizeBytes ?? 0,
@@ -272,9 +268,6 @@ function execute(
     }
     if (context.session !== 0 && leaderOnly.has(command.kind)) {
       throw new Refusal("NotPermitted", `only the leader proposes ${command.kind}`);
-    }
-    if (context.level < newestLevel && levelOf(command) > context.level) {
-      throw new Refusal("Unavailable", `the masters do not all know ${command.kind} yet`);
     }
     const isLimited = context.usage.hasQuotas && limitedCommands.has(command.kind);
     if (isLimited && "inode" in command) promoteUncharged(context, command.inode);
@@ -323,10 +316,8 @@ const leaderOnly: ReadonlySet<Command["kind"]> = new Set([
   "endEvacuation",
   "reapTrash",
   "stepTreeOp",
-  "countUsage",
   "expire",
   "bootstrap",
-  "raiseLevel",
 ]);
 
 function dispatch(context: Context, command: Command): CommandResult {
@@ -494,15 +485,11 @@ function dispatch(context: Context, command: Command): CommandResult {
       return reapTrash(context, command);
     case "stepTreeOp":
       return stepTreeOp(context, command);
-    case "countUsage":
-      return countUsage(context, command);
     case "expire":
       return expire(context, command);
 
     // Cluster
     case "bootstrap":
       return bootstrap(context, command);
-    case "raiseLevel":
-      return raiseLevel(context, command);
   }
 }

@@ -71,12 +71,8 @@ export type Cluster = Infer<typeof cluster>;
 export const stateClock = struct({ clusterTimeMs: unsigned(), wallTime: timestamp });
 export type StateClock = Infer<typeof stateClock>;
 
-/** `meta/tree`, from level 2 on: what holds for the tree as a whole. */
+/** `meta/tree`: what holds for the tree as a whole. */
 export const tree = struct({
-  /** All inodes below this one are counted. */
-  countedBelow: inodeId,
-  /** All inodes from this one on are counted, since they were made. `countedBelow` ends here: then all are. */
-  countedFrom: inodeId,
   /** Number of policies with a quota. */
   quotas: unsigned(),
   /** Number of policies that say what new files and directories are like: a write type, or an owner. */
@@ -234,16 +230,16 @@ export const inode = struct({
    * below level 6. From level 11 on also of a symbolic link that was found in a store.
    */
   movedAt: appended(timestamp),
-  /** Of a directory: a name went out of it in the store by our doing, from level 6 on; or is about to, from level 8 on. */
+  /** Of a directory: a name went out of it in the store by our doing; or is about to. */
   hasLostNames: appended(boolean),
   /**
    * Of an input of recorded jobs that was changed since it was last persisted: what its store's object is until the new content
    * comes there. It has the bytes of `persistedVersion`, and whoever was recorded with that version reads them there.
    */
   former: appended(struct({ writeId, fingerprint: text, size: unsigned() })),
-  /** Of a directory: the last log index at which it got another name or place, from level 8 on. */
+  /** Of a directory: the last log index at which it got another name or place. */
   movedIndex: appended(unsigned()),
-  /** Of a file that has lost a part of what its containers have, from level 10 on. */
+  /** Of a file that has lost a part of what its containers have. */
   evacuation: appended(
     struct({
       /** Overwritten, cut off or made a hole since its containers were last looked at. An estimate. */
@@ -254,11 +250,11 @@ export const inode = struct({
       running: optional(writeId),
     }),
   ),
-  /** Position of the last command by which bytes of a file went to another container without another version, from level 10 on. */
+  /** Position of the last command by which bytes of a file went to another container without another version. */
   placement: appended(unsigned()),
-  /** A file was to be written under a further name: its store may have that, whatever became of the first. From level 11 on. */
+  /** A file was to be written under a further name: its store may have that, whatever became of the first. */
   hasFurtherObjects: appended(boolean),
-  /** Of a directory in a union: cluster time at which it last got another name or place, from level 11 on. */
+  /** Of a directory in a union: cluster time at which it last got another name or place. */
   gatheredAtMs: appended(unsigned()),
 });
 export type Inode = Infer<typeof inode>;
@@ -366,8 +362,6 @@ export const mount = struct({
   root: inodeId,
   /** Number of `ufsop/<id>/…` keys. */
   pendingOps: unsigned(),
-  /** The last log index at which a directory below was moved or removed, here or in the store, before level 8. */
-  movedIndex: unsigned(),
   /** The empty directory that the mount point hides; it comes back at unmount. */
   covered: optional(inodeId),
   /** Of a mount that is not shared: the mode that its root gets back when it is. Absent: shared. */

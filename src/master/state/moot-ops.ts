@@ -2,7 +2,7 @@
 import type { PointReader } from "../store/types.ts";
 import { tombKey, ufsOpKey } from "./keys.ts";
 import { storedId, type UfsOp, ufsOp } from "./model.ts";
-import { inodeOf, levelOfState, treeOpOf } from "./queries.ts";
+import { inodeOf, treeOpOf } from "./queries.ts";
 import { isAskedAnew } from "./unwritten-names.ts";
 
 /**
@@ -10,7 +10,7 @@ import { isAskedAnew } from "./unwritten-names.ts";
  * would else have moved on each time. Not one with several names: all of them are to get the same.
  */
 export function takesLaterVersion(reader: PointReader, { action }: UfsOp): boolean {
-  if (action.kind !== "persist" || !action.primary || levelOfState(reader) < 4) return false;
+  if (action.kind !== "persist" || !action.primary) return false;
   const file = inodeOf(reader, action.inode);
   return file?.lease !== undefined && file.nlink === 1;
 }
@@ -42,7 +42,7 @@ export function savesSource(reader: PointReader, op: UfsOp): boolean {
   const { action } = op;
   if (action.kind !== "persist" || action.reads === undefined) return false;
   const file = inodeOf(reader, action.inode);
-  if (file?.source === undefined || levelOfState(reader) < 11) return false;
+  if (file?.source === undefined) return false;
   if (file.nlink === 0) return op.failed === undefined && isAskedAnew(reader, file);
   // What was given up holds up nobody: its successor may have come and gone.
   if (op.failed !== undefined && file.persistedVersion > action.version) return false;

@@ -83,6 +83,7 @@ export function bootstrap(context: Context, command: Of<"bootstrap">): CommandRe
   const { clusterId, clusterName, blockSizeBytes, uid, gid } = command;
   if (blockSizeBytes === 0) refuse("InvalidArgument", "blocks have at least 1 byte");
   context.state.write(cluster, clusterKey, { clusterId, clusterName, blockSizeBytes });
+  context.usage.setTree({});
   const directory = { kind: "directory", mode: 0o755, uid, gid, mountId: rootMountId } as const;
   makeInode(context, directory, { id: rootInodeId, mountPoint: true, loaded: false });
   makeInode(context, { ...directory, mode: 0 }, { id: trashInodeId });
@@ -95,7 +96,6 @@ export function bootstrap(context: Context, command: Of<"bootstrap">): CommandRe
     options: command.rootOptions,
     root: rootInodeId,
     pendingOps: 0,
-    movedIndex: 0,
     covered: undefined,
   });
   return { ok: true };
@@ -130,10 +130,8 @@ export function mount(context: Context, command: Of<"mount">): CommandResult {
     needKnown(context, parent, command.name);
     needRoomToMake(context, name);
   }
-  if (context.level >= 2) {
-    if (covered === undefined) needWritable(context, parent);
-    if (command.overlap !== true) needStoresOfItsOwn(context, stores);
-  }
+  if (covered === undefined) needWritable(context, parent);
+  if (command.overlap !== true) needStoresOfItsOwn(context, stores);
   const id = takeId(context, "Mount") as MountId;
   const above = covered === undefined ? parent : inodeOf(context.state, covered)!;
   const isPrivate = command.shared === false;
@@ -155,7 +153,6 @@ export function mount(context: Context, command: Of<"mount">): CommandResult {
     ...stores,
     root: root.id,
     pendingOps: 0,
-    movedIndex: 0,
     covered,
     sharedMode: isPrivate ? above.mode : undefined,
   });
@@ -208,11 +205,10 @@ export const mostLeasesSeen = 10_000;
  * Refuses while the store is still to get something: what is queued, and what would be at the end of a write lease. The totals of
  * directories do not tell that: they count what no store is to have (`MUST_CACHE`), and not a file that was emptied.
  */
-function needNothingToCome({ state, level }: Context, { id, pendingOps }: Mount): void {
+function needNothingToCome({ state }: Context, { id, pendingOps }: Mount): void {
   if (pendingOps > 0) {
     refuse("Busy", `${pendingOps} changes are not in the store yet, and could not get there`);
   }
-  if (level < 8) return;
   const leases = state.scan({ ...allLeasesRange, limit: mostLeasesSeen + 1 });
   if (leases.length > mostLeasesSeen) {
     refuse("Busy", `more than ${mostLeasesSeen} files are being written, wanted fewer to look at`);
@@ -301,10 +297,6 @@ export function unmount(context: Context, command: Of<"unmount">): CommandResult
  * gone.
  */
 function needAllStored(context: Context, { pendingOps }: Mount, root: Inode): void {
-  if (context.level < 2) {
-    if (pendingOps > 0) refuse("Busy", `${pendingOps} changes are not in the store yet`);
-    return;
-  }
   const orForce = "or that you give them up (unmount --force)";
   if (pendingOps > 0) {
     refuse(
@@ -313,9 +305,6 @@ function needAllStored(context: Context, { pendingOps }: Mount, root: Inode): vo
     );
   }
   const total = context.usage.totalOf(root);
-  if (total === undefined) {
-    refuse("Busy", `what is below is still being counted, wanted the end of that, ${orForce}`);
-  }
   if (total.unpersistedBytes > 0) {
     const path = pathOf(context.state, root.id) ?? "/";
     const wish = `wanted none (fs persist ${path}), ${orForce}`;

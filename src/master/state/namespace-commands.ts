@@ -101,7 +101,7 @@ export function create(context: Context, command: Of<"create">): CommandResult {
   }
   const parent = needWritableDirectory(context, command.parent);
   if (existing !== undefined) refuse("AlreadyExists", `"${command.name}" exists already`);
-  needUnreserved(context, command.name);
+  needUnreserved(command.name);
   needWriteIn(context, parent);
   needKnown(context, parent, command.name);
   needInTree(context, parent.id);
@@ -110,8 +110,8 @@ export function create(context: Context, command: Of<"create">): CommandResult {
   if ((command.fileKind === "symlink") !== (command.target !== undefined)) {
     refuse("InvalidArgument", "a symbolic link has a target, and nothing else has one");
   }
-  needIds(context, command);
-  if (context.level >= 2 && (command.target === "" || command.target?.includes("\0") === true)) {
+  needIds(command);
+  if (command.target === "" || command.target?.includes("\0") === true) {
     refuse("InvalidArgument", "the target is empty or has a zero byte in it");
   }
   if (command.target !== undefined && command.target.length > maxTargetBytes) {
@@ -130,7 +130,7 @@ export function create(context: Context, command: Of<"create">): CommandResult {
   const { fileKind: kind, umask = 0 } = command;
   const gid = inherits ? parent.gid : command.gid;
   const { writeType, owner } =
-    (context.usage.tree?.defaults ?? 0) > 0 ? defaultsBelow(context.state, parent.id) : noPolicy;
+    context.usage.tree.defaults > 0 ? defaultsBelow(context.state, parent.id) : noPolicy;
   const rights = rightsOfNew(context, parent, {
     kind,
     mode: owner === undefined ? command.mode : modeBelow(command, owner),
@@ -148,7 +148,7 @@ export function create(context: Context, command: Of<"create">): CommandResult {
       target: command.target,
       rdev: command.rdev,
     },
-    { writeType: writeTypeOfNew(context, command, writeType), link, lease },
+    { writeType: writeTypeOfNew(command, writeType), link, lease },
   );
   if (rights.access !== undefined || rights.defaults !== undefined) {
     made = patchKnown(context, made, putNewRights(context, made.id, rights));
@@ -167,12 +167,10 @@ export function create(context: Context, command: Of<"create">): CommandResult {
 }
 
 function writeTypeOfNew(
-  { level }: Context,
   { writeType, byDefault }: Of<"create">,
   ofPolicy: WriteType | undefined,
 ): WriteType {
-  // Masters of before level 5 do not know of the difference.
-  const isDefault = byDefault === true && level >= 5;
+  const isDefault = byDefault === true;
   return (isDefault ? (ofPolicy ?? writeType) : (writeType ?? ofPolicy)) ?? "ASYNC_THROUGH";
 }
 
@@ -271,7 +269,7 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
   }
   needValidName(command.sourceName);
   needValidName(command.targetName);
-  needUnreserved(context, command.targetName);
+  needUnreserved(command.targetName);
   needInTree(context, sourceParent.id);
   needInTree(context, targetParent.id);
   const from: Link = { parent: sourceParent.id, name: command.sourceName };
@@ -346,11 +344,13 @@ function needReplaceable(source: Inode, target: Inode, name: string): void {
 /** The largest user or group: the one above says "leave it as it is" to chown(2). */
 const greatestId = 2 ** 32 - 2;
 
-function needIds(
-  context: Context,
-  { uid, gid }: { readonly uid?: number | undefined; readonly gid?: number | undefined },
-): void {
-  if (context.level < 2) return;
+function needIds({
+  uid,
+  gid,
+}: {
+  readonly uid?: number | undefined;
+  readonly gid?: number | undefined;
+}): void {
   for (const id of [uid, gid]) {
     if (id === undefined || id <= greatestId) continue;
     refuse("InvalidArgument", `user or group ${id}, wanted at most ${greatestId}`);
@@ -368,13 +368,13 @@ export function setAttributes(context: Context, command: Of<"setAttributes">): C
   const of = needInode(context, command.inode);
   needWritable(context, of);
   const { uid, gid } = command;
-  needIds(context, command);
-  if (context.level >= 2 && changesNothing(command)) return shown(context, of.id);
+  needIds(command);
+  if (changesNothing(command)) return shown(context, of.id);
   const { atime, mtime } = timesOf(context, command);
   if (command.touch === true) needWriteOrOwn(context, of);
   else if (atime !== undefined || mtime !== undefined) needOwner(context, of);
   if (command.mode !== undefined) needOwner(context, of);
-  if (command.mode !== undefined && of.kind === "symlink" && context.level >= 6) {
+  if (command.mode !== undefined && of.kind === "symlink") {
     refuse("NotSupported", "a symbolic link has no mode of its own");
   }
   needMayChown(context, of, command);
@@ -408,11 +408,11 @@ export function setAttributes(context: Context, command: Of<"setAttributes">): C
  * noticed. It gets what is given with what is queued, if that is a write, or the same once more.
  */
 function mayDifferInStore(
-  { state, level }: Context,
+  { state }: Context,
   { mountId, persistence, attributesOp }: Inode,
   given: Pick<Of<"setAttributes">, "mode" | "uid" | "gid">,
 ): boolean {
-  if (level < 3 || persistence !== "persisted") return false;
+  if (persistence !== "persisted") return false;
   const queued = attributesOp && state.read(ufsOp, ufsOpKey(mountId, attributesOp));
   if (queued?.action.kind !== "setAttributes") return true;
   const { mode, uid, gid } = queued.action;

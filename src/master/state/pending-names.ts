@@ -28,7 +28,7 @@ export function enterNames(context: Context, op: UfsOp): UfsOp {
     const key = keyOf(named.directory, named.name);
     const before = context.state.read(storedId, key) as UfsOpId | undefined;
     context.state.write(storedId, key, op.id);
-    if (before === undefined || context.level < 2) continue;
+    if (before === undefined) continue;
     relink(context, op.mountId, before, role, { after: op.id });
     entered = { ...entered, [chain]: { before, after: undefined } };
   }

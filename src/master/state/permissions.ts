@@ -44,7 +44,7 @@ export function needSearch(context: Context, directory: Inode): void {
 /** Refuses who may not make or take names in the directory, which he may search. */
 export function needWriteIn(context: Context, directory: Inode): void {
   // One entry of an access control list has to grant both (acl(5)). Below level 11 two could.
-  const search = context.level < 11 ? 0 : permission.execute;
+  const search = permission.execute;
   needChangeable(context, directory, permission.write | search);
 }
 
@@ -172,7 +172,7 @@ export function modeAfter(context: Context, of: Inode, wanted: AttributesWanted)
   if (mode !== undefined) return chmodMode(context.caller, mode & 0o7777, gid ?? of.gid);
   const isChown = uid !== undefined || gid !== undefined;
   // As on Linux for the superuser too: his chown must not have what somebody wrote run as another one. Below level 6 it did.
-  const losesSetId = isChown && (context.caller !== undefined || context.level >= 6);
+  const losesSetId = isChown;
   return losesSetId ? withoutSetId(of) : of.mode;
 }
 

@@ -60,7 +60,7 @@ export function clearPathPolicy(context: Context, command: Of<"clearPathPolicy">
 
 /** A time to live that deletes holds against who owns what is below, who could outdo it with a nearer one. */
 function needNoPurge(context: Context, of: Inode): void {
-  if (context.caller === undefined || context.level < 6) return;
+  if (context.caller === undefined) return;
   if (lifetimeIn(context.state, of.id)?.ttl.action === "delete") needSuperuser(context);
 }
 

@@ -27,7 +27,7 @@ export function noteRunEnd(context: Context, id: TreeOpId, of: TreeOp): void {
   const isWhole = state === "done" && failed === 0 && !work.isTrial;
   // What is written from its start on may get a time of before that.
   const begunAt = work.before ?? startedAt;
-  const whole = context.level < 5 ? begunAt : earliestSeen(begunAt);
+  const whole = earliestSeen(begunAt);
   const isCopied = isWhole && work.migration.keep && isSameRule(policy, of, work.migration);
   context.state.write(dataPolicy, dataPolicyKey(work.policy), {
     ...policy,

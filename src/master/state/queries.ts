@@ -42,7 +42,6 @@ import {
   inodeCountKey,
   inodeKey,
   keptKey,
-  levelKey,
   lineageKey,
   mountIdsKey,
   mountKey,
@@ -109,11 +108,6 @@ export function clockOf(reader: PointReader): StateClock {
   return reader.read(stateClock, clockKey) ?? zeroClock;
 }
 
-/** The level of the state, from 1; see `levelOf` in rpc/commands.ts. */
-export function levelOfState(reader: PointReader): number {
-  return reader.read(count, levelKey) ?? 1;
-}
-
 export function inodeOf(reader: PointReader, id: InodeId): Inode | undefined {
   return reader.read(inode, inodeKey(id));
 }
@@ -174,7 +168,7 @@ export function statusOf(of: Inode): FileStatus {
   };
 }
 
-/** What holds for the tree as a whole; undefined below level 2. */
+/** What holds for the tree as a whole; undefined before `bootstrap`. */
 export function treeOf(reader: PointReader): Tree | undefined {
   return reader.read(tree, treeKey);
 }
@@ -185,9 +179,7 @@ export function inodeUsageOf(reader: PointReader, id: InodeId): InodeUsage | und
   if (of === undefined) return undefined;
   if (of.kind !== "directory") return { inode: id, usage: weightOf(of), complete: true };
   const usage = of.usage ?? noUsage;
-  const known = treeOf(reader);
-  const isCounted = known !== undefined && known.countedBelow >= known.countedFrom;
-  const complete = isCounted && of.loaded && usage.unloadedDirectories === 0;
+  const complete = of.loaded && usage.unloadedDirectories === 0;
   return { inode: id, usage, complete };
 }
 

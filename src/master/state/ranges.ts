@@ -23,7 +23,6 @@ import {
   clearingKey,
   containerRange,
   extentRange,
-  inodeRange,
   leaseRange,
   lockerRange,
   parseGarbageKey,
@@ -33,7 +32,7 @@ import {
   wholeInode,
 } from "./keys.ts";
 import { clearing, type Inode } from "./model.ts";
-import { clusterOf, inodeOf, levelOfState, ufsOpOf } from "./queries.ts";
+import { clusterOf, inodeOf, ufsOpOf } from "./queries.ts";
 import { containersToReap } from "./reap-commands.ts";
 import { closeStepLimit } from "./session-commands.ts";
 
@@ -49,7 +48,6 @@ const scanning: ReadonlySet<Command["kind"]> = new Set([
   "reapGarbage",
   "clearExtents",
   "compactContent",
-  "countUsage",
   "updateMount",
 ]);
 const none: readonly ScanRange[] = [];
@@ -60,10 +58,7 @@ export function rangesOf(entry: EntryPayload, reader: PointReader): readonly Sca
     return none;
   }
   const commands = entry.requests.flatMap((request) => request.commands);
-  const wanted = new Wanted(reader, {
-    blockSizeBytes: blockSizeOf(commands, reader),
-    areParts: levelOfState(reader) >= 2,
-  });
+  const wanted = new Wanted(reader, blockSizeOf(commands, reader));
   for (const command of commands) wanted.add(command);
   return wanted.ranges;
 }
@@ -85,8 +80,6 @@ class Wanted {
   readonly ranges: ScanRange[] = [];
   readonly #reader: PointReader;
   readonly #blockSizeBytes: number;
-  /** Below level 2 commands look at more than a part, and the entry may raise the level on the way. */
-  readonly #areParts: boolean;
   readonly #inodes = new Set<InodeId>();
   /** Those of them with all extents. */
   readonly #whole = new Set<InodeId>();
@@ -98,10 +91,9 @@ class Wanted {
   /** There were commands by which any session may have lost leases, locks, holds or answers. */
   #areSessionsTouched = false;
 
-  constructor(reader: PointReader, of: { blockSizeBytes: number; areParts: boolean }) {
+  constructor(reader: PointReader, blockSizeBytes: number) {
     this.#reader = reader;
-    this.#blockSizeBytes = of.blockSizeBytes;
-    this.#areParts = of.areParts;
+    this.#blockSizeBytes = blockSizeBytes;
   }
 
   add(command: Command): void {
@@ -127,14 +119,11 @@ class Wanted {
       for (const inode of command.outputs) this.#extents(inode, rangesOfAll);
     } else if (command.kind === "ufsDone" && command.fingerprint !== undefined) {
       const action = ufsOpOf(this.#reader, command.op)?.action;
-      const ranges = levelOfState(this.#reader) < 5 ? rangesOfPersistedBefore : rangesOfAll;
-      if (action?.kind === "persist") this.#extents(action.inode, ranges);
+      if (action?.kind === "persist") this.#extents(action.inode, rangesOfAll);
     } else if (command.kind === "closeSession") {
       this.#session(command.session);
     } else if (command.kind === "updateMount") {
       if (command.readOnly === true) this.ranges.push(allLeasesRange);
-    } else if (command.kind === "countUsage") {
-      if (command.from < command.to) this.ranges.push(inodeRange(command.from, command.to));
     } else if (command.kind === "reapGarbage") {
       for (const key of command.keys) {
         const garbage = parseGarbageKey(key);
@@ -170,12 +159,12 @@ class Wanted {
     this.#inodes.add(id);
     const of = inodeOf(this.#reader, id);
     if (of !== undefined && (of.extentCount > 0 || of.cleared !== undefined)) {
-      this.ranges.push(...(this.#areParts ? partOf(of) : [extentRange(of)]));
+      this.ranges.push(...partOf(of));
     }
   }
 
   #inode(id: InodeId): void {
-    const isWhole = !this.#areParts || this.#inodes.has(id) || this.#reaped.has(id);
+    const isWhole = this.#inodes.has(id) || this.#reaped.has(id);
     this.ranges.push(isWhole ? containerRange(id) : containersToReap(id, false));
     this.#extents(id, rangesOfAll);
     const hasXattrs = inodeOf(this.#reader, id)?.xattrCount !== undefined;
@@ -195,12 +184,6 @@ class Wanted {
 /** All extents, where a command looks at all: else they are taken away in steps. */
 function rangesOfAll(of: Inode): readonly ScanRange[] {
   return isClearedAtOnce(of) ? [extentRange(of)] : [];
-}
-
-/** As above, and below level 5 those that name a source that is replaced. */
-function rangesOfPersistedBefore(of: Inode): readonly ScanRange[] {
-  const areRenamed = of.source !== undefined && of.source.shown === undefined;
-  return areRenamed ? [extentRange(of)] : rangesOfAll(of);
 }
 
 function blockSizeOf(commands: readonly Command[], reader: PointReader): number {

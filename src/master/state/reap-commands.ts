@@ -18,7 +18,7 @@ import {
   refuse,
 } from "./context.ts";
 import { clearStepLimit, isClearedAtOnce } from "./extent-rows.ts";
-import { forgetFirstObject, promoteNextName } from "./first-names.ts";
+import { promoteNextName } from "./first-names.ts";
 import {
   compactKey,
   containerRange,
@@ -31,9 +31,9 @@ import {
 import { forgetLocks } from "./locks.ts";
 import { forgetDirectory, forgetFileLink } from "./links.ts";
 import { type Inode, type Link, trashInodeId } from "./model.ts";
-import { ancestorsOf, edgeOf, firstLinkOf, inodeOf } from "./queries.ts";
+import { ancestorsOf, edgeOf, inodeOf } from "./queries.ts";
 import { moveToTrash } from "./tree-removal.ts";
-import { persistUnderNewFirstName, queueAttributes, queueForgetAside } from "./ufsops.ts";
+import { queueForgetAside } from "./ufsops.ts";
 import { dropXattrs } from "./xattrs.ts";
 
 /** Rows that one `reapGarbage` takes away, roughly; what is left is garbage still. */
@@ -47,7 +47,7 @@ export function reapGarbage(
   context: Context,
   command: Extract<Command, { kind: "reapGarbage" }>,
 ): CommandResult {
-  let left = context.level < 2 ? Number.MAX_SAFE_INTEGER : reapedRows;
+  let left = reapedRows;
   const retained = new Set(command.retained);
   for (const key of command.keys) {
     const garbage = parseGarbageKey(key);
@@ -76,8 +76,7 @@ export function reapGarbage(
 
 /** Takes an inode away with all that it has; of one that has too much a part of it, and then it is not gone. */
 function reapInode(context: Context, of: Inode): { rows: number; isGone: boolean } {
-  const isWhole = context.level < 2;
-  if (!isWhole && (!isClearedAtOnce(of) || (of.cleared?.pending ?? 0) > 0)) {
+  if (!isClearedAtOnce(of) || (of.cleared?.pending ?? 0) > 0) {
     // The steps that take the extents away come first; the inode stays garbage.
     if (of.extentCount > 0) {
       const compaction = withoutRunning(of.compaction);
@@ -89,8 +88,8 @@ function reapInode(context: Context, of: Inode): { rows: number; isGone: boolean
     }
     return { rows: 1, isGone: false };
   }
-  const containers = context.state.scan(containersToReap(of.id, isWhole));
-  const isGone = isWhole || containers.length <= clearStepLimit;
+  const containers = context.state.scan(containersToReap(of.id, false));
+  const isGone = containers.length <= clearStepLimit;
   if (!isGone) {
     clearExtents(context, of);
     patchUnseen(context, of.id, { extentCount: 0, compaction: withoutRunning(of.compaction) });
@@ -166,21 +165,5 @@ function takeOut(context: Context, child: Inode, link: Link): void {
  * ended when the tree was removed is not known to be in the store.
  */
 function takeOutFile(context: Context, child: Inode, link: Link): void {
-  if (context.level >= 11) {
-    forgetFileLink(context, promoteNextName(context, child), link);
-    return;
-  }
-  const first = firstLinkOf(context.state, child.id);
-  forgetFileLink(context, child, link);
-  if (child.nlink === 1) return;
-  if (context.level >= 2 && first?.parent === link.parent && first.name === link.name) {
-    forgetFirstObject(context, child.id);
-  }
-  if (context.level >= 2 && persistUnderNewFirstName(context, child.id)) return;
-  if (child.source === undefined) return;
-  const { mode, uid, gid, mtime } = child;
-  queueAttributes(context, inodeOf(context.state, child.id)!, {
-    ...{ mode, uid, gid, mtime },
-    isAnother: context.level >= 2 || undefined,
-  });
+  forgetFileLink(context, promoteNextName(context, child), link);
 }

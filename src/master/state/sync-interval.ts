@@ -47,7 +47,7 @@ export function syncIntervalOf(
 
 /** Notes that a mount has an interval of its own. */
 export function noteSyncOption(context: Context, of: Pick<Mount, "options">): void {
-  if (context.level >= 2 && syncIntervalOfMount(of) !== undefined) noteIntervals(context);
+  if (syncIntervalOfMount(of) !== undefined) noteIntervals(context);
 }
 
 /** Notes that a directory or a mount has an interval of its own. */

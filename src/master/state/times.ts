@@ -27,13 +27,12 @@ export function timesOf(
   { atime, mtime, touch }: Of<"setAttributes">,
 ): { readonly atime: Timestamp | undefined; readonly mtime: Timestamp | undefined } {
   if (touch === true) return { atime: context.wallTime, mtime: context.wallTime };
-  return { atime: needTime(context, atime), mtime: needTime(context, mtime) };
+  return { atime: needTime(atime), mtime: needTime(mtime) };
 }
 
 /** @throws Refusal where it is none */
-export function needTime(context: Context, time: Timestamp | undefined): Timestamp | undefined {
-  // Masters of before level 2 took any.
-  if (time !== undefined && time.nsec >= 1_000_000_000 && context.level >= 2) {
+export function needTime(time: Timestamp | undefined): Timestamp | undefined {
+  if (time !== undefined && time.nsec >= 1_000_000_000) {
     refuse("InvalidArgument", `${time.nsec} nanoseconds are no part of a second`);
   }
   return time;

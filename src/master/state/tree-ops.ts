@@ -173,7 +173,7 @@ export class TreeProgress {
   arrive(sizeBytes: number): void {
     this.done++;
     // Masters of before that level count no bytes here.
-    if (this.#context.level >= 4) this.#movedBytes = sumOf(this.#movedBytes ?? 0, sizeBytes);
+    this.#movedBytes = sumOf(this.#movedBytes ?? 0, sizeBytes);
   }
 
   /** What became of files of a data job. */

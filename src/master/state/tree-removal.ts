@@ -39,12 +39,12 @@ export function deleteTree(context: Context, command: Of<"deleteTree">): Command
   needNoMountBelow(context, child);
   const obstacle = obstacleOf(context, child);
   if (obstacle === undefined) {
-    const isUsers = context.level >= 4 && context.caller !== undefined;
+    const isUsers = context.caller !== undefined;
     if (isUsers && child.childCount === 0) dropDirectory(context, child, name);
     else removeWhole(context, child, name);
     return { ok: true };
   }
-  const isInSteps = command.inSteps === true && context.level >= 4;
+  const isInSteps = command.inSteps === true;
   if (!isInSteps || !hasRoomForTreeOp(context)) refuse("NotEmpty", obstacle);
   const work = { kind: "remove", ...name } as const;
   return { ok: true, id: beginTreeOp(context, { root: child.id, isTree: true, work }) };
@@ -74,8 +74,8 @@ function obstacleOf(context: Context, directory: Inode): string | undefined {
 
 /** Whether it has names of files alone, and the caller may take out all of them, whosever they are. */
 function mayTakeAll(context: Context, directory: Inode): boolean {
-  const { state, caller, level } = context;
-  if (level < 4 || !directory.loaded || directory.nlink > 2) return false;
+  const { state, caller } = context;
+  if (!directory.loaded || directory.nlink > 2) return false;
   // There may be more in the store than is known here, which is not the caller's to remove.
   if (storeMayHold(directory)) return false;
   const everybodys = { uid: Number.NaN };

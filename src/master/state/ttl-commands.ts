@@ -8,7 +8,6 @@
  *    the entry: the leader's look at it may be old.
  * 2. Nothing is removed while the clock is not trusted.
  */
-import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import { maxExpired } from "../../rpc/leader-commands.ts";
@@ -17,11 +16,11 @@ import { ttlClockKey } from "./keys.ts";
 import { dropFileLink } from "./links.ts";
 import { type Inode, type Link, type StateClock, stateClock } from "./model.ts";
 import { dropDirectory } from "./namespace-commands.ts";
-import { endsWhenEmpty, hasEnded, type Lifetime, lifetimeIn, lifetimeOf } from "./lifetimes.ts";
-import { nearest, ownPolicy } from "./path-policies.ts";
+import { endsWhenEmpty, hasEnded, lifetimeIn, lifetimeOf } from "./lifetimes.ts";
+import { ownPolicy } from "./path-policies.ts";
 import { needSuperuser } from "./permissions.ts";
 import { edgeOf, inodeOf, isOpen, isReachable } from "./queries.ts";
-import { isClockTrusted, isOver } from "./time-to-live.ts";
+import { isClockTrusted } from "./time-to-live.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
@@ -39,7 +38,7 @@ export function expire(context: Context, command: Of<"expire">): CommandResult {
   if (!isClockTrusted(context.state.read(stateClock, ttlClockKey), context)) {
     refuse("Unavailable", "the clock moved further than time did, wanted somebody to accept it");
   }
-  const inherited = inheritedIn(context, directory.id);
+  const inherited = lifetimeIn(context.state, directory.id);
   let removed = 0;
   for (const name of names) {
     const found = edgeOf(context.state, directory.id, name);
@@ -47,29 +46,16 @@ export function expire(context: Context, command: Of<"expire">): CommandResult {
     const child = inodeOf(context.state, found.child)!;
     const own = ownPolicy(context.state, child)?.ttl;
     const lifetime = own === undefined ? inherited : lifetimeOf(child, own);
-    if (lifetime?.ttl.action !== "delete" || !isOverFor(context, child, lifetime)) continue;
+    if (lifetime?.ttl.action !== "delete" || !hasEnded(child, lifetime, context.wallTime)) continue;
     if (!isExpendable(context, child)) continue;
     const isKept = child.kind === "directory" && !endsWhenEmpty(child, directory, lifetime);
-    if (isKept && context.level >= 6) continue;
+    if (isKept) continue;
     const link: Link = { parent: directory.id, name };
     if (child.kind === "directory") dropDirectory(context, child, link);
     else dropFileLink(context, child, link);
     removed++;
   }
   return { ok: true, id: removed };
-}
-
-function inheritedIn({ state, level }: Context, directory: InodeId): Lifetime | undefined {
-  if (level >= 6) return lifetimeIn(state, directory);
-  // Masters of before go on into other stores.
-  const found = nearest(state, directory, ["ttl"]).get("ttl");
-  return found && { ttl: found.policy.ttl!, source: found.inode, movedAt: undefined };
-}
-
-function isOverFor(context: Context, of: Inode, lifetime: Lifetime): boolean {
-  // Masters of before level 6 go by the time that programs can set.
-  if (context.level < 6) return isOver(of.mtime, lifetime.ttl.seconds, context.wallTime);
-  return hasEnded(of, lifetime, context.wallTime);
 }
 
 /** Nobody writes it; a directory is empty, and nobody said anything of it. */

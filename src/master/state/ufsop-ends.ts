@@ -71,7 +71,7 @@ export function filesRemoved(context: Context, { files }: Of<"filesRemoved">): C
 
 /** A listing from before these ended does not tell what the store has in their directories. */
 function storeChanged(context: Context, ended: readonly UfsOp[]): void {
-  const left = new Set(context.level < 6 ? [] : ended.map(leftBy));
+  const left = new Set(ended.map(leftBy));
   for (const directory of new Set(ended.flatMap(({ directories }) => directories))) {
     const of = inodeOf(context.state, directory);
     if (of === undefined) continue;
@@ -163,7 +163,7 @@ function persistMoved(context: Context, { arrival }: UfsOp, inode: InodeId): voi
   const of = inodeOf(context.state, inode);
   if (of === undefined || !storeMayHold(of)) return;
   const isIt = ({ parent, name }: Link) => parent === arrival?.directory && name === arrival.name;
-  if (of.kind === "symlink" && context.level >= 11) {
+  if (of.kind === "symlink") {
     const link = linksOf(context.state, inode).find(isIt);
     if (link !== undefined) writeFurtherName(context, of, link);
   }
@@ -180,7 +180,7 @@ function writeAgain(context: Context, of: Inode, fits: (link: Link) => boolean):
   const links = linksOf(context.state, of.id);
   const fitting = links.filter(fits);
   // The name may have become the first. A file gets its object there as that happens; a symbolic link does not.
-  const all = of.kind === "symlink" && context.level >= 11 ? links : links.slice(1);
+  const all = of.kind === "symlink" ? links : links.slice(1);
   for (const link of fitting.length > 0 ? fitting : all) writeFurtherName(context, of, link);
 }
 
@@ -246,10 +246,10 @@ function settle(context: Context, op: UfsOp, done: End): void {
     case "persist": {
       const { written = action } = done;
       // Under what was the first name it has replaced the object that further names are still to be read from.
-      const isOfFirst = action.primary || (context.level >= 11 && !isOfFurtherName(op));
-      if (!isWritten || !isOfFirst || isOvertaken(context, of, written)) break;
+      const isOfFirst = action.primary || !isOfFurtherName(op);
+      if (!isWritten || !isOfFirst || isOvertaken(of, written)) break;
       if (action.primary && isKept(context, of)) markPersisted(context, of, written, fingerprint);
-      else if (context.level >= 2) moveSource(context, of, written.size, fingerprint);
+      else moveSource(context, of, written.size, fingerprint);
       break;
     }
     case "mkdir":
@@ -263,11 +263,10 @@ function settle(context: Context, op: UfsOp, done: End): void {
       // Who asks for the former content would not recognise it.
       if (of.former !== undefined) patchInode(context, of.id, { former: undefined });
       // The object is the same, but what tells it from others may have changed with its name or times.
-      if (context.level >= 2 && !isStillIts(context, op, of.source?.fingerprint, fingerprint))
-        return;
-      if (isWritten && of.source !== undefined && (of.nlink > 0 || context.level >= 2)) {
+      if (!isStillIts(context, op, of.source?.fingerprint, fingerprint)) return;
+      if (isWritten && of.source !== undefined) {
         patchUnseen(context, of.id, { source: { ...of.source, fingerprint } });
-        if (mayBeLater(context, op, of)) {
+        if (mayBeLater(op, of)) {
           const size = of.source.shown ?? Math.min(of.source.size, of.size);
           moveSource(context, of, size, fingerprint);
         }
@@ -281,8 +280,8 @@ function settle(context: Context, op: UfsOp, done: End): void {
 }
 
 /** Whether the object that was asked for may be of a later version than the source: then it is alike only in what shows of that. */
-function mayBeLater({ level }: Context, { action }: UfsOp, { form }: Inode): boolean {
-  if (level < 11 || form === "source") return false;
+function mayBeLater({ action }: UfsOp, { form }: Inode): boolean {
+  if (form === "source") return false;
   return action.kind === "setAttributes" && action.isAnother === true;
 }
 
@@ -291,17 +290,12 @@ function mayBeLater({ level }: Context, { action }: UfsOp, { form }: Inode): boo
  * name went with its tree, the next one may have its object before a persist under the former ends, whose object is not the
  * file's any more.
  */
-function isOvertaken(
-  { level }: Context,
-  { persistedVersion }: Inode,
-  written: { readonly version: number },
-): boolean {
-  return level >= 7 && written.version < persistedVersion;
+function isOvertaken({ persistedVersion }: Inode, written: { readonly version: number }): boolean {
+  return written.version < persistedVersion;
 }
 
 /** Whether the object under the file's first name stays in the store: not where that was removed, or a tree with it. */
 function isKept(context: Context, of: Inode): boolean {
-  if (context.level < 2) return of.nlink > 0;
   return ufsPathOf(context.state, of) !== undefined;
 }
 

@@ -64,24 +64,19 @@ export function queue(context: Context, wanted: Queued): UfsOpId {
       : { directory: wanted.tomb.parent, name: wanted.tomb.name };
   const moves = wanted.moves ?? false;
   const arrival =
-    wanted.arrival === undefined || context.level < 2
+    wanted.arrival === undefined
       ? undefined
       : { directory: wanted.arrival.parent, name: wanted.arrival.name };
-  const queuedMs = context.level >= 2 ? context.clusterTimeMs : undefined;
+  const queuedMs = context.clusterTimeMs;
   const op = { id, mountId, action, directories, tomb, moves, queuedMs, arrival };
   context.state.add(ufsOp, ufsOpKey(mountId, id), enterNames(context, op));
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
-  patchMount(context, mountId, { pendingOps, ...movedInMount(context, op) });
+  patchMount(context, mountId, { pendingOps });
   // Listings above go on meanwhile, and a bucket may show no such directory any more before the end is told.
-  const left = context.level >= 8 ? leftBy(op) : undefined;
+  const left = leftBy(op);
   if (left !== undefined) patchUnseen(context, left, { hasLostNames: true });
   context.notes.events.push({ kind: "ufsOpQueued", mount: mountId, op: id });
   return id;
-}
-
-/** Masters of before level 8 refuse all listings of the mount from before a move, wherever it is. */
-function movedInMount({ level, index }: Context, { moves }: UfsOp): { movedIndex?: number } {
-  return moves && level < 8 ? { movedIndex: index } : {};
 }
 
 /** The directory that has a name less in the store: by a removal, or by a move into another one. */
@@ -104,8 +99,7 @@ export function queueDelete(
   if (path === undefined || !isWritable(context, child.mountId)) return;
   const isLast = of === "file" && isOnlyName(context, child, link);
   const inode = isLast && child.source !== undefined ? child.id : undefined;
-  const removed =
-    context.level >= 2 ? { of, inode, isKnown: inode !== undefined && isKnownObject(child) } : {};
+  const removed = { of, inode, isKnown: inode !== undefined && isKnownObject(child) };
   const op = queue(context, {
     mountId: child.mountId,
     action: { kind: "delete", path, ...removed },
@@ -113,7 +107,7 @@ export function queueDelete(
     tomb: link,
     moves: child.kind === "directory",
   });
-  if (context.level >= 2 && inode !== undefined) patchUnseen(context, inode, { removeOp: op });
+  if (inode !== undefined) patchUnseen(context, inode, { removeOp: op });
 }
 
 function isOnlyName(context: Context, of: Inode, { parent, name }: Link): boolean {
@@ -164,14 +158,15 @@ export function queueRename(
       from: source,
       to: target,
       inode: of.id,
-      ...(context.level >= 2 ? { of: kindOfMove(of), replaces: replaced } : {}),
+      of: kindOfMove(of),
+      replaces: replaced,
     },
     directories: from.parent === to.parent ? [from.parent] : [from.parent, to.parent],
     tomb: from,
     arrival: to,
     moves: of.kind === "directory",
   });
-  if (context.level >= 2 && replaced !== undefined) {
+  if (replaced !== undefined) {
     patchUnseen(context, replaced, { removeOp: op });
   }
 }
@@ -239,7 +234,7 @@ export const mostEffects = 10_000;
 
 /** A file may have a thousand names, and an entry a thousand commands: who asks for that waits for the next entry. */
 function needRoom(context: Context, names: number): void {
-  if (names < 2 || context.session === 0 || context.level < 2) return;
+  if (names < 2 || context.session === 0) return;
   if (context.notes.events.length + names <= mostEffects) return;
   refuse("Busy", "too many changes of stores are asked for at once");
 }
@@ -249,7 +244,7 @@ function needRoom(context: Context, names: number): void {
  * whom `needRoom` could refuse. Half of the room stays for clients.
  */
 export function isEntryFull(context: Context): boolean {
-  return context.level >= 8 && context.notes.events.length >= mostEffects / 2;
+  return context.notes.events.length >= mostEffects / 2;
 }
 
 /** Queues the write of the file's present version under all its names. */
@@ -267,8 +262,7 @@ export function persistLink(context: Context, of: Inode, link: Link, primary: bo
   if (path === undefined) return;
   ensureParents(context, link.parent);
   const { id: inode, version, size } = of;
-  const isRead =
-    !primary && (context.level >= 3 || (context.level === 2 && of.source !== undefined));
+  const isRead = !primary;
   const reads = isRead ? ufsPathOf(context.state, of) : undefined;
   const op = queue(context, {
     mountId: of.mountId,
@@ -277,7 +271,7 @@ export function persistLink(context: Context, of: Inode, link: Link, primary: bo
     ...(primary ? {} : { arrival: link }),
   });
   if (primary) patchInode(context, of.id, { persistence: "pending", persistOp: op });
-  else if (context.level >= 11) patchUnseen(context, of.id, { hasFurtherObjects: true });
+  else patchUnseen(context, of.id, { hasFurtherObjects: true });
 }
 
 /** Queues what brings a further name into the store, of an inode that this has under another one. */
@@ -287,7 +281,7 @@ export function writeFurtherName(context: Context, of: Inode, link: Link): void 
     return;
   }
   const path = ufsPathOfLink(context.state, link);
-  if (of.kind !== "symlink" || path === undefined || context.level < 3) return;
+  if (of.kind !== "symlink" || path === undefined) return;
   ensureParents(context, link.parent);
   const action = { kind: "symlink" as const, path, inode: of.id, target: of.target! };
   queue(context, { mountId: of.mountId, action, directories: [link.parent], arrival: link });
@@ -304,7 +298,7 @@ export function forgetFailed(context: Context, { mountId, persistOp }: Inode): v
 export function takeOut(context: Context, op: UfsOp): void {
   context.state.delete(ufsOpKey(op.mountId, op.id));
   const pendingOps = mountOf(context.state, op.mountId)!.pendingOps - 1;
-  patchMount(context, op.mountId, { pendingOps, ...movedInMount(context, op) });
+  patchMount(context, op.mountId, { pendingOps });
   if (op.failed !== undefined) countUnwritten(context, op, -1);
   leaveNames(context, op);
   attributesEnded(context, op);
@@ -362,10 +356,10 @@ export function queueAttributes(
   >,
 ): void {
   if (!storeMayHold(of) || !isWritable(context, of.mountId)) return;
-  const isOfAll = context.level >= 2 && attributes.isAnother !== true;
+  const isOfAll = attributes.isAnother !== true;
   const [first, ...others] = linksOf(context.state, of.id);
   needRoom(context, isOfAll ? others.length + 1 : 1);
-  const owner = context.level >= 8 ? ownerFor(of, attributes.mode) : {};
+  const owner = ownerFor(of, attributes.mode);
   const paths = [[ufsPathOf(context.state, of), first] as const];
   for (const link of isOfAll ? others : []) {
     paths.push([ufsPathOfLink(context.state, link), link]);
@@ -373,7 +367,7 @@ export function queueAttributes(
   for (const [path, link] of paths) {
     if (path === undefined) continue;
     // The inode knows the latest of these alone, which so has to say that an answer is still to come.
-    const asks = context.level >= 11 && link === first && isAskedAnew(context.state, of);
+    const asks = link === first && isAskedAnew(context.state, of);
     const asking = asks ? { isAnother: true } : {};
     const op = queue(context, {
       mountId: of.mountId,
@@ -381,7 +375,7 @@ export function queueAttributes(
       directories: link === undefined ? [] : [link.parent],
     });
     const isItsObject = link === first && of.source !== undefined;
-    if (context.level >= 2 && isItsObject) patchUnseen(context, of.id, { attributesOp: op });
+    if (isItsObject) patchUnseen(context, of.id, { attributesOp: op });
   }
 }
 

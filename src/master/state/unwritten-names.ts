@@ -22,7 +22,7 @@ export function isOfFurtherName({ action, arrival }: UfsOp): boolean {
 
 /** The write of a further name is given up, or no longer. */
 export function countUnwritten(context: Context, op: UfsOp, delta: 1 | -1): void {
-  if (context.level < 3 || !isOfFurtherName(op)) return;
+  if (!isOfFurtherName(op)) return;
   const unwritten = (mountOf(context.state, op.mountId)!.unwrittenNames ?? 0) + delta;
   patchMount(context, op.mountId, { unwrittenNames: unwritten > 0 ? unwritten : undefined });
 }
@@ -46,7 +46,6 @@ function latestArrival({ state }: Context, of: Inode, { parent, name }: Link): U
  */
 export function asMove(context: Context, op: UfsOp): UfsOp | undefined {
   const { action } = op;
-  if (context.level < 3) return;
   if (action.kind !== "persist" || action.reads === undefined || op.failed !== undefined) return;
   const of = inodeOf(context.state, action.inode);
   if (of?.source === undefined) return;

@@ -8,12 +8,8 @@
  * to its old and new places. While there are quotas, directories that have one know at once (limited-totals.ts), and nothing
  * waits when a directory moves.
  *
- * Invariants
- * 1. After each entry `usage` of every directory is the sum of the weights of all counted inodes below it, each charged to
- *    the directory of its first name. What has no name is charged to nobody.
- * 2. An inode is counted if its id is below `countedBelow`, or from `countedFrom` on: a count of older state goes through
- *    the ids in order, and nobody else has to know how far it is.
- * 3. Below level 2 nothing is counted: masters of earlier releases would not do it.
+ * Invariant: after each entry `usage` of every directory is the sum of the weights of all inodes below it, each charged to
+ * the directory of its first name. What has no name is charged to nobody.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import type { Quota, Usage } from "../../rpc/namespace.ts";
@@ -39,11 +35,7 @@ interface Charge {
   readonly sign: 1 | -1;
 }
 
-const nothingCounted: Tree = {
-  countedBelow: 1 as InodeId,
-  countedFrom: 1 as InodeId,
-  ...countsOf(undefined),
-};
+const noPolicies: Tree = countsOf(undefined);
 
 /** What was added to the total of one directory. */
 interface Carried {
@@ -69,7 +61,7 @@ export interface Grown {
 
 export class UsageLedger {
   readonly #state: StateWriter;
-  #tree: Tree | undefined;
+  #tree: Tree;
   /** Of this entry, in order; those from `#settled` on wait. */
   readonly #charges: Charge[] = [];
   #settled = 0;
@@ -81,7 +73,7 @@ export class UsageLedger {
   constructor(state: StateWriter) {
     this.#state = state;
     this.#limited = new LimitedTotals(state);
-    this.#tree = state.read(tree, treeKey);
+    this.#tree = state.read(tree, treeKey) ?? noPolicies;
   }
 
   /** What is noted so far, for `undo` and `grownSince`. */
@@ -104,12 +96,12 @@ export class UsageLedger {
     this.#charges.length = charges;
     this.#settled = settled;
     this.#limited.undo(limited);
-    this.#tree = this.#state.read(tree, treeKey);
+    this.#tree = this.#state.read(tree, treeKey) ?? noPolicies;
   }
 
   /** Changes what holds for the tree as a whole. */
   setTree(patch: Partial<Tree>): void {
-    this.#tree = { ...(this.#tree ?? nothingCounted), ...patch };
+    this.#tree = { ...this.#tree, ...patch };
     this.#state.write(tree, treeKey, this.#tree);
     this.#settleForQuotas();
   }
@@ -130,34 +122,21 @@ export class UsageLedger {
     this.#limited.changed();
   }
 
-  /** Undefined: nothing is counted yet. */
-  get tree(): Tree | undefined {
+  get tree(): Tree {
     return this.#tree;
   }
 
   get hasQuotas(): boolean {
-    return this.#tree !== undefined && this.#tree.quotas > 0;
-  }
-
-  #counts(id: InodeId): boolean {
-    const known = this.#tree;
-    return known !== undefined && (id < known.countedBelow || id >= known.countedFrom);
+    return this.#tree.quotas > 0;
   }
 
   /** The inode was made with its first name in `directory`. */
   made(of: Inode, directory: InodeId): void {
-    if (this.#counts(of.id)) this.#charge(directory, weightOf(of), 1);
-  }
-
-  /** An inode that was there before anything was counted is counted from now on. */
-  found(of: Inode): void {
-    const directory = firstLinkOf(this.#state, of.id)?.parent;
-    if (directory !== undefined) this.#charge(directory, weightOf(of), 1);
+    this.#charge(directory, weightOf(of), 1);
   }
 
   /** The inode was `before`, and is `after` now; its first name is the same. */
   changed(before: Inode, after: Inode): void {
-    if (!this.#counts(after.id)) return;
     const directory = firstLinkOf(this.#state, after.id)?.parent;
     if (directory === undefined) return;
     this.#charge(directory, weightOf(before), -1);
@@ -168,18 +147,14 @@ export class UsageLedger {
   moved(of: Inode, from: InodeId | undefined, to: InodeId | undefined): void {
     const whole: Sum = { ...noUsage };
     accumulate(whole, this.#settledBelow(of), 1);
-    if (this.#counts(of.id)) accumulate(whole, weightOf(of), 1);
+    accumulate(whole, weightOf(of), 1);
     if (isNothing(whole)) return;
     if (from !== undefined) this.#charge(from, whole, -1);
     if (to !== undefined) this.#charge(to, whole, 1);
   }
 
-  /** The total below a directory as of now; undefined while some of it is not counted yet. What is below has younger ids. */
-  totalOf(of: Inode): Usage | undefined {
-    const known = this.#tree;
-    if (known === undefined) return undefined;
-    const { countedBelow, countedFrom } = known;
-    if (countedBelow < countedFrom && of.id < countedFrom) return undefined;
+  /** The total below a directory as of now. */
+  totalOf(of: Inode): Usage {
     this.#settle();
     return this.#settledBelow(of);
   }

@@ -10,7 +10,6 @@ import { mountKey } from "../../../src/master/state/keys.ts";
 import type { AppliedEntry } from "../../../src/master/state/machine.ts";
 import { mount } from "../../../src/master/state/model.ts";
 import { mountOf, workerOf } from "../../../src/master/state/queries.ts";
-import { newestLevel } from "../../../src/rpc/command-levels.ts";
 import type { CommandResult } from "../../../src/rpc/command-result.ts";
 import type { Command, EntryPayload } from "../../../src/rpc/commands.ts";
 import type { Task, TaskResult } from "../../../src/rpc/tasks.ts";
@@ -25,7 +24,6 @@ export class ObservedMachine extends Machine {
   static start({ rootLoaded = true } = {}): ObservedMachine {
     const machine = new ObservedMachine();
     machine.done(bootstrapCommand);
-    machine.done({ kind: "raiseLevel", level: newestLevel });
     if (rootLoaded) machine.done(pageOf(rootInodeId, [], { listedAtIndex: 1 }));
     return machine;
   }

@@ -24,8 +24,8 @@ describe("a mount whose store cannot be read", () => {
   });
   afterEach(() => fixture.end());
 
-  /** What a leader answers to a mount, when all members can decode what is of that version. */
-  async function mountAmong(oldestVersion: number): Promise<CommandResult> {
+  /** What a leader answers to a mount. */
+  async function tryMount(): Promise<CommandResult> {
     const { machine, dispatcher } = fixture;
     const apply = (request: Request): Answered => {
       written.push(...request.commands.map(({ kind }) => kind));
@@ -34,7 +34,6 @@ describe("a mount whose store cannot be read", () => {
     };
     const parts = {
       store: machine.state,
-      raft: { oldestVersion },
       leadership: { reign: fixture.reign, whenReigning: () => Promise.resolve() },
       proposer: {
         submit: (request: Request) => Promise.resolve(apply(request)),
@@ -61,19 +60,10 @@ describe("a mount whose store cannot be read", () => {
     return answered.results[0]!;
   }
 
-  it("is refused in the log where all masters can read that", async () => {
-    const result = await mountAmong(3);
+  it("is refused in the log", async () => {
+    const result = await tryMount();
     assert(!result.ok && result.code === "Unavailable");
     assert.match(result.detail, /no worker is registered/);
     assert.deepEqual(written, ["refuseMount"]);
-  });
-
-  it("is refused in no word that the oldest of the masters could not read", async () => {
-    for (const oldest of [1, 2]) {
-      const result = await mountAmong(oldest);
-      assert(!result.ok && result.code === "Unavailable");
-      assert.match(result.detail, /no worker is registered/);
-    }
-    assert.deepEqual(written, ["touchSessions", "touchSessions"]);
   });
 });

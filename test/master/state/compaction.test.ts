@@ -24,8 +24,8 @@ class Scattered {
   readonly inode: InodeId;
 
   /** A file of so many extents of one byte, at every other offset. */
-  constructor(extentCount = count, level?: number) {
-    this.machine = Machine.make(level);
+  constructor(extentCount = count) {
+    this.machine = Machine.make();
     this.session = this.machine.openSession();
     this.worker = this.machine.worker("w");
     const writeType = "MUST_CACHE";
@@ -214,8 +214,7 @@ describe("compaction of extents", function () {
     assert.ok(world.isWanted());
   });
 
-  it("is not asked for below level 2, nor for large extents", () => {
-    assert.ok(!new Scattered(count, 1).isWanted());
+  it("is not asked for large extents", () => {
     const world = new Scattered(10);
     for (let block = 1; block < 6; block++) {
       world.write(

@@ -7,8 +7,7 @@ import { extentsOf } from "../../../src/master/services/listings.ts";
 import { clearStepLimit, decodeExtent } from "../../../src/master/state/extent-rows.ts";
 import { clearingOfKey, extentRange } from "../../../src/master/state/keys.ts";
 import { isMoot } from "../../../src/master/state/moot-ops.ts";
-import { containerOf, containerUse, levelOfState } from "../../../src/master/state/queries.ts";
-import { newestLevel } from "../../../src/rpc/command-levels.ts";
+import { containerOf, containerUse } from "../../../src/master/state/queries.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import type { Extent } from "../../../src/rpc/namespace.ts";
 import { followInMemory } from "./history/another-master.ts";
@@ -50,7 +49,6 @@ const step = fc.oneof(
   fc.record({ kind: fc.constant("persist") }),
   fc.record({ kind: fc.constant("reap") }),
   fc.record({ kind: fc.constant("clear") }),
-  fc.record({ kind: fc.constant("raise") }),
   fc.record({ kind: fc.constant("retain") }),
   fc.record({ kind: fc.constant("letGo"), version: fc.boolean() }),
 );
@@ -121,8 +119,8 @@ class World {
   /** A persist that a worker executes: it read the content when it started. */
   underWay: { op: UfsOpId; bytes: readonly Byte[]; version: number } | undefined;
 
-  constructor(size: number, level: number) {
-    this.machine = Machine.make(level);
+  constructor(size: number) {
+    this.machine = Machine.make();
     this.session = this.machine.openSession();
     this.reader = this.machine.openSession();
     this.worker = this.machine.worker("w");
@@ -162,7 +160,6 @@ class World {
     else if ("fails" in of) this.finish(of.fails);
     else if (of.kind === "persist") machine.done({ kind: "persist", inode });
     else if (of.kind === "clear") this.clear();
-    else if (of.kind === "raise") machine.done({ kind: "raiseLevel", level: newestLevel });
     else if (of.kind === "retain") this.retain();
     else if (of.kind === "letGo") this.letGo("version" in of && of.version);
     else this.reap();
@@ -178,7 +175,7 @@ class World {
   retain(): void {
     const { machine, inode } = this;
     const { version, source } = machine.inode(inode);
-    if (this.held !== undefined || levelOfState(machine.state) < 2) return;
+    if (this.held !== undefined) return;
     machine.done({ kind: "retain", inode, version }, this.reader);
     // Bytes that the store has are its own matter, and what was read of a container before it was persisted is there now.
     const extents = this.#stored().filter(({ writeId }) => writeId !== source?.writeId);
@@ -284,7 +281,6 @@ class World {
   /** In parts, each of which is a version: what it changes, it changes from the start on. */
   cover(over: number): void {
     const { machine, inode } = this;
-    if (levelOfState(machine.state) < 2) return;
     this.scatter(0, 700);
     this.scatter(1400, 700);
     const before = [...this.bytes];
@@ -323,7 +319,6 @@ class World {
 
   punch(from: number, to: number): void {
     const { machine, inode } = this;
-    if (levelOfState(machine.state) < newestLevel) return;
     const { size, cleared } = machine.inode(inode);
     // Where something is still being taken away, what is new is refused; here it is merely a hole already.
     const end = Math.min(to, size);
@@ -394,7 +389,6 @@ class World {
     const { machine, inode } = this;
     const { compaction } = machine.inode(inode);
     const command = { kind: "endCompaction", inode, writeId: undefined } as const;
-    if (levelOfState(machine.state) < 2) return;
     if (compaction?.running !== undefined) machine.refused("Busy", command);
     else machine.done(command);
   }
@@ -402,7 +396,6 @@ class World {
   /** A worker is asked to copy extents, whichever they are, and reads them. */
   evacuate(every: number): void {
     const { machine, inode } = this;
-    if (levelOfState(machine.state) < newestLevel) return;
     // Files of this size lose too little for it to be wanted.
     if (machine.inode(inode).evacuation?.isWanted !== true) this.#waste();
     if (machine.inode(inode).evacuation?.isWanted !== true) return;
@@ -431,7 +424,6 @@ class World {
   /** What a worker has copied by then is nobody's, and is not moved when it is told late. */
   endEvacuation(deadBytes: number): void {
     const { machine, inode, evacuating, worker } = this;
-    if (levelOfState(machine.state) < newestLevel) return;
     this.evacuating = undefined;
     machine.done({ kind: "endEvacuation", inode, deadBytes });
     if (evacuating === undefined) return;
@@ -536,11 +528,10 @@ class World {
 describe("content", () => {
   it("reads as it was written, whatever is persisted, overwritten and reclaimed between", async function () {
     this.timeout(120_000);
-    const level = fc.constantFrom(1, newestLevel);
     const work = fc.array(step, { maxLength: 25 });
     await fc.assert(
-      fc.asyncProperty(fc.nat(350), level, work, async (size, firstLevel, steps) => {
-        const world = new World(size, firstLevel);
+      fc.asyncProperty(fc.nat(350), work, async (size, steps) => {
+        const world = new World(size);
         world.machine.isAskedTwice = true;
         const byVersion = new Map<number, string>();
         for (const each of steps) {
@@ -561,10 +552,10 @@ describe("content", () => {
       {
         numRuns: 60,
         examples: [
-          [250, newestLevel, holeBehindObject],
-          [250, newestLevel, compactedBesideWrite],
-          [250, newestLevel, evacuatedBesideWrite],
-          [0, newestLevel, cutOverTail],
+          [250, holeBehindObject],
+          [250, compactedBesideWrite],
+          [250, evacuatedBesideWrite],
+          [0, cutOverTail],
         ],
       },
     );
@@ -573,7 +564,7 @@ describe("content", () => {
   it("has all of it in the store in the end", () => {
     fc.assert(
       fc.property(fc.nat(350), fc.array(step, { maxLength: 15 }), (size, steps) => {
-        const world = new World(size, newestLevel);
+        const world = new World(size);
         for (const each of steps) world.do(each);
         world.write([], true);
         // What a store refused stays unpersisted until somebody asks again.
@@ -594,7 +585,7 @@ describe("content", () => {
     this.timeout(120_000);
     fc.assert(
       fc.property(fc.nat(350), fc.array(step, { maxLength: 15 }), (size, steps) => {
-        const world = new World(size, newestLevel);
+        const world = new World(size);
         const { machine, session } = world;
         for (const each of steps) world.do(each);
         const parent = machine.at("/m").id;

@@ -119,15 +119,6 @@ describe("the write lease", () => {
     machine.refused("NotPermitted", { kind: "fenceLease", inode, writeId }, session);
   });
 
-  it("is not recalled below level 2, where not all masters know of it", () => {
-    const machine = Machine.make(1);
-    const [session, other] = [machine.openSession(), machine.openSession()];
-    const made = machine.done(createCommand(rootInodeId, "a", { lease: true }), session);
-    const { inode } = made.status!;
-    machine.refused("LeaseConflict", { kind: "lease", inode }, other);
-    assert.equal(machine.inode(inode).lease?.recalledAtMs, undefined);
-  });
-
   it("ends with its session", () => {
     const { machine, session, inode, writeId } = opened();
     const other = machine.openSession();

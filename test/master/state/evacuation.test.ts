@@ -12,8 +12,8 @@ describe("evacuation of containers", () => {
   let worker: WorkerId;
   let file: OverwrittenFile;
 
-  function begin(level?: number): void {
-    machine = Machine.make(level);
+  function begin(): void {
+    machine = Machine.make();
     worker = machine.worker("w");
     file = new OverwrittenFile(machine, "/a", [worker]);
   }
@@ -69,14 +69,11 @@ describe("evacuation of containers", () => {
       });
     }
 
-    it("neither for what is appended, nor for a file that is emptied, nor below level 10", () => {
+    it("neither for what is appended, nor for a file that is emptied", () => {
       for (let at = 0; at < 10_000; at += 1000) file.write(at, at + 1000);
       machine.done({ kind: "truncate", inode: file.inode, size: 0 });
       assert.equal(file.of.evacuation, undefined);
       machine.refused("InvalidArgument", { kind: "startEvacuation", inode: file.inode });
-      begin(9);
-      file.write(0, 100, { unnamed: 10_000 });
-      assert.equal(file.of.evacuation, undefined);
     });
 
     it("until all is dealt with that was lost, also while it was looked at", () => {

@@ -9,7 +9,6 @@ import { seededRandom, systemClock } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { openStateStore } from "../../../src/master/store/level-store.ts";
 import type { StateStore } from "../../../src/master/store/types.ts";
-import { newestLevel } from "../../../src/rpc/command-levels.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import { withTempDir } from "../../lib/temp-dir.ts";
 import { follow, followInMemory } from "./history/another-master.ts";
@@ -19,7 +18,6 @@ const runs = Number(process.env["WEIR_MODEL_RUNS"] ?? 20);
 
 const seed = fc.noShrink(fc.nat());
 const seeds = fc.array(seed, { minLength: 1, maxLength: 100, size: "max" });
-const level = fc.constantFrom(newestLevel, newestLevel, newestLevel, 1);
 
 /** A refusal in the place of another command, and what is done before all histories begin. */
 const neverDone: readonly Command["kind"][] = ["refuseMount", "bootstrap"];
@@ -28,8 +26,8 @@ describe("every command", () => {
   it("leaves a whole state, no trace of what is refused or sent again, and the same on a master that crashes", async function () {
     this.timeout(60_000 + 10_000 * runs);
     await fc.assert(
-      fc.asyncProperty(seeds, level, seed, async (entries, from, chance) => {
-        const history = new History(from);
+      fc.asyncProperty(seeds, seed, async (entries, chance) => {
+        const history = new History();
         for (const entry of entries) history.go(entry);
         await followInMemory(history.machine, chance);
       }),
@@ -55,7 +53,7 @@ describe("every command", () => {
       };
       const random = seededRandom(7);
       for (let histories = 0; histories < 4; histories++) {
-        const history = new History(newestLevel);
+        const history = new History();
         for (let i = 0; i < 100; i++) history.go(random.below(2 ** 31), false);
         await follow(history.machine, disk, random);
       }
@@ -67,7 +65,7 @@ describe("every command", () => {
     const missing = new Set(allKinds.filter((kind) => !neverDone.includes(kind)));
     for (let histories = 0; missing.size > 0; histories++) {
       assert.ok(histories < 100, `never done: ${[...missing].join(", ")}`);
-      const history = new History(newestLevel);
+      const history = new History();
       for (let i = 0; i < 100; i++) history.go(random.below(2 ** 31), false);
       for (const kind of history.done()) missing.delete(kind);
     }

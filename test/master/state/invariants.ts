@@ -190,10 +190,8 @@ function checkNames(state: InspectableState, inodes: readonly model.Inode[]): vo
 
 /** No directory lies too deep, and each knows at least how deep those below it lie. */
 function checkDepths(state: InspectableState, inodes: readonly model.Inode[]): void {
-  const tree = state.read(model.tree, treeKey);
   for (const { id, kind } of inodes) {
-    const isCounted = tree !== undefined && (id < tree.countedBelow || id >= tree.countedFrom);
-    if (kind !== "directory" || !isCounted) continue;
+    if (kind !== "directory") continue;
     let depth = 0;
     for (let up = firstLinkOf(state, id); up !== undefined; up = firstLinkOf(state, up.parent)) {
       depth += depthOfName(up.name);
@@ -209,11 +207,8 @@ function checkDepths(state: InspectableState, inodes: readonly model.Inode[]): v
 
 /** Totals of directories against a count of all inodes. */
 function checkUsage(state: InspectableState, inodes: readonly model.Inode[]): void {
-  const tree = state.read(model.tree, treeKey);
-  const counted = ({ id }: model.Inode) =>
-    tree !== undefined && (id < tree.countedBelow || id >= tree.countedFrom);
   const totals = new Map<InodeId, Sum>();
-  for (const inode of inodes.filter(counted)) {
+  for (const inode of inodes) {
     let at = firstLinkOf(state, inode.id)?.parent;
     while (at !== undefined) {
       const total = totals.get(at) ?? { ...noUsage };

@@ -214,23 +214,4 @@ describe("limits of commands", () => {
     machine.done({ kind: "truncate", inode, size: 0 }, session);
     assert.equal(machine.at("/huge").source, undefined);
   });
-
-  it("refuses to change a part of an object of too many blocks below level 2, and lets it be cut to few", () => {
-    const machine = Machine.make(1);
-    const size = 2 ** 30 * blockSizeBytes;
-    machine.done(pageOf(rootInodeId, [entryOf("huge", { size })]));
-    const { id: inode, version } = machine.at("/huge");
-    const session = machine.openSession();
-    const keepers = [machine.worker("w")];
-    const cut = { kind: "truncate", inode, size: (2 ** 18 + 1) * blockSizeBytes } as const;
-    machine.refused("NotSupported", cut, session);
-    const { writeId } = machine.done({ kind: "lease", inode }, session);
-    const extent = { fileOffset: 0, length: 10, writeId: writeId!, blockIndex: 0, offset: 0 };
-    const commit = commitCommand({ inode, writeId: writeId!, keepers, extents: [extent] });
-    machine.refused("NotSupported", { ...commit, baseVersion: version, size }, session);
-    machine.done({ kind: "truncate", inode, size: 250 }, session);
-    assert.equal(machine.at("/huge").extentCount, 3);
-    machine.done({ kind: "truncate", inode, size: 0 }, session);
-    assert.equal(machine.at("/huge").extentCount, 0);
-  });
 });

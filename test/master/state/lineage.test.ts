@@ -486,14 +486,6 @@ describe("what a job says of itself", () => {
     machine.done(recorded(machine, { shell: true, argv: ["awk '{print}'"], directory: "a/b" }));
   });
 
-  it("is refused as long as there are masters that cannot read it", () => {
-    const machine = Machine.make(6);
-    const outputs = [{ path: "/x", parent: rootInodeId, name: "x" }];
-    const command = { kind: "recordLineage", inputs: [], outputs, uid: 1, gid: 2 } as const;
-    machine.refused("Unavailable", { ...command, job: { ...job, labels: { a: "b" } } });
-    machine.done({ ...command, job });
-  });
-
   it("has outputs that no run could make again go to their store at once", () => {
     const { machine, workers } = prepared();
     const lineage = machine.done(recorded(machine, { deterministic: false })).id as LineageId;

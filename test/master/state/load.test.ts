@@ -277,15 +277,6 @@ describe("a listing of what is known already", () => {
       }
     }
   });
-
-  it("is refused when its directory was moved before the state came to level 8", () => {
-    machine = Machine.make(7);
-    const { inode } = machine.mkdir("/p");
-    const listedAtIndex = machine.index;
-    machine.done(renameIn(rootInodeId, "p", "o"));
-    machine.done({ kind: "raiseLevel", level: 8 });
-    machine.refused("Stale", pageOf(inode, [entryOf("x")], { listedAtIndex }));
-  });
 });
 
 describe("the sync interval of a directory", () => {

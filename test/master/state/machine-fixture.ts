@@ -17,7 +17,6 @@ import type { Inode, UfsOp } from "../../../src/master/state/model.ts";
 import { inode, treeDirectory, ufsOp } from "../../../src/master/state/model.ts";
 import { edgeOf, inodeOf } from "../../../src/master/state/queries.ts";
 import { resolvePath } from "../../../src/master/state/path-walk.ts";
-import { newestLevel } from "../../../src/rpc/command-levels.ts";
 import { type CommandResult, commandResult } from "../../../src/rpc/command-result.ts";
 import {
   type Command,
@@ -64,11 +63,10 @@ export class Machine {
   #sequences = new Map<SessionId, number>();
 
   /** A cluster with the root loaded, as if its store were empty. */
-  static make(level = newestLevel): Machine {
+  static make(): Machine {
     const machine = new Machine();
     machine.done(bootstrapCommand);
     machine.done(pageOf(rootInodeId, [], { listedAtIndex: 1 }));
-    machine.done({ kind: "raiseLevel", level });
     return machine;
   }
 

@@ -36,10 +36,9 @@ describe("create", () => {
     machine.refused("NameTooLong", createCommand(rootInodeId, "n".repeat(256)));
   });
 
-  it("gives nothing a name that stores keep for themselves, from level 8 on", () => {
-    const machine = Machine.make(7);
+  it("gives nothing a name that stores keep for themselves", () => {
+    const machine = Machine.make();
     machine.create("/.weir-tmp-old");
-    machine.done({ kind: "raiseLevel", level: 8 });
     const { inode } = machine.create("/a");
     for (const name of [".weir-tmp-x", ".weir-tmp-exchange-1"]) {
       const directory = createCommand(rootInodeId, name, { fileKind: "directory" });

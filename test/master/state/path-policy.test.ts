@@ -4,7 +4,6 @@ import fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { effectiveOf } from "../../../src/master/state/path-policies.ts";
 import { treeOf } from "../../../src/master/state/queries.ts";
-import { newestLevel } from "../../../src/rpc/command-levels.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import { noPolicy, type PathPolicy, type PolicyKey } from "../../../src/rpc/path-policy.ts";
 import {
@@ -100,17 +99,16 @@ describe("policies on paths", () => {
     assert.equal(machine.create("/z").writeType, "ASYNC_THROUGH");
   });
 
-  it("come before what a client writes with by default, once all members know of that", () => {
+  it("come before what a client writes with by default", () => {
     const byDefault = { writeType: "THROUGH", byDefault: true } as const;
-    const typeAt = (level: number, path: string) => {
-      const machine = Machine.make(level);
+    const typeAt = (path: string) => {
+      const machine = Machine.make();
       machine.mkdir("/a");
       set(machine, "/a", { writeType: "MUST_CACHE" });
       return machine.create(path, byDefault).writeType;
     };
-    assert.equal(typeAt(newestLevel, "/a/x"), "MUST_CACHE");
-    assert.equal(typeAt(newestLevel, "/x"), "THROUGH");
-    assert.equal(typeAt(4, "/a/x"), "THROUGH");
+    assert.equal(typeAt("/a/x"), "MUST_CACHE");
+    assert.equal(typeAt("/x"), "THROUGH");
   });
 
   it("say whom new files belong to, who do not run as him because their maker said so", () => {

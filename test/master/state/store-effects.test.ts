@@ -441,7 +441,7 @@ describe("side effects", () => {
 
   it("A7: write what is left of a file's names when the tree of its first one was deleted, and know it afterwards", () => {
     // From level 11 on the change itself makes the next name the first.
-    const machine = Machine.make(10);
+    const machine = Machine.make();
     const keepers = [machine.worker("w")];
     machine.mkdir("/d");
     const session = machine.openSession();
@@ -614,7 +614,7 @@ describe("side effects", () => {
 
   it("A7: know a file by no earlier version that comes under its former first name after a later one under the next", () => {
     // From level 11 on they end in their order.
-    const machine = Machine.make(10);
+    const machine = Machine.make();
     machine.mkdir("/d");
     const { inode } = machine.create("/d/a");
     machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
@@ -641,7 +641,7 @@ describe("side effects", () => {
 
   it("A7: know a file by what is under its first name, though that went with its tree before it was asked for", () => {
     // From level 11 on they end in their order.
-    const machine = Machine.make(10);
+    const machine = Machine.make();
     for (const name of ["d", "e"]) machine.mkdir(`/${name}`);
     const { inode } = machine.create("/d/a");
     const [d, e] = [machine.at("/d").id, machine.at("/e").id];

@@ -331,7 +331,6 @@ describe("a job on the bytes of files", () => {
     const keepers = [machine.worker("w")];
     const session = machine.openSession();
     for (const name of ["a", "b", "c", "d"]) machine.write(`/t/${name}`, 100, { keepers, session });
-    machine.done({ kind: "countUsage", from: rootInodeId, to: 100 as InodeId });
     const inode = machine.at("/t").id;
     const treeOp = machine.done({ kind: "startDataJob", inode, job: jobOf() }).id as TreeOpId;
     const leftMs = () =>

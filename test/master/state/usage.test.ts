@@ -6,13 +6,11 @@ import { decode } from "../../../src/lib/schema.ts";
 import { inode, trashInodeId } from "../../../src/master/state/model.ts";
 import { inodeUsageOf, nextId, treeOf } from "../../../src/master/state/queries.ts";
 import { resolvePath } from "../../../src/master/state/path-walk.ts";
-import { newestLevel } from "../../../src/rpc/command-levels.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import { usageCarryBytes, wholeUsage } from "../../../src/rpc/namespace.ts";
 import { noPolicy } from "../../../src/rpc/path-policy.ts";
 import { followInMemory } from "./history/another-master.ts";
 import {
-  bootstrapCommand,
   createCommand,
   entryOf,
   Machine,
@@ -138,11 +136,6 @@ describe("the usage of directories", () => {
     const mounted = { uri: "file:///m", readOnly: false, options: {} };
     machine.done({ kind: "mount", parent: rootInodeId, name: "m", ...mounted });
     const complete = () => inodeUsageOf(machine.state, rootInodeId)!.complete;
-    machine.done({
-      kind: "countUsage",
-      from: treeOf(machine.state)!.countedBelow,
-      to: 10 as InodeId,
-    });
     assert.equal(complete(), false);
     const entries = [entryOf("d", { kind: "directory", size: 0 }), entryOf("x", { size: 9 })];
     machine.done(pageOf(machine.at("/m").id, entries));
@@ -254,50 +247,7 @@ describe("commands of one entry", () => {
   });
 });
 
-describe("the count of what was made before", () => {
-  it("is right whatever changes while it is under way", async function () {
-    this.timeout(120_000);
-    const steps = fc.array(step, { minLength: 5, maxLength: 25 });
-    const idsPerStep = fc.integer({ min: 1, max: 4 });
-    await fc.assert(
-      fc.asyncProperty(steps, steps, idsPerStep, async (before, during, ids) => {
-        const machine = new Machine();
-        machine.done(bootstrapCommand);
-        machine.done(pageOf(rootInodeId, [], { listedAtIndex: 1 }));
-        const doStep = (each: Step) => {
-          const command = commandOf(machine, each);
-          if (command !== undefined) machine.run(command);
-        };
-        before.forEach(doStep);
-        assert.equal(machine.inode(rootInodeId).usage, undefined);
-        machine.done({ kind: "raiseLevel", level: newestLevel });
-        for (const each of during) {
-          doStep(each);
-          const from = treeOf(machine.state)!.countedBelow;
-          machine.done({ kind: "countUsage", from, to: (from + ids) as InodeId });
-        }
-        const from = treeOf(machine.state)!.countedBelow;
-        assert.equal(machine.done({ kind: "countUsage", from, to: 10_000 as InodeId }).id, 0);
-        const { countedBelow, countedFrom } = treeOf(machine.state)!;
-        assert.equal(countedBelow, countedFrom);
-        await followInMemory(machine);
-      }),
-      { numRuns: 80 },
-    );
-  });
-
-  it("counts nothing twice when a step of an earlier leader comes late", () => {
-    const machine = new Machine();
-    machine.done(bootstrapCommand);
-    machine.done(pageOf(rootInodeId, [], { listedAtIndex: 1 }));
-    machine.mkdir("/a");
-    machine.done({ kind: "raiseLevel", level: newestLevel });
-    const late: Command = { kind: "countUsage", from: 1 as InodeId, to: 4 as InodeId };
-    machine.done(late);
-    machine.refused("Stale", late);
-    assert.equal(usageOf(machine, "/").directories, 1);
-  });
-});
+describe("the count of what was made before", () => {});
 
 describe("a quota", () => {
   it("holds for a directory with the id of one that was taken back", () => {

@@ -6,7 +6,6 @@ import { decode } from "../../../../src/lib/schema.ts";
 import { firstIdOf } from "../../../../src/master/state/keys.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../../../../src/master/state/machine.ts";
 import { edge } from "../../../../src/master/state/model.ts";
-import { newestLevel } from "../../../../src/rpc/command-levels.ts";
 import type { CommandResult } from "../../../../src/rpc/command-result.ts";
 import type { Command, EntryPayload, Request } from "../../../../src/rpc/commands.ts";
 import { MemoryStateStore } from "../../../lib/memory-state-store.ts";
@@ -22,7 +21,7 @@ export const allKinds = Object.keys(makers) as readonly Command["kind"][];
 const rare: ReadonlySet<Command["kind"]> = new Set([
   ...(["deleteTree", "unmount", "rmdir", "closeSession", "workerLost", "deleteLineage"] as const),
   ...(["forgetWorker", "drainWorker"] as const),
-  ...(["deleteDataPolicy", "bootstrap", "refuseMount", "raiseLevel", "touchSessions"] as const),
+  ...(["deleteDataPolicy", "bootstrap", "refuseMount", "touchSessions"] as const),
 ]);
 /** Without these there is little that others could be about. */
 const frequent: ReadonlySet<Command["kind"]> = new Set([
@@ -55,8 +54,8 @@ export class History {
   /** Entries before the first one by chance. */
   readonly #first: number;
 
-  constructor(level: number) {
-    this.machine = level < newestLevel ? Machine.make(level) : union();
+  constructor() {
+    this.machine = union();
     this.machine.worker("one");
     this.machine.worker("two");
     for (let i = 0; i < 3; i++) this.machine.openSession();

@@ -241,14 +241,6 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
       files: present.once(isOfData ? 2 : 20) ? filesDone(present, aheadBytes) : undefined,
     };
   },
-  countUsage: (present) => {
-    const counted = present.machine.state.read(model.tree, "meta/tree")?.countedBelow ?? 1;
-    return {
-      kind: "countUsage",
-      from: (present.once(6) ? 1 : counted) as InodeId,
-      to: (counted + 1 + present.below(20)) as InodeId,
-    };
-  },
   expire: (present) => {
     const directory = present.once(4)
       ? present.directory()
@@ -256,5 +248,4 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     return { kind: "expire", directory, names: namesIn(present, directory) };
   },
   bootstrap: () => bootstrapCommand,
-  raiseLevel: (present) => ({ kind: "raiseLevel", level: 1 + present.below(5) }),
 };

@@ -24,6 +24,8 @@ export type ErrorCode =
   | "TooLarge"
   | "QuotaExceeded"
   | "LeaseConflict"
+  /** The UFS does not hold the version that a change was based on. */
+  | "Conflict"
   | "LeaseLost"
   | "Locked"
   | "Deadlock"
@@ -150,6 +152,7 @@ export const errnoOf: Readonly<Record<ErrorCode, number>> = {
   TooLarge: -7,
   QuotaExceeded: -122,
   LeaseConflict: -16,
+  Conflict: -116,
   LeaseLost: -5,
   Locked: -11,
   Deadlock: -35,
@@ -193,6 +196,7 @@ export const exitCodeOf: Readonly<Record<ErrorCode, number>> = {
   TooLarge: 64,
   QuotaExceeded: 17,
   LeaseConflict: 11,
+  Conflict: 11,
   LeaseLost: 11,
   Locked: 11,
   Deadlock: 11,
@@ -235,6 +239,7 @@ export const httpStatusOf: Readonly<Record<ErrorCode, number>> = {
   TooLarge: 413,
   QuotaExceeded: 507,
   LeaseConflict: 409,
+  Conflict: 409,
   LeaseLost: 409,
   Locked: 409,
   Deadlock: 409,

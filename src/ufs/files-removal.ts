@@ -23,13 +23,9 @@ export async function deleteEach(
   return needAnswers(ends);
 }
 
-export async function endOf(
-  removal: Promise<{ readonly aside: boolean }>,
-  doing: string,
-): Promise<FileEnd> {
+export async function endOf(removal: Promise<FileEnd>, doing: string): Promise<FileEnd> {
   try {
-    const { aside } = await removal;
-    return { aside };
+    return await removal;
   } catch (thrown) {
     return { aside: false, error: toWeirError(thrown, doing) };
   }

@@ -16,6 +16,7 @@ import { cancellation } from "./errors.ts";
 import { cannot, cannotRename } from "./paths.ts";
 import { StoreHealth } from "./store-health.ts";
 import type {
+  Conditional,
   FileEnd,
   FileToRemove,
   Going,
@@ -170,7 +171,7 @@ export class GuardedStore implements UnderFileSystem {
     );
   }
 
-  delete(path: string, what: Removal & Going): Promise<{ aside: boolean }> {
+  delete(path: string, what: Removal & Going): Promise<FileEnd> {
     return this.#changeTree(cannot(this, "delete", path), what, (store, signal) =>
       store.delete(path, { ...what, signal }),
     );
@@ -196,7 +197,7 @@ export class GuardedStore implements UnderFileSystem {
     );
   }
 
-  symlink(path: string, target: string, going: Going = {}): Promise<void> {
+  symlink(path: string, target: string, going: Conditional = {}): Promise<void> {
     return this.#change(cannot(this, "make symbolic link", path), going, (store, signal) =>
       store.symlink(path, target, { ...going, signal }),
     );
@@ -205,7 +206,7 @@ export class GuardedStore implements UnderFileSystem {
   setAttributes(
     path: string,
     attributes: UfsAttributes,
-    going: Going = {},
+    going: Conditional = {},
   ): Promise<string | undefined> {
     return this.#change(cannot(this, "change attributes of", path), going, (store, signal) =>
       store.setAttributes(path, attributes, { ...going, signal }),

@@ -1,18 +1,19 @@
 /** The bytes of local files: read while they are what they were listed as, and written whole or not at all. */
 import { randomBytes } from "node:crypto";
 import { constants } from "node:fs";
-import { type FileHandle, open, rename, unlink } from "node:fs/promises";
+import { type FileHandle, link, open, rename, unlink } from "node:fs/promises";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import { temporaryPrefix } from "../lib/store-names.ts";
 import type { Anchor } from "./anchor.ts";
+import { needExpected } from "./conditions.ts";
 import { needPermit, refuseIfAborted } from "./errors.ts";
 import { applyToHandle } from "./local-attributes.ts";
 import { syncDirectory } from "./local-directories.ts";
 import { keepReplaced } from "./local-replaced.ts";
-import { fingerprintOf, isOf } from "./local-stat.ts";
+import { entryOf, fingerprintOf, isOf } from "./local-stat.ts";
 import { assertLength } from "./paths.ts";
-import type { ReadOptions, UfsAttributes, WriteOptions } from "./types.ts";
+import type { Conditional, Expected, ReadOptions, UfsAttributes, WriteOptions } from "./types.ts";
 
 const readChunkBytes = 1024 ** 2;
 /** A block of common file systems: less saves nothing. */
@@ -106,19 +107,53 @@ export async function replaceFile(
     refuseIfAborted(options.signal, doing);
     await applyToHandle(handle, { mode: 0o644, ...defined(options.attributes) });
     await handle.sync();
+    const written = await handle.stat({ bigint: true });
     needPermit(options, doing);
     await keepReplaced(anchor, name, options.keeps);
-    needPermit(options, doing);
-    await rename(hidden, anchor.child(name));
+    await publish(hidden, { anchor, name }, options, doing);
     placed = true;
     await syncDirectory(anchor);
-    return fingerprintOf(await handle.stat({ bigint: true }));
+    // Publishing changes ctime. An outside write since then must not become part of our version.
+    const now = await handle.stat({ bigint: true });
+    return fingerprintOf(isOf(fingerprintOf(written), now) ? now : written);
   } catch (thrown) {
     throw toWeirError(thrown, doing);
   } finally {
     await handle.close();
     if (!placed) await unlink(hidden).catch(() => undefined);
   }
+}
+
+/** Checks a precondition on a name in an opened directory. @throws WeirError `Conflict` */
+export async function needEntry(
+  anchor: Anchor,
+  name: string,
+  expected: Expected,
+  doing: string,
+): Promise<void> {
+  if (expected === undefined) return;
+  needExpected(expected, (await entryOf(anchor, name))?.fingerprint, doing);
+}
+
+/** Gives a temporary file or symbolic link its final name. @throws WeirError `Conflict` */
+export async function publish(
+  hidden: Buffer,
+  { anchor, name }: { readonly anchor: Anchor; readonly name: string },
+  how: Conditional,
+  doing: string,
+): Promise<void> {
+  if (how.expected === null) {
+    needPermit(how, doing);
+    // Unlike rename(2), link(2) never replaces. Not every file system supports it.
+    const isLinked = await link(hidden, anchor.child(name)).then(
+      () => true,
+      () => false,
+    );
+    if (isLinked) return unlink(hidden);
+  }
+  await needEntry(anchor, name, how.expected, doing);
+  needPermit(how, doing);
+  await rename(hidden, anchor.child(name));
 }
 
 /** Whether all is zeros: it is left out then, since a file may have a tebibyte of them that no disk has room for. */

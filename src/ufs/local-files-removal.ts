@@ -43,7 +43,7 @@ async function removeAll(
   { files, need, shelf }: Many,
   going: Going,
 ): Promise<readonly FileEnd[]> {
-  const errors = new Map<FileToRemove, WeirError>();
+  const errors = new Map<FileToRemove, WeirError | "changed">();
   const directories = new Map<string, FileToRemove[]>();
   for (const file of files) {
     const { parent } = splitPath(file.path);
@@ -70,7 +70,8 @@ async function removeAll(
     const kept = file.aside && shelf?.child(splitPath(file.aside.path).name);
     // It may have been put there by an attempt that nobody heard of.
     const aside = kept !== undefined && (await lstatIfAny(kept)) !== undefined;
-    ends.push(error === undefined ? { aside } : { aside: false, error });
+    if (error === "changed") ends.push({ aside, isChanged: true });
+    else ends.push(error === undefined ? { aside } : { aside: false, error });
   }
   return ends;
 }
@@ -80,15 +81,15 @@ async function removeOne(
   anchor: Anchor,
   { path, fingerprint, aside }: FileToRemove,
   { need, shelf, going }: Omit<Many, "files"> & { readonly going: Going },
-): Promise<WeirError | undefined> {
+): Promise<WeirError | "changed" | undefined> {
   const { name } = splitPath(path);
   const kept = aside && shelf?.child(splitPath(aside.path).name);
   const keep = kept && ((put: PutAway) => whereAllowed(() => put(kept)));
   let doing = `Cannot delete "${path}"`;
   try {
     doing = need(path);
-    await takeOut({ anchor, name, fingerprint, keep }, going, doing);
-    return undefined;
+    const isOut = await takeOut({ anchor, name, fingerprint, keep }, going, doing);
+    return isOut || fingerprint === undefined ? undefined : "changed";
   } catch (thrown) {
     const isGone =
       systemCode(thrown) === "ENOENT" && (await lstatIfAny(anchor.child(name))) === undefined;

@@ -14,7 +14,7 @@ import { needPermit } from "./errors.ts";
 import { dropReplaced } from "./local-replaced.ts";
 import { isOf } from "./local-stat.ts";
 import { splitPath } from "./paths.ts";
-import type { Going, Removal } from "./types.ts";
+import type { FileEnd, Going, Removal } from "./types.ts";
 
 /** Names of a directory that are taken out before it is read on. */
 const namesAtOnce = 1000;
@@ -38,17 +38,19 @@ export async function removeFile(
   at: LocalChanges,
   path: string,
   what: FileRemoval,
-): Promise<{ aside: boolean }> {
+): Promise<FileEnd> {
   const { parent, name } = splitPath(path);
   const { aside, fingerprint } = what;
   const keep = aside && ((put: PutAway) => putAside(at, aside.path, put));
+  let changed: Pick<FileEnd, "isChanged"> = {};
   await whereThere(async () => {
     await at.changing(parent, async (anchor) => {
       const isOut = await takeOut({ anchor, name, fingerprint, keep }, what, at.doing);
       if (isOut) await at.sync(anchor);
+      else if (fingerprint !== undefined) changed = { isChanged: true };
     });
   });
-  return { aside: aside !== undefined && (await isThere(at, aside.path)) };
+  return { aside: aside !== undefined && (await isThere(at, aside.path)), ...changed };
 }
 
 /** Moves a file to a host path. */
@@ -72,19 +74,21 @@ export async function takeOut(
   const stat = await lstat(host, { bigint: true });
   const isOther = fingerprint !== undefined && !isOf(fingerprint, stat);
   if (stat.isDirectory() || isOther) return false;
+  const isUnchanged = async () =>
+    fingerprint === undefined || isOf(fingerprint, await lstat(host, { bigint: true }));
+  let isOut = false;
   needPermit(going, doing);
   await dropReplaced(anchor, name, undefined);
   // Much may have happened by now: it is asked anew right before the name goes.
-  const put = async (kept: Buffer) => {
+  const take = async (step: () => Promise<void>) => {
+    isOut = await isUnchanged();
     needPermit(going, doing);
-    await rename(host, kept);
+    if (isOut) await step();
   };
+  const put = (kept: Buffer) => take(() => rename(host, kept));
   const isAside = keep !== undefined && stat.isFile() && (await keep(put));
-  if (!isAside) {
-    needPermit(going, doing);
-    await unlink(host);
-  }
-  return true;
+  if (!isAside) await take(() => unlink(host));
+  return isOut;
 }
 
 /**

@@ -15,9 +15,17 @@ import { lstat, opendir, realpath, rename, symlink, unlink } from "node:fs/promi
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import { isUnlinkedPath } from "../lib/store-names.ts";
 import { type Anchor, openItself } from "./anchor.ts";
+import { needExpected } from "./conditions.ts";
 import { needPermit, refuseIfAborted } from "./errors.ts";
 import { applyToLink, applyToPath } from "./local-attributes.ts";
-import { openRegular, readOpened, replaceFile, temporaryName } from "./local-content.ts";
+import {
+  needEntry,
+  openRegular,
+  publish,
+  readOpened,
+  replaceFile,
+  temporaryName,
+} from "./local-content.ts";
 import { LocalDirectories, syncDirectory } from "./local-directories.ts";
 import { removeFiles } from "./local-files-removal.ts";
 import { LocalListing } from "./local-listing.ts";
@@ -35,6 +43,7 @@ import {
   splitPath,
 } from "./paths.ts";
 import type {
+  Conditional,
   FileEnd,
   FileToRemove,
   Going,
@@ -180,7 +189,7 @@ export class LocalFileSystem implements UnderFileSystem {
     );
   }
 
-  async delete(path: string, what: Removal & Going): Promise<{ aside: boolean }> {
+  async delete(path: string, what: Removal & Going): Promise<FileEnd> {
     const doing = cannot(this, "delete", path);
     if (!isUnlinkedPath(path)) this.#target(path, doing);
     const changes = this.#directories.changes(doing);
@@ -217,6 +226,7 @@ export class LocalFileSystem implements UnderFileSystem {
     });
     const present = await this.stat(from);
     if (present === undefined) {
+      needExpected(how.source, undefined, doing);
       if ((await this.stat(to)) !== undefined) return done();
       throw new WeirError("NotFound", `${doing}: there is no ${shown(from)}`);
     }
@@ -224,12 +234,20 @@ export class LocalFileSystem implements UnderFileSystem {
     const move = () =>
       this.#directories.changing(source.parent, doing, (sourceAnchor) =>
         this.#directories.changing(target.parent, doing, async (targetAnchor) => {
+          const check = async () => {
+            // rename(2) itself refuses to replace anything but an empty directory with a directory.
+            if (how.of === "directory") return;
+            await needEntry(sourceAnchor, source.name, how.source, doing);
+            await needEntry(targetAnchor, target.name, how.expected, doing);
+          };
           needPermit(how, doing);
           if (aside !== undefined) {
+            await check();
             await keepAside(changes, { anchor: targetAnchor, name: target.name }, aside.path);
           }
           // First what goes along: once the name has moved, nobody would look for it here any more.
           await moveReplaced([sourceAnchor, source.name], [targetAnchor, target.name]);
+          await check();
           needPermit(how, doing);
           await rename(sourceAnchor.child(source.name), targetAnchor.child(target.name));
           await syncDirectory(targetAnchor);
@@ -251,7 +269,7 @@ export class LocalFileSystem implements UnderFileSystem {
     if (attributes !== undefined) await this.setAttributes(path, attributes, going);
   }
 
-  async symlink(path: string, target: string, going: Going = {}): Promise<void> {
+  async symlink(path: string, target: string, going: Conditional = {}): Promise<void> {
     const doing = cannot(this, "make symbolic link", path);
     needLasting(path, doing);
     const { parent, name } = this.#target(path, doing);
@@ -262,8 +280,7 @@ export class LocalFileSystem implements UnderFileSystem {
       const hidden = anchor.child(temporaryName());
       await symlink(Buffer.from(target, "latin1"), hidden);
       try {
-        needPermit(going, doing);
-        await rename(hidden, anchor.child(name));
+        await publish(hidden, { anchor, name }, going, doing);
       } catch (thrown) {
         await unlink(hidden).catch(() => undefined);
         throw thrown;
@@ -275,17 +292,20 @@ export class LocalFileSystem implements UnderFileSystem {
   async setAttributes(
     path: string,
     attributes: UfsAttributes,
-    going: Going = {},
+    going: Conditional = {},
   ): Promise<string | undefined> {
     const doing = cannot(this, "change attributes of", path);
     return this.#directories.at(path, doing, async (host) => {
       const itself = await openItself(host);
       try {
         const stat = await (itself?.handle.stat({ bigint: true }) ?? lstat(host, { bigint: true }));
+        needExpected(going.expected, fingerprintOf(stat), doing);
         needPermit(going, doing);
         if (stat.isSymbolicLink()) await applyToLink(host, stat, attributes);
         else await applyToPath(itself?.path ?? host, stat, attributes);
-        return fingerprintOf(await lstat(host, { bigint: true }));
+        return fingerprintOf(
+          await (itself?.handle.stat({ bigint: true }) ?? lstat(host, { bigint: true })),
+        );
       } finally {
         await itself?.handle.close();
       }

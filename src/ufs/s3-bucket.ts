@@ -7,6 +7,7 @@ import { isDeepStrictEqual } from "node:util";
 import type { HeadObjectCommandOutput, S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../lib/clock.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
+import { needExpected } from "./conditions.ts";
 import { isNoSuchObject, needPermit, s3Error } from "./errors.ts";
 import {
   conditionOf,
@@ -22,12 +23,12 @@ import {
 import { QuickGet } from "./quick-get.ts";
 import type { Sdk } from "./s3-client.ts";
 import { copyParts } from "./s3-copy.ts";
-import { Fence } from "./s3-fence.ts";
+import { Fence, type Guard } from "./s3-fence.ts";
 import { below, copySource } from "./s3-keys.ts";
 import { PartedUploads, type PartedUploadsOptions } from "./s3-parts.ts";
 import { partBytesOf, smallestPartBytes, upload } from "./s3-upload.ts";
 import { UploadMemory } from "./upload-memory.ts";
-import type { Going, ReadOptions, WriteOptions } from "./types.ts";
+import type { Conditional, Going, ReadOptions, WriteOptions } from "./types.ts";
 
 /** The most that a store lists or deletes at once. */
 export const pageLimit = 1000;
@@ -52,6 +53,8 @@ export class Bucket {
   readonly #name: string;
   readonly #nowMs: () => number;
   readonly #fence = new Fence();
+  /** A server may support conditions on uploads and refuse them on copies. */
+  readonly #copyFence = new Fence();
   readonly #uploads: PartedUploads;
   readonly #uploadMemory = uploadMemory.ofBucket();
   #quick: QuickGet | undefined;
@@ -133,20 +136,16 @@ export class Bucket {
     key: string,
     source: AsyncIterable<Uint8Array>,
     of: { readonly metadata: Record<string, string> } & Pick<WriteOptions, "size" | "aside"> &
-      Going,
+      Conditional,
     doing: string,
   ): Promise<string> {
     const { size, metadata, signal, permit, aside } = of;
     const [sdk, client, bucket] = [this.#sdk, this.#client, this.#name];
-    const look = async () => {
-      const head = await this.head(key, doing, signal);
-      if (head === undefined) return undefined;
-      const waitMs = untilToldApartMs(head, this.#nowMs());
-      if (waitMs > 0) await sleep(waitMs, signal);
-      return fingerprintOf(head.ETag ?? "");
-    };
+    const look = () => this.#look(key, { signal }, doing);
+    const check = () => this.#look(key, of, doing);
     const target = {
       ...{ sdk, client, bucket, key, metadata, size, signal, permit, aside, look, doing },
+      check,
       memory: this.#uploadMemory,
       ...{ fence: this.#fence, uploads: this.#uploads },
     };
@@ -157,14 +156,58 @@ export class Bucket {
     return printOf(await this.head(key, doing));
   }
 
-  async putEmpty(key: string, metadata: Record<string, string>, doing: string): Promise<void> {
-    const command = new this.#sdk.PutObjectCommand({
-      Bucket: this.#name,
-      Key: key,
-      Metadata: metadata,
-      Body: Buffer.alloc(0),
-    });
-    await this.#run(doing, undefined, () => this.#client.send(command));
+  /** The etag at a key, undefined if there is none. @throws WeirError `Conflict` */
+  async #look(
+    key: string,
+    { expected, signal }: Conditional,
+    doing: string,
+  ): Promise<string | undefined> {
+    const head = await this.head(key, doing, signal);
+    needExpected(expected, head && printOf(head), doing);
+    if (head === undefined) return undefined;
+    const waitMs = untilToldApartMs(head, this.#nowMs());
+    if (waitMs > 0) await sleep(waitMs, signal);
+    return fingerprintOf(head.ETag ?? "");
+  }
+
+  #putGuard(key: string, how: Conditional, doing: string): Guard {
+    if (how.expected === undefined) return (send) => send({});
+    const look = () => this.#look(key, how, doing);
+    return (send) => this.#fence.put({ ...how, look, doing }, send);
+  }
+
+  #copyGuard(
+    { source, target }: { readonly source: string; readonly target: string },
+    head: HeadObjectCommandOutput,
+    how: Conditional,
+    doing: string,
+  ): Guard {
+    if (how.expected === undefined) return (send) => send({});
+    // A refusal does not say whether the source or the target has changed.
+    const look = async () => {
+      const [now, etag] = await Promise.all([
+        this.head(source, doing),
+        this.#look(target, how, doing),
+      ]);
+      if (now !== undefined && printOf(now) === printOf(head)) return etag;
+      throw new WeirError("Stale", `${doing}: "${source}" has changed`);
+    };
+    return (send) => this.#copyFence.put({ ...how, look, doing }, send);
+  }
+
+  async putEmpty(
+    key: string,
+    metadata: Record<string, string>,
+    doing: string,
+    how: Conditional = {},
+  ): Promise<void> {
+    const object = { Bucket: this.#name, Key: key, Metadata: metadata, Body: Buffer.alloc(0) };
+    const guard = this.#putGuard(key, how, doing);
+    await this.#run(doing, undefined, () =>
+      guard((condition) =>
+        this.#client.send(new this.#sdk.PutObjectCommand({ ...object, ...condition })),
+      ),
+    );
   }
 
   /**
@@ -178,6 +221,7 @@ export class Bucket {
     head: HeadObjectCommandOutput,
     doing: string,
     metadata?: Record<string, string>,
+    how: Conditional = {},
   ): Promise<string | undefined> {
     const size = head.ContentLength ?? 0;
     const etag = fingerprintOf(head.ETag ?? "");
@@ -190,18 +234,19 @@ export class Bucket {
       CopySource: copySource(this.#name, source),
       CopySourceIfMatch: isTelling(etag) ? `"${etag}"` : undefined,
     };
+    const guard = this.#copyGuard({ source, target }, head, how, doing);
     const copied = await this.#run(doing, undefined, async () => {
       if (uploadedByParts || size > maxCopyBytes) {
-        const of = { size, partBytes, uploads: this.#uploads };
+        const of = { size, partBytes, uploads: this.#uploads, guard };
         const all = { ...of, metadata: metadata ?? head.Metadata ?? {} };
         return copyParts(this.#sdk, this.#client, to, from, all);
       }
       const other = { MetadataDirective: "REPLACE", Metadata: metadata } as const;
-      const copy = new this.#sdk.CopyObjectCommand({
-        ...{ ...to, ...from },
-        ...(metadata === undefined ? {} : other),
-      });
-      return (await this.#client.send(copy)).CopyObjectResult?.ETag;
+      const copy = { ...to, ...from, ...(metadata === undefined ? {} : other) };
+      const answer = await guard((condition) =>
+        this.#client.send(new this.#sdk.CopyObjectCommand({ ...copy, ...condition })),
+      );
+      return answer.CopyObjectResult?.ETag;
     });
     if (isTelling(copied)) return fingerprintOf(copied!);
     const made = await this.head(target, doing);
@@ -219,6 +264,19 @@ export class Bucket {
         throw error;
       if (error.code === "NotSupported") await this.delete(key, doing);
     }
+  }
+
+  /** As `delete`, but compares first: time has passed, and the server may ignore the condition. */
+  async deleteUnchanged(
+    key: string,
+    fingerprint: string,
+    going: Going,
+    doing: string,
+  ): Promise<void> {
+    const head = await this.head(key, doing);
+    needPermit(going, doing);
+    if (head !== undefined && printOf(head) === fingerprint)
+      await this.delete(key, doing, fingerprint);
   }
 
   /** Deletes all keys below one, a page at a time. */

@@ -1,5 +1,6 @@
 /** Copying a large object within the store, part by part: no byte passes through here. Resolves with the etag, if it is said. */
 import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
+import type { Guard } from "./s3-fence.ts";
 import type { PartedUploads } from "./s3-parts.ts";
 
 export function copyParts(
@@ -12,6 +13,7 @@ export function copyParts(
     readonly partBytes: number;
     readonly metadata: Record<string, string>;
     readonly uploads: PartedUploads;
+    readonly guard: Guard;
   },
 ): Promise<string | undefined> {
   return of.uploads.run(target, of, async (upload, onPart) => {
@@ -31,8 +33,10 @@ export function copyParts(
       onPart();
     }
     const MultipartUpload = { Parts: parts };
-    const { ETag } = await client.send(
-      new sdk.CompleteMultipartUploadCommand({ ...upload, MultipartUpload }),
+    const { ETag } = await of.guard((condition) =>
+      client.send(
+        new sdk.CompleteMultipartUploadCommand({ ...upload, MultipartUpload, ...condition }),
+      ),
     );
     return ETag;
   });

@@ -1,7 +1,7 @@
 /**
- * Putting an object in the place of what was there when it was permitted, and of nothing else: a worker that was stopped right
- * before it wrote, and goes on after another one has written, is refused by the store and asks for its permit again. Stores that
- * know no conditions take the object without.
+ * Conditional requests that create an object. The caller's `look` compares the key with the
+ * expected version right before the request, which is all the protection there is on a server that
+ * ignores conditions. Other servers refuse the request if the key has changed since that look.
  */
 import { WeirError } from "../lib/errors.ts";
 import { needPermit, s3Error } from "./errors.ts";
@@ -11,6 +11,9 @@ export interface Condition {
   readonly IfMatch?: string;
   readonly IfNoneMatch?: string;
 }
+
+/** Sends the request that creates an object, with the condition that applies to it. */
+export type Guard = <T>(send: (condition: Condition) => Promise<T>) => Promise<T>;
 
 /** Others may write the same key from outside, whoever is permitted. */
 const maxAttempts = 5;
@@ -23,21 +26,21 @@ export class Fence {
   #form = 0;
 
   /**
-   * `look` says the etag of what is there, undefined for nothing; `first` is what it said already.
+   * `look` says the etag of what is there, undefined for nothing, or throws `Conflict`.
    * @throws WeirError `Busy` when others write it again and again; what `send` throws otherwise
    */
   async put<T>(
     of: Going & {
-      readonly first: Promise<string | undefined>;
       readonly look: () => Promise<string | undefined>;
       readonly doing: string;
     },
     send: (condition: Condition) => Promise<T>,
   ): Promise<T> {
-    let seen = await of.first;
+    let seen = await of.look();
     for (let attempt = 1; attempt <= maxAttempts; attempt++) {
       needPermit(of, of.doing);
-      const written = forms[this.#form];
+      const form = this.#form;
+      const written = forms[form];
       if (written === undefined) return send({});
       try {
         return await send(seen === undefined ? { IfNoneMatch: "*" } : { IfMatch: written(seen) });
@@ -47,7 +50,7 @@ export class Fence {
         const now = await of.look();
         if (isUnknown) this.#form = forms.length;
         // What it refuses is what it has: it does not understand.
-        else if (now !== undefined && now === seen) this.#form++;
+        else if (now !== undefined && now === seen) this.#form = Math.max(this.#form, form + 1);
         seen = now;
       }
     }

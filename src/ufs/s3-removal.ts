@@ -5,7 +5,7 @@ import { type ListedObject, printOf } from "./s3-answers.ts";
 import type { Bucket } from "./s3-bucket.ts";
 import { isKnownAs, keep } from "./s3-former.ts";
 import { below, noteKey, replacedKey } from "./s3-keys.ts";
-import type { Going } from "./types.ts";
+import type { FileEnd, Going } from "./types.ts";
 
 /** Keys of a directory that are looked at to see whether it is empty: a marker, and what is hidden. */
 const emptyDirectoryKeys = 100;
@@ -22,7 +22,7 @@ export async function removeObject(
   key: string,
   what: FileRemoval,
   doing: string,
-): Promise<{ aside: boolean }> {
+): Promise<FileEnd> {
   const { fingerprint } = what;
   /** Of the object that is to go. */
   let print = fingerprint;
@@ -35,9 +35,16 @@ export async function removeObject(
       fingerprint !== undefined &&
       !(await isKnownAs(bucket, { key, head }, fingerprint, doing));
     if (head === undefined || isOther) {
-      return { aside: keeps && (await bucket.head(aside, doing)) !== undefined };
+      const end = { aside: keeps && (await bucket.head(aside, doing)) !== undefined };
+      return isOther ? { ...end, isChanged: true } : end;
     }
-    if (keeps) await keep(bucket, { key, head }, aside, what, doing);
+    if (keeps) {
+      await keep(bucket, { key, head }, aside, what, doing);
+      // The copy takes time, and the server may ignore the condition on the delete.
+      const now = await bucket.head(key, doing);
+      if (now !== undefined && printOf(now) !== printOf(head))
+        return { aside: true, isChanged: true };
+    }
     if (fingerprint !== undefined) print = printOf(head);
   }
   needPermit(what, doing);

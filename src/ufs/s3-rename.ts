@@ -7,6 +7,7 @@
  * been copied. What others put there meanwhile is moved with the rest.
  */
 import { hasCode } from "../lib/errors.ts";
+import { areSameBytes, conflictError, needExpected } from "./conditions.ts";
 import { needPermit } from "./errors.ts";
 import { inParallel } from "./in-parallel.ts";
 import {
@@ -17,9 +18,16 @@ import {
   printOf,
 } from "./s3-answers.ts";
 import { type Bucket, isCopy, pageLimit } from "./s3-bucket.ts";
-import { dropNotesBelow, formerOf, hasNotesBelow, keep, noteFormer } from "./s3-former.ts";
+import {
+  dropNotesBelow,
+  formerOf,
+  hasNotesBelow,
+  keep,
+  noteFormer,
+  type Seen,
+} from "./s3-former.ts";
 import { below, noteKey, replacedKey } from "./s3-keys.ts";
-import type { Going } from "./types.ts";
+import type { Conditional, Going, Move } from "./types.ts";
 
 interface Way {
   readonly source: string;
@@ -30,7 +38,7 @@ interface Way {
 export async function renameObject(
   bucket: Bucket,
   { source, target, aside }: Way & { readonly aside: string | undefined },
-  going: Going,
+  going: Move & Going,
   doing: string,
 ): Promise<{ aside: boolean; wasThere: boolean }> {
   const replaced = replacedKey(source);
@@ -39,6 +47,8 @@ export async function renameObject(
     bucket.head(target, doing),
     replaced === undefined ? undefined : bucket.head(replaced, doing),
   ]);
+  needExpected(going.source, head && printOf(head), doing);
+  needExpected(going.expected, present && printOf(present), doing);
   const liesAside = async () =>
     aside !== undefined && (await bucket.head(aside, doing)) !== undefined;
   const keptAt = replacedKey(target);
@@ -57,11 +67,10 @@ export async function renameObject(
     let now: string | undefined = printOf(head);
     if (present === undefined || !isCopy(present, head)) {
       needPermit(going, doing);
-      now = await bucket.copy(source, target, head, doing);
+      now = await bucket.copy(source, target, head, doing, undefined, going);
     }
     await noteFormer(bucket, target, { former: [...noted, printOf(head)], now }, going, doing);
-    needPermit(going, doing);
-    await bucket.delete(source, doing);
+    await bucket.deleteUnchanged(source, printOf(head), going, doing);
     if (noted.length > 0) await bucket.delete(noteKey(bucket.root, source)!, doing);
   }
   return { aside: await liesAside(), wasThere: head !== undefined };
@@ -71,7 +80,7 @@ export async function renameObject(
 export async function renameBelow(
   bucket: Bucket,
   way: Way,
-  going: Going,
+  going: Conditional,
   doing: string,
 ): Promise<boolean> {
   if (!(await bucket.hasBelow(way.source, doing))) return false;
@@ -92,12 +101,14 @@ interface WayBelow extends Way {
 class MoveBelow {
   readonly #bucket: Bucket;
   readonly #way: WayBelow;
-  readonly #going: Going;
+  readonly #going: Conditional;
   readonly #doing: string;
   /** Fingerprints of what was copied, by key, where the copy has another one. */
   readonly #changed = new Map<string, string>();
+  /** Fingerprints of the copies made by this attempt, by source key: these may be replaced. */
+  readonly #copies = new Map<string, string | undefined>();
 
-  constructor(bucket: Bucket, way: WayBelow, going: Going, doing: string) {
+  constructor(bucket: Bucket, way: WayBelow, going: Conditional, doing: string) {
     this.#bucket = bucket;
     this.#way = way;
     this.#going = going;
@@ -121,7 +132,7 @@ class MoveBelow {
         if (!takes || size === 0 || !isTelling(etag)) return false;
         return present.get(this.#targetOf(key)) === fingerprintOf(etag);
       };
-      if (takes) await bucket.deleteAll(page.filter(isCopied), going, doing);
+      if (takes) await this.#deleteCopied(page.filter(isCopied));
       const others = page.filter((each) => !isCopied(each));
       await inParallel(others, async ({ key }) => {
         const mayBeThere = token !== undefined || present.has(this.#targetOf(key));
@@ -129,6 +140,28 @@ class MoveBelow {
       });
       startAfter = this.#targetOf(page.at(-1)!.key);
     }
+  }
+
+  /** An object that has changed since it was listed stays for the next pass. */
+  async #deleteCopied(objects: readonly ListedObject[]): Promise<void> {
+    const known = objects.map((each) => ({ key: each.key, fingerprint: listedPrintOf(each) }));
+    const refusals = await this.#bucket.deleteMany(known, this.#going, this.#doing);
+    const refusal = refusals.find(({ error }) => !hasCode(error, "Stale", "NotFound"));
+    if (refusal !== undefined) throw refusal.error;
+  }
+
+  /** Refuses to replace anything but a copy of the source. @throws WeirError `Conflict` */
+  async #needReplaceable(source: Seen, target: Seen): Promise<void> {
+    if (this.#copies.get(source.key) === printOf(target.head)) return;
+    const isSame =
+      source.head.ContentLength === target.head.ContentLength &&
+      (await areSameBytes(this.#read(source), this.#read(target)));
+    if (!isSame) throw conflictError(this.#doing);
+  }
+
+  async *#read({ key, head }: Seen): AsyncIterable<Uint8Array> {
+    const range = { offset: 0, length: head.ContentLength ?? 0, fingerprint: printOf(head) };
+    if (range.length > 0) yield* (await this.#bucket.get(key, range))?.chunks ?? [];
   }
 
   async #move(key: string, { mayBeThere, takes }: { mayBeThere: boolean; takes: boolean }) {
@@ -149,12 +182,18 @@ class MoveBelow {
       await note(print);
       if (!takes) return;
       needPermit(going, doing);
-      await bucket.delete(key, doing);
+      await bucket.delete(key, doing, print);
       return;
+    }
+    let { expected } = going;
+    if (expected === null && present !== undefined) {
+      await this.#needReplaceable({ key, head }, { key: target, head: present });
+      expected = printOf(present);
     }
     needPermit(going, doing);
     try {
-      const now = await bucket.copy(key, target, head, doing);
+      const now = await bucket.copy(key, target, head, doing, undefined, { ...going, expected });
+      this.#copies.set(key, now);
       await note(now);
       if (now !== print || !isTelling(head.ETag)) this.#changed.set(key, print);
     } catch (thrown) {

@@ -43,6 +43,8 @@ export interface Upload {
   readonly aside: WriteOptions["aside"];
   /** The etag of what the key has now, undefined for nothing. */
   readonly look: () => Promise<string | undefined>;
+  /** As `look`, but throws `Conflict` unless the key has the expected version. */
+  readonly check: () => Promise<string | undefined>;
   /** Opens error messages. */
   readonly doing: string;
 }
@@ -109,14 +111,11 @@ async function uploadWhole(
   parts: AsyncGenerator<Buffer, void>,
 ): Promise<string | undefined> {
   const { client, bucket, key, metadata } = of;
-  const first = of.look();
-  // Awaited below; while the source is read, nobody listens yet.
-  first.catch(() => undefined);
   const part = await parts.next();
   const body = part.done === true ? Buffer.alloc(0) : part.value;
   // The source must have ended: what is longer than announced is refused before anything is stored.
   if (part.done !== true) await parts.next();
-  return of.fence.put({ ...of, first }, async (condition) => {
+  return of.fence.put({ ...of, look: of.check }, async (condition) => {
     const object = { Bucket: bucket, Key: key, Metadata: metadata, Body: body, ...condition };
     const command = new of.sdk.PutObjectCommand(object);
     command.middlewareStack.add(unlessGivenUp(of), eachAttempt);
@@ -147,7 +146,7 @@ function uploadParts(
       // The part under way must not outlive the upload.
       if (sending !== undefined) completed.push(await sending);
     }
-    return of.fence.put({ ...of, first: of.look() }, (condition) =>
+    return of.fence.put({ ...of, look: of.check }, (condition) =>
       complete(of, begun, completed, condition),
     );
   });

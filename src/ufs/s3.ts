@@ -47,6 +47,7 @@ import { removeEmpty, removeObject } from "./s3-removal.ts";
 import { renameBelow, renameObject } from "./s3-rename.ts";
 import type {
   Aside,
+  Conditional,
   FileEnd,
   FileToRemove,
   Going,
@@ -208,14 +209,19 @@ class S3FileSystem implements UnderFileSystem {
     needLasting(path, doing);
     const { key } = await this.#target(path, doing);
     await needFewHoles(options, this.#mostHoleBytes, doing);
-    const { size, signal, permit, keeps, aside } = options;
+    const { size, signal, permit, keeps, aside, expected } = options;
     const replaced = replacedKey(key);
     if (keeps !== undefined && replaced !== undefined) {
       const found = await findKnown(this.#bucket, key, keeps, doing);
       if (found !== undefined) await keep(this.#bucket, found, replaced, options, doing);
     }
     const metadata = toMetadata(options.attributes ?? {});
-    return this.#bucket.put(key, source, { size, metadata, signal, permit, aside }, doing);
+    return this.#bucket.put(
+      key,
+      source,
+      { size, metadata, signal, permit, aside, expected },
+      doing,
+    );
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
@@ -225,7 +231,7 @@ class S3FileSystem implements UnderFileSystem {
     if (kept !== undefined) await this.#bucket.delete(kept.key, doing);
   }
 
-  async delete(path: string, what: Removal & Going): Promise<{ aside: boolean }> {
+  async delete(path: string, what: Removal & Going): Promise<FileEnd> {
     const doing = cannot(this, "delete", path);
     const { key } = await this.#removedPlace(path, doing);
     if (what.of === "file") {
@@ -309,12 +315,12 @@ class S3FileSystem implements UnderFileSystem {
     await this.#bucket.putEmpty(below(key), toMetadata(attributes ?? {}), doing);
   }
 
-  async symlink(path: string, target: string, going: Going = {}): Promise<void> {
+  async symlink(path: string, target: string, going: Conditional = {}): Promise<void> {
     const doing = cannot(this, "make symbolic link", path);
     needLasting(path, doing);
     needPermit(going, doing);
     const { key } = await this.#target(path, doing);
-    await this.#bucket.putEmpty(key, linkMetadata(target, doing), doing);
+    await this.#bucket.putEmpty(key, linkMetadata(target, doing), doing, going);
   }
 
   setAttributes(): Promise<undefined> {

@@ -72,6 +72,14 @@ export interface Going {
   readonly outlives?: ((ended: Promise<unknown>) => void) | undefined;
 }
 
+/** A precondition: the current fingerprint at a path, null for absence, undefined for none. */
+export type Expected = string | null | undefined;
+
+/** A change that rejects with `Conflict`, and leaves its target alone, unless that is as expected. */
+export interface Conditional extends Going {
+  readonly expected?: Expected;
+}
+
 /** What is to become of the bytes of a file that is removed or replaced. */
 export interface Aside {
   /** An `unlinkedPath`, where they stay readable. */
@@ -103,12 +111,18 @@ export type FileToRemove = { readonly path: string } & Omit<
 export interface FileEnd {
   /** Whether it lies aside now. */
   readonly aside: boolean;
+  /** It stays because it is not the version that was to be removed. */
+  readonly isChanged?: true;
   /** Why it stays. */
   readonly error?: WeirError;
 }
 
 export interface Move {
   readonly of: "file" | "directory";
+  /** Precondition on the target. For a directory, null means that no file in it is overwritten. */
+  readonly expected?: Expected;
+  /** Precondition on the source of a file: its current fingerprint. */
+  readonly source?: string | undefined;
   /** For the object that is replaced. */
   readonly aside?: Aside | undefined;
 }
@@ -121,7 +135,7 @@ export interface ReadOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
-export interface WriteOptions extends Going {
+export interface WriteOptions extends Conditional {
   /** What the source gives, in bytes. */
   readonly size: number;
   readonly attributes?: UfsAttributes | undefined;
@@ -161,7 +175,7 @@ export interface UnderFileSystem {
   /** Lets go of what a write at `path` kept, if it has the fingerprint. */
   forgetReplaced(path: string, fingerprint: string): Promise<void>;
   /** Missing is done. Resolves with whether the object lies aside now. */
-  delete(path: string, what: Removal & Going): Promise<{ readonly aside: boolean }>;
+  delete(path: string, what: Removal & Going): Promise<Omit<FileEnd, "error">>;
   /**
    * Removes files as `delete` does, with as few steps as the store has for many. Resolves with what became of each, in their order:
    * one that cannot go holds up none of the others. No path is twice among them.
@@ -174,7 +188,7 @@ export interface UnderFileSystem {
    */
   rename(from: string, to: string, how: Move & Going): Promise<{ readonly aside: boolean }>;
   mkdir(path: string, attributes?: UfsAttributes, going?: Going): Promise<void>;
-  symlink(path: string, target: string, going?: Going): Promise<void>;
+  symlink(path: string, target: string, going?: Conditional): Promise<void>;
   /**
    * Resolves with the fingerprint that the object has now, where attributes are a part of it (mtime of a local file);
    * undefined where they are not.
@@ -182,7 +196,7 @@ export interface UnderFileSystem {
   setAttributes(
     path: string,
     attributes: UfsAttributes,
-    going?: Going,
+    going?: Conditional,
   ): Promise<string | undefined>;
   close(): Promise<void>;
 }

@@ -2,12 +2,12 @@
  * The layers of a union, in order of priority: what they have at a path, which of them is shown there, and how something gets
  * from one to another. What is written goes to the write layer; masks (union-marks.ts) count in that one alone.
  */
-import { createHash } from "node:crypto";
 import { buffer } from "node:stream/consumers";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import { isUnlinkedPath } from "../lib/store-names.ts";
+import { areSameBytes, needExpected } from "./conditions.ts";
 import { placesOf, shown, splitPath } from "./paths.ts";
-import type { Going, UfsStat, UnderFileSystem } from "./types.ts";
+import type { Expected, Going, UfsStat, UnderFileSystem } from "./types.ts";
 import {
   dropMask,
   dropProvenance,
@@ -89,6 +89,32 @@ export class UnionLayers {
       found = { layer, stat, counting };
     }
     return found;
+  }
+
+  /** As `find`, for a write. While another layer does not answer, only the write layer counts. */
+  async findToReplace(path: string, doing: string): Promise<Found | undefined> {
+    try {
+      return await this.find(path, doing);
+    } catch (thrown) {
+      if (!isAway(thrown)) throw thrown;
+      const stat = await this.statIn(this.write, path);
+      return stat && { layer: this.write, stat, counting: [this.write] };
+    }
+  }
+
+  /**
+   * Checks a precondition on the union, and returns the one that follows for the write layer.
+   * @throws WeirError `Conflict`
+   */
+  async expectedInWrite(path: string, expected: Expected, doing: string): Promise<Expected> {
+    if (expected === undefined) return undefined;
+    const found = await this.findToReplace(path, doing);
+    needExpected(expected, found && printIn(found.layer, found.stat.fingerprint), doing);
+    if (found === undefined) return null;
+    if (found.layer === this.write) return found.stat.fingerprint;
+    if (this.all.indexOf(this.write) < this.all.indexOf(found.layer)) return null;
+    // An object that a higher layer hides, such as a copy made by a data policy.
+    return (await this.statIn(this.write, path))?.fingerprint ?? null;
   }
 
   /** A layer whose root is gone is away: what it had is not to be taken for removed. */
@@ -209,7 +235,8 @@ export class UnionLayers {
     const content = source.store.read(path, { offset: 0, length: size, fingerprint });
     // Without setuid and setgid: whoever may write to a bucket can say any mode and owner there.
     const attributes = { mode: mode & 0o1777, uid, gid, mtime };
-    const now = await target.store.write(path, content, { size, attributes, ...going });
+    const expected = (await this.statIn(target, path))?.fingerprint ?? null;
+    const now = await target.store.write(path, content, { size, attributes, ...going, expected });
     const former = [
       ...(await formerOf(source.store, path, fingerprint)),
       printIn(source, fingerprint),
@@ -359,16 +386,6 @@ async function isKept(store: UnderFileSystem, path: string, fingerprint: string)
     if (hasCode(thrown, "NotFound", "Stale")) return false;
     throw thrown;
   }
-}
-
-async function areSameBytes(
-  one: AsyncIterable<Uint8Array>,
-  other: AsyncIterable<Uint8Array>,
-): Promise<boolean> {
-  const [a, b] = [createHash("sha256"), createHash("sha256")];
-  for await (const part of one) a.update(part);
-  for await (const part of other) b.update(part);
-  return a.digest().equals(b.digest());
 }
 
 /** Whether a store did not answer. */

@@ -210,5 +210,6 @@ async function putMark(
   async function* source(): AsyncIterable<Uint8Array> {
     yield await Promise.resolve(content);
   }
-  await store.write(path, source(), { size: content.length, ...going });
+  // A precondition of the caller is about the object, not about its marks.
+  await store.write(path, source(), { size: content.length, ...going, expected: undefined });
 }

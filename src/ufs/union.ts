@@ -13,9 +13,11 @@
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
 import { isUnlinkedPath } from "../lib/store-names.ts";
+import { needExpected } from "./conditions.ts";
 import { deleteEach } from "./files-removal.ts";
 import { cannot, cannotRename, needBelowRoot, needOutside, shown } from "./paths.ts";
 import type {
+  Conditional,
   FileEnd,
   FileToRemove,
   Going,
@@ -121,6 +123,12 @@ export class UnionFileSystem implements UnderFileSystem {
     return found && inUnion(found.layer, found.stat);
   }
 
+  /** As `stat`, but answers from the write layer while another layer does not answer. */
+  async statToReplace(path: string): Promise<UfsStat | undefined> {
+    const found = await this.#layers.findToReplace(path, cannot(this, "stat", path));
+    return found && inUnion(found.layer, found.stat);
+  }
+
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const doing = cannot(this, "read", path);
     checkPath(path, doing);
@@ -133,12 +141,18 @@ export class UnionFileSystem implements UnderFileSystem {
     source: AsyncIterable<Uint8Array>,
     options: WriteOptions,
   ): Promise<string> {
-    this.#needTarget(path, cannot(this, "write", path));
+    const doing = cannot(this, "write", path);
+    this.#needTarget(path, doing);
+    const expected = await this.#layers.expectedInWrite(path, options.expected, doing);
     const { write } = this.#layers;
-    await this.#layers.makeParents(path, options);
+    await this.#layers.makeParents(path, goingOf(options));
     // What another layer has stays there, hidden; but its copy here may be all that is left of it.
     const keeps = options.keeps && (await this.#layers.printInWrite(path, options.keeps));
-    const own = await write.store.write(path, source, { ...options, keeps });
+    // The write layer enforces its own condition, but knows nothing of the other layers.
+    const checked = followedBy(source, () =>
+      this.#layers.expectedInWrite(path, options.expected, doing),
+    );
+    const own = await write.store.write(path, checked, { ...options, keeps, expected });
     await this.#layers.show(path, goingOf(options));
     return printIn(write, own);
   }
@@ -149,7 +163,7 @@ export class UnionFileSystem implements UnderFileSystem {
     if (own !== undefined) await this.#layers.write.store.forgetReplaced(path, own);
   }
 
-  async delete(path: string, what: Removal & Going): Promise<{ aside: boolean }> {
+  async delete(path: string, what: Removal & Going): Promise<FileEnd> {
     const doing = cannot(this, "delete", path);
     if (isUnlinkedPath(path)) {
       for (const { store } of this.#layers.all) {
@@ -178,10 +192,11 @@ export class UnionFileSystem implements UnderFileSystem {
     this.#needTarget(to, doing);
     needOutside(from, to, doing);
     const found = await this.#layers.find(from, doing);
+    needExpected(how.source, found && printIn(found.layer, found.stat.fingerprint), doing);
     if (found !== undefined) {
-      await this.#layers.makeParents(to, how);
+      await this.#layers.makeParents(to, goingOf(how));
       if (found.stat.kind !== "directory") return await this.#moveFile(found, from, to, how);
-      await this.#moveTree(found, from, to, goingOf(how));
+      await this.#moveTree(found, from, to, how);
       return { aside: false };
     }
     if ((await this.#layers.find(to, doing)) === undefined) {
@@ -213,10 +228,12 @@ export class UnionFileSystem implements UnderFileSystem {
     }
   }
 
-  async symlink(path: string, target: string, going: Going = {}): Promise<void> {
-    this.#needTarget(path, cannot(this, "make symbolic link", path));
-    await this.#layers.makeParents(path, going);
-    await this.#layers.write.store.symlink(path, target, going);
+  async symlink(path: string, target: string, going: Conditional = {}): Promise<void> {
+    const doing = cannot(this, "make symbolic link", path);
+    this.#needTarget(path, doing);
+    const expected = await this.#layers.expectedInWrite(path, going.expected, doing);
+    await this.#layers.makeParents(path, goingOf(going));
+    await this.#layers.write.store.symlink(path, target, { ...going, expected });
     await this.#layers.show(path, goingOf(going));
   }
 
@@ -227,16 +244,18 @@ export class UnionFileSystem implements UnderFileSystem {
   async setAttributes(
     path: string,
     attributes: UfsAttributes,
-    going: Going = {},
+    going: Conditional = {},
   ): Promise<string | undefined> {
     const doing = cannot(this, "change attributes of", path);
     const found = await this.#layers.find(path, doing);
     if (found === undefined) throw new WeirError("NotFound", `${doing}: it is not there`);
     const { stat } = found;
+    needExpected(going.expected, printIn(found.layer, stat.fingerprint), doing);
+    const how = { ...going, expected: going.expected && stat.fingerprint };
     let changed: string | undefined;
     for (const layer of found.counting) {
       if (layer.store.readOnly) continue;
-      const own = await changeAttributes(layer.store, path, { stat, attributes }, going);
+      const own = await changeAttributes(layer.store, path, { stat, attributes }, how);
       if (layer === found.layer && own !== undefined) changed = printIn(layer, own);
     }
     return changed;
@@ -277,7 +296,7 @@ export class UnionFileSystem implements UnderFileSystem {
     path: string,
     shownNow: Found | undefined,
     what: FileRemoval,
-  ): Promise<{ aside: boolean }> {
+  ): Promise<FileEnd> {
     const { fingerprint, aside } = what;
     const going = goingOf(what);
     const layers = this.#layers;
@@ -292,7 +311,7 @@ export class UnionFileSystem implements UnderFileSystem {
       fingerprint !== undefined &&
       !(await layers.isKnownAs(path, fingerprint, found.layer, found.stat))
     ) {
-      return { aside: false };
+      return { aside: false, isChanged: true };
     }
     if (aside?.must === true && found.layer.store.readOnly && found.stat.kind === "file") {
       // It cannot lie aside where it is.
@@ -389,7 +408,12 @@ export class UnionFileSystem implements UnderFileSystem {
     if (isWriteLayers) await layers.mendCopy(from, write, found.stat, going);
     const former = await formerOf(write.store, from, own);
     if (former.length > 0) await putProvenance(write.store, to, { former, now: own }, going);
-    const moved = await write.store.rename(from, to, how);
+    const expected = await layers.expectedInWrite(to, how.expected, cannotRename(this, from, to));
+    const moved = await write.store.rename(from, to, {
+      ...how,
+      expected,
+      source: how.source && own,
+    });
     await this.#endMove(from, to, how);
     return moved;
   }
@@ -421,12 +445,17 @@ export class UnionFileSystem implements UnderFileSystem {
   }
 
   /** The move in the write layer comes last: from then on readers find nothing, until they are told of the new place. */
-  async #moveTree(found: Found, from: string, to: string, going: Going): Promise<void> {
+  async #moveTree(found: Found, from: string, to: string, how: Move & Going): Promise<void> {
     const layers = this.#layers;
+    const going = goingOf(how);
     await gather({ union: this, layers, going, doing: cannotRename(this, from, to) }, from, found);
     if ((await layers.having(layers.others, from)).length > 0) await layers.mask(from, going);
     if (await this.#hasRoom(to, going)) {
-      await layers.write.store.rename(from, to, { of: "directory", ...going });
+      await layers.write.store.rename(from, to, {
+        of: "directory",
+        expected: how.expected,
+        ...going,
+      });
     } else {
       await this.#mergeTree(found, from, to, going);
     }
@@ -452,6 +481,14 @@ export class UnionFileSystem implements UnderFileSystem {
     checkPath(path, doing);
     needBelowRoot(path, doing);
   }
+}
+
+async function* followedBy(
+  source: AsyncIterable<Uint8Array>,
+  check: () => Promise<unknown>,
+): AsyncIterable<Uint8Array> {
+  yield* source;
+  await check();
 }
 
 function joined(directory: string, name: string): string {

@@ -15,6 +15,7 @@ import { userInfo } from "node:os";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import { isUnlinkedPath, temporaryPrefix, unlinkedDirectory } from "../lib/store-names.ts";
 import { authoritiesOf } from "./authorities.ts";
+import { needExpected } from "./conditions.ts";
 import { connectionError, needPermit, refuseIfAborted } from "./errors.ts";
 import { deleteEach } from "./files-removal.ts";
 import { HostUsers } from "./host-users.ts";
@@ -34,6 +35,7 @@ import {
   splitPath,
 } from "./paths.ts";
 import type {
+  Conditional,
   FileEnd,
   FileToRemove,
   Going,
@@ -190,7 +192,8 @@ class WebHdfsFileSystem implements UnderFileSystem {
     try {
       await this.#hdfs.create(hidden, counted(source, options, doing), size, doing, signal);
       const written = await this.#change(hidden, options.attributes ?? {}, doing);
-      const present = keeps === undefined ? undefined : await this.#hdfs.status(place, doing);
+      const present = await this.#hdfs.status(place, doing);
+      needExpected(options.expected, printOf(present), doing);
       if (present !== undefined && fingerprintOf(present) === keeps) {
         needPermit(options, doing);
         await this.#hdfs.rename(place, replacedPlace(place), doing);
@@ -213,7 +216,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     }
   }
 
-  async delete(path: string, what: Removal & Going): Promise<{ aside: boolean }> {
+  async delete(path: string, what: Removal & Going): Promise<FileEnd> {
     const doing = cannot(this, "delete", path);
     const place = isUnlinkedPath(path) ? this.#placeOf(path, doing) : this.#targetOf(path, doing);
     const present = await this.#hdfs.status(place, doing);
@@ -232,7 +235,8 @@ class WebHdfsFileSystem implements UnderFileSystem {
       if (what.aside === undefined) await this.#hdfs.remove(place, false, doing);
       else await this.#putAside(place, what.aside.path, what, doing);
     }
-    return this.#asideOf(what.aside?.path, doing);
+    const end = await this.#asideOf(what.aside?.path, doing);
+    return present !== undefined && isOther ? { ...end, isChanged: true } : end;
   }
 
   deleteFiles(files: readonly FileToRemove[], going: Going): Promise<readonly FileEnd[]> {
@@ -248,6 +252,8 @@ class WebHdfsFileSystem implements UnderFileSystem {
       this.#hdfs.status(source, doing),
       this.#hdfs.status(target, doing),
     ]);
+    needExpected(how.source, printOf(moved), doing);
+    if (how.of === "file") needExpected(how.expected, printOf(present), doing);
     if (moved === undefined) {
       if (present !== undefined) return this.#asideOf(how.aside?.path, doing);
       throw new WeirError("NotFound", `${doing}: there is no ${shown(from)}`);
@@ -294,10 +300,13 @@ class WebHdfsFileSystem implements UnderFileSystem {
   async setAttributes(
     path: string,
     attributes: UfsAttributes,
-    going: Going = {},
+    going: Conditional = {},
   ): Promise<string | undefined> {
     const doing = cannot(this, "change attributes of", path);
     const place = this.#placeOf(path, doing);
+    if (going.expected !== undefined) {
+      needExpected(going.expected, printOf(await this.#hdfs.status(place, doing)), doing);
+    }
     needPermit(going, doing);
     return printOf(await this.#change(place, attributes, doing));
   }

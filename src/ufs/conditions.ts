@@ -1,0 +1,33 @@
+/** Preconditions of UFS changes, for stores that cannot enforce them atomically. */
+import { createHash } from "node:crypto";
+import { WeirError } from "../lib/errors.ts";
+import { contentPart } from "./local-stat.ts";
+import type { Expected } from "./types.ts";
+
+/**
+ * Checks a precondition. `found` is the fingerprint at the path now, undefined if there is none.
+ * @throws WeirError `Conflict`
+ */
+export function needExpected(expected: Expected, found: string | undefined, doing: string): void {
+  if (expected === undefined) return;
+  const isMet =
+    expected === null || found === undefined
+      ? expected === null && found === undefined
+      : contentPart(expected) === contentPart(found);
+  if (!isMet) throw conflictError(doing);
+}
+
+export function conflictError(doing: string): WeirError {
+  return new WeirError("Conflict", `${doing}: it was changed outside Weir`);
+}
+
+/** Reads both streams to their ends, one after the other, and compares their checksums. */
+export async function areSameBytes(
+  one: AsyncIterable<Uint8Array>,
+  other: AsyncIterable<Uint8Array>,
+): Promise<boolean> {
+  const [a, b] = [createHash("sha256"), createHash("sha256")];
+  for await (const part of one) a.update(part);
+  for await (const part of other) b.update(part);
+  return a.digest().equals(b.digest());
+}

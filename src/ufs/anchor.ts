@@ -12,6 +12,8 @@ import { WeirError } from "../lib/errors.ts";
 
 /** open(2): a descriptor that only names a file; needs no permission to read it. Node does not export it. */
 const O_PATH = 0o10000000;
+/** PATH_MAX without the final NUL. It limits one system call, not the depth of a tree. */
+const maxPathBytes = 4095;
 const hasDescriptorPaths = process.platform === "linux";
 
 export interface Anchor {
@@ -32,18 +34,34 @@ export function hostPath(root: string, path: string): Buffer {
  * @throws the system's error, or WeirError `NotDirectory` when a component is a symbolic link
  */
 export async function openAnchor(root: string, path: string, doing: string): Promise<Anchor> {
-  const full = hostPath(root, path);
   if (!hasDescriptorPaths) return checkedAnchor(root, path, doing);
-  const handle = await open(full, O_PATH | constants.O_DIRECTORY);
+  const handle = await openDirectory(root, path, doing);
+  const self = `/proc/self/fd/${handle.fd}`;
+  return {
+    self: Buffer.from(self),
+    child: (name) => Buffer.from(`${self}/${name}`, "latin1"),
+    close: () => handle.close(),
+  };
+}
+
+/** Opens as much of the path as one system call takes, and the rest name by name. */
+async function openDirectory(root: string, path: string, doing: string): Promise<FileHandle> {
+  const maxLength = maxPathBytes - root.length - 1;
+  const end =
+    path.length <= maxLength ? path.length : Math.max(0, path.lastIndexOf("/", maxLength));
+  const head = hostPath(root, path.slice(0, end));
+  let handle = await open(head, O_PATH | constants.O_DIRECTORY);
   try {
-    const self = `/proc/self/fd/${handle.fd}`;
-    const opened = await readlink(self, { encoding: "latin1" });
-    if (opened !== full.toString("latin1")) throw leadsAway(doing);
-    return {
-      self: Buffer.from(self),
-      child: (name) => Buffer.from(`${self}/${name}`, "latin1"),
-      close: () => handle.close(),
-    };
+    const opened = await readlink(`/proc/self/fd/${handle.fd}`, { encoding: "latin1" });
+    if (opened !== head.toString("latin1")) throw leadsAway(doing);
+    for (const name of path.slice(end).split("/")) {
+      if (name === "") continue;
+      const parent = handle;
+      const child = hostPath(`/proc/self/fd/${parent.fd}`, name);
+      handle = await open(child, O_PATH | constants.O_DIRECTORY | constants.O_NOFOLLOW);
+      await parent.close();
+    }
+    return handle;
   } catch (thrown) {
     await handle.close();
     throw thrown;

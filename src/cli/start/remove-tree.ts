@@ -1,20 +1,18 @@
-/** Removing a directory tree of ours whatever the modes in it: copies of real trees have directories without the write bit. */
-import { chmodSync, lstatSync, readdirSync, rmSync } from "node:fs";
-import { join } from "node:path";
+/** Removes a directory tree whatever its depth and the modes in it. */
+import { spawnSync } from "node:child_process";
+import { WeirError } from "../../lib/errors.ts";
 
+/**
+ * Uses rm(1), which walks by descriptor: Node walks by path and fails beyond PATH_MAX. A missing
+ * path is fine.
+ * @throws WeirError `Internal`
+ */
 export function removeTree(path: string): void {
-  try {
-    rmSync(path, { recursive: true, force: true });
-  } catch (error) {
-    const { code } = error as NodeJS.ErrnoException;
-    if (code !== "EACCES" && code !== "EPERM") throw error;
-    makeWritable(path);
-    rmSync(path, { recursive: true, force: true });
-  }
-}
-
-function makeWritable(path: string): void {
-  if (!lstatSync(path).isDirectory()) return;
-  chmodSync(path, 0o700);
-  for (const name of readdirSync(path)) makeWritable(join(path, name));
+  const remove = () => spawnSync("rm", ["-rf", "--", path], { encoding: "utf8" });
+  if (remove().status === 0) return;
+  // Copies of real trees have directories without the write bit.
+  spawnSync("chmod", ["-R", "u+rwX", "--", path], { stdio: "ignore" });
+  const { status, stderr, error } = remove();
+  if (status === 0) return;
+  throw new WeirError("Internal", `Cannot remove "${path}": ${error?.message ?? stderr.split("\n")[0]!}`);
 }

@@ -1,7 +1,7 @@
 /** What a master does only while it leads: made at the start of a reign, gone at its end. */
 import { type Clock, sleepOn, timeoutSignal } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config.ts";
-import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Worker } from "../state/model.ts";
 import { isStaying, workerOf, workersOf } from "../state/queries.ts";
@@ -190,7 +190,8 @@ export class LeaderServices {
       const wallTime = { sec: Math.floor(wallMs / 1000), nsec: 0 };
       return { clusterTimeMs: leadership.clusterTimeMs(), wallTime };
     };
-    new TimeToLive({ reader, locations, propose, drop, now, reign, clock, logger });
+    const isBacklogStuck = (mount: MountId) => this.effects.isBacklogStuck(mount);
+    new TimeToLive({ reader, isBacklogStuck, locations, propose, drop, now, reign, clock, logger });
     this.copies = new Copies({
       reader,
       locations,
@@ -217,7 +218,7 @@ export class LeaderServices {
       logger,
     });
     this.#treeOps = new TreeOps({
-      ...{ reader, propose, reign, clock, logger },
+      ...{ reader, isBacklogStuck, propose, reign, clock, logger },
       load: (directory, signal) => this.loader.loadSinceMove(directory, signal),
       runDataJob: (id, signal) =>
         runDataJob(id, signal, {

@@ -1,26 +1,30 @@
 /**
  * The side effects that are queued for one mount, as far as a leader has them in memory, and whose turn it is. There may be
- * thousands: what is done for one operation, or in one round, does not look at the others.
+ * millions: what is done for one operation, or in one round, does not look at the others.
  *
  * Invariants
  * 1. An operation starts only when no earlier one on an equal, higher or lower path is left. One that was given up holds up
  *    others only if it moves or removes something: what it was to make is not there.
- * 2. At most `lookAhead` operations that may run are taken into memory, and at most `mostHeld` in all: beyond those that wait
- *    for a store, others on other paths go on. Up to `mostGivenUp` that hold up nobody come on top of that.
+ * 2. The queue is read ahead until `lookAhead` operations are ready for a first attempt. Those that
+ *    wait or have failed do not count, however many they are, and retries get at most half the slots.
  * 3. Files that are to be removed go together, many with one task, and count as much less. One that could not go with others goes by
  *    itself from then on.
  * 4. Persists of one file, and questions for the object under its new first name, wait for each other as if they had one path.
  */
+import { getHeapStatistics } from "node:v8";
 import type { UfsOpId } from "../../lib/ids.ts";
+import { SortedIds } from "../../lib/sorted-ids.ts";
 import { maxExamples } from "../../rpc/problems.ts";
 import { detourPath } from "../state/detours.ts";
 import type { UfsOp } from "../state/model.ts";
 import { PathOrder } from "./path-order.ts";
 
 const lookAhead = 256;
-const mostHeld = 4096;
-/** Some tens of megabytes. Behind so many a mount waits for people, rather than the leader running out of memory. */
-const mostGivenUp = 100_000;
+const checksPerCount = 8;
+/** Up to this many operations are held without a look at the heap. */
+const alwaysHeld = 4096;
+/** A scan of the paused operations is followed by 1 ms without one for every so many of them. */
+const pausedPerRestMs = 500;
 /** So many files that are removed together count as one operation. */
 const filesAsOne = 8;
 /** Fewer failures in a row are taken for a transient fault. */
@@ -54,14 +58,21 @@ export interface PendingEffect {
   cancel: AbortController | undefined;
 }
 
+type ReadyIds = SortedIds<UfsOpId> | Set<UfsOpId>;
+
 export class MountEffects {
   /** In the order of their ids. */
   readonly #pending = new Map<UfsOpId, PendingEffect>();
   /** All but those that were given up and hold up nobody. */
   readonly #order = new PathOrder<UfsOpId>();
-  /** Ids of those that are `ready`, ascending; files that are removed together apart. */
-  readonly #ready: UfsOpId[] = [];
-  readonly #readyFiles: UfsOpId[] = [];
+  /** Those that are `ready`: for a first attempt, for a batched removal, and for a retry (FIFO). */
+  readonly #ready = new SortedIds<UfsOpId>();
+  readonly #readyFiles = new SortedIds<UfsOpId>();
+  readonly #retries = new Set<UfsOpId>();
+  /** Those that were given up or keep failing. */
+  readonly #stuck = new Set<PendingEffect>();
+  /** Attribute changes that are still ordered against operations below their path. */
+  readonly #attributeChanges = new Set<PendingEffect>();
   readonly #paused = new Set<PendingEffect>();
   /** No pause ends earlier. */
   #pausedUntilMs = Infinity;
@@ -82,8 +93,7 @@ export class MountEffects {
 
   /** How many more may be taken into memory at once. */
   get room(): number {
-    const held = this.#pending.size - Math.min(this.#givenUp.size, mostGivenUp);
-    return Math.min(lookAhead, mostHeld - held);
+    return this.#pending.size < alwaysHeld || hasSpareHeap() ? lookAhead : 0;
   }
 
   /** Whether enough is in memory: of what may run, or of all. */
@@ -108,12 +118,20 @@ export class MountEffects {
   /** Counts the operations that were given up or keep failing. */
   stuck(): StuckOps {
     const examples: { op: UfsOp; error: string }[] = [];
-    let count = 0;
-    for (const { op, attempts, error } of this.#pending.values()) {
-      if (op.failed === undefined && attempts < stuckAttempts) continue;
-      if (count++ < maxExamples) examples.push({ op, error: op.failed?.error ?? error ?? "" });
+    for (const { op, error = "" } of this.#stuck) {
+      if (examples.push({ op, error: op.failed?.error ?? error }) === maxExamples) break;
     }
-    return { count, examples };
+    return { count: this.#stuck.size, examples };
+  }
+
+  /** Whether operations may have become ready that the next round will find. */
+  get hasUnchecked(): boolean {
+    return this.#order.hasUnchecked || (this.#isBlocked && this.#attributeChanges.size > 0);
+  }
+
+  /** Whether any stuck operation can hold up others. */
+  get #isBlocked(): boolean {
+    return this.#stuck.size > this.#givenUp.size;
   }
 
   /** Whether any waits for somebody to decide, and holds up nobody. */
@@ -135,7 +153,7 @@ export class MountEffects {
   /** Takes the latest operation, or one as it is now: at the place where it is. */
   put(op: UfsOp, notBeforeMs: number): void {
     const former = this.#pending.get(op.id);
-    if (former !== undefined) this.#forget(former);
+    if (former !== undefined) this.#discard(former);
     const pending: PendingEffect = {
       op,
       phase: "waiting",
@@ -150,6 +168,8 @@ export class MountEffects {
     };
     this.#pending.set(op.id, pending);
     this.#lastId = Math.max(op.id, this.#lastId ?? op.id) as UfsOpId;
+    if (op.failed !== undefined) this.#stuck.add(pending);
+    else if (op.action.kind === "setAttributes") this.#attributeChanges.add(pending);
     if (op.failed === undefined || holdsUpOthers(op)) {
       this.#order.put(op.id, [...pathsOf(op), ...contentPathOf(op)]);
     } else {
@@ -161,14 +181,19 @@ export class MountEffects {
   delete(id: UfsOpId): void {
     const pending = this.#pending.get(id);
     if (pending === undefined) return;
-    this.#forget(pending);
+    this.#discard(pending);
     this.#pending.delete(id);
     this.#order.delete(id);
   }
 
   /** Starts those that may, the oldest first, until `most` are under way; leaves alone those that are `barred`. */
   startReady(now: number, most: number, barred: ReadonlySet<UfsOpId>): PendingEffect[] {
-    return this.#startFrom(this.#ready, now, most - this.#started.size, barred);
+    if (this.#isBlocked) this.#detachAttributeChanges();
+    let retrySlots = Math.ceil(most / 2);
+    for (const { attempts } of this.#started) if (attempts > 0) retrySlots--;
+    retrySlots = Math.min(retrySlots, most - this.#started.size);
+    const retries = this.#startFrom(this.#retries, now, retrySlots, barred);
+    return [...retries, ...this.#startFrom(this.#ready, now, most - this.#started.size, barred)];
   }
 
   /** As `startReady`, up to `most` of the files that are removed together. */
@@ -177,7 +202,7 @@ export class MountEffects {
   }
 
   #startFrom(
-    ready: UfsOpId[],
+    ready: ReadyIds,
     now: number,
     most: number,
     barred: ReadonlySet<UfsOpId>,
@@ -185,13 +210,10 @@ export class MountEffects {
     this.#takeFree();
     this.#endPauses(now);
     const started: PendingEffect[] = [];
-    for (let place = 0; place < ready.length && started.length < most; ) {
-      const id = ready[place]!;
-      if (barred.has(id)) {
-        place++;
-        continue;
-      }
-      ready.splice(place, 1);
+    for (const id of ready) {
+      if (started.length >= most) break;
+      if (barred.has(id)) continue;
+      ready.delete(id);
       const pending = this.#pending.get(id)!;
       // An earlier one may have come to its path.
       if (!this.#order.isFree(id)) {
@@ -227,6 +249,7 @@ export class MountEffects {
     // It may have changed since.
     if (this.#pending.get(pending.op.id) !== pending) return;
     this.#forget(pending);
+    if (pending.attempts >= stuckAttempts) this.#stuck.add(pending);
     if (pending.op.failed === undefined) this.#pause(pending);
     else this.#givenUp.add(pending);
   }
@@ -243,13 +266,14 @@ export class MountEffects {
 
   /** How many are under way or may be. */
   #running(): number {
-    this.#takeFree();
-    const files = this.#startedFiles.size + this.#readyFiles.length;
-    return this.#started.size + this.#ready.length + Math.ceil(files / filesAsOne);
+    // This is asked for each queued operation: a long series of checks is left to the rounds.
+    this.#takeFree(checksPerCount);
+    const files = this.#startedFiles.size + this.#readyFiles.size;
+    return this.#started.size + this.#ready.size + Math.ceil(files / filesAsOne);
   }
 
-  #takeFree(): void {
-    for (const id of this.#order.takeFree()) {
+  #takeFree(maxChecks?: number): void {
+    for (const id of this.#order.takeFree(maxChecks)) {
       const pending = this.#pending.get(id);
       if (pending?.phase !== "waiting" || pending.op.failed !== undefined) continue;
       if (pending.notBeforeMs > 0) this.#pause(pending);
@@ -274,23 +298,45 @@ export class MountEffects {
       this.#paused.delete(pending);
       this.#makeReady(pending);
     }
+    const restMs = Math.floor(this.#paused.size / pausedPerRestMs);
+    this.#pausedUntilMs = Math.max(this.#pausedUntilMs, now + restMs);
   }
 
   #makeReady(pending: PendingEffect): void {
     pending.phase = "ready";
-    const { id } = pending.op;
-    const ready = this.#readyOf(pending);
-    ready.splice(placeIn(ready, id), 0, id);
+    this.#readyOf(pending).add(pending.op.id);
   }
 
-  #readyOf({ isWithOthers }: PendingEffect): UfsOpId[] {
-    return isWithOthers ? this.#readyFiles : this.#ready;
+  #readyOf({ isWithOthers, attempts }: PendingEffect): ReadyIds {
+    if (isWithOthers) return this.#readyFiles;
+    return attempts > 0 ? this.#retries : this.#ready;
+  }
+
+  /**
+   * A chmod or touch of a directory waits for everything below it, so that the time it sets lasts.
+   * That would chain all later operations in the directory to one stuck file. So while anything is
+   * stuck, attribute changes are ordered like a child that no other operation names.
+   */
+  #detachAttributeChanges(): void {
+    let left = lookAhead;
+    for (const pending of this.#attributeChanges) {
+      if (left-- === 0) break;
+      this.#attributeChanges.delete(pending);
+      const { op } = pending;
+      this.#order.put(op.id, [`${pathsOf(op)[0]!}/\0`, ...contentPathOf(op)]);
+    }
+  }
+
+  /** Takes it out of everything but `#pending` and `#order`. */
+  #discard(pending: PendingEffect): void {
+    this.#forget(pending);
+    this.#stuck.delete(pending);
+    this.#attributeChanges.delete(pending);
   }
 
   /** Takes it from where its phase has it. */
   #forget(pending: PendingEffect): void {
-    const ready = this.#readyOf(pending);
-    if (pending.phase === "ready") ready.splice(placeIn(ready, pending.op.id), 1);
+    if (pending.phase === "ready") this.#readyOf(pending).delete(pending.op.id);
     this.#paused.delete(pending);
     this.#started.delete(pending);
     this.#startedFiles.delete(pending);
@@ -299,15 +345,10 @@ export class MountEffects {
   }
 }
 
-/** Where an id is among ascending ones, or belongs. */
-function placeIn(ids: readonly UfsOpId[], id: UfsOpId): number {
-  let [from, to] = [0, ids.length];
-  while (from < to) {
-    const middle = (from + to) >>> 1;
-    if (ids[middle]! < id) from = middle + 1;
-    else to = middle;
-  }
-  return from;
+/** A waiting operation takes about 1.5 kB. Reading ahead must not run the leader out of memory. */
+function hasSpareHeap(): boolean {
+  const { used_heap_size: usedBytes, heap_size_limit: limitBytes } = getHeapStatistics();
+  return usedBytes < 0.75 * limitBytes;
 }
 
 /** Whether what was queued later for its paths must wait for an operation that was given up. */

@@ -1,158 +1,119 @@
 /**
- * Operations on paths in the order of their ids, and which of them may start: one waits for all earlier ones on an equal, a
- * higher or a lower path. What one costs depends on how deep its paths lie, not on how many others there are.
+ * Orders operations on paths: each waits for all earlier ones on an equal, a higher or a lower path.
+ * Millions may wait behind one that fails, so no call visits them all. A waiting operation watches
+ * only the latest of its blockers, and is checked again when that one leaves.
  *
- * An operation counts only the latest of those that it waits for: these wait for the ones before them.
- *
- * Invariants
- * 1. `#free` and the counts are right unless `#isStale`. An operation that comes between others, or leaves while it waits, makes
- *    them stale, and all is counted anew when somebody asks. Both are rare.
- * 2. So of what has left since, nothing earlier on its paths is here: `latest` may forget it.
+ * Invariant: every operation watches a blocker, is in `#unchecked`, or was found free.
  */
+import { SortedIds } from "../../lib/sorted-ids.ts";
 
-interface Held<Id> {
+/** Bounds the time of one `takeFree` to a few milliseconds. */
+const defaultMaxChecks = 2000;
+
+interface Entry<Id extends number> {
   readonly id: Id;
-  readonly paths: readonly string[];
-  /** How many of `followers` of others it is in. */
-  waitsFor: number;
-  /** Later ones that wait for it; twice, where two of their paths do. */
-  followers: Held<Id>[];
+  readonly nodes: readonly PathNode<Id>[];
+  blocker: Entry<Id> | undefined;
+  watchers: Set<Entry<Id>> | undefined;
 }
 
-/** A path that operations are about, or that lies above such. */
-interface Place<Id> {
+/** A path that has operations on it or below it. */
+interface PathNode<Id extends number> {
   readonly path: string;
-  readonly above: Place<Id> | undefined;
-  readonly below: Set<Place<Id>>;
-  /** On exactly this path. */
-  latest: Held<Id> | undefined;
-  /** Of the latest on this path or below it, though it may have left. */
-  latestId: number;
+  readonly parent: PathNode<Id> | undefined;
+  here: SortedIds<Id> | undefined;
+  below: SortedIds<Id> | undefined;
 }
 
 export class PathOrder<Id extends number> {
-  readonly #held = new Map<Id, Held<Id>>();
-  readonly #places = new Map<string, Place<Id>>();
-  /** Those that may start and were not told of yet; some may have left. */
+  readonly #entries = new Map<Id, Entry<Id>>();
+  readonly #nodes = new Map<string, PathNode<Id>>();
+  /** The watchers of operations that have left. */
+  readonly #unchecked: Iterator<Entry<Id>>[] = [];
   #free: Id[] = [];
-  #lastId = -1;
-  #isStale = false;
 
-  /** Adds an operation, or has it be about these paths instead of others. */
+  /** Adds an operation, or replaces its paths. */
   put(id: Id, paths: readonly string[]): void {
-    const known = this.#held.get(id);
-    if (known !== undefined && isSame(known.paths, paths)) {
-      if (known.waitsFor === 0) this.#free.push(id);
-      return;
+    this.delete(id);
+    const nodes = paths.map((path) => this.#nodeOf(path));
+    for (const node of nodes) {
+      (node.here ??= new SortedIds()).add(id);
+      for (let up = node.parent; up !== undefined; up = up.parent) {
+        (up.below ??= new SortedIds()).add(id);
+      }
     }
-    if (known !== undefined || id < this.#lastId) this.#isStale = true;
-    const held = { id, paths, waitsFor: 0, followers: [] };
-    this.#held.set(id, held);
-    if (!this.#isStale) this.#enter(held);
+    this.#entries.set(id, { id, nodes, blocker: undefined, watchers: undefined });
+    if (this.isFree(id)) this.#free.push(id);
   }
 
   delete(id: Id): void {
-    const held = this.#held.get(id);
-    if (held === undefined) return;
-    this.#held.delete(id);
-    if (held.waitsFor > 0) this.#isStale = true;
-    if (this.#isStale) return;
-    for (const follower of held.followers) {
-      if (--follower.waitsFor === 0) this.#free.push(follower.id);
+    const entry = this.#entries.get(id);
+    if (entry === undefined) return;
+    this.#entries.delete(id);
+    entry.blocker?.watchers?.delete(entry);
+    if (entry.watchers !== undefined) this.#unchecked.push(entry.watchers.values());
+    for (const node of entry.nodes) {
+      for (let at: PathNode<Id> | undefined = node; at !== undefined; at = at.parent) {
+        at.here?.delete(id);
+        at.below?.delete(id);
+        if ((at.here?.size ?? 0) + (at.below?.size ?? 0) === 0) this.#nodes.delete(at.path);
+      }
     }
-    for (const path of held.paths) this.#leave(held, this.#places.get(path));
   }
 
+  /** Tells whether an operation may start. If not, `takeFree` returns it once it may. */
   isFree(id: Id): boolean {
-    this.#refresh();
-    return this.#held.get(id)?.waitsFor === 0;
+    const entry = this.#entries.get(id);
+    if (entry === undefined) return false;
+    const blocker = this.#entries.get(latestBlocker(entry));
+    if (blocker === undefined) return true;
+    entry.blocker?.watchers?.delete(entry);
+    entry.blocker = blocker;
+    (blocker.watchers ??= new Set()).add(entry);
+    return false;
   }
 
-  /** Those that may start since the last call, or were put again; others may be among them that were told of before. */
-  takeFree(): Id[] {
-    this.#refresh();
+  /** Whether another `takeFree` may find more. */
+  get hasUnchecked(): boolean {
+    return this.#unchecked.length > 0;
+  }
+
+  /** Returns operations that became free, or were put and free; some may have left since. */
+  takeFree(maxChecks = defaultMaxChecks): Id[] {
     const free = this.#free;
     this.#free = [];
+    for (let checks = 0; checks < maxChecks && this.hasUnchecked; checks++) {
+      const next = this.#unchecked.at(-1)!.next();
+      if (next.done === true) this.#unchecked.pop();
+      else if (this.isFree(next.value.id)) free.push(next.value.id);
+    }
     return free;
   }
 
-  #refresh(): void {
-    if (!this.#isStale) return;
-    this.#isStale = false;
-    this.#places.clear();
-    this.#free = [];
-    for (const held of [...this.#held.values()].sort((a, b) => a.id - b.id)) {
-      held.waitsFor = 0;
-      held.followers = [];
-      this.#enter(held);
-    }
-  }
-
-  /** Adds the latest one. */
-  #enter(held: Held<Id>): void {
-    const places = held.paths.map((path) => this.#placeOf(path));
-    for (const place of places) waitAt(held, place);
-    for (const place of places) {
-      place.latest = held;
-      for (let at: Place<Id> | undefined = place; at !== undefined; at = at.above) {
-        at.latestId = held.id;
-      }
-    }
-    this.#lastId = held.id;
-    if (held.waitsFor === 0) this.#free.push(held.id);
-  }
-
-  #placeOf(path: string): Place<Id> {
+  #nodeOf(path: string): PathNode<Id> {
     const missing: string[] = [];
-    let place = this.#places.get(path);
-    for (let at: string | undefined = path; place === undefined && at !== undefined; ) {
+    let node = this.#nodes.get(path);
+    for (let at: string | undefined = path; node === undefined && at !== undefined; ) {
       missing.push(at);
       at = at === "" ? undefined : at.slice(0, Math.max(0, at.lastIndexOf("/")));
-      place = at === undefined ? undefined : this.#places.get(at);
+      node = at === undefined ? undefined : this.#nodes.get(at);
     }
     for (const each of missing.reverse()) {
-      const above: Place<Id> | undefined = place;
-      place = { path: each, above, below: new Set(), latest: undefined, latestId: -1 };
-      above?.below.add(place);
-      this.#places.set(each, place);
+      node = { path: each, parent: node, here: undefined, below: undefined };
+      this.#nodes.set(each, node);
     }
-    return place!;
-  }
-
-  /** Forgets places that nothing is about any more. */
-  #leave(held: Held<Id>, from: Place<Id> | undefined): void {
-    if (from?.latest === held) from.latest = undefined;
-    for (let at = from; at !== undefined; at = at.above) {
-      if (at.latest !== undefined || at.below.size > 0) return;
-      this.#places.delete(at.path);
-      at.above?.below.delete(at);
-    }
+    return node!;
   }
 }
 
-/** Has an operation wait for those on a path, above it and below it, unless a later one that it waits for does. */
-function waitAt<Id extends number>(held: Held<Id>, place: Place<Id>): void {
-  let latestId = -1;
-  for (let at: Place<Id> | undefined = place; at !== undefined; at = at.above) {
-    if (at.latest === undefined || at.latest.id <= latestId) continue;
-    latestId = at.latest.id;
-    follow(held, at.latest);
-  }
-  const left = [place];
-  for (let at = left.pop(); at !== undefined; at = left.pop()) {
-    for (const below of at.below) {
-      if (below.latestId <= latestId) continue;
-      if (below.latest?.id === below.latestId) follow(held, below.latest);
-      else left.push(below);
+/** Returns the latest earlier operation on an overlapping path, or -1. */
+function latestBlocker<Id extends number>({ id, nodes }: Entry<Id>): Id {
+  let latest = -1;
+  for (const node of nodes) {
+    latest = Math.max(latest, node.below?.before(id) ?? -1);
+    for (let at: PathNode<Id> | undefined = node; at !== undefined; at = at.parent) {
+      latest = Math.max(latest, at.here?.before(id) ?? -1);
     }
   }
-}
-
-function follow<Id>(held: Held<Id>, earlier: Held<Id>): void {
-  earlier.followers.push(held);
-  held.waitsFor++;
-}
-
-function isSame(a: readonly string[], b: readonly string[]): boolean {
-  return a.length === b.length && a.every((each, place) => each === b[place]);
+  return latest as Id;
 }

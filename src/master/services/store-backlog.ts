@@ -1,6 +1,6 @@
 /** Whether a store is so far behind with what it is to get that background work is not to add to it. */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import type { InodeId, MountId } from "../../lib/ids.ts";
 import { inodeOf, mountOf } from "../state/queries.ts";
 import type { PointReader } from "../store/types.ts";
 
@@ -8,17 +8,26 @@ import type { PointReader } from "../store/types.ts";
 export const fullQueue = 5000;
 const lookMs = 500;
 
+export interface BacklogOptions {
+  readonly reader: PointReader;
+  /** See `UfsOpQueue.isBacklogStuck`. Such a backlog does not shrink by waiting. */
+  readonly isBacklogStuck?: (mount: MountId) => boolean;
+}
+
 /** About the store of the inode's mount. */
-export function isStoreBehind(reader: PointReader, inode: InodeId): boolean {
+export function isStoreBehind({ reader, isBacklogStuck }: BacklogOptions, inode: InodeId): boolean {
   const of = inodeOf(reader, inode);
-  return of !== undefined && (mountOf(reader, of.mountId)?.pendingOps ?? 0) >= fullQueue;
+  if (of === undefined || (mountOf(reader, of.mountId)?.pendingOps ?? 0) < fullQueue) return false;
+  return isBacklogStuck?.(of.mountId) !== true;
 }
 
 /** Resolves when it is not, or `signal` is aborted. */
 export async function untilStoreKeepsUp(
-  { reader, clock }: { readonly reader: PointReader; readonly clock: Clock },
+  options: BacklogOptions & { readonly clock: Clock },
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<void> {
-  while (!signal.aborted && isStoreBehind(reader, inode)) await sleepOn(clock, lookMs, signal);
+  while (!signal.aborted && isStoreBehind(options, inode)) {
+    await sleepOn(options.clock, lookMs, signal);
+  }
 }

@@ -31,7 +31,7 @@ import { repeatWhileLeading } from "./leader-loop.ts";
 import type { Reign } from "./leadership.ts";
 import { policiesPage } from "./listings.ts";
 import type { Locations } from "./locations.ts";
-import { isStoreBehind } from "./store-backlog.ts";
+import { type BacklogOptions, isStoreBehind } from "./store-backlog.ts";
 import { TreeWalk } from "./tree-walk.ts";
 
 const everyMs = 1000;
@@ -49,7 +49,7 @@ const leastOftenMs = 600_000;
 /** How often the clock is looked at, and it is said that it is not trusted. */
 const clockEveryMs = 600_000;
 
-export interface TimeToLiveOptions {
+export interface TimeToLiveOptions extends BacklogOptions {
   readonly reader: StateReader;
   readonly locations: Locations;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
@@ -167,7 +167,7 @@ export class TimeToLive {
   }
 
   #isHeldUp({ inode, ttl }: Found): boolean {
-    return ttl.action === "delete" && isStoreBehind(this.#options.reader, inode);
+    return ttl.action === "delete" && isStoreBehind(this.#options, inode);
   }
 
   /** Takes the next page of policies; false at the end of a round, which the next call begins anew. */
@@ -246,7 +246,7 @@ export class TimeToLive {
     if (copies.length > 0) await drop(copies, reign.signal);
     if (names.length === 0 || !this.#isTrusted) return;
     // The walk may have begun for a time to live that frees. The next one finds these names again.
-    if (isStoreBehind(reader, directory)) return;
+    if (isStoreBehind(this.#options, directory)) return;
     const commands: Command[] = [];
     for (let from = 0; from < names.length; from += maxExpired) {
       commands.push({ kind: "expire", directory, names: names.slice(from, from + maxExpired) });

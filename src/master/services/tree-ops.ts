@@ -24,7 +24,7 @@ import type { StateReader } from "../store/types.ts";
 import type { Reign } from "./leadership.ts";
 import { Pace } from "./pace.ts";
 import { pathBetween } from "./path-between.ts";
-import { isStoreBehind } from "./store-backlog.ts";
+import { type BacklogOptions, isStoreBehind } from "./store-backlog.ts";
 import { removeTree } from "./tree-removal.ts";
 import { type NameBelow, namesBelow, openTreeDirectories, treeOpsPage } from "./listings.ts";
 
@@ -38,7 +38,7 @@ const failurePauseMs = 1000;
 const paceTurnMs = 1000;
 const longestRestMs = 3_600_000;
 
-export interface TreeOpsOptions {
+export interface TreeOpsOptions extends BacklogOptions {
   readonly reader: StateReader;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   /** Loads the names of a directory from its store, for as long as pages come; anew, if a union has moved it since. */
@@ -161,7 +161,7 @@ export class TreeOps {
     let left = namesPerTurn;
     for (const { directory, after } of directories) {
       if (left <= 0) break;
-      if (of.state === "running" && isStoreBehind(reader, directory)) {
+      if (of.state === "running" && isStoreBehind(this.#options, directory)) {
         if (steps.length > 0) break;
         this.#layAside(id, queuePauseMs);
         return true;

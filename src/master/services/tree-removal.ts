@@ -18,14 +18,14 @@ import type { TreeOp } from "../state/model.ts";
 import { edgeOf, inodeOf, may, treeOpOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import { directoriesBelow, namesBelow } from "./listings.ts";
-import { untilStoreKeepsUp } from "./store-backlog.ts";
+import { type BacklogOptions, untilStoreKeepsUp } from "./store-backlog.ts";
 
 /** Names that one entry takes out, and that are read at once. */
 const namesPerStep = 64;
 const namesPerPage = 1000;
 const failurePauseMs = 1000;
 
-export interface TreeRemovalOptions {
+export interface TreeRemovalOptions extends BacklogOptions {
   readonly reader: StateReader;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   /** Loads the names of a directory from its store. */

@@ -189,6 +189,13 @@ export class UfsOpQueue {
     return this.#queues.get(mount)?.effects.stuck() ?? { count: 0, examples: [] };
   }
 
+  /** Tells whether a mount's backlog is due to stuck operations, while its UFS could take more. */
+  isBacklogStuck(mount: MountId): boolean {
+    const queue = this.#queues.get(mount);
+    if (queue === undefined || queue.isUnanswered || !queue.complete) return false;
+    return queue.effects.stuck().count > 0 && !queue.effects.isFull;
+  }
+
   /** How many recorded jobs made files that were lost on their way to the mount, and are not there again. */
   lostJobs(mount: MountId): number {
     const jobs = new Set<LineageId>();
@@ -308,6 +315,7 @@ export class UfsOpQueue {
     let nextMs = ending === undefined || ending.size > 0 ? now + fencePauseMs : Infinity;
     for (const [mount, queue] of this.#queues) {
       nextMs = Math.min(nextMs, this.#start(queue, now, ending), this.#startMoot(queue, now));
+      if (queue.effects.hasUnchecked) this.#planRound();
       if (!queue.complete && queue.effects.isLow) void this.#refill(mount, queue);
     }
     this.#cancelTimer?.();

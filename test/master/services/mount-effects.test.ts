@@ -80,11 +80,48 @@ describe("MountEffects", () => {
     assert.deepEqual(start(0), [4]);
   });
 
-  it("has room for others behind thousands that were given up, and not without end", () => {
-    let id = 0;
-    while (effects.room > 0) effects.put({ ...make(++id, String(id)), failed }, 0);
-    assert.equal(id, 100_000 + 4096);
+  it("has room for others behind any number that were given up", () => {
+    for (let id = 1; id <= 110_000; id++) effects.put({ ...make(id, String(id)), failed }, 0);
+    assert.ok(effects.isLow && !effects.isFull);
+    assert.equal(effects.stuck().count, 110_000);
   });
+
+  it("starts an independent operation behind 110,000 that wait, and these after the failure", () => {
+    effects.put({ ...remove(1, "d"), failed }, 0);
+    for (let id = 2; id <= 110_001; id++) effects.put(make(id, `d/${String(id)}`), 0);
+    assert.ok(effects.isLow && !effects.isFull);
+    effects.put(make(200_000, "other"), 0);
+    assert.deepEqual(start(0), [200_000]);
+    end(1);
+    let count = 0;
+    for (let ids = start(0); ids.length > 0; ids = start(0)) count += ids.map(end).length;
+    assert.equal(count, 110_000);
+  }).timeout(60_000);
+
+  it("leaves half of the slots to new operations, however many are retried", () => {
+    for (let id = 1; id <= 1000; id++) effects.put(make(id, String(id)), 0);
+    for (const pending of effects.startReady(0, 1000, new Set())) {
+      pending.attempts++;
+      effects.stop(pending);
+    }
+    assert.deepEqual(start(10, 4), [1, 2]);
+    assert.ok(effects.isLow);
+    effects.put(make(1001, "new"), 0);
+    assert.deepEqual(start(10, 4), [1001]);
+  });
+
+  for (const path of ["", "d"]) {
+    it(`does not chain other files to a stuck one by a chmod of directory "${path}"`, () => {
+      const rest = { uid: undefined, gid: undefined, mtime: undefined };
+      effects.put(remove(1, "d/bad"), 0);
+      effects.put(opOf(2, { kind: "setAttributes", path, inode, mode: 0o700, ...rest }), 0);
+      effects.put(make(3, "d/good"), 0);
+      effects.put(remove(4, "d"), 0);
+      assert.deepEqual(start(0), [1]);
+      effects.put({ ...remove(1, "d/bad"), failed }, 0);
+      assert.deepEqual(start(0), [2, 3]);
+    });
+  }
 
   it("hands out what was given up in turn", () => {
     for (const id of [1, 2, 3]) effects.put({ ...make(id, String(id)), failed }, 0);
@@ -108,7 +145,7 @@ describe("MountEffects", () => {
     assert.deepEqual(start(0), [3]);
   });
 
-  it("is full of those that may run, or of far more that wait", () => {
+  it("is full of those that may run, not of those that wait", () => {
     effects.put(make(1, "d"), 0);
     for (let id = 2; id <= 1000; id++) effects.put(make(id, `d/${String(id)}`), 0);
     assert.ok(!effects.isFull && effects.isLow);
@@ -116,7 +153,5 @@ describe("MountEffects", () => {
     assert.ok(effects.isFull && !effects.isLow);
     for (let id = 1001; id < 1256; id++) end(id);
     assert.ok(!effects.isFull && effects.isLow);
-    for (let id = 1256; effects.room > 0; id++) effects.put(make(id, `d/${String(id)}`), 0);
-    assert.ok(effects.isFull && !effects.isLow);
   });
 });

@@ -1,5 +1,5 @@
 /**
- * Removes trees. Masters do that by themselves, but those of an earlier version for the superuser alone, and none while very many
+ * Removes trees. Masters do that by themselves, except while very many
  * operations on trees are under way: then the names go one by one from here.
  */
 import { hasCode } from "../lib/errors.ts";

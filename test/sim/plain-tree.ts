@@ -62,7 +62,7 @@ export class PlainTree {
     if (kind === "create") return this.#create(command, result);
     if (kind === "link") return this.#link(command);
     if (kind === "unlink" || kind === "rmdir" || kind === "deleteTree")
-      return this.#remove(command);
+      return this.#remove(command, result);
     if (kind === "rename") return this.#rename(command);
     if (kind === "setAttributes") return this.#setAttributes(command);
     return undefined;
@@ -109,12 +109,16 @@ export class PlainTree {
     if (node.nlink === 0) return "NotFound";
     if (parent.children.has(name)) return "AlreadyExists";
     if (!this.#isInTree(at)) return "NotFound";
+    if (!this.#isShown(inode)) return "NotFound";
     parent.children.set(name, inode);
     node.nlink++;
     return "done";
   }
 
-  #remove({ parent: at, name, kind }: Of<"unlink" | "rmdir" | "deleteTree">): Expected {
+  #remove(
+    { parent: at, name, kind }: Of<"unlink" | "rmdir" | "deleteTree">,
+    result: CommandResult,
+  ): Expected {
     const parent = this.#directory(at);
     if (typeof parent === "string") return parent;
     const id = parent.children.get(name);
@@ -123,22 +127,17 @@ export class PlainTree {
     if (kind === "unlink" && node.isDirectory) return "IsDirectory";
     if (kind === "rmdir" && !node.isDirectory) return "NotDirectory";
     if (kind === "rmdir" && node.children.size > 0) return "NotEmpty";
-    this.#drop(id, node, parent, name, kind === "rmdir");
+    // Whether a tree can go at once depends on the UFS, which this model does not have.
+    if (node.children.size > 0 && !result.ok && result.code === "NotEmpty") return "NotEmpty";
+    this.#drop(id, node, parent, name, node.children.size === 0);
     return "done";
   }
 
   #drop(id: number, node: Node, parent: Node, name: string, isGone: boolean): void {
-    const wasShown = this.#isShown(id);
     parent.children.delete(name);
     if (!node.isDirectory) node.nlink--;
     else if (isGone) this.#nodes.delete(id);
     else node.parent = undefined;
-    if (node.isDirectory || !wasShown || this.#isShown(id)) return;
-    // With the last name that anybody sees, those in removed trees go.
-    node.nlink = 0;
-    for (const { children } of this.#nodes.values()) {
-      for (const [each, child] of children) if (child === id) children.delete(each);
-    }
   }
 
   #isShown(id: number): boolean {

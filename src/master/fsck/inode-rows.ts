@@ -8,6 +8,7 @@ import {
   rootInodeId,
   type WorkerId,
   type WriteId,
+  type MountId,
 } from "../../lib/ids.ts";
 import { depthOfName } from "../state/depths.ts";
 import { decodeExtent } from "../state/extent-rows.ts";
@@ -55,6 +56,7 @@ export type Holders = (
 export class InodeRows {
   readonly #context: CheckContext;
   readonly #tree: DirectoryTree;
+  readonly #hardLinks = new Map<MountId, number>();
   readonly #holders: Holders;
   #id = 0 as InodeId;
   #inode: model.Inode | undefined;
@@ -103,6 +105,18 @@ export class InodeRows {
   /** After all rows of all inodes. */
   counts(): void {
     this.#usage.counts();
+    for (const { id, hardLinks } of this.#context.tables.mounts.values()) {
+      const found = this.#hardLinks.get(id) ?? 0;
+      if (hardLinks === found) continue;
+      const is = `says that it has ${hardLinks} hard links`;
+      this.#context.report({
+        check: "links",
+        inode: undefined,
+        subject: `mount ${id}`,
+        is,
+        wanted: `${found}`,
+      });
+    }
   }
 
   /** The next row, by the place of its table in `inodeTables`. */
@@ -328,6 +342,9 @@ export class InodeRows {
     const subject = `inode ${of.id}`;
     if (of.link !== undefined && this.#links !== undefined) {
       this.#report("names", subject, "has its names in two places", "one");
+    }
+    if (links.length > 1) {
+      this.#hardLinks.set(of.mountId, (this.#hardLinks.get(of.mountId) ?? 0) + links.length - 1);
     }
     const isElsewhere = this.#context.tables.mountRoots.has(of.id);
     for (const { parent, name } of links) {

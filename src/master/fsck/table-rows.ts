@@ -27,7 +27,6 @@ import {
   workerUuidKey,
 } from "../state/keys.ts";
 import * as model from "../state/model.ts";
-import { isOfFurtherName } from "../state/unwritten-names.ts";
 import { type CheckContext, facts, recordOf, shownKey } from "./check-context.ts";
 import type { CheckName } from "../../rpc/fsck-items.ts";
 
@@ -62,8 +61,6 @@ export class TableRows {
   readonly #greatest = new Map<CounterName, number>();
   /** Queued operations of each mount. */
   readonly #queued = new Map<MountId, number>();
-  /** Those of them that were to write a file under a further name and were given up. */
-  readonly #unwritten = new Map<MountId, number>();
   readonly #policies: DataPolicyId[] = [];
   /** By uuid: the id that it has, less that of the worker who has it. */
   readonly #uuids = new Map<string, number>();
@@ -197,9 +194,6 @@ export class TableRows {
       );
     }
     const { action } = op;
-    if (op.failed !== undefined && isOfFurtherName(op)) {
-      this.#unwritten.set(op.mountId, (this.#unwritten.get(op.mountId) ?? 0) + 1);
-    }
     if (action.kind === "migrate") {
       const { filesOnTheWay } = this.#context.tables;
       filesOnTheWay.set(action.treeOp, (filesOnTheWay.get(action.treeOp) ?? 0) + 1);
@@ -249,13 +243,7 @@ export class TableRows {
   /** After all rows of `queueAgain`. */
   endQueues(): void {
     const { mounts } = this.#context.tables;
-    for (const { id, pendingOps, unwrittenNames = 0 } of mounts.values()) {
-      const unwritten = this.#unwritten.get(id) ?? 0;
-      // They were not counted from the beginning.
-      if (unwrittenNames > unwritten) {
-        const is = `says that ${unwrittenNames} names could not be written`;
-        this.#report("effects", `mount ${id}`, is, `${unwritten}`);
-      }
+    for (const { id, pendingOps } of mounts.values()) {
       const queued = this.#queued.get(id) ?? 0;
       if (pendingOps === queued) continue;
       this.#report("effects", `mount ${id}`, `says ${pendingOps} pending operations`, `${queued}`);

@@ -4,7 +4,7 @@ import { unlinkedPath } from "../../lib/store-names.ts";
 import type { FileLayout } from "../../rpc/namespace.ts";
 import type { UfsAction } from "../../rpc/tasks.ts";
 import type { Inode, UfsOp, UfsOpAction } from "../state/model.ts";
-import { savesSource, takesLaterVersion } from "../state/moot-ops.ts";
+import { takesLaterVersion } from "../state/moot-ops.ts";
 import { inodeOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 
@@ -34,7 +34,7 @@ export async function workOf(
       const file = inodeOf(reader, action.inode);
       if (layout === undefined || file === undefined) return undefined;
       const isOther = layout.status.version !== action.version;
-      if (isOther && !takesLaterVersion(reader, op) && !savesSource(reader, op)) return undefined;
+      if (isOther && !takesLaterVersion(reader, op)) return undefined;
       const { mode, uid, gid, mtime } = file;
       return {
         action: { kind: "persist", path: action.path, layout, mode, uid, gid, mtime },

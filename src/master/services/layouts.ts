@@ -1,6 +1,6 @@
 /** Where a file's bytes are: what the state says of its blocks, joined with what the workers told of their copies. */
 import { WeirError } from "../../lib/errors.ts";
-import type { InodeId, UfsOpId, WorkerId, WriteId } from "../../lib/ids.ts";
+import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { unlinkedPath } from "../../lib/store-names.ts";
 import {
   type Extent,
@@ -10,26 +10,22 @@ import {
   type UfsObject,
 } from "../../rpc/namespace.ts";
 import { type ByteRange, endOf, wholeBlocks, withSource } from "../state/extents.ts";
-import { nextNameOf } from "../state/first-names.ts";
-import { arrivalKey, ufsOpKey } from "../state/keys.ts";
-import { type Inode, type Link, storedId, type UfsOp, ufsOp } from "../state/model.ts";
+import { ufsOpKey } from "../state/keys.ts";
+import { type Inode, type UfsOp, ufsOp } from "../state/model.ts";
 import { nearestValue } from "../state/path-policies.ts";
 import {
   clusterOf,
   containerOf,
-  firstLinkOf,
   hasFormer,
   inodeOf,
   isUnmade,
-  mountOf,
   pathInStore,
   shownSource,
   statusOf,
-  ufsPathOfLink,
+  ufsPathOf,
   workerOf,
   treeOf,
 } from "../state/queries.ts";
-import { isAskedAnew, isFirstGone } from "../state/unwritten-names.ts";
 import type { StateReader } from "../store/types.ts";
 import { extentsOf } from "./listings.ts";
 import type { Locations } from "./locations.ts";
@@ -142,7 +138,7 @@ export class Layouts {
 
   /**
    * The first page of the file that a persist is about, undefined where it is gone. What is to be copied lies where the operation
-   * says, as long as the file is known by that object: its name there may have gone with its tree.
+   * says: later renames wait for it.
    * @throws WeirError `Lost` where bytes of it can be read nowhere
    */
   async layoutToPersist({ action, arrival }: UfsOp): Promise<FileLayout | undefined> {
@@ -164,7 +160,6 @@ export class Layouts {
     const layout = await this.layoutOf(inode, 0, undefined, layoutPageExtents);
     const file = inodeOf(this.#reader, inode);
     if (reads === undefined || file?.source === undefined) return layout;
-    if (file.persistOp === undefined && !isFirstGone(this.#reader, file)) return layout;
     const { fingerprint, writeId } = file.source;
     return { ...layout, ufs: { mountId: file.mountId, path: reads, fingerprint, writeId } };
   }
@@ -202,21 +197,6 @@ export class Layouts {
   isLost(layout: FileLayout): boolean {
     const file = inodeOf(this.#reader, layout.status.inode);
     return (file !== undefined && isUnmade(this.#reader, file)) || hasLostBytes(layout);
-  }
-
-  /**
-   * Whether bytes of a layout are to be read under a name that follows one in a removed tree, whose object would not be recognised
-   * yet. `changed`: the fingerprint by which the reader found nothing.
-   */
-  awaitsObject(layout: FileLayout, changed?: string): boolean {
-    const file = inodeOf(this.#reader, layout.status.inode);
-    if (file?.source === undefined) return false;
-    const next = nextNameOf(this.#reader, file);
-    if (next === undefined && !isAskedAnew(this.#reader, file)) return false;
-    if (changed === file.source.fingerprint) return true;
-    const name = next ?? firstLinkOf(this.#reader, file.id);
-    if (name !== undefined && this.#formerPlace(file, name, []) !== undefined) return false;
-    return hasLostBytes({ ...layout, ufs: undefined });
   }
 
   #fileOf(inode: InodeId): Inode {
@@ -302,10 +282,7 @@ export class Layouts {
   #placeInStore(file: Inode): string | undefined {
     if (file.aside === true) return unlinkedPath(file.id);
     const pending = this.#pendingRenames(file);
-    const next = nextNameOf(this.#reader, file) ?? firstLinkOf(this.#reader, file.id);
-    const path = next && ufsPathOfLink(this.#reader, next);
-    const former = path === undefined ? undefined : this.#formerPlace(file, next!, pending);
-    if (former !== undefined) return former;
+    const path = ufsPathOf(this.#reader, file);
     if (path !== undefined || file.removeOp === undefined) {
       return path === undefined ? undefined : pathInStore(path, pending);
     }
@@ -315,19 +292,6 @@ export class Layouts {
     const { action } = removal;
     const before = pending.filter(({ id }) => id < removal.id);
     return pathInStore(action.kind === "rename" ? action.to : action.path, before);
-  }
-
-  /** Where the object is whose name went with its tree, as long as it was not brought to the next name of the file. */
-  #formerPlace(file: Inode, next: Link, pending: readonly UfsOp[]): string | undefined {
-    if (mountOf(this.#reader, file.mountId)?.pendingOps === 0) return undefined;
-    const id = this.#reader.read(storedId, arrivalKey(next.parent, next.name));
-    if (id === undefined) return undefined;
-    const action = this.#reader.read(ufsOp, ufsOpKey(file.mountId, id as UfsOpId))?.action;
-    if (action?.kind !== "persist" && action?.kind !== "rename") return undefined;
-    const place = action.kind === "persist" ? action.reads : action.from;
-    if (place === undefined || action.inode !== file.id) return undefined;
-    const before = pending.filter((rename) => rename.id < id);
-    return pathInStore(place, before);
   }
 
   #sizeOf(file: Inode, writeId: WriteId): number {

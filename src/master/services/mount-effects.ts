@@ -9,7 +9,7 @@
  *    wait or have failed do not count, however many they are, and retries get at most half the slots.
  * 3. Files that are to be removed go together, many with one task, and count as much less. One that could not go with others goes by
  *    itself from then on.
- * 4. Persists of one file, and questions for the object under its new first name, wait for each other as if they had one path.
+ * 4. Persists of one file wait for each other as if they had one path.
  */
 import { getHeapStatistics } from "node:v8";
 import type { UfsOpId } from "../../lib/ids.ts";
@@ -358,8 +358,7 @@ function holdsUpOthers({ action }: UfsOp): boolean {
 
 /** A path that no store has, for what reads or changes which object a file is known by: that keeps its order under whatever names. */
 function contentPathOf({ action }: UfsOp): readonly string[] {
-  const asks = action.kind === "setAttributes" && action.isAnother === true;
-  return asks || action.kind === "persist" ? [`\0${String(action.inode)}`] : [];
+  return action.kind === "persist" ? [`\0${String(action.inode)}`] : [];
 }
 
 export function pathsOf({ id, action, detour }: UfsOp): readonly string[] {

@@ -38,7 +38,6 @@ import {
   turnToList,
   xattrNames,
 } from "./listings.ts";
-import { askForNextObject } from "./next-object.ts";
 import { answerFrom, freshen, isNeverSynced, type MasterParts, readPoint } from "./parts.ts";
 import { dropCopies } from "./cached-copies.ts";
 import {
@@ -195,18 +194,12 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       if (isAgain) await sleepOn(clock, lostAgainMs, signal);
       const reflects = appliedIndex();
       const layout = await leader.layouts.layoutOf(inode, offset, length, most);
-      const awaitsObject = leader.layouts.awaitsObject(layout, changed);
-      if (length === 0 || !(awaitsObject || leader.layouts.isLost(layout))) {
+      if (length === 0 || !leader.layouts.isLost(layout)) {
         return { appliedIndex: reflects, layout };
       }
       const leftMs = untilMs - clock.monotonicMs();
-      if (awaitsObject && leftMs > 0) {
-        await askForNextObject(parts, inode, signal);
-        continue;
-      }
-      const waitsFor = awaitsObject
-        ? "its store has yet to follow the removal of another of its names"
-        : leftMs > 0
+      const waitsFor =
+        leftMs > 0
           ? await leader.recovery.untilReadable(inode, { patienceMs: leftMs, signal })
           : "it is lost as fast as it is made";
       if (waitsFor === undefined) continue;

@@ -1,5 +1,5 @@
 /**
- * Removes a tree for a user who may not remove it as a whole: from below, with the steps that the state decides
+ * Removes a tree that cannot go to the trash as a whole: from below, with the steps that the state decides
  * (state/tree-removal.ts). Where it stands is in what is left of the tree, so the next leader begins at its root again.
  *
  * Invariants

@@ -16,7 +16,6 @@ import {
 } from "./context.ts";
 import { replaceLimit } from "./extent-rows.ts";
 import { bytesOf, flawOf, reachOf } from "./extents.ts";
-import { promoteNextName } from "./first-names.ts";
 import { holeIn, makeHole, needNameable } from "./holes.ts";
 import { readingKey, retainedKey } from "./keys.ts";
 import { endLease, grantLease, needFile, needNoOtherLease } from "./leases.ts";
@@ -227,7 +226,7 @@ export function releaseHold(context: Context, session: SessionId, inode: Inode["
 
 /** Result: the status; `persistence` is `pending` unless the store has the present version. */
 export function persist(context: Context, command: Of<"persist">): CommandResult {
-  const of = promoteNextName(context, needInode(context, command.inode), { persists: false });
+  const of = needInode(context, command.inode);
   needWritable(context, of);
   needWrite(context, of);
   if (ufsPathOf(context.state, of) === undefined) refuse("NotFound", "no name leads to it");

@@ -4,8 +4,7 @@
  *
  * Invariants
  * 1. `edge/<p>/<n>` is i exactly if (p, n) is in the links of i. Directories have one link, the root has none.
- * 2. An only name is in the inode, several are in `parent/<inode>`; never in both. Older versions kept an only one there
- *    too: it stays until it changes.
+ * 2. An only name is in the inode, several are in `parent/<inode>`; never in both.
  * 3. `childCount` of a directory is the number of its edges; its `nlink` is 2 + the number of those to directories.
  */
 import type { InodeId } from "../../lib/ids.ts";
@@ -20,21 +19,12 @@ import {
   patchUnseen,
   refuse,
 } from "./context.ts";
-import { promoteNextName } from "./first-names.ts";
 import { raiseAbove } from "./heights.ts";
 import { edgeKey, parentKey } from "./keys.ts";
 import { type Edge, edge, type Inode, type Link, type Links, links } from "./model.ts";
-import {
-  edgeOf,
-  firstLinkOf,
-  inodeOf,
-  isReachable,
-  linksOf,
-  mountOf,
-  ufsPathOfLink,
-} from "./queries.ts";
+import { edgeOf, firstLinkOf, inodeOf, linksOf, mountOf } from "./queries.ts";
 import { forgetFailed, queueDelete, queueRename, storeMayHold, takeOut } from "./ufsops.ts";
-import { unwrittenName } from "./unwritten-names.ts";
+import { countHardLink, unwrittenName } from "./hard-links.ts";
 
 /** Most names that one inode may have. */
 export const maxLinks = 1000;
@@ -174,12 +164,6 @@ export function removeLink(context: Context, child: Inode, link: Link, nlink?: n
   context.notes.link(link.parent, child.id);
 }
 
-/** Makes one of the names of an inode its first. The store is the caller's. */
-export function putFirst(context: Context, id: InodeId, link: Link): void {
-  const rest = linksOf(context.state, id).filter((each) => !isSameLink(each, link));
-  setLinks(context, id, [link, ...rest]);
-}
-
 function isSameLink(a: Link, b: Link): boolean {
   return a.parent === b.parent && a.name === b.name;
 }
@@ -235,10 +219,9 @@ export function exchangeLinks(
 
 /**
  * Takes a name from a file, and queues what the store has to do: if it was the first of several names, the object moves to
- * the next one, whose content it is; else it is deleted. A name in a tree that was removed is none to move it to.
+ * the next one, whose content it is; else it is deleted.
  */
-export function dropFileLink(context: Context, of: Inode, link: Link): void {
-  const child = withoutRemovedNames(context, promoteNextName(context, of), link);
+export function dropFileLink(context: Context, child: Inode, link: Link): void {
   if (storeMayHold(child)) {
     const heir = heirOf(context, child, link);
     if (heir === undefined) queueDelete(context, child, link, "file");
@@ -247,27 +230,15 @@ export function dropFileLink(context: Context, of: Inode, link: Link): void {
       const unwritten = unwrittenName(context, child, heir);
       if (unwritten !== undefined) takeOut(context, unwritten);
       queueRename(context, child, { from: link, to: heir });
-      putFirst(context, child.id, heir);
     }
   }
   forgetFileLink(context, child, link);
 }
 
-/** The inode with `link` as its only name, if all others are in removed trees: its object is then kept for who has it open. */
-function withoutRemovedNames(context: Context, of: Inode, link: Link): Inode {
-  const { state } = context;
-  if (of.nlink < 2 || !isReachable(state, link.parent)) return of;
-  const others = linksOf(state, of.id).filter((each) => !isSameLink(each, link));
-  if (others.some(({ parent }) => isReachable(state, parent))) return of;
-  for (const other of others) forgetFileLink(context, inodeOf(state, of.id)!, other);
-  return inodeOf(state, of.id)!;
-}
-
 /** The name that the object at the first of several names moves to when that goes. */
 function heirOf(context: Context, child: Inode, link: Link): Link | undefined {
-  const [first, ...others] = linksOf(context.state, child.id);
-  if (first === undefined || !isSameLink(first, link)) return undefined;
-  return others.find((each) => ufsPathOfLink(context.state, each) !== undefined);
+  const [first, second] = linksOf(context.state, child.id);
+  return first !== undefined && isSameLink(first, link) ? second : undefined;
 }
 
 /** Takes a name from a file, whatever the store has. */
@@ -275,7 +246,7 @@ export function forgetFileLink(context: Context, child: Inode, link: Link): void
   if (child.nlink === 1) {
     forgetFailed(context, child);
     if (child.readers !== undefined) inputRemoved(context, child);
-  }
+  } else countHardLink(context, child.mountId, -1);
   const unwritten = unwrittenName(context, child, link);
   if (unwritten !== undefined) takeOut(context, unwritten);
   removeLink(context, child, link, child.nlink - 1);

@@ -30,7 +30,6 @@ import {
 import { needRoomToShow } from "./heights.ts";
 import type { Inode, Link, Mount } from "./model.ts";
 import { edgeOf, firstLinkOf, inodeOf, isReachable, mountOf } from "./queries.ts";
-import { isAskedAnew } from "./unwritten-names.ts";
 import { storeMayHold } from "./ufsops.ts";
 import type { PointReader } from "../store/types.ts";
 
@@ -174,7 +173,6 @@ function refresh(context: Context, of: Inode, entry: UfsEntry): void {
   const { size, fingerprint, mtime } = entry;
   const source = of.source!;
   if (source.fingerprint === fingerprint) return;
-  if (isAskedAnew(context.state, of)) return;
   // The end of the change that was asked for here says how the object looks with it.
   const isChanging = of.attributesOp !== undefined;
   if (isChanging && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: true })) return;

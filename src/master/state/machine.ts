@@ -26,7 +26,6 @@ import {
 import { clearExtentsStep } from "./clearing.ts";
 import { compactContent, endCompaction, startCompaction } from "./compaction.ts";
 import { endEvacuation, moveExtents, startEvacuation } from "./evacuation.ts";
-import { promoteUncharged } from "./first-names.ts";
 import { lowerHeight } from "./heights.ts";
 import { fenceLease } from "./leases.ts";
 import { endLockWait, lock, unlock } from "./locks.ts";
@@ -270,7 +269,6 @@ function execute(
       throw new Refusal("NotPermitted", `only the leader proposes ${command.kind}`);
     }
     const isLimited = context.usage.hasQuotas && limitedCommands.has(command.kind);
-    if (isLimited && "inode" in command) promoteUncharged(context, command.inode);
     const before = isLimited ? context.usage.mark() : undefined;
     const result = dispatch(context, command);
     if (before !== undefined) needQuotas(context, before);

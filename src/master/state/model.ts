@@ -370,8 +370,8 @@ export const mount = struct({
   layers: appended(list(mountLayer)),
   /** Name of the layer that takes what is written. */
   writeLayer: appended(text),
-  /** Number of its operations that were to write a file under a further name and were given up. Absent: 0. */
-  unwrittenNames: appended(unsigned()),
+  /** Number of names that files of the mount have beyond their first. */
+  hardLinks: unsigned(),
 });
 export type Mount = Infer<typeof mount>;
 
@@ -440,8 +440,6 @@ export const ufsOpAction = union({
     uid: optional(unsigned()),
     gid: optional(unsigned()),
     mtime: optional(timestamp),
-    /** The object is one that the file was not known by before, and is to be from now on. */
-    isAnother: appended(boolean),
   },
 });
 export type UfsOpAction = Infer<typeof ufsOpAction>;
@@ -481,8 +479,6 @@ export const ufsOp = struct({
   arrivalChain: appended(neighbours),
   /** Of a move that is being given up, how far that is; see detours.ts. */
   detour: appended(struct({ at: name, upTo: unsigned<UfsOpId>(), isWritten: boolean })),
-  /** Of the write of a further name: that has become the first meanwhile, since the one that it reads went with its tree. */
-  isOfHeir: appended(boolean),
 });
 export type UfsOp = Infer<typeof ufsOp>;
 

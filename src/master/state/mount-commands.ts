@@ -96,6 +96,7 @@ export function bootstrap(context: Context, command: Of<"bootstrap">): CommandRe
     options: command.rootOptions,
     root: rootInodeId,
     pendingOps: 0,
+    hardLinks: 0,
     covered: undefined,
   });
   return { ok: true };
@@ -153,6 +154,7 @@ export function mount(context: Context, command: Of<"mount">): CommandResult {
     ...stores,
     root: root.id,
     pendingOps: 0,
+    hardLinks: 0,
     covered,
     sharedMode: isPrivate ? above.mode : undefined,
   });

@@ -64,7 +64,7 @@ import {
   takeOut,
   writeFurtherName,
 } from "./ufsops.ts";
-import { unwrittenName } from "./unwritten-names.ts";
+import { countHardLink, unwrittenName } from "./hard-links.ts";
 import { timesOf } from "./times.ts";
 import { chmodList, putNewRights, rightsOfNew } from "./xattrs.ts";
 
@@ -211,11 +211,13 @@ export function link(context: Context, command: Of<"link">): CommandResult {
   needFree(context, parent, command.name);
   needInTree(context, parent.id);
   if (child.mountId !== parent.mountId) refuse("CrossMount", "the directory is on another mount");
+  needInTree(context, firstLinkOf(context.state, child.id)!.parent);
   needLinkable(context, child);
   needWriteIn(context, parent);
   if (child.nlink >= maxLinks) refuse("TooManyLinks", `the file has ${maxLinks} names`);
   const name: Link = { parent: parent.id, name: command.name };
   addLink(context, child, name);
+  countHardLink(context, child.mountId, 1);
   const linked = patchInode(context, child.id, {
     nlink: child.nlink + 1,
     ctime: context.wallTime,

@@ -18,7 +18,6 @@ import {
   refuse,
 } from "./context.ts";
 import { clearStepLimit, isClearedAtOnce } from "./extent-rows.ts";
-import { promoteNextName } from "./first-names.ts";
 import {
   compactKey,
   containerRange,
@@ -154,16 +153,7 @@ function isInTrash(context: Context, directory: InodeId): boolean {
 }
 
 function takeOut(context: Context, child: Inode, link: Link): void {
-  if (child.kind !== "directory") takeOutFile(context, child, link);
+  if (child.kind !== "directory") forgetFileLink(context, child, link);
   else if (child.childCount === 0) forgetDirectory(context, child, link);
   else if (link.parent !== trashInodeId) moveToTrash(context, child, link);
-}
-
-/**
- * A file may live on under a name elsewhere. If the store deletes the object under its first name with the tree, the next
- * name has an object of its own: setting its attributes tells what that is recognised by. A version whose persist had not
- * ended when the tree was removed is not known to be in the store.
- */
-function takeOutFile(context: Context, child: Inode, link: Link): void {
-  forgetFileLink(context, promoteNextName(context, child), link);
 }

@@ -1,7 +1,7 @@
 /**
- * The removal of a directory with all that is below. It goes to the trash in one command where nobody can have a say in it: for
- * the superuser, and where the caller may take all names out of the one directory that there is. Else it is an operation on the
- * tree, whose steps take it apart from below, each directory that has become such a one as a whole.
+ * Removal of a directory and everything below it. Normally a tree operation unlinks the names one
+ * by one, so that only objects known to Weir are deleted from the UFS. A tree that exists only in
+ * the cache goes to the trash in one command, if permissions and hard links allow that.
  *
  * Invariants
  * 1. What is taken out is what the caller of the operation could take out by himself, by the rules for each of the directories:
@@ -21,7 +21,7 @@ import { dropDirectory, needWritableDirectory } from "./namespace-commands.ts";
 import { needRemovable, needSearch } from "./permissions.ts";
 import { ancestorsOf, edgeOf, inodeOf, may, mountOf, mountsOf } from "./queries.ts";
 import { beginTreeOp, hasRoomForTreeOp, TreeProgress } from "./tree-ops.ts";
-import { queueDelete, storeMayHold } from "./ufsops.ts";
+import { storeMayHold } from "./ufsops.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 type Removal = Extract<TreeWork, { kind: "remove" }>;
@@ -39,9 +39,8 @@ export function deleteTree(context: Context, command: Of<"deleteTree">): Command
   needNoMountBelow(context, child);
   const obstacle = obstacleOf(context, child);
   if (obstacle === undefined) {
-    const isUsers = context.caller !== undefined;
-    if (isUsers && child.childCount === 0) dropDirectory(context, child, name);
-    else removeWhole(context, child, name);
+    if (child.childCount === 0) dropDirectory(context, child, name);
+    else moveToTrash(context, child, name);
     return { ok: true };
   }
   const isInSteps = command.inSteps === true;
@@ -64,10 +63,9 @@ function obstacleOf(context: Context, directory: Inode): string | undefined {
   if (context.caller !== undefined && !mayTakeAll(context, directory)) {
     return "all but the superuser remove the names in it first";
   }
-  // What the store has of a file may lie in here alone: removed by its name, it goes to where the next name is.
-  const mount = mountOf(context.state, directory.mountId);
-  if (storeMayHold(directory) && (mount?.unwrittenNames ?? 0) > 0) {
-    return "the store refused names of files: names here are removed one by one";
+  if (storeMayHold(directory)) return "names in the UFS are removed one by one";
+  if ((mountOf(context.state, directory.mountId)?.hardLinks ?? 0) > 0) {
+    return "the mount has hard links, so names are removed one by one";
   }
   return undefined;
 }
@@ -76,16 +74,9 @@ function obstacleOf(context: Context, directory: Inode): string | undefined {
 function mayTakeAll(context: Context, directory: Inode): boolean {
   const { state, caller } = context;
   if (!directory.loaded || directory.nlink > 2) return false;
-  // There may be more in the store than is known here, which is not the caller's to remove.
-  if (storeMayHold(directory)) return false;
   const everybodys = { uid: Number.NaN };
   if (isKeptBySticky(caller, directory, everybodys)) return false;
   return may(state, caller, directory, permission.read | permission.write | permission.execute);
-}
-
-function removeWhole(context: Context, child: Inode, name: Link): void {
-  if (storeMayHold(child)) queueDelete(context, child, name, "tree");
-  moveToTrash(context, child, name);
 }
 
 /** Moves a directory out of the tree; it is reaped in the background. */
@@ -170,7 +161,7 @@ function takeOut(context: Context, of: Named, progress: TreeProgress): void {
     if (isTold) progress.fail(child.id, thrown.code, thrown.detail);
     return;
   }
-  if (isFull) removeWhole(context, child, link);
+  if (isFull) moveToTrash(context, child, link);
   else if (child.kind === "directory") dropDirectory(context, child, link);
   else dropFileLink(context, child, link);
   progress.done += 1 + (isFull ? child.childCount : 0);

@@ -38,7 +38,7 @@ import {
   takeOut,
   writeFurtherName,
 } from "./ufsops.ts";
-import { asMove, countUnwritten, isOfFurtherName, needOtherName } from "./unwritten-names.ts";
+import { isOfFurtherName, needOtherName } from "./hard-links.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
@@ -84,9 +84,7 @@ function storeChanged(context: Context, ended: readonly UfsOp[]): void {
 export function ufsFailed(context: Context, failed: Of<"ufsFailed">): CommandResult {
   const op = needOp(context, failed);
   const { error, attempts, code } = failed;
-  const given = asMove(context, op) ?? op;
-  if (op.failed === undefined) countUnwritten(context, given, 1);
-  putFailed(context, given, { error, attempts, sinceMs: context.clusterTimeMs, code });
+  putFailed(context, op, { error, attempts, sinceMs: context.clusterTimeMs, code });
   attributesEnded(context, op);
   const inode = persistedBy(context, op);
   if (inode !== undefined) patchInode(context, inode, { persistence: "none" });
@@ -149,9 +147,8 @@ export function retryEffect(context: Context, command: Of<"retryEffect">): Comma
       // Later changes of the same may have reached the store already.
       const now = <K extends "mode" | "uid" | "gid" | "mtime">(field: K) =>
         action[field] === undefined ? undefined : of[field];
-      const { isAnother } = action;
       const attributes = { mode: now("mode"), uid: now("uid"), gid: now("gid") };
-      queueAttributes(context, of, { ...attributes, mtime: now("mtime"), isAnother });
+      queueAttributes(context, of, { ...attributes, mtime: now("mtime") });
       break;
     }
   }
@@ -245,10 +242,8 @@ function settle(context: Context, op: UfsOp, done: End): void {
   switch (action.kind) {
     case "persist": {
       const { written = action } = done;
-      // Under what was the first name it has replaced the object that further names are still to be read from.
-      const isOfFirst = action.primary || !isOfFurtherName(op);
-      if (!isWritten || !isOfFirst || isOvertaken(of, written)) break;
-      if (action.primary && isKept(context, of)) markPersisted(context, of, written, fingerprint);
+      if (!isWritten || !action.primary) break;
+      if (isKept(context, of)) markPersisted(context, of, written, fingerprint);
       else moveSource(context, of, written.size, fingerprint);
       break;
     }
@@ -266,10 +261,6 @@ function settle(context: Context, op: UfsOp, done: End): void {
       if (!isStillIts(context, op, of.source?.fingerprint, fingerprint)) return;
       if (isWritten && of.source !== undefined) {
         patchUnseen(context, of.id, { source: { ...of.source, fingerprint } });
-        if (mayBeLater(op, of)) {
-          const size = of.source.shown ?? Math.min(of.source.size, of.size);
-          moveSource(context, of, size, fingerprint);
-        }
       }
       return;
   }
@@ -279,22 +270,7 @@ function settle(context: Context, op: UfsOp, done: End): void {
   patchInode(context, of.id, { persistence, persistOp: undefined });
 }
 
-/** Whether the object that was asked for may be of a later version than the source: then it is alike only in what shows of that. */
-function mayBeLater({ action }: UfsOp, { form }: Inode): boolean {
-  if (form === "source") return false;
-  return action.kind === "setAttributes" && action.isAnother === true;
-}
-
-/**
- * Whether the store is known to have a later version of the file. Persists under one name end in their order; but when the first
- * name went with its tree, the next one may have its object before a persist under the former ends, whose object is not the
- * file's any more.
- */
-function isOvertaken({ persistedVersion }: Inode, written: { readonly version: number }): boolean {
-  return written.version < persistedVersion;
-}
-
-/** Whether the object under the file's first name stays in the store: not where that was removed, or a tree with it. */
+/** Whether the object under the file's first name stays in the store: not where that was removed. */
 function isKept(context: Context, of: Inode): boolean {
   return ufsPathOf(context.state, of) !== undefined;
 }
@@ -313,7 +289,6 @@ function isStillIts(
   // A union tells of a file that it moved only if it is that one: it may lie in another layer now.
   if (action.kind === "rename" && mountOf(context.state, mountId)?.layers !== undefined)
     return true;
-  if (action.kind === "setAttributes" && action.isAnother === true) return true;
   const hasNewTime = action.kind === "setAttributes" && action.mtime !== undefined;
   return mayBeSameObject(before, after, { hasNewTime });
 }

@@ -19,7 +19,6 @@ import type { InodeId, MountId, UfsOpId } from "../../lib/ids.ts";
 import { exchangePath, unlinkedPath } from "../../lib/store-names.ts";
 import { setGroupId, setUserId } from "../../rpc/access.ts";
 import { type Context, patchInode, patchMount, patchUnseen, refuse, takeId } from "./context.ts";
-import { promoteNextName } from "./first-names.ts";
 import { ufsOpKey } from "./keys.ts";
 import { type Inode, type Link, type UfsOp, type UfsOpAction, ufsOp } from "./model.ts";
 import { enterNames, leaveNames } from "./pending-names.ts";
@@ -32,7 +31,6 @@ import {
   ufsPathOf,
   ufsPathOfLink,
 } from "./queries.ts";
-import { countUnwritten, isAskedAnew } from "./unwritten-names.ts";
 
 /** Whether the store may hold something under the inode's name: it does, did, or will when its queue is executed. */
 export function storeMayHold(of: Inode): boolean {
@@ -87,13 +85,13 @@ export function leftBy({ action: { kind }, tomb, directories }: UfsOp): InodeId 
 
 /**
  * Queues the removal of what the store has at `link` (path as of now). `file`: exactly its object. `emptyDirectory`: the
- * directory, unless the store has something in it that is not known here. `tree`: with all below, known here or not.
+ * directory, unless the store has something in it that is not known here.
  */
 export function queueDelete(
   context: Context,
   child: Inode,
   link: Link,
-  of: "file" | "emptyDirectory" | "tree",
+  of: "file" | "emptyDirectory",
 ): void {
   const path = ufsPathOfLink(context.state, link);
   if (path === undefined || !isWritable(context, child.mountId)) return;
@@ -257,13 +255,12 @@ function queuePersist(context: Context, of: Inode): void {
 }
 
 /** Queues the write of the file's present version under one name. */
-export function persistLink(context: Context, of: Inode, link: Link, primary: boolean): void {
+function persistLink(context: Context, of: Inode, link: Link, primary: boolean): void {
   const path = ufsPathOfLink(context.state, link);
   if (path === undefined) return;
   ensureParents(context, link.parent);
   const { id: inode, version, size } = of;
-  const isRead = !primary;
-  const reads = isRead ? ufsPathOf(context.state, of) : undefined;
+  const reads = primary ? undefined : ufsPathOf(context.state, of);
   const op = queue(context, {
     mountId: of.mountId,
     action: { kind: "persist", path, inode, version, size, primary, reads },
@@ -277,7 +274,7 @@ export function persistLink(context: Context, of: Inode, link: Link, primary: bo
 /** Queues what brings a further name into the store, of an inode that this has under another one. */
 export function writeFurtherName(context: Context, of: Inode, link: Link): void {
   if (of.kind === "file") {
-    persistLink(context, promoteNextName(context, of), link, false);
+    persistLink(context, of, link, false);
     return;
   }
   const path = ufsPathOfLink(context.state, link);
@@ -299,7 +296,6 @@ export function takeOut(context: Context, op: UfsOp): void {
   context.state.delete(ufsOpKey(op.mountId, op.id));
   const pendingOps = mountOf(context.state, op.mountId)!.pendingOps - 1;
   patchMount(context, op.mountId, { pendingOps });
-  if (op.failed !== undefined) countUnwritten(context, op, -1);
   leaveNames(context, op);
   attributesEnded(context, op);
   context.notes.events.push({ kind: "ufsOpDone", mount: op.mountId, op: op.id });
@@ -322,56 +318,33 @@ export function persistByWriteType(context: Context, id: InodeId): void {
 
 /** Queues the write of a file's present version, if the store does not have or get it. */
 export function persistFile(context: Context, of: Inode): void {
-  if (of.kind !== "file") return;
-  const file = promoteNextName(context, of, { persists: false });
-  if (!isPersistedOrQueued(context, file)) queuePersist(context, file);
+  if (of.kind === "file" && !isPersistedOrQueued(context, of)) queuePersist(context, of);
 }
 
 /**
- * Queues the write of a file's present version under its first name, where that one is new and the version was written under
- * further names at most. False: the store has it, gets it, or is not to have it.
- */
-export function persistUnderNewFirstName(context: Context, id: InodeId): boolean {
-  const of = inodeOf(context.state, id)!;
-  const link = firstLinkOf(context.state, id);
-  if (of.kind !== "file" || of.writeType === "MUST_CACHE" || of.lease !== undefined) return false;
-  if (link === undefined || !isWritable(context, of.mountId) || isPersistedOrQueued(context, of)) {
-    return false;
-  }
-  forgetFailed(context, of);
-  persistLink(context, of, link, true);
-  return true;
-}
-
-/**
- * Queues attributes for what the store holds or will hold under the inode's names: each has an object of its own. With
- * `isAnother` for the first name alone, which is about what that is told from others by.
+ * Queues attributes for what the store holds or will hold under the inode's names: each has an object of its own.
  */
 export function queueAttributes(
   context: Context,
   of: Inode,
   attributes: Pick<
     Extract<UfsOpAction, { kind: "setAttributes" }>,
-    "mode" | "uid" | "gid" | "mtime" | "isAnother"
+    "mode" | "uid" | "gid" | "mtime"
   >,
 ): void {
   if (!storeMayHold(of) || !isWritable(context, of.mountId)) return;
-  const isOfAll = attributes.isAnother !== true;
   const [first, ...others] = linksOf(context.state, of.id);
-  needRoom(context, isOfAll ? others.length + 1 : 1);
+  needRoom(context, others.length + 1);
   const owner = ownerFor(of, attributes.mode);
   const paths = [[ufsPathOf(context.state, of), first] as const];
-  for (const link of isOfAll ? others : []) {
+  for (const link of others) {
     paths.push([ufsPathOfLink(context.state, link), link]);
   }
   for (const [path, link] of paths) {
     if (path === undefined) continue;
-    // The inode knows the latest of these alone, which so has to say that an answer is still to come.
-    const asks = link === first && isAskedAnew(context.state, of);
-    const asking = asks ? { isAnother: true } : {};
     const op = queue(context, {
       mountId: of.mountId,
-      action: { kind: "setAttributes", path, inode: of.id, ...attributes, ...owner, ...asking },
+      action: { kind: "setAttributes", path, inode: of.id, ...attributes, ...owner },
       directories: link === undefined ? [] : [link.parent],
     });
     const isItsObject = link === first && of.source !== undefined;

@@ -60,6 +60,8 @@ function makeWhole(): Whole {
   const first = machine.worker("first");
   const second = machine.worker("second");
   const session = machine.openSession();
+  for (const path of ["/tree", "/tree/below"]) machine.mkdir(path, { writeType: "MUST_CACHE" });
+  machine.done({ kind: "deleteTree", parent: rootInodeId, name: "tree" });
   const directory = machine.mkdir("/a").inode;
   const below = machine.mkdir("/a/b").inode;
   const of = { session, keepers: [first, second], writeType: "MUST_CACHE" } as const;
@@ -108,9 +110,6 @@ function makeWhole(): Whole {
   machine.done({ kind: "setPathPolicy", inode: directory, policy });
   const change = { mode: undefined, uid: 7, gid: undefined };
   const treeOp = machine.done({ kind: "startTreeOp", inode: directory, change }).id as TreeOpId;
-  machine.mkdir("/tree");
-  machine.mkdir("/tree/below");
-  machine.done({ kind: "deleteTree", parent: rootInodeId, name: "tree" });
   const deletion = machine.pending().find(({ tomb }) => tomb?.name === "stored")!.id;
   return {
     rows: new Map(machine.state.all()),
@@ -769,7 +768,7 @@ describe("The checker", () => {
   it("finds any row that is gone, but for those that nothing else speaks of", () => {
     const whole = makeWhole();
     /** Answers, times and members stand for themselves; garbage is often of what is in use. */
-    const alone = /^(answers|result)\/|^meta\/(clock|ttlClock|configuration|level)$/;
+    const alone = /^(answers|result)\/|^meta\/(clock|ttlClock|configuration)$/;
     for (const key of whole.rows.keys()) {
       if (alone.test(key) || keys.parseGarbageKey(key) !== undefined) continue;
       const rows = new Map(whole.rows);

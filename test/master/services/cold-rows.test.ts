@@ -36,7 +36,7 @@ class Tree {
   readonly machine = Machine.make();
   readonly session: SessionId = this.machine.openSession();
   readonly worker: WorkerId = this.machine.worker("one");
-  readonly directory: InodeId = this.machine.mkdir("/d").inode;
+  readonly directory: InodeId = this.machine.mkdir("/d", { writeType: "MUST_CACHE" }).inode;
   readonly names = Array.from({ length: count }, (_, i) => `f${String(i)}`);
   readonly files: readonly { readonly inode: InodeId; readonly writeId: number }[];
 

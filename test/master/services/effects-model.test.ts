@@ -14,8 +14,7 @@ import {
   nameOfEdge,
   retainedRange,
 } from "../../../src/master/state/keys.ts";
-import { type Link, trashInodeId, type UfsOp } from "../../../src/master/state/model.ts";
-import { inodeOf, isReachable, linksOf } from "../../../src/master/state/queries.ts";
+import { inodeOf } from "../../../src/master/state/queries.ts";
 import type { Migration } from "../../../src/rpc/namespace.ts";
 import { isHidden, type MemoryStore } from "../../lib/memory-store.ts";
 import { checkInvariants } from "../state/invariants.ts";
@@ -84,7 +83,7 @@ class Client {
         machine.run({ kind: "rmdir", parent, name }, session);
         break;
       case 5:
-        machine.run({ kind: "deleteTree", parent, name }, session);
+        machine.removeTree(parent, name);
         break;
       case 6:
       case 7:
@@ -128,9 +127,8 @@ class Client {
     const { machine, session } = this.#world;
     const child = machine.child(parent, name);
     if (!machine.run({ kind: "unlink", parent, name, held }, session).ok || !held) return;
-    const { id, form } = machine.inode(child!);
-    const isShown = (link: Link) => isReachable(machine.state, link.parent);
-    if (form === "source" && !linksOf(machine.state, id).some(isShown)) this.read.add(id);
+    const { id, form, nlink } = machine.inode(child!);
+    if (form === "source" && nlink === 0) this.read.add(id);
   }
 
   /** Appends to a file, shortens it, or writes its end anew; it may stay open. */
@@ -167,8 +165,8 @@ class Client {
     this.#unlink(parent, name, false);
     if (!machine.run({ kind: "link", inode, parent, name }, session).ok) return;
     for (let left = this.#random.below(3); left > 0; left--) this.#edit(inode);
-    machine.run({ kind: "deleteTree", parent: top, name: tree }, session);
-    if (!isReachable(machine.state, parent)) return;
+    machine.removeTree(top, tree);
+    if (inodeOf(machine.state, parent) === undefined) return;
     if (this.#random.below(2) === 0) this.#edit(inode);
     if (this.#random.below(4) === 0) this.#unlink(parent, name, true);
   }
@@ -300,14 +298,13 @@ function storedTree(store: MemoryStore, hidden: boolean): Map<string, string> {
 async function live(world: World, random: Random, client: Client, rounds = 1500): Promise<void> {
   for (let round = 0; round < rounds; round++) {
     await turn();
-    if (world.store.refused !== undefined && random.below(100) === 0) decide(world);
+    if (world.store.refused !== undefined && random.below(100) === 0) world.decide();
     const chance = random.below(1000);
     const place = random.below(world.workers.length);
     if (chance < 3 && world.store.refused === undefined) {
       // What is in the store goes together, and is written anew before that is over.
       for (let files = 0; files < 6; files++) client.write();
       client.closeAll();
-      await reapTrash(world);
       await world.settle();
       world.isCalm = false;
       client.removeFiles();
@@ -315,7 +312,6 @@ async function live(world: World, random: Random, client: Client, rounds = 1500)
     } else if (chance < 20) {
       // What is changed at once waits together, and what is removed may be reaped before the store hears of any of it.
       for (let left = random.below(8); left >= 0; left--) client.act();
-      if (random.below(2) === 0) await reapTrash(world);
       if (random.below(2) === 0) reapGarbage(world);
     } else if (chance < 52) world.newLeader();
     else if (chance < 58) world.restart(place);
@@ -339,7 +335,7 @@ async function liveInLayers(world: World, random: Random, client: Client): Promi
   }
 }
 
-/** Files that are in the store alone lose their first names with trees, and the reaper may be late. */
+/** Files that are in the store alone lose their first names with trees. */
 async function outliveTrees(world: World, random: Random, client: Client): Promise<void> {
   for (let run = 0; run < 6; run++) {
     client.writeBelow();
@@ -350,17 +346,6 @@ async function outliveTrees(world: World, random: Random, client: Client): Promi
       client.outliveTree();
       await live(world, random, client, random.below(100));
     }
-  }
-}
-
-function isGivenUp({ failed }: UfsOp): boolean {
-  return failed !== undefined;
-}
-
-/** Somebody decides on what was given up. */
-function decide({ machine }: World): void {
-  for (const { id: op, action } of machine.pending().filter(isGivenUp)) {
-    machine.run({ kind: action.kind === "rename" ? "discardEffect" : "retryEffect", op });
   }
 }
 
@@ -377,25 +362,7 @@ async function settleRefused(world: World): Promise<void> {
     }
   };
   await rename(world.top);
-  for (let times = 0; machine.pending().length > 0; times++) {
-    assert(times < 100, `it is refused again: ${JSON.stringify(machine.pending()[0])}`);
-    await world.runUntil(() => machine.pending().length === 0 || machine.pending().some(isGivenUp));
-    decide(world);
-  }
-}
-
-/** What was removed as a tree loses its names for good. */
-async function reapTrash({ machine }: World): Promise<void> {
-  for (;;) {
-    const trees = await namesBelow(machine.state, trashInodeId, 100);
-    if (trees.length === 0) return;
-    for (const { child: directory } of trees) {
-      const names = (await namesBelow(machine.state, directory, 100)).map(({ name }) => name);
-      machine.done({ kind: "reapTrash", directory, names });
-    }
-    const names = trees.map(({ name }) => name);
-    machine.done({ kind: "reapTrash", directory: trashInodeId, names });
-  }
+  await world.settleFailed();
 }
 
 function reapGarbage({ machine }: World): void {
@@ -415,10 +382,7 @@ async function check(
     if (links && refused === undefined) await outliveTrees(world, random, client);
     await (isUnion ? liveInLayers : live)(world, random, client);
     client.closeAll();
-    // A further name of a file that went with its tree has nowhere to be written from, until it is known that it has gone as well.
-    if (links) await reapTrash(world);
     await settleRefused(world);
-    await reapTrash(world);
     await world.settle();
     const shown = await shownTree(world);
     const stored = isUnion ? await unionTree(world) : storedTree(world.store, false);
@@ -483,16 +447,6 @@ describe("side effects with failures", () => {
     for (let seed = first; seed < first + seeds / 3; seed++)
       await check(seed, { links: true, refused: badName });
   });
-
-  it("make a symbolic link anew whose refused name was moved, and has become its first", async () => {
-    for (const seed of [40, 1114]) await check(seed, { links: true, refused: badName });
-  });
-
-  it("keep the only object of a file whose further names are refused, and whose first goes with its tree twice", () =>
-    check(1199, { links: true, refused: badName }));
-
-  it("move the object under a further name of a file that never was persisted under its first", () =>
-    check(1085, { links: true }));
 
   it("A7: do so for files that policies move from store to store meanwhile", async function () {
     this.timeout(300_000);

@@ -432,6 +432,24 @@ export class World {
     }
   }
 
+  /** Acts as an operator: discards the renames that failed for good, and retries the rest. */
+  decide(): void {
+    for (const { id: op, action, failed } of this.machine.pending()) {
+      if (failed === undefined) continue;
+      this.machine.run({ kind: action.kind === "rename" ? "discardEffect" : "retryEffect", op });
+    }
+  }
+
+  /** Runs until the queue is empty, deciding on each operation that fails for good. */
+  async settleFailed(): Promise<void> {
+    const pending = () => this.machine.pending();
+    for (let times = 0; pending().length > 0; times++) {
+      assert(times < 100, `it is refused again: ${JSON.stringify(pending()[0])}`);
+      await this.runUntil(() => pending().length === 0 || pending().some((op) => op.failed));
+      this.decide();
+    }
+  }
+
   /** All heals; what is queued is done. */
   settle(): Promise<void> {
     return this.runUntil(() => this.machine.pending().length === 0);

@@ -5,7 +5,7 @@ import { Housekeeping } from "../../../src/master/services/housekeeping.ts";
 import { graceMs, Reaper } from "../../../src/master/services/reaper.ts";
 import { inodeOf, sessionOf, workerOf } from "../../../src/master/state/queries.ts";
 import { eventually } from "../../lib/eventually.ts";
-import { entryOf, pageOf } from "../state/machine-fixture.ts";
+import { cacheOnly, createCommand } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "./leader-fixture.ts";
 import { turn } from "./manual-clock.ts";
 
@@ -25,10 +25,9 @@ describe("what is reclaimed", () => {
       const fixture = new LeaderFixture();
       const { machine, clock, reign } = fixture;
       machine.isChecked = false;
-      const { inode } = machine.mkdir("/many");
-      machine.unload(inode);
-      const entries = Array.from({ length: 200 }, (_, i) => entryOf(`f${String(i)}`));
-      machine.done(pageOf(inode, entries));
+      const { inode } = machine.mkdir("/many", cacheOnly);
+      const names = Array.from({ length: 200 }, (_, i) => `f${String(i)}`);
+      for (const name of names) machine.done(createCommand(inode, name, cacheOnly));
       machine.done({ kind: "deleteTree", parent: rootInodeId, name: "many" });
       let [busyMs, taken] = [0, 0];
       new Reaper({
@@ -177,10 +176,10 @@ describe("Housekeeping", () => {
 
   it("empties the trash, however deep what lies in it", async () => {
     const { machine } = fixture;
-    machine.mkdir("/a");
-    machine.mkdir("/a/b");
-    machine.mkdir("/a/b/c");
-    for (const path of ["/a/1", "/a/b/2", "/a/b/c/3"]) machine.create(path);
+    machine.mkdir("/a", cacheOnly);
+    machine.mkdir("/a/b", cacheOnly);
+    machine.mkdir("/a/b/c", cacheOnly);
+    for (const path of ["/a/1", "/a/b/2", "/a/b/c/3"]) machine.create(path, cacheOnly);
     const inodes = machine.state.entries("inode/").length;
     machine.done({ kind: "deleteTree", parent: rootInodeId, name: "a" });
     await steps("the trash to be empty", () => machine.state.entries("edge/").length === 0);
@@ -194,10 +193,9 @@ describe("Housekeeping", () => {
   it("goes on with the trash as long as there is something in it, in small entries", async () => {
     const { machine, proposed, clock } = fixture;
     machine.isChecked = false;
-    const { inode } = machine.mkdir("/many");
-    machine.unload(inode);
-    const entries = Array.from({ length: 1800 }, (_, i) => entryOf(`f${String(i)}`));
-    machine.done(pageOf(inode, entries));
+    const { inode } = machine.mkdir("/many", cacheOnly);
+    const names = Array.from({ length: 1800 }, (_, i) => `f${String(i)}`);
+    for (const name of names) machine.done(createCommand(inode, name, cacheOnly));
     machine.done({ kind: "deleteTree", parent: rootInodeId, name: "many" });
     clock.advance(500);
     await eventually("the trash to be empty", () => machine.state.entries("edge/").length === 0);

@@ -91,18 +91,18 @@ describe("Layouts", () => {
     assert.deepEqual(bytesOf(segments), bytesOf(whole.segments));
   });
 
-  it("of a file in a directory that was removed as a whole names what workers have, and no object", async () => {
+  it("of a file in a directory that was removed names its object until that is deleted", async () => {
     const machine = start(ObservedMachine.start({ rootLoaded: false }));
     machine.done(pageOf(rootInodeId, [entryOf("d", { kind: "directory" })]));
     machine.done(pageOf(machine.at("/d").id, [entryOf("f", { size: 150 })]));
     const worker = machine.worker("w");
     const { id, source } = machine.at("/d/f");
     fixture.locations.put(worker, id, source!.writeId, [1]);
-    machine.done({ kind: "deleteTree", parent: rootInodeId, name: "d" });
+    machine.removeTree(rootInodeId, "d");
     const { segments, ufs } = await layouts.layoutOf(id);
     assert.deepEqual(
-      [segments.map(({ locations }) => locations), ufs],
-      [[[], [worker]], undefined],
+      [segments.map(({ locations }) => locations), ufs?.path],
+      [[[], [worker]], "d/f"],
     );
   });
 

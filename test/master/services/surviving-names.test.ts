@@ -2,37 +2,9 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
-import type { MasterParts } from "../../../src/master/services/parts.ts";
-import { serveNamespace } from "../../../src/master/services/serve-namespace.ts";
 import { isMoot } from "../../../src/master/state/moot-ops.ts";
-import type { Command } from "../../../src/rpc/commands.ts";
-import type { FileLayout } from "../../../src/rpc/namespace.ts";
-import type { RpcServer } from "../../../src/rpc/server.ts";
-import { entryOf, pageOf } from "../state/machine-fixture.ts";
+import { cacheOnly, entryOf, pageOf } from "../state/machine-fixture.ts";
 import { World } from "./effects-world.ts";
-
-/** What the leader answers a reader, while all else goes on. */
-async function locate(world: World, inode: InodeId): Promise<FileLayout> {
-  const { machine, clock, leader } = world;
-  const parts = {
-    ...{ store: machine.state, machine: { appliedIndex: 0 }, clock },
-    config: { master: { recoveryWaitMs: 600_000 } },
-    proofs: { only: () => undefined },
-    proposer: { propose: (commands: readonly Command[]) => world.propose(leader, commands) },
-    leader: () => Promise.resolve(leader),
-  } as unknown as MasterParts;
-  type Handler = (request: unknown, call: unknown) => Promise<{ layout: FileLayout }>;
-  const handlers = new Map<string, Handler>();
-  const handle = ({ name }: { name: string }, handler: Handler) => handlers.set(name, handler);
-  serveNamespace({ handle } as unknown as RpcServer, parts);
-  let isOver = false;
-  const request = { inode, offset: 0, length: 100, consistency: "stale" };
-  const answer = handlers.get("layout")!(request, new AbortController()).finally(
-    () => (isOver = true),
-  );
-  const [{ layout }] = await Promise.all([answer, world.runUntil(() => isOver)]);
-  return layout;
-}
 
 describe("a name that outlives the tree of the first one", function () {
   this.timeout(60_000);
@@ -54,8 +26,11 @@ describe("a name that outlives the tree of the first one", function () {
 
   const link = (name: string) =>
     world.machine.done({ kind: "link", inode, parent: world.top, name });
-  const removeTree = () => world.machine.done({ kind: "deleteTree", parent: world.top, name: "d" });
-  const reap = () => world.machine.done({ kind: "reapTrash", directory, names: ["a"] });
+  const move = (sourceName: string, targetName: string) => {
+    const parents = { sourceParent: world.top, targetParent: world.top };
+    return { kind: "rename", ...parents, sourceName, targetName, noReplace: false } as const;
+  };
+  const removeTree = () => world.machine.removeTree(world.top, "d");
 
   async function needStored(...paths: string[]): Promise<void> {
     await world.settle();
@@ -73,28 +48,100 @@ describe("a name that outlives the tree of the first one", function () {
     it(`A7: gets the bytes of an open file that was ${how} before the store had the name`, async () => {
       world.writeEnd(inode, { ...change, release: false });
       removeTree();
-      reap();
       await world.settle();
       world.close(inode);
       await needStored("b");
     });
 
-    it(`A7: is persisted when it was ${how} before the reaper came`, async () => {
+    it(`A7: is persisted when it was ${how} after the tree went`, async () => {
       await world.settle();
       removeTree();
       world.writeEnd(inode, { ...change, release: true });
-      reap();
       await needStored("b");
     });
 
     it(`A7: is persisted when it was ${how} right before the tree went`, async () => {
       world.writeEnd(inode, { ...change, release: true });
       removeTree();
-      reap();
       world.newLeader();
       await needStored("b");
     });
   }
+
+  it("gets the latest version when three names change while uploads are queued", async () => {
+    await world.settle();
+    for (const to of [30, 40]) world.writeEnd(inode, { from: 24, to, release: true });
+    removeTree();
+    link("c");
+    world.machine.done({ kind: "unlink", parent: world.top, name: "b", held: false });
+    world.writeEnd(inode, { from: 35, to: 35, release: true });
+    await needStored("c");
+  });
+
+  it("keeps the object when the next name goes with its tree too", async () => {
+    const { machine, top } = world;
+    machine.mkdir("/e");
+    machine.done({ ...move("b", "b"), targetParent: machine.at("/e").id });
+    link("c");
+    await world.settle();
+    removeTree();
+    machine.removeTree(top, "e");
+    await needStored("c");
+  });
+
+  it("keeps the only object when refused names lose two trees in a row", async () => {
+    const { machine, top, store } = world;
+    store.refused = "bad";
+    machine.done({ kind: "unlink", parent: top, name: "b", held: false });
+    machine.done({ kind: "link", inode, parent: machine.mkdir("/e").inode, name: "bad" });
+    link("bad");
+    removeTree();
+    machine.removeTree(top, "e");
+    machine.done(move("bad", "good"));
+    await world.settleFailed();
+    await needStored("good");
+  });
+
+  it("recreates a symbolic link whose refused name was renamed and became the first", async () => {
+    const { machine, top, store } = world;
+    store.refused = "bad";
+    ({ inode } = machine.create("/d/s", { fileKind: "symlink", target: "there" }));
+    link("bad");
+    machine.done(move("bad", "good"));
+    removeTree();
+    await world.settleFailed();
+    assert.equal(store.nodes.get("good")?.stat.target, "there");
+    assert.equal(machine.child(top, "good"), inode);
+  });
+
+  it("moves the copy of a file that was never stored under its first name", async () => {
+    const { machine, store, top } = world;
+    store.refused = "bad";
+    world.write(directory, "bad");
+    inode = machine.at("/d/bad").id;
+    link("copy");
+    await world.runUntil(() => store.nodes.has("copy"));
+    const [first] = machine.pending().filter(({ failed }) => failed !== undefined);
+    machine.done({ kind: "discardEffect", op: first!.id });
+    machine.done(move("copy", "moved"));
+    await world.settle();
+    assert.deepEqual([store.nodes.has("copy"), store.nodes.has("moved")], [false, true]);
+    machine.removeTree(top, "d");
+    machine.done({ kind: "persist", inode });
+    await needStored("moved");
+  });
+
+  it("can be persisted when the removed tree was in the cache alone", async () => {
+    const { machine, top } = world;
+    machine.mkdir("/cache", cacheOnly);
+    ({ inode } = machine.create("/cache/a", cacheOnly));
+    link("kept");
+    machine.refused("NotEmpty", { kind: "deleteTree", parent: top, name: "cache" });
+    machine.removeTree(top, "cache");
+    machine.done({ kind: "persist", inode });
+    await world.settle();
+    assert.ok(world.store.nodes.has("kept"));
+  });
 
   it("is written once for all versions that wait", () => {
     for (const to of [30, 40]) world.writeEnd(inode, { from: 24, to, release: true });
@@ -103,7 +150,7 @@ describe("a name that outlives the tree of the first one", function () {
     assert.deepEqual(moot, [true, true, true, false, false]);
   });
 
-  it("gives its bytes to a further name before the reaper comes", async () => {
+  it("gives its bytes to a further name", async () => {
     await world.settle();
     removeTree();
     link("c");
@@ -122,21 +169,20 @@ describe("a name that outlives the tree of the first one", function () {
     });
   }
 
-  it("is taken for no new version by a listing that comes before the store was asked", async () => {
+  it("is taken for no new version by a listing that comes before the rename", async () => {
     await world.settle();
     removeTree();
-    reap();
     const { version } = world.machine.inode(inode);
     world.machine.done(pageOf(world.top, [entryOf("b")]));
     assert.equal(world.machine.inode(inode).version, version);
   });
 
-  it("is not lost, and is found by a reader, before the reaper comes", async () => {
+  it("is not lost, and is found by a reader,", async () => {
     await world.settle();
     removeTree();
     await world.settle();
     assert.equal(await world.leader.layouts.isMissing(inode), false);
-    const { ufs } = await locate(world, inode);
+    const { ufs } = await world.leader.layouts.layoutOf(inode);
     assert.deepEqual(
       [ufs?.path, ufs?.fingerprint],
       ["b", world.store.nodes.get("b")!.stat.fingerprint],

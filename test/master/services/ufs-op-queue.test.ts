@@ -136,13 +136,13 @@ describe("UfsOpQueue", () => {
     await drained();
     const parent = machine.at("/").id;
     machine.done({ kind: "link", inode, parent, name: "b" });
-    machine.done({ kind: "deleteTree", parent, name: "d" });
+    machine.removeTree(parent, "d");
     await eventually("the name to be written", () => isWritten !== undefined);
     await turn();
     assert.deepEqual(seen.slice(-1), ["persist b"]);
     isWritten!();
     await drained();
-    assert.deepEqual(seen.slice(-2), ["persist b", "delete d"]);
+    assert.deepEqual(seen.slice(-3), ["persist b", "rename d/a b", "delete d"]);
   });
 
   it("keeps the directory whose file has no other place, since the store refuses its further name", async () => {
@@ -160,8 +160,9 @@ describe("UfsOpQueue", () => {
     await drained();
     const parent = machine.at("/").id;
     machine.done({ kind: "link", inode, parent, name: "b" });
-    machine.done({ kind: "deleteTree", parent, name: "d" });
-    const failed = () => machine.pending().find((op) => op.failed !== undefined);
+    machine.removeTree(parent, "d");
+    const failed = () =>
+      machine.pending().find((op) => op.failed !== undefined && op.action.kind === "rename");
     await eventually("the name to be given up", async () => {
       clock.advance(60_000);
       await turn();
@@ -172,7 +173,7 @@ describe("UfsOpQueue", () => {
     assert.ok(!seen.includes("delete d"), "the only bytes of the file went with the directory");
     refused = "none";
     machine.done({ kind: "retryEffect", op: failed()!.id });
-    await drained();
+    await eventually("the directory to go", () => seen.includes("delete d"));
     assert.deepEqual(seen.slice(-2), ["rename d/a b", "delete d"]);
   });
 

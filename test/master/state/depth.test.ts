@@ -7,7 +7,14 @@ import { nextId } from "../../../src/master/state/queries.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import { followInMemory } from "./history/another-master.ts";
 import { checkInvariants } from "./invariants.ts";
-import { createCommand, entryOf, Machine, pageOf, requestOf } from "./machine-fixture.ts";
+import {
+  cacheOnly,
+  createCommand,
+  entryOf,
+  Machine,
+  pageOf,
+  requestOf,
+} from "./machine-fixture.ts";
 
 type Rename = Extract<Command, { kind: "rename" }>;
 
@@ -17,7 +24,11 @@ const other = "m".repeat(255);
 const longLevels = maxDepth / depthOfName(long);
 
 function directory(parent: InodeId, name: string): Extract<Command, { kind: "create" }> {
-  return createCommand(parent, name, { fileKind: "directory", writeType: "MUST_CACHE" });
+  return createCommand(parent, name, {
+    fileKind: "directory",
+    ...cacheOnly,
+    writeType: "MUST_CACHE",
+  });
 }
 
 /** Makes so many directories in one another, by one request; returns them, the lowest one last. */
@@ -137,7 +148,7 @@ describe("the depth of a tree", function () {
   it("is that of the moment: commands of one entry meet what those before them moved", () => {
     const machine = Machine.make();
     const [, , lowest] = chain(machine, rootInodeId, 3, "d");
-    const file = (name: string) => createCommand(lowest!, name);
+    const file = (name: string) => createCommand(lowest!, name, cacheOnly);
     const [first, second, removed, third] = machine.apply(
       requestOf([
         file("a"),

@@ -218,11 +218,11 @@ describe("a listing of what is known already", () => {
     machine.done(pageOf(filled, [entryOf("x")]));
     machine.done(pageOf(empty, []));
     machine.done(renameIn(root, "above", "moved"));
-    machine.done({ kind: "deleteTree", parent: machine.at("/m/moved").id, name: "filled" });
+    machine.removeTree(machine.at("/m/moved").id, "filled");
     for (const name of ["shown", "empty"]) machine.done({ kind: "rmdir", parent: root, name });
     assert.deepEqual(
       machine.pending().map(({ action, tomb }) => `${action.kind} ${tomb!.name}`),
-      ["rename above", "delete filled", "delete shown"],
+      ["rename above", "delete x", "delete filled", "delete shown"],
     );
   });
 
@@ -243,7 +243,7 @@ describe("a listing of what is known already", () => {
     machine.done(pageOf(root, [entryOf("d", { kind: "directory" })]));
     const d = machine.at("/m/d").id;
     machine.done(pageOf(d, [entryOf("e", { kind: "directory" })]));
-    machine.done({ kind: "deleteTree", parent: d, name: "e" });
+    machine.removeTree(d, "e");
     machine.done(refreshOf(machine, root, ["d"]));
     assert.ok(machine.exists("/m/d"));
   });

@@ -12,7 +12,7 @@ import {
 import { decode, encode } from "../../../src/lib/schema.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../../../src/master/state/machine.ts";
 import { NewNames } from "../../../src/master/state/new-names.ts";
-import { inodeAtEnd, inodeKey } from "../../../src/master/state/keys.ts";
+import { edgeRange, inodeAtEnd, inodeKey, nameOfEdge } from "../../../src/master/state/keys.ts";
 import type { Inode, UfsOp } from "../../../src/master/state/model.ts";
 import { inode, treeDirectory, ufsOp } from "../../../src/master/state/model.ts";
 import { edgeOf, inodeOf } from "../../../src/master/state/queries.ts";
@@ -184,6 +184,18 @@ export class Machine {
     return { inode, writeId };
   }
 
+  /** Removes a name with all below it: at once where that is allowed, else name by name. */
+  removeTree(parent: InodeId, name: string): CommandResult {
+    const result = this.run({ kind: "deleteTree", parent, name });
+    if (result.ok || result.code !== "NotEmpty") return result;
+    const directory = this.child(parent, name)!;
+    if (!this.inode(directory).loaded) this.done(pageOf(directory, []));
+    for (const [key] of this.state.entries(edgeRange(directory).from)) {
+      this.removeTree(directory, nameOfEdge(key));
+    }
+    return this.done({ kind: "rmdir", parent, name });
+  }
+
   at(path: string): Inode {
     const found = resolvePath(this.state, path);
     assert.ok(found.found, `"${path}" does not exist`);
@@ -233,6 +245,9 @@ export class Machine {
     return this.run({ kind: "ufsDone", op, fingerprint: how.fingerprint, error: how.error });
   }
 }
+
+/** Options for a file or directory that is never written back. */
+export const cacheOnly = { writeType: "MUST_CACHE" } as const;
 
 export const bootstrapCommand: Of<"bootstrap"> = {
   kind: "bootstrap",

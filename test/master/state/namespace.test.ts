@@ -2,7 +2,14 @@ import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { lookup, pathOf } from "../../../src/master/state/queries.ts";
 import { resolvePath } from "../../../src/master/state/path-walk.ts";
-import { createCommand, Machine, nameOf, parentOf, requestOf } from "./machine-fixture.ts";
+import {
+  cacheOnly,
+  createCommand,
+  Machine,
+  nameOf,
+  parentOf,
+  requestOf,
+} from "./machine-fixture.ts";
 
 function renameCommand(machine: Machine, from: string, to: string, noReplace = false) {
   return {
@@ -38,7 +45,6 @@ describe("create", () => {
 
   it("gives nothing a name that stores keep for themselves", () => {
     const machine = Machine.make();
-    machine.create("/.weir-tmp-old");
     const { inode } = machine.create("/a");
     for (const name of [".weir-tmp-x", ".weir-tmp-exchange-1"]) {
       const directory = createCommand(rootInodeId, name, { fileKind: "directory" });
@@ -46,8 +52,6 @@ describe("create", () => {
       machine.refused("InvalidArgument", { kind: "link", inode, parent: rootInodeId, name });
       machine.refused("InvalidArgument", renameCommand(machine, "/a", `/${name}`));
     }
-    machine.done(createCommand(rootInodeId, ".weir-tmp-old", { exclusive: false }));
-    machine.done(renameCommand(machine, "/.weir-tmp-old", "/b"));
   });
 
   it("refuses a name that exists, unless an existing file will do", () => {
@@ -62,8 +66,9 @@ describe("create", () => {
 
   it("refuses a parent that is a file, missing, or in the trash", () => {
     const machine = Machine.make();
-    const file = machine.create("/a").inode;
-    const gone = machine.mkdir("/d").inode;
+    const file = machine.create("/a", cacheOnly).inode;
+    const gone = machine.mkdir("/d", cacheOnly).inode;
+    machine.create("/d/f", cacheOnly);
     machine.done({ kind: "deleteTree", parent: rootInodeId, name: "d" });
     machine.refused("NotDirectory", createCommand(file, "x"));
     machine.refused("NotFound", createCommand(99 as never, "x"));
@@ -259,11 +264,11 @@ describe("setAttributes", () => {
 });
 
 describe("deleteTree", () => {
-  it("takes a tree out of sight at once, and it is reaped step by step", () => {
+  it("takes a cache-only tree out of sight at once, and it is reaped step by step", () => {
     const machine = Machine.make();
-    machine.mkdir("/d");
-    machine.mkdir("/d/e");
-    const deep = machine.create("/d/e/deep").inode;
+    machine.mkdir("/d", cacheOnly);
+    machine.mkdir("/d/e", cacheOnly);
+    const deep = machine.create("/d/e/deep", cacheOnly).inode;
     const top = machine.at("/d").id;
     const below = machine.at("/d/e").id;
     machine.done({ kind: "deleteTree", parent: rootInodeId, name: "d" });

@@ -31,7 +31,7 @@ function lived(): Machine {
   machine.clusterTimeMs += 1000;
   const keys = machine.state.entries("garbage/").map(([key]) => key);
   machine.done({ kind: "reapGarbage", keys });
-  machine.done({ kind: "deleteTree", parent: rootInodeId, name: "d" });
+  machine.removeTree(rootInodeId, "d");
   return machine;
 }
 

@@ -205,8 +205,7 @@ class Tree {
     const refusal = removal(who, at, child);
     if (refusal !== undefined) return refusal;
     const isFull = (child.children?.size ?? 0) > 0;
-    const goesWhole = () =>
-      mayTakeAll(who, child) && (who === undefined || !this.#isStored(child.inode));
+    const goesWhole = () => mayTakeAll(who, child) && !this.#isStored(child.inode);
     const wrong = firstOf(
       [kind === "unlink" && child.children !== undefined, "IsDirectory"],
       [kind === "rmdir" && child.children === undefined, "NotDirectory"],

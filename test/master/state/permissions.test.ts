@@ -266,7 +266,7 @@ describe("names, by a user", () => {
     });
   });
 
-  it("with directories below them go as a whole by the superuser alone", () => {
+  it("that the UFS holds never go as a whole", () => {
     const users = new Users();
     users.dir("/d", ann, 0o755);
     users.make("/d/f", ann, 0o644);
@@ -282,10 +282,10 @@ describe("names, by a user", () => {
     users.dir("/d/empty", ann, 0o755);
     users.done(ann, { kind: "deleteTree", ...at(users, "/d/empty") });
     users.refused(ann, "NotEmpty", { kind: "deleteTree", ...at(users, "/d") });
-    users.machine.done({ kind: "deleteTree", ...at(users, "/d") });
+    users.machine.refused("NotEmpty", { kind: "deleteTree", ...at(users, "/d") });
     users.dir("/e", ann, 0o755);
     users.make("/e/f", ann, 0o644);
-    users.machine.done({ kind: "deleteTree", ...at(users, "/e") });
+    users.machine.refused("NotEmpty", { kind: "deleteTree", ...at(users, "/e") });
   });
 
   it("of a directory that is not loaded count as names below it", () => {

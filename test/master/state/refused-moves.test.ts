@@ -102,7 +102,7 @@ class World {
         if (of?.kind === "file") machine.run({ kind: "truncate", inode: of.id, size: of.size + 1 });
         break;
       case 2:
-        machine.run({ kind: "deleteTree", ...of.link! });
+        machine.removeTree(of.link!.parent, of.link!.name);
         break;
       default:
         this.move(of, parent, name);

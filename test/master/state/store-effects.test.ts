@@ -425,22 +425,7 @@ describe("side effects", () => {
     );
   });
 
-  it("ask for what a file is recognised by when the tree of its first name was deleted", () => {
-    const machine = Machine.make();
-    machine.mkdir("/d");
-    const { inode } = machine.create("/d/a");
-    machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
-    machine.settle("one");
-    const directory = machine.at("/d").id;
-    machine.done({ kind: "deleteTree", parent: rootInodeId, name: "d" });
-    machine.done({ kind: "reapTrash", directory, names: ["a"] });
-    assert.deepEqual(effects(machine), ["delete d", "setAttributes b"]);
-    machine.settle("other");
-    assert.equal(machine.at("/b").source!.fingerprint, "other");
-  });
-
   it("A7: write what is left of a file's names when the tree of its first one was deleted, and know it afterwards", () => {
-    // From level 11 on the change itself makes the next name the first.
     const machine = Machine.make();
     const keepers = [machine.worker("w")];
     machine.mkdir("/d");
@@ -448,32 +433,12 @@ describe("side effects", () => {
     const { inode } = machine.write("/d/a", 50, { keepers, session });
     machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
     machine.settle();
-    const directory = machine.at("/d").id;
-    machine.done({ kind: "deleteTree", parent: rootInodeId, name: "d" });
+    machine.removeTree(rootInodeId, "d");
     machine.done({ kind: "truncate", inode, size: 40 });
-    const [, further] = machine.pending();
-    assert.deepEqual(effects(machine), ["delete d", "persist b v3"]);
-    assert.equal(isMoot(machine.state, further!), false, "the store would have the version before");
-    machine.settle();
-    machine.done({ kind: "reapTrash", directory, names: ["a"] });
-    assert.deepEqual(effects(machine), ["persist b v3"]);
+    assert.deepEqual(effects(machine), ["rename d/a b", "delete d", "persist b v3"]);
     machine.settle("known");
     const file = machine.at("/b");
     assert.deepEqual([file.persistence, file.source!.fingerprint], ["persisted", "known"]);
-  });
-
-  it("A7: write a further name that became the first one since the tree of that was deleted", () => {
-    const machine = Machine.make();
-    machine.mkdir("/d");
-    const { inode } = machine.create("/d/a");
-    machine.settle();
-    machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
-    const [further] = machine.pending();
-    const directory = machine.at("/d").id;
-    machine.done({ kind: "deleteTree", parent: rootInodeId, name: "d" });
-    machine.done({ kind: "reapTrash", directory, names: ["a"] });
-    assert.deepEqual(effects(machine), ["persist b v1", "delete d", "setAttributes b"]);
-    assert.equal(isMoot(machine.state, further!), false, "the store would have nothing there");
   });
 
   it("write a further name of a symbolic link", () => {
@@ -563,100 +528,6 @@ describe("side effects", () => {
       assert.deepEqual(effects(machine), ["delete b"]);
       machine.done(deletion);
     });
-
-    for (const [when, reaps] of [
-      ["before its first one was reaped", false],
-      ["when its first one was reaped", true],
-    ] as const) {
-      it(`move the object of a removed tree there, ${when}`, () => {
-        const machine = Machine.make();
-        machine.mkdir("/d");
-        const { inode } = machine.create("/d/a");
-        machine.settle();
-        machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
-        const directory = machine.at("/d").id;
-        machine.done(deletion);
-        if (reaps) machine.done({ kind: "reapTrash", directory, names: ["a"] });
-        refuse(machine, "b");
-        assert.deepEqual(effects(machine).slice(0, 2), ["rename d/a b", "delete d"]);
-      });
-    }
-  });
-
-  for (const [when, reapsFirst] of [
-    ["after", true],
-    ["before", false],
-  ] as const) {
-    it(`A7: know a file by no object that goes with a tree, written ${when} its name there was reaped`, () => {
-      const machine = Machine.make();
-      const keepers = [machine.worker("w")];
-      machine.mkdir("/d");
-      const session = machine.openSession();
-      const { inode } = machine.write("/d/a", 50, { keepers, session });
-      machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
-      const [, first, further] = machine.pending();
-      assert.deepEqual(effects(machine).slice(1), ["persist d/a v2", "persist b v2"]);
-      machine.ufsDone(further!.id, { fingerprint: "b" });
-      const directory = machine.at("/d").id;
-      machine.done({ kind: "deleteTree", parent: rootInodeId, name: "d" });
-      const reap = () => machine.done({ kind: "reapTrash", directory, names: ["a"] });
-      if (reapsFirst) reap();
-      machine.ufsDone(first!.id, { fingerprint: "d/a" });
-      if (!reapsFirst) reap();
-      assert.notEqual(machine.at("/b").source?.fingerprint, "d/a");
-      assert.equal(machine.at("/b").form, "extents", "its only bytes would go with the tree");
-      assert.equal(effects(machine).at(-1), "persist b v2");
-      machine.settle("b again");
-      const { persistence, source } = machine.at("/b");
-      assert.deepEqual([persistence, source?.fingerprint], ["persisted", "b again"]);
-    });
-  }
-
-  it("A7: know a file by no earlier version that comes under its former first name after a later one under the next", () => {
-    // From level 11 on they end in their order.
-    const machine = Machine.make();
-    machine.mkdir("/d");
-    const { inode } = machine.create("/d/a");
-    machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
-    machine.settle();
-    machine.done({ kind: "truncate", inode, size: 10 });
-    const [slow] = machine.pending();
-    machine.done({ kind: "truncate", inode, size: 90 });
-    const directory = machine.at("/d").id;
-    machine.done({ kind: "deleteTree", parent: rootInodeId, name: "d" });
-    // Made now, it is written without a look at the first name, and waits for nothing there.
-    machine.done({ kind: "link", inode, parent: rootInodeId, name: "c" });
-    machine.done(unlinkCommand(rootInodeId, "b"));
-    machine.done({ kind: "reapTrash", directory, names: ["a"] });
-    for (const op of machine.pending().filter((each) => touchesPath(each, "c"))) {
-      machine.ufsDone(op.id, { fingerprint: "c" });
-    }
-    machine.done({ kind: "truncate", inode, size: 50 });
-    const before = machine.at("/c");
-    assert.deepEqual([before.source?.fingerprint, before.source?.shown], ["c", 50]);
-    assert.equal(shown(slow!), "persist d/a v2");
-    machine.ufsDone(slow!.id, { fingerprint: "d/a" });
-    assert.deepEqual(machine.at("/c"), before);
-  });
-
-  it("A7: know a file by what is under its first name, though that went with its tree before it was asked for", () => {
-    // From level 11 on they end in their order.
-    const machine = Machine.make();
-    for (const name of ["d", "e"]) machine.mkdir(`/${name}`);
-    const { inode } = machine.create("/d/a");
-    const [d, e] = [machine.at("/d").id, machine.at("/e").id];
-    machine.done({ kind: "link", inode, parent: e, name: "b" });
-    machine.done({ kind: "link", inode, parent: rootInodeId, name: "c" });
-    machine.settle("a");
-    machine.done({ kind: "deleteTree", parent: rootInodeId, name: "d" });
-    machine.done({ kind: "reapTrash", directory: d, names: ["a"] });
-    machine.done({ kind: "deleteTree", parent: rootInodeId, name: "e" });
-    machine.done({ kind: "reapTrash", directory: e, names: ["b"] });
-    const asked = machine.pending().filter(({ action }) => action.kind === "setAttributes");
-    assert.deepEqual(asked.map(shown), ["setAttributes e/b", "setAttributes c"]);
-    machine.ufsDone(asked[1]!.id, { fingerprint: "c" });
-    machine.ufsDone(asked[0]!.id, { fingerprint: "e/b" });
-    assert.equal(machine.at("/c").source!.fingerprint, "c");
   });
 
   it("move an object to no name in a tree that was deleted: it goes with its last other name", () => {
@@ -665,9 +536,9 @@ describe("side effects", () => {
     const { inode } = machine.create("/a");
     machine.done({ kind: "link", inode, parent: machine.at("/d").id, name: "b" });
     machine.settle();
-    machine.done({ kind: "deleteTree", parent: rootInodeId, name: "d" });
+    machine.removeTree(rootInodeId, "d");
     machine.done(unlinkCommand(rootInodeId, "a"));
-    assert.deepEqual(effects(machine), ["delete d", "delete a"]);
+    assert.deepEqual(effects(machine), ["delete d/b", "delete d", "delete a"]);
   });
 
   it("take over what tells an object apart after a rename or new times", () => {

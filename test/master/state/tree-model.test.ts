@@ -80,6 +80,8 @@ function expect(tree: Tree, of: Step, made: () => InodeId | undefined): ErrorCod
       break;
     case "deleteTree":
       if (child === undefined) return "NotFound";
+      // The UFS holds every directory here, so its names go one by one.
+      if ((child.children?.size ?? 0) > 0) return "NotEmpty";
       break;
     case "link":
       return "to" in of ? expectLink(tree, of, child) : undefined;

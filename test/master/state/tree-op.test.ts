@@ -145,7 +145,7 @@ describe("an operation on a tree", () => {
     const machine = tree();
     const id = start(machine, machine.at("/t").id, { uid: 9 });
     machine.done(stepOf(machine, id));
-    machine.done({ kind: "deleteTree", parent: rootInodeId, name: "t" });
+    machine.removeTree(rootInodeId, "t");
     const info = treeOpInfoOf(machine.state, id, treeOpOf(machine.state, id)!);
     assert.equal(info.path, undefined);
     finish(machine, id);

@@ -219,7 +219,7 @@ describe("a time to live", () => {
     machine.refused("InvalidArgument", expire(machine, "/a", ...names));
     machine.create("/a/x");
     const late = expire(machine, "/a", "x");
-    machine.done({ kind: "deleteTree", parent: rootInodeId, name: "a" });
+    machine.removeTree(rootInodeId, "a");
     machine.refused("NotFound", late);
     machine.done(createCommand(rootInodeId, "b"));
     machine.refused("NotDirectory", { ...late, directory: machine.at("/b").id } as Command);

@@ -11,6 +11,7 @@ import { usageCarryBytes, wholeUsage } from "../../../src/rpc/namespace.ts";
 import { noPolicy } from "../../../src/rpc/path-policy.ts";
 import { followInMemory } from "./history/another-master.ts";
 import {
+  cacheOnly,
   createCommand,
   entryOf,
   Machine,
@@ -52,7 +53,7 @@ describe("the usage of directories", () => {
     const { inode } = machine.write("/d/a", 250, { keepers: [machine.worker("w")], session });
     machine.done({ kind: "link", inode, parent: machine.mkdir("/e").inode, name: "b" });
     limit(machine, "/e", { bytes: 100 });
-    machine.done({ kind: "deleteTree", parent: rootInodeId, name: "d" });
+    machine.removeTree(rootInodeId, "d");
     machine.done({ kind: "truncate", inode, size: 200 });
   });
 
@@ -116,9 +117,9 @@ describe("the usage of directories", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     const keepers = [machine.worker("w")];
-    machine.mkdir("/a");
-    machine.mkdir("/a/b");
-    machine.write("/a/b/x", 70, { keepers, session });
+    machine.mkdir("/a", cacheOnly);
+    machine.mkdir("/a/b", cacheOnly);
+    machine.write("/a/b/x", 70, { keepers, session, ...cacheOnly });
     const gone = machine.at("/a").id;
     const below = machine.at("/a/b").id;
     machine.done({ kind: "deleteTree", parent: rootInodeId, name: "a" });

@@ -1,0 +1,47 @@
+/**
+ * Write-back of hard links. A UFS has no links, so each name of a file has its own object.
+ *
+ * Invariants
+ * 1. The object under the first name is the file's content. The others are copies, which Weir
+ *    writes but never reads.
+ * 2. When the first name is removed, its object is renamed onto the second (`dropFileLink`). So
+ *    the content survives whether or not a copy was ever written.
+ * 3. No name escapes rule 2: while a mount has hard links, its trees are removed name by name.
+ */
+import type { MountId, UfsOpId } from "../../lib/ids.ts";
+import { type Context, patchMount, refuse } from "./context.ts";
+import { arrivalKey, ufsOpKey } from "./keys.ts";
+import { type Inode, type Link, storedId, type UfsOp, ufsOp } from "./model.ts";
+import { edgeOf, inodeOf, mountOf } from "./queries.ts";
+
+/** Counts a further name that was added or removed. The mount may be gone already. */
+export function countHardLink(context: Context, mountId: MountId, delta: 1 | -1): void {
+  const mount = mountOf(context.state, mountId);
+  if (mount !== undefined) patchMount(context, mountId, { hardLinks: mount.hardLinks + delta });
+}
+
+/** Whether the operation writes a copy of a file or symbolic link under a further name. */
+export function isOfFurtherName({ action, arrival }: UfsOp): boolean {
+  return (action.kind === "persist" || action.kind === "symlink") && arrival !== undefined;
+}
+
+/** Returns the failed write of a further name, if it is the latest operation on that name. */
+export function unwrittenName({ state }: Context, of: Inode, link: Link): UfsOp | undefined {
+  if (of.nlink < 2) return undefined;
+  const id = state.read(storedId, arrivalKey(link.parent, link.name));
+  const op = id === undefined ? undefined : state.read(ufsOp, ufsOpKey(of.mountId, id as UfsOpId));
+  if (op?.failed === undefined || !isOfFurtherName(op)) return undefined;
+  return op.action.inode === of.id ? op : undefined;
+}
+
+/** Refuses to discard the write of a name that still exists: the next sync would remove it. */
+export function needOtherName(context: Context, { id, action, arrival }: UfsOp): void {
+  if (action.kind !== "persist" || arrival === undefined) return;
+  const { directory: parent, name } = arrival;
+  const of = inodeOf(context.state, action.inode);
+  if (of === undefined || of.nlink === 0 || of.persistedVersion !== of.version) return;
+  if (edgeOf(context.state, parent, name)?.child !== of.id) return;
+  if (unwrittenName(context, of, { parent, name })?.id !== id) return;
+  const detail = `the store has the file under another name only, wanted "${name}" moved or removed`;
+  refuse("InvalidArgument", detail);
+}

@@ -86,15 +86,15 @@ export const contentMutants: readonly Mutant[] = [
   {
     name: "reclaims what a version needs that is read",
     file: "src/master/state/containers.ts",
-    find: "  if (owner !== undefined && isRead(context, owner, of)) putGarbage(context, inode, writeId);\n  else dropContainer(context, inode, writeId);",
-    replace: "  dropContainer(context, inode, writeId);",
+    find: "owner !== undefined && isRead(context.state, owner, of)",
+    replace: "false",
     suites: content,
   },
   {
     name: "keeps every version behind one that is read",
     file: "src/master/state/containers.ts",
-    find: "version >= since && version < end,",
-    replace: "version < end,",
+    find: "version >= since && version < end",
+    replace: "version < end",
     suites: content,
   },
   {

@@ -32,6 +32,7 @@ export interface LayoutSegment {
         readonly blockIndex: number;
         readonly offset: number;
         readonly length: number;
+        readonly staged?: Omit<UfsSource, "blockOffset"> | undefined;
       }
     | undefined;
   readonly locations: readonly WorkerId[];
@@ -95,13 +96,14 @@ function* hole(length: number): Iterable<Uint8Array> {
   }
 }
 
-/** Where a store has a block. It holds those of one write: what others put into the file is not there yet. */
+/** Returns where the UFS has a block: in the file's own object, or in a staging object. */
 export function sourceOf(
   { ufs, blockSizeBytes }: Pick<Layout, "ufs" | "blockSizeBytes">,
-  { writeId, blockIndex }: NonNullable<LayoutSegment["block"]>,
+  { writeId, blockIndex, staged }: NonNullable<LayoutSegment["block"]>,
 ): UfsSource | undefined {
-  if (ufs === undefined || ufs.writeId !== writeId) return undefined;
-  const { mountId, path, fingerprint } = ufs;
+  const object = ufs?.writeId === writeId ? ufs : staged;
+  if (object === undefined) return undefined;
+  const { mountId, path, fingerprint } = object;
   return { mountId, path, fingerprint, blockOffset: blockIndex * blockSizeBytes };
 }
 

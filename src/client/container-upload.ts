@@ -20,6 +20,7 @@ import type { WriteLease } from "./write-lease.ts";
 import type { WriteLog } from "./write-log.ts";
 import { mostUnsentBytes, WritePace } from "./write-pace.ts";
 import type { WriteTargets } from "./write-targets.ts";
+import { SpaceWait } from "./space-wait.ts";
 
 /** How often it is looked for a further worker where there have to be more. */
 const othersPauseMs = 200;
@@ -31,11 +32,6 @@ const batchBytes = 4 * 1024 * 1024;
 const leastLeftBytes = 64 * 1024 * 1024;
 /** Of a large file it is not known how much is overwritten: no container gets longer that cannot become the whole file. */
 const mostScatteredBytes = 256 * 1024 * 1024;
-/** How long it is tried again where workers are full, though no store is about to take anything from them. */
-const fullMs = 5000;
-/** The first pause then, on average, and by how much the longest is longer. */
-const fullPauseMs = 200;
-const longestFullPause = 10;
 
 interface Container {
   readonly writer: ContainerWriter;
@@ -86,8 +82,8 @@ export class ContainerUpload {
   /** The container of the lease's write id is closed: the next one needs another. */
   #isLeft = false;
   #leftUnsynced = false;
-  /** Until when it is tried again though workers are full. */
-  #hopeUntilMs = 0;
+  /** No container with committed bytes was sealed for its length, or for lack of space. */
+  #isFirst = true;
 
   constructor({ inode, targets, log, lease, keepers, isStrict }: UploadParts) {
     this.#inode = inode;
@@ -161,6 +157,7 @@ export class ContainerUpload {
     const { clock, operationTimeoutMs } = this.#targets;
     let endMs = clock.monotonicMs() + operationTimeoutMs;
     let why: unknown;
+    let spaceWait: SpaceWait | undefined;
     for (let attempt = 0; ; attempt++) {
       try {
         while (this.#sent < to) {
@@ -177,9 +174,16 @@ export class ContainerUpload {
           this.#pace.taken(end - this.#sent);
           this.#sent = end;
         }
-        if (flush !== undefined) await this.#flushed(flush, endMs);
+        if (flush !== undefined) await this.#flushed(flush, endMs, spaceWait);
         return;
       } catch (error) {
+        if (hasCode(error, "NoSpace")) {
+          spaceWait ??= new SpaceWait(this.#inode, this.#targets);
+          await this.#waitForSpace(spaceWait, error);
+          endMs = clock.monotonicMs() + operationTimeoutMs;
+          why = error;
+          continue;
+        }
         if (attempt === 0) endMs = this.#withTimeForAnother(endMs);
         // The last attempt may have had a millisecond. What refused those before it says more: that workers are full, or away.
         const isCutShort = hasCode(error, "DeadlineExceeded") && clock.monotonicMs() >= endMs;
@@ -203,7 +207,7 @@ export class ContainerUpload {
   }
 
   /** @throws WeirError `Unavailable` when there are too few workers in the chain, and others could take part */
-  async #flushed(flush: Flush, endMs: number): Promise<void> {
+  async #flushed(flush: Flush, endMs: number, spaceWait?: SpaceWait): Promise<void> {
     if (this.#container === undefined) return;
     const { writer, chain } = this.#container;
     await writer.flush(flush);
@@ -214,7 +218,15 @@ export class ContainerUpload {
     const isStrict = this.#isStrict();
     // Some have it: that there are more is not to cost the write.
     if (!isStrict && clock.monotonicMs() > endMs - operationTimeoutMs / 2) return;
-    targets.avoid(chain.filter((each) => !writer.workers.includes(each)));
+    const dropped = chain.filter((each) => !writer.workers.includes(each));
+    if (await targets.isAnyFull(dropped)) {
+      // Tiers are full all the time under back-pressure, which must not cost a replica.
+      const isComing = isStrict || (await targets.spaceOutlook(this.#inode)).space === "coming";
+      if (isComing || spaceWait?.isLeaderInformed !== true) {
+        throw new WeirError("NoSpace", `Cannot write inode ${this.#inode}: a worker is full`);
+      }
+    }
+    targets.avoid(dropped);
     while (!(await targets.hasOthers(chain)) && clock.monotonicMs() < endMs) {
       if (!isStrict) return;
       await sleep(othersPauseMs);
@@ -286,12 +298,16 @@ export class ContainerUpload {
   /**
    * After a commit that kept the lease, of a file of `size` bytes. A container is reclaimed as a whole, and never while it is written
    * to: one that has twice what the file has is left, or a database that stays open would keep all that it ever wrote.
+   * Nor can it be spilled, so one that takes a large part of a tier is left as well.
    */
-  leaveIfOverwritten(size: number): void {
+  leaveIfLong(size: number): void {
     if (this.#container === undefined) return;
     const { base, isScattered } = this.#container;
     const most = isScattered ? Math.min(2 * size, mostScatteredBytes) : 2 * size;
-    if (this.#published - base < Math.max(leastLeftBytes, most)) return;
+    const length = this.#published - base;
+    if (length >= this.#targets.budget.containerBytes({ isFirst: this.#isFirst }))
+      this.#isFirst = false;
+    else if (length < Math.max(leastLeftBytes, most)) return;
     this.end();
     this.#isLeft = true;
     this.#sent = this.#published;
@@ -366,15 +382,11 @@ export class ContainerUpload {
     this.#container = undefined;
     // At once: others may wait for its room.
     if (old !== undefined) discard(old);
-    const isFull = failure.code === "NoSpace";
-    if (isFull && !(await this.#mayGetRoom(attempt))) throw failure;
     logger.warn(
       { inode: this.#inode, error: failure.message },
       "a chain of workers failed, writing goes on with another one",
     );
-    // Of many that find no room some are to come before the others: else each gets a part of it, and none enough.
-    const longer = fullPauseMs * (0.5 + Math.random()) * Math.min(2 ** attempt, longestFullPause);
-    await sleep(isFull ? longer : Math.min(20 * 2 ** attempt, 1000));
+    await sleep(Math.min(20 * 2 ** attempt, 1000));
     // A container that never opened has no bytes: its name may be used again.
     if (old === undefined && !this.#isNameSpent) return;
     if (old !== undefined) {
@@ -387,12 +399,21 @@ export class ContainerUpload {
     this.#sent = this.#published;
   }
 
-  /** Whether stores are about to take what workers keep, or may have done so just now. */
-  async #mayGetRoom(attempt: number): Promise<boolean> {
-    const { clock } = this.#targets;
-    const isHoped = attempt === 0 || (await this.#targets.mayGetRoom());
-    if (isHoped) this.#hopeUntilMs = clock.monotonicMs() + fullMs;
-    return clock.monotonicMs() < this.#hopeUntilMs;
+  /** Seals the container, so that its committed bytes can be spilled, and pauses. */
+  async #waitForSpace(wait: SpaceWait, error: WeirError): Promise<void> {
+    const old = this.#container;
+    this.#container = undefined;
+    this.#sent = this.#published;
+    if (old !== undefined) {
+      discard(old);
+      this.#leftUnsynced ||= old.unsynced;
+      this.#isFirst &&= !old.named;
+    }
+    // A writer that is held back is not idle.
+    this.#lease.used();
+    if (old !== undefined || this.#isNameSpent) await this.#lease.renew();
+    await wait.pause(error);
+    this.#lease.used();
   }
 
   /** Goes on with a container on the workers behind the first; answers whether one of them has it on disk now. */
@@ -432,7 +453,7 @@ function discard({ writer, named }: Container): void {
 function heals(failure: WeirError): boolean {
   return hasCode(
     failure,
-    ...(["Unavailable", "DeadlineExceeded", "NoSpace", "Busy"] as const),
+    ...(["Unavailable", "DeadlineExceeded", "Busy"] as const),
     ...(["NotFound", "Stale", "Corrupt", "ProtocolError", "Internal"] as const),
   );
 }

@@ -57,7 +57,9 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
     strictKeepers,
     chain: async (wanted) => {
       if (wanted.attempt > 0) await workers.refresh();
-      return chooseChain(await candidatesOf(shared), { ...wanted, placement, turn: turn++ });
+      const candidates = await candidatesOf(shared);
+      await shared.writeBudget.refresh();
+      return chooseChain(candidates, { ...wanted, placement, turn: turn++ });
     },
     examine: (chain) => workers.examine(chain),
     avoid: (failed) => {
@@ -67,10 +69,11 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
       const candidates = await candidatesOf(shared);
       return candidates.some((each) => !each.distrusted && !chain.includes(each.worker.id));
     },
-    mayGetRoom: async () => {
+    isAnyFull: async (ids) =>
+      (await Promise.all(ids.map((id) => workers.isFull(id)))).includes(true),
+    spaceOutlook: (inode) => {
       const within = { deadlineMs: operationTimeoutMs, idempotent: true };
-      const pending = await masters.call(masterApi.pendingUfsOps, { inode: undefined }, within);
-      return pending.isAlive ?? pending.count > 0;
+      return masters.call(masterApi.spaceOutlook, { inode }, within);
     },
     blockSizeBytes: (inode) => layouts.blockSizeBytes(inode),
     getStatus: (inode) => metadata.freshStatus(inode),

@@ -60,6 +60,10 @@ export class InodeWriter {
   #queue: Promise<unknown> = Promise.resolve();
   #pumping: Promise<void> | undefined;
   #committingAhead: Promise<void> | undefined;
+  /** The latest write that waits for commits; later ones queue behind it. */
+  #throttled: Promise<void> | undefined;
+  /** Bytes of the writes that wait for the lease. */
+  #leasingBytes = 0;
   #failure: WeirError | undefined;
   /** Wall time of the last write: what `stat` shows until the commit has the masters' own, and for good where it was shown. */
   #writtenAt: Timestamp = { sec: 0, nsec: 0 };
@@ -150,13 +154,54 @@ export class InodeWriter {
 
   /** Appends to the log; resolves when there is room for more. `offset` undefined: at the end of the file. */
   async write(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
+    if (this.#throttled === undefined && this.#fits(data.length))
+      return this.#append(offset, data, loan);
+    const run = () => this.#writeInParts(offset, data, loan);
+    const writing = (this.#throttled = (this.#throttled ?? Promise.resolve()).then(run, run));
+    try {
+      await writing;
+    } finally {
+      if (this.#throttled === writing) this.#throttled = undefined;
+    }
+  }
+
+  /** Whether the next commit still fits into the tiers with `bytes` more. */
+  #fits(bytes: number): boolean {
+    const heldBytes = this.#upload.unpublishedBytes + this.#leasingBytes;
+    return heldBytes + bytes <= this.#targets.budget.commitBytes;
+  }
+
+  /** Splits a write only if it is too large for one commit. */
+  async #writeInParts(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
+    const { budget } = this.#targets;
+    await budget.refresh();
+    for (let done = 0; done < data.length; ) {
+      const part = data.subarray(done, done + budget.commitBytes);
+      if (!this.#fits(part.length)) await this.#committingAhead;
+      if (!this.#fits(part.length)) await this.#commitPending();
+      const isWhole = part.length === data.length;
+      await this.#append(
+        offset === undefined ? undefined : offset + done,
+        part,
+        isWhole ? loan : undefined,
+      );
+      done += part.length;
+    }
+  }
+
+  async #append(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
     while (this.#lease.held === undefined || this.#ending) {
       this.#throwFailure();
-      await this.#inTurn(async () => {
-        if (this.#lease.held !== undefined) return;
-        await this.#makeWhole();
-        await this.#lease.take();
-      });
+      this.#leasingBytes += data.length;
+      try {
+        await this.#inTurn(async () => {
+          if (this.#lease.held !== undefined) return;
+          await this.#makeWhole();
+          await this.#lease.take();
+        });
+      } finally {
+        this.#leasingBytes -= data.length;
+      }
     }
     this.#throwFailure();
     const fileOffset = offset ?? this.#size;
@@ -175,7 +220,7 @@ export class InodeWriter {
     const filled = this.#upload.unpublishedBytes / this.#targets.budget.shareBytes;
     if (filled > commitAheadPart) this.#commitAhead();
     const isCommitting = this.#committingAhead !== undefined;
-    if (this.#pending.count > pendingPiecesLimit) await this.flush({ release: false, sync: false });
+    if (this.#pending.count > pendingPiecesLimit) await this.#commitPending();
     else if (filled > 1) await this.#committingAhead;
     else if (this.#upload.isBehind({ isCommitting })) await this.#pumping;
     this.#throwFailure();
@@ -205,6 +250,7 @@ export class InodeWriter {
    */
   async flush(options: { release: boolean; sync: boolean }): Promise<void> {
     this.#throwFailure();
+    if (this.#throttled !== undefined) await this.#throttled.catch(() => undefined);
     await this.#exclusively(() => this.#commit(options));
     this.#throwFailure();
   }
@@ -393,6 +439,10 @@ export class InodeWriter {
     });
   }
 
+  #commitPending(): Promise<void> {
+    return this.#exclusively(() => this.#commit({ release: false, sync: false }));
+  }
+
   /** Makes room in the log, in the background. */
   #commitAhead(): void {
     const commit = () => this.#commit({ release: false, sync: false });
@@ -438,7 +488,7 @@ export class InodeWriter {
       if (release) {
         this.#lease.ended();
         this.#upload.end();
-      } else this.#upload.leaveIfOverwritten(fresh.size);
+      } else this.#upload.leaveIfLong(fresh.size);
     } finally {
       this.#ending = false;
     }

@@ -166,6 +166,7 @@ export class Layouts {
     if (status.persistence === "persisted") return { status, containers };
     for (const { block, length, locations } of segments) {
       if (block === undefined || block.writeId === ufs?.writeId) continue;
+      if (block.staged !== undefined) continue;
       const known = containers.get(block.writeId) ?? { holders: new Set(), end: 0 };
       containers.set(block.writeId, known);
       for (const worker of locations) known.holders.add(worker);

@@ -135,7 +135,7 @@ export class LocalWriter implements ContainerWriter {
     const own = here().catch((error: unknown) => {
       if (this.#failure !== undefined) return;
       this.#failure = toWeirError(error, this.#doing);
-      this.#parts.onFailure();
+      if (this.#failure.code !== "NoSpace") this.#parts.onFailure();
     });
     this.#underWay = own;
     await Promise.all([own, this.#withNext(there)]);

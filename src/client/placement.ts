@@ -49,7 +49,7 @@ export function turned<T>(all: readonly T[], by: number): readonly T[] {
 }
 
 /** What it need not keep gives way. */
-function roomOf({ tiers, keptBytes }: WorkerInfo): number {
+export function roomOf({ tiers, keptBytes }: WorkerInfo): number {
   return quotaOf(tiers) - (keptBytes ?? tiers.reduce((sum, { usedBytes }) => sum + usedBytes, 0));
 }
 

@@ -101,7 +101,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     spent: new Set(),
     ownVersions: new OwnVersions(),
     budget: new ReadBudget(config.client.readAheadBytes),
-    writeBudget: new WriteBudget(),
+    writeBudget: new WriteBudget(workers),
     synced: new SyncedVersions(),
     readBytes: { local: 0, remote: 0 },
     atimes: new Atimes(clock, (command) => session.mutate([command])),

@@ -84,6 +84,18 @@ export class Workers {
     );
   }
 
+  /** Asks a worker whether it has just refused a write for lack of space; false without an answer. */
+  async isFull(id: WorkerId): Promise<boolean> {
+    const worker = this.#known.get(id);
+    if (worker === undefined) return false;
+    const asking = this.connection(worker).call(
+      workerApi.status,
+      {},
+      { deadlineMs: probeTimeoutMs },
+    );
+    return (await asking.catch(() => undefined))?.isFull === true;
+  }
+
   refresh(): Promise<void> {
     this.#fetching ??= this.#fetch().finally(() => {
       this.#fetching = undefined;

@@ -3,7 +3,7 @@ import type { Clock } from "../lib/clock.ts";
 import type { WeirError } from "../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
-import type { FileStatus } from "../rpc/namespace.ts";
+import type { FileStatus, SpaceOutlook } from "../rpc/namespace.ts";
 import type { Wanted } from "./chain.ts";
 import type { ContainerOpener } from "./container-opener.ts";
 import type { AnswerTime } from "./metadata-cache.ts";
@@ -30,8 +30,10 @@ export interface WriteTargets {
   avoid(workers: readonly WorkerId[]): void;
   /** Whether a worker that did not fail lately could take part, beside those of a chain. */
   hasOthers(chain: readonly WorkerId[]): Promise<boolean>;
-  /** Whether workers that are full may have room soon, since stores are about to take what they keep. */
-  mayGetRoom(): Promise<boolean>;
+  /** Whether any of these workers has just refused a write for lack of space. */
+  isAnyFull(workers: readonly WorkerId[]): Promise<boolean>;
+  /** Asks the leader whether full workers will get space for this file. */
+  spaceOutlook(inode: InodeId): Promise<SpaceOutlook>;
   blockSizeBytes(inode: InodeId): Promise<number>;
   getStatus(inode: InodeId): Promise<FileStatus>;
   /** Has recorded jobs make a file whole, at once if it is. @throws WeirError `Lost`, `JobFailed`, `DeadlineExceeded` */

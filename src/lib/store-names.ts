@@ -32,3 +32,18 @@ const exchanged = new RegExp(`(^|/)${exchangePrefix.replaceAll(".", "\\.")}[1-9]
 export function isExchangePath(path: string): boolean {
   return exchanged.test(path);
 }
+
+/** In the root of a mount: unpersisted data that was spilled from full tiers. */
+export const stagingDirectory = `${temporaryPrefix}staging`;
+
+/** Returns the path of the staging object with this UUID. */
+export function stagingPath(uuid: string): string {
+  return `${stagingDirectory}/${uuid}`;
+}
+
+const staged = new RegExp(`^${stagingDirectory.replaceAll(".", "\\.")}/[0-9a-f-]{36}$`);
+
+/** Whether a path below the root of a mount is a `stagingPath`. */
+export function isStagingPath(path: string): boolean {
+  return staged.test(path);
+}

@@ -97,6 +97,14 @@ export const leaderCommands = {
     containers: list(struct({ inode, writeId, size: unsigned() })),
   },
 
+  // Staging
+  /** A sealed container is about to be uploaded to `path`, a new staging path of its mount. */
+  startStaging: { inode, writeId, path: name },
+  /** The staging object is durable: the container needs no keepers any more. */
+  finishStaging: { inode, writeId, path: name, fingerprint: text },
+  /** The staging object, which no container uses, has been deleted. */
+  forgetStaging: { inode, writeId, path: name },
+
   // Stores
   /** Names below a directory, as listed at `listedAtIndex`; names changed since are left alone. `last`: now complete. */
   loadPage: {

@@ -1,5 +1,13 @@
 /** The procedures that masters serve. Reads take a consistency; only the leader takes writes, others answer `NotLeader`. */
-import type { InodeId, LineageId, MountId, Position, UfsOpId, WorkerId } from "../lib/ids.ts";
+import type {
+  InodeId,
+  LineageId,
+  MountId,
+  Position,
+  UfsOpId,
+  WorkerId,
+  WriteId,
+} from "../lib/ids.ts";
 import {
   appended,
   boolean,
@@ -29,14 +37,16 @@ import {
   aftermath,
   caller,
   dataPolicyInfo,
-  fileLayout,
   fileCopies,
+  fileLayout,
   fileStatus,
   inodeUsage,
   lineageInfo,
   lineageNode,
   medium,
   mountInfo,
+  spaceOutlook,
+  stagedObject,
   treeOpInfo,
   workerInfo,
 } from "./namespace.ts";
@@ -243,6 +253,8 @@ export const masterApi = {
       isAlive: appended(boolean),
     }),
   ),
+  /** Tells the writer of a file, whose workers are full, whether to keep waiting. */
+  spaceOutlook: method("spaceOutlook", struct({ inode }), spaceOutlook),
   /** How far the store is with a file, for who waits until it has it. Not older than the question. */
   persistProgress: method(
     "persistProgress",
@@ -625,6 +637,12 @@ export const masterApi = {
     "taskResults",
     struct({ worker: unsigned<WorkerId>(), results: list(taskResult) }),
     nothing,
+  ),
+  /** Finds the staging object of a container; for workers. */
+  stagedObject: method(
+    "stagedObject",
+    struct({ inode, writeId: unsigned<WriteId>() }),
+    struct({ staged: optional(stagedObject) }),
   ),
   /** Mounts with credentials; for workers. */
   mountTargets: method("mountTargets", nothing, struct({ mounts: list(mountTarget) })),

@@ -360,6 +360,19 @@ export const ufsObject = struct({
 });
 export type UfsObject = Infer<typeof ufsObject>;
 
+/** A hidden UFS object with the bytes of one unpersisted container, at equal offsets. */
+export const stagedObject = struct({ mountId: unsigned<MountId>(), path: name, fingerprint: text });
+export type StagedObject = Infer<typeof stagedObject>;
+
+/** What a writer can expect while its workers are full. */
+export const spaceOutlook = struct({
+  /** `coming`: space is being freed now. `possible`: it may be later. `none`: waiting is futile. */
+  space: word("coming", "possible", "none"),
+  /** For the error message, should the writer give up. */
+  reason: text,
+});
+export type SpaceOutlook = Infer<typeof spaceOutlook>;
+
 /** A stretch of a file as a reader sees it, and the workers that have it: all, in the order to prefer. */
 export const segment = struct({
   fileOffset: unsigned(),
@@ -373,6 +386,8 @@ export const segment = struct({
       offset: unsigned(),
       /** Length of the whole block in bytes. */
       length: unsigned(),
+      /** Where any worker can read the block, if its container was spilled. */
+      staged: appended(stagedObject),
     }),
   ),
   /** Keepers and known cached copies. */

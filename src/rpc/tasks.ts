@@ -134,6 +134,9 @@ export const task = union({
     only: appended(name),
   },
   ufsOp: { taskId: unsigned(), op: unsigned<UfsOpId>(), mount: mountTarget, action: ufsAction },
+  /** Uploads the bytes of the layout, which are those of one container, as a staging object. */
+  stage: { taskId: unsigned(), mount: mountTarget, path: name, layout: fileLayout },
+  deleteStaging: { taskId: unsigned(), mount: mountTarget, path: name },
   runJob: {
     taskId: unsigned(),
     lineage: unsigned<LineageId>(),
@@ -238,6 +241,7 @@ export const taskResult = union({
     /** The last part of standard output, where that is no output of the job. */
     stdoutTail: appended(text),
   },
+  staged: { taskId: unsigned(), fingerprint: text },
   dropped: { taskId: unsigned() },
   /** The worker has the container, and keeps it if it was to. */
   copied: { taskId: unsigned() },
@@ -321,6 +325,8 @@ export const heartbeat = struct({
   disks: appended(diskTrouble),
   /** Of the bytes in use those that the worker has to keep: all others give way to what is written. */
   keptBytes: appended(unsigned()),
+  /** The worker has refused a write for lack of space in the last few seconds. */
+  isFull: appended(boolean),
   /** Tasks that the worker has: under way, or with results that no leader took yet. Absent: of an earlier version. */
   taskIds: appended(list(unsigned())),
   /** The worker asks for the rest of a layout that ends before its file does. */

@@ -160,6 +160,8 @@ export const workerApi = {
       tiers: list(tierUsage),
       containers: unsigned(),
       keptBytes: unsigned(),
+      /** The worker has refused a write for lack of space in the last few seconds. */
+      isFull: appended(boolean),
       /** Counters since the start: bytes read locally, from stores, streamed out, written; evictions; jobs run. */
       counters: list(struct({ name: text, value: unsigned() })),
       /** Absent: none that is known. */

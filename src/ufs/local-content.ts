@@ -75,10 +75,11 @@ export async function replaceFile(
   anchor: Anchor,
   name: string,
   source: AsyncIterable<Uint8Array>,
-  options: WriteOptions,
+  options: WriteOptions & { readonly inPlace?: boolean },
   doing: string,
 ): Promise<string> {
-  const hidden = anchor.child(temporaryName());
+  // A staging object is hidden already, and what a crash leaves of it must have a known name.
+  const hidden = anchor.child(options.inPlace === true ? name : temporaryName());
   const flags = constants.O_WRONLY | constants.O_CREAT | constants.O_EXCL | constants.O_NOFOLLOW;
   const handle = await open(hidden, flags, 0o600);
   let placed = false;

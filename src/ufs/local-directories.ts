@@ -11,6 +11,7 @@ import type { LocalChanges } from "./local-removal.ts";
 import { OwnedDirectories } from "./owned-directories.ts";
 import { placesOf, splitPath } from "./paths.ts";
 import type { Going } from "./types.ts";
+import { stagingDirectory } from "../lib/store-names.ts";
 
 export class LocalDirectories {
   /** Absolute, latin1, without symbolic links. */
@@ -77,7 +78,7 @@ export class LocalDirectories {
       const host = anchor.child(name);
       needPermit(going, doing);
       try {
-        await mkdir(host, 0o755);
+        await mkdir(host, path === stagingDirectory ? 0o700 : 0o755);
         await syncDirectory(anchor);
       } catch (thrown) {
         const exists = (thrown as NodeJS.ErrnoException).code === "EEXIST";

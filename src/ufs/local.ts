@@ -13,7 +13,7 @@
  */
 import { lstat, opendir, realpath, rename, symlink, unlink } from "node:fs/promises";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
-import { isUnlinkedPath } from "../lib/store-names.ts";
+import { isStagingPath, isUnlinkedPath } from "../lib/store-names.ts";
 import { type Anchor, openItself } from "./anchor.ts";
 import { needExpected } from "./conditions.ts";
 import { needPermit, refuseIfAborted } from "./errors.ts";
@@ -177,7 +177,7 @@ export class LocalFileSystem implements UnderFileSystem {
     const { parent, name } = this.#target(path, doing);
     await this.#directories.makeParents(parent, doing, options);
     return this.#directories.changing(parent, doing, (anchor) =>
-      replaceFile(anchor, name, source, options, doing),
+      replaceFile(anchor, name, source, { ...options, inPlace: isStagingPath(path) }, doing),
     );
   }
 

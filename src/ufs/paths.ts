@@ -8,7 +8,9 @@ import { createHash } from "node:crypto";
 import { WeirError } from "../lib/errors.ts";
 import {
   isExchangePath,
+  isStagingPath,
   isUnlinkedPath,
+  stagingDirectory,
   temporaryPrefix,
   unlinkedDirectory,
 } from "../lib/store-names.ts";
@@ -29,6 +31,7 @@ export function replacedName(name: string): string {
 export function componentsOf(path: string, doing: string): readonly string[] {
   if (path === "") return [];
   const names = path.split("/");
+  if (isStagingPath(path)) return names;
   for (const name of names) {
     if (name === "" || name === "." || name === ".." || name.includes("\0")) {
       throw new WeirError(
@@ -48,6 +51,7 @@ export function componentsOf(path: string, doing: string): readonly string[] {
 
 /** As `componentsOf`, and where the objects of unlinked files lie: no name of the namespace leads there. */
 export function placesOf(path: string, doing: string): readonly string[] {
+  if (path === stagingDirectory) return [path];
   if (path === unlinkedDirectory || isUnlinkedPath(path)) return path.split("/");
   return componentsOf(path, doing);
 }

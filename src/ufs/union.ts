@@ -12,7 +12,7 @@
  * 4. A write needs the write layer alone. Of a layer that does not answer it is assumed that it has the name.
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
-import { isUnlinkedPath } from "../lib/store-names.ts";
+import { isStagingPath, isUnlinkedPath } from "../lib/store-names.ts";
 import { needExpected } from "./conditions.ts";
 import { deleteEach } from "./files-removal.ts";
 import { cannot, cannotRename, needBelowRoot, needOutside, shown } from "./paths.ts";
@@ -145,6 +145,7 @@ export class UnionFileSystem implements UnderFileSystem {
     this.#needTarget(path, doing);
     const expected = await this.#layers.expectedInWrite(path, options.expected, doing);
     const { write } = this.#layers;
+    if (isStagingPath(path)) return printIn(write, await write.store.write(path, source, options));
     await this.#layers.makeParents(path, goingOf(options));
     // What another layer has stays there, hidden; but its copy here may be all that is left of it.
     const keeps = options.keeps && (await this.#layers.printInWrite(path, options.keeps));
@@ -165,6 +166,7 @@ export class UnionFileSystem implements UnderFileSystem {
 
   async delete(path: string, what: Removal & Going): Promise<FileEnd> {
     const doing = cannot(this, "delete", path);
+    if (isStagingPath(path)) return this.#layers.write.store.delete(path, what);
     if (isUnlinkedPath(path)) {
       for (const { store } of this.#layers.all) {
         if (!store.readOnly) await store.delete(path, { of: "file", ...goingOf(what) });

@@ -14,14 +14,28 @@ import { WeirError } from "../lib/errors.ts";
 import type { BlockLoader } from "./block-loader.ts";
 import type { BlockStore } from "./block-store.ts";
 import type { ContainerWriters } from "./container-sink.ts";
+import type { StagedObject } from "../rpc/namespace.ts";
+
+/** Asks the masters for the staging object of a container. */
+type FindStaged = (
+  container: ContainerId,
+  signal: AbortSignal,
+) => Promise<StagedObject | undefined>;
 
 export class WorkerBlockService implements BlockService {
   readonly #store: BlockStore;
   readonly #loader: BlockLoader;
   readonly #writers: ContainerWriters;
+  readonly #findStaged: FindStaged | undefined;
   #streamedBytes = 0;
 
-  constructor(store: BlockStore, loader: BlockLoader, writers: ContainerWriters) {
+  constructor(
+    store: BlockStore,
+    loader: BlockLoader,
+    writers: ContainerWriters,
+    findStaged?: FindStaged,
+  ) {
+    this.#findStaged = findStaged;
     this.#store = store;
     this.#loader = loader;
     this.#writers = writers;
@@ -41,6 +55,7 @@ export class WorkerBlockService implements BlockService {
       );
     }
     let at = request.offset;
+    let source = request.ufs;
     try {
       const range = { offset: at, length: request.length };
       const { container, blockIndex } = request;
@@ -55,14 +70,26 @@ export class WorkerBlockService implements BlockService {
     } catch (error) {
       signal.throwIfAborted();
       // Whatever it is that the copy here suffers from, the store has the bytes.
-      if (request.ufs === undefined) throw error;
+      source ??= await this.#stagedSource(request, signal);
+      if (source === undefined) throw error;
     }
-    const rest = { ...request, offset: at, length: end - at };
-    for await (const piece of this.#loader.read(rest, request.ufs, signal, demand)) {
+    // An older layout may know only a part of the block, which must not be cached as the whole.
+    const cache = request.cache && source === request.ufs;
+    const rest = { ...request, offset: at, length: end - at, cache };
+    for await (const piece of this.#loader.read(rest, source, signal, demand)) {
       this.#streamedBytes += piece.length;
       yield piece;
     }
     this.#promote(request);
+  }
+
+  /** Serves readers whose layout dates from before the container was spilled. */
+  async #stagedSource(
+    { container, blockIndex }: BlockRead,
+    signal: AbortSignal,
+  ): Promise<BlockRead["ufs"]> {
+    const staged = await this.#findStaged?.(container, signal).catch(() => undefined);
+    return staged && { ...staged, blockOffset: blockIndex * this.#store.blockSizeBytes };
   }
 
   /** Of what is read so each container goes up, for who asks for it. */

@@ -47,6 +47,8 @@ export interface BlockStoreOptions {
 const maxRead = 1000;
 /** Containers that somebody who looks through all of them passes in one turn. */
 const perTurn = 1000;
+/** How long the store counts as full after it has refused a write. */
+const fullForMs = 3000;
 
 export class BlockStore {
   readonly blockSizeBytes: number;
@@ -61,6 +63,7 @@ export class BlockStore {
   #readAgain = new Map<Container, boolean>();
   readonly #removals: FileRemovals;
   readonly #moves: ContainerMoves;
+  #fullUntilMs = Number.NEGATIVE_INFINITY;
   #scan: ContainerScan | undefined;
   #scanned: Promise<void> = Promise.resolve();
 
@@ -166,6 +169,11 @@ export class BlockStore {
       });
     if (damagedBlocks + failing.length === 0) return undefined;
     return { damagedBlocks, repairedBlocks, failing };
+  }
+
+  /** Whether a write was refused for lack of space in the last few seconds. */
+  get isFull(): boolean {
+    return this.#options.clock.monotonicMs() < this.#fullUntilMs;
   }
 
   get keptBytes(): number {
@@ -300,7 +308,7 @@ export class BlockStore {
     }
     const { loaded, kept, bytes } = options;
     const tier = this.room.find(id.inode, options);
-    if (tier === undefined) throw this.#full(key);
+    if (tier === undefined) throw this.#full({ key, loaded });
     const directory = tier.directoryFor()!;
     const { blockSizeBytes } = this;
     const container = new Container({ id, blockSizeBytes, loaded, kept, directory, tier });
@@ -330,7 +338,7 @@ export class BlockStore {
   async move(container: Container, bytes: number): Promise<void> {
     if (await this.placement.outgrow(container, bytes)) return;
     // The room that was made for all of it may be where it lies, and be enough for the rest.
-    if (!this.grow(container, bytes)) throw this.#full(container.key);
+    if (!this.grow(container, bytes)) throw this.#full(container);
   }
 
   /**
@@ -512,7 +520,8 @@ export class BlockStore {
     this.changes.note(container.key, container.id, false);
   }
 
-  #full(key: string): WeirError {
+  #full({ key, loaded }: Pick<Container, "key" | "loaded">): WeirError {
+    if (!loaded) this.#fullUntilMs = this.#options.clock.monotonicMs() + fullForMs;
     const kept = this.keptBytes;
     return new WeirError(
       "NoSpace",

@@ -143,6 +143,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     tiers: [...store.usage],
     containers: store.count,
     keptBytes: store.keptBytes,
+    isFull: store.isFull,
     counters: [...options.counters()],
     disks: store.diskTrouble,
   }));

@@ -224,6 +224,7 @@ export class WorkerHeartbeat {
             slot: report.slot,
             usedBytes: store.usage.map(({ usedBytes }) => usedBytes),
             keptBytes: store.keptBytes,
+            isFull: store.isFull,
             freeSlots: Math.max(0, this.#options.slots - this.#tasks.besidesJobs),
             waitMs,
             complete: report.complete,

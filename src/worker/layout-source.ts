@@ -1,11 +1,11 @@
 /** Reading files by their layout on a worker: its own copy first, then the store, then other workers. */
-import { type Layout, readLayout } from "../blocks/layout-reader.ts";
+import { type Layout, readLayout, sourceOf } from "../blocks/layout-reader.ts";
 import type { BlockClient, BlockRead } from "../blocks/types.ts";
 import { dropOldest } from "../lib/drop-oldest.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import { unitBytes } from "../lib/unit-sums.ts";
-import type { FileLayout } from "../rpc/namespace.ts";
+import type { FileLayout, Segment } from "../rpc/namespace.ts";
 import { type AskForLayout, layoutPages } from "./layout-pages.ts";
 
 export interface LayoutSourceOptions {
@@ -77,10 +77,9 @@ export async function* readRangeOf(
   signal: AbortSignal,
 ): AsyncIterable<Uint8Array> {
   const own = options.worker();
-  const { ufs } = layout;
-  const lengths = new Map<string, number>();
+  const blocks = new Map<string, Segment["block"]>();
   for (const { block } of layout.segments) {
-    if (block !== undefined) lengths.set(`${block.writeId}.${block.blockIndex}`, block.length);
+    if (block !== undefined) blocks.set(`${block.writeId}.${block.blockIndex}`, block);
   }
   const others: Layout = {
     ...layout,
@@ -103,12 +102,10 @@ export async function* readRangeOf(
     local: async (container, blockIndex, offset, length) => {
       failure = undefined;
       const block = `${container.writeId}.${blockIndex}`;
-      const blockLength = lengths.get(block);
-      if (blockLength === undefined) return undefined;
-      const source =
-        ufs?.writeId === container.writeId
-          ? { ...ufs, blockOffset: blockIndex * layout.blockSizeBytes }
-          : undefined;
+      const found = blocks.get(block);
+      if (found === undefined) return undefined;
+      const blockLength = found.length;
+      const source = sourceOf(layout, found);
       const of = { container, blockIndex, blockLength, ufs: source, cache: true };
       if (length >= unitBytes) {
         return here({ ...of, offset, length: Math.min(length, pieceBytes) });

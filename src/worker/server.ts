@@ -64,6 +64,8 @@ const natsWaitMs = 2000;
 const pinsDeadlineMs = 5000;
 const mountTargetsDeadlineMs = 10_000;
 const layoutDeadlineMs = 30_000;
+/** Short: the reader is waiting, and may have other replicas to try. */
+const stagedObjectDeadlineMs = 2000;
 /** libuv's own choice. */
 const threadsByDefault = 4;
 
@@ -137,7 +139,10 @@ export async function startWorker(
   });
   const loader = new BlockLoader({ store, mounts, logger });
   const writers = new ContainerWriters(store);
-  const service = new WorkerBlockService(store, loader, writers);
+  const service = new WorkerBlockService(store, loader, writers, async (container, signal) => {
+    const options = { deadlineMs: stagedObjectDeadlineMs, idempotent: true, signal };
+    return (await masters.call(masterApi.stagedObject, container, options)).staged;
+  });
   const leases = new BlockLeases({ store, clock: systemClock, leaseMs: own.blockLeaseMs });
 
   let id: WorkerId | undefined;

@@ -10,6 +10,7 @@ import { compact, type CompactOptions } from "./compact-task.ts";
 import { copyContainer, type CopyOptions } from "./copy-task.ts";
 import { type JobOptions, runJob, type RunJobTask } from "./job-task.ts";
 import type { UfsMounts } from "./ufs-mounts.ts";
+import { deleteStaging, stage } from "./staging-tasks.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;
@@ -78,6 +79,10 @@ export class TaskExecutor {
         const done = await perform(ufs, task.action, this.#options, going);
         return { kind: "ufsDone", taskId, op: task.op, ...done };
       }
+      case "stage":
+        return stage(task, this.#options, going);
+      case "deleteStaging":
+        return deleteStaging(task, this.#options, going);
       case "runJob":
         return this.#runJob(task, signal);
       case "dropContainers": {

@@ -143,7 +143,7 @@ export class WorkerTasks {
       if (running?.result !== result) continue;
       this.#running.delete(result.taskId);
       if (isJob(running)) this.#jobs.leave(running);
-      if (result.kind !== "ufsDone" && result.kind !== "failed") continue;
+      if (!["ufsDone", "staged", "failed"].includes(result.kind)) continue;
       this.#answered.set(result.taskId, result);
       dropOldest(this.#answered, keptAnswers);
     }
@@ -176,7 +176,8 @@ export class WorkerTasks {
     }
     const running: Running = { term: this.#term, abort: new AbortController(), result: undefined };
     this.#running.set(task.taskId, running);
-    const answered = task.kind === "ufsOp" ? this.#answered.get(task.taskId) : undefined;
+    const writesUfs = task.kind === "ufsOp" || task.kind === "stage";
+    const answered = writesUfs ? this.#answered.get(task.taskId) : undefined;
     if (answered !== undefined) {
       running.result = answered;
       this.#onResult();

@@ -108,10 +108,11 @@ class FakeFile {
         this.workers = this.workers.filter((each) => !failed.includes(each));
       },
       hasOthers: async (chain) => this.workers.some((each) => !chain.includes(each)),
-      mayGetRoom: async () => {
+      isAnyFull: async () => false,
+      spaceOutlook: async () => {
         this.persists -= 1;
         if (this.persists === 0) this.blocks.down.clear();
-        return this.persists >= 0;
+        return { space: this.persists >= 0 ? "coming" : "none", reason: "nothing can be spilled" };
       },
       blockSizeBytes: async () => blockSizeBytes,
       getStatus: async () => this.status,
@@ -548,8 +549,11 @@ describe("the writer of a file", () => {
     for (const each of writers) budget.letGo(each);
     assert.equal(budget.shareBytes, alone);
     const file = new FakeFile();
-    const targets = { ...file.targets, budget: { shareBytes: 5, hold() {}, letGo() {} } };
-    const writer = new InodeWriter(targets as unknown as WriteTargets, file.status);
+    const targets = {
+      ...file.targets,
+      budget: Object.defineProperty(budget, "shareBytes", { value: 5 }),
+    };
+    const writer = new InodeWriter(targets, file.status);
     await writer.write(0, Buffer.from("abc"));
     assert.equal(file.commits, 0);
     await writer.write(3, Buffer.from("def"));

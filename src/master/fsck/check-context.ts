@@ -80,6 +80,8 @@ export const facts = {
   /** The container has so many keepers, and that is too few. */
   short: (keepers: number, inode: InodeId, writeId: WriteId) =>
     `short\0${inode}\0${keepers}\0${writeId}`,
+  staging: (inode: InodeId, writeId: WriteId, path: string) =>
+    `staging\0${inode}\0${writeId}\0${path}`,
   lease: (session: SessionId, inode: InodeId) => `lease\0${inode}\0${session}`,
   /** A session has a lock on an inode, or waits for one; it has so many waits for a range of bytes there. */
   locker: (session: SessionId, inode: InodeId) => `locker\0${inode}\0${session}`,

@@ -312,6 +312,11 @@ export class InodeRows {
       if (tables.workers.has(worker)) continue;
       this.#report("keepers", subject, `is kept by worker ${worker}`, "a registered worker");
     }
+    if (container.staged !== undefined) {
+      if (this.#context.known.has(facts.staging(of.id, writeId, container.staged.path))) return;
+      this.#report("content", subject, "is staged, and has no row in staging/", "such a row");
+      return;
+    }
     const { length: count } = container.keepers;
     if (count < (container.wanted ?? 1)) relation.add(facts.short(count, of.id, writeId), -1);
     const live = container.keepers.filter((keeper) => tables.live.has(keeper));

@@ -68,6 +68,7 @@ const words = [
   "session/",
   "short/",
   "sparse/",
+  "staging/",
   "tomb/",
   "treedir/",
   "treeop/",
@@ -143,6 +144,9 @@ export class StateCheck {
       tables.queueAgain(table, key, value);
     });
     tables.endQueues();
+    yield reading(["staging/"], (_, key, value) => {
+      tables.staging(key, value);
+    });
     yield* this.#inodeReadings();
     yield* this.#others();
     yield reading(treeOpTables, (table, key, value) => {

@@ -265,6 +265,13 @@ export class TableRows {
     }
   }
 
+  /** A row of staging/, which may outlive its container. */
+  staging(key: string, value: Uint8Array): void {
+    const { inode, writeId } = containerOfKept(key);
+    const row = recordOf(this.#context, model.staging, key, value);
+    if (row !== undefined) this.#context.known.add(facts.staging(inode, writeId, row.path));
+  }
+
   /** A row of kept/, or of short/. */
   duty(kind: "kept" | "short", key: string): void {
     const { inode, writeId } = containerOfKept(key);

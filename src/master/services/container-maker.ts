@@ -57,7 +57,11 @@ function chainOf(
   let wanted = 1;
   for (const { block, length } of segments) {
     if (block === undefined) continue;
-    const keepers = containerOf(reader, status.inode, block.writeId)?.keepers ?? [];
+    const container = containerOf(reader, status.inode, block.writeId);
+    const keepers = container?.keepers ?? [];
+    if (container?.staged !== undefined) {
+      wanted = Math.max(wanted, Math.min(container.wanted ?? 1, workers().length));
+    }
     wanted = Math.max(wanted, keepers.length);
     for (const keeper of keepers) bytes.set(keeper, (bytes.get(keeper) ?? 0) + length);
   }

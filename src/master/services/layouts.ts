@@ -29,6 +29,7 @@ import {
 import type { StateReader } from "../store/types.ts";
 import { extentsOf } from "./listings.ts";
 import type { Locations } from "./locations.ts";
+import { sourceOf } from "../../blocks/layout-reader.ts";
 
 /** As many as are read as of one moment, or fewer: between two changes of a file there is time for them. */
 const fewestExtents = 500;
@@ -225,6 +226,7 @@ export class Layouts {
       const size = containerSizes.get(writeId) ?? this.#sizeOf(file, writeId);
       containerSizes.set(writeId, size);
       const blockStart = blockIndex * blockSizeBytes;
+      const staged = containerOf(this.#reader, file.id, writeId)?.staged;
       segments.push({
         fileOffset: stretch.fileOffset,
         length: stretch.length,
@@ -236,6 +238,7 @@ export class Layouts {
             stretch.offset + stretch.length,
             Math.min(blockSizeBytes, size - blockStart),
           ),
+          ...(staged === undefined ? {} : { staged }),
         },
         locations: this.#workersWith(file.id, stretch, blockStart),
       });
@@ -332,6 +335,6 @@ function hole(from: number, to: number): Segment {
 function hasLostBytes(layout: FileLayout): boolean {
   return layout.segments.some(
     ({ block, locations }) =>
-      block !== undefined && locations.length === 0 && layout.ufs?.writeId !== block.writeId,
+      block !== undefined && locations.length === 0 && sourceOf(layout, block) === undefined,
   );
 }

@@ -32,6 +32,9 @@ import { TimeToLive } from "./time-to-live.ts";
 import { TreeOps } from "./tree-ops.ts";
 import { UfsOpQueue } from "./ufs-op-queue.ts";
 import type { WorkerRegistry } from "./worker-registry.ts";
+import { reclaimEarly } from "./early-reclaim.ts";
+import { Spiller } from "./spiller.ts";
+import { StagingObjects } from "./staging-objects.ts";
 
 /** How often it is looked whether a worker was heard of. */
 const hearingMs = 200;
@@ -39,6 +42,8 @@ const hearingMs = 200;
 const backMs = 30_000;
 /** How long workers have to drop copies. */
 const dropTimeoutMs = 30_000;
+/** Spilling starts when this part of a worker's tiers cannot be evicted. */
+const spillWatermark = 0.75;
 
 export interface LeaderServicesOptions {
   readonly config: Config;
@@ -63,6 +68,8 @@ export class LeaderServices {
   readonly recovery: RecoveryService;
   readonly effects: UfsOpQueue;
   readonly copies: Copies;
+  readonly staging: StagingObjects;
+  readonly spiller: Spiller;
   readonly releases = new Releases();
   readonly #treeOps: TreeOps;
 
@@ -242,11 +249,32 @@ export class LeaderServices {
       workerTimeoutMs,
       repair: (worker, container) => this.copies.repair(worker, container),
     });
+    const isRetained = (inode: InodeId) =>
+      this.recovery.isInput(inode) || this.checkpoints.isNeeded(inode);
+    const isShortOfSpace = ({ id, tiers }: Worker) =>
+      registry.isFull(id) || registry.keptBytes(id) > spillWatermark * quotaOf(tiers);
+    const shortOfSpace = () =>
+      answering()
+        .filter(isShortOfSpace)
+        .map(({ id }) => id);
+    const spilling = { reader, propose, run, registry, shortOfSpace, reign, clock, logger };
+    this.staging = new StagingObjects({
+      ...spilling,
+      workerTimeoutMs,
+      packedLayoutOf: layouts.packedLayoutOf.bind(layouts),
+    });
+    this.spiller = new Spiller({ ...spilling, staging: this.staging, writeBack: this.effects });
+    void reclaimEarly({
+      ...spilling,
+      isRetained,
+      clusterTimeMs: () => leadership.clusterTimeMs(),
+      persistingMs: (inode) => this.effects.persistingMsOf(inode),
+    });
     new Reaper({
       ...{ reader, propose, leadership, reign, clock, logger },
       graceMs: () =>
         graceMs(config.master, { isCrowded: isCrowded(), persistingMs: this.effects.persistingMs }),
-      isRetained: (inode) => this.recovery.isInput(inode) || this.checkpoints.isNeeded(inode),
+      isRetained,
       busyMs: () => performance.eventLoopUtilization().active,
       requestsTaken: () => proposer.requestsTaken,
     });

@@ -80,7 +80,7 @@ export class MissingCopies {
   #findingOf({ inode, writeId }: Suspect): Finding[] {
     const { store } = this.#parts;
     const now = containerOf(store, inode, writeId);
-    const isNeeded = now !== undefined && now.references > 0;
+    const isNeeded = now !== undefined && now.references > 0 && now.staged === undefined;
     const isWritten = inodeOf(store, inode)?.lease?.writeId === writeId;
     if (!isNeeded || isWritten || this.#isHeld(inode, writeId)) return [];
     const keepers = liveKeepersOf(store, now).join(", ");

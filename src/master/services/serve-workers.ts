@@ -101,6 +101,19 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     }),
   );
 
+  server.handle(
+    masterApi.stagedObject,
+    proofs.only("stagedObject", async ({ inode, writeId }, { signal }) => {
+      await readPoint(parts, "linearizable", { signal });
+      return { staged: containerOf(store, inode, writeId)?.staged };
+    }),
+  );
+
+  server.handle(masterApi.spaceOutlook, async ({ inode }, { signal }) => {
+    const { spiller } = await parts.leader(signal);
+    return spiller.outlook(inode);
+  });
+
   server.handle(masterApi.workers, async ({ consistency }, { signal }) => {
     await readPoint(parts, consistency, { signal });
     const known = workersOf(store).filter(({ state }) => state !== "gone");
@@ -160,7 +173,7 @@ function newlyReleased(parts: MasterParts, worker: WorkerId): ContainerName[] {
   return released.filter((each) => isReleased(parts, worker, each));
 }
 
-/** Whether a worker need not keep a container: the store has it, or other workers are the keepers. */
+/** Whether a worker need not keep a container: the UFS has it, others keep it, or it was reclaimed. */
 function isReleased(
   parts: MasterParts,
   worker: WorkerId,
@@ -170,10 +183,11 @@ function isReleased(
   if (indexOfPosition(writeId) > store.appliedIndex) return false;
   const container = { inode, writeId };
   const use = containerUse(store, container);
-  if (use !== "kept") return use === "source";
+  if (use !== "kept") return use !== "writing";
   if (inodeOf(store, inode)?.lease?.writeId === writeId) return false;
   const of = containerOf(store, inode, writeId);
   if (of === undefined || of.keepers.includes(worker)) return false;
+  if (of.staged !== undefined) return true;
   if (parts.leading()?.copies.isBeingCopied(worker, inode, writeId) === true) return false;
   // A keeper that has lost its copy may not be known as such yet.
   const others = wholeCopies(store, locations, { ...container, size: of.size });

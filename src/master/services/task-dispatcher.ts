@@ -393,7 +393,7 @@ function hasTask({ taskIds, connection }: Poll, taskId: number, assigned: Assign
 
 /** Another worker may be asked for what has no effects. */
 function handedAgain({ queued, worker }: Assigned): Queued {
-  if (queued.task.kind !== "ufsOp") return queued;
+  if (queued.task.kind !== "ufsOp" && queued.task.kind !== "stage") return queued;
   return { ...queued, placement: { ...queued.placement, only: worker }, mayGoOn: true };
 }
 

@@ -214,6 +214,15 @@ export class UfsOpQueue {
     return persists.reduce((most, { beganMs }) => Math.max(most, now - beganMs), 0);
   }
 
+  /** As `persistingMs`, for the persists of one file. */
+  persistingMsOf(inode: InodeId): number {
+    const now = this.#options.clock.monotonicMs();
+    return [...this.#queues.values()]
+      .flatMap(({ effects }) => [...effects.started])
+      .filter(({ op: { action } }) => action.kind === "persist" && action.inode === inode)
+      .reduce((most, { beganMs }) => Math.max(most, now - beganMs), 0);
+  }
+
   /** For how long nothing has gone well that a store was asked for. */
   quietMs(mount: MountId): number {
     const now = this.#options.clock.monotonicMs();

@@ -111,6 +111,7 @@ export async function partsOf(
   if (of?.kind !== "file" || of.size === 0) return [];
   const parts: Part[] = containers
     .filter(({ references, writeId }) => references > 0 && writeId !== of.lease?.writeId)
+    .filter(({ staged }) => staged === undefined)
     .map(({ writeId, size, ...each }) => {
       const live = liveKeepersOf(reader, { ...each, size });
       const isSafe = (keeper: WorkerId) => !locations.isEndangered(keeper, { inode, writeId });

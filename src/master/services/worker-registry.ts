@@ -75,6 +75,7 @@ interface Heard {
   usedBytes: readonly number[];
   disks: DiskTrouble | undefined;
   keptBytes: number | undefined;
+  isFull?: boolean | undefined;
   unhealthy: readonly UnhealthyMount[];
   misplaced: readonly MisplacedPins[];
   poll: Poll | undefined;
@@ -103,6 +104,7 @@ export class WorkerRegistry {
     heard.usedBytes = beat.usedBytes;
     heard.disks = beat.disks;
     heard.keptBytes = beat.keptBytes;
+    heard.isFull = beat.isFull;
     const answering = missingFrom(beat.unhealthy ?? [], heard.unhealthy);
     heard.unhealthy = beat.unhealthy ?? [];
     for (const { mount } of answering) {
@@ -339,6 +341,11 @@ export class WorkerRegistry {
   /** What the worker last said is wrong with its disks. */
   disks(worker: WorkerId): DiskTrouble | undefined {
     return this.#heard.get(worker)?.disks;
+  }
+
+  /** Whether the worker has just refused a write for lack of space. */
+  isFull(worker: WorkerId): boolean {
+    return this.#heard.get(worker)?.isFull === true;
   }
 
   /** Bytes that the worker has to keep, as last reported; of an earlier version all that are in use. */

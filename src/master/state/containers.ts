@@ -13,6 +13,8 @@ import { type Context, patchUnseen, refuse } from "./context.ts";
 import { containerKey, garbageKey, keptKey, retainedKey, shortKey, wholeInode } from "./keys.ts";
 import { type Container, container, type Inode, presence } from "./model.ts";
 import { containerOf, inodeOf, readingsOf, workerOf } from "./queries.ts";
+import type { StagedObject } from "../../rpc/namespace.ts";
+import type { PointReader } from "../store/types.ts";
 
 /** Refuses keepers that are none: none at all, or workers that are not known. */
 export function needKeepers(context: Context, keepers: readonly WorkerId[]): void {
@@ -74,8 +76,17 @@ export function setKeepers(
   return now.size - (before?.size ?? 0);
 }
 
-function isShort({ keepers, wanted = 1 }: Container): boolean {
-  return keepers.length < wanted;
+/** Ends the duty of the container's keepers: a staging object has its bytes. */
+export function markStaged(context: Context, name: ContainerName, staged: StagedObject): void {
+  const { inode, writeId } = name;
+  const before = containerOf(context.state, inode, writeId)!;
+  endDuties(context, name, before);
+  context.state.write(container, containerKey(inode, writeId), { ...before, keepers: [], staged });
+  context.notes.events.push({ kind: "dutiesEnded", inode, writeId, keepers: before.keepers });
+}
+
+function isShort({ keepers, wanted = 1, staged }: Container): boolean {
+  return staged === undefined && keepers.length < wanted;
 }
 
 /** Takes away what says who keeps the container, but its record. */
@@ -147,17 +158,19 @@ export function reapContainer(context: Context, inode: InodeId, writeId: WriteId
   const of = containerOf(context.state, inode, writeId);
   const owner = inodeOf(context.state, inode);
   if (of === undefined || !isUnused(owner, writeId, of)) return;
-  if (owner !== undefined && isRead(context, owner, of)) putGarbage(context, inode, writeId);
+  if (owner !== undefined && isRead(context.state, owner, of)) putGarbage(context, inode, writeId);
   else dropContainer(context, inode, writeId);
 }
 
 /** Whether a session reads one of the versions that name the container. */
-function isRead(context: Context, owner: Inode, { since = 0, until }: Container): boolean {
+export function isRead(
+  reader: PointReader,
+  owner: Inode,
+  { since = 0, until }: Container,
+): boolean {
   if (owner.holds === 0) return false;
   const end = until ?? Number.MAX_SAFE_INTEGER;
-  return readingsOf(context.state, owner.id).some(
-    ({ version }) => version >= since && version < end,
-  );
+  return readingsOf(reader, owner.id).some(({ version }) => version >= since && version < end);
 }
 
 /** Takes the record away, and with it the duty of the keepers: their copies are mere caches, or nothing. */

@@ -281,7 +281,13 @@ export function shortRange(keepers: number): KeyRange {
   return { from: "short/", to: `short/${id(keepers)}/` };
 }
 
-/** The container in a `keptKey` or a `shortKey`. */
+/** The staging object that exists, or may exist, for a container. */
+export function stagingKey(inode: InodeId, writeId: WriteId): string {
+  return `staging/${id(inode)}/${id(writeId)}`;
+}
+export const allStagingRange = prefixRange("staging/");
+
+/** The container in a `keptKey`, a `shortKey` or a `stagingKey`. */
 export function containerOfKept(key: string): { inode: InodeId; writeId: WriteId } {
   return {
     inode: idAt(key, key.length - 2 * idLength - 1) as InodeId,

@@ -78,6 +78,7 @@ import { removeXattr, setXattr } from "./xattr-commands.ts";
 
 export type { StateEvent, TransactionalState } from "./context.ts";
 export { rangesOf } from "./ranges.ts";
+import { finishStaging, forgetStaging, startStaging } from "./staging.ts";
 
 /** What an entry did. The lists of requests are in the order of the entry. */
 export interface AppliedEntry {
@@ -295,6 +296,9 @@ const leaderOnly: ReadonlySet<Command["kind"]> = new Set([
   "workerLost",
   "keeperGone",
   "addKeeper",
+  "startStaging",
+  "finishStaging",
+  "forgetStaging",
   "loadPage",
   "ufsDone",
   "ufsFailed",
@@ -435,6 +439,14 @@ function dispatch(context: Context, command: Command): CommandResult {
       return keeperGone(context, command);
     case "addKeeper":
       return addKeeper(context, command);
+
+    // Staging
+    case "startStaging":
+      return startStaging(context, command);
+    case "finishStaging":
+      return finishStaging(context, command);
+    case "forgetStaging":
+      return forgetStaging(context, command);
 
     // Stores
     case "loadPage":

@@ -40,20 +40,22 @@ import {
   lineageOutput,
   lineageState,
   medium,
-  mountLayer,
   migration,
+  mountLayer,
   persistence,
+  stagedObject,
   timestamp,
   treeFailure,
   treeOpState,
-  usage,
   treeWork,
+  usage,
   workerState,
   writeType,
 } from "../../rpc/namespace.ts";
 import { commandResult } from "../../rpc/command-result.ts";
 import { inodeId, mountId, sessionId, workerId, writeId } from "../../rpc/ids.ts";
 import { fileLock } from "../../rpc/locks.ts";
+import { mountTarget } from "../../rpc/tasks.ts";
 
 /** Holds what leaves the namespace until it is reaped; no name leads there. */
 export const trashInodeId = 2 as InodeId;
@@ -301,8 +303,14 @@ export const container = struct({
   until: appended(unsigned()),
   /** How many keepers its writer wanted. Absent: one. With fewer, lost ones counted, there is a `shortKey`. */
   wanted: appended(unsigned()),
+  /** The staging object that has its bytes; then it has no keepers. */
+  staged: appended(stagedObject),
 });
 export type Container = Infer<typeof container>;
+
+/** `staging/<inode>/<writeId>`. It has a copy of the mount, to delete the object after unmount. */
+export const staging = struct({ path: name, mount: mountTarget });
+export type Staging = Infer<typeof staging>;
 
 /** `reading/<inode>`: versions that sessions read, each of them once for each session; never empty. */
 export const readings = list(struct({ session: sessionId, version: unsigned() }));

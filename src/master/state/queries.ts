@@ -436,7 +436,7 @@ export function isStaying(reader: PointReader, id: WorkerId): boolean {
  * back, or none is left that has the bytes.
  */
 export function isContainerLost(reader: PointReader, of: Container): boolean {
-  return of.references > 0 && liveKeepersOf(reader, of).length === 0;
+  return of.references > 0 && of.staged === undefined && liveKeepersOf(reader, of).length === 0;
 }
 
 /** Whether the worker must not drop the container (inode, writeId). */

@@ -128,6 +128,7 @@ export function addKeeper(context: Context, command: Of<"addKeeper">): CommandRe
   for (const { inode, writeId, size } of containers) {
     const of = containerOf(context.state, inode, writeId);
     if (of === undefined || of.references === 0 || of.size !== size) continue;
+    if (of.staged !== undefined) continue;
     if (inodeOf(context.state, inode)?.lease?.writeId === writeId) continue;
     if (!of.keepers.includes(id)) {
       const leaving =

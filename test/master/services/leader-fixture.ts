@@ -133,6 +133,9 @@ export function obey(task: Task): TaskResult {
       return { kind: "listed", taskId, entries: [], last: true };
     case "ufsOp":
       return { kind: "ufsDone", taskId, op: task.op, fingerprint: `print ${String(task.op)}` };
+    case "stage":
+      return { kind: "staged", taskId, fingerprint: "staged" };
+    case "deleteStaging":
     case "dropContainers":
       return { kind: "dropped", taskId };
     case "copyContainer":

@@ -289,7 +289,8 @@ function checkInode(
     for (const keeper of container.keepers) {
       assert.ok(state.get(keptKey(keeper, inode.id, writeId)), "a keeper does not know");
     }
-    const isShort = container.keepers.length < (container.wanted ?? 1);
+    const isShort =
+      container.staged === undefined && container.keepers.length < (container.wanted ?? 1);
     const mark = state.get(shortKey(container.keepers.length, inode.id, writeId));
     assert.equal(mark !== undefined, isShort, "too few keepers, or enough, and nobody is told");
     if (container.references === 0 && inode.lease?.writeId !== writeId) {
@@ -443,6 +444,7 @@ function checkOwners(state: InspectableState, inodes: readonly model.Inode[]): v
     "clearing/",
     "compact/",
     "sparse/",
+    "staging/",
     "container/",
     "recall/",
     "reading/",

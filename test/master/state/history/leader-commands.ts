@@ -17,6 +17,8 @@ import type { Command } from "../../../../src/rpc/commands.ts";
 import type { FilesDone, UfsEntry } from "../../../../src/rpc/leader-commands.ts";
 import { bootstrapCommand, entryOf, extentsOver } from "../machine-fixture.ts";
 import { type Makers, names, type Present } from "./present.ts";
+import { stagingPath } from "../../../../src/lib/store-names.ts";
+import { stagingOf } from "../../../../src/master/state/staging.ts";
 
 /** What a store shows under a name: at times what is known of it, at times something else. */
 function listed(present: Present, name: string): UfsEntry {
@@ -90,6 +92,13 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     });
     return { kind: "addKeeper", worker: present.id(present.workers()), containers };
   },
+  startStaging: (present) => ({ kind: "startStaging", ...stagingAmong(present, "kept/") }),
+  finishStaging: (present) => ({
+    kind: "finishStaging",
+    ...stagingAmong(present, "staging/"),
+    fingerprint: "staged",
+  }),
+  forgetStaging: (present) => ({ kind: "forgetStaging", ...stagingAmong(present, "staging/") }),
   loadPage: (present) => {
     const unloaded = present.inodes((of) => of.kind === "directory" && !of.loaded);
     const directory = present.once(3) ? present.directory() : present.id(unloaded);
@@ -249,3 +258,12 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   },
   bootstrap: () => bootstrapCommand,
 };
+
+/** A container that a table names, with the path of its staging object or a new one. */
+function stagingAmong(present: Present, table: "kept/" | "staging/") {
+  const [id = { inode: 1 as InodeId, writeId: 1 as WriteId }] = present
+    .some(present.keys(table), 5)
+    .map(containerOfKept);
+  const fresh = stagingPath(String(present.machine.index).padStart(36, "0"));
+  return { ...id, path: stagingOf(present.machine.state, id)?.path ?? fresh };
+}

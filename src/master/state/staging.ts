@@ -1,0 +1,67 @@
+/**
+ * Staging objects: hidden UFS objects that hold sealed containers of unpersisted files, so that
+ * workers can evict their replicas.
+ *
+ * Invariants
+ * 1. `staging/<inode>/<writeId>` exists from before an upload starts until its object is deleted.
+ *    It outlives the container, the file and the mount, so any leader can clean up.
+ * 2. A container with `staged` has that row, with the same path, and has no keepers.
+ * 3. Every upload has a path of its own, so a late upload or delete cannot affect another one.
+ */
+import type { InodeId, WriteId } from "../../lib/ids.ts";
+import { isStagingPath } from "../../lib/store-names.ts";
+import type { CommandResult } from "../../rpc/command-result.ts";
+import type { Command } from "../../rpc/commands.ts";
+import type { PointReader } from "../store/types.ts";
+import { markStaged } from "./containers.ts";
+import { type Context, needInode, needWritable, refuse } from "./context.ts";
+import { stagingKey } from "./keys.ts";
+import { type Staging, staging } from "./model.ts";
+import { containerOf, mountOf, mountTargetOf } from "./queries.ts";
+
+type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+
+/** Returns the staging object that exists, or may exist, for a container. */
+export function stagingOf(
+  reader: PointReader,
+  { inode, writeId }: { readonly inode: InodeId; readonly writeId: WriteId },
+): Staging | undefined {
+  return reader.read(staging, stagingKey(inode, writeId));
+}
+
+/** Records that a sealed container is about to be uploaded. */
+export function startStaging(context: Context, command: Of<"startStaging">): CommandResult {
+  const { state } = context;
+  const { inode, writeId, path } = command;
+  if (!isStagingPath(path)) refuse("InvalidArgument", "the path is not a staging path");
+  const file = needInode(context, inode);
+  needWritable(context, file);
+  if (containerOf(state, inode, writeId) === undefined) refuse("NotFound", "no such container");
+  if (file.lease?.writeId === writeId) refuse("Busy", "the container is still being written");
+  if (stagingOf(state, command) !== undefined) refuse("Busy", "it already has a staging object");
+  const mount = mountTargetOf(mountOf(state, file.mountId)!);
+  state.write(staging, stagingKey(inode, writeId), { path, mount });
+  return { ok: true };
+}
+
+/** Records a completed upload, and turns the container's replicas into cache. */
+export function finishStaging(context: Context, command: Of<"finishStaging">): CommandResult {
+  const { inode, writeId, path, fingerprint } = command;
+  const started = stagingOf(context.state, command);
+  if (started?.path !== path || containerOf(context.state, inode, writeId) === undefined) {
+    refuse("Stale", "the staging object is no longer needed");
+  }
+  markStaged(context, { inode, writeId }, { mountId: started.mount.id, path, fingerprint });
+  return { ok: true };
+}
+
+/** Forgets an unused staging object after it was deleted. */
+export function forgetStaging(context: Context, command: Of<"forgetStaging">): CommandResult {
+  const { inode, writeId, path } = command;
+  if (stagingOf(context.state, command)?.path !== path) refuse("NotFound", "no such object");
+  if (containerOf(context.state, inode, writeId)?.staged !== undefined) {
+    refuse("Busy", "the staging object is in use");
+  }
+  context.state.delete(stagingKey(inode, writeId));
+  return { ok: true };
+}

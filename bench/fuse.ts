@@ -27,7 +27,7 @@ import { warmMemory } from "./warm-memory.ts";
 const ways = {
   native: { WEIR_FUSE_TRANSPORT: "native" },
   kernel: { WEIR_FUSE_TRANSPORT: "kernel", WEIR_FUSE_PASSTHROUGH: "off" },
-  passthrough: { WEIR_FUSE_TRANSPORT: "kernel", WEIR_FUSE_PASSTHROUGH: "auto" },
+  passthrough: { WEIR_FUSE_TRANSPORT: "kernel", WEIR_FUSE_PASSTHROUGH: "always" },
 };
 
 const fileBytes = 1024 * 1024 * 1024;

@@ -95,7 +95,7 @@ fuse:
   allowOther: false
   readOnly: false
   kernelCacheMs: 1000
-  passthrough: auto # the kernel reads large local files by itself (Linux 6.9, as root); off: never
+  passthrough: auto # the kernel reads large immutable files by itself (Linux 6.9, as root); always: mutable ones too; off
   subdirectory: / # of the namespace, as the root of the mount
   rootSquash: false # root counts as security.anonymousUid on the mount
   noExec: false # no program is started from it

@@ -24,16 +24,12 @@ export interface Call {
 const names = ["a", "b", "c", "d", "e"];
 const flags = ["r", "r+", "w", "w+", "a", "a+", "wx"];
 const mostOpen = 8;
-/** Who opens a file of so many bytes to read may keep the version of that moment (passthrough, docs/operating.md). */
-const keptBytes = 256 * 1024;
 const noise = Buffer.alloc(1 << 20);
 
 /** Draws calls, and remembers what they leave open. */
 export class Calls {
   readonly #random: Random;
   readonly #open = new Map<number, string>();
-  /** Of those that may keep their version: the bytes when they were opened, as the last of the trees had them. */
-  readonly #kept = new Map<number, Buffer>();
   #next = 1;
 
   constructor(random: Random) {
@@ -71,9 +67,6 @@ export class Calls {
       make: ({ root, open }) => {
         const descriptor = fs.openSync(join(root, path), how);
         open.set(number, descriptor);
-        const size = how === "r" ? fs.fstatSync(descriptor).size : 0;
-        if (size >= keptBytes)
-          this.#kept.set(number, readAt(descriptor, { from: 0, length: size }));
         this.#open.set(number, `${number} (${path} ${how})`);
       },
     };
@@ -85,7 +78,6 @@ export class Calls {
       text: `close ${this.#open.get(number)!}`,
       make: ({ open }) => {
         this.#open.delete(number);
-        this.#kept.delete(number);
         const descriptor = open.get(number)!;
         open.delete(number);
         fs.closeSync(descriptor);
@@ -94,11 +86,11 @@ export class Calls {
   }
 
   /** A call on a file that is open. */
-  on(text: string, make: (descriptor: number, kept: Buffer | undefined) => unknown): Call {
+  on(text: string, make: (descriptor: number) => unknown): Call {
     const number = this.#of([...this.#open.keys()]);
     return {
       text: `${text} on ${this.#open.get(number)!}`,
-      make: ({ open }) => make(open.get(number)!, this.#kept.get(number)),
+      make: ({ open }) => make(open.get(number)!),
     };
   }
 
@@ -208,14 +200,7 @@ const onFiles: readonly Kind[] = [
   },
   (calls) => {
     const [length, from] = [1 + calls.size(), calls.below(400_000)];
-    // The mount comes first. Where it gives the bytes of the time of the open, these are right; else it must give those of the disk.
-    let hasKept: boolean | undefined;
-    return calls.on(`read ${length} at ${from}`, (file, kept) => {
-      const bytes = readAt(file, { from, length });
-      const former = kept?.subarray(from, from + length);
-      hasKept ??= former?.equals(bytes) === true;
-      return digest(hasKept ? former! : bytes);
-    });
+    return calls.on(`read ${length} at ${from}`, (file) => digest(readAt(file, { from, length })));
   },
 ];
 

@@ -24,6 +24,7 @@ import { PathPolicies } from "./path-policies.ts";
 import { type FollowOptions, Paths } from "./paths.ts";
 import { listProblems } from "./problems.ts";
 import { removeTree } from "./removal.ts";
+import type { SessionTicket } from "./session.ts";
 import { TreeOps } from "./tree-ops.ts";
 import { TreeSync, type TreeSyncOptions, type TreeSyncProgress } from "./tree-sync.ts";
 
@@ -77,6 +78,11 @@ export class WeirClient {
   /** Lists the conditions that need an operator; see `listProblems`. */
   problems(): Promise<Problem[]> {
     return listProblems(this.masters, this.#connection.config);
+  }
+
+  /** Continues the session of a process that has exited; see `Session.resume`. */
+  resumeSession(ticket: SessionTicket): Promise<void> {
+    return this.#connection.session.resume(ticket);
   }
 
   /** Ends the session of a client that is gone, with its locks and leases; without effect if there is none of that name. */

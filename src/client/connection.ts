@@ -6,7 +6,6 @@ import { createBlockClient } from "../blocks/client.ts";
 import { connectBlocks } from "../blocks/connection.ts";
 import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config.ts";
-import type { SessionId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import { MasterConnection } from "../rpc/master-connection.ts";
 import type { Caller } from "../rpc/namespace.ts";
@@ -16,7 +15,7 @@ import { InodeClient } from "./inode-client.ts";
 import type { RecoveryWait } from "./layouts.ts";
 import { MetadataCache } from "./metadata-cache.ts";
 import { patienceMs } from "./patience.ts";
-import { Session } from "./session.ts";
+import { Session, type SessionTicket } from "./session.ts";
 
 export interface ClientOptions {
   readonly config: Config;
@@ -26,7 +25,7 @@ export interface ClientOptions {
   /** Who asks; default: the user of this process. */
   readonly caller?: Caller | undefined;
   /** Hears of each session before anything is done under it. */
-  readonly onSession?: ((session: SessionId) => void) | undefined;
+  readonly onSession?: ((ticket: SessionTicket) => void) | undefined;
   /** Hears how far it is while a read waits for a lost file: three times in each `client.operationTimeoutMs`. */
   readonly onRecoveryWait?: ((wait: RecoveryWait) => void) | undefined;
 }

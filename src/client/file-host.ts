@@ -37,6 +37,7 @@ export function makeFileHost(
     // In the name of all: who may write a file need not be able to ask where it lies.
     syncKept: (inode) =>
       syncKept(inode, { layouts: shared.layouts, workers, clock, operationTimeoutMs }),
+    isSessionResumed: () => options.session.isResumed,
     ...callbacks,
   };
 }

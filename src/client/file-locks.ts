@@ -96,6 +96,23 @@ export class FileLocks {
     }
   }
 
+  /** Learns which locks a resumed session holds on a file, and cancels its waits for others. */
+  async restore(inode: InodeId): Promise<void> {
+    const { session } = this.#options;
+    while (session.isResumed) {
+      const own = { session: session.current! };
+      const { held, waits } = await this.#metadata.read(masterApi.sessionLocks, { inode, ...own });
+      if (waits.length === 0) {
+        for (const lock of held) this.#shared.lockOwners.hold(inode, lock);
+        return;
+      }
+      // A wait may turn into a lock before it is cancelled, so the locks are read again.
+      await Promise.all(
+        waits.map((wait) => session.mutate([{ kind: "endLockWait", inode, wait }], own)),
+      );
+    }
+  }
+
   /** Takes a range from its owner. Of one that has no locks on the file nobody is asked. */
   async unlock(inode: InodeId, range: LockRange): Promise<void> {
     const { lockOwners } = this.#shared;

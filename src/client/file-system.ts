@@ -40,7 +40,16 @@ export interface RenameOptions {
   readonly exchange?: boolean | undefined;
 }
 
+/** What another process needs to continue a handle under the same session. Plain JSON. */
+export interface HandleState {
+  /** It has unpublished writes, or has failed. In another process every call on it fails. */
+  readonly isDirty: boolean;
+  readonly wrote: boolean;
+}
+
 export interface OpenOptions {
+  /** Continues a handle of the process whose session this client has resumed. */
+  readonly resumed?: (HandleState & { readonly hasLocked: boolean }) | undefined;
   readonly read: boolean;
   readonly write: boolean;
   /** Every write goes to the end of the file, whatever its offset. */
@@ -105,6 +114,8 @@ export interface Loan {
  * bytes that were known. An error of a write sticks: every later flush and sync reports it.
  */
 export interface FileHandle {
+  /** Absent if the handle has no state worth continuing. */
+  readonly state?: HandleState | undefined;
   /** As of the version that the handle reads, with the size that this client made it. */
   readonly status: FileStatus;
   /** That of `status`, for who is to see nothing else of it: what is shown of times must stay true. */

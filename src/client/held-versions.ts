@@ -55,7 +55,8 @@ export class HeldVersions {
   closed(file: SharedFile): void {
     this.#planned.get(file)?.();
     this.#planned.delete(file);
-    if (file.unlinked || file.held.size > 0) this.#release({ kind: "release", inode: file.inode });
+    const isHeld = file.unlinked || file.mayBeHeld || file.held.size > 0;
+    if (isHeld) this.#release({ kind: "release", inode: file.inode });
   }
 
   /** The client ends, whatever is still open: what is held goes with its session. */

@@ -166,7 +166,8 @@ export class InodeClient implements FileSystem {
     return this.#files.truncate(inode, size);
   }
 
-  open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
+  async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
+    if (options.resumed?.hasLocked === true) await this.#locks.restore(inode);
     return this.#files.open(inode, options);
   }
 

@@ -26,7 +26,7 @@ const chunkBytes = 1024 * 1024;
 /** With this part of its share of memory a writer begins to commit, and has the rest for what comes until the masters answer. */
 const commitAheadPart = 2 / 3;
 /** How long bytes wait to be committed although nobody asks: a log that is never flushed is read by others, too, and kept. */
-const uncommittedLimitMs = 30_000;
+const uncommittedLimitMs = 5000;
 /** Pieces of one commit: each is a row or two of the masters' state, which serve nobody else while they write them. */
 const pendingPiecesLimit = 500;
 /** For how long others who waited to write count as those who will. */

@@ -15,6 +15,7 @@ import { FileReader, type ReadSources } from "./file-reader.ts";
 import type {
   BytesTaker,
   FileHandle,
+  HandleState,
   Loan,
   LocalFile,
   OpenOptions,
@@ -41,6 +42,7 @@ export interface FileHost {
   syncKept(inode: InodeId): Promise<number>;
   /** Drops cached copies of what is persisted. */
   free(inode: InodeId): Promise<void>;
+  isSessionResumed(): boolean;
   onClosed(file: SharedFile): void;
   /** Bytes of the file were read, as of this status. */
   onRead(status: FileStatus): void;
@@ -55,6 +57,8 @@ export class SharedFile {
   writer: InodeWriter | undefined;
   /** Its last name is gone; the masters keep it until we release it. */
   unlinked = false;
+  /** An earlier process of this session had it open, and may have had versions held. */
+  mayBeHeld = false;
   /** Versions that the masters hold for us. */
   readonly held = new Set<number>();
   /** The latest version made here, if its store may not have it; else 0. */
@@ -132,6 +136,7 @@ export class OpenFile implements FileHandle {
     this.#options = options;
     this.#reader = new FileReader(host.reads, status);
     file.handles.add(this);
+    if (options.resumed !== undefined) this.#resume(options.resumed);
     // Of a small file the layout comes with the open.
     if (options.read && status.size > layoutWindowBytes) {
       this.#reader.locateAll().catch((error: unknown) => {
@@ -155,6 +160,26 @@ export class OpenFile implements FileHandle {
   get size(): number {
     const { writer } = this.#file;
     return writer?.dirty === true ? writer.size : this.#reader.status.size;
+  }
+
+  get state(): HandleState {
+    const hasUnpublished = this.#wrote && this.#file.writer?.dirty === true;
+    return { isDirty: hasUnpublished || this.#failure !== undefined, wrote: this.#wrote };
+  }
+
+  #resume({ isDirty, wrote, hasLocked }: NonNullable<OpenOptions["resumed"]>): void {
+    const file = this.#file;
+    file.mayBeHeld = true;
+    this.#wrote = wrote;
+    const doing = `Cannot use inode ${String(file.inode)} through this descriptor`;
+    if (isDirty) {
+      this.lose(new WeirError("Lost", `${doing}: it has lost writes or locks; open it again`));
+    } else if (hasLocked && !this.#host.isSessionResumed()) {
+      this.lose(new WeirError("SessionExpired", `${doing}: its session expired; open it again`));
+    } else if (wrote) {
+      // With a write-through type, closing must still wait for the UFS.
+      file.committed(this.#writer().base);
+    }
   }
 
   async read(offset: number, length: number): Promise<Uint8Array> {

@@ -22,6 +22,16 @@ import type { AnswerTime } from "./metadata-cache.ts";
 /** Sequences that may be open at once; masters keep results of a window of 4,096. */
 const widestWindow = 2048;
 
+/** Sequences reserved for each process that runs a session. */
+const sequencesPerProcess = 2 ** 38;
+
+/** Lets another process continue a session. */
+export interface SessionTicket {
+  readonly session: SessionId;
+  readonly timeoutMs: number;
+  readonly firstSequence: number;
+}
+
 interface OpenSession {
   readonly id: SessionId;
   readonly timeoutMs: number;
@@ -56,7 +66,7 @@ interface SessionOptions {
   readonly logger: Logger;
   readonly clientName: string;
   /** Hears of each session before anything is done under it. */
-  readonly onOpened?: ((session: SessionId) => void) | undefined;
+  readonly onOpened?: ((ticket: SessionTicket) => void) | undefined;
   /** Gets what the masters tell of the state behind commands, before their results are known to anybody. */
   readonly onAftermath?: AftermathListener;
   /** Deadline of one request, retries included. */
@@ -69,6 +79,7 @@ interface SharedSession {
   opening: Promise<OpenSession> | undefined;
   waiters: (() => void)[];
   closed: boolean;
+  resumed?: SessionId;
   readonly onExpired: ((session: SessionId) => void)[];
 }
 
@@ -106,6 +117,29 @@ export class Session {
   /** The id of the session that is open, if any. */
   get current(): SessionId | undefined {
     return this.#shared.open?.id;
+  }
+
+  /** Whether the open session is one that `resume` took over. */
+  get isResumed(): boolean {
+    return this.current !== undefined && this.current === this.#shared.resumed;
+  }
+
+  /**
+   * Continues the session of a process that has exited, unless it has expired. Call it before any
+   * command. Skipping ahead in the sequence fences that process's requests that are still in flight.
+   */
+  async resume(ticket: SessionTicket): Promise<void> {
+    const { session, firstSequence } = ticket;
+    this.#begin({ ...ticket, firstSequence: firstSequence + sequencesPerProcess });
+    this.#shared.resumed = session;
+    const command = { kind: "resumeSession" } as const;
+    try {
+      for (let isDone = false; !isDone; ) {
+        isDone = (await this.execute(command, "Cannot resume the session", { session })).id === 0;
+      }
+    } catch (error) {
+      if (!hasCode(error, "SessionExpired")) throw error;
+    }
   }
 
   /** `listener` hears of a session that is over before anything is done under the next one. */
@@ -264,10 +298,15 @@ export class Session {
       // A session that nobody knows of expires by itself.
       { deadlineMs: this.#timeoutMs, idempotent: true },
     );
+    return this.#begin({ session, timeoutMs, firstSequence: 1 });
+  }
+
+  #begin(ticket: SessionTicket): OpenSession {
+    const { session, timeoutMs } = ticket;
     const open: OpenSession = {
       id: session,
       timeoutMs,
-      nextSequence: 1,
+      nextSequence: ticket.firstSequence,
       outstanding: new Set(),
       lastHeardMs: this.#clock.monotonicMs(),
       stopKeeping: () => undefined,
@@ -283,7 +322,7 @@ export class Session {
           });
       });
     };
-    this.#options.onOpened?.(session);
+    this.#options.onOpened?.(ticket);
     this.#shared.open = open;
     keepLater();
     return open;

@@ -46,10 +46,16 @@ export async function checkFusermount(): Promise<void> {
 }
 
 /**
- * Makes `directory` ready to be mounted on: created when missing, freed of the mount of a process that was killed.
+ * Makes `directory` ready to be mounted on: created when missing, and checked. `ifDead` decides about
+ * the mount of a killed process: leave it there to be mounted over, remove it, or refuse. Removing
+ * it exposes the local directory to running programs until the new mount is there.
  * @throws WeirError `NotEmpty`, `NotDirectory`, or `Busy` when something that lives is mounted there
  */
-export async function prepareMountPoint(directory: string, logger: Logger): Promise<void> {
+export async function prepareMountPoint(
+  directory: string,
+  logger: Logger,
+  ifDead: "cover" | "remove" | "refuse",
+): Promise<void> {
   // A stack of dead mounts is possible: each start that failed to clean may have left one.
   for (let layers = 0; layers < 8; layers++) {
     const mounted = await mountedAt(directory);
@@ -58,6 +64,13 @@ export async function prepareMountPoint(directory: string, logger: Logger): Prom
       throw new WeirError(
         "Busy",
         `Cannot mount at "${directory}": a file system (${mounted.type}) is mounted there; unmount it with \`fusermount -u ${directory}\`, or choose another fuse.mountPoint`,
+      );
+    }
+    if (ifDead === "cover") return;
+    if (ifDead === "refuse") {
+      throw new WeirError(
+        "Busy",
+        `Cannot mount at "${directory}": a dead mount is there; stop the programs that write to it, then run \`weir fuse umount ${directory}\``,
       );
     }
     logger.warn(
@@ -80,6 +93,13 @@ export async function prepareMountPoint(directory: string, logger: Logger): Prom
     if (cause instanceof WeirError) throw cause;
     const error = toWeirError(cause, `Cannot mount at "${directory}"`);
     throw hasCode(error, "AlreadyExists", "NotDirectory") ? notDirectory(directory) : error;
+  }
+}
+
+/** Unmounts the dead mounts stacked at `directory`, down to the first live one. */
+export async function removeDeadMounts(directory: string): Promise<void> {
+  while ((await mountedAt(directory)) !== undefined && (await isDeadMount(directory))) {
+    await unmount(directory, { lazy: true });
   }
 }
 

@@ -14,6 +14,7 @@ import { type InodeId, rootInodeId } from "../lib/ids.ts";
 import { isMember } from "../rpc/access.ts";
 import type { Caller, FileStatus } from "../rpc/namespace.ts";
 import { DerivedFiles } from "./derived-files.ts";
+import { SavedState } from "./saved-state.ts";
 
 export interface View {
   /** The inode below of the mount's root. */
@@ -34,10 +35,15 @@ export async function viewOf(
   files: FileSystem,
   { fuse, security }: Pick<Config, "fuse" | "security">,
   self: Caller = processCaller(),
+  state = new SavedState(),
 ): Promise<FileSystem> {
   const { uid, gid, subdirectory, rootSquash } = fuse;
   needOwn(self, { uid, gid });
-  const root = await rootOf(self.uid === 0 ? files : files.as(self), subdirectory);
+  // The directory may have been renamed since an earlier serving process mounted it.
+  const saved = state.value<InodeId>("root");
+  const root =
+    saved.inherited ?? (await rootOf(self.uid === 0 ? files : files.as(self), subdirectory));
+  saved.set(root);
   const { anonymousUid, anonymousGid } = security;
   const rootAs = rootSquash ? { uid: anonymousUid, gid: anonymousGid } : undefined;
   if (root === rootInodeId && (uid ?? gid ?? rootAs) === undefined) return files;
@@ -115,7 +121,9 @@ export class MountView extends DerivedFiles {
   protected override outward(status: FileStatus): FileStatus {
     const { root, uid = status.uid, gid = status.gid } = this.#view;
     const inode = status.inode === root ? rootInodeId : status.inode;
-    return { ...status, inode, uid, gid };
+    // As on any file system, ".." of the root is the root.
+    const parent = status.inode === root || status.parent === root ? rootInodeId : status.parent;
+    return { ...status, inode, parent, uid, gid };
   }
 
   protected override owned<T extends { readonly uid: number; readonly gid: number }>(
@@ -131,6 +139,9 @@ export class MountView extends DerivedFiles {
     return {
       get status() {
         return outward(handle.status);
+      },
+      get state() {
+        return handle.state;
       },
       get size() {
         return handle.size;

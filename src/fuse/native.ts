@@ -198,11 +198,12 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
         async () => {
           const directory = await statusAt(path);
           const own = attributesOf(directory);
-          return { own, entries: await operations.list(directory) };
+          const parent = attributesOf({ ...directory, inode: directory.parent ?? directory.inode });
+          return { own, parent, entries: await operations.list(directory) };
         },
-        ({ own, entries }) => {
+        ({ own, parent, entries }) => {
           const names = [".", ".."];
-          const attributes: Attributes[] = [own, own];
+          const attributes: Attributes[] = [own, parent];
           for (const entry of entries) {
             names.push(textOf(entry.name));
             attributes.push(entry.attributes);

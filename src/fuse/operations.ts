@@ -13,8 +13,10 @@ import type {
   DirectoryEntry,
   FileHandle,
   FileSystem,
+  HandleState,
   Loan,
   LocalFile,
+  OpenOptions,
   ReadRange,
 } from "../client/file-system.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
@@ -52,10 +54,14 @@ const unchangedId = 0xffff_ffff;
 /** Files that are open through a mount, whoever opened them. */
 interface OpenHandles {
   readonly handles: Map<number, FileHandle>;
+  /** Inherited handles whose file could not be reopened. */
+  readonly lost: Set<number>;
   next: number;
 }
 
 export class PosixOperations {
+  /** Undefined: this process. */
+  readonly caller: Caller | undefined;
   readonly #fileSystem: FileSystem;
   readonly #readOnly: boolean;
   readonly #owner: { readonly uid: number; readonly gid: number };
@@ -64,19 +70,20 @@ export class PosixOperations {
   /** `open`: the handles of another one, to whom this one's are known as well. */
   constructor(
     fileSystem: FileSystem,
-    options: { readOnly: boolean; owner: { uid: number; gid: number } },
-    open: OpenHandles = { handles: new Map(), next: 1 },
+    options: { readOnly: boolean; owner: { uid: number; gid: number }; caller?: Caller },
+    open: OpenHandles = { handles: new Map(), lost: new Set(), next: 1 },
   ) {
     this.#fileSystem = fileSystem;
     this.#readOnly = options.readOnly;
     const { uid, gid } = options.owner;
     this.#owner = { uid, gid };
     this.#open = open;
+    this.caller = options.caller;
   }
 
   /** The operations of another caller on the same mount: for transports that know who calls. */
   as(caller: Caller): PosixOperations {
-    const options = { readOnly: this.#readOnly, owner: caller };
+    const options = { readOnly: this.#readOnly, owner: caller, caller };
     return new PosixOperations(this.#fileSystem.as(caller), options, this.#open);
   }
 
@@ -131,6 +138,33 @@ export class PosixOperations {
           (write || truncate ? permission.write : 0),
       }),
     );
+  }
+
+  /**
+   * Continues a handle of the previous serving process under its number. Permissions were checked
+   * when it was first opened. Returns false if the file is gone: the handle then fails with EIO.
+   */
+  async reopen(
+    handle: number,
+    { inode, flags, resumed }: { inode: InodeId; flags: number; resumed: OpenOptions["resumed"] },
+  ): Promise<boolean> {
+    const write = (flags & flagBits.accessMode) !== flagBits.readOnly;
+    const options = { read: true, write, followsCuts: true, access: 0, resumed };
+    this.#open.next = Math.max(this.#open.next, handle + 1);
+    try {
+      this.#open.handles.set(handle, await this.#fileSystem.open(inode, options));
+      return true;
+    } catch (error) {
+      if (hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader", "Busy")) throw error;
+      this.#open.lost.add(handle);
+      return false;
+    }
+  }
+
+  /** Returns undefined for a handle that is not open. */
+  stateOf(handle: number): HandleState | undefined {
+    const open = this.#open.handles.get(handle);
+    return open && (open.state ?? { isDirty: false, wrote: false });
   }
 
   /**
@@ -255,6 +289,7 @@ export class PosixOperations {
   }
 
   async release(handle: number): Promise<void> {
+    if (this.#open.lost.delete(handle)) return;
     const open = this.#handle(handle);
     this.#open.handles.delete(handle);
     await open.close();
@@ -502,7 +537,7 @@ export class PosixOperations {
     const handle = this.#open.handles.get(number);
     if (handle === undefined) {
       throw new WeirError(
-        "InvalidArgument",
+        this.#open.lost.has(number) ? "Lost" : "InvalidArgument",
         `Cannot use file handle ${String(number)}: it is not open`,
       );
     }

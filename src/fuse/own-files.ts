@@ -147,6 +147,7 @@ function statusOf(inode: InodeId): FileStatus {
   const now = { sec: Math.floor(Date.now() / 1000), nsec: (Date.now() % 1000) * 1_000_000 };
   return {
     inode,
+    parent: isDirectory ? rootInodeId : undefined,
     kind: isDirectory ? "directory" : "file",
     // Names and users of what others do are for who runs the mount.
     mode: isDirectory ? 0o555 : inode === inodes.accesslog ? 0o400 : 0o444,

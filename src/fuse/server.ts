@@ -2,27 +2,35 @@
  * One mount, from its checks to its end: that comes when the kernel ends the connection. Until then the file system may be mounted
  * elsewhere, too (`mount --bind`, volumes of containers), whatever becomes of the place where it was mounted first.
  */
+import { closeSync } from "node:fs";
 import { writeFile } from "node:fs/promises";
 import { processCaller } from "../client/caller.ts";
 import type { FileSystem } from "../client/file-system.ts";
 import { sleep, systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config.ts";
-import { isDeadMount } from "../lib/dead-mount.ts";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import { Activity } from "./activity.ts";
-import { mountKernel, whyNoKernel } from "./kernel/mount.ts";
+import { emptyBacklog } from "./kernel/handover.ts";
+import {
+  type KernelConnection,
+  mountKernel,
+  type Supervision,
+  whyNoKernel,
+} from "./kernel/mount.ts";
 import {
   checkFusermount,
   checkMachine,
   mountedAt,
   prepareMountPoint,
+  removeDeadMounts,
   unmount,
 } from "./mount-point.ts";
 import { viewOf } from "./mount-view.ts";
 import { isConnected, mountNative } from "./native.ts";
 import { PosixOperations } from "./operations.ts";
 import { OwnFiles } from "./own-files.ts";
+import { SavedState } from "./saved-state.ts";
 
 /** How long the end of a mount waits for the kernel to let open files go. */
 const drainMs = 2000;
@@ -32,7 +40,14 @@ const readAheadKiB = { kernel: 4096, native: 1024 } as const;
 
 type Transport = "kernel" | "native";
 
+export interface StartOptions extends Supervision {
+  /** Fail rather than unmount a dead mount that the transport cannot mount over. */
+  readonly keepsDeadMount?: boolean | undefined;
+}
+
 export interface RunningMount {
+  /** Undefined with the native transport, whose connection cannot be handed over. */
+  readonly connection: KernelConnection | undefined;
   readonly mountPoint: string;
   readonly transport: Transport;
   /** `major:minor` in the kernel's table; undefined where it was unmounted at once. */
@@ -49,14 +64,18 @@ export interface RunningMount {
  *   in use or not empty
  */
 export async function startFuse(
-  config: Config,
+  configured: Config,
   fileSystem: FileSystem,
   logger: Logger,
+  start: StartOptions = { descriptor: undefined, state: new SavedState(), backlog: emptyBacklog() },
 ): Promise<RunningMount> {
+  // Mount options last as long as the mount, even if the configuration file changes.
+  const options = start.state.value<Config["fuse"]>("options");
+  const config = { ...configured, fuse: { ...configured.fuse, ...options.inherited } };
   const { mountPoint, readOnly } = config.fuse;
   await checkMachine();
-  const shown = await viewOf(fileSystem, config);
-  await prepareMountPoint(mountPoint, logger);
+  const shown = await viewOf(fileSystem, config, processCaller(), start.state);
+  if (options.inherited === undefined) await prepareMountPoint(mountPoint, logger, "cover");
   const activity = new Activity(systemClock);
   const operationsBy = (transport: Transport): PosixOperations => {
     const more = (): Readonly<Record<string, unknown>> => {
@@ -76,13 +95,14 @@ export async function startFuse(
   });
   const onLost = (): void => {
     if (stopping) return;
-    void removeDead(mountPoint)
+    void removeDeadMounts(mountPoint)
       .catch(() => undefined)
       .then(onGone);
   };
-  const mounting = { operationsBy, activity, onLost, logger };
-  const { transport, operations, disconnect } = await mount(config, mounting);
-  const device = (await mountedAt(mountPoint))?.device;
+  const mounting = { operationsBy, activity, onLost, logger, start };
+  const { transport, operations, connection } = await mount(config, mounting);
+  options.set({ ...config.fuse, transport });
+  const device = (connection ?? (await mountedAt(mountPoint)))?.device;
   if (device !== undefined) await widenReadAhead(device, readAheadKiB[transport], logger);
 
   // libfuse tells nobody that it has ended.
@@ -96,6 +116,7 @@ export async function startFuse(
     transport,
     device,
     gone,
+    connection,
     stop: async () => {
       if (stopping) return;
       stopping = true;
@@ -112,21 +133,16 @@ export async function startFuse(
       for (let waitedMs = 0; operations.openHandles > 0 && waitedMs < drainMs; waitedMs += 20) {
         await sleep(20);
       }
-      disconnect();
+      connection?.disconnect();
       for (const failure of await operations.releaseAll()) {
         logger.error(
           { error: String(failure) },
           "a file could not be closed, its last writes are lost",
         );
       }
+      await removeDeadMounts(mountPoint);
     },
   };
-}
-
-/** Where somebody has aborted the connection, programs would get errors for good. After an unmount another mount may be there. */
-async function removeDead(mountPoint: string): Promise<void> {
-  if ((await mountedAt(mountPoint)) === undefined || !(await isDeadMount(mountPoint))) return;
-  await unmount(mountPoint, { lazy: true });
 }
 
 /** Mounts by the transport that the configuration names, or by the first that can be used here. */
@@ -137,24 +153,26 @@ async function mount(
     activity,
     onLost,
     logger,
+    start,
   }: {
+    readonly start: StartOptions;
     readonly operationsBy: (transport: Transport) => PosixOperations;
     readonly activity: Activity;
     readonly onLost: () => void;
     readonly logger: Logger;
   },
-): Promise<{ transport: Transport; operations: PosixOperations; disconnect: () => void }> {
+): Promise<{ transport: Transport; operations: PosixOperations; connection?: KernelConnection }> {
   const { transport: wanted, ...options } = config.fuse;
   let why = wanted === "native" ? "the configuration says so" : whyNoKernel();
   if (why === undefined) {
     try {
       const operations = operationsBy("kernel");
-      const disconnect = await mountKernel(operations, {
-        ...{ ...options, activity, clock: systemClock, logger },
+      const connection = await mountKernel(operations, {
+        ...{ ...options, ...start, activity, clock: systemClock, logger },
         onGone: onLost,
       });
       logger.info({ transport: "kernel" }, "mounted, speaking to the kernel directly");
-      return { transport: "kernel", operations, disconnect };
+      return { transport: "kernel", operations, connection };
     } catch (error) {
       if (wanted === "kernel") throw error;
       why = toWeirError(error, "Cannot mount").message;
@@ -164,13 +182,15 @@ async function mount(
       "NotSupported",
       `Cannot mount with fuse.transport "kernel": ${why}; choose "auto" or "native"`,
     );
-  }
+  } else if (start.descriptor !== undefined) closeSync(start.descriptor);
   await checkFusermount();
+  const ifDead = start.keepsDeadMount === true ? "refuse" : "remove";
+  await prepareMountPoint(options.mountPoint, logger, ifDead);
   // Who asks is not known there: it is this process, or whom that counts as.
   const operations = operationsBy("native");
   await mountNative(operations.as(processCaller()), options, { activity, logger });
   logger.info({ transport: "native", why }, "mounted through libfuse");
-  return { transport: "native", operations, disconnect: () => undefined };
+  return { transport: "native", operations };
 }
 
 /** As root the kernel's read-ahead of the mount can be set; else its default stays. */

@@ -272,9 +272,11 @@ const schema = z
         locks: z.enum(["cluster", "mount"]).default("cluster"),
         /**
          * Whether the kernel reads files by itself that lie on this machine as they are (as root, Linux 6.9 or later): at full
-         * speed, and at the version that they had when they were opened.
+         * speed, and at the version that they had when they were opened. `auto`: only files that
+         * cannot change through Weir (read-only UFS mounts, immutable paths). `always`: all files;
+         * an open reader then misses later writes.
          */
-        passthrough: z.enum(["auto", "off"]).default("auto"),
+        passthrough: z.enum(["auto", "always", "off"]).default("auto"),
         /** The directory of the namespace that is the root of the mount: what is beside it or above cannot be reached there. */
         subdirectory: z.string().startsWith("/").default("/"),
         /** To whom all files belong on the mount, and in whose name all is asked for; by default each has his own. */

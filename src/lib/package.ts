@@ -16,6 +16,12 @@ export function programFile(module: string): string {
     : join(packageRoot, "src", `${module}.ts`);
 }
 
+/** Returns the arguments with which node runs such a program. */
+export function nodeArguments(module: string): string[] {
+  const file = programFile(module);
+  return isCompiled ? [file] : ["--import", import.meta.resolve("tsx"), file];
+}
+
 /** The version that package.json gives. */
 export function packageVersion(): string {
   const manifest = JSON.parse(readFileSync(join(packageRoot, "package.json"), "utf8")) as {

@@ -271,6 +271,12 @@ export const clientCommands = {
    * that it has.
    */
   invalidateLineage: { lineage: lineageId, inputs: list(lineageInput), outputs: list(inode) },
+
+  /**
+   * A new process continues the session: ends the write leases of the previous one, whose write ids
+   * must not be used again. Locks and holds stay. Result: `id` 1 if it must be sent again.
+   */
+  resumeSession: {},
 } as const;
 
 /** Most directories in one whose height is lowered: each is a row that is read. */

@@ -181,6 +181,12 @@ export const masterApi = {
       isWaiting: boolean,
     }),
   ),
+  /** Returns the locks that a session holds on a file, and its waits for more. */
+  sessionLocks: method(
+    "sessionLocks",
+    struct({ inode, session }),
+    struct({ appliedIndex, held: list(fileLock), waits: list(unsigned<Position>()) }),
+  ),
   /** Names in byte order, `after` exclusive; `more` when the page was full. It may be shorter than asked for: 500 names. */
   list: method(
     "list",

@@ -251,6 +251,10 @@ export const fileStatus = struct({
   holes: appended(unsigned()),
   /** Rises when bytes of it go to other containers without another version: layouts from before name what is about to be reclaimed. Absent: 0. */
   placement: appended(unsigned()),
+  /** The parent of a directory; absent for the root and for other kinds. */
+  parent: appended(unsigned<InodeId>()),
+  /** The content cannot change through Weir. Set only in the answers that open a file. */
+  isImmutable: appended(boolean),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 

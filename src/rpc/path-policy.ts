@@ -58,6 +58,8 @@ export const pathPolicy = struct({
   quota: optional(quota),
   /** Whether a write fails rather than end with fewer copies than asked for, of files that are written without saying so. */
   strictKeepers: appended(boolean),
+  /** Content, names and attributes cannot be changed through Weir. True or absent. */
+  immutable: appended(boolean),
 });
 export type PathPolicy = Infer<typeof pathPolicy>;
 
@@ -73,6 +75,7 @@ export const policyKeys = [
   "owner",
   "quota",
   "strictKeepers",
+  "immutable",
 ] as const satisfies readonly (keyof PathPolicy)[];
 export const policyKey = word(...policyKeys);
 export type PolicyKey = Infer<typeof policyKey>;

@@ -6,7 +6,7 @@ import { shellWord } from "../../src/cli/shell-word.ts";
 describe("a mount in the background", () => {
   const log = [
     '{"level":30,"msg":"mounted"}',
-    'READY {"mountPoint":"/a","transport":"kernel","pid":7}',
+    'READY {"mountPoint":"/a","transport":"kernel","pid":8,"supervisorPid":7}',
     'Cannot use "weir.yaml":',
     '  "fuse.uid" is "ann": wanted a number',
     '{"level":30,"msg":"stopping"}',

@@ -289,11 +289,11 @@ describe("the writer of a file", () => {
     });
   });
 
-  it("publishes what is written all the time and never flushed after half a minute, and keeps the lease", async () => {
+  it("publishes what is written all the time and never flushed after five seconds, and keeps the lease", async () => {
     const clock = new ManualClock();
     writer = new InodeWriter({ ...file.targets, clock }, file.status);
-    for (let second = 0; second <= 32; second++) {
-      assert.equal(file.commits, second < 30 ? 0 : 1, `after ${String(second)} s`);
+    for (let second = 0; second <= 7; second++) {
+      assert.equal(file.commits, second < 5 ? 0 : 1, `after ${String(second)} s`);
       await writer.write(undefined, Buffer.from("line\n"));
       clock.advance(1000);
       await turns();

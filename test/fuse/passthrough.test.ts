@@ -44,6 +44,7 @@ describe("which way the kernel reads an open file", () => {
     clock = new ManualClock();
     let next = 1;
     passthrough = new Passthrough({
+      includesMutable: true,
       calls: {
         open: () => {
           given.push(next);
@@ -144,7 +145,7 @@ describe("large files on a mount that lie on this machine [needs: fuse] [needs: 
     const directories = [join(scratch, "mnt"), join(scratch, "files")];
     server = spawn(process.execPath, ["--import=tsx", program, ...directories], {
       stdio: ["ignore", "pipe", "inherit"],
-      env: { ...process.env, WEIR_FUSE_TRANSPORT: "kernel" },
+      env: { ...process.env, WEIR_FUSE_TRANSPORT: "kernel", WEIR_FUSE_PASSTHROUGH: "always" },
     });
     await once(server.stdout!, "data");
   });

@@ -64,7 +64,7 @@ describe("a mount beside a tier in memory [needs: fuse] [needs: root]", function
 
   /** What the mount's process has copied into its memory, by read(2) and its like. */
   async function copiedBytes(): Promise<number> {
-    const counts = await readFile(`/proc/${String(mount.pid)}/io`, "utf8");
+    const counts = await readFile(`/proc/${String(mount.servers[0]!.pid)}/io`, "utf8");
     return Number(/^rchar: (\d+)/.exec(counts)![1]);
   }
 

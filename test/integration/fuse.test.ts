@@ -164,7 +164,8 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     const seen = new Set<string>();
     const reading = sh("cat mnt/long > /dev/null").then(() => true);
     while (!(await Promise.race([reading, sleep(2)]))) {
-      for (const thread of await readdir(`/proc/${String(mount.pid)}/task`)) seen.add(thread);
+      for (const thread of await readdir(`/proc/${String(mount.servers[0]!.pid)}/task`))
+        seen.add(thread);
     }
     assert.ok(seen.size < 50, `${String(seen.size)} threads`);
   });
@@ -242,13 +243,15 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     });
   }
 
-  it("has the kernel read a large file by itself, to its end though another client replaces it [needs: root]", async () => {
+  it("has the kernel read an immutable file by itself, to its end though it is unmarked and replaced [needs: root]", async () => {
     const [before, after] = [Buffer.alloc(3_000_000, "before"), Buffer.alloc(2_000_000, "after")];
     await client.writeFile("/passed", before, { writeType: "MUST_CACHE" });
+    await client.policies.set("/passed", { immutable: true });
     const reader = await open(join(mnt, "passed"));
     try {
       const stats = await readFile(join(mnt, ".weir/stats"), "utf8");
       assert.match(stats, hasPassthrough ? /"passedFiles":[1-9]/ : /"passedFiles":0/);
+      await client.policies.clear("/passed", ["immutable"]);
       await client.writeFile("/passed", after);
       assert((await readFile(join(mnt, "passed"))).equals(after));
       const { bytesRead, buffer } = await reader.read(
@@ -428,7 +431,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
       await assert.rejects(weir(...mounting, "-o", "subdir=/none"), /Cannot mount the .*"\/none"/);
       const options = "subdir=/shown,uid=1234";
       const { stdout } = await weir(...mounting, "-o", options, "--json");
-      const { pid } = JSON.parse(stdout) as { pid: number };
+      const { supervisorPid } = JSON.parse(stdout) as { supervisorPid: number };
       assert.equal(await sh("stat -c '%n %u' *; cat file", at), "file 1234\n1\n");
       const listed = async () => {
         const { stdout: text } = await weirIn({}, ["fuse", "list", "--json"]);
@@ -440,7 +443,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
       const umount = () => weirIn({}, ["fuse", "umount", at]);
       const user = await open(join(at, "file"));
       assert.match((await umount()).stderr, /used by .*\(process \d+, at ".*\/file"\)/);
-      process.kill(pid, "SIGKILL");
+      process.kill(supervisorPid, "SIGKILL");
       await eventually("the mount to be dead", async () =>
         (await listed())!.state === "dead" ? true : undefined,
       );

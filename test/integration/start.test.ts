@@ -276,7 +276,7 @@ describe("weir start with a mount [needs: fuse]", function () {
       assertNothingLeft(home, processes);
     }));
 
-  it("mounts again when the mount's process is killed", () =>
+  it("mounts again when the mount's supervisor is killed [needs: root]", () =>
     withHome(async (home, starts) => {
       const layout = layoutOf(home);
       const start = new Start(home);

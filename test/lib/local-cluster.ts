@@ -7,12 +7,13 @@
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
-import { closeSync, existsSync, fstatSync, openSync } from "node:fs";
+import { closeSync, existsSync, fstatSync, openSync, readdirSync, readFileSync } from "node:fs";
 import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { stringify } from "yaml";
 import { type Config, loadConfig } from "../../src/lib/config.ts";
+import { identify, type ProcessIdentity, signalProcess } from "../../src/lib/process-identity.ts";
 import { eventually } from "./eventually.ts";
 import { freePorts } from "./free-ports.ts";
 import { damageAtTheEnd } from "./fsck.ts";
@@ -156,6 +157,7 @@ export class LocalCluster {
         ...[process.execPath, ...program, "--config", this.configPath],
         ...args,
       ]),
+      isSupervisor: part === "fuse",
       logPath: join(this.directory, `${name}.log`),
       environment: { ...environment, ...this.#environmentOf?.(name, this.config) },
     });
@@ -208,6 +210,8 @@ function natsServer(): string {
 }
 
 interface ProcessOptions {
+  /** Its child does the work, and is paused and killed with it. */
+  readonly isSupervisor?: boolean;
   readonly name: string;
   readonly command: string;
   readonly args: readonly string[];
@@ -230,6 +234,14 @@ export class ControlledProcess {
 
   get pid(): number | undefined {
     return this.running ? this.#child!.pid : undefined;
+  }
+
+  /** The serving process of a mount; during a restart also its successor. */
+  get servers(): ProcessIdentity[] {
+    const { pid } = this;
+    if (pid === undefined || this.#options.isSupervisor !== true) return [];
+    const children = readFileSync(`/proc/${pid}/task/${pid}/children`, "latin1");
+    return children.split(" ").flatMap((child) => identify(Number(child)) ?? []);
   }
 
   get running(): boolean {
@@ -286,15 +298,23 @@ export class ControlledProcess {
 
   pause(): void {
     this.#child?.kill("SIGSTOP");
+    for (const server of this.servers) signalProcess(server, "SIGSTOP");
   }
 
   resume(): void {
     this.#child?.kill("SIGCONT");
+    for (const server of this.servers) signalProcess(server, "SIGCONT");
   }
 
   /** kill -9, also of a paused process; resolves when it is gone. */
   async kill(): Promise<void> {
-    await this.#end("SIGKILL");
+    const { servers } = this;
+    const ending = this.#end("SIGKILL");
+    for (const server of servers) signalProcess(server, "SIGKILL");
+    await ending;
+    await eventually(`the children of ${this.name} to exit`, () =>
+      servers.some(hasThreads) ? undefined : true,
+    );
   }
 
   /** SIGTERM; resolves with the exit status when it has ended by itself. */
@@ -309,6 +329,15 @@ export class ControlledProcess {
     const exited = once(child, "exit");
     child.kill(signal);
     await exited;
+  }
+}
+
+/** A killed process is a zombie before its last thread has closed its files. */
+function hasThreads({ pid }: ProcessIdentity): boolean {
+  try {
+    return readdirSync(`/proc/${pid}/task`).length > 1 || identify(pid) !== undefined;
+  } catch {
+    return false;
   }
 }
 

@@ -6,6 +6,7 @@ import { settingsOfOptions } from "../../lib/mount-options.ts";
 import { type CliContext, type CommonOptions, commandsBelow, outputOf } from "../context.ts";
 import { findConfig, readConfig } from "../find-config.ts";
 import { logOfMount, mountInBackground } from "../fuse-mounts/background.ts";
+import { restartMount } from "../fuse-mounts/restart.ts";
 import { pathInTable, type SeenMount, seenMounts } from "../fuse-mounts/seen-mount.ts";
 import { takeAway } from "../fuse-mounts/take-away.ts";
 import { answer, table } from "../output.ts";
@@ -83,6 +84,17 @@ export function registerFuse(program: Command, context: CliContext): void {
       await takeAway(mount, { lazy: options.lazy === true });
       answer(outputOf(context, options), { directory }, () => `Unmounted ${directory}`);
     });
+  command(
+    "restart [dir]",
+    "replace a mount's process with the installed release, failing no call",
+    ["restart", "restart /mnt/weir"],
+  ).action(async (dir: string | undefined, options: CommonOptions) => {
+    const path = dir ?? readConfig(context, findConfig(context, options.config)).fuse.mountPoint;
+    const directory = await pathInTable(context.cwd, path);
+    const pid = await restartMount(directory);
+    const text = `Restarted the mount at ${directory} (process ${String(pid)})`;
+    answer(outputOf(context, options), { directory, pid }, () => text);
+  });
   command("list", "show the mounts of Weir on this machine, and whether they answer", [
     "list",
     "list --json",

@@ -138,6 +138,7 @@ interface SetOptions extends CommonOptions, OwnerOptions {
   readonly readType?: (typeof readTypes)[number];
   readonly keepers?: number;
   readonly strictKeepers?: "yes" | "no";
+  readonly immutable?: true;
   readonly syncInterval?: number;
   readonly bytes?: number | "none";
   readonly inodes?: number | "none";
@@ -148,6 +149,7 @@ function registerSetting(command: PathCommand, context: CliContext): void {
     command("set <path>", "set any of the policies of a path; the others stay", [
       "set /scratch --write-type MUST_CACHE --ttl 7d --ttl-action delete",
       "set /data --replication-min 2 --replication-max 3",
+      "set /datasets/v1 --immutable",
     ])
       .addOption(
         new Option(
@@ -194,6 +196,7 @@ function registerSetting(command: PathCommand, context: CliContext): void {
         "age of what is known of a store, or never",
         parseInterval,
       )
+      .option("--immutable", "refuse all changes; mounts then read large files by passthrough")
       .option("--bytes <size>", "quota, or none", orNone(parseSize))
       .option("--inodes <count>", "quota, or none", orNone(parseNumber)),
   ).action((path: string, options: SetOptions) =>
@@ -382,6 +385,7 @@ function policyOf(options: SetOptions): Partial<PathPolicy> {
     readType: options.readType,
     keepers: options.keepers,
     strictKeepers: options.strictKeepers && options.strictKeepers === "yes",
+    immutable: options.immutable,
     syncIntervalMs: options.syncInterval,
   };
 }

@@ -23,6 +23,7 @@ export const keyNames: Readonly<Record<PolicyKey, string>> = {
   owner: "owner",
   quota: "quota",
   strictKeepers: "strict-keepers",
+  immutable: "immutable",
 };
 
 const texts: { readonly [K in PolicyKey]: (value: NonNullable<PathPolicy[K]>) => string } = {
@@ -56,6 +57,7 @@ const texts: { readonly [K in PolicyKey]: (value: NonNullable<PathPolicy[K]>) =>
       .filter((part) => part !== "")
       .join(", "),
   strictKeepers: (value) => (value ? "yes" : "no"),
+  immutable: () => "yes",
 };
 
 function valueText<K extends PolicyKey>(key: K, value: NonNullable<PathPolicy[K]>): string {

@@ -15,7 +15,9 @@ const mostLogBytes = 256 * 1024;
 export interface MountReady {
   readonly mountPoint: string;
   readonly transport: string;
+  /** The serving process. */
   readonly pid: number;
+  readonly supervisorPid: number;
 }
 
 /** Where the log of a mount lies by default: of root's below /var/log, of others' in their home. */
@@ -89,7 +91,7 @@ function textFrom(log: number, offset: number): string {
 export function readinessIn(said: string, pid: number | undefined): MountReady | undefined {
   for (const [, details] of said.matchAll(/^READY (\{.*\})$/gm)) {
     const ready = JSON.parse(details!) as MountReady;
-    if (ready.pid === pid) return ready;
+    if (ready.supervisorPid === pid) return ready;
   }
   return undefined;
 }

@@ -14,6 +14,7 @@ export interface SeenMount {
   readonly source: string;
   /** `silent`: its process says nothing, or is not known; `dead`: there is none, and programs get errors. */
   readonly state: "answers" | "silent" | "dead";
+  /** The serving process; its parent is the supervisor. */
   readonly pid?: number;
   readonly cluster?: string;
   readonly transport?: string;
@@ -27,7 +28,13 @@ export interface SeenMount {
 export async function seenMounts(): Promise<SeenMount[]> {
   const mounts = mountTable().filter(isOfWeir);
   const served = await servedMounts(mounts);
-  return Promise.all(mounts.map((each) => seen(each, served.get(each.device))));
+  // A dead mount that was mounted over is removed with the one above it.
+  const visible = mounts.filter(
+    (mount) =>
+      served.has(mount.device) ||
+      mount === mounts.findLast(({ mountPoint }) => mountPoint === mount.mountPoint),
+  );
+  return Promise.all(visible.map((each) => seen(each, served.get(each.device))));
 }
 
 async function seen(mounted: Mounted, pid: number | undefined): Promise<SeenMount> {
@@ -36,6 +43,9 @@ async function seen(mounted: Mounted, pid: number | undefined): Promise<SeenMoun
   if (pid === undefined) {
     // Its process may be one that is not seen from here, or of an earlier version.
     if (await isDeadMount(directory)) return { directory, source, state: "dead", cure: cleaning };
+    // If the supervisor was just replacing the process, that check has waited for the new one.
+    const successor = (await servedMounts([mounted])).get(device);
+    if (successor !== undefined) return seen(mounted, successor);
     return { directory, source, state: "silent", cure: `${cleaning} --lazy` };
   }
   const presence = await askAboutMount(device, pid, patienceMs);

@@ -1,6 +1,7 @@
 /** Takes a mount of this machine away, and waits until its process has published what was written there. */
 import { execFile } from "node:child_process";
 import { sleep } from "../../lib/clock.ts";
+import { isDeadMount } from "../../lib/dead-mount.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { isOfWeir, mountAt, mountTable } from "../../lib/mount-table.ts";
 import { identify, isAlive, signalProcess } from "../../lib/process-identity.ts";
@@ -36,6 +37,10 @@ export async function takeAway(mount: SeenMount, { lazy }: { lazy: boolean }): P
     if (countAt(directory) < before) break;
   }
   if (countAt(directory) >= before) throw await inUse(directory);
+  // Dead mounts stack up when one is mounted over.
+  if (state === "dead" && countAt(directory) > 0 && (await isDeadMount(directory))) {
+    await takeAway(mount, { lazy });
+  }
   if (mountTable().some((each) => isOfWeir(each) && each.device === device)) return;
   // Programs that have it open would keep it.
   if (lazy && served !== undefined) signalProcess(served, "SIGTERM");

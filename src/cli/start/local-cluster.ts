@@ -239,7 +239,9 @@ function prepare(from: {
       }),
     ),
     mount: options.fuse
-      ? child("fuse", "fuse", ["--mount", layout.mountPoint], {}, () => prepareMountPoint(layout))
+      ? child("fuse", "fuse", ["--mount", layout.mountPoint, "--keep-dead-mount"], {}, () =>
+          prepareMountPoint(layout),
+        )
       : undefined,
   };
 }
@@ -250,13 +252,9 @@ function writeWhole(path: string, text: string): void {
   renameSync(`${path}.new`, path);
 }
 
-/** A crashed daemon leaves a dead mount, on which nothing can be mounted. */
+/** A dead mount stays until it is mounted over: programs must not reach the directory below it. */
 async function prepareMountPoint(layout: Layout): Promise<void> {
-  if (mountAt(layout.mountPoint) !== undefined) {
-    abortConnection(layout.mountPoint);
-    await unmount(layout.mountPoint);
-  }
-  mkdirSync(layout.mountPoint, { recursive: true });
+  if (mountAt(layout.mountPoint) === undefined) mkdirSync(layout.mountPoint, { recursive: true });
 }
 
 /** Waits for a leader, all workers live, and the mount in the kernel's table. */

@@ -1,5 +1,5 @@
 /** How the processes of Weir are called: compiled or, in development, through tsx. */
-import { isCompiled, programFile } from "../../lib/package.ts";
+import { nodeArguments, programFile } from "../../lib/package.ts";
 
 export type Program = "master" | "worker" | "fuse" | "cli";
 
@@ -10,5 +10,5 @@ export function mainOf(program: Program): string {
 
 /** Arguments of node that run it, wherever that is. */
 export function argumentsOf(program: Program): string[] {
-  return isCompiled ? [mainOf(program)] : ["--import", import.meta.resolve("tsx"), mainOf(program)];
+  return nodeArguments(`${program}/main`);
 }

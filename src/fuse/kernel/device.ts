@@ -2,8 +2,8 @@
  * The connection with the kernel through /dev/fuse: requests come one at a time, answers go back.
  *
  * The descriptor does not block, and the event loop waits for it as for a socket. No thread ever stands in a call that only the
- * kernel's next request, or our next answer, would end: so a process that ends, by whatever way, closes the device, upon which
- * the kernel ends the connection, and everybody who waits for an answer gets an error. That is also why no notices are sent
+ * kernel's next request, or our next answer, would end: so a process that ends, by whatever way, exits at once. Then the
+ * supervisor replaces it, or the kernel ends the connection and fails all calls. That is also why no notices are sent
  * that invalidate names or pages (FUSE_NOTIFY_INVAL_…): they wait in the kernel for requests that are under way, out of the
  * reach of SIGKILL, and hold the device open meanwhile. A process that was killed just then would leave all programs on the
  * mount hanging for ever.
@@ -48,12 +48,12 @@ export class Device {
   #isOpen = true;
 
   /** @throws WeirError `NotFound`, `PermissionDenied`, and others that opening the device ends in */
-  constructor(buffers: Buffers, splicer: Splicer | undefined) {
+  constructor(buffers: Buffers, splicer: Splicer | undefined, inherited?: number) {
     this.#buffers = buffers;
     this.#splicer = splicer;
     this.#message = buffers.take(mostBytes);
     try {
-      this.descriptor = openSync("/dev/fuse", constants.O_RDWR | constants.O_NONBLOCK);
+      this.descriptor = inherited ?? openSync("/dev/fuse", constants.O_RDWR | constants.O_NONBLOCK);
     } catch (cause) {
       throw toWeirError(cause, 'Cannot open "/dev/fuse"');
     }
@@ -84,6 +84,15 @@ export class Device {
     stream.on("close", () => {
       listener.onGone();
     });
+  }
+
+  /** Leaves further requests queued in the kernel. Replies can still be sent. */
+  pause(): void {
+    this.#stream?.pause();
+  }
+
+  resume(): void {
+    this.#stream?.resume();
   }
 
   /** Keeps the bytes of the request that is being handled, until the function is called that it answers. */

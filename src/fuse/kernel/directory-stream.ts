@@ -13,6 +13,12 @@ import type { DirectoryEntry } from "../../client/file-system.ts";
 const keptEntries = 10_000;
 const markEvery = 1000;
 
+/** The names at consecutive positions, beginning with `from`. */
+export interface Cursor {
+  readonly from: number;
+  readonly names: readonly string[];
+}
+
 export class DirectoryStream {
   readonly #list: (after?: string) => AsyncIterable<DirectoryEntry>;
   /** Entries [#start, #start + #entries.length). */
@@ -21,14 +27,29 @@ export class DirectoryStream {
   /** The names before the positions 1000, 2000 … */
   readonly #marks: string[] = [];
   #source: AsyncIterator<DirectoryEntry> | undefined;
+  /** The name before `#start`. */
+  #before: string | undefined;
+  #inherited: Cursor | undefined;
 
-  /** `list`: the names of the directory behind the given one. */
-  constructor(list: (after?: string) => AsyncIterable<DirectoryEntry>) {
+  /** `list`: the names behind the given one. `inherited`: the previous process's last reply. */
+  constructor(list: (after?: string) => AsyncIterable<DirectoryEntry>, inherited?: Cursor) {
     this.#list = list;
+    this.#inherited = inherited;
+  }
+
+  /** Returns the names needed to continue at any position in [from, to], which were just read. */
+  cursor(from: number, to: number): Cursor {
+    const [start, end] = [from - this.#start, to - this.#start];
+    const names = this.#entries.slice(Math.max(0, start - 1), end).map(({ name }) => name);
+    return { from: from - 1, names: start > 0 ? names : [this.#before ?? "", ...names] };
   }
 
   /** The entry at a position; undefined at the end. Calls are not to overlap. Position 0 begins anew. */
   async at(position: number): Promise<DirectoryEntry | undefined> {
+    // Counting from the start would skip names if earlier ones were removed, as `rm -r` does.
+    const before = this.#inherited?.names[position - 1 - this.#inherited.from];
+    this.#inherited = undefined;
+    if (before !== undefined) [this.#start, this.#before] = [position, before];
     if (position === 0 || position < this.#start) this.#goTo(position);
     const known = this.#entries[position - this.#start];
     if (known !== undefined) return { name: known.name, status: known.status, isDated: true };
@@ -39,6 +60,7 @@ export class DirectoryStream {
       const count = this.#start + this.#entries.length;
       if (count % markEvery === 0) this.#marks[count / markEvery - 1] = entry.name;
       if (this.#entries.length === 2 * keptEntries) {
+        this.#before = this.#entries[keptEntries - 1]!.name;
         this.#entries = this.#entries.slice(keptEntries);
         this.#start += keptEntries;
       }
@@ -47,7 +69,7 @@ export class DirectoryStream {
   }
 
   async #next(): Promise<DirectoryEntry | undefined> {
-    const last = this.#entries.at(-1)?.name ?? this.#marks[this.#start / markEvery - 1];
+    const last = this.#entries.at(-1)?.name ?? this.#before;
     this.#source ??= this.#list(last)[Symbol.asyncIterator]();
     try {
       const next = await this.#source.next();
@@ -62,7 +84,10 @@ export class DirectoryStream {
 
   /** Reads again from the last mark before the position. */
   #goTo(position: number): void {
-    const mark = Math.min(Math.floor(position / markEvery), this.#marks.length);
+    const nearest = Math.min(Math.floor(position / markEvery), this.#marks.length);
+    this.#before = this.#marks[nearest - 1];
+    // An inherited stream has no marks before the position where it resumed.
+    const mark = this.#before === undefined ? 0 : nearest;
     this.#marks.length = mark;
     this.#start = mark * markEvery;
     this.#entries = [];

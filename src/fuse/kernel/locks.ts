@@ -10,6 +10,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import { endless, type LockRange, type LockWanted } from "../../rpc/locks.ts";
 import type { FileStatus } from "../../rpc/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
+import { SavedState, type SavedTable } from "../saved-state.ts";
 import { emptyReply, lockReply } from "./replies.ts";
 import type { LockBody } from "./requests.ts";
 import type { Answer } from "./service.ts";
@@ -19,14 +20,23 @@ export class KernelLocks {
   readonly #onLocked: (handle: number, status: FileStatus) => Promise<void>;
   /** Inode → open file → owners that took locks on bytes by it, and have not closed since. */
   readonly #owners = new Map<InodeId, Map<number, Set<string>>>();
+  /** Owners that have closed the file and whose locks are still being released. */
+  readonly #closing = new Set<{ node: InodeId; owner: string; handles: number[] }>();
+  /** Both of these, so that a successor process releases the locks if this one cannot. */
+  readonly #saved: SavedTable<Pick<LockBody, "handle" | "owner">[], InodeId>;
 
   /** `onLocked`: the file as whoever has the lock is to see it; he has it once that is done. */
   constructor(
     operations: PosixOperations,
     onLocked: (handle: number, status: FileStatus) => Promise<void>,
+    state = new SavedState(),
   ) {
     this.#operations = operations;
     this.#onLocked = onLocked;
+    this.#saved = state.table("lockOwners");
+    for (const [node, owners] of this.#saved.inherited) {
+      for (const owner of owners) this.#add(node, owner);
+    }
   }
 
   /** Whether programs of this mount may have locks on bytes of the file. */
@@ -59,13 +69,21 @@ export class KernelLocks {
   async closed(node: InodeId, owner: string): Promise<void> {
     const there = this.#owners.get(node);
     if (there === undefined) return;
-    let isKnown = false;
+    const handles: number[] = [];
     for (const [handle, owners] of there) {
-      isKnown = owners.delete(owner) || isKnown;
+      if (owners.delete(owner)) handles.push(handle);
       if (owners.size === 0) there.delete(handle);
     }
     if (there.size === 0) this.#owners.delete(node);
-    if (isKnown) await this.#operations.unlock(node, allOf("fcntl", owner));
+    if (handles.length === 0) return;
+    const closing = { node, owner, handles };
+    this.#closing.add(closing);
+    try {
+      await this.#operations.unlock(node, allOf("fcntl", owner));
+    } finally {
+      this.#closing.delete(closing);
+      this.#save(node);
+    }
   }
 
   /** An open file is gone; `flockOwner`: it had a lock by flock(2). */
@@ -75,12 +93,29 @@ export class KernelLocks {
     if (flockOwner !== undefined) await this.#operations.unlock(node, allOf("flock", flockOwner));
   }
 
-  #enter(node: InodeId, { handle, owner }: LockBody): void {
+  #enter(node: InodeId, body: LockBody): void {
+    if (this.#owners.get(node)?.get(body.handle)?.has(body.owner) === true) return;
+    this.#add(node, body);
+    this.#save(node);
+  }
+
+  #add(node: InodeId, { handle, owner }: Pick<LockBody, "handle" | "owner">): void {
     let there = this.#owners.get(node);
     if (there === undefined) this.#owners.set(node, (there = new Map<number, Set<string>>()));
     const owners = there.get(handle);
     if (owners === undefined) there.set(handle, new Set([owner]));
     else owners.add(owner);
+  }
+
+  #save(node: InodeId): void {
+    const open = [...(this.#owners.get(node) ?? [])].flatMap(([handle, owners]) =>
+      [...owners].map((owner) => ({ handle, owner })),
+    );
+    const closing = [...this.#closing]
+      .filter((each) => each.node === node)
+      .flatMap(({ owner, handles }) => handles.map((handle) => ({ handle, owner })));
+    if (open.length + closing.length === 0) this.#saved.delete(node);
+    else this.#saved.set(node, [...open, ...closing]);
   }
 }
 

@@ -7,19 +7,49 @@ import type { Logger } from "../../lib/logger.ts";
 import type { Activity } from "../activity.ts";
 import { mountedAt, unmount } from "../mount-point.ts";
 import type { PosixOperations } from "../operations.ts";
+import type { SavedState } from "../saved-state.ts";
 import { backingCallsOf } from "./backing-calls.ts";
 import { Buffers } from "./buffers.ts";
 import { type CLibrary, loadCLibrary } from "./c-library.ts";
 import { Device, streamBinding } from "./device.ts";
+import type { Backlog } from "./handover.ts";
 import { PageDropper } from "./page-dropper.ts";
 import { whetherLocksAreShared } from "./lock-scope.ts";
-import { KernelServer } from "./server.ts";
+import { KernelServer, type KernelServerOptions } from "./server.ts";
 import { Service } from "./service.ts";
 import { Splicer } from "./splicer.ts";
 
 const mountTimeoutMs = 10_000;
+/** How soon a handle counts as clean after its writes were published in the background. */
+const saveEveryMs = 500;
 
-export interface KernelMountOptions {
+/** What a serving process gets from its supervisor. */
+export interface Supervision {
+  /** Descriptor of /dev/fuse; undefined: this process opens its own. */
+  readonly descriptor: number | undefined;
+  readonly state: SavedState;
+  readonly backlog: Backlog;
+}
+
+/** Fixed when the file system is mounted. */
+interface SavedConnection {
+  readonly device: string | undefined;
+  readonly areLocksShared: boolean;
+  readonly allowsDirect: boolean;
+}
+
+export interface KernelConnection {
+  /** `major:minor` in the kernel's mount table. */
+  readonly device: string | undefined;
+  /** See `KernelServer.drain`. */
+  drain(): Promise<string[]>;
+  /** Brings the saved state of all handles up to date. */
+  save(): void;
+  /** Closes the device: programs that still use the mount get errors. */
+  disconnect(): void;
+}
+
+export interface KernelMountOptions extends Supervision {
   readonly mountPoint: string;
   readonly allowOther: boolean;
   readonly readOnly: boolean;
@@ -30,8 +60,8 @@ export interface KernelMountOptions {
   readonly rootSquash: boolean;
   /** `cluster`: they hold for the programs of all mounts. */
   readonly locks: "cluster" | "mount";
-  /** `auto`: the kernel reads files by itself that lie on this machine as they are, where it can. */
-  readonly passthrough: "auto" | "off";
+  /** Which local files the kernel reads by itself; `auto`: immutable ones. */
+  readonly passthrough: "auto" | "always" | "off";
   readonly activity: Activity;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -52,21 +82,24 @@ export function whyNoKernel(): string | undefined {
 }
 
 /**
- * Mounts; resolves when the kernel and this process have agreed on how they speak. The returned function ends the
- * connection: programs that still use the mount get errors.
+ * Mounts; resolves when the kernel and this process have agreed on how they speak. If the saved state
+ * has a connection, takes that over instead.
  * @throws WeirError `NotSupported`, `Unavailable`, and others that opening the device ends in
  */
 export async function mountKernel(
   operations: PosixOperations,
   options: KernelMountOptions,
-): Promise<() => void> {
-  const { mountPoint, kernelCacheMs, activity, clock, logger } = options;
-  const areLocksShared = await whetherLocksAreShared(operations, options);
+): Promise<KernelConnection> {
+  const { mountPoint, kernelCacheMs, activity, clock, logger, state, backlog } = options;
+  const saved = state.value<SavedConnection>("connection");
+  const { inherited } = saved;
+  const areLocksShared =
+    inherited?.areLocksShared ?? (await whetherLocksAreShared(operations, options));
   const buffers = new Buffers();
   const library = await cLibrary(logger);
-  const device = new Device(buffers, library && new Splicer(library, logger));
+  const device = new Device(buffers, library && new Splicer(library, logger), options.descriptor);
   try {
-    await mount(device, options);
+    if (inherited === undefined) await mount(device, options);
   } catch (error) {
     device.close();
     throw error;
@@ -74,44 +107,58 @@ export async function mountKernel(
   // The kernel lets root pass every directory: whoever he counts as is judged when a name is asked for.
   const nameMs = options.rootSquash ? 0 : kernelCacheMs;
   const lifetimes = { nameMs, attributesMs: kernelCacheMs };
-  const dropper = new PageDropper((await mountedAt(mountPoint))?.device);
+  const deviceNumber = (inherited ?? (await mountedAt(mountPoint)))?.device;
+  const dropper = new PageDropper(deviceNumber);
   const calls = options.passthrough === "off" ? undefined : library && backingCallsOf(library);
-  const passing = calls && { calls, device: device.descriptor, logger };
+  const includesMutable = options.passthrough === "always";
+  const passing = calls && { calls, includesMutable, device: device.descriptor, logger };
   const onPassed = () => {
     activity.passedFiles++;
   };
-  const parts = { operations, buffers, clock, lifetimes, dropper, passing, onPassed };
+  const parts = { operations, buffers, clock, lifetimes, dropper, passing, onPassed, state };
   const service = new Service(parts);
-  let onLost = (): void => undefined;
-  try {
-    await new Promise<void>((resolve, reject) => {
-      const onReady = (error?: WeirError, agreed?: { readonly isPassing: boolean }) => {
-        if (error !== undefined) {
-          reject(error);
-          return;
-        }
-        const passthrough = agreed?.isPassing === true;
-        logger.info({ passthrough }, "the kernel and the mount have agreed on how they speak");
-        resolve();
-      };
-      const onGone = () => {
-        onReady(new WeirError("Unavailable", `Cannot mount: it was ended`));
-        onLost();
-      };
-      const serving = { device, service, activity, clock, logger, onReady, onGone };
-      const isPassing = passing !== undefined;
-      device.listen(new KernelServer({ ...serving, areLocksShared, isPassing }));
-    });
-  } catch (error) {
-    device.close();
-    await unmount(mountPoint, { lazy: true });
-    throw error;
+  let onReady: KernelServerOptions["onReady"] = () => undefined;
+  let onGone = () => onReady(new WeirError("Unavailable", `Cannot mount: it was ended`));
+  const server = new KernelServer({
+    ...{ device, service, activity, clock, logger, state, areLocksShared },
+    isPassing: passing !== undefined,
+    onReady: (error, agreed) => onReady(error, agreed),
+    onGone: () => onGone(),
+  });
+  if (inherited === undefined) {
+    try {
+      const agreed = await new Promise<Parameters<typeof onReady>[1]>((resolve, reject) => {
+        onReady = (error, result) => (error === undefined ? resolve(result) : reject(error));
+        device.listen(server);
+      });
+      const { isPassing: passthrough, allowsDirect } = agreed!;
+      logger.info({ passthrough }, "the kernel and the mount have agreed on how they speak");
+      saved.set({ device: deviceNumber, areLocksShared, allowsDirect });
+    } catch (error) {
+      device.close();
+      await unmount(mountPoint, { lazy: true });
+      throw error;
+    }
+  } else {
+    if (inherited.allowsDirect) service.allowDirectFiles();
+    await service.restore(backlog.failedHandles);
+    server.replay([...backlog.closes, ...backlog.requests]);
+    device.listen(server);
+    logger.info({ openFiles: operations.openHandles }, "took over the mount");
   }
   // Not before: after a failed start another transport may serve.
-  onLost = options.onGone;
-  return () => {
-    dropper.close();
-    device.close();
+  onGone = options.onGone;
+  const save = () => service.saved.refreshAll();
+  const saving = setInterval(save, saveEveryMs).unref();
+  return {
+    device: deviceNumber,
+    drain: () => server.drain(device),
+    save,
+    disconnect: () => {
+      clearInterval(saving);
+      dropper.close();
+      device.close();
+    },
   };
 }
 
@@ -142,7 +189,8 @@ async function mount(device: Device, options: KernelMountOptions): Promise<void>
     ...(readOnly ? ["ro"] : []),
     ...(noExec ? ["noexec"] : []),
   ];
-  const child = spawn("mount", ["-i", "-t", "fuse", "-o", settings.join(), source, mountPoint], {
+  // Without -c, mount(8) examines the mount point, which fails if a dead mount is there.
+  const child = spawn("mount", ["-ic", "-t", "fuse", "-o", settings.join(), source, mountPoint], {
     stdio: ["ignore", "ignore", "pipe", device.descriptor],
     timeout: mountTimeoutMs,
     killSignal: "SIGKILL",

@@ -4,8 +4,10 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { FileStatus } from "../../rpc/namespace.ts";
-import type { DirectoryStream } from "./directory-stream.ts";
+import type { Caller, FileStatus } from "../../rpc/namespace.ts";
+import type { PosixOperations } from "../operations.ts";
+import type { SavedState, SavedTable } from "../saved-state.ts";
+import { type Cursor, DirectoryStream } from "./directory-stream.ts";
 
 /** What the handles of a directory share. */
 interface Opened {
@@ -14,18 +16,53 @@ interface Opened {
   handles: number;
 }
 
+interface SavedDirectory {
+  readonly inode: InodeId;
+  readonly caller: Caller | undefined;
+  readonly status: FileStatus | undefined;
+  readonly cursor?: Cursor;
+}
+
 export class OpenDirectories {
-  readonly #byHandle = new Map<number, { opened: Opened; stream: DirectoryStream }>();
+  readonly #byHandle = new Map<
+    number,
+    { opened: Opened; stream: DirectoryStream; saved: SavedDirectory }
+  >();
   readonly #byInode = new Map<InodeId, Opened>();
+  readonly #saved: SavedTable<SavedDirectory>;
   #nextHandle = 1;
 
-  /** Answers its handle. */
-  open(inode: InodeId, stream: DirectoryStream): number {
+  constructor(operations: PosixOperations, state: SavedState) {
+    this.#saved = state.table("directories");
+    for (const [handle, saved] of this.#saved.inherited) {
+      this.#enter(handle, saved.caller ? operations.as(saved.caller) : operations, saved);
+      this.#nextHandle = Math.max(this.#nextHandle, handle + 1);
+    }
+  }
+
+  /** Returns the new handle. `status` is undefined for a directory that is gone already. */
+  open(inode: InodeId, by: PosixOperations, status: FileStatus | undefined): number {
+    const saved = { inode, caller: by.caller, status };
+    this.#enter(this.#nextHandle, by, saved);
+    this.#saved.set(this.#nextHandle, saved);
+    return this.#nextHandle++;
+  }
+
+  /** Saves that the kernel gets the entries [from, to). It may consume only some of them. */
+  listed(handle: number, from: number, to: number): void {
+    const open = this.#byHandle.get(handle);
+    if (open === undefined || to <= from) return;
+    this.#saved.set(handle, { ...open.saved, cursor: open.stream.cursor(from, to) });
+  }
+
+  #enter(handle: number, by: PosixOperations, saved: SavedDirectory): void {
+    const { inode, status, cursor } = saved;
+    const stream = new DirectoryStream((after) => by.entries(inode, after), cursor);
     const opened = this.#byInode.get(inode) ?? { inode, handles: 0 };
     opened.handles++;
     this.#byInode.set(inode, opened);
-    this.#byHandle.set(this.#nextHandle, { opened, stream });
-    return this.#nextHandle++;
+    this.#byHandle.set(handle, { opened, stream, saved });
+    if (status !== undefined) this.note(status);
   }
 
   /** @throws WeirError `InvalidArgument` for a handle that is not open */
@@ -51,6 +88,7 @@ export class OpenDirectories {
     const opened = this.#byHandle.get(handle)?.opened;
     if (opened === undefined) return;
     this.#byHandle.delete(handle);
+    this.#saved.delete(handle);
     if (--opened.handles === 0) this.#byInode.delete(opened.inode);
   }
 }

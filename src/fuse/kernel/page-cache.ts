@@ -93,6 +93,13 @@ export class PageCache {
     return isKept ? openFlag.keepCache : 0;
   }
 
+  /** Continues a handle of the previous serving process. */
+  restore(handle: number, inode: InodeId, use: Use & { readonly isDirect: boolean }): void {
+    const way = use.isDirect ? "past" : "cached";
+    const writes = use.writes === true ? way : undefined;
+    this.#enter(handle, { inode, version: () => use.reads?.(), writes, isAlone: false });
+  }
+
   /**
    * Whoever has the file open reads this version from now on: makes the kernel forget what it has of earlier ones, unless it
    * follows from them by what this mount wrote.

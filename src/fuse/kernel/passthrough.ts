@@ -17,6 +17,7 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { FileStatus } from "../../rpc/namespace.ts";
+import { SavedState, type SavedTable } from "../saved-state.ts";
 import type { BackingCalls } from "./backing-calls.ts";
 import { generations, type Node } from "./nodes.ts";
 
@@ -36,12 +37,14 @@ interface Turn {
 interface Backing {
   readonly id: number;
   readonly node: Node;
-  readonly local: LocalFile;
+  readonly local: Pick<LocalFile, "version" | "release">;
   readonly handles: Set<number>;
 }
 
 export interface PassthroughOptions {
   readonly calls: BackingCalls;
+  /** Also pass through files that can change. Their open readers miss later writes. */
+  readonly includesMutable: boolean;
   /** Descriptor of /dev/fuse. */
   readonly device: number;
   readonly clock: Clock;
@@ -59,10 +62,31 @@ export class Passthrough {
   readonly #byHandle = new Map<number, Backing>();
   /** Programs lock these, and want to read what others wrote to them since they opened them. */
   readonly #locked = new Map<InodeId, true>();
+  readonly #generations: SavedTable<number, InodeId>;
   #isRefused = false;
 
-  constructor(options: PassthroughOptions) {
+  constructor(options: PassthroughOptions, state = new SavedState()) {
     this.#options = options;
+    this.#generations = state.table("generations");
+    for (const [inode, generation] of this.#generations.inherited) {
+      this.#turns.set(inode, { generation, atMs: options.clock.monotonicMs() });
+    }
+  }
+
+  /** Continues a handle of the previous serving process. The kernel has kept its file open. */
+  restore(
+    handle: number,
+    { id, node, version }: { id: number; node: Node; version: number },
+  ): void {
+    const local = { version, release: () => undefined };
+    const backing = this.#backings.get(keyOf(node)) ?? { id, node, local, handles: new Set() };
+    this.#backings.set(keyOf(node), backing);
+    this.#join(backing, handle);
+  }
+
+  /** Returns the kernel's id of the file that a handle reads by passthrough. */
+  backingOf(handle: number): number | undefined {
+    return this.#byHandle.get(handle)?.id;
   }
 
   /** By which of its nodes an inode goes now. */
@@ -71,7 +95,8 @@ export class Passthrough {
   }
 
   /** Whether it is worth looking for the local file of one that is opened to be read. */
-  suits({ inode, size }: FileStatus): boolean {
+  suits({ inode, size, isImmutable }: FileStatus): boolean {
+    if (isImmutable !== true && !this.#options.includesMutable) return false;
     const isSettled = !this.#isLate(inode, turningMs);
     return !this.#isRefused && size >= leastBytes && !this.#locked.has(inode) && isSettled;
   }
@@ -186,7 +211,11 @@ export class Passthrough {
     const atMs = this.#options.clock.monotonicMs();
     this.#turns.delete(inode);
     this.#turns.set(inode, { generation: (generation + 1) % generations, atMs });
-    dropOldest(this.#turns, mostInodes, (each) => this.#options.onNewNode(each));
+    this.#generations.set(inode, this.generationOf(inode));
+    dropOldest(this.#turns, mostInodes, (each) => {
+      this.#generations.delete(each);
+      this.#options.onNewNode(each);
+    });
     this.#options.onNewNode(inode);
   }
 

@@ -32,7 +32,9 @@ const longestName = 255;
 export function seal(reply: Buffer, unique: number, errno = 0): void {
   reply.writeUInt32LE(reply.length, outHeader.length);
   reply.writeInt32LE(errno, outHeader.error);
-  writeU64(reply, outHeader.unique, unique);
+  writeU64(reply, outHeader.unique, Math.abs(unique));
+  // FUSE_UNIQUE_RESEND; see `Header.unique`.
+  if (unique < 0) reply[outHeader.unique + 7] = 0x80;
 }
 
 /** The header of an answer with so many bytes, which are sent behind it. Good until the next one is made. */

@@ -27,6 +27,7 @@ import {
 
 /** Who asks, by which number, about which inode. */
 export interface Header {
+  /** Negated if the kernel has resent the request: a number has no room for its flag, bit 63. */
   readonly unique: number;
   readonly opcode: number;
   readonly node: InodeId;
@@ -190,7 +191,7 @@ export type Body =
 export function decodeHeader(message: Buffer): Header {
   const { inode: node, generation } = readNode(message, inHeader.node);
   return {
-    unique: readU64(message, inHeader.unique),
+    unique: readUnique(message, inHeader.unique),
     opcode: message.readUInt32LE(inHeader.opcode),
     ...{ node, generation },
     uid: message.readUInt32LE(inHeader.uid),
@@ -361,7 +362,7 @@ function bodyOf(message: Buffer): Body {
         flags2: message.length >= at + input.init.flags2 + 4 ? u32(input.init.flags2) : 0,
       };
     case opcode.interrupt:
-      return { kind: "interrupt", unique: u64(input.interrupt.unique) };
+      return { kind: "interrupt", unique: readUnique(message, at + input.interrupt.unique) };
     case opcode.fallocate:
       return {
         kind: "fallocate",
@@ -465,6 +466,12 @@ function nameAt(message: Buffer, start: number): string {
   const end = message.indexOf(0, start);
   if (end < 0) throw malformed(message, "a name in it has no end");
   return message.toString("latin1", start, end);
+}
+
+function readUnique(bytes: Buffer, offset: number): number {
+  const high = bytes.readInt32LE(offset + 4);
+  const id = (high & 0x7fff_ffff) * 2 ** 32 + bytes.readUInt32LE(offset);
+  return high < 0 ? -id : id;
 }
 
 function readU64(bytes: Buffer, offset: number): number {

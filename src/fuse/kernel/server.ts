@@ -6,14 +6,16 @@
  * Invariant: each request is answered once, whatever becomes of it, but for those to which there is no answer.
  */
 import type { Loan } from "../../client/file-system.ts";
-import type { Clock } from "../../lib/clock.ts";
+import { type Clock, sleep } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Activity, Told } from "../activity.ts";
 import { errnoFor } from "../failures.ts";
 import { isOwnFile } from "../own-files.ts";
+import { SavedState } from "../saved-state.ts";
 import { isDying } from "./callers.ts";
 import { type Device, type DeviceListener, mostBytes } from "./device.ts";
+import { isIdempotent, markRequests } from "./handover.ts";
 import { negotiate } from "./negotiation.ts";
 import { emptyReply, headerFor, initReply, seal } from "./replies.ts";
 import { type Body, decodeBody, decodeHeader, type Header, type ReadBody } from "./requests.ts";
@@ -25,8 +27,19 @@ import { Unanswered } from "./unanswered.ts";
 const notServed = -38;
 /** EINTR: for a program that a signal takes out of its wait for a lock, or kills, and for no other. */
 const interrupted = -4;
+/** Longest wait for requests in flight before a handover is called off. */
+const drainTimeoutMs = 30_000;
+
+interface InFlight {
+  /** The request in base64, if it may wait indefinitely. */
+  readonly copy: string | undefined;
+  readonly kind: Served["kind"];
+  readonly waiting: AbortController | undefined;
+  isInterrupted: boolean;
+}
 
 export interface KernelServerOptions {
+  readonly state?: SavedState;
   readonly device: Pick<Device, "keep" | "send" | "sendFrom">;
   readonly service: Pick<Service, "serve" | "readInPlace" | "allowDirectFiles">;
   readonly activity: Activity;
@@ -36,16 +49,25 @@ export interface KernelServerOptions {
   /** The kernel is to read local files by itself. */
   readonly isPassing: boolean;
   /** The kernel and this server have agreed on how they speak, or cannot: then it is an error. */
-  readonly onReady: (error?: WeirError, agreed?: { readonly isPassing: boolean }) => void;
+  readonly onReady: (
+    error?: WeirError,
+    agreed?: { readonly isPassing: boolean; readonly allowsDirect: boolean },
+  ) => void;
   readonly onGone: () => void;
 }
 
 export class KernelServer implements DeviceListener {
   readonly #options: KernelServerOptions;
   readonly #unanswered: Unanswered;
+  /** Includes requests that were answered early because their caller was killed. */
+  readonly #inFlight = new Map<number, InFlight>();
+  readonly #mark: (unique: number) => void;
+  /** During a handover: the requests left to the next process, in base64. */
+  #parked: string[] | undefined;
 
   constructor(options: KernelServerOptions) {
     this.#options = options;
+    this.#mark = markRequests(options.state ?? new SavedState(), () => this.#unanswered.uniques);
     this.#unanswered = new Unanswered({
       clock: options.clock,
       isDying,
@@ -56,6 +78,7 @@ export class KernelServer implements DeviceListener {
   onRequest(message: Buffer): void {
     const header = decodeHeader(message);
     const { unique } = header;
+    this.#mark(unique);
     let body: Body;
     try {
       body = decodeBody(message);
@@ -65,12 +88,65 @@ export class KernelServer implements DeviceListener {
       return;
     }
     if (body.kind === "forget") return;
-    if (body.kind === "interrupt") this.#unanswered.interrupt(body.unique);
+    if (body.kind === "interrupt") this.#interrupt(body.unique, message);
     else if (body.kind === "init") this.#init(unique, body);
     else if (body.kind === "destroy") this.#send(unique, { reply: emptyReply });
     else if (body.kind === "unknown") this.#send(unique, { reply: emptyReply, errno: notServed });
-    else if (body.kind === "read") this.#read(header, body);
+    else if (unique < 0 && !isIdempotent(body)) {
+      this.#send(unique, { reply: emptyReply, errno: errnoOf.Unavailable });
+    } else if (body.kind === "setlk" || (body.kind === "read" && isOwnFile(header.node))) {
+      if (this.#parked === undefined) void this.#serve(header, body, message.toString("base64"));
+      else this.#parked.push(message.toString("base64"));
+    } else if (body.kind === "read") this.#read(header, body);
     else void this.#serve(header, body);
+  }
+
+  /** Serves requests that were read earlier, given in base64. */
+  replay(requests: readonly string[]): void {
+    for (const request of requests) this.onRequest(Buffer.from(request, "base64"));
+  }
+
+  /**
+   * Stops reading requests and finishes those in flight. Returns the ones that may wait
+   * indefinitely, for the next process to `replay`.
+   * @throws WeirError `Busy` if a request does not finish in time; serving then continues
+   */
+  async drain(device: Pick<Device, "pause" | "resume">): Promise<string[]> {
+    const { clock } = this.#options;
+    const endMs = clock.monotonicMs() + drainTimeoutMs;
+    const finish = async (matches: (request: InFlight) => boolean) => {
+      for (;;) {
+        const slow = [...this.#inFlight.values()].find(matches);
+        if (slow === undefined) return;
+        if (clock.monotonicMs() > endMs) {
+          const text = `Cannot hand over: a ${slow.kind} call does not finish; try again later`;
+          throw new WeirError("Busy", text);
+        }
+        await sleep(5);
+      }
+    };
+    const parked: string[] = (this.#parked = []);
+    try {
+      for (const { waiting } of this.#inFlight.values()) waiting?.abort();
+      // Granting a lock drops cached pages, which takes further requests (page-dropper.ts).
+      await finish(({ kind }) => kind === "setlk");
+      device.pause();
+      await finish(({ copy }) => copy === undefined);
+    } catch (error) {
+      this.#parked = undefined;
+      this.replay(parked);
+      device.resume();
+      throw error;
+    }
+    const logReads = [...this.#inFlight].filter(([unique]) => this.#unanswered.settle(unique));
+    return [...logReads.map(([, { copy }]) => copy!), ...parked];
+  }
+
+  #interrupt(unique: number, message: Buffer): void {
+    const request = this.#inFlight.get(unique);
+    if (request !== undefined) request.isInterrupted = true;
+    this.#parked?.push(message.toString("base64"));
+    this.#unanswered.interrupt(unique);
   }
 
   onGone(): void {
@@ -89,7 +165,7 @@ export class KernelServer implements DeviceListener {
     else void this.#serve(header, body);
   }
 
-  async #serve(header: Header, asked: Served): Promise<void> {
+  async #serve(header: Header, asked: Served, copy?: string): Promise<void> {
     const { device, service, activity, logger } = this.#options;
     const { unique, pid } = header;
     const startedMs = activity.nowMs();
@@ -103,6 +179,8 @@ export class KernelServer implements DeviceListener {
       asked.kind === "write" && message !== undefined ? { ...asked, loan: message } : asked;
     const waiting = body.kind === "setlk" && body.waits ? new AbortController() : undefined;
     this.#unanswered.add(unique, pid, waiting && (() => waiting.abort()));
+    const request: InFlight = { copy, kind: body.kind, waiting, isInterrupted: false };
+    this.#inFlight.set(unique, request);
     let answer: Answer;
     try {
       answer = await service.serve(header, body, waiting?.signal);
@@ -110,10 +188,18 @@ export class KernelServer implements DeviceListener {
       // Somebody may still have the message in hand: it is not given back.
       const isInterrupted = waiting?.signal.aborted === true && hasCode(error, "Cancelled");
       const isAwaited = this.#unanswered.settle(unique);
+      if (isInterrupted && isAwaited && !request.isInterrupted) {
+        // A handover ended the wait, not a signal. It may have been called off since.
+        if (this.#parked === undefined) queueMicrotask(() => this.replay([copy!]));
+        else this.#parked.push(copy!);
+        return;
+      }
       const errno = isAwaited && !isInterrupted ? errnoFor(error, body.kind, logger) : interrupted;
       if (isAwaited) this.#send(unique, { reply: emptyReply, errno });
       ended(errno);
       return;
+    } finally {
+      this.#inFlight.delete(unique);
     }
     ended(answer.errno ?? 0, sizeOf(body, answer));
     message?.release();
@@ -132,9 +218,10 @@ export class KernelServer implements DeviceListener {
       onReady(new WeirError("NotSupported", text));
       return;
     }
-    if ((agreed.flags2 & initFlag2.directMmap) !== 0) service.allowDirectFiles();
+    const allowsDirect = (agreed.flags2 & initFlag2.directMmap) !== 0;
+    if (allowsDirect) service.allowDirectFiles();
     this.#send(unique, { reply: initReply(protocol.major, agreed) });
-    onReady(undefined, { isPassing: (agreed.flags2 & initFlag2.passthrough) !== 0 });
+    onReady(undefined, { isPassing: (agreed.flags2 & initFlag2.passthrough) !== 0, allowsDirect });
   }
 
   /** Answers whether somebody got it. */

@@ -12,12 +12,12 @@ import type { FileStatus } from "../../rpc/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 import { isOwnFile } from "../own-files.ts";
 import { ReadOrder } from "../read-order.ts";
+import { SavedState } from "../saved-state.ts";
 import type { Buffers } from "./buffers.ts";
 import { Callers } from "./callers.ts";
-import { DirectoryStream } from "./directory-stream.ts";
 import { KernelLocks } from "./locks.ts";
 import { OpenDirectories } from "./open-directories.ts";
-import { PageCache } from "./page-cache.ts";
+import { PageCache, type Use } from "./page-cache.ts";
 import { Passthrough, type PassthroughOptions } from "./passthrough.ts";
 import type { PageDropper } from "./page-dropper.ts";
 import { capabilities, Privileges } from "./privileges.ts";
@@ -44,6 +44,7 @@ import type {
   SetattrBody,
   WriteBody,
 } from "./requests.ts";
+import { type SavedHandle, SavedHandles } from "./saved-handles.ts";
 import { SecondTries } from "./second-tries.ts";
 import { appends, openFlag, outHeader, syncsData } from "./structures.ts";
 
@@ -83,6 +84,7 @@ const forgetting = 0;
 const unkept: Lifetimes = { nameMs: 0, attributesMs: 0 };
 
 export interface ServiceOptions {
+  readonly state?: SavedState;
   readonly operations: PosixOperations;
   readonly buffers: Buffers;
   readonly clock: Clock;
@@ -91,10 +93,13 @@ export interface ServiceOptions {
   /** The kernel was given a file to read by itself. */
   readonly onPassed: () => void;
   /** Undefined where the kernel reads no local files by itself. */
-  readonly passing?: Pick<PassthroughOptions, "calls" | "device" | "logger"> | undefined;
+  readonly passing?:
+    | Pick<PassthroughOptions, "calls" | "includesMutable" | "device" | "logger">
+    | undefined;
 }
 
 export class Service {
+  readonly saved: SavedHandles;
   readonly #own: PosixOperations;
   readonly #buffers: Buffers;
   readonly #clock: Clock;
@@ -109,7 +114,7 @@ export class Service {
   readonly #locks: KernelLocks;
   readonly #passthrough: Passthrough | undefined;
   readonly #secondTries: SecondTries;
-  readonly #directories = new OpenDirectories();
+  readonly #directories: OpenDirectories;
   readonly #privileges: Privileges;
   /** Handles that go past the kernel's pages. */
   readonly #direct = new Set<number>();
@@ -118,6 +123,9 @@ export class Service {
 
   constructor(options: ServiceOptions) {
     const { operations, buffers, clock, lifetimes, dropper, passing, onPassed } = options;
+    const { state = new SavedState() } = options;
+    this.saved = new SavedHandles(operations, state);
+    this.#directories = new OpenDirectories(operations, state);
     this.#own = operations;
     this.#onPassed = onPassed;
     this.#buffers = buffers;
@@ -129,18 +137,42 @@ export class Service {
     this.#dropper = dropper;
     const passthrough =
       passing &&
-      new Passthrough({
-        ...{ ...passing, clock, nameMs: lifetimes.nameMs },
-        onNewNode: (inode) => this.#pages.forget(inode),
-      });
+      new Passthrough(
+        {
+          ...{ ...passing, clock, nameMs: lifetimes.nameMs },
+          onNewNode: (inode) => this.#pages.forget(inode),
+        },
+        state,
+      );
     this.#passthrough = passthrough;
     const generationOf = passthrough && ((inode: InodeId) => passthrough.generationOf(inode));
     this.#lifetimes = { ...lifetimes, generationOf };
-    this.#locks = new KernelLocks(operations, async (handle, status) => {
+    const onLocked = async (handle: number, status: FileStatus) => {
       passthrough?.onLocked(handle, status);
       if (passthrough?.has(handle) === true) return;
       await this.#pages.renew(status, () => dropper.drop(status.inode));
+    };
+    this.#locks = new KernelLocks(operations, onLocked, state);
+  }
+
+  /** Reopens the previous serving process's files. Call it before serving any request. */
+  async restore(failedHandles: readonly number[]): Promise<void> {
+    const stale = new Set<InodeId>();
+    await this.saved.reopenAll(failedHandles, (handle, saved) => {
+      if (!this.#restored(handle, saved)) stale.add(saved.node.inode);
     });
+    for (const inode of stale) this.#dropPages(inode);
+  }
+
+  /** Returns whether the kernel's pages of the file are still valid. */
+  #restored(handle: number, saved: SavedHandle): boolean {
+    const { node, flags, version, isDirect, backing: id } = saved;
+    if (id !== undefined) this.#passthrough?.restore(handle, { id, node, version });
+    if (id !== undefined || isOwnFile(node.inode)) return true;
+    this.#pages.restore(handle, node.inode, { ...this.#useOf(handle, flags), isDirect });
+    if (isDirect) this.#direct.add(handle);
+    if ((flags & syncsData) !== 0) this.#synchronous.add(handle);
+    return !saved.state.isDirty && this.#own.opened(handle).version === version;
   }
 
   /** The kernel can map files that are read and written past its pages. */
@@ -149,7 +181,11 @@ export class Service {
   }
 
   /** `signal`: ends the wait for a lock. @throws WeirError as the operations do */
-  async serve(header: Header, body: Served, signal?: AbortSignal): Promise<Answer> {
+  serve(header: Header, body: Served, signal?: AbortSignal): Promise<Answer> {
+    return this.saved.during(body, () => this.#serve(header, body, signal));
+  }
+
+  async #serve(header: Header, body: Served, signal?: AbortSignal): Promise<Answer> {
     const { node } = header;
     switch (body.kind) {
       case "read":
@@ -380,6 +416,7 @@ export class Service {
     try {
       if (killsSetId) await this.#privileges.drop(header.node);
       reply = await this.#opened(header, handle, flags);
+      this.#save(header, handle, flags);
     } catch (error) {
       this.#abandon(handle);
       throw error;
@@ -448,6 +485,7 @@ export class Service {
     // Others may have made it, and somebody here may read it already.
     this.#passthrough?.makeWay(this.#own.opened(handle).inode);
     const opened = { handle, flags: this.#openFlags(handle, body.flags) };
+    this.#save(header, handle, body.flags);
     return {
       reply: createReply(this.#own.opened(handle), this.#lifetimes, opened),
       onLost: () => {
@@ -456,12 +494,30 @@ export class Service {
     };
   }
 
-  #openFlags(handle: number, flags: number): number {
+  #save(header: Header, handle: number, flags: number): void {
+    const request = Math.abs(header.unique);
+    // A crashed process may have opened the file for this request without telling the kernel.
+    const orphan = header.unique < 0 ? this.saved.openedBy(request) : undefined;
+    const { inode, version } = this.#own.opened(handle);
+    this.saved.opened(handle, {
+      ...{ request, flags, version, node: { inode, generation: header.generation } },
+      caller: this.#by(header).caller,
+      isDirect: this.#direct.has(handle),
+      backing: this.#passthrough?.backingOf(handle),
+    });
+    if (orphan !== undefined) this.#abandon(orphan);
+  }
+
+  #useOf(handle: number, flags: number): Use {
     const version = () => this.#own.opened(handle).version;
-    const cache = this.#pages.open(handle, this.#own.opened(handle), {
+    return {
       reads: (flags & accessMode) === writeOnly ? undefined : version,
       writes: (flags & accessMode) !== 0,
-    });
+    };
+  }
+
+  #openFlags(handle: number, flags: number): number {
+    const cache = this.#pages.open(handle, this.#own.opened(handle), this.#useOf(handle, flags));
     if ((cache & openFlag.directIo) !== 0) this.#direct.add(handle);
     if ((flags & syncsData) !== 0) this.#synchronous.add(handle);
     return cache | this.#flushFlag(handle, flags);
@@ -480,6 +536,7 @@ export class Service {
     this.#direct.delete(handle);
     this.#synchronous.delete(handle);
     this.#passthrough?.closed(handle);
+    this.saved.closed(handle);
     this.#own.release(handle).catch(() => undefined);
   }
 
@@ -522,15 +579,12 @@ export class Service {
   }
 
   async #openDirectory(header: Header): Promise<Answer> {
-    const by = this.#by(header);
-    const stream = new DirectoryStream((after) => by.entries(header.node, after));
     const status = await this.#own.getStatus(header.node).catch((error: unknown) => {
       // Of one that is gone already, reading it tells.
       if (hasCode(error, "NotFound")) return undefined;
       throw error;
     });
-    const handle = this.#directories.open(header.node, stream);
-    if (status !== undefined) this.#directories.note(status);
+    const handle = this.#directories.open(header.node, this.#by(header), status);
     return {
       reply: openReply(handle, 0),
       onLost: () => {
@@ -546,7 +600,10 @@ export class Service {
     // Positions are counted from the two that every directory has.
     let position = offset;
     if (position === 0 && reply.add(".", own, 1)) position++;
-    if (position === 1 && reply.add("..", own, 2)) position++;
+    if (position === 1) {
+      const { parent = node } = await this.#statusOf(node, undefined);
+      if (reply.add("..", { ...own, inode: parent }, 2)) position++;
+    }
     while (position >= 2) {
       const entry = await stream.at(position - 2);
       if (entry === undefined) break;
@@ -555,6 +612,7 @@ export class Service {
       if (!reply.add(entry.name, entry.status, position + 1, attributes)) break;
       position++;
     }
+    this.#directories.listed(handle, Math.max(0, offset - 2), position - 2);
     return { reply: reply.bytes };
   }
 

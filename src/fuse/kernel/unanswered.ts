@@ -31,6 +31,10 @@ export class Unanswered {
     return this.#waiting.size;
   }
 
+  get uniques(): number[] {
+    return [...this.#waiting.keys()];
+  }
+
   /** `interrupt`: the request gives up at any signal; it is answered all the same. */
   add(unique: number, pid: number, interrupt?: () => void): void {
     this.#waiting.set(unique, { pid, interrupt });

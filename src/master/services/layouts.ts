@@ -10,6 +10,7 @@ import {
   type UfsObject,
 } from "../../rpc/namespace.ts";
 import { type ByteRange, endOf, wholeBlocks, withSource } from "../state/extents.ts";
+import { statusForOpen } from "../state/immutable.ts";
 import { ufsOpKey } from "../state/keys.ts";
 import { type Inode, type UfsOp, ufsOp } from "../state/model.ts";
 import { nearestValue } from "../state/path-policies.ts";
@@ -83,7 +84,7 @@ export class Layouts {
       return this.layoutOf(inode, offset, length, fewer);
     }
     return {
-      status: statusOf(file),
+      status: statusForOpen(this.#reader, file),
       blockSizeBytes,
       segments: this.#segmentsOf(file, stretches, { from, to }),
       ufs,

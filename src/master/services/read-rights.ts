@@ -3,6 +3,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { isOwner, permission } from "../../rpc/access.ts";
 import type { Caller } from "../../rpc/namespace.ts";
+import { immutableHint, isMarkedImmutable } from "../state/immutable.ts";
 import type { Inode } from "../state/model.ts";
 import { inodeOf, linksOf, may, mayReach, mountOf } from "../state/queries.ts";
 import type { PointReader } from "../store/types.ts";
@@ -41,6 +42,9 @@ export function needOpenable(
   const writes = of.kind === "file" && (wanted & permission.write) !== 0;
   if (writes && mountOf(reader, of.mountId)?.readOnly === true) {
     throw new WeirError("ReadOnly", `${doing}: its mount is read-only`);
+  }
+  if (writes && isMarkedImmutable(reader, of)) {
+    throw new WeirError("NotPermitted", `${doing}: ${immutableHint}`);
   }
   needRight(reader, caller, of, wanted, doing);
 }

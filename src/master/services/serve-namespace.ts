@@ -8,6 +8,7 @@ import { isHeld, obstacleTo } from "../../rpc/locks.ts";
 import { masterApi } from "../../rpc/master-api.ts";
 import { type Caller, type FileKind, maxNameBytes } from "../../rpc/namespace.ts";
 import type { CallContext, RpcServer } from "../../rpc/server.ts";
+import { statusForOpen } from "../state/immutable.ts";
 import { locksOf } from "../state/locks.ts";
 import {
   firstLinkOf,
@@ -98,7 +99,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       const of = inodeOf(store, inode);
       if (of === undefined) throw noInode(inode);
       if (access !== undefined) needOpenable(store, caller, of, access);
-      const status = statusOf(of);
+      const status = statusForOpen(store, of);
       return { appliedIndex: appliedIndex(), status, feedIndex: parts.feed.lastTold };
     };
     return answerFrom(parts, consistency, call, () => {
@@ -132,6 +133,17 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
         ...{ appliedIndex: appliedIndex(), status: statusOf(of) },
         ...{ obstacle: obstacleTo(lock, held), isHeld: isHeld(lock, held) },
         isWaiting: waiting.some(({ position }) => position === wait),
+      };
+    }),
+  );
+
+  server.handle(masterApi.sessionLocks, ({ inode, session }, call) =>
+    answerFrom(parts, "linearizable", call, () => {
+      const { held, waiting } = locksOf(store, inode);
+      return {
+        appliedIndex: appliedIndex(),
+        held: held.filter((lock) => lock.session === session),
+        waits: waiting.filter(({ lock }) => lock.session === session).map((wait) => wait.position),
       };
     }),
   );

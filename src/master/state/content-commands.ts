@@ -10,6 +10,7 @@ import {
   type Context,
   needInode,
   needWritable,
+  needWritableMount,
   patchInode,
   patchUnseen,
   refuse,
@@ -57,7 +58,7 @@ function needLease(context: Context, command: Of<"commit"> | Of<"releaseLease">)
  */
 export function commit(context: Context, command: Of<"commit">): CommandResult {
   const of = needLease(context, command);
-  needWritable(context, of);
+  needWritableMount(context, of);
   const { writeId, size, extents } = command;
   const keepers = [...new Set(command.keepers)];
   const part = of.lease?.part;
@@ -227,7 +228,7 @@ export function releaseHold(context: Context, session: SessionId, inode: Inode["
 /** Result: the status; `persistence` is `pending` unless the store has the present version. */
 export function persist(context: Context, command: Of<"persist">): CommandResult {
   const of = needInode(context, command.inode);
-  needWritable(context, of);
+  needWritableMount(context, of);
   needWrite(context, of);
   if (ufsPathOf(context.state, of) === undefined) refuse("NotFound", "no name leads to it");
   if (of.kind === "file") persistFile(context, of);

@@ -22,6 +22,7 @@ import type { Caller, FileKind, Timestamp } from "../../rpc/namespace.ts";
 import type { PathPolicy } from "../../rpc/path-policy.ts";
 import type { StateWriter } from "../store/types.ts";
 import type { Depths } from "./depths.ts";
+import { immutableHint, isMarkedImmutable } from "./immutable.ts";
 import {
   type CounterName,
   counterKey,
@@ -406,8 +407,19 @@ export function needDirectory(context: Context, id: InodeId): Inode {
   return found;
 }
 
-/** Refuses changes below a mount that is read-only or gone. */
-export function needWritable(context: Context, of: Inode): void {
+/** Refuses changes to an immutable inode, and below a mount that is read-only or gone. */
+export function needWritable(context: Context, inode: Inode): void {
+  needWritableMount(context, inode);
+  needMutable(context, inode);
+}
+
+/** Refuses with EPERM, as Linux does for a file with the immutable attribute. */
+export function needMutable(context: Context, inode: Inode): void {
+  if (isMarkedImmutable(context.state, inode)) refuse("NotPermitted", immutableHint);
+}
+
+/** Checks the mount alone: writes accepted before a path became immutable must still complete. */
+export function needWritableMount(context: Context, of: Inode): void {
   const found = mountOf(context.state, of.mountId);
   if (found === undefined) refuse("NotFound", "its mount is gone");
   if (found.readOnly) refuse("ReadOnly", `the mount of "${found.uri}" is read-only`);

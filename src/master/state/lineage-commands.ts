@@ -19,6 +19,7 @@ import {
   makeInode,
   needDirectory,
   needInode,
+  needMutable,
   needWritable,
   patchInode,
   patchUnseen,
@@ -291,6 +292,7 @@ export function invalidateLineage(
   for (const inode of outputs) {
     const file = inodeOf(context.state, inode);
     if (file?.lineageId !== id) continue;
+    needMutable(context, file);
     setContent(context, file, { extents: [], size: 0, version: file.version + 1 });
     retireInode(context, inode);
   }

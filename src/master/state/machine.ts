@@ -56,7 +56,7 @@ import { create, link, rename, rmdir, setAttributes, unlink } from "./namespace-
 import { NewNames } from "./new-names.ts";
 import { clockOf, clusterOf } from "./queries.ts";
 import { reapGarbage, reapTrash } from "./reap-commands.ts";
-import { closeSession, openSession, touchSessions } from "./session-commands.ts";
+import { closeSession, openSession, resumeSession, touchSessions } from "./session-commands.ts";
 import { admit, remember } from "./session-table.ts";
 import { cancelTreeOp, startDataJob, startTreeOp, stepTreeOp } from "./tree-op-commands.ts";
 import { deleteTree } from "./tree-removal.ts";
@@ -427,6 +427,8 @@ function dispatch(context: Context, command: Command): CommandResult {
       return openSession(context, command);
     case "touchSessions":
       return touchSessions(context, command);
+    case "resumeSession":
+      return resumeSession(context);
     case "closeSession":
       return closeSession(context, command);
 

@@ -84,6 +84,7 @@ export const tree = struct({
   pins: unsigned(),
   ttls: unsigned(),
   replications: unsigned(),
+  immutables: unsigned(),
 });
 export type Tree = Infer<typeof tree>;
 

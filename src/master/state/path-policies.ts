@@ -36,7 +36,7 @@ export function bitsOf(policy: PathPolicy): number | undefined {
 /** How many policies there are of each kind that somebody looks for: without any, nobody has to look. */
 export type PolicyCounts = Pick<
   Tree,
-  "quotas" | "defaults" | "transfers" | "pins" | "ttls" | "replications"
+  "quotas" | "defaults" | "transfers" | "pins" | "ttls" | "replications" | "immutables"
 >;
 
 /** What one policy adds to the counts. */
@@ -50,6 +50,7 @@ export function countsOf(policy: PathPolicy | undefined): PolicyCounts {
     pins: one("pin"),
     ttls: one("ttl"),
     replications: one("replication"),
+    immutables: one("immutable"),
   };
 }
 

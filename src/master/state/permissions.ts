@@ -20,7 +20,7 @@ import {
   withoutSetId,
 } from "../../rpc/access.ts";
 import type { FileKind } from "../../rpc/namespace.ts";
-import { type Context, refuse } from "./context.ts";
+import { type Context, needMutable, refuse } from "./context.ts";
 import type { Inode } from "./model.ts";
 import { may } from "./queries.ts";
 
@@ -71,6 +71,7 @@ export function needWriteOrOwn(context: Context, of: Inode): void {
 
 /** Refuses who may not take the name of `child` out of `directory`, which he may search. */
 export function needRemovable(context: Context, directory: Inode, child: Inode): void {
+  needMutable(context, child);
   if (context.caller === undefined) return;
   needWriteIn(context, directory);
   if (!isKeptBySticky(context.caller, directory, child)) return;
@@ -87,7 +88,6 @@ export function needMovable(
     readonly target: Inode | undefined;
   },
 ): void {
-  if (context.caller === undefined) return;
   const { sourceParent, source, targetParent, target } = move;
   needRemovable(context, sourceParent, source);
   if (target === undefined) needWriteIn(context, targetParent);
@@ -139,6 +139,7 @@ export function ownMode(context: Context, made: NewOwnership, inherits: boolean)
 
 /** As Linux has it with `fs.protected_hardlinks`: who could neither read nor write a file must not hold on to it by a name. */
 export function needLinkable(context: Context, of: Inode): void {
+  needMutable(context, of);
   if (isOwner(context.caller, of)) return;
   const isPlain = of.kind === "file" && of.mode === withoutSetId(of);
   if (isPlain && may(context.state, context.caller, of, permission.read | permission.write)) return;

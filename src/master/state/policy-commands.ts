@@ -20,7 +20,7 @@ import { noteIntervals } from "./sync-interval.ts";
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** What limits or takes from others than the owner of a directory; so does a time to live that deletes. */
-const superuserKeys: ReadonlySet<PolicyKey> = new Set(["quota", "owner", "pin"]);
+const superuserKeys: ReadonlySet<PolicyKey> = new Set(["quota", "owner", "pin", "immutable"]);
 
 /** Most copies that may be asked for, as of keepers. */
 export const maxCopies = 8;
@@ -103,6 +103,7 @@ function flawOf(of: Inode, policy: PathPolicy): string | undefined {
   if (keepers !== undefined && (keepers === 0 || keepers > maxCopies)) {
     return `${keepers} keepers, wanted 1 to ${maxCopies}`;
   }
+  if (policy.immutable === false) return "immutable is false, wanted true; clear the key instead";
   if (ttl?.seconds === 0) return "files would end as they are made, wanted a second or more";
   if (syncIntervalMs !== undefined && syncIntervalMs < -1) {
     return `an interval of ${syncIntervalMs} ms, wanted 0 or more, or -1 for never`;

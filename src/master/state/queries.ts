@@ -165,6 +165,8 @@ export function statusOf(of: Inode): FileStatus {
     hasXattrs: of.xattrCount === undefined ? undefined : true,
     holes: of.holes,
     placement: of.placement,
+    parent: of.kind === "directory" ? of.link?.parent : undefined,
+    isImmutable: undefined,
   };
 }
 

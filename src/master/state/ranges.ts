@@ -45,6 +45,7 @@ const scanning: ReadonlySet<Command["kind"]> = new Set([
   "invalidateLineage",
   "ufsDone",
   "closeSession",
+  "resumeSession",
   "reapGarbage",
   "clearExtents",
   "compactContent",
@@ -60,6 +61,10 @@ export function rangesOf(entry: EntryPayload, reader: PointReader): readonly Sca
   const commands = entry.requests.flatMap((request) => request.commands);
   const wanted = new Wanted(reader, blockSizeOf(commands, reader));
   for (const command of commands) wanted.add(command);
+  for (const request of entry.requests) {
+    const resumes = request.commands.some(({ kind }) => kind === "resumeSession");
+    if (resumes) wanted.ranges.push(leaseRange(request.session));
+  }
   return wanted.ranges;
 }
 

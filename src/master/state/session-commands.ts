@@ -97,3 +97,13 @@ export function closeSession(context: Context, command: Of<"closeSession">): Com
   context.notes.events.push({ kind: "sessionClosed", session: id });
   return { ok: true, id: 0 };
 }
+
+/** Result: `id` 1 while leases remain. */
+export function resumeSession(context: Context): CommandResult {
+  const leases = context.state.scan({ ...leaseRange(context.session), limit: closeStepLimit });
+  for (const [key] of leases) {
+    if (isEntryFull(context)) return { ok: true, id: 1 };
+    endLease(context, inodeAtEnd(key));
+  }
+  return { ok: true, id: leases.length === closeStepLimit ? 1 : 0 };
+}

@@ -14,6 +14,7 @@ import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { TreeWork } from "../../rpc/namespace.ts";
 import { type Context, needWritable, Refusal, refuse } from "./context.ts";
+import { hasImmutablePaths } from "./immutable.ts";
 import { treeDirectoryKey } from "./keys.ts";
 import { dropFileLink, moveLink, needEdge } from "./links.ts";
 import { type Inode, type Link, type TreeOp, trashInodeId } from "./model.ts";
@@ -60,6 +61,7 @@ function needNoMountBelow({ state }: Context, directory: Inode): void {
 /** Why the directory cannot go with all that is in it. */
 function obstacleOf(context: Context, directory: Inode): string | undefined {
   if (directory.childCount === 0 && directory.loaded) return undefined;
+  if (hasImmutablePaths(context.state)) return "it may contain an immutable path";
   if (context.caller !== undefined && !mayTakeAll(context, directory)) {
     return "all but the superuser remove the names in it first";
   }

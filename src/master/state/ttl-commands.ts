@@ -11,7 +11,8 @@
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import { maxExpired } from "../../rpc/leader-commands.ts";
-import { type Context, needDirectory, needWritable, refuse } from "./context.ts";
+import { type Context, needDirectory, needWritableMount, refuse } from "./context.ts";
+import { isMarkedImmutable } from "./immutable.ts";
 import { ttlClockKey } from "./keys.ts";
 import { dropFileLink } from "./links.ts";
 import { type Inode, type Link, type StateClock, stateClock } from "./model.ts";
@@ -31,7 +32,7 @@ export function expire(context: Context, command: Of<"expire">): CommandResult {
     refuse("InvalidArgument", `${names.length} names, wanted at most ${maxExpired}`);
   }
   const directory = needDirectory(context, command.directory);
-  needWritable(context, directory);
+  needWritableMount(context, directory);
   if (!isReachable(context.state, directory.id)) {
     refuse("NotFound", `directory ${directory.id} was removed`);
   }
@@ -60,6 +61,7 @@ export function expire(context: Context, command: Of<"expire">): CommandResult {
 
 /** Nobody writes it; a directory is empty, and nobody said anything of it. */
 function isExpendable(context: Context, of: Inode): boolean {
+  if (isMarkedImmutable(context.state, of)) return false;
   if (of.kind !== "directory") {
     return of.lease === undefined || !isOpen(context.state, of.lease.session);
   }

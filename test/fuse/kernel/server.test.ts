@@ -350,7 +350,12 @@ describe("An open that the kernel tries for the second time, which is the last",
   /** Runs `use` when the first try of `opener` was refused, since the file was replaced. */
   const afterFirstTry = (use: (served: ServedFiles) => Promise<void>) =>
     withTempDir(async (directory) => {
-      const served = new ServedFiles({ calls, device: 3, logger: silentLogger });
+      const served = new ServedFiles({
+        calls,
+        includesMutable: true,
+        device: 3,
+        logger: silentLogger,
+      });
       served.files.localDirectory = directory;
       await replace(served);
       served.thread = opener;

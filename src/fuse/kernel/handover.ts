@@ -1,0 +1,68 @@
+/** The fate of requests that are in flight when the serving process of a mount changes. */
+import { constants } from "node:fs";
+import type { SavedState } from "../saved-state.ts";
+import type { Body } from "./requests.ts";
+
+/** Work that a new serving process inherits. Requests are the kernel's messages in base64. */
+export interface Backlog {
+  /** Unanswered requests that may wait indefinitely, such as those for a contended lock. */
+  requests: string[];
+  /** FLUSH and RELEASE requests that the supervisor answered without executing them. */
+  readonly closes: string[];
+  /** Handles on which the supervisor failed a write. */
+  readonly failedHandles: number[];
+}
+
+export function emptyBacklog(): Backlog {
+  return { requests: [], closes: [], failedHandles: [] };
+}
+
+/** Writes are absent: a handle with a write in flight at the crash fails every call anyway. */
+const notIdempotent: ReadonlySet<Body["kind"]> = new Set([
+  ...(["mkdir", "mknod", "symlink", "link"] as const),
+  ...(["unlink", "rmdir", "rename", "removexattr"] as const),
+]);
+
+/**
+ * Returns whether a request can run again although a crashed process may have executed it. The
+ * others fail with EIO: a second mkdir would report EEXIST for the caller's own directory, and a
+ * second unlink could remove a file that another client has just created.
+ */
+export function isIdempotent(body: Body): boolean {
+  if (body.kind === "create") return (body.flags & constants.O_EXCL) === 0;
+  if (body.kind === "setxattr") return body.flags === 0;
+  return !notIdempotent.has(body.kind);
+}
+
+/** The kernel numbers requests in steps of 2. A mark is saved each time ids advance this far. */
+const markDistance = 4096;
+
+interface Mark {
+  readonly unique: number;
+  readonly unanswered: readonly number[];
+}
+
+/**
+ * Returns a function to call with each request's id. It saves just enough to find unanswered
+ * requests after a crash on kernels that cannot resend them.
+ */
+export function markRequests(
+  state: SavedState,
+  unanswered: () => number[],
+): (unique: number) => void {
+  const saved = state.value<Mark>("requests");
+  let marked = -markDistance;
+  return (unique) => {
+    if (unique - marked < markDistance) return;
+    marked = unique;
+    saved.set({ unique, unanswered: unanswered() });
+  };
+}
+
+/** Yields a superset of the ids of the requests that the last process read and did not answer. */
+export function* possiblyUnanswered(state: SavedState): Generator<number> {
+  const { unique = 0, unanswered = [] } = state.value<Mark>("requests").inherited ?? {};
+  yield* unanswered;
+  const from = Math.max(2, unique - markDistance);
+  for (let id = from - (from % 2); id < unique + 2 * markDistance; id += 2) yield id;
+}

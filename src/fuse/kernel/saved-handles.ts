@@ -1,0 +1,137 @@
+/**
+ * Saves what a successor process needs to reopen the kernel's file handles.
+ *
+ * Invariant: a handle is saved as dirty before a write through it starts, and stays so until its
+ * writes are published. A successor fails every call on a dirty handle with EIO.
+ */
+import { isDeepStrictEqual } from "node:util";
+import type { HandleState } from "../../client/file-system.ts";
+import type { Caller } from "../../rpc/namespace.ts";
+import type { PosixOperations } from "../operations.ts";
+import type { SavedState, SavedTable } from "../saved-state.ts";
+import type { Node } from "./nodes.ts";
+import type { Body } from "./requests.ts";
+
+const reopenConcurrency = 64;
+
+export interface SavedHandle {
+  /** Id of the request that opened it. */
+  readonly request: number;
+  readonly node: Node;
+  readonly caller: Caller | undefined;
+  /** Flags of open(2). */
+  readonly flags: number;
+  /** Version of the file when it was opened. */
+  readonly version: number;
+  /** Whether its I/O bypasses the page cache. */
+  readonly isDirect: boolean;
+  /** The kernel's id of its passthrough file. */
+  readonly backing: number | undefined;
+  readonly state: HandleState;
+  /** Whether a lock was ever requested through it. */
+  readonly hasLocked?: boolean;
+}
+
+export class SavedHandles {
+  readonly #operations: PosixOperations;
+  readonly #table: SavedTable<SavedHandle>;
+  readonly #open = new Map<number, { saved: SavedHandle; writesInFlight: number }>();
+
+  constructor(operations: PosixOperations, state: SavedState) {
+    this.#operations = operations;
+    this.#table = state.table("handles");
+    for (const [handle, saved] of this.#table.inherited) {
+      this.#open.set(handle, { saved, writesInFlight: 0 });
+    }
+  }
+
+  /** Reopens the inherited handles. `failed`: those on which the supervisor failed a write. */
+  async reopenAll(
+    failed: readonly number[],
+    onReopened: (handle: number, saved: SavedHandle) => void,
+  ): Promise<void> {
+    const remaining = this.#table.inherited.entries();
+    const reopenRemaining = async () => {
+      for (const [handle, saved] of remaining) {
+        const { node, caller, flags, state, hasLocked = false } = saved;
+        const by = caller === undefined ? this.#operations : this.#operations.as(caller);
+        const resumed = { ...state, hasLocked, isDirty: state.isDirty || failed.includes(handle) };
+        if (await by.reopen(handle, { inode: node.inode, flags, resumed }))
+          onReopened(handle, saved);
+        this.#refresh(handle);
+      }
+    };
+    await Promise.all(Array.from({ length: reopenConcurrency }, reopenRemaining));
+  }
+
+  /** Serves a request and saves its effect on its handle. */
+  during<T>(body: Body, serve: () => Promise<T>): Promise<T> {
+    if (body.kind === "copyFileRange") return this.#writing(body.to.handle, serve);
+    if (!("handle" in body) || body.handle === undefined) return serve();
+    const { kind, handle } = body;
+    const refresh = () => this.#refresh(handle);
+    if (body.kind === "write" && !body.isSynchronous) return this.#writing(handle, serve);
+    if (kind === "write" || kind === "fallocate" || kind === "setattr") {
+      // Not before the reply: after a crash in between, a clean handle would append a second time.
+      return this.#writing(handle, serve).finally(() => setImmediate(refresh));
+    }
+    if (kind === "flush" || kind === "fsync") return serve().finally(refresh);
+    if (kind === "release") return serve().finally(() => this.closed(handle));
+    if (kind === "setlk" && this.#open.get(handle)?.saved.hasLocked !== true) {
+      this.#update(handle, { hasLocked: true });
+    }
+    return serve();
+  }
+
+  /** Returns the handle that an earlier execution of a request opened. */
+  openedBy(request: number): number | undefined {
+    return [...this.#open].find(([, { saved }]) => saved.request === request)?.[0];
+  }
+
+  opened(handle: number, opened: Omit<SavedHandle, "state">): void {
+    const saved = { ...opened, state: this.#operations.stateOf(handle)! };
+    this.#open.set(handle, { saved, writesInFlight: 0 });
+    this.#table.set(handle, saved);
+  }
+
+  /** Runs `write` with the handle saved as dirty. */
+  async #writing<T>(handle: number, write: () => Promise<T>): Promise<T> {
+    const open = this.#open.get(handle);
+    if (open === undefined) return write();
+    const { state } = open.saved;
+    if (!state.isDirty) this.#update(handle, { state: { ...state, isDirty: true } });
+    open.writesInFlight++;
+    try {
+      return await write();
+    } finally {
+      open.writesInFlight--;
+    }
+  }
+
+  /** Saves the current state of a handle if it has changed. */
+  #refresh(handle: number): void {
+    const open = this.#open.get(handle);
+    const state = this.#operations.stateOf(handle);
+    if (open === undefined || state === undefined || open.writesInFlight > 0) return;
+    if (!isDeepStrictEqual(state, open.saved.state)) this.#update(handle, { state });
+  }
+
+  /** Catches up with commits and failures that happened in the background. */
+  refreshAll(): void {
+    for (const [handle, { saved }] of this.#open) {
+      if (saved.state.wrote || saved.state.isDirty || saved.hasLocked === true)
+        this.#refresh(handle);
+    }
+  }
+
+  closed(handle: number): void {
+    if (this.#open.delete(handle)) this.#table.delete(handle);
+  }
+
+  #update(handle: number, change: Partial<SavedHandle>): void {
+    const open = this.#open.get(handle);
+    if (open === undefined) return;
+    open.saved = { ...open.saved, ...change };
+    this.#table.set(handle, open.saved);
+  }
+}

@@ -1,0 +1,62 @@
+/**
+ * State of a mount that must outlive its serving process: the kernel keeps using handles, node ids
+ * and locks after that process is gone. Each change goes to the supervisor as one line,
+ * `TABLE/KEY<tab>JSON`, without the JSON for a deletion.
+ *
+ * Invariant: a change is written, synchronously, before the kernel gets a reply that depends on it.
+ */
+
+/** Pairs of `TABLE/KEY` and JSON text. */
+export type SavedEntries = readonly (readonly [string, string])[];
+
+export interface SavedTable<T, K extends number = number> {
+  /** The rows that the previous serving process left. */
+  readonly inherited: ReadonlyMap<K, T>;
+  set(key: K, value: T): void;
+  delete(key: K): void;
+}
+
+export class SavedState {
+  readonly #entries: SavedEntries;
+  readonly #write: (line: string) => void;
+
+  /** Without arguments nothing is inherited or saved. */
+  constructor(entries: SavedEntries = [], write: (line: string) => void = () => undefined) {
+    this.#entries = entries;
+    this.#write = write;
+  }
+
+  table<T, K extends number = number>(name: string): SavedTable<T, K> {
+    const prefix = `${name}/`;
+    const rows = this.#entries
+      .filter(([key]) => key.startsWith(prefix))
+      .map(
+        ([key, json]) => [Number(key.slice(prefix.length)) as K, JSON.parse(json) as T] as const,
+      );
+    return {
+      inherited: new Map(rows),
+      set: (key, value) => this.#write(`${prefix}${String(key)}\t${JSON.stringify(value)}\n`),
+      delete: (key) => this.#write(`${prefix}${String(key)}\t\n`),
+    };
+  }
+
+  /** Returns a table of one row. */
+  value<T>(name: string): { readonly inherited: T | undefined; set(value: T): void } {
+    const table = this.table<T>(name);
+    return { inherited: table.inherited.get(0), set: (value) => table.set(0, value) };
+  }
+}
+
+/** Returns a function that applies one process's output to `entries`, ignoring a torn last line. */
+export function collectInto(entries: Map<string, string>): (text: string) => void {
+  let partial = "";
+  return (text) => {
+    const lines = (partial + text).split("\n");
+    partial = lines.pop()!;
+    for (const line of lines) {
+      const [key, json] = line.split("\t") as [string, string];
+      if (json === "") entries.delete(key);
+      else entries.set(key, json);
+    }
+  };
+}

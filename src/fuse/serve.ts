@@ -1,0 +1,151 @@
+/**
+ * The serving process of a mount, started by its supervisor (main.ts).
+ * Arguments: `--config weir.yaml [--mount DIR] [-o OPTIONS [--sloppy]] [--write-type TYPE]
+ * [--read-type TYPE]`; instead of the file `--masters HOST:PORT,…` will do.
+ */
+import { randomUUID } from "node:crypto";
+import { resolve } from "node:path";
+import { parseArgs } from "node:util";
+import { WeirClient } from "../client/client.ts";
+import type { SessionTicket } from "../client/session.ts";
+import { toWeirError } from "../lib/errors.ts";
+import { createLogger } from "../lib/logger.ts";
+import { settingsOfMasters, settingsOfOptions } from "../lib/mount-options.ts";
+import { announceMount } from "../lib/mount-presence.ts";
+import { complain, configOfProcess, die, stopOnSignals } from "../lib/process.ts";
+import { SavedState } from "./saved-state.ts";
+import { type RunningMount, startFuse } from "./server.ts";
+import { SessionNote } from "./session-note.ts";
+import { awaitTurn, crash, onHandOver, saveLine, tellSupervisor } from "./supervisor/link.ts";
+import { inheritedDescriptor } from "./supervisor/protocol.ts";
+
+const doing = "Cannot run the mount";
+
+async function main(): Promise<void> {
+  const { values } = parseArgs({
+    options: {
+      config: { type: "string" },
+      masters: { type: "string" },
+      mount: { type: "string" },
+      options: { type: "string", short: "o" },
+      sloppy: { type: "boolean" },
+      "keep-dead-mount": { type: "boolean" },
+      source: { type: "string" },
+      "write-type": { type: "string" },
+      "read-type": { type: "string" },
+    },
+  });
+  const mount = values.mount === undefined ? undefined : resolve(values.mount);
+  const config = await configOfProcess(values.config, {
+    ...(values.masters === undefined ? {} : settingsOfMasters(values.masters)),
+    "fuse.mountPoint": mount,
+    "fuse.source": values.source,
+    "client.writeType": values["write-type"],
+    "client.readType": values["read-type"],
+    ...settingsOfOptions(values.options ?? "", values.sloppy),
+  });
+  const logger = createLogger("fuse", config.logLevel);
+  const name = `fuse ${config.fuse.mountPoint} ${randomUUID()}`;
+  let onSession: (ticket: SessionTicket) => void = () => undefined;
+  const client = await WeirClient.connect({
+    config,
+    logger,
+    name,
+    onSession: (ticket) => onSession(ticket),
+  });
+  // Nobody is to find an empty mount: the cluster must answer first.
+  await client.stat("/");
+
+  const { hasDevice, entries, backlog } = await awaitTurn();
+  const state = new SavedState(entries, saveLine);
+  const savedSession = state.value<SessionTicket & { clientName: string }>("session");
+  const { inherited } = savedSession;
+  const note = new SessionNote(config.fuse.mountPoint);
+  let connection: RunningMount["connection"] = undefined;
+  onSession = (ticket) => {
+    // Handles that lost locks with the last session must be saved as failed before it is forgotten.
+    connection?.save();
+    const { session } = ticket;
+    const clientName = session === inherited?.session ? inherited.clientName : name;
+    savedSession.set({ ...ticket, clientName });
+    try {
+      note.write({ session, clientName });
+    } catch (error) {
+      logger.warn(
+        { error: String(error) },
+        "the next mount here waits for locks if this one is killed",
+      );
+    }
+  };
+  const former = note.former();
+  if (inherited !== undefined) await client.resumeSession(inherited);
+  else if (former !== undefined) {
+    logger.info({ session: former.session }, "ending the session of a mount that was killed");
+    await client.endSession(former);
+  }
+  const mounted = await startFuse(config, client.inodes, logger, {
+    ...{ state, backlog, keepsDeadMount: values["keep-dead-mount"] },
+    descriptor: hasDevice ? inheritedDescriptor.device : undefined,
+  });
+  connection = mounted.connection;
+
+  /** The handover or the stop that is in progress: they must not overlap. */
+  let ending: Promise<void> | undefined;
+  onHandOver(() => {
+    ending ??= handOver(mounted, client).finally(() => {
+      ending = undefined;
+    });
+  });
+  const stop = async () => {
+    await tellSupervisor({ kind: "stopping" });
+    await ending;
+    ending = mounted.stop();
+    await ending;
+    await client.close();
+    note.remove();
+  };
+  const end = stopOnSignals({ stop, logger, doing });
+  const endBadly = (thrown: unknown) => {
+    const detail = thrown instanceof Error ? thrown.message : String(thrown);
+    logger.error({ error: thrown instanceof Error ? thrown.stack : detail }, "uncaught");
+    complain(`${doing}: ${detail}`);
+    crash();
+  };
+  process.on("uncaughtException", endBadly);
+  process.on("unhandledRejection", endBadly);
+  void mounted.gone.then(() => {
+    logger.info({ mountPoint: mounted.mountPoint }, "unmounted by somebody else");
+    end(0);
+  });
+  const { mountPoint, transport, device } = mounted;
+  if (device !== undefined) {
+    const presence = { cluster: config.clusterName, transport, since: new Date().toISOString() };
+    await announceMount(device, presence).catch((error: unknown) => {
+      logger.warn({ error: String(error) }, "`weir fuse list` does not know this mount");
+    });
+  }
+  const serving = { mountPoint, transport, device, pid: process.pid };
+  await tellSupervisor({ kind: "serving", serving });
+}
+
+/** Publishes all writes and exits, leaving the handles and the session open. Returns if it cannot. */
+async function handOver({ connection }: RunningMount, client: WeirClient): Promise<void> {
+  let requests: string[];
+  try {
+    requests = await connection!.drain();
+  } catch (error) {
+    await tellSupervisor({ kind: "failed", message: toWeirError(error, doing).message });
+    return;
+  }
+  await client.inodes.close();
+  connection!.save();
+  await tellSupervisor({ kind: "handedOver", requests });
+  process.exit(0);
+}
+
+// Without the supervisor, nothing would stop or replace this process.
+process.on("disconnect", crash);
+main().catch(async (thrown: unknown) => {
+  await tellSupervisor({ kind: "failed", message: toWeirError(thrown, doing).message });
+  die(thrown, doing);
+});

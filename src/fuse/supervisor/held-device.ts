@@ -1,0 +1,81 @@
+/**
+ * The supervisor's descriptor of /dev/fuse. While it is open the kernel keeps the connection and
+ * queues requests, whether or not a process serves them.
+ */
+import { closeSync, constants, openSync, readSync, writeSync } from "node:fs";
+import { errnoOf } from "../../lib/errors.ts";
+import { mostBytes } from "../kernel/device.ts";
+import { type Backlog, possiblyUnanswered } from "../kernel/handover.ts";
+import { emptyReply, seal } from "../kernel/replies.ts";
+import { decodeBody, decodeHeader } from "../kernel/requests.ts";
+import type { SavedState } from "../saved-state.ts";
+
+/** FUSE_NOTIFY_RESEND (Linux 6.9). Unlike the invalidation notices, it never blocks. */
+const notifyResend = 7;
+const maxRefusalsPerTurn = 1000;
+
+export class HeldDevice {
+  readonly descriptor: number;
+  #buffer: Buffer | undefined;
+
+  constructor(descriptor: number) {
+    this.descriptor = descriptor;
+  }
+
+  /** Returns undefined on failure; the serving process checks the device and explains why. */
+  static open(): HeldDevice | undefined {
+    try {
+      return new HeldDevice(openSync("/dev/fuse", constants.O_RDWR | constants.O_NONBLOCK));
+    } catch {
+      return undefined;
+    }
+  }
+
+  /** Queues the requests again that a dead process had read. False: the kernel is too old. */
+  resendUnanswered(): boolean {
+    return this.#send(0, notifyResend);
+  }
+
+  /** Fails those requests with EIO instead. The kernel ignores ids that await no reply. */
+  failUnanswered(state: SavedState): void {
+    for (const unique of possiblyUnanswered(state)) this.#send(unique, errnoOf.Unavailable);
+  }
+
+  /** Fails queued requests with EIO and notes the consequences. Returns false once unmounted. */
+  refuseQueued(backlog: Backlog): boolean {
+    const buffer = (this.#buffer ??= Buffer.allocUnsafe(mostBytes + 4096));
+    for (let count = 0; count < maxRefusalsPerTurn; count++) {
+      let message: Buffer;
+      try {
+        message = buffer.subarray(0, readSync(this.descriptor, buffer));
+      } catch (error) {
+        const { code } = error as NodeJS.ErrnoException;
+        return code !== "ENODEV" && code !== "ECONNABORTED";
+      }
+      const body = decodeBody(message);
+      if (body.kind === "forget" || body.kind === "interrupt") continue;
+      // The kernel closes the descriptor whatever the reply, so its locks must still be released.
+      if (body.kind === "flush" || body.kind === "release" || body.kind === "releasedir") {
+        backlog.closes.push(message.toString("base64"));
+      } else if (body.kind === "write" && !backlog.failedHandles.includes(body.handle)) {
+        backlog.failedHandles.push(body.handle);
+      }
+      this.#send(decodeHeader(message).unique, errnoOf.Unavailable);
+    }
+    return true;
+  }
+
+  close(): void {
+    closeSync(this.descriptor);
+  }
+
+  #send(unique: number, code: number): boolean {
+    seal(emptyReply, unique, code);
+    try {
+      writeSync(this.descriptor, emptyReply);
+      return true;
+    } catch {
+      return false;
+    }
+  }
+}

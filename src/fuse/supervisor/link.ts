@@ -1,0 +1,48 @@
+/** The serving process's side of its connection with the supervisor. */
+import { writeFileSync } from "node:fs";
+import {
+  handoverVersion,
+  type Inheritance,
+  inheritedDescriptor,
+  type ToServer,
+  type ToSupervisor,
+} from "./protocol.ts";
+
+/**
+ * Ends this process at once without unmounting, which would let programs write to the local
+ * directory below. `process.exit` could wait for libfuse's threads.
+ */
+export function crash(): void {
+  process.kill(process.pid, "SIGKILL");
+}
+
+/** Resolves when the message is written. Crashes if the supervisor is gone. */
+export function tellSupervisor(message: ToSupervisor): Promise<void> {
+  return new Promise((resolve) => {
+    if (process.send === undefined) resolve();
+    else process.send(message, (error: Error | null) => (error === null ? resolve() : crash()));
+  });
+}
+
+/** Resolves when no other process serves the mount. */
+export function awaitTurn(): Promise<Inheritance> {
+  return new Promise((resolve) => {
+    process.once("message", resolve);
+    void tellSupervisor({ kind: "prepared", version: handoverVersion });
+  });
+}
+
+export function onHandOver(listener: () => void): void {
+  process.on("message", ({ kind }: ToServer) => {
+    if (kind === "handOver") listener();
+  });
+}
+
+/** Sends a line of saved state. The socket blocks, so the line survives this process. */
+export function saveLine(line: string): void {
+  try {
+    writeFileSync(inheritedDescriptor.state, line);
+  } catch {
+    crash();
+  }
+}

@@ -1,0 +1,36 @@
+/** Messages between a mount's supervisor and its serving processes, over Node's IPC channel. */
+import type { Backlog } from "../kernel/handover.ts";
+import type { SavedEntries } from "../saved-state.ts";
+
+/** Version of these messages and of the saved state. A supervisor outlives upgrades. */
+export const handoverVersion = 1;
+
+/** Descriptors that a serving process inherits. */
+export const inheritedDescriptor = { state: 4, device: 5 } as const;
+
+export interface Serving {
+  readonly mountPoint: string;
+  readonly transport: "kernel" | "native";
+  /** `major:minor` of the mount; undefined if it was unmounted at once. */
+  readonly device: string | undefined;
+  readonly pid: number;
+}
+
+export interface Inheritance {
+  /** False if the supervisor could not open /dev/fuse. */
+  readonly hasDevice: boolean;
+  readonly entries: SavedEntries;
+  readonly backlog: Backlog;
+}
+
+export type ToServer = ({ readonly kind: "serve" } & Inheritance) | { readonly kind: "handOver" };
+
+export type ToSupervisor =
+  /** The code is loaded and the cluster answers. The process has not touched the mount yet. */
+  | { readonly kind: "prepared"; readonly version: number }
+  | { readonly kind: "serving"; readonly serving: Serving }
+  /** The mount is ending for good: no successor is wanted. */
+  | { readonly kind: "stopping" }
+  | { readonly kind: "handedOver"; readonly requests: Backlog["requests"] }
+  /** Starting or handing over failed. After a failed handover the process keeps serving. */
+  | { readonly kind: "failed"; readonly message: string };

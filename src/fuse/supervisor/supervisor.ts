@@ -1,0 +1,252 @@
+/**
+ * Keeps a mount alive across crashes and restarts of the process that serves it. The supervisor
+ * holds /dev/fuse and the mount's saved state, and passes both to each new serving process.
+ *
+ * Invariants
+ * 1. At most one process reads the device. A successor starts to serve only after its predecessor
+ *    has exited and all of that one's saved state has arrived.
+ * 2. A failure never unmounts: programs would write to the local directory below.
+ * 3. The supervisor never accesses the mount.
+ */
+import { type ChildProcess, spawn } from "node:child_process";
+import type { Readable } from "node:stream";
+import { exitCodeOf } from "../../lib/errors.ts";
+import type { Logger } from "../../lib/logger.ts";
+import { listenForRestarts, type RestartOutcome } from "../../lib/mount-control.ts";
+import { isOfWeir, mountTable } from "../../lib/mount-table.ts";
+import { nodeArguments } from "../../lib/package.ts";
+import { sayReady } from "../../lib/process.ts";
+import { emptyBacklog } from "../kernel/handover.ts";
+import { removeDeadMounts } from "../mount-point.ts";
+import { collectInto, SavedState } from "../saved-state.ts";
+import { HeldDevice } from "./held-device.ts";
+import {
+  handoverVersion,
+  inheritedDescriptor,
+  type Serving,
+  type ToServer,
+  type ToSupervisor,
+} from "./protocol.ts";
+
+/** Pause after a successor failed to start. Calls fail with EIO until one succeeds. */
+const retryDelayMs = 1000;
+const refuseEveryMs = 10;
+const watchEveryMs = 200;
+
+export interface SupervisorOptions {
+  /** Arguments of the serving process. */
+  readonly args: readonly string[];
+  readonly logger: Logger;
+  readonly exit: (status: number) => void;
+}
+
+interface Server {
+  readonly process: ChildProcess;
+  phase: "starting" | "prepared" | "restoring" | "serving" | "handedOver";
+  failure?: string;
+}
+
+export class Supervisor {
+  readonly #options: SupervisorOptions;
+  readonly #entries = new Map<string, string>();
+  #device = HeldDevice.open();
+  #backlog = emptyBacklog();
+  /** Set once the first process has mounted. */
+  #mount: Serving | undefined;
+  /** The process that may read the device. */
+  #active: Server | undefined;
+  #successor: Server | undefined;
+  readonly #restartWaiters: ((outcome: RestartOutcome) => void)[] = [];
+  #refusing: NodeJS.Timeout | undefined;
+  #isStopping = false;
+
+  constructor(options: SupervisorOptions) {
+    this.#options = options;
+  }
+
+  start(): void {
+    this.#startSuccessor();
+  }
+
+  /** Has the serving process unmount, and exits with its status. */
+  stop(): void {
+    if (this.#isStopping) return;
+    this.#beginStopping();
+    if (this.#active === undefined) void this.#finish(0);
+    else this.#active.process.kill("SIGTERM");
+  }
+
+  #restart(): Promise<RestartOutcome> {
+    return new Promise((resolve) => {
+      this.#restartWaiters.push(resolve);
+      if (this.#active?.phase !== "restoring") this.#startSuccessor();
+    });
+  }
+
+  #startSuccessor(): void {
+    if (this.#successor !== undefined || this.#isStopping) return;
+    const child = spawn(process.execPath, [...nodeArguments("fuse/serve"), ...this.#options.args], {
+      stdio: ["ignore", "inherit", "inherit", "ipc", "pipe", this.#device?.descriptor ?? "ignore"],
+    });
+    const server: Server = { process: child, phase: "starting" };
+    this.#successor = server;
+    const state = child.stdio[inheritedDescriptor.state] as Readable;
+    state.setEncoding("utf8").on("data", collectInto(this.#entries));
+    child.on("message", (message: ToSupervisor) => this.#onMessage(server, message));
+    child.on("error", (error) => {
+      server.failure ??= error.message;
+    });
+    // Unlike "exit", "close" comes after the last message and the last line of saved state.
+    child.on("close", (status, signal) => this.#onExit(server, status, signal));
+  }
+
+  #onMessage(server: Server, message: ToSupervisor): void {
+    if (server !== this.#active && server !== this.#successor) return;
+    switch (message.kind) {
+      case "prepared":
+        this.#onPrepared(server, message.version);
+        break;
+      case "serving":
+        server.phase = "serving";
+        this.#backlog = emptyBacklog();
+        if (this.#mount === undefined) void this.#onMounted(message.serving);
+        this.#endRestart({ pid: message.serving.pid });
+        break;
+      case "handedOver":
+        server.phase = "handedOver";
+        this.#backlog.requests = message.requests;
+        break;
+      case "stopping":
+        this.#beginStopping();
+        break;
+      case "failed":
+        if (server.phase !== "serving") server.failure = message.message;
+        else this.#cancelRestart(`the old process keeps serving. ${message.message}`);
+    }
+  }
+
+  #onPrepared(server: Server, version: number): void {
+    if (version !== handoverVersion) {
+      server.failure = "the installed release has another handover format; unmount and mount again";
+      server.process.kill("SIGKILL");
+      return;
+    }
+    server.phase = "prepared";
+    if (this.#active === undefined) this.#activate(server);
+    else send(this.#active, { kind: "handOver" });
+  }
+
+  #activate(server: Server): void {
+    this.#stopRefusing();
+    [this.#active, this.#successor] = [server, undefined];
+    server.phase = "restoring";
+    const hasDevice = this.#device !== undefined;
+    send(server, { kind: "serve", hasDevice, entries: [...this.#entries], backlog: this.#backlog });
+  }
+
+  async #onMounted(mount: Serving): Promise<void> {
+    this.#mount = mount;
+    const { mountPoint, transport, device, pid } = mount;
+    if (transport === "native") this.#closeDevice();
+    else if (device !== undefined) {
+      await listenForRestarts(device, () => this.#restart()).catch((error: unknown) => {
+        this.#options.logger.warn({ error: String(error) }, "`weir fuse restart` is unavailable");
+      });
+    }
+    sayReady({ mountPoint, transport, pid, supervisorPid: process.pid });
+  }
+
+  #onExit(server: Server, status: number | null, signal: string | null): void {
+    if (server === this.#active) this.#active = undefined;
+    else if (server === this.#successor) this.#successor = undefined;
+    else return;
+    if (this.#isStopping || this.#mount === undefined) {
+      void this.#finish(status ?? (signal === "SIGTERM" ? 0 : exitCodeOf.Internal));
+      return;
+    }
+    const reason = server.failure ?? signal ?? `status ${String(status)}`;
+    if (server.phase !== "handedOver") {
+      const { process, phase } = server;
+      this.#options.logger.error({ server: process.pid, phase, reason }, "a serving process died");
+    }
+    if (this.#active !== undefined) {
+      this.#endRestart({ error: `the old process keeps serving; the new one failed: ${reason}` });
+    } else if (this.#device === undefined) this.#awaitUnmount(this.#mount);
+    else this.#replace(server, this.#device, reason);
+  }
+
+  #replace({ phase }: Server, device: HeldDevice, reason: string): void {
+    if (phase !== "handedOver") {
+      if (!device.resendUnanswered()) device.failUnanswered(new SavedState([...this.#entries]));
+      this.#backlog.requests = [];
+    }
+    if (this.#successor?.phase === "prepared") this.#activate(this.#successor);
+    // A process that was killed while it started says nothing about the next one's chances.
+    else if (phase === "serving" || phase === "handedOver" || reason === "SIGKILL") {
+      this.#startSuccessor();
+    } else {
+      this.#endRestart({ error: `the new process failed: ${reason}` });
+      this.#refusing ??= setInterval(() => {
+        if (!device.refuseQueued(this.#backlog)) this.stop();
+      }, refuseEveryMs);
+      setTimeout(() => {
+        if (this.#active === undefined) this.#startSuccessor();
+      }, retryDelayMs);
+    }
+  }
+
+  /**
+   * libfuse cannot take over a connection, and must unmount before it mounts again. Exiting now
+   * would have a service manager do that under running programs.
+   */
+  #awaitUnmount({ mountPoint, device }: Serving): void {
+    const hint = "run `weir fuse umount`, then mount again";
+    this.#options.logger.error({ mountPoint, hint }, "the mount is dead; calls on it fail");
+    setInterval(() => {
+      const isMounted = mountTable().some((each) => isOfWeir(each) && each.device === device);
+      if (!isMounted && !this.#isStopping) this.#options.exit(exitCodeOf.Internal);
+    }, watchEveryMs);
+  }
+
+  #beginStopping(): void {
+    this.#isStopping = true;
+    this.#cancelRestart("the mount is stopping");
+    this.#closeDevice();
+  }
+
+  #cancelRestart(error: string): void {
+    this.#successor?.process.kill("SIGKILL");
+    this.#successor = undefined;
+    this.#endRestart({ error });
+  }
+
+  #endRestart(outcome: RestartOutcome): void {
+    for (const resolve of this.#restartWaiters.splice(0)) resolve(outcome);
+  }
+
+  #stopRefusing(): void {
+    clearInterval(this.#refusing);
+    this.#refusing = undefined;
+  }
+
+  #closeDevice(): void {
+    this.#stopRefusing();
+    this.#device?.close();
+    this.#device = undefined;
+  }
+
+  async #finish(status: number): Promise<void> {
+    const { logger, exit } = this.#options;
+    if (this.#mount !== undefined) {
+      await removeDeadMounts(this.#mount.mountPoint).catch((error: unknown) => {
+        logger.error({ error: String(error) }, "a dead mount is left");
+      });
+    }
+    exit(status);
+  }
+}
+
+function send({ process }: Server, message: ToServer): void {
+  // A failure means that the process died, which its "close" event reports.
+  process.send(message, () => undefined);
+}

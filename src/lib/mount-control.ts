@@ -1,0 +1,40 @@
+/**
+ * The socket by which `weir fuse restart` reaches a mount's supervisor. Connecting requests the
+ * restart, and the outcome comes back as JSON. Only root can enter the socket's directory.
+ */
+import { once } from "node:events";
+import { chmodSync, mkdirSync, rmSync } from "node:fs";
+import { connect, createServer, type Server } from "node:net";
+import { text } from "node:stream/consumers";
+
+const directory = "/run/weir/control";
+
+/** The new serving process, or the reason why there is none. */
+export type RestartOutcome = { readonly pid: number } | { readonly error: string };
+
+/** Accepts requests for the mount on `device` (`major:minor`). @throws Error from the system */
+export async function listenForRestarts(
+  device: string,
+  restart: () => Promise<RestartOutcome>,
+): Promise<Server> {
+  mkdirSync(directory, { recursive: true, mode: 0o700 });
+  chmodSync(directory, 0o700);
+  // The kernel reuses device numbers, so a socket of this name belongs to a mount that is gone.
+  rmSync(`${directory}/${device}`, { force: true });
+  const server = createServer((socket) => {
+    socket.on("error", () => undefined);
+    void restart().then((outcome) => socket.end(JSON.stringify(outcome)));
+  });
+  await once(server.listen(`${directory}/${device}`), "listening");
+  return server;
+}
+
+/** Restarts the serving process of the mount on `device` and waits for the outcome. */
+export async function requestRestart(device: string): Promise<RestartOutcome> {
+  try {
+    return JSON.parse(await text(connect(`${directory}/${device}`))) as RestartOutcome;
+  } catch (error) {
+    if ((error as NodeJS.ErrnoException).code === "EACCES") return { error: "run it as root" };
+    return { error: "its supervisor does not answer; for a mount in a container, run it there" };
+  }
+}

@@ -16,5 +16,6 @@ export const workloads: Readonly<Record<string, Workload>> = {
   mounts: onMasters(mastersWorkloads.mounts),
   lineage: onMasters(mastersWorkloads.lineage),
   pipeline: onMasters(mastersWorkloads.pipeline),
+  descriptors: onMasters(mastersWorkloads.descriptors),
   bytes,
 };

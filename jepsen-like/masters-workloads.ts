@@ -2,6 +2,7 @@
 import { append } from "./workloads/append.ts";
 import { bank } from "./workloads/bank.ts";
 import { creates } from "./workloads/creates.ts";
+import { descriptors } from "./workloads/descriptors.ts";
 import { lineage } from "./workloads/lineage.ts";
 import { locks } from "./workloads/locks.ts";
 import { mounts } from "./workloads/mounts.ts";
@@ -13,6 +14,7 @@ import { sessions } from "./workloads/sessions.ts";
 
 export const mastersWorkloads = {
   ...{ creates, names, register, bank, queue, append, sessions, locks, mounts, lineage, pipeline },
+  descriptors,
 };
 
 export type MastersWorkloadName = keyof typeof mastersWorkloads;

@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { Session } from "../src/client/session.ts";
 import { systemClock } from "../src/lib/clock.ts";
 import { silentLogger } from "../src/lib/logger.ts";
-import { type FaultKind, survivable } from "./faults/kinds.ts";
+import { type FaultKind, mountFaults, survivable } from "./faults/kinds.ts";
 import { linesOf, type Operation, writeLines } from "./history.ts";
 import type { ClientOptions, MastersWorkload } from "./masters-workload.ts";
 import { randomOf } from "./nemesis.ts";
@@ -20,6 +20,7 @@ const mostTold = 10;
 const usualFaults: readonly FaultKind[] = [
   ...(["kill-leader", "pause-leader", "kill-follower", "kill-worker", "lose-workers"] as const),
   ...(["kill-masters", "cut-leader", "cut-one-way"] as const),
+  ...mountFaults,
 ];
 
 export function onMasters<Input, Output>(workload: MastersWorkload<Input, Output>): Workload {

@@ -16,6 +16,7 @@ import { copyFaults, diskStrikes } from "./faults/disks.ts";
 import { type FaultKind, inLanes, longestMs, mastersFor, needing } from "./faults/kinds.ts";
 import { machineStrikes } from "./faults/machines.ts";
 import { memberStrikes } from "./faults/members.ts";
+import { type ClientMount, mountStrikes } from "./faults/mounts.ts";
 import { cutStrikes, packetStrikes } from "./faults/network.ts";
 import { longestStartMs, processStrikes, startAgain } from "./faults/processes.ts";
 import { storeStrikes } from "./faults/store.ts";
@@ -42,6 +43,7 @@ export interface World extends Victims {
   readonly options: RunOptions;
   /** By the clients that have one. */
   readonly mountPoints: ReadonlyMap<number, string>;
+  readonly clientMounts: readonly ClientMount[];
 }
 
 /** What the clients did, and what happened meanwhile. */
@@ -119,6 +121,7 @@ async function inflictAll(world: World): Promise<InflictedFault[]> {
   const { seed, seconds, faults } = world.options;
   const strikes: Strikes<FaultKind> = {
     ...processStrikes(world),
+    ...mountStrikes(world.clientMounts),
     ...cutStrikes(world),
     ...packetStrikes(world),
     ...diskStrikes(world),
@@ -167,14 +170,16 @@ async function makeWorld(
   atTheEnd(() => masters.close());
 
   const mountPoints = new Map<number, string>();
+  const clientMounts: ClientMount[] = [];
   for (const [client, name] of names.clients.entries()) {
     if (setup.mounted?.(client) !== true) continue;
     mountPoints.set(client, join(directory, name));
     const mount = cluster.process(name, "fuse", ["--mount", join(directory, name)]);
     atTheEnd(() => mount.stop());
+    clientMounts.push({ client, mountPoint: join(directory, name), supervisor: mount });
     await startAgain(mount);
   }
-  return { ...surroundings, cluster, masters, names, options, mountPoints };
+  return { ...surroundings, cluster, masters, names, options, clientMounts, mountPoints };
 }
 
 function namesOf({ faults, clients }: RunOptions, { workers }: Setup): Names {

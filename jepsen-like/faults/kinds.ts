@@ -69,6 +69,9 @@ const table = {
   "replace-master": ["members", "masters", "hosts"],
   "restart-masters": ["members", "masters"],
   "move-lead": ["members", "around"],
+
+  "kill-fuse": ["fuse", "around"],
+  "restart-fuse": ["fuse", "around"],
 } as const satisfies Record<string, Row>;
 
 export type FaultKind = keyof typeof table;
@@ -77,8 +80,13 @@ const rows: Readonly<Record<string, Row>> = table;
 
 export const faultKinds = Object.keys(table) as readonly FaultKind[];
 
+/** These need a workload whose clients have mounts and expect them to be struck. */
+export const mountFaults: readonly FaultKind[] = ["kill-fuse", "restart-fuse"];
+
+export const clusterFaults = faultKinds.filter((kind) => !mountFaults.includes(kind));
+
 /** All but the one after which bytes are rightly gone that no store has and no job makes. */
-export const survivable = faultKinds.filter((kind) => kind !== "lose-workers");
+export const survivable = clusterFaults.filter((kind) => kind !== "lose-workers");
 
 /** A nemesis is a family of faults. */
 export const nemeses = [...new Set(faultKinds.map((kind) => table[kind][0]))];
@@ -99,6 +107,7 @@ export function needing(means: Means, kinds: readonly string[]): string[] {
 
 /** What a machine must have for a kind, by the name under which tests do without it. */
 export function needOf(kind: FaultKind): Need | undefined {
+  if (mountFaults.includes(kind)) return "root";
   const means = rows[kind]![2];
   return means && (means === "bucket" ? "s3" : "netns");
 }

@@ -85,6 +85,25 @@ export const plantedBugs: readonly PlantedBug[] = [
     bug: mutant("lets others read what somebody has locked to write"),
     ...{ workload: "locks", nemesis: "none" },
   },
+  // FUSE
+  {
+    bug: {
+      name: "unmounts when the FUSE process crashes",
+      file: "src/fuse/supervisor/supervisor.ts",
+      find: "else this.#replace(server, this.#device, reason);",
+      replace: "else this.stop();",
+    },
+    ...{ workload: "descriptors", nemesis: "kill-fuse" },
+  },
+  {
+    bug: {
+      name: "hides that a descriptor lost writes when the FUSE process crashes",
+      file: "src/fuse/kernel/saved-handles.ts",
+      find: "isDirty: state.isDirty || failed.includes(handle)",
+      replace: "isDirty: false",
+    },
+    ...{ workload: "descriptors", nemesis: "kill-fuse" },
+  },
   // Jobs
   {
     bug: {

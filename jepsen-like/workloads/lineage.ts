@@ -8,7 +8,7 @@ import { Weir } from "../../src/client/sdk.ts";
 import { hasCode } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { checkRebuilt, type LineageInput, type LineageOutput } from "../checkers/rebuilt.ts";
-import { faultKinds } from "../faults/kinds.ts";
+import { clusterFaults } from "../faults/kinds.ts";
 import {
   type Answer,
   type ClientOptions,
@@ -31,7 +31,7 @@ const script = 'cat "$1" > "$2" && echo "$3" >> "$2"';
 
 export const lineage: MastersWorkload<LineageInput, LineageOutput> = {
   seconds: 20,
-  faults: faultKinds,
+  faults: clusterFaults,
   /** Less than a killed worker needs to be back. */
   setup: { settings: { master: { workerTimeoutMs: 2000 } } },
   // Clients that wait for jobs record none meanwhile: that counts as unavailable.

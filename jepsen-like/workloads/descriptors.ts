@@ -1,0 +1,123 @@
+/**
+ * The "descriptors" workload: programs use FUSE mounts whose serving processes are killed and
+ * restarted. Lines acknowledged by fsync or close must be in Weir exactly once. A descriptor of an
+ * unlinked file must stay readable. A change may fail only with EIO, and only on a killed mount.
+ */
+import { constants } from "node:fs";
+import { mkdir, open, rmdir, unlink, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { text } from "node:stream/consumers";
+import { WeirClient } from "../../src/client/client.ts";
+import { sleep } from "../../src/lib/clock.ts";
+import { silentLogger } from "../../src/lib/logger.ts";
+import { mountFaults } from "../faults/kinds.ts";
+import { mayBeKilled } from "../faults/mounts.ts";
+import { groupBy, type Operation, type Violation } from "../history.ts";
+import type { ClientOptions, MastersWorkload } from "../masters-workload.ts";
+
+export type Input =
+  | { readonly kind: "append"; readonly file: string; readonly lines: readonly string[] }
+  | { readonly kind: "read-unlinked" | "mkdir-rmdir" }
+  /** After the faults, without a mount. */
+  | { readonly kind: "read-log"; readonly file: string };
+type Options = ClientOptions<Input, string>;
+type Op = Operation<Input, string>;
+
+const unlinkedText = "still here";
+const appendsPerFile = 50;
+
+export const descriptors: MastersWorkload<Input, string> = {
+  seconds: 20,
+  clients: 2,
+  faults: mountFaults,
+  setup: { mounted: () => true },
+  isWrite: ({ kind }) => kind === "append",
+  run,
+  lastLook: async (options, history) => {
+    const { config } = options;
+    const client = await WeirClient.connect({ config, logger: silentLogger, name: "last-look" });
+    const files = new Set(history.flatMap(({ input }) => ("file" in input ? input.file : [])));
+    for (const file of files) {
+      await record(options, { kind: "read-log", file }, async () =>
+        (await client.exists(`/${file}`)) ? text(client.readFile(`/${file}`)) : "",
+      );
+    }
+    await client.close();
+  },
+  judge: (history) => [...wrongAppends(history), ...history.flatMap(wrongResult)],
+};
+
+async function run(options: Options): Promise<void> {
+  const { client, random, untilNs } = options;
+  const path = (name: string) => join(options.mountPoint!, name);
+  await writeFile(path(`unlinked-${client}`), unlinkedText);
+  // Bypasses the page cache, which would answer without any process.
+  const unlinked = await open(path(`unlinked-${client}`), constants.O_DIRECT);
+  await unlink(path(`unlinked-${client}`));
+  for (let turn = 0; process.hrtime.bigint() < untilNs; turn++) {
+    const file = `log-${client}-${Math.floor(turn / appendsPerFile)}`;
+    const lines = Array.from({ length: 1 + random.below(4) }, (_, i) => `${client}.${turn}.${i}`);
+    await record(options, { kind: "append", file, lines }, async () => {
+      const log = await open(path(file), "a");
+      try {
+        for (const line of lines) {
+          await log.write(`${line}\n`);
+          if (random.below(4) === 0) await log.sync();
+          await sleep(random.below(10));
+        }
+      } finally {
+        await log.close();
+      }
+      return "";
+    });
+    await record(options, { kind: "read-unlinked" }, async () => {
+      const { buffer, bytesRead } = await unlinked.read({ position: 0 });
+      return buffer.toString("utf8", 0, bytesRead);
+    });
+    await record(options, { kind: "mkdir-rmdir" }, async () => {
+      await mkdir(path(`directory-${client}-${turn}`));
+      await rmdir(path(`directory-${client}-${turn}`));
+      return "";
+    });
+  }
+  await unlinked.close();
+}
+
+async function record(options: Options, input: Input, call: () => Promise<string>): Promise<void> {
+  await options.pace();
+  const calledNs = process.hrtime.bigint();
+  const result = await call().then(
+    (output) => ({ kind: "ok", output, position: 0 }) as const,
+    (error: unknown) => ({ kind: "unknown", code: (error as { code: string }).code }) as const,
+  );
+  const returnedNs = process.hrtime.bigint();
+  options.record({ client: options.client, input, calledNs, returnedNs, result });
+}
+
+function wrongAppends(history: readonly Op[]): Violation[] {
+  const stored = history.flatMap(({ input, result }) =>
+    input.kind === "read-log" && result.kind === "ok" ? result.output.split("\n") : [],
+  );
+  const copies = groupBy(stored, (line) => line);
+  return history.flatMap((operation) => {
+    const { input, result } = operation;
+    if (input.kind !== "append") return [];
+    const counts = input.lines.map((line) => copies.get(line)?.length ?? 0);
+    const isLost = result.kind === "ok" && counts.includes(0);
+    if (!isLost && Math.max(...counts) <= 1) return [];
+    const explanation = isLost ? "an acknowledged line is not in Weir" : "a line was written twice";
+    return { explanation, operations: [operation] };
+  });
+}
+
+function wrongResult(operation: Op): Violation[] {
+  const { client, input, result } = operation;
+  const violation = (explanation: string) => [{ explanation, operations: [operation] }];
+  if (result.kind === "ok") {
+    const isWrong = input.kind === "read-unlinked" && result.output !== unlinkedText;
+    return isWrong ? violation("an unlinked file has other bytes") : [];
+  }
+  const isChange = input.kind === "append" || input.kind === "mkdir-rmdir";
+  const mayFail = isChange && result.code === "EIO" && mayBeKilled(client);
+  return mayFail ? [] : violation(`${input.kind} failed with ${result.code}`);
+}

@@ -90,7 +90,8 @@ export async function* readLayout(
   if (at < end) yield* hole(end - at);
 }
 
-function* hole(length: number): Iterable<Uint8Array> {
+/** So many zero bytes, in chunks that must not be changed. */
+export function* hole(length: number): Iterable<Uint8Array> {
   for (let left = length; left > 0; left -= zeros.length) {
     yield zeros.subarray(0, Math.min(left, zeros.length));
   }

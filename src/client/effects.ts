@@ -1,6 +1,7 @@
 /** Side effects on stores: what the namespace has changed already, and the stores have yet to follow. */
 import type { MountId, UfsOpId } from "../lib/ids.ts";
 import { type Effect, masterApi } from "../rpc/master-api.ts";
+import type { ConflictInfo } from "../rpc/conflicts.ts";
 import type { Paths } from "./paths.ts";
 
 const pageLimit = 1000;
@@ -27,6 +28,26 @@ export class Effects {
       yield* page.effects;
       after = page.next;
     } while (after !== undefined);
+  }
+
+  /** Lists conflicts with changes made directly in a UFS. @throws WeirError `NotPermitted` */
+  async conflicts(): Promise<ConflictInfo[]> {
+    const all: ConflictInfo[] = [];
+    let after: string | undefined;
+    do {
+      const page = await this.#paths.read(masterApi.conflicts, { after });
+      all.push(...page.conflicts);
+      after = page.next;
+    } while (after !== undefined);
+    return all;
+  }
+
+  /** Stops reporting these conflicts. Conflict copies stay as ordinary files. */
+  async dismiss(conflicts: readonly ConflictInfo[]): Promise<void> {
+    for (let from = 0; from < conflicts.length; from += pageLimit) {
+      const ids = conflicts.slice(from, from + pageLimit).map(({ id }) => id);
+      await this.#paths.execute({ kind: "dismissConflicts", ids }, "Cannot dismiss conflicts");
+    }
   }
 
   /** Has those tried again that were given up. */

@@ -182,6 +182,8 @@ export const clientCommands = {
    * the superuser.
    */
   discardEffect: { op: unsigned<UfsOpId>() },
+  /** Stops reporting these conflicts; no file changes. Only for the superuser. */
+  dismissConflicts: { ids: list(name) },
 
   // Workers
   /**

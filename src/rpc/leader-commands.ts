@@ -13,6 +13,7 @@ import {
   textMap,
   unsigned,
 } from "../lib/schema.ts";
+import { objectVersion, ufsObstacle } from "./conflicts.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { extent, fileKind, medium, timestamp } from "./namespace.ts";
 
@@ -126,9 +127,23 @@ export const leaderCommands = {
     aside: appended(boolean),
     /** Of a persist: the version that the store has, and its size, where the file had moved on from what was queued. */
     written: appended(struct({ version: unsigned(), size: unsigned() })),
+    /** As in the worker's result. */
+    stored: appended(objectVersion),
+    skipped: appended(boolean),
+  },
+  /** An upload of an object with this size and mtime is about to start. */
+  ufsAttempt: { op: unsigned<UfsOpId>(), size: unsigned(), mtime: timestamp },
+  /** An operation met an outside change. `affected`: those up to `scannedUpTo` that use its path. */
+  ufsConflict: {
+    op: unsigned<UfsOpId>(),
+    obstacle: ufsObstacle,
+    affected: list(unsigned<UfsOpId>()),
+    scannedUpTo: unsigned<UfsOpId>(),
   },
   /** As `ufsDone` for operations that each remove a file, as far as they are still queued. `aside`: it lies aside now. */
-  filesRemoved: { files: list(struct({ op: unsigned<UfsOpId>(), aside: boolean })) },
+  filesRemoved: {
+    files: list(struct({ op: unsigned<UfsOpId>(), aside: boolean, skipped: appended(boolean) })),
+  },
   /** A side effect on a store is given up for now: the store refuses it for what it is. */
   ufsFailed: {
     op: unsigned<UfsOpId>(),

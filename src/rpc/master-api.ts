@@ -25,6 +25,7 @@ import {
   unsigned,
   word,
 } from "../lib/schema.ts";
+import { conflictInfo } from "./conflicts.ts";
 import { backupItem } from "./backup-items.ts";
 import { clientCommand } from "./client-commands.ts";
 import { commandResult } from "./command-result.ts";
@@ -383,6 +384,12 @@ export const masterApi = {
   ),
   /** Lists the conditions that need an operator. Only the leader answers. */
   problems: method("problems", struct({ caller: by }), struct({ problems: list(problem) })),
+  /** One page of the conflicts with outside changes. Only for the superuser. */
+  conflicts: method(
+    "conflicts",
+    struct({ after: optional(name), caller: by }),
+    struct({ conflicts: list(conflictInfo), next: optional(name) }),
+  ),
   /**
    * Files that have fewer copies than were asked for, as the leader has come across them: how many, and for the
    * superuser up to `limit` of them with the reason.

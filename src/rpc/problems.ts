@@ -10,6 +10,7 @@ const problemKind = word(
   "lostFiles",
   "unreachableUfs",
   "stuckWriteBack",
+  "conflicts",
   "deadMount",
 );
 

@@ -18,6 +18,7 @@ import {
   unsigned,
   word,
 } from "../lib/schema.ts";
+import { baseVersion, objectVersion, ufsObstacle } from "./conflicts.ts";
 import { ufsEntry } from "./leader-commands.ts";
 import {
   diskTrouble,
@@ -60,7 +61,10 @@ const aside = struct({
  */
 export const effectLeasePart = 0.5;
 
-/** A side effect on a store. Paths are below the mount's root, without a leading slash. */
+/**
+ * A side effect on a store. Paths are below the mount's root, without a leading slash. `base` is the
+ * only version that may be replaced, moved or deleted; directories and hidden names have none.
+ */
 export const ufsAction = union({
   /**
    * Writes the file's bytes straight to the final key, with parents as needed. Where the layout says that it ends before the file
@@ -73,6 +77,9 @@ export const ufsAction = union({
     uid: unsigned(),
     gid: unsigned(),
     mtime: timestamp,
+    base: appended(baseVersion),
+    /** Writes zeros for ranges that were only in an object which is gone. */
+    salvage: appended(boolean),
   },
   /** The end of the persist is in the state: what its object replaced is needed no more. */
   forgetReplaced: { path: name, fingerprint: text },
@@ -81,8 +88,7 @@ export const ufsAction = union({
     path: name,
     /** Absent: whatever it is, as masters of an earlier version ask. */
     of: appended(word("file", "emptyDirectory", "tree")),
-    /** Of a file: only an object that has it is removed. */
-    fingerprint: appended(text),
+    base: appended(baseVersion),
     aside: appended(aside),
   },
   /** Moves an object or a tree; a missing source with a present target is done. `aside`: for what it replaces. */
@@ -93,9 +99,11 @@ export const ufsAction = union({
     aside: appended(aside),
     /** What a file that is moved is known by, as of before. */
     fingerprint: appended(text),
+    base: appended(baseVersion),
+    targetBase: appended(baseVersion),
   },
   mkdir: { path: name, mode: unsigned(), uid: unsigned(), gid: unsigned() },
-  symlink: { path: name, target: name },
+  symlink: { path: name, target: name, base: appended(baseVersion) },
   /** Moves or copies an object between layers of a union, if it is the one with the fingerprint. */
   migrate: { path: name, from: text, to: text, keep: boolean, fingerprint: appended(text) },
   setAttributes: {
@@ -104,6 +112,7 @@ export const ufsAction = union({
     uid: optional(unsigned()),
     gid: optional(unsigned()),
     mtime: optional(timestamp),
+    base: appended(baseVersion),
   },
   /**
    * Removes files as `delete` does, each for an operation of its own: the task's is the first one's. Only for a worker that says
@@ -114,7 +123,7 @@ export const ufsAction = union({
       struct({
         op: unsigned<UfsOpId>(),
         path: name,
-        fingerprint: optional(text),
+        base: optional(baseVersion),
         aside: optional(aside),
       }),
     ),
@@ -221,8 +230,15 @@ export const taskResult = union({
       struct({
         aside: list(unsigned<UfsOpId>()),
         failed: list(struct({ op: unsigned<UfsOpId>(), code: text, message: text })),
+        skipped: appended(list(unsigned<UfsOpId>())),
       }),
     ),
+    /** The new base version of the name that was written. */
+    stored: appended(objectVersion),
+    /** Nothing was done, because the base version to delete, move or change is not there. */
+    skipped: appended(boolean),
+    /** Nothing was done, and the operation must be changed before it runs again. */
+    obstacle: appended(ufsObstacle),
   },
   jobDone: {
     taskId: unsigned(),

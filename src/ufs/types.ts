@@ -121,8 +121,8 @@ export interface Move {
   readonly of: "file" | "directory";
   /** Precondition on the target. For a directory, null means that no file in it is overwritten. */
   readonly expected?: Expected;
-  /** Precondition on the source of a file: its current fingerprint. */
-  readonly source?: string | undefined;
+  /** Precondition on the source of a file. With null, only an earlier attempt is completed. */
+  readonly source?: Expected;
   /** For the object that is replaced. */
   readonly aside?: Aside | undefined;
 }

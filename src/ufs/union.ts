@@ -288,6 +288,18 @@ export class UnionFileSystem implements UnderFileSystem {
     return isIt ? printIn(layer, stat.fingerprint) : undefined;
   }
 
+  /** Whether the object with the fingerprint `now` is the version `known`, perhaps in another layer. */
+  async isCopy(
+    path: string,
+    { known, now }: { known: string; now: string },
+    going: Going,
+  ): Promise<boolean> {
+    const found = await this.#layers.find(path, cannot(this, "stat", path));
+    if (found === undefined || printIn(found.layer, found.stat.fingerprint) !== now) return false;
+    await this.#layers.mendCopy(path, found.layer, found.stat, going);
+    return await this.#layers.isKnownAs(path, known, found.layer, found.stat);
+  }
+
   /** Moves or copies an object between layers: see union-relocate.ts. */
   relocate(path: string, how: Relocation): Promise<string> {
     this.#needTarget(path, cannot(this, "move", path));

@@ -1,9 +1,9 @@
 /** Reading files by their layout on a worker: its own copy first, then the store, then other workers. */
-import { type Layout, readLayout, sourceOf } from "../blocks/layout-reader.ts";
+import { hole, type Layout, readLayout, sourceOf } from "../blocks/layout-reader.ts";
 import type { BlockClient, BlockRead } from "../blocks/types.ts";
 import { dropOldest } from "../lib/drop-oldest.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
-import type { WorkerId } from "../lib/ids.ts";
+import type { WorkerId, WriteId } from "../lib/ids.ts";
 import { unitBytes } from "../lib/unit-sums.ts";
 import type { FileLayout, Segment } from "../rpc/namespace.ts";
 import { type AskForLayout, layoutPages } from "./layout-pages.ts";
@@ -26,26 +26,57 @@ const gatheredBytes = 256 * 1024;
 
 /**
  * All bytes of the file at the version of its layout, which may be the first page of it.
+ * Bytes of the write `lost` that no worker can serve are read as zeros.
  * @throws WeirError as `readLayout`, and `Stale` when the rest of the layout is of another version
  */
 export function readWholeFile(
   layout: FileLayout,
   options: LayoutSourceOptions,
   signal: AbortSignal,
+  lost?: WriteId,
 ): AsyncIterable<Uint8Array> {
-  return gathered(readPages(layout, options, signal));
+  return gathered(readPages(layout, options, signal, lost));
 }
 
 async function* readPages(
   layout: FileLayout,
   options: LayoutSourceOptions,
   signal: AbortSignal,
+  lost: WriteId | undefined,
 ): AsyncIterable<Uint8Array> {
   let offset = 0;
   for await (const page of layoutPages(layout, options.ask, signal)) {
     const end = page.end ?? page.status.size;
-    yield* readRangeOf(page, { offset, length: end - offset }, options, signal);
+    if (lost === undefined)
+      yield* readRangeOf(page, { offset, length: end - offset }, options, signal);
+    else yield* salvagePage(page, lost, options, signal);
     offset = end;
+  }
+}
+
+async function* salvagePage(
+  page: FileLayout,
+  lost: WriteId,
+  options: LayoutSourceOptions,
+  signal: AbortSignal,
+): AsyncIterable<Uint8Array> {
+  for (const segment of page.segments) {
+    const range = { offset: segment.fileOffset, length: segment.length };
+    let leftBytes = segment.length;
+    try {
+      for await (const piece of readRangeOf(
+        { ...page, segments: [segment] },
+        range,
+        options,
+        signal,
+      )) {
+        leftBytes -= piece.length;
+        yield piece;
+      }
+    } catch (error) {
+      if (segment.block?.writeId !== lost || !hasCode(error, "Unavailable", "Corrupt")) throw error;
+      yield* hole(leftBytes);
+    }
   }
 }
 

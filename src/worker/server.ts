@@ -165,7 +165,7 @@ export async function startWorker(
     jobMountPoint,
     scratchDir,
     sweeper,
-    readFile: (layout, signal) => readWholeFile(layout, sources, signal),
+    readFile: (layout, signal, lost) => readWholeFile(layout, sources, signal, lost),
     holeBytesOf: (layout, signal) => holeBytesOf(layout, sources.ask, signal),
     readRange: (layout, range, signal) => readRangeOf(layout, range, sources, signal),
     client,

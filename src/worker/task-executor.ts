@@ -2,19 +2,19 @@
 import type { BlockClient } from "../blocks/types.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
-import { type FileLayout, replacedSource } from "../rpc/namespace.ts";
-import { type Task, type TaskResult, type UfsAction, unmountedId } from "../rpc/tasks.ts";
-import { UnionFileSystem } from "../ufs/union.ts";
-import type { FileEnd, UnderFileSystem } from "../ufs/types.ts";
+import { type Task, type TaskResult, unmountedId } from "../rpc/tasks.ts";
+import type { UnderFileSystem } from "../ufs/types.ts";
 import { compact, type CompactOptions } from "./compact-task.ts";
 import { copyContainer, type CopyOptions } from "./copy-task.ts";
 import { type JobOptions, runJob, type RunJobTask } from "./job-task.ts";
 import type { UfsMounts } from "./ufs-mounts.ts";
 import { deleteStaging, stage } from "./staging-tasks.ts";
+import { type FileSources, WriteBack } from "./write-back.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;
-  readonly holeBytesOf: (layout: FileLayout, signal: AbortSignal) => Promise<number>;
+  readonly readFile: FileSources["readFile"];
+  readonly holeBytesOf: FileSources["holeBytesOf"];
   readonly mounts: Pick<UfsMounts, "use" | "useOnce">;
   /** Whether jobs may run here, and how many at once. */
   readonly jobs: boolean;
@@ -72,12 +72,8 @@ export class TaskExecutor {
       }
       case "ufsOp": {
         const ufs = this.#options.mounts.use(task.mount);
-        if (task.action.kind === "deleteFiles") {
-          const files = await deleteFiles(ufs, task.action, going);
-          return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, files };
-        }
-        const done = await perform(ufs, task.action, this.#options, going);
-        return { kind: "ufsDone", taskId, op: task.op, ...done };
+        const done = await new WriteBack(ufs, this.#options, going).perform(task.action);
+        return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, ...done };
       }
       case "stage":
         return stage(task, this.#options, going);
@@ -122,23 +118,6 @@ export class TaskExecutor {
   }
 }
 
-/**
- * The fingerprint that a file has under its new name, if that is another one: the status of a local file has changed with it,
- * and in a union it may have come to another layer, where it is told of only if it is what was `known` before.
- */
-async function afterRename(
-  ufs: UnderFileSystem,
-  path: string,
-  known: string | undefined,
-): Promise<string | undefined> {
-  if (ufs instanceof UnionFileSystem) {
-    return known === undefined ? undefined : await ufs.presentOf(path, known);
-  }
-  if (!ufs.uri.startsWith("file:")) return undefined;
-  const stat = await ufs.stat(path);
-  return stat?.kind === "file" ? stat.fingerprint : undefined;
-}
-
 /** A page of a directory, or what is known of one name in it. */
 async function listIn(
   ufs: UnderFileSystem,
@@ -152,98 +131,4 @@ async function listIn(
     last: false,
     only: true,
   };
-}
-
-interface Performed {
-  /** Of what was written, if anything was. */
-  readonly fingerprint: string | undefined;
-  readonly aside?: boolean;
-}
-const nothing: Performed = { fingerprint: undefined };
-
-type DeleteFiles = Extract<UfsAction, { kind: "deleteFiles" }>;
-
-async function deleteFiles(
-  ufs: UnderFileSystem,
-  { files }: DeleteFiles,
-  going: Attempt,
-): Promise<Extract<TaskResult, { kind: "ufsDone" }>["files"]> {
-  going.signal.throwIfAborted();
-  going.permit();
-  const ends = await ufs.deleteFiles(files, going);
-  const opsWhere = (fits: (end: FileEnd) => boolean) =>
-    files.filter((_, i) => fits(ends[i]!)).map(({ op }) => op);
-  const failed = files.flatMap(({ op }, i) => {
-    const { error } = ends[i]!;
-    return error === undefined ? [] : [{ op, code: error.code, message: error.message }];
-  });
-  return { aside: opsWhere(({ aside }) => aside), failed };
-}
-
-/** Carries out a side effect on a store. */
-async function perform(
-  ufs: UnderFileSystem,
-  action: Exclude<UfsAction, DeleteFiles>,
-  { readFile, holeBytesOf }: Pick<TaskOptions, "readFile" | "holeBytesOf">,
-  going: Attempt,
-): Promise<Performed> {
-  going.signal.throwIfAborted();
-  going.permit();
-  switch (action.kind) {
-    case "persist": {
-      const { layout, path, mode, uid, gid, mtime } = action;
-      const fingerprint = await ufs.write(path, readFile(layout, going.signal), {
-        size: layout.status.size,
-        attributes: { mode, uid, gid, mtime },
-        keeps: replacedSource(layout, path),
-        holeBytes: () => holeBytesOf(layout, going.signal),
-        ...going,
-      });
-      return { fingerprint };
-    }
-    case "forgetReplaced":
-      await ufs.forgetReplaced(action.path, action.fingerprint);
-      return nothing;
-    case "delete": {
-      const { path, fingerprint, aside } = action;
-      const of = action.of ?? (await kindToDelete(ufs, path));
-      if (of !== "file") await ufs.delete(path, { of, ...going });
-      else return { ...nothing, ...(await ufs.delete(path, { of, fingerprint, aside, ...going })) };
-      return nothing;
-    }
-    case "rename": {
-      const { from, to, aside, fingerprint: known } = action;
-      const of = action.of ?? ((await ufs.stat(from))?.kind === "directory" ? "directory" : "file");
-      const done = await ufs.rename(from, to, { of, aside, ...going });
-      return { fingerprint: await afterRename(ufs, to, known), ...done };
-    }
-    case "mkdir": {
-      const { mode, uid, gid } = action;
-      await ufs.mkdir(action.path, { mode, uid, gid }, going);
-      return nothing;
-    }
-    case "symlink":
-      await ufs.symlink(action.path, action.target, going);
-      return nothing;
-    case "migrate": {
-      const { path, from, to, keep, fingerprint } = action;
-      if (!(ufs instanceof UnionFileSystem)) {
-        throw new WeirError(
-          "NotSupported",
-          `Cannot move "${path}" in ${ufs.uri}: it has no layers`,
-        );
-      }
-      return { fingerprint: await ufs.relocate(path, { from, to, keep, fingerprint, ...going }) };
-    }
-    case "setAttributes": {
-      const { mode, uid, gid, mtime } = action;
-      const fingerprint = await ufs.setAttributes(action.path, { mode, uid, gid, mtime }, going);
-      return { fingerprint };
-    }
-  }
-}
-
-/** For a master of an earlier version, which does not say what it is. */
-async function kindToDelete(ufs: UnderFileSystem, path: string): Promise<"file" | "tree"> {
-  return (await ufs.stat(path))?.kind === "directory" ? "tree" : "file";
 }

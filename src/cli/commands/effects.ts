@@ -56,6 +56,30 @@ export function registerEffects(command: FsCommand, context: CliContext): void {
     done: "discarded",
     decide: (client, ops) => client.effects.discard(ops),
   });
+  registerConflicts(command, context);
+}
+
+function registerConflicts(command: FsCommand, context: CliContext): void {
+  command("conflicts", "list conflicts with changes made directly in a UFS", [
+    "conflicts",
+    "conflicts --dismiss",
+  ])
+    .option("--dismiss", "stop reporting the listed conflicts; conflict copies are kept")
+    .action((options: CommonOptions & { dismiss?: true }) =>
+      withClient(context, options, async (client, output) => {
+        const found = await client.effects.conflicts();
+        if (options.dismiss === true) await client.effects.dismiss(found);
+        const rows = found.map(({ kind, path, detail, at }) => {
+          return { kind, path: showPath(path), detail, at: new Date(at.sec * 1000).toISOString() };
+        });
+        answer(output, rows, (all) =>
+          table(
+            ["PATH", "TIME", "DETAIL"],
+            all.map(({ path, at, detail }) => [path, at, detail]),
+          ),
+        );
+      }),
+    );
 }
 
 function registerDecision(

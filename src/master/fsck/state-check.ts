@@ -43,8 +43,10 @@ export interface StateCheckOptions {
 const words = [
   "answers/",
   "arrival/",
+  "base/",
   "clearing/",
   "compact/",
+  "conflict/",
   "container/",
   "datapolicy/",
   "edge/",
@@ -146,6 +148,9 @@ export class StateCheck {
     tables.endQueues();
     yield reading(["staging/"], (_, key, value) => {
       tables.staging(key, value);
+    });
+    yield reading(["base/", "conflict/"], (table, key, value) => {
+      tables.ufsName(table, key, value);
     });
     yield* this.#inodeReadings();
     yield* this.#others();

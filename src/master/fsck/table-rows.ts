@@ -27,6 +27,7 @@ import {
   workerUuidKey,
 } from "../state/keys.ts";
 import * as model from "../state/model.ts";
+import { baseVersion } from "../../rpc/conflicts.ts";
 import { type CheckContext, facts, recordOf, shownKey } from "./check-context.ts";
 import type { CheckName } from "../../rpc/fsck-items.ts";
 
@@ -179,6 +180,12 @@ export class TableRows {
     } else {
       known.add(facts.arrival(firstIdOf(key) as InodeId, nameOfArrival(key)));
     }
+  }
+
+  /** Rows of base/ and conflict/. */
+  ufsName(table: number, key: string, value: Uint8Array): void {
+    if (table === 0) recordOf(this.#context, baseVersion, key, value);
+    else recordOf(this.#context, model.conflict, key, value);
   }
 
   #operation(key: string, op: model.UfsOp): void {

@@ -1,9 +1,11 @@
 /** What a worker is asked to do for a queued side effect: the action as of now, and who has its data. */
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import { unlinkedPath } from "../../lib/store-names.ts";
+import { isExchangePath, isUnlinkedPath, unlinkedPath } from "../../lib/store-names.ts";
 import type { FileLayout } from "../../rpc/namespace.ts";
 import type { UfsAction } from "../../rpc/tasks.ts";
-import type { Inode, UfsOp, UfsOpAction } from "../state/model.ts";
+import { baseOf, sourceNameOf, targetNameOf, targetPathOf } from "../state/base-versions.ts";
+import { conflictOf, nameOf, siblingPath } from "../state/conflicts.ts";
+import type { Inode, UfsOp } from "../state/model.ts";
 import { takesLaterVersion } from "../state/moot-ops.ts";
 import { inodeOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
@@ -28,6 +30,7 @@ export async function workOf(
 ): Promise<EffectWork | undefined> {
   const { action } = op;
   const { reader } = files;
+  const base = baseOf(reader, sourceNameOf(op));
   switch (action.kind) {
     case "persist": {
       const layout = await layoutOf();
@@ -37,12 +40,22 @@ export async function workOf(
       if (isOther && !takesLaterVersion(reader, op)) return undefined;
       const { mode, uid, gid, mtime } = file;
       return {
-        action: { kind: "persist", path: action.path, layout, mode, uid, gid, mtime },
+        action: {
+          kind: "persist",
+          path: action.path,
+          layout: withOriginalPath(reader, op, layout),
+          mode,
+          uid,
+          gid,
+          mtime,
+          base,
+          salvage: action.salvage,
+        },
         prefer: holdersOf(layout),
       };
     }
     case "delete": {
-      return anywhere({ kind: "delete", of: action.of, ...objectOf(files, action) });
+      return anywhere({ kind: "delete", of: action.of, ...objectOf(files, op) });
     }
     case "rename": {
       const { from, to, of, replaces, inode } = action;
@@ -55,6 +68,8 @@ export async function workOf(
         of,
         aside: asideOf(files, replaced),
         fingerprint,
+        base,
+        targetBase: isExchangePath(to) ? undefined : baseOf(reader, targetNameOf(op)),
       });
     }
     case "mkdir": {
@@ -62,7 +77,7 @@ export async function workOf(
       return anywhere({ kind: "mkdir", path, mode, uid, gid });
     }
     case "symlink":
-      return anywhere({ kind: "symlink", path: action.path, target: action.target });
+      return anywhere({ kind: "symlink", path: action.path, target: action.target, base });
     case "migrate": {
       const { path, from, to, keep, inode } = action;
       const fingerprint = inodeOf(reader, inode)?.source?.fingerprint;
@@ -70,26 +85,43 @@ export async function workOf(
     }
     case "setAttributes": {
       const { path, mode, uid, gid, mtime } = action;
-      return anywhere({ kind: "setAttributes", path, mode, uid, gid, mtime });
+      const isDirectory = inodeOf(reader, action.inode)?.kind === "directory";
+      return anywhere({
+        kind: "setAttributes",
+        path,
+        mode,
+        uid,
+        gid,
+        mtime,
+        base: isDirectory ? undefined : base,
+      });
     }
   }
+}
+
+/** The base of a new conflict copy may survive under the contested name, in a lower layer. */
+function withOriginalPath(reader: StateReader, op: UfsOp, layout: FileLayout): FileLayout {
+  const link = targetNameOf(op);
+  const { ufs } = layout;
+  if (ufs?.path !== targetPathOf(op) || baseOf(reader, link).object !== undefined) return layout;
+  const original = conflictOf(reader, link)?.path ?? ufs.path;
+  return { ...layout, ufs: { ...ufs, path: siblingPath(ufs.path, nameOf(original)) } };
 }
 
 type DeleteFile = Extract<UfsAction, { kind: "deleteFiles" }>["files"][number];
 
 /** What a removal takes away, as of now. */
-export function objectOf(
-  files: Files,
-  { path, inode, isKnown }: Extract<UfsOpAction, { kind: "delete" }>,
-): Omit<DeleteFile, "op"> {
+export function objectOf(files: Files, op: UfsOp): Omit<DeleteFile, "op"> {
+  const { inode } = op.action;
+  const path = targetPathOf(op);
   const file = inode === undefined ? undefined : inodeOf(files.reader, inode);
-  const fingerprint = isKnown === true ? file?.source?.fingerprint : undefined;
-  return { path, fingerprint, aside: asideOf(files, file) };
+  const base = isUnlinkedPath(path) ? undefined : baseOf(files.reader, sourceNameOf(op));
+  return { path, base, aside: asideOf(files, file) };
 }
 
 /** Whether somebody has the file open that a removal takes away. */
-export function isReadStill(files: Files, { action }: UfsOp): boolean {
-  return action.kind === "delete" && objectOf(files, action).aside?.must === true;
+export function isReadStill(files: Files, op: UfsOp): boolean {
+  return op.action.kind === "delete" && objectOf(files, op).aside?.must === true;
 }
 
 /** What a persist wrote, where that is not what it was queued for. */

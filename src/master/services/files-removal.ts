@@ -12,6 +12,8 @@ import type { TaskDispatcher } from "./task-dispatcher.ts";
 interface FilesRemoved {
   /** Operations whose files lie aside now. */
   readonly aside: ReadonlySet<UfsOpId>;
+  /** Operations whose files stay because they were changed from outside. */
+  readonly skipped: ReadonlySet<UfsOpId>;
   /** Why the files of others stay. */
   readonly errors: ReadonlyMap<UfsOpId, WeirError>;
 }
@@ -28,9 +30,7 @@ export async function removeTogether(
   },
 ): Promise<FilesRemoved> {
   const { dispatcher, reign } = options;
-  const files = ops.flatMap(({ id: op, action }) =>
-    action.kind === "delete" ? [{ op, ...objectOf(options, action) }] : [],
-  );
+  const files = ops.map((op) => ({ op: op.id, ...objectOf(options, op) }));
   const result = await dispatcher.run(
     {
       ...{ kind: "ufsOp", op: files[0]!.op, mount: mountTargetOf(mount) },
@@ -41,9 +41,9 @@ export async function removeTogether(
   );
   if (result.kind !== "ufsDone")
     throw failureOf(result, `Cannot delete "${files[0]!.path}" and others`);
-  const { aside = [], failed = [] } = result.files ?? {};
+  const { aside = [], failed = [], skipped = [] } = result.files ?? {};
   const errors = failed.map(({ op, code, message }) => {
     return [op, new WeirError(knownCode(code), message)] as const;
   });
-  return { aside: new Set(aside), errors: new Map(errors) };
+  return { aside: new Set(aside), skipped: new Set(skipped), errors: new Map(errors) };
 }

@@ -6,6 +6,7 @@ import type { Logger } from "../../lib/logger.ts";
 import type { Worker } from "../state/model.ts";
 import { isStaying, workerOf, workersOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
+import { resyncer } from "./conflicts.ts";
 import { type Copy, dropCopies } from "./cached-copies.ts";
 import { Checkpoints } from "./checkpoints.ts";
 import { Compactor } from "./compactor.ts";
@@ -159,6 +160,7 @@ export class LeaderServices {
       reader,
       dispatcher,
       propose,
+      resync: resyncer({ reader, loader: this.loader, clock, signal: reign.signal }),
       layoutOf: (op) => layouts.layoutToPersist(op),
       remake: (inode) => this.recovery.recover(inode, reign.signal),
       isAwaited: (op) => this.checkpoints.isAwaited(op),

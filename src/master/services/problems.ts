@@ -9,6 +9,7 @@ import type { RpcServer } from "../../rpc/server.ts";
 import type { Mount } from "../state/model.ts";
 import { canBeMadeAgain, inodeOf, mountsOf, pathOf, workersOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
+import { findConflicts, serveConflicts } from "./conflicts.ts";
 import { lostFiles } from "./listings.ts";
 import { pathsOf } from "./mount-effects.ts";
 import { type MasterParts, readPoint } from "./parts.ts";
@@ -33,11 +34,13 @@ const finders: readonly Finder[] = [
   findLostFiles,
   findUnreachableUfs,
   findStuckWriteBack,
+  findConflicts,
 ];
 
 export function serveProblems(server: RpcServer, parts: MasterParts): void {
   const { store: reader, registry, config } = parts;
   const { workerTimeoutMs } = config.master;
+  serveConflicts(server, parts);
   server.handle(masterApi.problems, async ({ caller }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
     const { effects: writeBack } = await parts.leader(signal);

@@ -4,12 +4,14 @@
  *
  * Invariant: an operation starts only when no earlier attempt of it goes on, here or for an earlier leader.
  */
+import { isDeepStrictEqual } from "node:util";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { toWeirError, type WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId, MountId, TreeOpId, UfsOpId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
+import type { UfsObstacle } from "../../rpc/conflicts.ts";
 import { type FileLayout, replacedSource } from "../../rpc/namespace.ts";
 import type { UfsAction } from "../../rpc/tasks.ts";
 import { ufsOpKey } from "../state/keys.ts";
@@ -18,6 +20,7 @@ import type { StateEvent } from "../state/context.ts";
 import { isMoot, takesLaterVersion } from "../state/moot-ops.ts";
 import { inodeOf, mountOf, mountsOf, mountTargetOf, touchesPath } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
+import { conflictCommand } from "./conflicts.ts";
 import { type EffectWork, isReadStill, laterVersion, workOf } from "./effect-work.ts";
 import { isHopeless, isNothingToDo } from "./effect-errors.ts";
 import { failureOf } from "./store-lister.ts";
@@ -103,6 +106,8 @@ export interface UfsOpQueueOptions {
   readonly endingElsewhere: () => ReadonlySet<UfsOpId> | undefined;
   /** Whether all workers remove many files with one task. */
   readonly deletesFiles: () => boolean;
+  /** Makes the namespace show what the UFS has at a path, in the background. */
+  readonly resync: (mount: MountId, path: string) => void;
   readonly clusterTimeMs: () => number;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -427,6 +432,7 @@ export class UfsOpQueue {
         await this.#propose([pending], [done(op, {})]);
         return;
       }
+      await this.#recordUpload(op, work);
       const result = await dispatcher.run(
         { kind: "ufsOp", op: op.id, mount: mountTargetOf(mount), action: work.action },
         { prefer: work.prefer, urgent: false, cancel: cancel.signal },
@@ -436,15 +442,45 @@ export class UfsOpQueue {
         throw failureOf(result, `Cannot ${verbs[op.action.kind]} "${pathsOf(op)[0] ?? ""}"`);
       }
       this.#answered(op, true);
+      if (result.obstacle !== undefined) {
+        await this.#resolve(pending, result.obstacle);
+        return;
+      }
       this.#forgetInterruption(op);
       await this.#propose([pending], [done(op, { ...result, ...laterVersion(op, work) })]);
       this.#forgetReplaced(op, mount, work);
+      if (result.skipped === true) this.#resync(op);
     } catch (thrown) {
       if (reign.signal.aborted) return;
       this.#failed(pending, toWeirError(thrown, "Cannot change a store"));
     } finally {
       pending.cancel = undefined;
     }
+  }
+
+  /** Commits what an upload will write before it starts: its result may never arrive. */
+  async #recordUpload({ id: op }: UfsOp, { action }: EffectWork): Promise<void> {
+    if (action.kind !== "persist") return;
+    const upload = { size: action.layout.status.size, mtime: action.mtime };
+    if (isDeepStrictEqual(action.base?.uploads.at(-1), upload)) return;
+    await this.#options.propose(
+      [{ kind: "ufsAttempt", op, ...upload }],
+      this.#options.reign.signal,
+    );
+  }
+
+  /** Applying the command changes the operation, which then runs again. */
+  async #resolve(pending: PendingEffect, obstacle: UfsObstacle): Promise<void> {
+    const { op } = pending;
+    const { reader, logger, resync } = this.#options;
+    logger.warn({ op: op.id, ...obstacle }, "write-back conflicts with a change in the UFS");
+    await this.#propose([pending], [await conflictCommand(reader, op, obstacle)]);
+    this.#pause(pending);
+    resync(op.mountId, obstacle.path);
+  }
+
+  #resync(op: UfsOp): void {
+    this.#options.resync(op.mountId, pathsOf(op)[0]!);
   }
 
   /** Has a worker remove files, each for an operation that ends by itself. */
@@ -458,16 +494,17 @@ export class UfsOpQueue {
     }
     try {
       const ops = files.map(({ op }) => op);
-      const { aside, errors } = await removeTogether(ops, mount, this.#options);
+      const { errors, ...ends } = await removeTogether(ops, mount, this.#options);
       this.#answered(first!.op, true);
       const gone = files.filter(({ op }) => !errors.has(op.id));
       for (let from = 0; from < gone.length; from += endsPerEntry) {
         const some = gone.slice(from, from + endsPerEntry);
-        await this.#propose(some, endsOf(some, aside));
+        await this.#propose(some, endsOf(some, ends));
       }
       for (const pending of files) {
         const error = errors.get(pending.op.id);
         if (error !== undefined) this.#failed(pending, error);
+        if (ends.skipped.has(pending.op.id)) this.#resync(pending.op);
       }
     } catch (thrown) {
       if (reign.signal.aborted) return;
@@ -602,25 +639,24 @@ export class UfsOpQueue {
 }
 
 /** Of files that are gone. */
-function endsOf(files: readonly PendingEffect[], asides: ReadonlySet<UfsOpId>): readonly Command[] {
-  const all = files.map(({ op }) => ({ op: op.id, aside: asides.has(op.id) }));
+function endsOf(
+  files: readonly PendingEffect[],
+  { aside, skipped }: Record<"aside" | "skipped", ReadonlySet<UfsOpId>>,
+): readonly Command[] {
+  const all = files.map(({ op }) => ({
+    op: op.id,
+    aside: aside.has(op.id),
+    skipped: skipped.has(op.id),
+  }));
   return [{ kind: "filesRemoved", files: all }];
 }
 
 function done(
   { id }: UfsOp,
-  result: {
-    readonly fingerprint?: string | undefined;
-    readonly aside?: boolean | undefined;
-    readonly error?: string | undefined;
-    readonly written?: { readonly version: number; readonly size: number };
-  },
+  result: Partial<Omit<Extract<Command, { kind: "ufsDone" }>, "kind">>,
 ): Command {
-  const { fingerprint, aside, error, written } = result;
-  // `false` says no more than nothing, and a state of level 1 takes it from nobody.
-  const isAside = aside === true ? { aside } : {};
-  const isLater = written === undefined ? {} : { written };
-  return { kind: "ufsDone", op: id, fingerprint, error, ...isAside, ...isLater };
+  const { fingerprint, aside, error, written, stored, skipped } = result;
+  return { kind: "ufsDone", op: id, fingerprint, error, aside, written, stored, skipped };
 }
 
 /** Whether a persist is of a file that is being written, and has another version by now than that which was queued. */

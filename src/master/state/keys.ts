@@ -197,6 +197,17 @@ export function nameOfArrival(key: string): string {
   return key.slice("arrival/".length + idLength + 1);
 }
 
+/** The base version of a name; see base-versions.ts. */
+export function baseKey(directory: InodeId, name: string): string {
+  return `base/${id(directory)}/${name}`;
+}
+
+export const conflictPrefix = "conflict/";
+/** A conflict that is reported under a name. */
+export function conflictKey(directory: InodeId, name: string): string {
+  return `${conflictPrefix}${id(directory)}/${name}`;
+}
+
 /** Whose extents: those of a later generation of an inode lie apart from all before. */
 export interface ExtentOwner {
   readonly id: InodeId;

@@ -9,6 +9,7 @@ import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { UfsEntry } from "../../rpc/leader-commands.ts";
+import { adoptBase, releaseName } from "./base-versions.ts";
 import {
   type Context,
   makeInode,
@@ -161,6 +162,7 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
     },
   );
   addEdge(context, made, link);
+  adoptBase(context, link, entry);
   // One that was not loaded did not change itself, it became known.
   if (!directory.loaded) {
     patchInode(context, directory.id, { mtime: modified, ctime: changed });
@@ -176,6 +178,7 @@ function refresh(context: Context, of: Inode, entry: UfsEntry): void {
   // The end of the change that was asked for here says how the object looks with it.
   const isChanging = of.attributesOp !== undefined;
   if (isChanging && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: true })) return;
+  adoptBase(context, firstLinkOf(context.state, of.id)!, entry);
   if (saysMore(fingerprint, source.fingerprint)) {
     patchUnseen(context, of.id, { source: { ...source, fingerprint } });
     return;
@@ -223,6 +226,7 @@ function takeAway(
   const link: Link = { parent: directory.id, name };
   if (of.kind === "directory") forgetDirectory(context, of, link);
   else forgetFileLink(context, of, link);
+  releaseName(context, link);
   return true;
 }
 

@@ -13,6 +13,8 @@ import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command, EntryPayload, Request } from "../../rpc/commands.ts";
 import { isLater } from "../../rpc/relatime.ts";
+import { ufsAttempt } from "./base-versions.ts";
+import { dismissConflicts, ufsConflict } from "./conflicts.ts";
 import {
   commit,
   lease,
@@ -301,6 +303,8 @@ const leaderOnly: ReadonlySet<Command["kind"]> = new Set([
   "forgetStaging",
   "loadPage",
   "ufsDone",
+  "ufsAttempt",
+  "ufsConflict",
   "ufsFailed",
   "filesRemoved",
   "startAttempt",
@@ -391,6 +395,8 @@ function dispatch(context: Context, command: Command): CommandResult {
     // Side effects on stores
     case "retryEffect":
       return retryEffect(context, command);
+    case "dismissConflicts":
+      return dismissConflicts(context, command);
     case "discardEffect":
       return discardEffect(context, command);
 
@@ -455,6 +461,10 @@ function dispatch(context: Context, command: Command): CommandResult {
       return loadPage(context, command);
     case "ufsDone":
       return ufsDone(context, command);
+    case "ufsAttempt":
+      return ufsAttempt(context, command);
+    case "ufsConflict":
+      return ufsConflict(context, command);
     case "ufsFailed":
       return ufsFailed(context, command);
     case "filesRemoved":

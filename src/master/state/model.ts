@@ -53,6 +53,7 @@ import {
   writeType,
 } from "../../rpc/namespace.ts";
 import { commandResult } from "../../rpc/command-result.ts";
+import { conflictKind } from "../../rpc/conflicts.ts";
 import { inodeId, mountId, sessionId, workerId, writeId } from "../../rpc/ids.ts";
 import { fileLock } from "../../rpc/locks.ts";
 import { mountTarget } from "../../rpc/tasks.ts";
@@ -412,6 +413,8 @@ export const ufsOpAction = union({
     primary: boolean,
     /** Where the store has the file before: what no worker has is read from there, so nothing takes it away until then. */
     reads: appended(name),
+    /** The object that the file was based on is gone: ranges that were only there become zeros. */
+    salvage: appended(boolean),
   },
   delete: {
     path: name,
@@ -419,8 +422,6 @@ export const ufsOpAction = union({
     of: appended(word("file", "emptyDirectory", "tree")),
     /** The file whose object it is; it has no other name. */
     inode: appended(inodeId),
-    /** The object's fingerprint is that of the inode's `source`: only that object is removed. */
-    isKnown: appended(boolean),
   },
   rename: {
     from: name,
@@ -463,7 +464,7 @@ export const ufsOp = struct({
   id: unsigned<UfsOpId>(),
   mountId,
   action: ufsOpAction,
-  /** Directories whose names in the store it changes. */
+  /** Directories whose names in the store it changes: of a rename, that of the source first. */
   directories: list(inodeId),
   /** The name that it takes out of the store: loading skips it until then. */
   tomb: optional(struct({ directory: inodeId, name })),
@@ -490,6 +491,17 @@ export const ufsOp = struct({
   detour: appended(struct({ at: name, upTo: unsigned<UfsOpId>(), isWritten: boolean })),
 });
 export type UfsOp = Infer<typeof ufsOp>;
+
+/** `conflict/<parent>/<name>`. `path` is the contested path below the mount, as it was at the time. */
+export const conflict = struct({
+  kind: conflictKind,
+  mountId,
+  parent: inodeId,
+  name,
+  path: name,
+  at: timestamp,
+});
+export type Conflict = Infer<typeof conflict>;
 
 /** `lineage/<id>`. */
 export const lineage = struct({

@@ -20,19 +20,20 @@ const roleNames = Object.keys(roles) as readonly Role[];
 
 /** Notes the names of an operation that is about to be queued; returns it as it is to be written. */
 export function enterNames(context: Context, op: UfsOp): UfsOp {
-  let entered = op;
-  for (const role of roleNames) {
-    const named = op[role];
-    if (named === undefined) continue;
-    const { keyOf, chain } = roles[role];
-    const key = keyOf(named.directory, named.name);
-    const before = context.state.read(storedId, key) as UfsOpId | undefined;
-    context.state.write(storedId, key, op.id);
-    if (before === undefined) continue;
-    relink(context, op.mountId, before, role, { after: op.id });
-    entered = { ...entered, [chain]: { before, after: undefined } };
-  }
-  return entered;
+  return enterName(context, enterName(context, op, "tomb"), "arrival");
+}
+
+/** As `enterNames`, for one of its names. */
+export function enterName(context: Context, op: UfsOp, role: Role): UfsOp {
+  const named = op[role];
+  if (named === undefined) return op;
+  const { keyOf, chain } = roles[role];
+  const key = keyOf(named.directory, named.name);
+  const before = context.state.read(storedId, key) as UfsOpId | undefined;
+  context.state.write(storedId, key, op.id);
+  if (before === undefined) return op;
+  relink(context, op.mountId, before, role, { after: op.id });
+  return { ...op, [chain]: { before, after: undefined } };
 }
 
 /** Takes the names of an operation away that is queued no more, unless another one has them. */

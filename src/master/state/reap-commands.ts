@@ -6,6 +6,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { ScanRange } from "../store/types.ts";
+import { releaseName } from "./base-versions.ts";
 import { clearExtents } from "./clearing.ts";
 import { withoutRunning } from "./compaction.ts";
 import { dropContainer, isInodeUnused, reapContainer, retireInode } from "./containers.ts";
@@ -141,6 +142,7 @@ export function reapTrash(
     const link: Link = { parent: directory.id, name };
     const found = edgeOf(context.state, link.parent, name);
     if (found !== undefined) takeOut(context, inodeOf(context.state, found.child)!, link);
+    releaseName(context, link);
   }
   return { ok: true };
 }

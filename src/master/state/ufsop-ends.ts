@@ -11,6 +11,8 @@
 import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
+import { advanceBase, baseOf, sourceNameOf } from "./base-versions.ts";
+import { afterSkipped } from "./conflicts.ts";
 import { markPersisted, moveSource } from "./content.ts";
 import { type Context, patchInode, patchUnseen, refuse } from "./context.ts";
 import { makeDetour } from "./detours.ts";
@@ -49,20 +51,27 @@ function needOp(context: Context, { op: id }: { readonly op: UfsOp["id"] }): Ufs
 /** A queued operation was executed, is forgotten (`error`), or was moot (a persist without a fingerprint). */
 export function ufsDone(context: Context, done: Of<"ufsDone">): CommandResult {
   const op = needOp(context, done);
-  takeOut(context, op);
+  finish(context, op, done);
   storeChanged(context, [op]);
-  settle(context, op, done);
   return { ok: true };
+}
+
+function finish(context: Context, op: UfsOp, done: Omit<Of<"ufsDone">, "kind" | "op">): void {
+  const { object, target } = baseOf(context.state, sourceNameOf(op));
+  if (done.error === undefined) advanceBase(context, op, done);
+  takeOut(context, op);
+  settle(context, op, done);
+  // A name that never reached the UFS has nothing to move or delete: that is no conflict.
+  if (done.skipped === true && (object ?? target) !== undefined) afterSkipped(context, op);
 }
 
 export function filesRemoved(context: Context, { files }: Of<"filesRemoved">): CommandResult {
   const ended: UfsOp[] = [];
-  for (const { op: id, aside } of files) {
+  for (const { op: id, aside, skipped } of files) {
     const op = ufsOpOf(context.state, id);
     if (op?.action.kind !== "delete" || op.action.of !== "file") continue;
     ended.push(op);
-    takeOut(context, op);
-    settle(context, op, { fingerprint: undefined, error: undefined, aside });
+    finish(context, op, { fingerprint: undefined, error: undefined, aside, skipped });
   }
   if (ended.length === 0) refuse("NotFound", "no removal of these files is queued");
   storeChanged(context, ended);

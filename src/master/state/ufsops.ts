@@ -18,6 +18,7 @@
 import type { InodeId, MountId, UfsOpId } from "../../lib/ids.ts";
 import { exchangePath, unlinkedPath } from "../../lib/store-names.ts";
 import { setGroupId, setUserId } from "../../rpc/access.ts";
+import { releaseName, sourceNameOf } from "./base-versions.ts";
 import { type Context, patchInode, patchMount, patchUnseen, refuse, takeId } from "./context.ts";
 import { ufsOpKey } from "./keys.ts";
 import { type Inode, type Link, type UfsOp, type UfsOpAction, ufsOp } from "./model.ts";
@@ -97,10 +98,9 @@ export function queueDelete(
   if (path === undefined || !isWritable(context, child.mountId)) return;
   const isLast = of === "file" && isOnlyName(context, child, link);
   const inode = isLast && child.source !== undefined ? child.id : undefined;
-  const removed = { of, inode, isKnown: inode !== undefined && isKnownObject(child) };
   const op = queue(context, {
     mountId: child.mountId,
-    action: { kind: "delete", path, ...removed },
+    action: { kind: "delete", path, of, inode },
     directories: [link.parent],
     tomb: link,
     moves: child.kind === "directory",
@@ -111,18 +111,6 @@ export function queueDelete(
 function isOnlyName(context: Context, of: Inode, { parent, name }: Link): boolean {
   const [first, second] = linksOf(context.state, of.id);
   return second === undefined && first?.parent === parent && first.name === name;
-}
-
-/** Whether the store's object has the fingerprint of `source` once all is executed that was queued before. */
-function isKnownObject({
-  form,
-  persistence,
-  persistOp,
-  persistedVersion,
-  version,
-}: Inode): boolean {
-  const isWhole = form === "source" && persistedVersion === version;
-  return isWhole && persistence === "persisted" && persistOp === undefined;
 }
 
 /** Queues the removal of the object that lies aside for an inode that is gone. */
@@ -200,7 +188,10 @@ export function queueExchange(context: Context, first: Named, second: Named): vo
     });
   };
   move(first, path, between, { directories: [first.link.parent] });
-  move(second, other, path, { arrival: first.link });
+  move(second, other, path, {
+    arrival: first.link,
+    directories: [second.link.parent, first.link.parent],
+  });
   move(first, between, other, { arrival: second.link });
 }
 
@@ -246,7 +237,7 @@ export function isEntryFull(context: Context): boolean {
 }
 
 /** Queues the write of the file's present version under all its names. */
-function queuePersist(context: Context, of: Inode): void {
+export function queuePersist(context: Context, of: Inode): void {
   const names = linksOf(context.state, of.id);
   needRoom(context, names.length);
   forgetFailed(context, of);
@@ -297,6 +288,7 @@ export function takeOut(context: Context, op: UfsOp): void {
   const pendingOps = mountOf(context.state, op.mountId)!.pendingOps - 1;
   patchMount(context, op.mountId, { pendingOps });
   leaveNames(context, op);
+  if (op.tomb !== undefined) releaseName(context, sourceNameOf(op));
   attributesEnded(context, op);
   context.notes.events.push({ kind: "ufsOpDone", mount: op.mountId, op: op.id });
 }

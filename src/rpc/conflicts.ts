@@ -1,0 +1,41 @@
+/** Base versions of UFS names, and conflicts with changes made outside Weir. */
+import { type Infer, list, name, optional, struct, text, unsigned, word } from "../lib/schema.ts";
+import { timestamp } from "./namespace.ts";
+
+/** One version of an object in a UFS. `size` is in bytes. */
+export const objectVersion = struct({ fingerprint: text, size: unsigned(), mtime: timestamp });
+export type ObjectVersion = Infer<typeof objectVersion>;
+
+/** What Weir last saw or put under a name, and so may replace. Empty: the name was absent. */
+export const baseVersion = struct({
+  object: optional(objectVersion),
+  /** A symbolic link is identified by its target. */
+  target: optional(name),
+  /** Uploads that were started since and never acknowledged, oldest first. Any may have landed. */
+  uploads: list(struct({ size: unsigned(), mtime: timestamp })),
+});
+export type BaseVersion = Infer<typeof baseVersion>;
+
+/** Why a worker did not carry out an operation. */
+export const ufsObstacle = struct({
+  /**
+   * `occupied`: an outside version is at `path`, which is the target or a directory above it.
+   * `baseLost`: the file needs bytes of an object that is gone, and no worker has them cached.
+   */
+  reason: word("occupied", "baseLost"),
+  path: name,
+});
+export type UfsObstacle = Infer<typeof ufsObstacle>;
+
+export const conflictKind = word("copy", "partialCopy", "notDeleted", "notRenamed", "notLinked");
+export type ConflictKind = Infer<typeof conflictKind>;
+
+/** A conflict as it is listed. `path` is absolute; `detail` is a sentence for people. */
+export const conflictInfo = struct({
+  id: name,
+  kind: conflictKind,
+  path: name,
+  detail: text,
+  at: timestamp,
+});
+export type ConflictInfo = Infer<typeof conflictInfo>;

@@ -4,6 +4,7 @@
  */
 import { WeirError } from "../../src/lib/errors.ts";
 import { temporaryPrefix } from "../../src/lib/store-names.ts";
+import { needExpected } from "../../src/ufs/conditions.ts";
 import { needPermit, refuseIfAborted } from "../../src/ufs/errors.ts";
 import { deleteEach } from "../../src/ufs/files-removal.ts";
 import {
@@ -16,6 +17,8 @@ import {
 } from "../../src/ufs/paths.ts";
 import type {
   Aside,
+  Conditional,
+  Expected,
   FileEnd,
   FileToRemove,
   Going,
@@ -93,7 +96,7 @@ export class MemoryStore implements UnderFileSystem {
   async write(
     path: string,
     source: AsyncIterable<Uint8Array>,
-    options: { size: number; attributes?: UfsAttributes; keeps?: string | undefined } & Going,
+    options: { size: number; attributes?: UfsAttributes; keeps?: string | undefined } & Conditional,
   ): Promise<string> {
     componentsOf(path, "Cannot write");
     needLasting(path, "Cannot write");
@@ -105,6 +108,7 @@ export class MemoryStore implements UnderFileSystem {
     const content = Buffer.concat(parts);
     assertLength(content.length, options.size, "Cannot write");
     return this.#change(options, "write", path, () => {
+      this.#need(path, options.expected);
       this.#makeParents(path);
       const present = this.nodes.get(path);
       if (present?.stat.kind === "directory") throw this.#error("IsDirectory", "write", path);
@@ -121,22 +125,24 @@ export class MemoryStore implements UnderFileSystem {
     return Promise.resolve();
   }
 
-  async delete(path: string, what: Removal & Going): Promise<{ aside: boolean }> {
+  async delete(path: string, what: Removal & Going): Promise<FileEnd> {
     placesOf(path, "Cannot delete");
     if (path === "") throw this.#error("InvalidArgument", "delete", path);
-    await this.#change(what, "delete", path, () => {
+    const changed = await this.#change(what, "delete", path, () => {
       const stat = this.nodes.get(path)?.stat;
       if (stat === undefined || (stat.kind === "directory") === (what.of === "file")) return;
       if (what.of === "file") {
         const { fingerprint, aside } = what;
-        if (fingerprint !== undefined && fingerprint !== stat.fingerprint) return;
+        if (fingerprint !== undefined && fingerprint !== stat.fingerprint)
+          return { isChanged: true } as const;
         this.#keep(path, aside);
       }
       const below = this.#below(path);
       if (what.of === "emptyDirectory" && !below.every(isHidden)) return;
       for (const each of [...below, replacedPath(path), path]) this.nodes.delete(each);
+      return undefined;
     });
-    return { aside: what.of === "file" && this.#lies(what.aside) };
+    return { aside: what.of === "file" && this.#lies(what.aside), ...changed };
   }
 
   deleteFiles(files: readonly FileToRemove[], going: Going): Promise<readonly FileEnd[]> {
@@ -149,6 +155,10 @@ export class MemoryStore implements UnderFileSystem {
     componentsOf(to, "Cannot rename");
     if (to.startsWith(`${from}/`)) throw this.#error("InvalidArgument", "rename", from);
     await this.#change(how, "rename", from, () => {
+      this.#need(from, how.source);
+      if (how.of === "file") this.#need(to, how.expected);
+      else if ((this.nodes.get(to)?.stat.kind ?? "directory") !== "directory")
+        throw this.#error("NotDirectory", "rename", from);
       if (!this.nodes.has(from)) {
         if (this.nodes.has(to)) return;
         throw this.#error("NotFound", "rename", from);
@@ -178,17 +188,19 @@ export class MemoryStore implements UnderFileSystem {
     });
   }
 
-  async symlink(path: string, target: string, going: Going = {}): Promise<void> {
+  async symlink(path: string, target: string, going: Conditional = {}): Promise<void> {
     componentsOf(path, "Cannot make");
     needLasting(path, "Cannot make");
     await this.#change(going, "make symbolic link", path, () => {
+      this.#need(path, going.expected);
       this.#makeParents(path);
       this.#put(path, "symlink", {}, nothing, target);
     });
   }
 
-  async setAttributes(path: string, attributes: UfsAttributes, going: Going = {}) {
+  async setAttributes(path: string, attributes: UfsAttributes, going: Conditional = {}) {
     return this.#change(going, "change attributes of", path, () => {
+      this.#need(path, going.expected);
       const node = this.nodes.get(path);
       if (node === undefined) throw this.#error("NotFound", "change attributes of", path);
       const stat = { ...node.stat, ...withoutAbsent(attributes) };
@@ -206,6 +218,18 @@ export class MemoryStore implements UnderFileSystem {
 
   close(): Promise<void> {
     return Promise.resolve();
+  }
+
+  /** Writes a file at once, as another program would; false if the path cannot hold one. */
+  writeFromOutside(path: string, content: string): boolean {
+    const isDirectory = (at: string) => this.nodes.get(at)?.stat.kind === "directory";
+    if (isDirectory(path) || !isDirectory(splitPath(path).parent)) return false;
+    this.#put(path, "file", {}, Buffer.from(content));
+    return true;
+  }
+
+  #need(path: string, expected: Expected): void {
+    needExpected(expected, this.nodes.get(path)?.stat.fingerprint, `Cannot change "${path}"`);
   }
 
   async #change<T>(going: Going, verb: string, path: string, change: () => T): Promise<T> {

@@ -106,7 +106,7 @@ describe("the tasks of a worker", () => {
 
   it("do the removal of many files after each earlier attempt at one of them, and tell of all that go on", async () => {
     const files = [8, 7].map((op) => {
-      return { op: op as UfsOpId, path: String(op), fingerprint: undefined, aside: undefined };
+      return { op: op as UfsOpId, path: String(op), base: undefined, aside: undefined };
     });
     take(1, [deletion(1), { ...deletion(2, 8), action: { kind: "deleteFiles", files } } as Task]);
     await turn();

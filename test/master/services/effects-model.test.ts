@@ -398,11 +398,63 @@ async function check(
       .flatMap((store) => [...storedTree(store, true).keys()])
       .filter((path) => path.startsWith(`${unlinkedDirectory}/`));
     assert.deepEqual(aside, [], "objects of files that are gone lie aside for ever");
+    assert.deepEqual(world.machine.state.entries("conflict/"), [], "a conflict with itself");
+    needNoStrayBases(world);
     checkInvariants(world.machine.state);
   } catch (thrown) {
     throw new Error(`with EFFECT_SEED=${String(seed)} EFFECT_SEEDS=1: ${String(thrown)}`, {
       cause: thrown,
     });
+  } finally {
+    world.end();
+  }
+}
+
+function needNoStrayBases({ machine }: World): void {
+  for (const [key] of machine.state.entries("base/")) {
+    assert.ok(
+      machine.state.get(key.replace("base/", "edge/")),
+      `${JSON.stringify(key)} has no name`,
+    );
+  }
+}
+
+/** Another program writes the same few names all the time, and the namespace never learns of it. */
+async function checkWithOutsider(seed: number): Promise<number> {
+  const random = seededRandom(seed);
+  const world = new World(random);
+  const { store, machine } = world;
+  const theirs = new Set<string>();
+  try {
+    const client = new Client(world, random, true);
+    for (let round = 0; round < 12; round++) {
+      for (let left = 4; left > 0; left--) client.act();
+      await live(world, random, client, 100);
+      const path = Array.from({ length: 1 + random.below(3) }, () => names[random.below(2)]).join(
+        "/",
+      );
+      const before = store.nodes.get(path)?.content.toString() ?? "";
+      if (!store.writeFromOutside(path, `outside ${round}`)) continue;
+      theirs.delete(before);
+      theirs.add(`outside ${round}`);
+    }
+    client.closeAll();
+    await world.settle();
+    const visible = [...storedTree(store, false).keys()].map((path) =>
+      store.nodes.get(path)!.content.toString(),
+    );
+    assert.deepEqual(
+      [...theirs].filter((each) => !visible.includes(each)),
+      [],
+      "destroyed",
+    );
+    // It asserts that every file is persisted.
+    await shownTree(world);
+    needNoStrayBases(world);
+    checkInvariants(machine.state);
+    return machine.state.entries("conflict/").length;
+  } catch (cause) {
+    throw new Error(`with EFFECT_SEED=${seed} EFFECT_SEEDS=1: ${String(cause)}`, { cause });
   } finally {
     world.end();
   }
@@ -435,6 +487,13 @@ describe("side effects with failures", () => {
   it("A7: leave the store as the namespace shows it, whatever failed, died or came late", async function () {
     this.timeout(300_000);
     for (let seed = first; seed < first + seeds; seed++) await check(seed);
+  });
+
+  it("destroy nothing that another program wrote to the store, and come to an end", async function () {
+    this.timeout(300_000);
+    let conflicts = 0;
+    for (let seed = first; seed < first + seeds; seed++) conflicts += await checkWithOutsider(seed);
+    assert.ok(conflicts > 0);
   });
 
   it("A7: do so for files with several names as well", async function () {

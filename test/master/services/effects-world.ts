@@ -18,7 +18,7 @@ import type { StateReader } from "../../../src/master/store/types.ts";
 import type { CommandResult } from "../../../src/rpc/command-result.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import type { FileLayout } from "../../../src/rpc/namespace.ts";
-import { effectLeasePart, type TaskResult } from "../../../src/rpc/tasks.ts";
+import { effectLeasePart, type Task, type TaskResult } from "../../../src/rpc/tasks.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { UnionFileSystem } from "../../../src/ufs/union.ts";
 import { TaskExecutor } from "../../../src/worker/task-executor.ts";
@@ -88,6 +88,7 @@ class Leader {
       silentMs: (worker) => registry.silentMs(worker),
     });
     this.queue = new UfsOpQueue({
+      resync: () => undefined,
       reader: world.slowly(machine.state),
       dispatcher: this.dispatcher,
       propose: (commands) => world.propose(this, commands),
@@ -123,7 +124,7 @@ class WorkerProcess {
     this.incarnation = incarnation;
     const executor = new TaskExecutor({
       mounts: { use: () => world.mounted, useOnce: () => Promise.reject(new Error("not used")) },
-      readFile: (layout: FileLayout) => bytesOf(world, layout),
+      readFile: (layout: FileLayout, _: AbortSignal, lost?: number) => bytesOf(world, layout, lost),
       holeBytesOf: async () => 0,
       jobs: false,
       jobSlots: 0,
@@ -132,13 +133,15 @@ class WorkerProcess {
     } as unknown as ConstructorParameters<typeof TaskExecutor>[0]);
     this.tasks = new WorkerTasks({
       execute: (task, attempt) =>
-        executor.execute(task, {
-          ...attempt,
-          permit: () => {
-            if (this.isDead) throw new WeirError("Cancelled", "The process is dead");
-            attempt.permit();
-          },
-        }),
+        world.execute(task, () =>
+          executor.execute(task, {
+            ...attempt,
+            permit: () => {
+              if (this.isDead) throw new WeirError("Cancelled", "The process is dead");
+              attempt.permit();
+            },
+          }),
+        ),
       onResult: () => void this.#deliver(world),
       clock: world.clock,
     });
@@ -201,7 +204,11 @@ class WorkerProcess {
 }
 
 /** What no worker keeps is in the store alone: copies are evicted as soon as they may be. */
-async function* bytesOf(world: World, layout: FileLayout): AsyncIterable<Uint8Array> {
+async function* bytesOf(
+  world: World,
+  layout: FileLayout,
+  lost?: number,
+): AsyncIterable<Uint8Array> {
   const { status, segments, ufs, blockSizeBytes } = layout;
   const content = Buffer.from(world.contentOf(status.inode, status.version));
   for (const { block, locations, fileOffset, length } of segments) {
@@ -209,7 +216,12 @@ async function* bytesOf(world: World, layout: FileLayout): AsyncIterable<Uint8Ar
       yield content.subarray(fileOffset, fileOffset + length);
       continue;
     }
-    if (ufs === undefined) throw new WeirError("Lost", `Cannot read inode ${String(status.inode)}`);
+    if (block.writeId === lost) {
+      yield Buffer.alloc(length);
+      continue;
+    }
+    if (ufs === undefined)
+      throw new WeirError("Unavailable", `Cannot read inode ${String(status.inode)}`);
     const { path, fingerprint } = ufs;
     const range = { offset: block.blockIndex * blockSizeBytes, length: block.length, fingerprint };
     const loaded = await buffer(world.mounted.read(path, range));
@@ -238,12 +250,19 @@ export class World {
   formerLeader: Leader;
   /** Whether things go wrong by themselves. */
   isCalm = false;
+  /** Runs a worker's task. A test may repeat it, or change its result. */
+  execute = (_task: Task, run: () => Promise<TaskResult>): Promise<TaskResult> => run();
+  /** Awaited before simulated time goes on, for work on a real UFS. */
+  realWork: Promise<unknown> = Promise.resolve();
   readonly #random: Random;
   /** By version and inode. */
   readonly #contents = new Map<string, string>();
   #incarnations = 0;
 
-  constructor(random: Random, { isUnion = false } = {}) {
+  constructor(
+    random: Random,
+    { isUnion = false, real }: { isUnion?: boolean; real?: UnderFileSystem } = {},
+  ) {
     this.#random = random;
     this.machine.isChecked = false;
     if (isUnion) {
@@ -253,6 +272,7 @@ export class World {
       this.mounted = new UnionFileSystem({ uri: "union", layers, writeLayer: layerNames[0] });
       this.top = this.#mountUnion();
     }
+    if (real !== undefined) this.mounted = real;
     for (const store of this.layers) {
       store.beforeStep = () => this.#storeStep("it could not be reached");
       store.inFlight = () =>
@@ -426,6 +446,7 @@ export class World {
     for (let round = 0; !isOver(); round++) {
       assert(round < 20_000, `it does not end: ${JSON.stringify(this.machine.pending()[0])}`);
       await turn();
+      await this.realWork;
       for (let left = this.steps.size; left > 0; left--) this.steps.runOne(this.#random);
       this.land();
       if (round % 3 === 0) this.pass(700);

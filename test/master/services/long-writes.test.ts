@@ -44,6 +44,7 @@ describe("files that are written for long", () => {
     const pendingRenames = () => [];
     const layouts = new Layouts({ reader, locations, pendingRenames, silentMs: () => 0 });
     const queue = new UfsOpQueue({
+      resync: () => undefined,
       ...{ reader, dispatcher, propose, clock, reign, logger: silentLogger },
       layoutOf: (op) => {
         if (op.action.kind === "persist" && movesOn) append("/log");

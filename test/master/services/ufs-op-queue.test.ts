@@ -41,6 +41,7 @@ describe("UfsOpQueue", () => {
       silentMs: (worker) => registry.silentMs(worker),
     });
     const queue = new UfsOpQueue({
+      resync: () => undefined,
       reader: machine.state,
       dispatcher,
       propose,

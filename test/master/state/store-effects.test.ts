@@ -973,7 +973,7 @@ describe("the object of a file without a name", () => {
     const session = machine.openSession();
     machine.done({ kind: "unlink", parent: rootInodeId, name: "x", held: true }, session);
     const [removal] = machine.pending();
-    assert.ok(removal?.action.kind === "delete" && removal.action.isKnown === true);
+    assert.ok(removal?.action.kind === "delete");
     assert.equal(machine.inode(inode).removeOp, removal.id);
     machine.done({
       kind: "ufsDone",
@@ -1017,17 +1017,5 @@ describe("the object of a file without a name", () => {
     assert.deepEqual(effects(machine), [`delete .weir-tmp-unlinked/${String(inode)}`]);
     machine.settle();
     assert.deepEqual(effects(machine), []);
-  });
-
-  it("is not told by a fingerprint that a persist under way may have changed", () => {
-    const machine = Machine.make();
-    const keepers = [machine.worker("w")];
-    const session = machine.openSession();
-    const { inode } = machine.write("/a", 10, { keepers, session });
-    machine.settle("first");
-    machine.done({ kind: "truncate", inode, size: 5 });
-    machine.done(unlinkCommand(rootInodeId, "a"));
-    const removal = machine.pending().at(-1)!;
-    assert.ok(removal.action.kind === "delete" && removal.action.isKnown !== true);
   });
 });

@@ -2,6 +2,7 @@
 import type { InodeId, WriteId } from "../../../../src/lib/ids.ts";
 import { firstIdOf, nameOfXattr } from "../../../../src/master/state/keys.ts";
 import { locksOf } from "../../../../src/master/state/locks.ts";
+import { conflictKey, conflictPrefix } from "../../../../src/master/state/keys.ts";
 import * as model from "../../../../src/master/state/model.ts";
 import { accessAclName, aclOfMode, defaultAclName, encodeAcl } from "../../../../src/rpc/acl.ts";
 import type { ClientCommand } from "../../../../src/rpc/client-commands.ts";
@@ -260,6 +261,13 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
   },
   retryEffect: (present) => ({ kind: "retryEffect", op: present.effect(true) }),
   discardEffect: (present) => ({ kind: "discardEffect", op: present.effect(true) }),
+  dismissConflicts: (present) => {
+    const some = present.some(present.records(conflictPrefix, model.conflict), 2);
+    const ids = some.map(({ parent, name }) =>
+      conflictKey(parent, name).slice(conflictPrefix.length),
+    );
+    return { kind: "dismissConflicts", ids };
+  },
   drainWorker: (present) => ({
     kind: "drainWorker",
     worker: present.id(present.workers()),

@@ -10,6 +10,7 @@ import {
   inodeAtEnd,
   parseGarbageKey,
 } from "../../../../src/master/state/keys.ts";
+import { targetPathOf } from "../../../../src/master/state/base-versions.ts";
 import * as model from "../../../../src/master/state/model.ts";
 import { containerOf, inodeOf, treeOpOf } from "../../../../src/master/state/queries.ts";
 import type { ClientCommand } from "../../../../src/rpc/client-commands.ts";
@@ -136,6 +137,19 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     });
     const ops = [...present.some(removals, 4).map(({ id }) => id), present.effect(false)];
     return { kind: "filesRemoved", files: ops.map((op) => ({ op, aside: present.once(3) })) };
+  },
+  ufsAttempt: (present) => ({
+    kind: "ufsAttempt",
+    op: present.effect(false),
+    size: present.below(9),
+    mtime: { sec: 1, nsec: 0 },
+  }),
+  ufsConflict: (present) => {
+    const [first] = present.records("ufsop/", model.ufsOp);
+    const op = first?.id ?? present.effect(false);
+    const path = first === undefined ? "a" : targetPathOf(first);
+    const reason = present.once(3) ? "baseLost" : "occupied";
+    return { kind: "ufsConflict", op, obstacle: { reason, path }, affected: [], scannedUpTo: op };
   },
   ufsFailed: (present) => ({
     kind: "ufsFailed",

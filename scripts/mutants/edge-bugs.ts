@@ -33,8 +33,8 @@ export const edgeMutants: readonly Mutant[] = [
   {
     name: "writes a command that a member of the version before cannot decode",
     file: "src/master/services/serve-sessions.ts",
-    find: "if (raft.oldestVersion >= sinceVersion.refuseMount) {",
-    replace: "if (raft.oldestVersion >= sinceVersion.refuseMount - 1) {",
+    find: "if (raft.oldestVersion >= sinceVersion.refuseCommand) {",
+    replace: "if (raft.oldestVersion >= sinceVersion.refuseCommand - 1) {",
     suites: sessions,
   },
   {

@@ -22,6 +22,7 @@ export type ErrorCode =
   | "NoSpace"
   | "NoData"
   | "TooLarge"
+  | "FileTooLarge"
   | "QuotaExceeded"
   | "LeaseConflict"
   /** The UFS does not hold the version that a change was based on. */
@@ -150,6 +151,7 @@ export const errnoOf: Readonly<Record<ErrorCode, number>> = {
   NoSpace: -28,
   NoData: -61,
   TooLarge: -7,
+  FileTooLarge: -27,
   QuotaExceeded: -122,
   LeaseConflict: -16,
   Conflict: -116,
@@ -194,6 +196,7 @@ export const exitCodeOf: Readonly<Record<ErrorCode, number>> = {
   NoSpace: 10,
   NoData: 16,
   TooLarge: 64,
+  FileTooLarge: 64,
   QuotaExceeded: 17,
   LeaseConflict: 11,
   Conflict: 11,
@@ -237,6 +240,7 @@ export const httpStatusOf: Readonly<Record<ErrorCode, number>> = {
   NoSpace: 507,
   NoData: 404,
   TooLarge: 413,
+  FileTooLarge: 413,
   QuotaExceeded: 507,
   LeaseConflict: 409,
   Conflict: 409,

@@ -47,3 +47,11 @@ const staged = new RegExp(`^${stagingDirectory.replaceAll(".", "\\.")}/[0-9a-f-]
 export function isStagingPath(path: string): boolean {
   return staged.test(path);
 }
+
+/** No `exchangePath` ends in a longer name. */
+export const longestExchangeName = exchangePath("", Number.MAX_SAFE_INTEGER as UfsOpId);
+
+/** Begins the names of a union's own objects; see ufs/union-marks.ts. */
+export const markPrefix = ".weir-layer-";
+/** The length of those names: the prefix, a kind and a digest. */
+export const markNameBytes = markPrefix.length + "mask-".length + 32;

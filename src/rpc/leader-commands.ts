@@ -183,10 +183,10 @@ export const leaderCommands = {
 
   // Mounts
   /**
-   * In the place of a client's `mount` or `updateMount`, in its request and under its sequence: the store could not be read. The result is
+   * In the place of a client's mount or rename, in its request and under its sequence: the UFS cannot take it. The result is
    * this refusal, so that every copy of the request gets it; its code is kept as it is sent.
    */
-  refuseMount: { code: text, detail: text },
+  refuseCommand: { code: text, detail: text },
 
   // Leases
   /** The holder of a recalled lease did not let it go in time: it is over. */

@@ -213,6 +213,12 @@ export class GuardedStore implements UnderFileSystem {
     );
   }
 
+  checkWritable(): Promise<void> {
+    return this.#look(`Cannot write to ${this.uri}`, undefined, async (store) => {
+      if (!store.readOnly) await store.checkWritable?.();
+    });
+  }
+
   /** Closes the store as soon as nothing of it is under way: who has it may finish, and begin once more. */
   retire(): void {
     this.health.close();

@@ -11,7 +11,7 @@
  * Ownership is set where the process may do so, and left alone where it may not. Times are set with the precision of a
  * double, which is a quarter of a microsecond.
  */
-import { lstat, opendir, realpath, rename, symlink, unlink } from "node:fs/promises";
+import { lstat, opendir, realpath, rename, symlink, unlink, writeFile } from "node:fs/promises";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath } from "../lib/store-names.ts";
 import { type Anchor, openItself } from "./anchor.ts";
@@ -309,6 +309,14 @@ export class LocalFileSystem implements UnderFileSystem {
       } finally {
         await itself?.handle.close();
       }
+    });
+  }
+
+  checkWritable(): Promise<void> {
+    return this.#directories.changing("", `Cannot write to ${this.uri}`, async (anchor) => {
+      const probe = anchor.child(temporaryName());
+      await writeFile(probe, "", { flag: "wx", mode: 0o600 });
+      await unlink(probe);
     });
   }
 

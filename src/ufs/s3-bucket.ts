@@ -68,6 +68,10 @@ export class Bucket {
     this.#uploads = new PartedUploads(options);
   }
 
+  checkWritable(doing: string): Promise<void> {
+    return this.#run(doing, undefined, () => this.#uploads.probe());
+  }
+
   close(): void {
     this.#client.destroy();
   }

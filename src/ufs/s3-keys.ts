@@ -9,16 +9,13 @@
  * How the parts of keys are shown that are no names: s3-names.ts.
  */
 import { WeirError } from "../lib/errors.ts";
+import { encodeTarget, maxKeyBytes, maxTargetBytes } from "../lib/s3-limits.ts";
 import { temporaryPrefix } from "../lib/store-names.ts";
 import { replacedName } from "./paths.ts";
 import type { UfsAttributes, UfsTimestamp } from "./types.ts";
 
 export const defaultFileMode = 0o644;
 export const defaultDirectoryMode = 0o755;
-
-/** S3 allows 2 KiB of metadata; a longer target cannot be kept. */
-const maxTargetLength = 1600;
-const maxKeyLength = 1024;
 
 /** The key of a part below the key of a directory, "" being the whole bucket. */
 export function keyBelow(directory: string, part: string): string {
@@ -27,15 +24,15 @@ export function keyBelow(directory: string, part: string): string {
 
 /** Refuses what no store takes. @throws WeirError `NameTooLong` beyond 1,024 bytes */
 export function needKeyLength(key: string, doing: string): void {
-  if (Buffer.byteLength(key) <= maxKeyLength) return;
-  throw new WeirError("NameTooLong", `${doing}: its key is longer than ${maxKeyLength} bytes`);
+  if (Buffer.byteLength(key) <= maxKeyBytes) return;
+  throw new WeirError("NameTooLong", `${doing}: its key is longer than ${maxKeyBytes} bytes`);
 }
 
 /** Where the object that a write of the key replaced is kept, hidden; undefined where its key would be too long. */
 export function replacedKey(key: string): string | undefined {
   const at = key.lastIndexOf("/") + 1;
   const replaced = key.slice(0, at) + replacedName(nameOfText(key.slice(at)));
-  return Buffer.byteLength(replaced) > maxKeyLength ? undefined : replaced;
+  return Buffer.byteLength(replaced) > maxKeyBytes ? undefined : replaced;
 }
 
 /**
@@ -45,7 +42,7 @@ export function replacedKey(key: string): string | undefined {
  */
 export function noteKey(root: string, key: string): string | undefined {
   const note = `${below(root)}${temporaryPrefix}former/${key.slice(below(root).length)}`;
-  return key.endsWith("/") || Buffer.byteLength(note) >= maxKeyLength ? undefined : note;
+  return key.endsWith("/") || Buffer.byteLength(note) >= maxKeyBytes ? undefined : note;
 }
 
 /** The prefix of what lies below a key; "" for the whole bucket. */
@@ -127,11 +124,8 @@ function idOf(text: string | undefined): number | undefined {
  * @throws WeirError `NameTooLong`
  */
 export function linkMetadata(target: string, doing: string): Record<string, string> {
-  const encoded = target.replace(
-    /[^A-Za-z0-9/._~-]/g,
-    (character) => `%${character.charCodeAt(0).toString(16).padStart(2, "0")}`,
-  );
-  if (encoded.length > maxTargetLength) {
+  const encoded = encodeTarget(target);
+  if (encoded.length > maxTargetBytes) {
     throw new WeirError("NameTooLong", `${doing}: the target is too long to be kept in S3`);
   }
   return { "weir-symlink": encoded };

@@ -21,9 +21,9 @@
 import { createHash } from "node:crypto";
 import { escapePrefix, isEscaped } from "../lib/escaped-names.ts";
 import { WeirError } from "../lib/errors.ts";
+import { bytesPrefix, partOf } from "../lib/s3-limits.ts";
 
 const maxNameBytes = 255;
-const bytesPrefix = "%B%";
 /** Bytes of a long part that its name begins with, as they are escaped. */
 const headBytes = 180;
 const digestLength = 32;
@@ -87,12 +87,6 @@ export function parseName(name: string, doing: string): ParsedName {
 export function placeOf(name: string): string {
   const rest = name.slice(escapePrefix.length).replace(/(?:%#[0-9a-f]{32})?%?$/, "");
   return percentDecoded(rest);
-}
-
-/** The part under which a name is kept that is not escaped. */
-export function partOf(name: string): string {
-  const text = name.startsWith(bytesPrefix) ? undefined : textOrUndefined(name);
-  return text ?? bytesPrefix + percentEncoded(name, /[^!-$&-~]/g);
 }
 
 export function digestOf(part: string): string {

@@ -80,6 +80,24 @@ export class PartedUploads {
     }
   }
 
+  /**
+   * Checks the permission to write below the root with an upload that is never completed. A PUT
+   * and a DELETE would trigger notifications, and leave two versions in a versioned bucket.
+   */
+  async probe(): Promise<void> {
+    const { sdk, client, bucket: Bucket, root } = this.#options;
+    const target = { Bucket, Key: `${below(root)}${temporaryPrefix}probe` };
+    const { UploadId } = await client.send(new sdk.CreateMultipartUploadCommand(target));
+    const upload = { ...target, UploadId: UploadId! };
+    try {
+      await client.send(
+        new sdk.UploadPartCommand({ ...upload, PartNumber: 1, Body: Buffer.alloc(1) }),
+      );
+    } finally {
+      await this.#abort(upload);
+    }
+  }
+
   /** Aborts what was abandoned, if nobody looked for long; ends without an error whatever the store says. */
   async sweepIfDue(): Promise<void> {
     const { sdk, client, bucket: Bucket, nowMs } = this.#options;

@@ -327,6 +327,10 @@ class S3FileSystem implements UnderFileSystem {
     return Promise.resolve(undefined);
   }
 
+  checkWritable(): Promise<void> {
+    return this.#bucket.checkWritable(`Cannot write to ${this.uri}`);
+  }
+
   close(): Promise<void> {
     this.#bucket.close();
     return Promise.resolve();

@@ -198,5 +198,11 @@ export interface UnderFileSystem {
     attributes: UfsAttributes,
     going?: Conditional,
   ): Promise<string | undefined>;
+  /**
+   * Checks that a file can be created in the root, and leaves nothing behind. A read-only store
+   * lacks this method or does nothing.
+   * @throws WeirError as `write`
+   */
+  checkWritable?(): Promise<void>;
   close(): Promise<void>;
 }

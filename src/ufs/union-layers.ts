@@ -4,7 +4,7 @@
  */
 import { buffer } from "node:stream/consumers";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
-import { isUnlinkedPath } from "../lib/store-names.ts";
+import { isUnlinkedPath, markPrefix } from "../lib/store-names.ts";
 import { areSameBytes, needExpected } from "./conditions.ts";
 import { placesOf, shown, splitPath } from "./paths.ts";
 import type { Expected, Going, UfsStat, UnderFileSystem } from "./types.ts";
@@ -17,7 +17,6 @@ import {
   isSameContent,
   isStill,
   looksAlike,
-  markPrefix,
   printOfCopy,
   putMask,
   putProvenance,

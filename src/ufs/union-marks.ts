@@ -10,11 +10,11 @@
  */
 import { createHash } from "node:crypto";
 import { hasCode } from "../lib/errors.ts";
+import { markPrefix } from "../lib/store-names.ts";
 import { contentPart, secondsOf } from "./local-stat.ts";
 import { splitPath } from "./paths.ts";
 import type { Going, UfsAttributes, UfsStat, UnderFileSystem } from "./types.ts";
 
-export const markPrefix = ".weir-layer-";
 const maskPrefix = `${markPrefix}mask-`;
 const provenancePrefix = `${markPrefix}from-`;
 /** Former fingerprints that a copy is known by; earlier ones are forgotten. */
@@ -33,8 +33,13 @@ function hashOf(name: string): string {
   return createHash("sha256").update(name, "latin1").digest("hex").slice(0, 32);
 }
 
+/** A mark whose key is too long for its layer cannot exist. */
+function ifTooLong(thrown: unknown): undefined {
+  if (!hasCode(thrown, "NameTooLong")) throw thrown;
+}
+
 export async function hasMask(store: UnderFileSystem, path: string): Promise<boolean> {
-  return (await store.stat(markPath(maskPrefix, path))) !== undefined;
+  return (await store.stat(markPath(maskPrefix, path)).catch(ifTooLong)) !== undefined;
 }
 
 export async function putMask(store: UnderFileSystem, path: string, going: Going): Promise<void> {
@@ -43,7 +48,7 @@ export async function putMask(store: UnderFileSystem, path: string, going: Going
 }
 
 export async function dropMask(store: UnderFileSystem, path: string, going: Going): Promise<void> {
-  await store.delete(markPath(maskPrefix, path), { of: "file", ...going });
+  await store.delete(markPath(maskPrefix, path), { of: "file", ...going }).catch(ifTooLong);
 }
 
 /** Takes all marks out of a directory in which nothing else is left. */
@@ -184,7 +189,7 @@ export async function dropProvenance(
   path: string,
   going: Going,
 ): Promise<void> {
-  await store.delete(markPath(provenancePrefix, path), { of: "file", ...going });
+  await store.delete(markPath(provenancePrefix, path), { of: "file", ...going }).catch(ifTooLong);
 }
 
 async function provenanceOf(store: UnderFileSystem, path: string): Promise<Provenance | undefined> {
@@ -196,7 +201,8 @@ async function provenanceOf(store: UnderFileSystem, path: string): Promise<Prove
     const { former, now, next } = value;
     return Array.isArray(former) && typeof now === "string" ? { former, now, next } : undefined;
   } catch (thrown) {
-    if (hasCode(thrown, "NotFound", "NotDirectory") || thrown instanceof SyntaxError) return;
+    if (hasCode(thrown, "NotFound", "NotDirectory", "NameTooLong") || thrown instanceof SyntaxError)
+      return;
     throw thrown;
   }
 }

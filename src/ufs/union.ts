@@ -12,7 +12,7 @@
  * 4. A write needs the write layer alone. Of a layer that does not answer it is assumed that it has the name.
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
-import { isStagingPath, isUnlinkedPath } from "../lib/store-names.ts";
+import { isStagingPath, isUnlinkedPath, markPrefix } from "../lib/store-names.ts";
 import { needExpected } from "./conditions.ts";
 import { deleteEach } from "./files-removal.ts";
 import { cannot, cannotRename, needBelowRoot, needOutside, shown } from "./paths.ts";
@@ -48,7 +48,6 @@ import {
   dropMarksIn,
   dropProvenance,
   formerOf,
-  markPrefix,
   masksIn,
   putProvenance,
 } from "./union-marks.ts";
@@ -261,6 +260,13 @@ export class UnionFileSystem implements UnderFileSystem {
       if (layer === found.layer && own !== undefined) changed = printIn(layer, own);
     }
     return changed;
+  }
+
+  async checkWritable(): Promise<void> {
+    const checks = this.#layers.all.map((layer) =>
+      namingLayer(layer, layer.store.checkWritable?.() ?? Promise.resolve()),
+    );
+    await Promise.all(checks);
   }
 
   async close(): Promise<void> {

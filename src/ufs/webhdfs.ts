@@ -11,6 +11,7 @@
  * has no file. Symbolic links are switched off in all of its releases, and refused.
  */
 import { randomUUID } from "node:crypto";
+import { Readable } from "node:stream";
 import { userInfo } from "node:os";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import { isUnlinkedPath, temporaryPrefix, unlinkedDirectory } from "../lib/store-names.ts";
@@ -309,6 +310,13 @@ class WebHdfsFileSystem implements UnderFileSystem {
     }
     needPermit(going, doing);
     return printOf(await this.#change(place, attributes, doing));
+  }
+
+  async checkWritable(): Promise<void> {
+    const doing = `Cannot write to ${this.uri}`;
+    const probe = `${parentOf(this.#targetOf("probe", doing))}/${writePrefix}${randomUUID()}`;
+    await this.#hdfs.create(probe, Readable.from([]), 0, doing, undefined);
+    await this.#hdfs.remove(probe, false, doing);
   }
 
   close(): Promise<void> {

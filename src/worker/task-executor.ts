@@ -1,9 +1,10 @@
 /** Executes what a leader asks of this worker. Every task ends in a result; none throws. */
 import type { BlockClient } from "../blocks/types.ts";
-import { toWeirError, WeirError } from "../lib/errors.ts";
+import { partsOf, toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import { type Task, type TaskResult, unmountedId } from "../rpc/tasks.ts";
 import type { UnderFileSystem } from "../ufs/types.ts";
+import { UnionFileSystem } from "../ufs/union.ts";
 import { compact, type CompactOptions } from "./compact-task.ts";
 import { copyContainer, type CopyOptions } from "./copy-task.ts";
 import { type JobOptions, runJob, type RunJobTask } from "./job-task.ts";
@@ -66,7 +67,11 @@ export class TaskExecutor {
         const list = (ufs: UnderFileSystem) => listIn(ufs, task, signal);
         const listed =
           task.mount.id === unmountedId
-            ? await mounts.useOnce(task.mount, list)
+            ? await mounts.useOnce(task.mount, async (ufs) => {
+                const page = await list(ufs);
+                await needWritable(ufs);
+                return page;
+              })
             : await list(mounts.use(task.mount));
         return { kind: "listed", taskId, ...listed };
       }
@@ -115,6 +120,19 @@ export class TaskExecutor {
       if (next === undefined) this.#runningJobs -= 1;
       else next();
     }
+  }
+}
+
+/** Refuses a UFS that is about to be mounted read-write and cannot be written. */
+async function needWritable(ufs: UnderFileSystem): Promise<void> {
+  try {
+    await ufs.checkWritable?.();
+  } catch (cause) {
+    const { code, message } = toWeirError(cause, "Cannot write");
+    const flag = ufs instanceof UnionFileSystem ? "--read-only-layer NAME" : "--read-only";
+    const hint = `allow the workers to write there, or mount it with ${flag}`;
+    const reason = `a test write failed: ${partsOf(message).reason}`;
+    throw new WeirError(code, `Cannot write to ${ufs.uri}: ${reason}; ${hint}`, { cause });
   }
 }
 

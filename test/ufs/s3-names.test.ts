@@ -7,8 +7,8 @@ import {
   objectNameOf,
   type ParsedName,
   parseName,
-  partOf,
 } from "../../src/ufs/s3-names.ts";
+import { partOf } from "../../src/lib/s3-limits.ts";
 
 /** Parts of keys as they come, and as they are hard. */
 const hard = [

@@ -1,6 +1,7 @@
 /**
- * Looks at a store before it is mounted, or before the options of its mount are changed: a worker lists its root once. So a missing directory, a wrong credential or an
- * endpoint where nobody listens is refused with what the store itself says, and no mount is left that can never be read.
+ * Checks a UFS before it is mounted, gets other options or becomes writable: a worker lists its root
+ * and, unless the mount is read-only, tests that it can write there. A missing directory, a wrong
+ * credential or a dead endpoint is refused with the error of the UFS itself.
  */
 import { isDeepStrictEqual } from "node:util";
 import { timeoutSignal } from "../../lib/clock.ts";
@@ -36,11 +37,12 @@ export function storeToCheck(reader: StateReader, command: Command): Stores | un
   if (mount === undefined) return undefined;
   const after = storesAfter(mount, command);
   const isSame = isDeepStrictEqual({ ...after, readOnly: mount.readOnly }, storesOf(mount));
-  return isSame || flawOfStores(after) !== undefined ? undefined : after;
+  const becomesWritable = mount.readOnly && !after.readOnly;
+  return (isSame && !becomesWritable) || flawOfStores(after) !== undefined ? undefined : after;
 }
 
 /**
- * Resolves when a worker can list the store.
+ * Resolves when a worker can list the store, and write to it unless it is read-only.
  * @throws WeirError what the store says; `Unavailable` when no worker is there to ask or the store keeps silent
  */
 export async function checkStore(

@@ -18,6 +18,7 @@ import { aftermathOf } from "./aftermath.ts";
 import { checkStore, storeToCheck } from "./mount-check.ts";
 import { isNeverSynced, type MasterParts, readPoint } from "./parts.ts";
 import type { Outcome } from "./proposer.ts";
+import { checkDescendantKeys, lengthenedDirectories } from "./rename-check.ts";
 
 /** Rounds of loading before a request is proposed as it is: what it names keeps changing. */
 const loadRounds = 8;
@@ -71,7 +72,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
     const isReady =
       parts.leadership.reign !== undefined &&
       directoriesOf(parts, request.commands).length === 0 &&
-      !asksStores(request);
+      !asksStores(parts, request);
     const outcome = isReady
       ? proposer.enqueue(request, call)
       : mutateWhenReady(parts, request, call.signal);
@@ -83,9 +84,10 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
   });
 }
 
-/** Whether the request would mount a store or change how it is reached. Of all but the superuser it is refused, and no store is asked in vain. */
-function asksStores({ caller, commands }: Request): boolean {
-  return caller === undefined && commands.some(changesStores);
+/** Whether the request needs a check against a UFS. Only the superuser's mounts are worth one. */
+function asksStores({ store }: MasterParts, { caller, commands }: Request): boolean {
+  if (caller === undefined && commands.some(changesStores)) return true;
+  return commands.some((command) => lengthenedDirectories(store, command, caller).length > 0);
 }
 
 /** The request without credentials in the clear, if there is a secret to seal them with. */
@@ -110,8 +112,8 @@ async function mutateWhenReady(
   if (isDecided(store, received)) return await proposer.submit(received, signal);
   const absent = await loadForCommands(parts, received.commands, signal);
   const request = absent.length === 0 ? received : { ...received, absent };
-  const refusal = asksStores(request)
-    ? await refusalOfMounts(parts, request.commands, signal)
+  const refusal = asksStores(parts, request)
+    ? await checkAgainstUfs(parts, request, signal)
     : undefined;
   // Another leader may have moved, meanwhile, the directories that stores were asked about.
   if (absent.length > 0 && leadership.reign !== reign) throw leadership.error();
@@ -119,9 +121,9 @@ async function mutateWhenReady(
   return await proposer.submit(refused(request, refusal), signal);
 }
 
-/** The request as the log takes it when one of its mounts is refused: nothing of it is done, and its session knows so. */
-function refused(request: Request, { place, code, detail }: MountRefusal): Request {
-  const commands = request.commands.with(place, { kind: "refuseMount", code, detail });
+/** The request as the log takes it when one of its commands is refused: nothing of it is done, and its session knows so. */
+function refused(request: Request, { place, code, detail }: UfsRefusal): Request {
+  const commands = request.commands.with(place, { kind: "refuseCommand", code, detail });
   return { ...request, atomic: true, commands };
 }
 
@@ -166,27 +168,29 @@ async function loadForCommands(
   return absent;
 }
 
-/** A mount (or a change of one) whose store could not be read, by its place among the commands of a request, and what the store says. */
-interface MountRefusal {
+/** A command that failed its check against a UFS, by its place in the request. */
+interface UfsRefusal {
   readonly place: number;
   readonly code: ErrorCode;
   readonly detail: string;
 }
 
 /**
- * Why a store that the request would mount cannot be. It is for the log to say, and no error of the call: a client would
+ * Finds a mount or a rename that its UFS cannot take. It is for the log to say, and no error of the call: a client would
  * ask again for as long as a store is away.
  */
-async function refusalOfMounts(
+async function checkAgainstUfs(
   parts: MasterParts,
-  commands: readonly Command[],
+  { commands, caller }: Request,
   signal: AbortSignal,
-): Promise<MountRefusal | undefined> {
+): Promise<UfsRefusal | undefined> {
   for (const [place, command] of commands.entries()) {
-    const wanted = storeToCheck(parts.store, command);
-    if (wanted === undefined) continue;
-    const { dispatcher } = await parts.leader(signal);
+    const wanted = caller === undefined ? storeToCheck(parts.store, command) : undefined;
+    const moved = lengthenedDirectories(parts.store, command, caller);
+    const { dispatcher, loader } = await parts.leader(signal);
     try {
+      await checkDescendantKeys({ reader: parts.store, loader }, moved);
+      if (wanted === undefined) continue;
       await checkStore({ reader: parts.store, dispatcher }, wanted, signal);
     } catch (thrown) {
       if (signal.aborted || hasCode(thrown, "NotLeader")) throw thrown;

@@ -42,6 +42,7 @@ import {
 import { extentRange, offsetOfExtent } from "./keys.ts";
 import type { Inode } from "./model.ts";
 import { containerOf, namedSource, shownSource } from "./queries.ts";
+import { needStorableSize } from "./ufs-limits.ts";
 
 /** Stored extents that each range of a change may overlap or touch and that do not count: a commit has few ranges. */
 const rowsPerRange = 3;
@@ -96,6 +97,7 @@ export function changeContent(
   of: Inode,
   change: ContentChange & { readonly unnamedBytes?: number },
 ): { readonly isWhole: boolean } {
+  needStorableSize(context.state, of, change.size);
   needOutsideTail(of, change.added);
   const { extents, isTailLong, until } = met(context, of, change);
   const isWhole = until === undefined;

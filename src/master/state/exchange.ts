@@ -1,10 +1,12 @@
 /** rename(2) with RENAME_EXCHANGE: two names of one mount, of whatever kind, change their inodes at once. */
+import { longestExchangeName } from "../../lib/store-names.ts";
 import { type Context, refuse } from "./context.ts";
 import { needRoomToMove } from "./heights.ts";
 import { exchangeLinks } from "./links.ts";
 import type { Inode, Link } from "./model.ts";
 import { needMovable } from "./permissions.ts";
 import { ancestorsOf } from "./queries.ts";
+import { needStorableName } from "./ufs-limits.ts";
 import { queueExchange, queueRename, storeMayHold } from "./ufsops.ts";
 
 /** A name, what it names, and where it is. */
@@ -27,6 +29,8 @@ export function exchange(context: Context, first: Named, second: Named): void {
     }
   }
   needRoomToMove(context, second.inode, second.link, first.link);
+  needStorableName(context.state, second.inode, first.link);
+  needStorableName(context.state, first.inode, { ...first.link, name: longestExchangeName });
   needMovable(context, moveOf(first, second));
   needMovable(context, moveOf(second, first));
   const [holdsFirst, holdsSecond] = [storeMayHold(first.inode), storeMayHold(second.inode)];

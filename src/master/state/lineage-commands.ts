@@ -34,6 +34,7 @@ import { type Lineage, lineage as lineageSchema } from "./model.ts";
 import { needSuperuser } from "./permissions.ts";
 import { persistFile } from "./ufsops.ts";
 import { inodeOf, isReachable, lineageOf, linksOf, workerOf } from "./queries.ts";
+import { needStorableName } from "./ufs-limits.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
@@ -77,6 +78,7 @@ export function recordLineage(context: Context, command: Of<"recordLineage">): C
       // What can be made again is not persisted unless someone asks.
       { lineageId: id, writeType: "MUST_CACHE" },
     );
+    needStorableName(context.state, file, output);
     addLink(context, file, { parent: parent.id, name: output.name });
     return { path: output.path, inode: file.id, size: undefined, hash: undefined };
   });

@@ -53,7 +53,7 @@ import {
 } from "./lineage-commands.ts";
 import { loadPage } from "./load-commands.ts";
 import { type StateClock, stateClock } from "./model.ts";
-import { bootstrap, mount, refuseMount, unmount, updateMount } from "./mount-commands.ts";
+import { bootstrap, mount, refuseCommand, unmount, updateMount } from "./mount-commands.ts";
 import { create, link, rename, rmdir, setAttributes, unlink } from "./namespace-commands.ts";
 import { NewNames } from "./new-names.ts";
 import { clockOf, clusterOf } from "./queries.ts";
@@ -481,8 +481,8 @@ function dispatch(context: Context, command: Command): CommandResult {
       return resetLineage(context, command);
 
     // Mounts, by the leader
-    case "refuseMount":
-      return refuseMount(command);
+    case "refuseCommand":
+      return refuseCommand(command);
 
     // Background
     case "fenceLease":

@@ -237,10 +237,10 @@ function share(context: Context, of: Mount, isShared: boolean): void {
 }
 
 /**
- * A mount that the leader decided against: what a store says must not be asked for twice. Result: that refusal, whether its
+ * A command that the leader decided against: what a store says must not be asked for twice. Result: that refusal, whether its
  * code is known here or not.
  */
-export function refuseMount({ code, detail }: Of<"refuseMount">): never {
+export function refuseCommand({ code, detail }: Of<"refuseCommand">): never {
   throw new Refusal(code, detail);
 }
 

@@ -54,6 +54,7 @@ import {
 import { needPrivate } from "./private-mounts.ts";
 import { defaultsBelow, leasedStatusOf } from "./path-policies.ts";
 import { ancestorsOf, firstLinkOf, inodeOf, linksOf, statusOf } from "./queries.ts";
+import { needStorableName } from "./ufs-limits.ts";
 import {
   persistByWriteType,
   queueAttributes,
@@ -118,6 +119,11 @@ export function create(context: Context, command: Of<"create">): CommandResult {
     const detail = `the target has ${command.target.length} bytes, wanted at most ${maxTargetBytes}`;
     refuse("NameTooLong", detail);
   }
+  needStorableName(
+    context.state,
+    { mountId: parent.mountId, kind: command.fileKind, target: command.target },
+    link,
+  );
   if (command.rdev !== undefined && !isDevice(command.fileKind)) {
     refuse("InvalidArgument", `a ${command.fileKind} has no device numbers`);
   }
@@ -216,6 +222,7 @@ export function link(context: Context, command: Of<"link">): CommandResult {
   needWriteIn(context, parent);
   if (child.nlink >= maxLinks) refuse("TooManyLinks", `the file has ${maxLinks} names`);
   const name: Link = { parent: parent.id, name: command.name };
+  needStorableName(context.state, child, name);
   addLink(context, child, name);
   countHardLink(context, child.mountId, 1);
   const linked = patchInode(context, child.id, {
@@ -294,6 +301,7 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
     }
   }
   needRoomToMove(context, source, from, to);
+  needStorableName(context.state, source, to);
   const target = targetEdge === undefined ? undefined : inodeOf(context.state, targetEdge.child)!;
   if (exchanges) {
     const first = { directory: sourceParent, inode: source, link: from };

@@ -102,7 +102,7 @@ describe("checking a store before it is mounted", () => {
   it("does not look at a store whose options stay as they are", async () => {
     withWorker(obey);
     const id = fixture.machine.done(mount).id as MountId;
-    await check({ ...mountUpdate(id), set: { key: "value" }, readOnly: false });
+    await check({ ...mountUpdate(id), set: { key: "value" }, readOnly: true });
     await check(mountUpdate(77 as MountId));
     assert.deepEqual(asked, []);
   });

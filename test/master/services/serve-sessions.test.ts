@@ -64,6 +64,6 @@ describe("a mount whose store cannot be read", () => {
     const result = await tryMount();
     assert(!result.ok && result.code === "Unavailable");
     assert.match(result.detail, /no worker is registered/);
-    assert.deepEqual(written, ["refuseMount"]);
+    assert.deepEqual(written, ["refuseCommand"]);
   });
 });

@@ -20,7 +20,7 @@ const seed = fc.noShrink(fc.nat());
 const seeds = fc.array(seed, { minLength: 1, maxLength: 100, size: "max" });
 
 /** A refusal in the place of another command, and what is done before all histories begin. */
-const neverDone: readonly Command["kind"][] = ["refuseMount", "bootstrap"];
+const neverDone: readonly Command["kind"][] = ["refuseCommand", "bootstrap"];
 
 describe("every command", () => {
   it("leaves a whole state, no trace of what is refused or sent again, and the same on a master that crashes", async function () {

@@ -73,7 +73,7 @@ describe("exactly once", () => {
   it("keeps a refusal with a code of another version as it was written, also when its row is written again", () => {
     const machine = Machine.make();
     const session = machine.openSession();
-    const refusal = { kind: "refuseMount", code: "OfALaterVersion", detail: "why" } as const;
+    const refusal = { kind: "refuseCommand", code: "OfALaterVersion", detail: "why" } as const;
     const request = requestOf([refusal], { session, sequence: 1 });
     const first = machine.apply(request).results[0]![0]!;
     assert.deepEqual(first, { ok: false, code: "OfALaterVersion", detail: "why" });

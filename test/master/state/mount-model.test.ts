@@ -57,7 +57,7 @@ class Model {
     }
     if (of.kind === "refused") {
       // What the leader puts in the place of a mount whose store it cannot read.
-      const refusal = { kind: "refuseMount", code: "NotFound", detail: "no bucket" } as const;
+      const refusal = { kind: "refuseCommand", code: "NotFound", detail: "no bucket" } as const;
       assert.equal(driver.answer(refusal), "NotFound");
       return;
     }

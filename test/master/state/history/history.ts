@@ -21,7 +21,7 @@ export const allKinds = Object.keys(makers) as readonly Command["kind"][];
 const rare: ReadonlySet<Command["kind"]> = new Set([
   ...(["deleteTree", "unmount", "rmdir", "closeSession", "workerLost", "deleteLineage"] as const),
   ...(["forgetWorker", "drainWorker"] as const),
-  ...(["deleteDataPolicy", "bootstrap", "refuseMount", "touchSessions"] as const),
+  ...(["deleteDataPolicy", "bootstrap", "refuseCommand", "touchSessions"] as const),
 ]);
 /** Without these there is little that others could be about. */
 const frequent: ReadonlySet<Command["kind"]> = new Set([
@@ -165,7 +165,7 @@ function withoutRefusals(request: Request, results: readonly CommandResult[]): R
     const result = results[i]!;
     if (result.ok || leavesTrace(command, result.code)) return command;
     if (isUndone && i !== refusedAt) return nothing;
-    return { kind: "refuseMount", code: result.code, detail: result.detail };
+    return { kind: "refuseCommand", code: result.code, detail: result.detail };
   });
   return { ...request, commands };
 }

@@ -187,7 +187,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     kind: "resetLineage",
     lineage: present.lineage(({ state }) => state === "failed").id,
   }),
-  refuseMount: () => ({ kind: "refuseMount", code: "Unavailable", detail: "no store" }),
+  refuseCommand: () => ({ kind: "refuseCommand", code: "Unavailable", detail: "no store" }),
   fenceLease: (present) => {
     const recalled = present.marked("recall/");
     const inode = recalled.length === 0 ? present.file() : present.id(recalled);

@@ -6,6 +6,7 @@ import { masterApi } from "../rpc/master-api.ts";
 import type { FileStatus, Job, LineageInfo, LineageInput, LineageNode } from "../rpc/namespace.ts";
 import type { RecoveryBound } from "../rpc/recovery-bound.ts";
 import type { Paths } from "./paths.ts";
+import { placeholdersOf } from "./trace-placeholders.ts";
 
 /** Longest wait for the jobs of a recovery or a lineage that a caller asked for. */
 const jobsTimeoutMs = 24 * 3_600_000;
@@ -159,7 +160,11 @@ export class Lineages {
   async invalidate(lineage: LineageId): Promise<readonly LineageId[]> {
     const all = await this.#withDependents(lineage);
     // One that is refused would leave those before it invalidated, and those behind it as they are.
-    for (const each of all) await this.#untilStored(each);
+    const placeholders = new Map<LineageId, string[] | undefined>();
+    for (const each of all) {
+      await this.#untilStored(each);
+      placeholders.set(each, await placeholdersOf(this.#paths, await this.get(each)));
+    }
     for (const each of all) {
       const { inputs, outputs } = await this.get(each);
       const command = {
@@ -168,6 +173,7 @@ export class Lineages {
           inputs.map(async (input) => (await this.#inputAt(input.path).catch(ifMissing)) ?? input),
         ),
         outputs: outputs.map(({ inode }) => inode),
+        placeholders: placeholders.get(each),
       };
       await this.#paths.execute(command, `Cannot invalidate lineage ${String(each)}`);
     }

@@ -22,6 +22,8 @@ import { findProgram } from "./find-program.ts";
 import { hasLimits, type JobGroup, type JobGroups } from "./job-groups.ts";
 import { type ProcessOptions, type ProcessStart, runProcess } from "./job-process.ts";
 import type { JobAttempt, JobOutcome, JobRunner } from "./runner.ts";
+import { rerunOptions } from "./trace/strace-log.ts";
+import { findStrace } from "./trace/traced-run.ts";
 
 export interface LocalRunnerOptions {
   /** PATH of the jobs, unless their environment says another. */
@@ -88,7 +90,12 @@ export class LocalRunner implements JobRunner {
     needPermitted(found, this.#confinement, attempt.job.environment);
     await handOver(attempt, start.directory, this.#confinement.user);
     const confinement = { ...this.#confinement, isUnprivileged: process.getuid?.() !== 0 };
-    return confined({ ...start, command: [found.path, ...args] }, attempt.root, confinement);
+    let command: ProcessStart["command"] = [found.path, ...args];
+    if (attempt.traceLog !== undefined) {
+      await (await createFor(confinement.user, attempt.traceLog)).close();
+      command = [await findStrace(), ...rerunOptions, "-o", attempt.traceLog, "--", ...command];
+    }
+    return confined({ ...start, command }, attempt.root, confinement);
   }
 
   async #groupFor({ job }: JobAttempt): Promise<JobGroup | undefined> {

@@ -22,6 +22,8 @@ export interface JobAttempt {
   readonly root: string;
   /** Absolute host path of an existing directory, which is the job's own: where it starts, or below which. */
   readonly directory: string;
+  /** Host path below `root` for an strace(1) log of a job at a mount point; absent: no trace. */
+  readonly traceLog?: string;
   /** Ends the job with everything that it started. */
   readonly signal: AbortSignal;
 }

@@ -272,7 +272,13 @@ export const clientCommands = {
    * What it has made counts no more: it is to be made anew, of `inputs`, which take the places of the former ones. `outputs` are all
    * that it has.
    */
-  invalidateLineage: { lineage: lineageId, inputs: list(lineageInput), outputs: list(inode) },
+  invalidateLineage: {
+    lineage: lineageId,
+    inputs: list(lineageInput),
+    outputs: list(inode),
+    /** Of a traced job: its new `trace.placeholders`. */
+    placeholders: appended(list(text)),
+  },
 
   /**
    * A new process continues the session: ends the write leases of the previous one, whose write ids

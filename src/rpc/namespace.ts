@@ -567,6 +567,19 @@ export const job = struct({
       point: text,
       /** That are there when it begins, beside those of its inputs; paths of the namespace, as text. Absent: those of its outputs. */
       directories: optional(list(text)),
+      /** Of a job that `weir run --trace` recorded; paths as in `directories`. */
+      trace: appended(
+        struct({
+          /** Directories that it listed, and those that it made. */
+          listed: list(text),
+          made: list(text),
+          /**
+           * The other entries of the listed directories when the job was last invalidated; those
+           * that are directories end in "/". They are staged empty, and using one fails the job.
+           */
+          placeholders: optional(list(text)),
+        }),
+      ),
     }),
   ),
 });

@@ -1,6 +1,6 @@
 /** Where the files of a job lie in the directory of its attempt: each in a directory of its own, or all as on a mount. */
 import { isUtf8 } from "node:buffer";
-import { chmod, mkdir, realpath } from "node:fs/promises";
+import { chmod, mkdir, realpath, writeFile } from "node:fs/promises";
 import { basename, dirname, join, relative } from "node:path";
 import { WeirError } from "../lib/errors.ts";
 import { mountTreeOf } from "../lineage/mount-tree.ts";
@@ -17,7 +17,7 @@ interface RecordedFiles {
 type JobFiles = Pick<JobAttempt, "inputs" | "outputs">;
 
 /**
- * Makes `root` and the directories in it, and none of the files.
+ * Makes `root` and the directories in it, and no files but a traced job's placeholders.
  * @throws WeirError `InvalidArgument` for a path that is no UTF-8, where the job is to find it on a mount
  */
 export async function makePlaces(
@@ -62,8 +62,18 @@ async function inTree(tree: string, of: RecordedFiles): Promise<JobFiles> {
   const [inputs, outputs] = [of.inputs.map(placeOf), of.outputs.map(placeOf)];
   const above = (files: readonly JobFile[]) => files.map(({ path }) => dirname(path));
   const others = of.job.mount?.directories?.map(within) ?? above(outputs);
-  for (const path of new Set([tree, ...above(inputs), ...others])) {
+  for (const path of new Set([within(of.job.directory ?? ""), ...above(inputs), ...others])) {
     await mkdir(path, { recursive: true, mode: 0o700 });
+  }
+  for (const path of of.job.mount?.trace?.placeholders ?? []) {
+    const staging = path.endsWith("/")
+      ? mkdir(within(path), { recursive: true, mode: 0o700 })
+      : writeFile(within(path), "", { mode: 0o600 });
+    await staging.catch((cause: unknown) => {
+      throw new WeirError("JobFailed", `Cannot show "${path}" to the job: record it again`, {
+        cause,
+      });
+    });
   }
   return { inputs, outputs };
 }

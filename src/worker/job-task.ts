@@ -10,21 +10,21 @@ import type { ContainerId } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { InodeId, WriteId } from "../lib/ids.ts";
 import type { JobUser } from "../lineage/confinement.ts";
-import type { JobFile, JobRunner } from "../lineage/runner.ts";
+import type { JobFile } from "../lineage/runner.ts";
 import type { Extent, FileLayout, Job } from "../rpc/namespace.ts";
 import type { Task, TaskResult } from "../rpc/tasks.ts";
 import type { BlockStore } from "./block-store.ts";
 import type { ContainerWriters } from "./container-sink.ts";
-import { makePlaces, needNoLinks } from "./job-places.ts";
+import { makePlaces } from "./job-places.ts";
+import { inputTime, type JobTreeOptions, runInTree } from "./job-tree.ts";
 import type { ScratchSweeper } from "./scratch-sweeper.ts";
 
 export type RunJobTask = Extract<Task, { kind: "runJob" }>;
 type Output = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"]>[number];
 
-export interface JobOptions {
+export interface JobOptions extends JobTreeOptions {
   readonly store: BlockStore;
   readonly writers: ContainerWriters;
-  readonly runner: JobRunner;
   /** Whom jobs run as, if not as the worker. */
   readonly jobUser?: JobUser | undefined;
   /** Where jobs can be shown their files as on a mount, if anywhere. */
@@ -37,8 +37,6 @@ export interface JobOptions {
 
 /** Inputs that are fetched at once: of a small one most of the time is the way to its worker and back. */
 const stagedAtOnce = 4;
-/** Of inputs at a mount point: programs such as gzip and tar write it into what they make, which is to be the same each time. */
-const inputTime = new Date("2000-01-01T00:00:00Z");
 
 /** @throws WeirError when the job could not be run, its inputs not be read or its outputs not be kept */
 export async function runJob(
@@ -54,10 +52,14 @@ export async function runJob(
     const places = await makePlaces(root, task);
     const { inputs, outputs } = places;
     await stageAll(task, inputs, options, signal);
-    const ran = await options.runner.run({ job, ...places, signal });
+    const attempt = { job, ...places, signal };
+    const hasChecksums = task.outputs.every(({ hash }) => hash !== undefined);
+    const ran =
+      job.mount === undefined
+        ? await options.runner.run(attempt)
+        : await runInTree(attempt, { ...options, hasChecksums });
     const kept: Output[] = [];
     if (ran.exitCode === 0) {
-      if (job.mount !== undefined) await needNoLinks(places);
       for (const [place, { inode }] of task.outputs.entries()) {
         kept.push(await keepOutput(outputs[place]!.path, inode, task.epoch, options));
       }

@@ -35,6 +35,7 @@ import { workerUuid } from "./identity.ts";
 import { holeBytesOf } from "./layout-pages.ts";
 import { type LayoutSourceOptions, readRangeOf, readWholeFile } from "./layout-source.ts";
 import { type OwnRunner, openRunner } from "./job-runner.ts";
+import { existsInNamespace } from "./job-tree.ts";
 import { BlockLeases } from "./leases.ts";
 import { ScratchSweeper } from "./scratch-sweeper.ts";
 import { scrub } from "./scrubber.ts";
@@ -166,6 +167,7 @@ export async function startWorker(
     scratchDir,
     sweeper,
     readFile: (layout, signal, lost) => readWholeFile(layout, sources, signal, lost),
+    existsInNamespace: (path) => existsInNamespace(masters, path),
     holeBytesOf: (layout, signal) => holeBytesOf(layout, sources.ask, signal),
     readRange: (layout, range, signal) => readRangeOf(layout, range, sources, signal),
     client,

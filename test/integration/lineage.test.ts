@@ -1,8 +1,9 @@
 /** Recorded jobs on a cluster of real processes. */
 import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
 import { mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { WeirClient } from "../../src/client/client.ts";
 import { connect } from "../../src/client/sdk.ts";
@@ -278,6 +279,56 @@ describe("Recorded jobs", function () {
       assert.match(await contentOf("/project/now"), /^at\d+\n$/);
       assert.deepEqual(await all(), before);
     });
+
+    /** Records a script in a directory of its own, writes `changes` there, and runs it again. */
+    async function rerun(script: string, changes: Record<string, string>) {
+      const home = `/rerun-${randomUUID()}`;
+      const write = async (files: Record<string, string>) => {
+        for (const [name, text] of Object.entries(files)) {
+          await client.mkdir(dirname(`${home}/${name}`), { parents: true });
+          await client.writeFile(`${home}/${name}`, Buffer.from(text));
+        }
+      };
+      await write({ n: "1\n2\n", "d/1.in": "one\n", "d/3.old": "three\n" });
+      const { stdout, stderr } = await trace(
+        "--attempts",
+        "1",
+        "--shell",
+        `cd ..${home}; ${script}`,
+      );
+      assert.equal(stderr, "");
+      const { id } = JSON.parse(stdout) as LineageInfo;
+      await write(changes);
+      await client.lineages.invalidate(id);
+      await client.lineages.run(id);
+      return { id, home };
+    }
+
+    it("run again on new inputs, and see the directories that they list as they are", async () => {
+      const script = "mkdir o; test -e absent; { echo d/*.new; cat d/*.in; } > o/t; mv o/t o/all";
+      const { id, home } = await rerun(script, { "d/1.in": "uno\n", "d/a.new": "" });
+      assert.equal(await contentOf(`${home}/o/all`), "d/a.new\nuno\n");
+      await client.rename(`${home}/d/1.in`, `${home}/moved`);
+      await assert.rejects(client.lineages.invalidate(id), /has left a directory that it lists/);
+    });
+
+    const longer = { n: "1\n2\n3\n" };
+    for (const [what, script, changes, message] of [
+      ["makes more files", "split -l1 n", longer, /also made ".*xac"/],
+      ["makes fewer files", "split -l1 n", { n: "1\n" }, /did not write ".*xab"/],
+      ["finds a new file", "cat d/*.in > o", { "d/2.in": "two" }, /used ".*2.in"/],
+      ["finds a new directory", "grep -rh one d > o", { "d/e/f": "one" }, /listed ".*d\/e"/],
+      [
+        "ignores a missing file",
+        "xargs -I% cat d/%.old < n | sort > o",
+        { n: "3\n" },
+        /looked for ".*3.old"/,
+      ],
+      ["changes an input", "if grep 3 n > o; then echo >> n; fi", longer, /changed its input/],
+    ] as const) {
+      it(`fail when a run on new inputs ${what}`, () =>
+        assert.rejects(rerun(script, changes), { code: "JobFailed", message }));
+    }
 
     it("have what their children opened as their files, and make them again when all workers are lost", async () => {
       const script = `#!/bin/sh -e

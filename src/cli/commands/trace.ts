@@ -45,7 +45,9 @@ export async function runTraced(
   if (outputs.length === 0) throw refusal(`it has left no file below "${point}"`);
   const inputs = [...new Set([...named, ...(await pathsOf(client, "file", touched.inputs))])];
   const opened = await pathsOf(client, "directory", touched.inputs);
-  const mount = { point, directories: [...touched.directories, ...opened].map(showPath) };
+  const listed = (await pathsOf(client, "directory", touched.listed)).map(showPath);
+  const trace = { listed, made: touched.made.map(showPath), placeholders: undefined };
+  const mount = { point, directories: [...touched.directories, ...opened].map(showPath), trace };
   return adopt(client, { inputs, outputs, job: { ...job, mount } }, signal);
 }
 

@@ -3,7 +3,12 @@ import { resolve } from "node:path";
 
 /** Paths are absolute, one character per byte. */
 export type FileEvent =
-  | { readonly kind: "read" | "write" | "remove" | "mkdir" | "enter"; readonly path: string }
+  | {
+      readonly kind: "read" | "write" | "remove" | "mkdir" | "enter" | "list";
+      readonly path: string;
+    }
+  /** Only with `rerunOptions`: any other call on a path, and any call that failed. */
+  | { readonly kind: "inspect" | "fail"; readonly path: string }
   | { readonly kind: "rename" | "link"; readonly from: string; readonly path: string };
 
 const callsByKind = {
@@ -13,11 +18,12 @@ const callsByKind = {
   remove: ["unlink", "unlinkat", "rmdir"],
   mkdir: ["mkdir", "mkdirat"],
   enter: ["chdir", "fchdir"],
+  list: ["getdents", "getdents64"],
   rename: ["rename", "renameat", "renameat2"],
   link: ["link", "linkat"],
   fork: ["fork", "vfork", "clone", "clone3"],
 };
-type CallKind = keyof typeof callsByKind;
+type CallKind = keyof typeof callsByKind | "inspect" | "fail";
 const kinds = new Map(
   Object.entries(callsByKind).flatMap(([kind, names]) =>
     names.map((name) => [name, kind as CallKind]),
@@ -25,12 +31,20 @@ const kinds = new Map(
 );
 
 /**
- * Of children too (-f), calls that went well, each in one line (-z), descriptors with their paths (-y), and all bytes of paths in hex,
- * so that no name looks like anything else (-xx). `?`: not every processor has every call.
+ * Traces children too (-f), prints descriptors with their paths (-y), and all bytes of paths in hex
+ * so that no name looks like anything else (-xx).
  */
-export const straceOptions: readonly string[] = [
-  ...["-f", "-z", "-y", "-xx", "-qq", "--seccomp-bpf", "-e", "signal=none"],
-  ...["-e", `trace=${[...kinds.keys()].map((name) => `?${name}`).join(",")}`],
+const commonOptions = ["-f", "-y", "-xx", "-qq", "--seccomp-bpf", "-e", "signal=none"];
+/** `?`: not every processor has every call. */
+const traced = `trace=${[...kinds.keys()].map((name) => `?${name}`).join(",")}`;
+
+/** For recording a job. A filter on the status (-z: successful) prints each call in one line. */
+export const straceOptions: readonly string[] = [...commonOptions, "-z", "-e", traced];
+
+/** For verifying a re-run: every call that takes a path, whether it succeeds or fails. */
+export const rerunOptions: readonly string[] = [
+  ...commonOptions,
+  ...["-e", "status=successful,failed", "-e", `${traced},%file`],
 ];
 
 interface Call {
@@ -73,9 +87,9 @@ export function* eventsOf(lines: readonly string[], startsIn: string): Generator
 
 function callOf(line: string): Call[] {
   const [, pid = "", name = "", args = "", result = ""] =
-    /^(\d+) +(\w+)\((.*)\) += (\d\S*)/.exec(line) ?? [];
-  const kind = kinds.get(name);
-  return kind === undefined ? [] : [{ pid, kind, args, result }];
+    /^(\d+) +(\w+)\((.*)\) += (-?\d\S*)/.exec(line) ?? [];
+  const kind = result.startsWith("-") ? "fail" : (kinds.get(name) ?? "inspect");
+  return name === "" ? [] : [{ pid, kind, args, result }];
 }
 
 function kindOfOpen(args: string): "enter" | "read" | "write" {

@@ -11,6 +11,10 @@ export interface TouchedFiles {
   readonly outputs: readonly string[];
   /** That it has used, and not made. */
   readonly directories: readonly string[];
+  /** Those of `directories` whose names it has read. */
+  readonly listed: readonly string[];
+  /** Directories that it has made and left. */
+  readonly made: readonly string[];
   /** Inputs that it has then written, moved or removed: no second run would find them. */
   readonly changed: readonly string[];
 }
@@ -19,9 +23,14 @@ export function touchedFiles(events: Iterable<FileEvent>, mountPoint: string): T
   const made = new Map<string, "file" | "directory">();
   const inputs = new Set<string>();
   const directories = new Set<string>();
+  const listed = new Set<string>();
   const changed = new Set<string>();
   const use = (directory: string) => {
     if (!made.has(directory)) directories.add(directory);
+  };
+  const list = (directory: string) => {
+    use(directory);
+    if (!made.has(directory)) listed.add(directory);
   };
   const read = (path: string) => {
     if (!made.has(path)) inputs.add(path);
@@ -42,9 +51,11 @@ export function touchedFiles(events: Iterable<FileEvent>, mountPoint: string): T
     if ("from" in event) read(event.from);
     if (event.kind === "read") read(event.path);
     else if (event.kind === "enter") use(event.path);
+    else if (event.kind === "list") list(event.path);
     else if (event.kind === "rename") move(event.from, event.path);
     else if (event.kind === "remove") replace(event.path, undefined);
-    else replace(event.path, event.kind === "mkdir" ? "directory" : "file");
+    else if (event.kind === "mkdir") replace(event.path, "directory");
+    else if (event.kind === "write" || event.kind === "link") replace(event.path, "file");
   }
   const onMount = (paths: Iterable<string>) =>
     [...paths]
@@ -55,6 +66,8 @@ export function touchedFiles(events: Iterable<FileEvent>, mountPoint: string): T
     inputs: onMount(inputs),
     outputs: onMount([...made.keys()].filter((path) => made.get(path) === "file")),
     directories: onMount(directories),
+    listed: onMount(listed),
+    made: onMount([...made.keys()].filter((path) => made.get(path) === "directory")),
     changed: onMount(changed),
   };
 }

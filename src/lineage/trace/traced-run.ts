@@ -55,7 +55,8 @@ function asInLog(path: string): Promise<string> {
   return realpath(path, "latin1");
 }
 
-async function findStrace(): Promise<string> {
+/** Returns the path of strace(1). @throws WeirError `NotSupported` if it is not installed */
+export async function findStrace(): Promise<string> {
   try {
     const searchPath = process.env["PATH"] ?? "/usr/bin";
     return (await findProgram("strace", { directory: "/", searchPath })).path;

@@ -273,7 +273,7 @@ export function failAttempt(context: Context, command: Of<"failAttempt">): Comma
  */
 export function invalidateLineage(
   context: Context,
-  { lineage: id, inputs, outputs }: Of<"invalidateLineage">,
+  { lineage: id, inputs, outputs, placeholders = [] }: Of<"invalidateLineage">,
 ): CommandResult {
   needSuperuser(context);
   const of = needLineage(context, id);
@@ -299,10 +299,12 @@ export function invalidateLineage(
     retireInode(context, inode);
   }
   const how = { durationMs: undefined, exitCode: undefined, error: "its lineage was invalidated" };
-  const { running } = of;
+  const { running, job } = of;
+  const mount = job.mount?.trace && { ...job.mount, trace: { ...job.mount.trace, placeholders } };
   putLineage(context, id, {
     ...(running === undefined ? of : ended({ ...of, running }, how)),
     ...{ inputs, isCounted: true, state: "recorded", committed: false, failures: 0 },
+    job: mount === undefined ? job : { ...job, mount },
     outputs: of.outputs.map((output) => ({ ...output, size: undefined, hash: undefined })),
   });
   return { ok: true };

@@ -20,6 +20,7 @@ describe("the files of a traced program", () => {
       touched(run, read("/m/a) = 1"), read("/more/b"), write("/m/d/c"), write("/c")),
       {
         ...{ inputs: ["/a) = 1", "/tool"], outputs: ["/d/c"], directories: ["/d"], changed: [] },
+        ...{ listed: [], made: [] },
       },
     );
   });

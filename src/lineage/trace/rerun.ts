@@ -1,0 +1,79 @@
+/**
+ * Verifies the re-run of a traced job on new inputs, for which no earlier checksum exists. The job
+ * sees only its recorded inputs, and many programs take a missing file for an empty one. So the
+ * re-run is traced too, and fails if it wanted anything that the namespace has and it was not given.
+ */
+import { readFile, realpath } from "node:fs/promises";
+import { basename, dirname, join } from "node:path";
+import { setImmediate } from "node:timers/promises";
+import { WeirError } from "../../lib/errors.ts";
+import type { Job } from "../../rpc/namespace.ts";
+import { pathBelow } from "../mount-tree.ts";
+import { eventsOf, type FileEvent } from "./strace-log.ts";
+
+/** The worker serves blocks between batches of this many events. */
+const eventsPerTurn = 2000;
+
+/** Paths are those of the namespace, as text. */
+export interface Rerun {
+  readonly mount: NonNullable<Job["mount"]>;
+  /** Host paths: the strace log, and the job's first working directory. */
+  readonly log: string;
+  readonly startsIn: string;
+  readonly inputs: ReadonlySet<string>;
+  /** All files and directories that the job started with. */
+  readonly staged: ReadonlySet<string>;
+  /** Its outputs, and the directories that it makes. */
+  readonly made: ReadonlySet<string>;
+  readonly existsInNamespace: (path: string) => Promise<boolean>;
+}
+
+/** The error for a job whose files are not the recorded ones; `what` is what it did. */
+export function differsFromRecord(what: string): WeirError {
+  const hint = "record it again with weir run --trace, and name files that it only tests with --in";
+  return new WeirError("JobFailed", `Cannot use the outputs of the job: it ${what}; ${hint}`);
+}
+
+/** @throws WeirError `JobFailed` if a run on the real mount could have had another result */
+export async function verifyRerun(rerun: Rerun): Promise<void> {
+  const { mount, inputs, staged, made } = rerun;
+  const listed = new Set(mount.trace?.listed);
+  const placeholders = new Set(mount.trace?.placeholders);
+  const missing = new Set<string>();
+  for await (const { kind, path } of eventsOnMount(rerun)) {
+    if (placeholders.has(path)) throw differsFromRecord(`used "${path}", which is not an input`);
+    if (kind === "list" && staged.has(path) && !listed.has(path)) {
+      throw differsFromRecord(`listed "${path}", which the recorded run did not`);
+    }
+    if ((kind === "remove" || kind === "rename") && inputs.has(path)) {
+      throw differsFromRecord(`removed or replaced its input "${path}"`);
+    }
+    if (kind === "fail" && !staged.has(path) && !made.has(path)) missing.add(path);
+  }
+  for (const path of missing) {
+    if (!(await rerun.existsInNamespace(path))) continue;
+    throw differsFromRecord(`looked for "${path}", which exists but is not an input`);
+  }
+}
+
+async function* eventsOnMount({
+  mount: { point },
+  log,
+  startsIn,
+}: Rerun): AsyncGenerator<{ kind: FileEvent["kind"]; path: string }> {
+  // The kernel resolves links in descriptors' paths. The mount itself may be dead or missing here.
+  const realPoint = join(
+    await realpath(dirname(point)).catch(() => dirname(point)),
+    basename(point),
+  );
+  const lines = (await readFile(log, "latin1")).split("\n");
+  let count = 0;
+  for (const event of eventsOf(lines, Buffer.from(startsIn).toString("latin1"))) {
+    if (++count % eventsPerTurn === 0) await setImmediate();
+    for (const bytes of "from" in event ? [event.from, event.path] : [event.path]) {
+      const text = Buffer.from(bytes, "latin1").toString();
+      const below = pathBelow(point, text) ?? pathBelow(realPoint, text);
+      if (below !== undefined) yield { kind: event.kind, path: `/${below}` };
+    }
+  }
+}

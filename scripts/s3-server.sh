@@ -165,6 +165,9 @@ start() {
   step radosgw -c "$conf" -n client.rgw
   step timeout 60 radosgw-admin -c "$conf" user create --uid=weir --display-name=weir \
     --access-key="$access_key" --secret-key="$secret_key"
+  # A second account, with only the rights that a test grants it.
+  step timeout 60 radosgw-admin -c "$conf" user create --uid=guest --display-name=guest \
+    --access-key=weir-guest-key --secret-key=weir-guest-secret
   # The gateway forks before it listens.
   step node -e '
     const { connect } = require("node:net");

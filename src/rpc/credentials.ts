@@ -18,6 +18,13 @@ const shownOptions: ReadonlySet<string> = new Set([
   "index",
   "region",
   "pathStyle",
+  "profile",
+  "anonymous",
+  "requesterPays",
+  "sse",
+  "sseKmsKeyId",
+  "storageClass",
+  "attributes",
   syncIntervalOption,
 ]);
 

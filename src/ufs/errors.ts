@@ -16,6 +16,9 @@ const codeOfS3Name: Readonly<Record<string, ErrorCode>> = {
   InvalidAccessKeyId: "PermissionDenied",
   SignatureDoesNotMatch: "PermissionDenied",
   ExpiredToken: "PermissionDenied",
+  InvalidToken: "PermissionDenied",
+  TokenRefreshRequired: "PermissionDenied",
+  InvalidStorageClass: "InvalidArgument",
   CredentialsProviderError: "PermissionDenied",
   PreconditionFailed: "Stale",
   ConditionalRequestConflict: "Busy",
@@ -96,7 +99,8 @@ export function s3Error(thrown: unknown, doing: string, signal?: AbortSignal): W
   if (name === "CredentialsProviderError") {
     const why =
       "it has no credentials; wanted the options accessKey and secretKey, or AWS_ACCESS_KEY_ID and " +
-      "AWS_SECRET_ACCESS_KEY in the environment of the workers, or a role of their machines";
+      "AWS_SECRET_ACCESS_KEY in the environment of the workers, or a role of their machines, " +
+      "or anonymous=true for a public bucket";
     return new WeirError(meaning, `${doing}: ${why}`, { cause: thrown });
   }
   // Some stores leave the message out; the client then says only that it is unknown.
@@ -107,6 +111,11 @@ export function s3Error(thrown: unknown, doing: string, signal?: AbortSignal): W
     cause: thrown,
     outcome: "unknown",
   });
+}
+
+/** Returns the HTTP status of an error of the S3 client, if the server answered. */
+export function httpStatusOf(thrown: unknown): number | undefined {
+  return (thrown as ServiceFailure | undefined)?.$metadata?.httpStatusCode;
 }
 
 /** True when the store answered that there is no such object. */

@@ -22,6 +22,7 @@ import type {
   Going,
   ListOptions,
   Move,
+  PortableProperties,
   ReadOptions,
   Removal,
   UfsAttributes,
@@ -88,6 +89,12 @@ export class GuardedStore implements UnderFileSystem {
 
   stat(path: string): Promise<UfsStat | undefined> {
     return this.#look(cannot(this, "stat", path), undefined, (store) => store.stat(path));
+  }
+
+  propertiesOf(path: string): Promise<PortableProperties | undefined> {
+    return this.#look(cannot(this, "stat", path), undefined, async (store) =>
+      store.propertiesOf?.(path),
+    );
   }
 
   formerOf(path: string, fingerprint: string): Promise<readonly string[]> {
@@ -208,7 +215,8 @@ export class GuardedStore implements UnderFileSystem {
     attributes: UfsAttributes,
     going: Conditional = {},
   ): Promise<string | undefined> {
-    return this.#change(cannot(this, "change attributes of", path), going, (store, signal) =>
+    // A bucket copies the whole object for this, so there is no fixed timeout.
+    return this.#changeTree(cannot(this, "change attributes of", path), going, (store, signal) =>
       store.setAttributes(path, attributes, { ...going, signal }),
     );
   }

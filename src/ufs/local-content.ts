@@ -12,6 +12,7 @@ import { applyToHandle } from "./local-attributes.ts";
 import { syncDirectory } from "./local-directories.ts";
 import { keepReplaced } from "./local-replaced.ts";
 import { entryOf, fingerprintOf, isOf } from "./local-stat.ts";
+import { applyProperties, readProperties } from "./local-xattrs.ts";
 import { assertLength } from "./paths.ts";
 import type { Conditional, Expected, ReadOptions, UfsAttributes, WriteOptions } from "./types.ts";
 
@@ -106,6 +107,8 @@ export async function replaceFile(
     }
     assertLength(offset, options.size, doing);
     refuseIfAborted(options.signal, doing);
+    const properties = options.properties ?? (await readProperties(anchor.child(name)));
+    if (properties !== undefined) await applyProperties(handle, properties);
     await applyToHandle(handle, { mode: 0o644, ...defined(options.attributes) });
     await handle.sync();
     const written = await handle.stat({ bigint: true });

@@ -28,6 +28,7 @@ import {
 } from "./local-content.ts";
 import { LocalDirectories, syncDirectory } from "./local-directories.ts";
 import { removeFiles } from "./local-files-removal.ts";
+import { readProperties } from "./local-xattrs.ts";
 import { LocalListing } from "./local-listing.ts";
 import { entryOf, fingerprintOf, toStat } from "./local-stat.ts";
 import { dropReplaced, moveReplaced, openVersion } from "./local-replaced.ts";
@@ -49,6 +50,7 @@ import type {
   Going,
   ListOptions,
   Move,
+  PortableProperties,
   ReadOptions,
   Removal,
   UfsAttributes,
@@ -148,6 +150,10 @@ export class LocalFileSystem implements UnderFileSystem {
       if (hasCode(thrown, "NotFound", "NotDirectory")) return undefined;
       throw thrown;
     }
+  }
+
+  propertiesOf(path: string): Promise<PortableProperties | undefined> {
+    return this.#directories.at(path, cannot(this, "stat", path), readProperties);
   }
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {

@@ -6,7 +6,7 @@ import { openHttp } from "./http.ts";
 import { LocalFileSystem } from "./local.ts";
 import { readOnlyView } from "./read-only.ts";
 import { openS3 } from "./s3.ts";
-import type { UnderFileSystem } from "./types.ts";
+import type { UnderFileSystem, Warn } from "./types.ts";
 import { parseStoreUri, type StoreAddress } from "./uri.ts";
 import { openWebHdfs } from "./webhdfs.ts";
 
@@ -15,6 +15,15 @@ const knownOptions = {
   file: [],
   s3: [
     ...["endpoint", "region", "accessKey", "secretKey", "sessionToken", "pathStyle", "caFile"],
+    ...[
+      "profile",
+      "anonymous",
+      "requesterPays",
+      "sse",
+      "sseKmsKeyId",
+      "storageClass",
+      "attributes",
+    ],
     holesOption,
   ],
   http: ["user", "password", "token", "index", "caFile"],
@@ -33,6 +42,7 @@ export async function openUfs(target: {
   readonly uri: string;
   readonly readOnly: boolean;
   readonly options: Readonly<Record<string, string>>;
+  readonly warn?: Warn;
 }): Promise<UnderFileSystem> {
   const address = parseStoreUri(target.uri);
   const known: readonly string[] = [...knownOptions[address.scheme], syncIntervalOption];
@@ -60,6 +70,7 @@ function openAt(
     readonly uri: string;
     readonly readOnly: boolean;
     readonly options: Readonly<Record<string, string>>;
+    readonly warn?: Warn;
   },
 ): Promise<UnderFileSystem> {
   const { uri, options } = target;
@@ -67,7 +78,7 @@ function openAt(
     case "file":
       return LocalFileSystem.open(uri, address.directory);
     case "s3":
-      return openS3(address, options);
+      return openS3(address, options, Date.now, target.warn);
     case "http":
     case "https":
       return openHttp(uri, address.url, options);

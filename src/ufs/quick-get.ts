@@ -10,6 +10,7 @@ import type { IncomingMessage } from "node:http";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../lib/clock.ts";
 import { throttledPauseMs } from "./retries.ts";
+import { requestPayerHeader } from "./s3-middleware.ts";
 
 /** What differs between two requests for objects of a bucket. */
 export interface Wanted {
@@ -79,6 +80,7 @@ export class QuickGet {
   #learn({ method, protocol, hostname, port, path, query, headers }: Request, key: string): void {
     const ending = pathOf(key);
     if (!path.endsWith(ending)) return;
+    const payer = headers[requestPayerHeader];
     this.#pattern = {
       ...{ method, protocol, hostname, query, path: path.slice(0, -ending.length) },
       ...(port === undefined ? {} : { port }),
@@ -86,6 +88,7 @@ export class QuickGet {
         host: headers["host"]!,
         "user-agent": headers["user-agent"] ?? "",
         "x-amz-content-sha256": emptySha256,
+        ...(payer === undefined ? {} : { [requestPayerHeader]: payer }),
       },
     };
   }

@@ -4,7 +4,10 @@ import { cannot } from "./paths.ts";
 import type { UnderFileSystem } from "./types.ts";
 
 export function readOnlyView(
-  store: Pick<UnderFileSystem, "uri" | "list" | "stat" | "formerOf" | "read" | "close">,
+  store: Pick<
+    UnderFileSystem,
+    "uri" | "list" | "stat" | "propertiesOf" | "formerOf" | "read" | "close"
+  >,
   why = "the mount is read-only",
 ): UnderFileSystem {
   const refuse = (verb: string) => (path: string) =>
@@ -14,6 +17,7 @@ export function readOnlyView(
     readOnly: true,
     list: (path, options) => store.list(path, options),
     stat: (path) => store.stat(path),
+    propertiesOf: async (path) => store.propertiesOf?.(path),
     formerOf: async (path, fingerprint) => (await store.formerOf?.(path, fingerprint)) ?? [],
     read: (path, options) => store.read(path, options),
     write: refuse("write"),

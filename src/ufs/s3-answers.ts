@@ -7,6 +7,7 @@ import {
   fromMetadata,
   targetOf,
   timestampOf,
+  toMetadata,
 } from "./s3-keys.ts";
 import { temporaryPrefix } from "../lib/store-names.ts";
 import type { UfsListEntry, UfsStat } from "./types.ts";
@@ -127,10 +128,20 @@ export function metadataOfKept(head: HeadObjectCommandOutput): Record<string, st
   return isTelling(head.ETag) ? undefined : { ...head.Metadata, [originKey]: printOf(head) };
 }
 
-export function statOf(head: HeadObjectCommandOutput): UfsStat {
+/** Returns metadata for a copy of the object that keeps its mtime, which may be the upload time. */
+export function withMtime(
+  head: HeadObjectCommandOutput,
+  metadata = head.Metadata,
+): Record<string, string> {
+  return { ...toMetadata({ mtime: timestampOf(head.LastModified) }), ...metadata };
+}
+
+/** Without `attributes`, mode and owner in the metadata are ignored. */
+export function statOf(head: HeadObjectCommandOutput, attributes = true): UfsStat {
   const metadata = head.Metadata ?? {};
   const target = targetOf(metadata);
-  const { mode, uid, gid, mtime } = fromMetadata(metadata);
+  const { mtime } = fromMetadata(metadata);
+  const { mode, uid, gid } = fromMetadata(attributes ? metadata : {});
   return {
     kind: target === undefined ? "file" : "symlink",
     size: target === undefined ? (head.ContentLength ?? 0) : target.length,

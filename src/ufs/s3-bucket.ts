@@ -19,13 +19,22 @@ import {
   printOf,
   toPage,
   untilToldApartMs,
+  withMtime,
 } from "./s3-answers.ts";
+import { inParallel } from "./in-parallel.ts";
 import { QuickGet } from "./quick-get.ts";
 import type { Sdk } from "./s3-client.ts";
 import { copyParts } from "./s3-copy.ts";
 import { Fence, type Guard } from "./s3-fence.ts";
 import { below, copySource } from "./s3-keys.ts";
 import { PartedUploads, type PartedUploadsOptions } from "./s3-parts.ts";
+import type { BucketOptions } from "./s3-options.ts";
+import {
+  BucketProperties,
+  copyDirectives,
+  type ObjectProperties,
+  type PropertiesOptions,
+} from "./s3-properties.ts";
 import { partBytesOf, smallestPartBytes, upload } from "./s3-upload.ts";
 import { UploadMemory } from "./upload-memory.ts";
 import type { Conditional, Going, ReadOptions, WriteOptions } from "./types.ts";
@@ -48,6 +57,8 @@ export interface KeyRange {
 export class Bucket {
   /** The key of the mount's root. */
   readonly root: string;
+  readonly options: BucketOptions;
+  readonly properties: BucketProperties;
   readonly #sdk: Sdk;
   readonly #client: S3Client;
   readonly #name: string;
@@ -59,7 +70,9 @@ export class Bucket {
   readonly #uploadMemory = uploadMemory.ofBucket();
   #quick: QuickGet | undefined;
 
-  constructor(options: PartedUploadsOptions) {
+  constructor(options: PartedUploadsOptions & PropertiesOptions, bucketOptions: BucketOptions) {
+    this.options = bucketOptions;
+    this.properties = new BucketProperties(options);
     this.root = options.root;
     this.#sdk = options.sdk;
     this.#client = options.client;
@@ -139,22 +152,23 @@ export class Bucket {
   async put(
     key: string,
     source: AsyncIterable<Uint8Array>,
-    of: { readonly metadata: Record<string, string> } & Pick<WriteOptions, "size" | "aside"> &
+    of: { readonly properties: ObjectProperties } & Pick<WriteOptions, "size" | "aside"> &
       Conditional,
     doing: string,
   ): Promise<string> {
-    const { size, metadata, signal, permit, aside } = of;
+    const { size, properties, signal, permit, aside } = of;
     const [sdk, client, bucket] = [this.#sdk, this.#client, this.#name];
     const look = () => this.#look(key, { signal }, doing);
     const check = () => this.#look(key, of, doing);
     const target = {
-      ...{ sdk, client, bucket, key, metadata, size, signal, permit, aside, look, doing },
+      ...{ sdk, client, bucket, key, properties, size, signal, permit, aside, look, doing },
       check,
       memory: this.#uploadMemory,
       ...{ fence: this.#fence, uploads: this.#uploads },
     };
     void this.#uploads.sweepIfDue();
     const etag = await this.#run(doing, signal, () => upload(target, source));
+    if (size > smallestPartBytes) await this.properties.restoreTags(key, properties, doing);
     if (isTelling(etag)) return fingerprintOf(etag!);
     // Ceph's gateway does not say it at the end of an upload in parts.
     return printOf(await this.head(key, doing));
@@ -217,16 +231,20 @@ export class Bucket {
   /**
    * Copies an object within the bucket; `head` is what it was when it was looked at. Resolves with the fingerprint of the copy,
    * which is mostly the same where the object came from here; undefined where that is not said, and something else lies there
-   * already. `metadata`: in the place of its own.
+   * already. `given`: properties to use instead of its own.
    */
   async copy(
     source: string,
     target: string,
     head: HeadObjectCommandOutput,
     doing: string,
-    metadata?: Record<string, string>,
+    given?: ObjectProperties,
     how: Conditional = {},
   ): Promise<string | undefined> {
+    const own = given ?? (await this.properties.of({ key: source, head }, doing));
+    const properties = this.options.attributes
+      ? { ...own, Metadata: withMtime(head, own.Metadata) }
+      : own;
     const size = head.ContentLength ?? 0;
     const etag = fingerprintOf(head.ETag ?? "");
     const partBytes = partBytesOf(size);
@@ -242,17 +260,20 @@ export class Bucket {
     const copied = await this.#run(doing, undefined, async () => {
       if (uploadedByParts || size > maxCopyBytes) {
         const of = { size, partBytes, uploads: this.#uploads, guard };
-        const all = { ...of, metadata: metadata ?? head.Metadata ?? {} };
-        return copyParts(this.#sdk, this.#client, to, from, all);
+        return copyParts(this.#sdk, this.#client, to, from, { ...of, properties });
       }
-      const other = { MetadataDirective: "REPLACE", Metadata: metadata } as const;
-      const copy = { ...to, ...from, ...(metadata === undefined ? {} : other) };
+      const copy = { ...properties, ...to, ...from, ...copyDirectives(head, own) };
       const answer = await guard((condition) =>
         this.#client.send(new this.#sdk.CopyObjectCommand({ ...copy, ...condition })),
       );
       return answer.CopyObjectResult?.ETag;
+    }).catch((thrown: unknown) => {
+      // Ceph cannot copy encrypted objects, so their bytes have to pass through here.
+      if (!hasCode(thrown, "NotSupported")) throw thrown;
+      return this.put(target, this.#contentOf(source, head), { ...how, size, properties }, doing);
     });
-    if (isTelling(copied)) return fingerprintOf(copied!);
+    await this.properties.restoreTags(target, properties, doing);
+    if (conditionOf(fingerprintOf(copied ?? "")) !== undefined) return fingerprintOf(copied!);
     const made = await this.head(target, doing);
     return made?.ContentLength === size ? printOf(made) : undefined;
   }
@@ -305,7 +326,7 @@ export class Bucket {
   ): Promise<readonly { readonly key: string; readonly error: WeirError }[]> {
     if (objects.length === 0) return [];
     needPermit(going, doing);
-    const { Errors = [] } = await this.#run(doing, undefined, () =>
+    const answer = await this.#run(doing, undefined, () =>
       this.#client.send(
         new this.#sdk.DeleteObjectsCommand({
           Bucket: this.#name,
@@ -317,8 +338,22 @@ export class Bucket {
           },
         }),
       ),
-    );
-    return Errors.map(({ Key: key = "", Code: name, Message: message = "" }) => {
+    ).catch((thrown: unknown) => {
+      if (hasCode(thrown, "PermissionDenied", "NotSupported")) return undefined;
+      throw thrown;
+    });
+    // Ceph refuses the batch to credentials that may delete only below a prefix.
+    if (answer === undefined) {
+      const refusals = await inParallel(objects, ({ key, fingerprint }) => {
+        needPermit(going, doing);
+        return this.delete(key, doing, fingerprint).then(
+          () => [],
+          (thrown: unknown) => [{ key, error: s3Error(thrown, doing) }],
+        );
+      });
+      return refusals.flat();
+    }
+    return (answer.Errors ?? []).map(({ Key: key = "", Code: name, Message: message = "" }) => {
       return { key, error: s3Error({ name, message: `${key}: ${message}` }, doing) };
     });
   }
@@ -362,6 +397,12 @@ export class Bucket {
     } while (startAfter !== undefined);
   }
 
+  async *#contentOf(key: string, head: HeadObjectCommandOutput): AsyncIterable<Uint8Array> {
+    const length = head.ContentLength ?? 0;
+    if (length === 0) return;
+    yield* (await this.get(key, { offset: 0, length, fingerprint: printOf(head) }))?.chunks ?? [];
+  }
+
   /** Errors of the SDK become WeirErrors that begin with `doing`. */
   async #run<T>(doing: string, signal: AbortSignal | undefined, use: () => Promise<T>): Promise<T> {
     try {
@@ -375,5 +416,7 @@ export class Bucket {
 /** Whether one object is as good as a copy of the other: what a copy would make anew, bytes and attributes, is there. */
 export function isCopy(present: HeadObjectCommandOutput, of: HeadObjectCommandOutput): boolean {
   const isSame = isTelling(of.ETag) && present.ETag === of.ETag;
-  return isSame && isDeepStrictEqual(present.Metadata, of.Metadata);
+  return (
+    isSame && [of.Metadata, withMtime(of)].some((each) => isDeepStrictEqual(present.Metadata, each))
+  );
 }

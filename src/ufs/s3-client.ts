@@ -4,6 +4,14 @@ import { WeirError } from "../lib/errors.ts";
 import { authoritiesOf } from "./authorities.ts";
 import { bulkAgent, secureBulkAgent } from "./bulk-agents.ts";
 import { Retries } from "./retries.ts";
+import {
+  encryptObjects,
+  payForRequests,
+  recognizeMissingKeys,
+  reloadRejectedCredentials,
+  sendMetadataAsUtf8,
+} from "./s3-middleware.ts";
+import { type BucketOptions, bucketOptionsOf } from "./s3-options.ts";
 
 /** The client library, which takes a second to load: only a process that opens a bucket does. */
 export type Sdk = typeof import("@aws-sdk/client-s3");
@@ -30,9 +38,10 @@ const silenceTimeoutMs = 30_000;
 
 /** @throws WeirError `InvalidArgument` for options that make no sense */
 export async function clientOf(
-  { S3Client }: Sdk,
+  sdk: Sdk,
   options: Readonly<Record<string, string>>,
   uri: string,
+  bucketOptions = bucketOptionsOf(options, uri),
 ): Promise<S3Client> {
   const { endpoint, region, accessKey, secretKey, sessionToken, pathStyle, caFile } = options;
   const refuse = (why: string) => new WeirError("InvalidArgument", `Cannot use ${uri}: ${why}`);
@@ -61,6 +70,7 @@ export async function clientOf(
             ...(sessionToken === undefined ? {} : { sessionToken }),
           },
         }),
+    ...credentialSourceOf(options["profile"], bucketOptions),
     retryStrategy: new Retries(),
     // Checksums beyond what the protocol asks for are unknown to many stores.
     requestChecksumCalculation: "WHEN_REQUIRED",
@@ -72,9 +82,28 @@ export async function clientOf(
       httpsAgent: secureBulkAgent(ca === undefined ? agent : { ...agent, ca }),
     },
   };
-  const client = withoutVersionWarning(() => new S3Client(config));
+  const client = withoutVersionWarning(() => new sdk.S3Client(config));
+  // The first middleware of a step is the outermost.
+  reloadRejectedCredentials(client);
+  recognizeMissingKeys(sdk, client);
   learnRegion(client);
+  sendMetadataAsUtf8(client);
+  if (bucketOptions.sse !== undefined) encryptObjects(client, bucketOptions);
+  if (bucketOptions.requesterPays) payForRequests(client);
   return client;
+}
+
+/** The client passes its configuration on to the SDK's default chain of credential providers. */
+function credentialSourceOf(
+  profile: string | undefined,
+  { anonymous }: BucketOptions,
+): S3ClientConfig & { readonly ignoreCache?: boolean } {
+  // Without `ignoreCache` the SDK reads ~/.aws only once in the life of the process.
+  if (!anonymous) return { ignoreCache: true, ...(profile === undefined ? {} : { profile }) };
+  return {
+    credentials: { accessKeyId: "", secretAccessKey: "" },
+    signer: { sign: (request) => Promise.resolve({ ...request, headers: { ...request.headers } }) },
+  };
 }
 
 /**

@@ -2,6 +2,7 @@
 import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
 import type { Guard } from "./s3-fence.ts";
 import type { PartedUploads } from "./s3-parts.ts";
+import type { ObjectProperties } from "./s3-properties.ts";
 
 export function copyParts(
   sdk: typeof import("@aws-sdk/client-s3"),
@@ -11,7 +12,7 @@ export function copyParts(
   of: {
     readonly size: number;
     readonly partBytes: number;
-    readonly metadata: Record<string, string>;
+    readonly properties: ObjectProperties;
     readonly uploads: PartedUploads;
     readonly guard: Guard;
   },

@@ -7,17 +7,22 @@
  *    object of its own: metadata is given before the etag is known, and others carry it along when they write other bytes.
  * 2. A note is written before the original goes, and only where a fingerprint has changed. One that is left over misleads nobody.
  * 3. A copy that is kept hidden has its former fingerprints in its metadata: nobody else writes there.
+ * 4. A copy onto the same key destroys the original before its etag is known. The note announces it
+ *    first, with a token that the copy has in its metadata; the token counts until the final note.
  */
+import { randomUUID } from "node:crypto";
 import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
 import { temporaryPrefix } from "../lib/store-names.ts";
 import { needPermit } from "./errors.ts";
 import { isOf, metadataOfKept, printOf } from "./s3-answers.ts";
 import type { Bucket } from "./s3-bucket.ts";
 import { noteKey } from "./s3-keys.ts";
+import { encryptionOf } from "./s3-properties.ts";
 import type { Going } from "./types.ts";
 
 /** In metadata: the former fingerprints, the latest last; and of a note, the one that the object has now. */
 const [formerName, nowName] = ["weir-former", "weir-now"];
+const tokenName = "weir-copy-token";
 /** Metadata has 2 KiB. */
 const maxFormer = 24;
 
@@ -36,7 +41,30 @@ export async function formerOf(
   if (own !== undefined) return own.split(" ");
   const at = noteKey(bucket.root, key);
   const note = at === undefined ? undefined : (await bucket.head(at, doing))?.Metadata;
-  return note?.[nowName] === printOf(head) ? (note[formerName]?.split(" ") ?? []) : [];
+  if (note === undefined) return [];
+  const isAnnounced = note[tokenName] === `${head.Metadata?.[tokenName]} ${head.ContentLength}`;
+  return isAnnounced || note[nowName] === printOf(head) ? (note[formerName]?.split(" ") ?? []) : [];
+}
+
+/** Announces a copy of an object onto its own key; returns metadata that the copy must have. */
+export async function announceCopy(
+  bucket: Bucket,
+  { key, head }: Seen,
+  former: readonly string[],
+  going: Going,
+  doing: string,
+): Promise<Record<string, string>> {
+  const at = noteKey(bucket.root, key);
+  if (at === undefined) return {};
+  const token = randomUUID();
+  const note = {
+    [formerName]: textOf(former),
+    [nowName]: printOf(head),
+    [tokenName]: `${token} ${head.ContentLength}`,
+  };
+  needPermit(going, doing);
+  await bucket.putEmpty(at, note, doing);
+  return { [tokenName]: token };
 }
 
 /** Whether an object is the one that is known by the fingerprint, or a copy of it. */
@@ -75,21 +103,29 @@ export async function keep(
   const former = [...(await formerOf(bucket, seen, doing)), printOf(head)];
   const metadata = { ...metadataOfKept(head), [formerName]: textOf(former) };
   needPermit(going, doing);
-  await bucket.copy(key, target, head, doing, metadata);
+  await bucket.copy(key, target, head, doing, { ...encryptionOf(head), Metadata: metadata });
 }
 
 /** Lets the object of a key, which has the fingerprint `now`, be known by others too. */
 export async function noteFormer(
   bucket: Bucket,
   key: string,
-  of: { readonly former: readonly string[]; readonly now: string | undefined },
+  of: {
+    readonly former: readonly string[];
+    readonly now: string | undefined;
+    readonly wasAnnounced?: boolean;
+  },
   going: Going,
   doing: string,
 ): Promise<void> {
   const { now } = of;
   const former = of.former.filter((each) => each !== now);
   const at = noteKey(bucket.root, key);
-  if (at === undefined || now === undefined || former.length === 0) return;
+  if (at === undefined || now === undefined) return;
+  if (former.length === 0) {
+    if (of.wasAnnounced === true) await bucket.delete(at, doing);
+    return;
+  }
   needPermit(going, doing);
   await bucket.putEmpty(at, { [formerName]: textOf(former), [nowName]: now }, doing);
 }

@@ -2,9 +2,9 @@
  * How paths, kinds and attributes are said in a bucket.
  *
  * A file is the object of its path. A directory is the prefix of objects below it; the empty object `path/` keeps an
- * empty directory and its attributes. A symbolic link is an empty object with its target in the metadata
+ * empty directory and its attributes. A symbolic link is an object of `linkBytes` with its target in the metadata
  * `weir-symlink`. Mode, owner and mtime are in `weir-mode`, `weir-uid`, `weir-gid`, `weir-mtime`: HEAD shows them, a
- * listing does not, so listed entries have the default mode and the time of the upload.
+ * listing does not, so listed entries are marked `attributesPending`.
  *
  * How the parts of keys are shown that are no names: s3-names.ts.
  */
@@ -16,6 +16,9 @@ import type { UfsAttributes, UfsTimestamp } from "./types.ts";
 
 export const defaultFileMode = 0o644;
 export const defaultDirectoryMode = 0o755;
+
+/** Links are padded to this unusual size, so that a listing need not ask about other objects. */
+export const linkBytes = 1777;
 
 /** The key of a part below the key of a directory, "" being the whole bucket. */
 export function keyBelow(directory: string, part: string): string {
@@ -105,10 +108,11 @@ export function toMetadata(attributes: UfsAttributes): Record<string, string> {
 
 /** Attributes from the metadata of an object, as far as it has them and they make sense. */
 export function fromMetadata(metadata: Readonly<Record<string, string>>): UfsAttributes {
-  const mode = /^[0-7]{1,4}$/.exec(metadata["weir-mode"] ?? "");
+  const mode = /^[0-7]{1,7}$/.exec(metadata["weir-mode"] ?? "");
   const mtime = /^(-?\d{1,15})\.(\d{9})$/.exec(metadata["weir-mtime"] ?? "");
   return {
-    mode: mode === null ? undefined : Number.parseInt(mode[0], 8),
+    // Anyone who can write to the bucket can claim any mode: no setuid, setgid or file type.
+    mode: mode === null ? undefined : Number.parseInt(mode[0], 8) & 0o1777,
     uid: idOf(metadata["weir-uid"]),
     gid: idOf(metadata["weir-gid"]),
     mtime: mtime === null ? undefined : { sec: Number(mtime[1]), nsec: Number(mtime[2]) },
@@ -116,7 +120,7 @@ export function fromMetadata(metadata: Readonly<Record<string, string>>): UfsAtt
 }
 
 function idOf(text: string | undefined): number | undefined {
-  return text !== undefined && /^\d{1,10}$/.test(text) ? Number(text) : undefined;
+  return /^\d{1,10}$/.test(text ?? "") && Number(text) < 2 ** 32 - 1 ? Number(text) : undefined;
 }
 
 /**
@@ -129,6 +133,11 @@ export function linkMetadata(target: string, doing: string): Record<string, stri
     throw new WeirError("NameTooLong", `${doing}: the target is too long to be kept in S3`);
   }
   return { "weir-symlink": encoded };
+}
+
+/** Returns the content of a link's object. It names the target, so that the etag depends on it. */
+export function linkContent(metadata: Readonly<Record<string, string>>): Buffer {
+  return Buffer.from(`Weir symbolic link to ${metadata["weir-symlink"]}\n`.padEnd(linkBytes));
 }
 
 /** The target, latin1, if the metadata is that of a link. */

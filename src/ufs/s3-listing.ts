@@ -5,7 +5,7 @@
 import { inParallel } from "./in-parallel.ts";
 import { directory, fileEntry, isHidden, type ListedObject, statOf, textOf } from "./s3-answers.ts";
 import type { Bucket } from "./s3-bucket.ts";
-import { below, nameOfText, possiblyHidden } from "./s3-keys.ts";
+import { below, linkBytes, nameOfText, possiblyHidden } from "./s3-keys.ts";
 import { nameOf, objectNameOf } from "./s3-names.ts";
 import type { ListOptions, UfsListEntry, UfsPage } from "./types.ts";
 
@@ -33,9 +33,10 @@ export async function listBelow(
   const { objects, directories } = found;
   const parts = [...new Set([...objects.keys(), ...directories])].sort();
   const page = parts.slice(0, limit + (parts[0] === "" ? 1 : 0));
-  const entries = await inParallel(entriesOf(page, found), ({ entry, object }) =>
-    object === undefined ? Promise.resolve(entry) : withTarget(bucket, entry, object, doing),
-  );
+  const entries = await inParallel(entriesOf(page, found), async ({ entry, object }) => {
+    const listed = bucket.options.attributes ? { ...entry, attributesPending: true } : entry;
+    return object === undefined ? listed : withTarget(bucket, listed, object, doing);
+  });
   const isLast = found.last && page.length === parts.length;
   return isLast ? { entries, last: true } : { entries, last: false, after: page.at(-1) };
 }
@@ -108,14 +109,16 @@ function entriesOf(
   });
 }
 
-/** Only empty objects can be links: they alone cost a HEAD. */
+/** Only an object with the size of a link costs a HEAD. */
 async function withTarget(
   bucket: Bucket,
   entry: UfsListEntry,
   { key, size }: ListedObject,
   doing: string,
 ): Promise<UfsListEntry> {
-  if (size > 0) return entry;
+  if (size !== linkBytes) return entry;
   const head = await bucket.head(key, doing);
-  return head === undefined ? entry : { name: entry.name, ...statOf(head) };
+  return head === undefined
+    ? entry
+    : { name: entry.name, ...statOf(head, bucket.options.attributes) };
 }

@@ -9,6 +9,7 @@ import { temporaryPrefix } from "../lib/store-names.ts";
 import { isNoSuchObject } from "./errors.ts";
 import type { Sdk } from "./s3-client.ts";
 import { below } from "./s3-keys.ts";
+import type { ObjectProperties } from "./s3-properties.ts";
 
 export interface Part {
   readonly Bucket: string;
@@ -48,12 +49,12 @@ export class PartedUploads {
   /** Begins an upload for `use`, which sends the parts, calls `onPart` with each, and completes it; aborts it when that fails. */
   async run<T>(
     target: { readonly Bucket: string; readonly Key: string },
-    of: { readonly metadata: Record<string, string>; readonly signal?: AbortSignal | undefined },
+    of: { readonly properties: ObjectProperties; readonly signal?: AbortSignal | undefined },
     use: (upload: Part, onPart: () => void) => Promise<T>,
   ): Promise<T> {
     const { sdk, client, nowMs } = this.#options;
     const { UploadId } = await client.send(
-      new sdk.CreateMultipartUploadCommand({ ...target, Metadata: of.metadata }),
+      new sdk.CreateMultipartUploadCommand({ ...of.properties, ...target }),
       of.signal === undefined ? {} : { abortSignal: of.signal },
     );
     const upload = { ...target, UploadId: UploadId! };

@@ -65,9 +65,22 @@ export async function renameObject(
     }
     const noted = await formerOf(bucket, { key: source, head }, doing);
     let now: string | undefined = printOf(head);
-    if (present === undefined || !isCopy(present, head)) {
+    if (
+      present === undefined ||
+      !isCopy(present, head) ||
+      !(await bucket.properties.areEqual(
+        { key: source, head },
+        { key: target, head: present },
+        doing,
+      ))
+    ) {
+      const properties = await bucket.properties.afterRename(
+        { key: source, head },
+        { key: target, head: present },
+        doing,
+      );
       needPermit(going, doing);
-      now = await bucket.copy(source, target, head, doing, undefined, going);
+      now = await bucket.copy(source, target, head, doing, properties, going);
     }
     await noteFormer(bucket, target, { former: [...noted, printOf(head)], now }, going, doing);
     await bucket.deleteUnchanged(source, printOf(head), going, doing);
@@ -128,7 +141,7 @@ class MoveBelow {
       const isCopied = (of: ListedObject) => {
         const { key, size, etag } = of;
         if (this.#changed.get(key) === listedPrintOf(of)) return true;
-        // All that is to know of an empty object may be in its metadata, as of a link.
+        // All that is to know of an empty object may be in its metadata, as of a directory.
         if (!takes || size === 0 || !isTelling(etag)) return false;
         return present.get(this.#targetOf(key)) === fingerprintOf(etag);
       };
@@ -172,7 +185,12 @@ class MoveBelow {
       mayBeThere ? bucket.head(target, doing) : undefined,
     ]);
     if (head === undefined) return;
-    const isThere = present !== undefined && isCopy(present, head);
+    // An earlier attempt may have ended between the copy and its tags.
+    const isThere =
+      present !== undefined &&
+      isCopy(present, head) &&
+      (takes ||
+        (await bucket.properties.areEqual({ key, head }, { key: target, head: present }, doing)));
     const print = printOf(head);
     const noted = this.#way.hasNotes ? await formerOf(bucket, { key, head }, doing) : [];
     const note = (now: string | undefined) =>

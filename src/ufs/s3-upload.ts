@@ -9,6 +9,7 @@ import { assertLength } from "./paths.ts";
 import { fingerprintOf } from "./s3-answers.ts";
 import type { Condition, Fence } from "./s3-fence.ts";
 import type { Part, PartedUploads } from "./s3-parts.ts";
+import type { ObjectProperties } from "./s3-properties.ts";
 import type { WriteOptions } from "./types.ts";
 import type { UploadMemory } from "./upload-memory.ts";
 
@@ -32,7 +33,7 @@ export interface Upload {
   readonly client: S3Client;
   readonly bucket: string;
   readonly key: string;
-  readonly metadata: Record<string, string>;
+  readonly properties: ObjectProperties;
   readonly size: number;
   readonly signal: AbortSignal | undefined;
   readonly permit: (() => void) | undefined;
@@ -110,13 +111,13 @@ async function uploadWhole(
   of: Upload,
   parts: AsyncGenerator<Buffer, void>,
 ): Promise<string | undefined> {
-  const { client, bucket, key, metadata } = of;
+  const { client, bucket, key, properties } = of;
   const part = await parts.next();
   const body = part.done === true ? Buffer.alloc(0) : part.value;
   // The source must have ended: what is longer than announced is refused before anything is stored.
   if (part.done !== true) await parts.next();
   return of.fence.put({ ...of, look: of.check }, async (condition) => {
-    const object = { Bucket: bucket, Key: key, Metadata: metadata, Body: body, ...condition };
+    const object = { ...properties, Bucket: bucket, Key: key, Body: body, ...condition };
     const command = new of.sdk.PutObjectCommand(object);
     command.middlewareStack.add(unlessGivenUp(of), eachAttempt);
     return (await withGrace(of.signal, (options) => client.send(command, options))).ETag;

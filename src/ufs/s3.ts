@@ -9,21 +9,21 @@
  * 2. No object is in memory whole, unless it is smaller than two parts of an upload.
  * 3. Credentials appear in no message and no address.
  *
- * `setAttributes` changes nothing: S3 can change metadata only by copying the object, so attributes are those of the
- * write.
- *
  * | what | where |
  * |---|---|
  * | how paths, kinds and attributes are said in keys and metadata | s3-places.ts, s3-keys.ts, s3-names.ts |
  * | requests, and what is answered | s3-bucket.ts, s3-answers.ts, s3-upload.ts, s3-copy.ts, s3-client.ts |
  * | what makes requests safe to repeat, and leaves nothing behind | retries.ts, s3-fence.ts, s3-parts.ts |
+ * | headers, tags, ACLs, mode and owner; mount options | s3-properties.ts, s3-attributes.ts, s3-options.ts |
  * | how a copy with another etag is known | s3-former.ts |
  * | what takes several of them | s3-listing.ts, s3-removal.ts, s3-rename.ts |
  */
+import { Readable } from "node:stream";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import { markPassing } from "../lib/passing-bytes.ts";
-import { isUnlinkedPath } from "../lib/store-names.ts";
-import { needPermit, refuseIfAborted, s3Error } from "./errors.ts";
+import { isUnlinkedPath, temporaryPrefix } from "../lib/store-names.ts";
+import { needExpected } from "./conditions.ts";
+import { httpStatusOf, needPermit, refuseIfAborted, s3Error } from "./errors.ts";
 import {
   cannot,
   cannotRename,
@@ -36,12 +36,30 @@ import {
 import { mostHoleBytes, needFewHoles } from "./holes.ts";
 import { inParallel } from "./in-parallel.ts";
 import { directory, printOf, statOf } from "./s3-answers.ts";
+import { setObjectAttributes } from "./s3-attributes.ts";
 import { Bucket } from "./s3-bucket.ts";
 import { clientOf } from "./s3-client.ts";
-import { below, fromMetadata, linkMetadata, replacedKey, toMetadata } from "./s3-keys.ts";
+import {
+  below,
+  fromMetadata,
+  linkBytes,
+  linkContent,
+  linkMetadata,
+  replacedKey,
+  timestampOf,
+  toMetadata,
+} from "./s3-keys.ts";
 import { type ObjectToRemove, removeObjects } from "./s3-files-removal.ts";
 import { dropNotesBelow, findKnown, formerOf, keep } from "./s3-former.ts";
 import { listBelow } from "./s3-listing.ts";
+import { bucketOptionsOf } from "./s3-options.ts";
+import {
+  contentTypeOf,
+  fromPortable,
+  type ObjectProperties,
+  toPortable,
+  userMetadataOf,
+} from "./s3-properties.ts";
 import { type Place, placeOf } from "./s3-places.ts";
 import { removeEmpty, removeObject } from "./s3-removal.ts";
 import { renameBelow, renameObject } from "./s3-rename.ts";
@@ -53,12 +71,14 @@ import type {
   Going,
   ListOptions,
   Move,
+  PortableProperties,
   ReadOptions,
   Removal,
   UfsAttributes,
   UfsPage,
   UfsStat,
   UnderFileSystem,
+  Warn,
   WriteOptions,
 } from "./types.ts";
 
@@ -70,6 +90,7 @@ export async function openS3(
   { bucket, prefix }: { readonly bucket: string; readonly prefix: string },
   options: Readonly<Record<string, string>>,
   nowMs: () => number = Date.now,
+  warn: Warn = () => undefined,
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `s3://${bucket}` : `s3://${bucket}/${prefix}`;
   const sdk = await import("@aws-sdk/client-s3");
@@ -77,8 +98,9 @@ export async function openS3(
     options,
     (why) => new WeirError("InvalidArgument", `Cannot use ${uri}: ${why}`),
   );
-  const client = await clientOf(sdk, options, uri);
-  const store = new Bucket({ sdk, client, bucket, root: prefix, nowMs });
+  const bucketOptions = bucketOptionsOf(options, uri, Object.values(sdk.StorageClass));
+  const client = await clientOf(sdk, options, uri, bucketOptions);
+  const store = new Bucket({ sdk, client, bucket, root: prefix, nowMs, warn }, bucketOptions);
   return new S3FileSystem(uri, store, { root: prefix, mostHoleBytes: most });
 }
 
@@ -115,24 +137,86 @@ class S3FileSystem implements UnderFileSystem {
   async stat(path: string): Promise<UfsStat | undefined> {
     const doing = cannot(this, "stat", path);
     const { key, isObject } = await this.#place(path, doing);
-    if (isObject) {
-      const object = await this.#bucket.head(key, doing);
-      return object === undefined ? undefined : statOf(object);
-    }
-    const [head, hasBelow] = await Promise.all([
-      path === "" ? undefined : this.#bucket.head(key, doing),
+    if (isObject) return this.#statObject(key, doing);
+    const [object, hasBelow] = await Promise.all([
+      path === "" ? undefined : this.#statObject(key, doing),
       path === "" ? true : this.#bucket.hasBelow(key, doing),
     ]);
     // With something below it, what has the name is the directory.
-    if (!hasBelow) return head === undefined ? undefined : statOf(head);
-    const marker = key === "" ? undefined : await this.#bucket.head(below(key), doing);
+    if (!hasBelow) return object;
+    if (key === "" || !this.#bucket.options.attributes) return directory;
+    const marker = await this.#describe(below(key), doing);
     const attributes = fromMetadata(marker?.Metadata ?? {});
     return {
       ...directory,
       mode: attributes.mode ?? directory.mode,
       uid: attributes.uid ?? directory.uid,
       gid: attributes.gid ?? directory.gid,
-      mtime: attributes.mtime ?? directory.mtime,
+      mtime: attributes.mtime ?? timestampOf(marker?.LastModified),
+    };
+  }
+
+  async #statObject(key: string, doing: string): Promise<UfsStat | undefined> {
+    const head = await this.#describe(key, doing);
+    return head && statOf(head, this.#bucket.options.attributes);
+  }
+
+  /**
+   * Sends a HEAD. An object that can be listed but not read (403, or 400 if it needs the customer's
+   * key) is described from the listing. Its mode is unknown, so such a file is private to root.
+   */
+  async #describe(key: string, doing: string): ReturnType<Bucket["head"]> {
+    try {
+      return await this.#bucket.head(key, doing);
+    } catch (thrown) {
+      if (![400, 403].includes(httpStatusOf((thrown as Error).cause) ?? 0)) throw thrown;
+      const [listed] = (await this.#bucket.list({ prefix: key, limit: 1 }, doing)).keys;
+      if (listed?.key !== key) throw thrown;
+      const { etag: ETag, size: ContentLength, modified: LastModified } = listed;
+      const Metadata = key.endsWith("/") ? {} : toMetadata({ mode: 0o600 });
+      return { ETag, ContentLength, LastModified, Metadata, $metadata: {} };
+    }
+  }
+
+  async propertiesOf(path: string): Promise<PortableProperties | undefined> {
+    const doing = cannot(this, "stat", path);
+    const properties = await this.#propertiesAt((await this.#place(path, doing)).key, doing);
+    return properties && toPortable(properties);
+  }
+
+  async #propertiesAt(
+    key: string,
+    doing: string,
+    signal?: AbortSignal,
+  ): Promise<ObjectProperties | undefined> {
+    const head = await this.#bucket.head(key, doing, signal);
+    return head && this.#bucket.properties.of({ key, head }, doing);
+  }
+
+  /** Returns the properties for new content at a key: the old object's, with new attributes. */
+  async #propertiesFor(
+    key: string,
+    options: WriteOptions,
+    doing: string,
+  ): Promise<ObjectProperties> {
+    const old =
+      options.properties === undefined
+        ? ((await this.#propertiesAt(key, doing, options.signal)) ?? {})
+        : fromPortable(options.properties);
+    const { attributes, storageClass } = this.#bucket.options;
+    // A mount that ignores attributes leaves the recorded mode and owner for those that do not.
+    const { mode, uid, gid } = fromMetadata(attributes ? {} : (old.Metadata ?? {}));
+    // Staging objects are short-lived, and other classes charge for a minimum duration.
+    const isStaging = key.includes(`${temporaryPrefix}staging/`);
+    return {
+      ...old,
+      ContentType: old.ContentType ?? contentTypeOf(key),
+      StorageClass: isStaging ? undefined : (storageClass ?? old.StorageClass),
+      Metadata: {
+        ...userMetadataOf(old),
+        ...toMetadata(options.attributes ?? {}),
+        ...toMetadata({ mode, uid, gid }),
+      },
     };
   }
 
@@ -215,11 +299,11 @@ class S3FileSystem implements UnderFileSystem {
       const found = await findKnown(this.#bucket, key, keeps, doing);
       if (found !== undefined) await keep(this.#bucket, found, replaced, options, doing);
     }
-    const metadata = toMetadata(options.attributes ?? {});
+    const properties = await this.#propertiesFor(key, options, doing);
     return this.#bucket.put(
       key,
       source,
-      { size, metadata, signal, permit, aside, expected },
+      { size, properties, signal, permit, aside, expected },
       doing,
     );
   }
@@ -311,8 +395,20 @@ class S3FileSystem implements UnderFileSystem {
     if ((await this.#bucket.head(key, doing)) !== undefined) {
       throw new WeirError("AlreadyExists", `${doing}: there is something that is no directory`);
     }
+    await this.#putMarker(below(key), attributes ?? {}, going, doing);
+  }
+
+  /** Creates the marker of a directory, or changes the attributes of the existing one. */
+  async #putMarker(
+    key: string,
+    attributes: UfsAttributes,
+    going: Going,
+    doing: string,
+  ): Promise<void> {
+    const head = await this.#bucket.head(key, doing);
     needPermit(going, doing);
-    await this.#bucket.putEmpty(below(key), toMetadata(attributes ?? {}), doing);
+    if (head === undefined) await this.#bucket.putEmpty(key, toMetadata(attributes), doing);
+    else await setObjectAttributes(this.#bucket, { key, head }, attributes, going, doing);
   }
 
   async symlink(path: string, target: string, going: Conditional = {}): Promise<void> {
@@ -320,11 +416,29 @@ class S3FileSystem implements UnderFileSystem {
     needLasting(path, doing);
     needPermit(going, doing);
     const { key } = await this.#target(path, doing);
-    await this.#bucket.putEmpty(key, linkMetadata(target, doing), doing, going);
+    const Metadata = linkMetadata(target, doing);
+    const object = { ...going, size: linkBytes, properties: { Metadata } };
+    await this.#bucket.put(key, Readable.from([linkContent(Metadata)]), object, doing);
   }
 
-  setAttributes(): Promise<undefined> {
-    return Promise.resolve(undefined);
+  async setAttributes(
+    path: string,
+    attributes: UfsAttributes,
+    going: Conditional = {},
+  ): Promise<string | undefined> {
+    const doing = cannot(this, "change attributes of", path);
+    const { key, isObject } = await this.#place(path, doing);
+    // The root of a bucket has no key to hold them.
+    if (key === "" || !this.#bucket.options.attributes) return;
+    if (path === "" || (!isObject && (await this.#bucket.hasBelow(key, doing)))) {
+      await this.#putMarker(below(key), attributes, going, doing);
+      return;
+    }
+    const head = await this.#bucket.head(key, doing);
+    needExpected(going.expected, head && printOf(head), doing);
+    // No error: a directory without a marker disappears with its last object.
+    if (head === undefined) return;
+    return setObjectAttributes(this.#bucket, { key, head }, attributes, going, doing);
   }
 
   checkWritable(): Promise<void> {

@@ -37,7 +37,22 @@ export interface UfsStat {
 
 export interface UfsListEntry extends UfsStat {
   readonly name: string;
+  /** Mode, owner and mtime are placeholders: only `stat` returns the real ones. */
+  readonly attributesPending?: boolean | undefined;
 }
+
+/** What a file has besides content, mode, owner and mtime, in a form that another UFS can take. */
+export interface PortableProperties {
+  /** HTTP headers and tags of an object, by their names in the S3 API. */
+  readonly headers?: Readonly<Record<string, string | undefined>> | undefined;
+  readonly metadata?: Readonly<Record<string, string>> | undefined;
+  readonly grants?: Readonly<Record<string, string | undefined>> | undefined;
+  /** Extended attributes of a local file. */
+  readonly xattrs?: ReadonlyMap<string, Buffer> | undefined;
+}
+
+/** Reports a condition that does not fail the operation. */
+export type Warn = (message: string) => void;
 
 export interface UfsPage {
   readonly entries: readonly UfsListEntry[];
@@ -139,6 +154,8 @@ export interface WriteOptions extends Conditional {
   /** What the source gives, in bytes. */
   readonly size: number;
   readonly attributes?: UfsAttributes | undefined;
+  /** By default, those of the file that is replaced. */
+  readonly properties?: PortableProperties | undefined;
   /**
    * If the object that is replaced has this fingerprint, it stays readable by it, hidden, until `forgetReplaced`: the write
    * may be repeated from a source that reads there. As far as the store can do that.
@@ -160,6 +177,8 @@ export interface UnderFileSystem {
    */
   list(path: string, options: ListOptions): Promise<UfsPage>;
   stat(path: string): Promise<UfsStat | undefined>;
+  /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */
+  propertiesOf?(path: string): Promise<PortableProperties | undefined>;
   /**
    * Of a store where a move gives an object a fingerprint that has nothing of the one before: those that the object at `path` had,
    * if it has `fingerprint` now. The store's own reads, writes and removals go by them too.

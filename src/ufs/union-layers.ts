@@ -7,7 +7,7 @@ import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import { isUnlinkedPath, markPrefix } from "../lib/store-names.ts";
 import { areSameBytes, needExpected } from "./conditions.ts";
 import { placesOf, shown, splitPath } from "./paths.ts";
-import type { Expected, Going, UfsStat, UnderFileSystem } from "./types.ts";
+import type { Expected, Going, PortableProperties, UfsStat, UnderFileSystem } from "./types.ts";
 import {
   dropMask,
   dropProvenance,
@@ -235,12 +235,33 @@ export class UnionLayers {
     // Without setuid and setgid: whoever may write to a bucket can say any mode and owner there.
     const attributes = { mode: mode & 0o1777, uid, gid, mtime };
     const expected = (await this.statIn(target, path))?.fingerprint ?? null;
-    const now = await target.store.write(path, content, { size, attributes, ...going, expected });
+    const properties = await propertiesIn(source, path);
+    const now = await target.store.write(path, content, {
+      size,
+      attributes,
+      properties,
+      ...going,
+      expected,
+    });
     const former = [
       ...(await formerOf(source.store, path, fingerprint)),
       printIn(source, fingerprint),
     ];
     await putProvenance(target.store, path, { former, now }, going);
+  }
+
+  /** Returns the properties that a write inherits from a file that another layer shows. */
+  async inheritedProperties(path: string): Promise<PortableProperties | undefined> {
+    try {
+      if ((await this.having(this.others, path)).length === 0) return undefined;
+      const found = await this.find(path, `Cannot write ${shown(path)}`);
+      if (found?.stat.kind !== "file" || found.layer === this.write) return undefined;
+      return await propertiesIn(found.layer, path);
+    } catch (thrown) {
+      // A write needs only the write layer.
+      if (isAway(thrown)) return undefined;
+      throw thrown;
+    }
   }
 
   /** Brings what another layer shows into the write layer, where it is shown from then on. */
@@ -334,6 +355,18 @@ export class UnionLayers {
     }
     throw new WeirError("NotFound", `${doing}: layer "${name}" has it no more`);
   }
+}
+
+/**
+ * Returns the properties for a copy in another layer. A read-only layer is often someone else's
+ * bucket, and its grants would publish the edited copy of a public data set.
+ */
+async function propertiesIn(
+  { store }: UnionLayer,
+  path: string,
+): Promise<PortableProperties | undefined> {
+  const properties = await store.propertiesOf?.(path);
+  return properties && store.readOnly ? { ...properties, grants: undefined } : properties;
 }
 
 /** What fails says in which layer. */

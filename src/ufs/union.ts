@@ -152,7 +152,8 @@ export class UnionFileSystem implements UnderFileSystem {
     const checked = followedBy(source, () =>
       this.#layers.expectedInWrite(path, options.expected, doing),
     );
-    const own = await write.store.write(path, checked, { ...options, keeps, expected });
+    const properties = await this.#layers.inheritedProperties(path);
+    const own = await write.store.write(path, checked, { ...options, properties, keeps, expected });
     await this.#layers.show(path, goingOf(options));
     return printIn(write, own);
   }

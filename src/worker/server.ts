@@ -134,7 +134,12 @@ export async function startWorker(
       const options = { deadlineMs: mountTargetsDeadlineMs, idempotent: true };
       return (await masters.call(masterApi.mountTargets, {}, options)).mounts;
     },
-    open: async (target) => openUfs({ ...target, options: openedOptions(target, secret) }),
+    open: async (target) =>
+      openUfs({
+        ...target,
+        options: openedOptions(target, secret),
+        warn: (message) => logger.warn({ uri: target.uri }, message),
+      }),
     clock: systemClock,
     localInFlight: threadsOfOne,
   });

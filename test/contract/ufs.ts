@@ -11,8 +11,6 @@ import type { FileToRemove, UfsListEntry, UnderFileSystem } from "../../src/ufs/
 export interface UfsUnderTest {
   /** A store with nothing in it. */
   open(): Promise<UnderFileSystem>;
-  /** Attributes can be changed after a write (object stores keep those of the write). */
-  readonly changesAttributes: boolean;
   /** False: there are no symbolic links, and they are refused. */
   readonly makesLinks?: false;
 }
@@ -562,24 +560,14 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.equal((await store.stat("link"))?.target, "elsewhere");
   });
 
-  it(
-    underTest.changesAttributes
-      ? "changes mode and mtime, and says the fingerprint afterwards"
-      : "takes a change of attributes without touching the object",
-    async () => {
-      const before = await put(store, "f", "x");
-      const mtime = { sec: 1_000_000_000, nsec: 0 };
-      const after = await store.setAttributes("f", { mode: 0o600, mtime });
-      const stat = await store.stat("f");
-      assert.equal(stat?.fingerprint, after ?? before);
-      if (underTest.changesAttributes) {
-        assert.equal(stat.mode, 0o600);
-        assert.deepEqual(stat.mtime, mtime);
-      }
-      assert.equal(
-        (await readWhole(store, "f", { fingerprint: stat.fingerprint })).toString(),
-        "x",
-      );
-    },
-  );
+  it("changes mode and mtime, and says the fingerprint afterwards", async () => {
+    const before = await put(store, "f", "x");
+    const mtime = { sec: 1_000_000_000, nsec: 0 };
+    const after = await store.setAttributes("f", { mode: 0o600, mtime });
+    const stat = await store.stat("f");
+    assert.equal(stat?.fingerprint, after ?? before);
+    assert.equal(stat.mode, 0o600);
+    assert.deepEqual(stat.mtime, mtime);
+    assert.equal((await readWhole(store, "f", { fingerprint: stat.fingerprint })).toString(), "x");
+  });
 }

@@ -39,7 +39,6 @@ describe("a local directory as under storage", () => {
   describe("by the contract", () => {
     describeUfsContract({
       open: async () => openAt(await freshDirectory()),
-      changesAttributes: true,
     });
   });
 

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import * as sdk from "@aws-sdk/client-s3";
 import { Bucket } from "../../src/ufs/s3-bucket.ts";
+import { bucketOptionsOf } from "../../src/ufs/s3-options.ts";
 import { findKnown } from "../../src/ufs/s3-former.ts";
 import { renameBelow } from "../../src/ufs/s3-rename.ts";
 
@@ -52,10 +53,14 @@ describe("the rename of a directory in a bucket", () => {
   beforeEach(() => {
     client = new EncryptingClient();
     for (const key of ["from/a", "from/b"]) client.etags.set(key, `"${key}"`);
-    bucket = new Bucket({
-      ...{ sdk, client: client as unknown as sdk.S3Client, bucket: "bucket" },
-      ...{ root: "", nowMs: Date.now },
-    });
+    bucket = new Bucket(
+      {
+        ...{ sdk, client: client as unknown as sdk.S3Client, bucket: "bucket" },
+        ...{ root: "", nowMs: Date.now },
+        warn: assert.fail,
+      },
+      bucketOptionsOf({}, ""),
+    );
   });
 
   it("comes to an end, and copies once, where copies have other etags", async () => {

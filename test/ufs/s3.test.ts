@@ -58,7 +58,7 @@ describe("a bucket as under storage [needs: s3]", function () {
   after(() => (direct as S3Client | undefined)?.destroy());
 
   describe("by the contract", () => {
-    describeUfsContract({ open: () => open(), changesAttributes: false });
+    describeUfsContract({ open: () => open() });
   });
 
   /** Repeats a random mebibyte, each time with another first byte. */

@@ -70,14 +70,14 @@ describe("a union of stores", () => {
   describe("by the contract, of two directories, the first one written", () => {
     describeUfsContract({
       open: async () => union({ hot: await localStore(), cold: await localStore() }),
-      ...{ changesAttributes: true, namesAreBytes: true },
+      ...{ namesAreBytes: true },
     });
   });
 
   describe("by the contract, of two directories, the second one written", () => {
     describeUfsContract({
       open: async () => union({ hot: await localStore(), cold: await localStore() }, "cold"),
-      ...{ changesAttributes: true, namesAreBytes: true },
+      ...{ namesAreBytes: true },
     });
   });
 
@@ -637,14 +637,14 @@ describe("a union with a bucket [needs: s3]", function () {
   describe("below a directory, by the contract", () => {
     describeUfsContract({
       open: async () => union({ hot: await localStore(), cold: await open() }),
-      ...{ changesAttributes: true, namesAreBytes: true },
+      ...{ namesAreBytes: true },
     });
   });
 
   describe("that is written, by the contract", () => {
     describeUfsContract({
       open: async () => union({ cold: await open(), hot: await localStore() }),
-      ...{ changesAttributes: false, namesAreBytes: false },
+      ...{ namesAreBytes: false },
     });
   });
 

@@ -37,7 +37,7 @@ describe("a directory of HDFS as under storage", () => {
   };
 
   describe("by the contract", () => {
-    describeUfsContract({ open: openEmpty, changesAttributes: true, makesLinks: false });
+    describeUfsContract({ open: openEmpty, makesLinks: false });
   });
 
   it("goes on where a datanode broke off", async () => {

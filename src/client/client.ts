@@ -15,7 +15,13 @@ import { Copies } from "./copies.ts";
 import { DataPolicies } from "./data-policies.ts";
 import { Effects } from "./effects.ts";
 import { bytesOf, writeAll } from "./file-streams.ts";
-import type { AttributeChanges, DirectoryEntry, FileHandle, RenameOptions } from "./file-system.ts";
+import type {
+  AttributeChanges,
+  DirectoryEntry,
+  ListOptions,
+  FileHandle,
+  RenameOptions,
+} from "./file-system.ts";
 import type { InodeClient } from "./inode-client.ts";
 import { Lineages } from "./lineages.ts";
 import { Mounts } from "./mounts.ts";
@@ -117,18 +123,21 @@ export class WeirClient {
   }
 
   /** The names in a directory, in byte order, page by page. @throws WeirError `NotFound`, `NotDirectory` */
-  async *list(path: string): AsyncGenerator<DirectoryEntry> {
+  async *list(
+    path: string,
+    { namesOnly = false }: ListOptions = {},
+  ): AsyncGenerator<DirectoryEntry> {
     const status = await this.#paths.stat(path);
     if (status.kind !== "directory") {
       throw new WeirError("NotDirectory", `Cannot list "${path}": it is a ${status.kind}`);
     }
-    yield* this.inodes.list(status.inode);
+    yield* this.inodes.list(status.inode, undefined, namesOnly);
   }
 
   /** A path and everything below it, directories before what is in them. Links below are not followed. */
   walk(
     path: string,
-    options: FollowOptions = {},
+    options: FollowOptions & ListOptions = {},
   ): AsyncGenerator<{ path: string; status: FileStatus }> {
     return this.#paths.walk(path, options);
   }

@@ -30,7 +30,7 @@ export class Copies {
    */
   async persist(path: string, options: { wait?: boolean } = {}): Promise<number> {
     let files = 0;
-    for await (const { path: each, status } of this.#paths.walk(path)) {
+    for await (const { path: each, status } of this.#paths.walk(path, { namesOnly: true })) {
       if (status.kind !== "file") continue;
       files++;
       if (status.persistence === "persisted") continue;
@@ -38,8 +38,9 @@ export class Copies {
       await this.#paths.execute({ kind: "persist", inode: status.inode }, doing);
     }
     if (options.wait === true) {
-      for await (const { status } of this.#paths.walk(path)) {
-        if (status.kind === "file") await this.#paths.inodes.waitPersisted(status.inode);
+      for await (const { status } of this.#paths.walk(path, { namesOnly: true })) {
+        if (status.kind !== "file" || status.attributesPending === true) continue;
+        await this.#paths.inodes.waitPersisted(status.inode);
       }
     }
     return files;
@@ -48,7 +49,7 @@ export class Copies {
   /** Drops the cached copies of a persisted file, or of all such below a directory; answers how many containers go. */
   async free(path: string): Promise<number> {
     let containers = 0;
-    for await (const { status } of this.#paths.walk(path)) {
+    for await (const { status } of this.#paths.walk(path, { namesOnly: true })) {
       if (status.kind === "file" && status.persistence === "persisted") {
         containers += await this.#paths.inodes.free(status.inode);
       }

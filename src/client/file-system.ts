@@ -175,7 +175,10 @@ export interface FileSystem {
   /** The inode at the end of a way from the root. @throws WeirError as `lookup` */
   walk(names: readonly string[]): Promise<FileStatus>;
   getStatus(inode: InodeId): Promise<FileStatus>;
-  /** The names of a directory in byte order, without `.` and `..`; those behind `after`, if that is given. */
+  /**
+   * The names of a directory in byte order, without `.` and `..`; those behind `after`, if that is
+   * given. An entry with `attributesPending` is always dated.
+   */
   list(directory: InodeId, after?: string): AsyncIterable<DirectoryEntry>;
   create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle>;
   /** Makes an inode without content: a fifo, a socket, a device (`rdev`: major · 2^32 + minor), an empty file. */
@@ -248,4 +251,12 @@ export interface Room {
   readonly usedBytes: number;
   /** Absent: not limited. */
   readonly freeInodes?: number | undefined;
+}
+
+export interface ListOptions {
+  /**
+   * Make no UFS request for each name. Entries of a bucket may then have `attributesPending`: their
+   * kind and size are real, but mode, owner and mtime are placeholders.
+   */
+  readonly namesOnly?: boolean;
 }

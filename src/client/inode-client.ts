@@ -85,10 +85,14 @@ export class InodeClient implements FileSystem {
     return this.#metadata.getStatus(inode);
   }
 
-  async *list(directory: InodeId, after?: string): AsyncGenerator<DirectoryEntry> {
+  async *list(
+    directory: InodeId,
+    after?: string,
+    namesOnly = true,
+  ): AsyncGenerator<DirectoryEntry> {
     const listed = this.#metadata.cachedStatus(directory);
     if (listed !== undefined) this.wasRead(listed);
-    yield* this.#metadata.list(directory, after);
+    yield* this.#metadata.list(directory, after, namesOnly);
   }
 
   create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle> {

@@ -135,13 +135,14 @@ export class InodeMetadata {
   }
 
   /** The names of a directory in byte order, those behind `from` if that is given. */
-  async *list(directory: InodeId, from?: string): AsyncGenerator<DirectoryEntry> {
+  async *list(directory: InodeId, from?: string, namesOnly = true): AsyncGenerator<DirectoryEntry> {
     let after = from;
     for (;;) {
       const { askedMs } = this.#cache.mark();
       const page = await this.read(masterApi.list, {
         directory,
         after,
+        namesOnly,
         limit: listPageSize,
         consistency: "linearizable",
       });

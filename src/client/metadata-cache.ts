@@ -130,6 +130,7 @@ export class MetadataCache implements ChangeListener {
 
   /** Keeps what a read answered. */
   putStatus(status: FileStatus, { index, askedMs }: AnswerTime): void {
+    if (status.attributesPending === true) return;
     if (index < this.#changed.of(status.inode).index) return;
     if (index < (this.#statuses.get(status.inode)?.index ?? 0)) return;
     this.#statuses.set(status.inode, { value: status, index, askedMs });
@@ -157,6 +158,7 @@ export class MetadataCache implements ChangeListener {
   putResult(status: FileStatus, { index, askedMs }: AnswerTime): void {
     const isNews = index > this.#changed.of(status.inode).index;
     this.invalidateStatus(status.inode, index);
+    if (status.attributesPending === true) return;
     // What is held reflects the whole entry.
     if (!isNews || this.#statuses.get(status.inode) !== undefined) return;
     this.#statuses.set(status.inode, { value: status, index: index - 1, askedMs });

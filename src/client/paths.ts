@@ -8,6 +8,7 @@ import type { Method } from "../rpc/method.ts";
 import type { FileStatus } from "../rpc/namespace.ts";
 import { processCaller } from "./caller.ts";
 import type { Connection } from "./connection.ts";
+import type { ListOptions } from "./file-system.ts";
 import type { InodeClient } from "./inode-client.ts";
 import { type PathPlace, splitPath } from "./path-names.ts";
 import type { Session } from "./session.ts";
@@ -104,13 +105,13 @@ export class Paths {
    */
   async *walk(
     path: string,
-    { follow = false }: FollowOptions = {},
+    { follow = false, namesOnly = false }: FollowOptions & ListOptions = {},
   ): AsyncGenerator<{ path: string; status: FileStatus }> {
     const top = await this.stat(path, { follow });
     yield { path, status: top };
     const listed = (at: string, { inode }: FileStatus) => ({
       prefix: at === "/" ? at : `${at}/`,
-      entries: this.inodes.list(inode)[Symbol.asyncIterator](),
+      entries: this.inodes.list(inode, undefined, namesOnly)[Symbol.asyncIterator](),
     });
     const open = top.kind === "directory" ? [listed(path, top)] : [];
     try {

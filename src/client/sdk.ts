@@ -167,9 +167,16 @@ export class Weir {
     return this.#client.exists(fromText(path));
   }
 
-  /** The names in a directory in byte order. Bytes that are no UTF-8 show as U+FFFD. */
-  async *list(path: string): AsyncGenerator<{ name: string; status: FileStatus }> {
-    for await (const { name, status } of this.#client.list(fromText(path))) {
+  /**
+   * The names in a directory in byte order. Bytes that are no UTF-8 show as U+FFFD. In a bucket,
+   * mode, owner and mtime cost a request for each object at first; `namesOnly` skips that and marks
+   * the statuses concerned with `attributesPending`.
+   */
+  async *list(
+    path: string,
+    options: { namesOnly?: boolean } = {},
+  ): AsyncGenerator<{ name: string; status: FileStatus }> {
+    for await (const { name, status } of this.#client.list(fromText(path), options)) {
       yield { name: toText(name), status };
     }
   }

@@ -28,6 +28,8 @@ export const ufsEntry = struct({
   mtime: timestamp,
   fingerprint: text,
   target: optional(name),
+  /** The listing does not show mode, owner and mtime. */
+  attributesPending: appended(boolean),
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 
@@ -117,6 +119,12 @@ export const leaderCommands = {
     missing: appended(list(struct({ name, inode }))),
     /** Cluster time at which the listing of the directory began: with `last`, what the directory reflects from now on. */
     startedAtMs: appended(unsigned()),
+  },
+  /** Sets the attributes of inodes that still have `attributesPending`. */
+  loadAttributes: {
+    inodes: list(
+      struct({ inode, mode: unsigned(), uid: unsigned(), gid: unsigned(), mtime: timestamp }),
+    ),
   },
   /** A side effect on a store was executed; `error`: it was given up and is forgotten. */
   ufsDone: {

@@ -191,7 +191,15 @@ export const masterApi = {
   /** Names in byte order, `after` exclusive; `more` when the page was full. It may be shorter than asked for: 500 names. */
   list: method(
     "list",
-    struct({ directory: inode, after: optional(name), limit: unsigned(), consistency, caller: by }),
+    struct({
+      directory: inode,
+      after: optional(name),
+      limit: unsigned(),
+      consistency,
+      caller: by,
+      /** Do not fetch attributes that would cost a UFS request for each name. */
+      namesOnly: appended(boolean),
+    }),
     struct({
       appliedIndex,
       entries: list(struct({ name, status: fileStatus })),

@@ -255,6 +255,8 @@ export const fileStatus = struct({
   parent: appended(unsigned<InodeId>()),
   /** The content cannot change through Weir. Set only in the answers that open a file. */
   isImmutable: appended(boolean),
+  /** Only in listings with `namesOnly`: mode, owner and mtime are placeholders until a stat. */
+  attributesPending: appended(boolean),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 

@@ -141,6 +141,8 @@ export const task = union({
     limit: unsigned(),
     /** Asks for this one name alone, wherever it would stand in the listing. */
     only: appended(name),
+    /** Asks for these paths of the mount instead of a listing. Entries are named by their paths. */
+    paths: appended(list(name)),
   },
   ufsOp: { taskId: unsigned(), op: unsigned<UfsOpId>(), mount: mountTarget, action: ufsAction },
   /** Uploads the bytes of the layout, which are those of one container, as a staging object. */

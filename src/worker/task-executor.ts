@@ -2,6 +2,7 @@
 import type { BlockClient } from "../blocks/types.ts";
 import { partsOf, toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
+import { inParallel } from "../ufs/in-parallel.ts";
 import { type Task, type TaskResult, unmountedId } from "../rpc/tasks.ts";
 import type { UnderFileSystem } from "../ufs/types.ts";
 import { UnionFileSystem } from "../ufs/union.ts";
@@ -139,9 +140,16 @@ async function needWritable(ufs: UnderFileSystem): Promise<void> {
 /** A page of a directory, or what is known of one name in it. */
 async function listIn(
   ufs: UnderFileSystem,
-  { path, after, limit, only }: Extract<Task, { kind: "listDirectory" }>,
+  { path, after, limit, only, paths }: Extract<Task, { kind: "listDirectory" }>,
   signal: AbortSignal,
 ): Promise<Pick<Extract<TaskResult, { kind: "listed" }>, "entries" | "last" | "only" | "after">> {
+  if (paths !== undefined) {
+    const found = await inParallel(paths, async (name) => {
+      const stat = await ufs.stat(name);
+      return stat === undefined ? [] : [{ ...stat, name }];
+    });
+    return { entries: found.flat(), last: true };
+  }
   if (only === undefined) return ufs.list(path, { after, limit, signal });
   const stat = await ufs.stat(path === "" ? only : `${path}/${only}`);
   return {

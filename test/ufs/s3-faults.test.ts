@@ -28,7 +28,7 @@ const partBytes = 16 * mebibyte;
 
 describe("a bucket whose store or network misbehaves [needs: s3]", function () {
   this.timeout(60_000);
-  const bucket = "weir-faults";
+  const bucket = `weir-faults-${crypto.randomUUID()}`;
   let server: S3Server;
   let direct: S3Client;
   let tap: S3Tap;

@@ -30,7 +30,7 @@ const mebibyte = 1024 ** 2;
 
 describe("a bucket as under storage [needs: s3]", function () {
   this.timeout(60_000);
-  const bucket = "weir-contract";
+  const bucket = `weir-contract-${crypto.randomUUID()}`;
   let server: S3Server;
   let direct: S3Client;
   let opened = 0;

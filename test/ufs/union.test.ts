@@ -610,7 +610,7 @@ function stepOf(
 
 describe("a union with a bucket [needs: s3]", function () {
   this.timeout(60_000);
-  const bucket = "weir-union";
+  const bucket = `weir-union-${crypto.randomUUID()}`;
   let server: S3Server;
   let opened = 0;
   const open = () => {

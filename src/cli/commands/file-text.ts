@@ -15,6 +15,7 @@ export function statusValue(status: FileStatus): Record<string, unknown> {
     atime: isoTime(status.atime),
     mtime: isoTime(status.mtime),
     ctime: isoTime(status.ctime),
+    ...(status.attributesPending === true ? { mode: null, uid: null, gid: null, mtime: null } : {}),
   };
 }
 
@@ -76,14 +77,19 @@ function deviceText(rdev: number): string {
   return `${String(Math.floor(rdev / 2 ** 32))}:${String(rdev % 2 ** 32)}`;
 }
 
+export interface ListFlags {
+  readonly recursive?: boolean;
+  readonly long?: boolean;
+}
+
 /** Lists a directory, or shows one file, as it comes: nothing waits for a large directory to end. */
 export async function listTo(
   output: Output,
   client: WeirClient,
   path: string,
-  recursive: boolean,
+  flags: ListFlags,
 ): Promise<void> {
-  const entries = entriesOf(client, path, recursive);
+  const entries = entriesOf(client, path, flags);
   // The first page is asked for before anything is written: a path that does not exist leaves no half of an array.
   let next = await entries.next();
   if (output.json) output.write("[");
@@ -117,7 +123,7 @@ async function leadsToDirectory(
 async function* entriesOf(
   client: WeirClient,
   path: string,
-  recursive: boolean,
+  { recursive = false, long = false }: ListFlags,
 ): AsyncGenerator<DirectoryEntry> {
   const status = await client.stat(path);
   const isDirectory = status.kind === "directory" || (await leadsToDirectory(client, path, status));
@@ -126,11 +132,11 @@ async function* entriesOf(
     return;
   }
   if (!recursive) {
-    yield* client.list(path);
+    yield* client.list(path, { namesOnly: !long });
     return;
   }
   const above = path === "/" ? 1 : path.length + 1;
-  for await (const each of client.walk(path, { follow: true })) {
+  for await (const each of client.walk(path, { follow: true, namesOnly: !long })) {
     if (each.path !== path) yield { name: each.path.slice(above), status: each.status };
   }
 }
@@ -139,9 +145,12 @@ function listLine(name: string, status: FileStatus): string {
   const size = status.kind === "file" ? bytesText(status.size) : "-";
   const state = status.kind === "file" ? status.persistence : status.mountPoint ? "mount" : "";
   const target = status.target === undefined ? "" : ` -> ${showPath(status.target)}`;
-  const owner = `${String(status.uid)}:${String(status.gid)}`;
+  const [mode, owner, time] =
+    status.attributesPending === true
+      ? [kindLetters[status.kind].padEnd(10, "?"), "?", "?"]
+      : [modeText(status), `${String(status.uid)}:${String(status.gid)}`, isoTime(status.mtime)];
   const more = status.hasAcl === true ? "+" : " ";
-  return `${modeText(status)}${more} ${owner.padEnd(9)}  ${size.padStart(8)}  ${isoTime(status.mtime).slice(0, 19)}  ${state.padEnd(9)}  ${showPath(name)}${target}`;
+  return `${mode}${more} ${owner.padEnd(9)}  ${size.padStart(8)}  ${time.slice(0, 19).padEnd(19)}  ${state.padEnd(9)}  ${showPath(name)}${target}`;
 }
 
 const kindLetters = {

@@ -92,7 +92,7 @@ async function usagesBelow(
 ): Promise<Line[]> {
   const found = [top];
   if (depth > 0) {
-    for await (const { name, status } of client.list(top.path)) {
+    for await (const { name, status } of client.list(top.path, { namesOnly: true })) {
       if (status.kind !== "directory" && !all) continue;
       found.push({ path: joinPath(top.path, name), inode: status.inode, kind: status.kind });
     }

@@ -22,6 +22,7 @@ import { registerEffects } from "./effects.ts";
 import { registerFiles } from "./fs-files.ts";
 import { registerUsage } from "./fs-usage.ts";
 import {
+  type ListFlags,
   listTo,
   locationsOf,
   locationsText,
@@ -84,9 +85,10 @@ function registerReading(command: FsCommand, context: CliContext): void {
     "ls --json /data",
   ])
     .option("-r, --recursive", "with everything below")
-    .action((path: string | undefined, options: CommonOptions & { recursive?: true }) =>
+    .option("-l, --long", 'fetch mode, owner and time where a bucket listing leaves them as "?"')
+    .action((path: string | undefined, options: CommonOptions & ListFlags) =>
       withPaths(context, options, { verb: "list", subjects: [path ?? "/"] }, (client, output) =>
-        listTo(output, client, parsePath(path ?? "/"), options.recursive === true),
+        listTo(output, client, parsePath(path ?? "/"), options),
       ),
     );
   command("cat <path...>", "write the bytes of files to standard output", [

@@ -19,6 +19,7 @@ import { unwrap } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import { type FilesDone, maxFailures, maxTreeStep } from "../../rpc/leader-commands.ts";
 import { inodeOf, treeOpOf } from "../state/queries.ts";
+import type { LoadAttributes } from "./attribute-loader.ts";
 import { FileBytes, type FileBytesOptions } from "./file-bytes.ts";
 import { directoriesBelow, type NameBelow, namesBelow, openTreeDirectories } from "./listings.ts";
 import { pathBetween } from "./path-between.ts";
@@ -34,6 +35,7 @@ const informedLookMs = 100;
 export interface DataJobOptions extends FileBytesOptions {
   /** Loads the names of a directory from its store. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
+  readonly loadAttributes: LoadAttributes;
   /** Whether all workers that answer have told what they hold. */
   readonly isInformed: () => boolean;
   readonly clock: Clock;
@@ -206,6 +208,7 @@ class Run {
       while (!open.isWhole && this.#ahead < mostAhead && !this.#signal.aborted) {
         const after = open.looked.at(-1)?.name ?? open.after;
         const page = await namesBelow(reader, directory, namesPerPage, after);
+        await this.#loadAttributes(page.filter(({ name }) => fits(`${above}${name}`)));
         open.isWhole = page.length < namesPerPage;
         this.#look(open, page, (name) => fits(`${above}${name}`));
       }
@@ -217,6 +220,12 @@ class Run {
       open.isReading = false;
       this.#tellNews();
     }
+  }
+
+  /** If the UFS fails, so do the files that need it, each with its own error. */
+  async #loadAttributes(names: readonly Pick<NameBelow, "child">[]): Promise<void> {
+    const inodes = names.map(({ child }) => child);
+    await this.#options.loadAttributes(inodes, this.#signal).catch(() => undefined);
   }
 
   /** Answers why the store does not tell them. */
@@ -239,6 +248,7 @@ class Run {
       const found = await directoriesBelow(reader, directory, maxTreeStep, after);
       const { directories, scanned: upTo } = found;
       const last = upTo === undefined;
+      await this.#loadAttributes(directories.filter(({ name }) => leadsOn(name)));
       const names = directories.map(({ name }) => name).filter(leadsOn);
       if (last && after === undefined && names.length === 0) break;
       const step = { kind: "stepTreeOp", treeOp: this.#id, directory, after, names } as const;

@@ -13,6 +13,7 @@ import { Compactor } from "./compactor.ts";
 import { Evacuator } from "./evacuator.ts";
 import { Copies } from "./copies.ts";
 import { runDataJob } from "./data-job.ts";
+import { AttributeLoader } from "./attribute-loader.ts";
 import { DirectoryLoader } from "./directory-loader.ts";
 import { endingElsewhere } from "./effect-fence.ts";
 import { Housekeeping } from "./housekeeping.ts";
@@ -63,6 +64,7 @@ export interface LeaderServicesOptions {
 export class LeaderServices {
   readonly reign: Reign;
   readonly dispatcher: TaskDispatcher;
+  readonly attributes: AttributeLoader;
   readonly loader: DirectoryLoader;
   readonly layouts: Layouts;
   readonly checkpoints: Checkpoints;
@@ -103,6 +105,11 @@ export class LeaderServices {
       clusterTimeMs: () => leadership.clusterTimeMs(),
       logger,
       syncWaitMs: config.master.syncWaitMs,
+    });
+    this.attributes = new AttributeLoader({
+      ...{ reader, dispatcher, propose, reign },
+      renamesOf: (mount) => moves.renamesOf(mount),
+      syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
     });
     this.layouts = new Layouts({
       reader,
@@ -229,9 +236,11 @@ export class LeaderServices {
     this.#treeOps = new TreeOps({
       ...{ reader, isBacklogStuck, propose, reign, clock, logger },
       load: (directory, signal) => this.loader.loadSinceMove(directory, signal),
+      loadAttributes: this.attributes.load,
       runDataJob: (id, signal) =>
         runDataJob(id, signal, {
           ...{ reader, locations, propose, drop, load, isInformed, clock, logger },
+          loadAttributes: this.attributes.load,
           copier: this.copies,
           workers: () => staying().length,
         }),

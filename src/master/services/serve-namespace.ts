@@ -27,6 +27,7 @@ import {
   xattrOf,
 } from "../state/queries.ts";
 import { type PathOptions, pathSteps, resolvePath } from "../state/path-walk.ts";
+import { hasPendingAttributes } from "../state/pending-attributes.ts";
 import { tightestQuotas } from "../state/quotas.ts";
 import { treeOpInfoOf } from "../state/tree-op-info.ts";
 import { copiesToSpare } from "./wanted-copies.ts";
@@ -95,7 +96,11 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.getStatus, ({ inode, consistency, caller, access }, call) => {
-    const read = () => {
+    const read = () =>
+      hasPendingAttributes(store, inode)
+        ? loadAttributes(parts, [inode], call.signal).then(answer)
+        : answer();
+    const answer = () => {
       const of = inodeOf(store, inode);
       if (of === undefined) throw noInode(inode);
       if (access !== undefined) needOpenable(store, caller, of, access);
@@ -160,6 +165,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.list, async (request, { signal }) => {
     const { directory, after, consistency, caller } = request;
     await readPoint(parts, consistency, { signal });
+    if (caller !== undefined) await loadAttributes(parts, [directory], signal);
     const found = inodeOf(store, directory);
     if (found === undefined) throw noInode(directory);
     if (found.kind !== "directory") {
@@ -185,6 +191,15 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       await turnToList(store, directory, limit);
       const reflects = appliedIndex();
       const { entries, more } = await listDirectory(store, directory, { after, limit, upTo });
+      const pending = entries.filter(({ status }) => status.attributesPending === true);
+      if (pending.length > 0 && request.namesOnly !== true) {
+        await loadAttributes(
+          parts,
+          pending.map(({ status }) => status.inode),
+          signal,
+        );
+        continue;
+      }
       // A page without names is an end to who reads it: what was known is gone again, and more will follow.
       if (entries.length === 0 && upTo !== undefined) continue;
       return { appliedIndex: reflects, entries, more: more || upTo !== undefined };
@@ -195,6 +210,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const { inode, offset, length, consistency, caller, opened, changed, most, access } = request;
     const { patienceMs } = request;
     await readPoint(parts, consistency, { signal });
+    await loadAttributes(parts, [inode], signal);
     const of = access === undefined ? undefined : inodeOf(store, inode);
     if (of !== undefined) needOpenable(store, caller, of, access!);
     if (length > 0) needReadable(store, caller, inode, opened ?? false);
@@ -249,6 +265,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.free, async ({ inode, caller }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
+    if (caller !== undefined) await loadAttributes(parts, [inode], signal);
     const of = inodeOf(store, inode);
     if (of === undefined) throw noInode(inode);
     needRight(store, caller, of, permission.write, `Cannot free inode ${String(inode)}`);
@@ -348,26 +365,41 @@ function whenLoaded<T>(
   answer: (found: Found) => T,
 ): T | Promise<T> {
   const found = find();
-  if (found.found || found.unloaded === undefined) return answer(found);
-  return known(parts, find, found.unloaded, call.signal).then(answer);
+  const isKnown = pendingIn(found) === undefined && (found.found || found.unloaded === undefined);
+  return isKnown ? answer(found) : known(parts, find, call.signal).then(answer);
 }
 
-async function known(
-  parts: MasterParts,
-  find: () => Found,
-  first: Unknown,
-  signal: AbortSignal,
-): Promise<Found> {
-  let unknown = first;
-  for (;;) {
-    const { loader } = await parts.leader(signal);
-    await loader.know(unknown.directory, unknown.name, signal);
+async function known(parts: MasterParts, find: () => Found, signal: AbortSignal): Promise<Found> {
+  for (let asked: Unknown | undefined; ; ) {
+    const { loader, attributes } = await parts.leader(signal);
     const found = find();
+    const pending = pendingIn(found);
+    if (pending !== undefined) {
+      await attributes.loadWithReadAhead(pending, signal);
+      continue;
+    }
     if (found.found || found.unloaded === undefined) return found;
-    const isSame = found.unloaded.directory === unknown.directory;
-    if (isSame && found.unloaded.name === unknown.name) return found;
-    unknown = found.unloaded;
+    const { directory, name } = found.unloaded;
+    if (directory === asked?.directory && name === asked.name) return found;
+    asked = found.unloaded;
+    await loader.know(directory, name, signal);
   }
+}
+
+/** Returns the inode whose attributes must be loaded before the lookup is answered. */
+function pendingIn(found: Found): InodeId | undefined {
+  const inode = found.found ? found.inode : found.pending;
+  return inode?.attributesPending === true ? inode.id : undefined;
+}
+
+/** Needs the leader only if some attributes are pending. */
+async function loadAttributes(
+  parts: MasterParts,
+  inodes: readonly InodeId[],
+  signal: AbortSignal,
+): Promise<void> {
+  if (!inodes.some((inode) => hasPendingAttributes(parts.store, inode))) return;
+  await (await parts.leader(signal)).attributes.load(inodes, signal);
 }
 
 /** Asks the workers to drop what they hold of a file and need not; resolves when they have. */

@@ -11,6 +11,7 @@ import type { Command, Request } from "../../rpc/commands.ts";
 import { withSealedCredentials } from "../../rpc/credentials.ts";
 import { masterApi } from "../../rpc/master-api.ts";
 import type { RpcServer } from "../../rpc/server.ts";
+import { pendingAttributesOf } from "../state/pending-attributes.ts";
 import { directoriesToLoad, unknownNames } from "../state/preload.ts";
 import { sessionOf } from "../state/queries.ts";
 import { isDecided, sequenceWindow } from "../state/session-table.ts";
@@ -72,6 +73,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
     const isReady =
       parts.leadership.reign !== undefined &&
       directoriesOf(parts, request.commands).length === 0 &&
+      pendingAttributesOf(store, request.commands).length === 0 &&
       !asksStores(parts, request);
     const outcome = isReady
       ? proposer.enqueue(request, call)
@@ -154,7 +156,7 @@ async function loadForCommands(
   signal: AbortSignal,
 ): Promise<Absent> {
   const { store } = parts;
-  const { loader } = await parts.leader(signal);
+  const { loader, attributes } = await parts.leader(signal);
   const unknown = commands.flatMap((command) => unknownNames(store, command));
   const areLacking = await Promise.all(
     unknown.map(({ directory, name }) => loader.lacks(directory, name, signal)),
@@ -165,6 +167,7 @@ async function loadForCommands(
     if (wanted.length === 0) break;
     await Promise.all(wanted.map((directory) => loader.load(directory, signal)));
   }
+  await attributes.load(pendingAttributesOf(store, commands), signal);
   return absent;
 }
 

@@ -21,6 +21,7 @@ import { fitsMigration, isLeft, mayMigrate, unlistedMoveOf } from "../state/migr
 import type { TreeOp } from "../state/model.ts";
 import { inodeOf, treeOpOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
+import type { LoadAttributes } from "./attribute-loader.ts";
 import type { Reign } from "./leadership.ts";
 import { Pace } from "./pace.ts";
 import { pathBetween } from "./path-between.ts";
@@ -43,6 +44,7 @@ export interface TreeOpsOptions extends BacklogOptions {
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   /** Loads the names of a directory from its store, for as long as pages come; anew, if a union has moved it since. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
+  readonly loadAttributes: LoadAttributes;
   /** Goes on with a job on the bytes of files, until it has nothing left to do or `signal` is aborted. */
   readonly runDataJob: (id: TreeOpId, signal: AbortSignal) => Promise<void>;
   readonly reign: Reign;
@@ -239,6 +241,14 @@ export class TreeOps {
     const error = this.#loads.get(treeOp)?.get(directory);
     if (error !== undefined) return { ...step, ...nothing, error };
     const page = await namesBelow(reader, directory, limit + 1, after);
+    try {
+      await this.#options.loadAttributes(
+        page.map(({ child }) => child),
+        this.#options.reign.signal,
+      );
+    } catch (thrown) {
+      return { ...step, ...nothing, error: toWeirError(thrown, "Cannot load attributes").message };
+    }
     const isWanted = wantedNames(reader, operation, directory);
     const looked = this.#withinPace(treeOp, operation, page.slice(0, limit), isWanted);
     return {

@@ -17,6 +17,7 @@ import type { Command } from "../../rpc/commands.ts";
 import type { TreeOp } from "../state/model.ts";
 import { edgeOf, inodeOf, may, treeOpOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
+import type { LoadAttributes } from "./attribute-loader.ts";
 import { directoriesBelow, namesBelow } from "./listings.ts";
 import { type BacklogOptions, untilStoreKeepsUp } from "./store-backlog.ts";
 
@@ -30,6 +31,7 @@ export interface TreeRemovalOptions extends BacklogOptions {
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   /** Loads the names of a directory from its store. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
+  readonly loadAttributes: LoadAttributes;
   readonly clock: Clock;
   readonly logger: Logger;
 }
@@ -132,7 +134,14 @@ class TreeRemoval {
 
   async #stepAll(directory: InodeId, all: readonly Directory[], last: boolean): Promise<void> {
     for (let from = 0; from < all.length; from += namesPerStep) {
-      const names = all.slice(from, from + namesPerStep).map(({ name }) => name);
+      const part = all.slice(from, from + namesPerStep);
+      if (this.#of.caller !== undefined) {
+        await this.#options.loadAttributes(
+          part.map(({ child }) => child),
+          this.#signal,
+        );
+      }
+      const names = part.map(({ name }) => name);
       await this.step({ directory, names, last });
     }
   }

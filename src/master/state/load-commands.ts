@@ -30,6 +30,7 @@ import {
 } from "./links.ts";
 import { needRoomToShow } from "./heights.ts";
 import type { Inode, Link, Mount } from "./model.ts";
+import { placeholdersFor } from "./pending-attributes.ts";
 import { edgeOf, firstLinkOf, inodeOf, isReachable, mountOf } from "./queries.ts";
 import { storeMayHold } from "./ufsops.ts";
 import type { PointReader } from "../store/types.ts";
@@ -148,6 +149,7 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
     context,
     { kind, mode, uid, gid, mountId: directory.mountId, target: isFile ? undefined : target },
     {
+      ...placeholdersFor(entry),
       loaded: false,
       mtime,
       ctime: mtime,

@@ -56,6 +56,7 @@ import { type StateClock, stateClock } from "./model.ts";
 import { bootstrap, mount, refuseCommand, unmount, updateMount } from "./mount-commands.ts";
 import { create, link, rename, rmdir, setAttributes, unlink } from "./namespace-commands.ts";
 import { NewNames } from "./new-names.ts";
+import { loadAttributes } from "./pending-attributes.ts";
 import { clockOf, clusterOf } from "./queries.ts";
 import { reapGarbage, reapTrash } from "./reap-commands.ts";
 import { closeSession, openSession, resumeSession, touchSessions } from "./session-commands.ts";
@@ -302,6 +303,7 @@ const leaderOnly: ReadonlySet<Command["kind"]> = new Set([
   "finishStaging",
   "forgetStaging",
   "loadPage",
+  "loadAttributes",
   "ufsDone",
   "ufsAttempt",
   "ufsConflict",
@@ -459,6 +461,8 @@ function dispatch(context: Context, command: Command): CommandResult {
     // Stores
     case "loadPage":
       return loadPage(context, command);
+    case "loadAttributes":
+      return loadAttributes(context, command);
     case "ufsDone":
       return ufsDone(context, command);
     case "ufsAttempt":

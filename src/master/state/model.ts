@@ -260,6 +260,8 @@ export const inode = struct({
   hasFurtherObjects: appended(boolean),
   /** Of a directory in a union: cluster time at which it last got another name or place. */
   gatheredAtMs: appended(unsigned()),
+  /** Mode, owner and mtime have not been fetched from the UFS yet (pending-attributes.ts). */
+  attributesPending: appended(boolean),
 });
 export type Inode = Infer<typeof inode>;
 

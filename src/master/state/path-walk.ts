@@ -6,7 +6,7 @@ import { rootInodeId } from "../../lib/ids.ts";
 import type { Caller } from "../../rpc/namespace.ts";
 import type { PointReader } from "../store/types.ts";
 import type { Inode } from "./model.ts";
-import { type Found, lookup, type Unknown } from "./queries.ts";
+import { deniedBy, type Found, lookup, type Unknown } from "./queries.ts";
 
 /** As on Linux: a path that leads through more is taken for one without an end. */
 const mostLinks = 40;
@@ -43,8 +43,8 @@ export function* pathSteps(
     at = lookup(reader, above.id, name, caller);
     const target: string | undefined = at.found ? at.inode.target : undefined;
     if (!at.found || target === undefined || (rest.length === 0 && !followsLast)) continue;
-    if (!mayFollow(caller, above, at.inode)) return refusal("PermissionDenied");
-    if (++links > mostLinks) return refusal("InvalidArgument");
+    if (!mayFollow(caller, above, at.inode)) return deniedBy(above);
+    if (++links > mostLinks) return { found: false, code: "InvalidArgument", unloaded: undefined };
     rest.push(...namesOf(target));
     at = lookup(reader, target.startsWith("/") ? rootInodeId : above.id, ".");
   }
@@ -64,10 +64,7 @@ function namesOf(path: string): string[] {
  * change themselves.
  */
 function mayFollow(caller: Caller | undefined, directory: Inode, link: Inode): boolean {
+  if (directory.attributesPending === true) return false;
   if ((directory.mode & stickyForAll) !== stickyForAll) return true;
   return link.uid === (caller?.uid ?? 0) || link.uid === directory.uid;
-}
-
-function refusal(code: "PermissionDenied" | "InvalidArgument"): Found {
-  return { found: false, code, unloaded: undefined };
 }

@@ -167,6 +167,7 @@ export function statusOf(of: Inode): FileStatus {
     placement: of.placement,
     parent: of.kind === "directory" ? of.link?.parent : undefined,
     isImmutable: undefined,
+    attributesPending: of.attributesPending,
   };
 }
 
@@ -225,6 +226,8 @@ export type Found =
       /** `InvalidArgument`: it leads through too many symbolic links. */
       readonly code: "NotFound" | "NotDirectory" | "PermissionDenied" | "InvalidArgument";
       readonly unloaded: Unknown | undefined;
+      /** A directory with pending attributes: the answer may differ once they are loaded. */
+      readonly pending?: Inode;
     };
 
 /** Whether the caller (undefined: the superuser) has all of `wanted`, a sum of `permission`. */
@@ -248,7 +251,7 @@ export function lookup(reader: PointReader, parent: InodeId, name: string, calle
     return { found: false, code: "NotDirectory", unloaded: undefined };
   }
   if (caller !== undefined && !may(reader, caller, directory, permission.execute)) {
-    return { found: false, code: "PermissionDenied", unloaded: undefined };
+    return deniedBy(directory);
   }
   if (name === "." || name === "..") {
     const up = name === "." ? parent : (firstLinkOf(reader, parent)?.parent ?? parent);
@@ -264,6 +267,12 @@ export function lookup(reader: PointReader, parent: InodeId, name: string, calle
     return { found: false, code: "NotFound", unloaded };
   }
   return { found: true, inode: inodeOf(reader, child.child)!, parent };
+}
+
+/** Returns the result of a lookup that the mode or owner of a directory forbids. */
+export function deniedBy(directory: Inode): Found {
+  const denied = { found: false, code: "PermissionDenied", unloaded: undefined } as const;
+  return directory.attributesPending === true ? { ...denied, pending: directory } : denied;
 }
 
 /** The ancestors of a link's place, nearest first, from its directory up to the root or the trash. */

@@ -66,10 +66,12 @@ describe("jobs on the bytes of files", () => {
         })),
     });
     const service = new TreeOps({
+      loadAttributes: () => Promise.resolve(),
       ...{ ...common, reign: fixture.reign },
       load: (directory) => load(directory),
       runDataJob: (id, signal) =>
         runDataJob(id, signal, {
+          loadAttributes: () => Promise.resolve(),
           ...common,
           drop: (some, ending) => dropCopies(dispatcher, locations, some, ending),
           load: (directory) => load(directory),

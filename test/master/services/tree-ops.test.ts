@@ -29,6 +29,7 @@ describe("operations on trees", () => {
   const reign = (of = fixture) => {
     const { machine, propose, clock } = of;
     const service = new TreeOps({
+      loadAttributes: () => Promise.resolve(),
       reader: machine.state,
       propose,
       load: (directory) => load(directory),
@@ -166,6 +167,7 @@ describe("runs of data policies", () => {
   const serve = () => {
     const { machine, propose, clock, reign } = fixture;
     const service = new TreeOps({
+      loadAttributes: () => Promise.resolve(),
       ...{ reader: machine.state, propose, load: () => Promise.resolve(), runDataJob: noJobs },
       ...{ reign, clock, logger: silentLogger },
     });

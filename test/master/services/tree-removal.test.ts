@@ -60,6 +60,7 @@ describe("a tree that a user removes", () => {
   const reign = (of = fixture) => {
     const { machine, propose, clock } = of;
     const service = new TreeOps({
+      loadAttributes: () => Promise.resolve(),
       ...{ reader: machine.state, propose, reign: of.reign, clock, logger: silentLogger },
       load: () => assert.fail("all is loaded"),
       runDataJob: () => assert.fail("no job was begun"),

@@ -107,13 +107,25 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     return {
       kind: "loadPage",
       directory,
-      entries: present.some(names, 4).map((name) => listed(present, name)),
+      entries: present
+        .some(names, 4)
+        .map((name) => ({
+          ...listed(present, name),
+          ...(name === "d" && { attributesPending: true }),
+        })),
       listedAtIndex: present.once(10) ? 5 : present.machine.index,
       last: !present.once(4),
       missing: present.once(2)
         ? present.some(known, 4).map(({ name, child }) => ({ name, inode: child }))
         : undefined,
       startedAtMs: present.perhaps(present.machine.clusterTimeMs),
+    };
+  },
+  loadAttributes: (present) => {
+    const inode = present.id(present.inodes((of) => of.attributesPending === true));
+    return {
+      kind: "loadAttributes",
+      inodes: [{ inode, mode: 0o755, uid: 0, gid: 0, mtime: { sec: 1, nsec: 0 } }],
     };
   },
   ufsDone: (present) => {

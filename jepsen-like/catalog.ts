@@ -1,6 +1,7 @@
 /** All workloads, by their names on the command line. */
 import { bytes } from "./bytes/run.ts";
 import { mastersWorkloads } from "./masters-workloads.ts";
+import { outside } from "./outside/run.ts";
 import { onMasters } from "./run.ts";
 import type { Workload } from "./workload.ts";
 
@@ -18,4 +19,5 @@ export const workloads: Readonly<Record<string, Workload>> = {
   pipeline: onMasters(mastersWorkloads.pipeline),
   descriptors: onMasters(mastersWorkloads.descriptors),
   bytes,
+  outside,
 };

@@ -48,7 +48,7 @@ export type Answer<Output> = Extract<Result<Output>, { kind: "ok" }>;
 
 /** Does one operation and records it. */
 export async function perform<Input, Output>(
-  { client, pace, record }: ClientOptions<Input, Output>,
+  { client, pace, record }: Pick<ClientOptions<Input, Output>, "client" | "pace" | "record">,
   input: Input,
   call: () => Promise<Answer<Output>>,
 ): Promise<Result<Output>> {

@@ -1,5 +1,6 @@
 /** A bucket of a real S3 server, behind a tap that can hold requests up, refuse them, or lose their answers. */
 import { randomUUID } from "node:crypto";
+import type { S3Client } from "@aws-sdk/client-s3";
 import { clientOf } from "../../src/ufs/s3-client.ts";
 import { s3Server } from "../../test/lib/s3-server.ts";
 import { S3Tap } from "../../test/lib/s3-tap.ts";
@@ -10,6 +11,9 @@ export interface Bucket {
   readonly uri: string;
   readonly options: Readonly<Record<string, string>>;
   readonly tap: S3Tap;
+  readonly name: string;
+  /** A client that bypasses the tap. */
+  readonly direct: S3Client;
   /** The object of a key, past the tap; undefined: there is none. */
   readonly read: (key: string) => Promise<Uint8Array | undefined>;
   readonly close: () => Promise<void>;
@@ -30,6 +34,8 @@ export async function makeBucket(address: string): Promise<Bucket> {
     uri,
     options: { ...options, endpoint: tap.endpoint },
     tap,
+    name: Bucket,
+    direct,
     read: async (Key) => {
       try {
         const { Body } = await direct.send(new sdk.GetObjectCommand({ Bucket, Key }));

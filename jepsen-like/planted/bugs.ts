@@ -133,6 +133,16 @@ export const plantedBugs: readonly PlantedBug[] = [
     },
     ...{ workload: "bytes", nemesis: "slow-store" },
   },
+  {
+    bug: {
+      name: "overwrites whatever the UFS has, without comparing it with the base version",
+      file: "src/worker/write-back.ts",
+      find: "const seen = await this.#checks.lookAtTarget(path);",
+      replace:
+        "const seen = await this.#checks.lookAtTarget(path); if (seen) return seen.fingerprint;",
+    },
+    ...{ workload: "outside", nemesis: "slow-store" },
+  },
 ];
 
 function mutant(name: string): Bug {

@@ -4,6 +4,7 @@
  */
 import { once } from "node:events";
 import {
+  type ClientRequest,
   createServer,
   type IncomingHttpHeaders,
   type IncomingMessage,
@@ -44,6 +45,10 @@ export class S3Tap {
   beforeCall: (of: TappedRequest) => Promise<boolean | TappedAnswer> = () => Promise.resolve(true);
   /** When the server has answered, before the sender hears of it: never, if this rejects. */
   afterCall: (of: TappedRequest) => Promise<void> = () => Promise.resolve();
+  /** Observes each request that reaches the server, whatever the two hooks above are set to. */
+  onForward:
+    | ((of: TappedRequest, body: IncomingMessage, onward: ClientRequest) => void)
+    | undefined;
   /** As a server that gives one etag to all objects. */
   etag: string | undefined;
 
@@ -89,6 +94,7 @@ export class S3Tap {
         onward.on("error", fail);
         from.on("error", fail);
         to.on("close", () => onward.destroy());
+        tap.onForward?.(of, from, onward);
         from.pipe(onward);
         const [answer] = (await once(onward, "response")) as [IncomingMessage];
         await tap.afterCall(of);

@@ -107,12 +107,10 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     return {
       kind: "loadPage",
       directory,
-      entries: present
-        .some(names, 4)
-        .map((name) => ({
-          ...listed(present, name),
-          ...(name === "d" && { attributesPending: true }),
-        })),
+      entries: present.some(names, 4).map((name) => ({
+        ...listed(present, name),
+        ...(name === "d" && { attributesPending: true }),
+      })),
       listedAtIndex: present.once(10) ? 5 : present.machine.index,
       last: !present.once(4),
       missing: present.once(2)

@@ -103,7 +103,12 @@ export const ufsAction = union({
     targetBase: appended(baseVersion),
   },
   mkdir: { path: name, mode: unsigned(), uid: unsigned(), gid: unsigned() },
-  symlink: { path: name, target: name, base: appended(baseVersion) },
+  symlink: {
+    path: name,
+    target: name,
+    base: appended(baseVersion),
+    attributes: appended(struct({ uid: unsigned(), gid: unsigned(), mtime: timestamp })),
+  },
   /** Moves or copies an object between layers of a union, if it is the one with the fingerprint. */
   migrate: { path: name, from: text, to: text, keep: boolean, fingerprint: appended(text) },
   setAttributes: {

@@ -20,6 +20,7 @@ import type {
   FileEnd,
   FileToRemove,
   Going,
+  LinkOptions,
   ListOptions,
   Move,
   PortableProperties,
@@ -204,7 +205,7 @@ export class GuardedStore implements UnderFileSystem {
     );
   }
 
-  symlink(path: string, target: string, going: Conditional = {}): Promise<void> {
+  symlink(path: string, target: string, going: LinkOptions = {}): Promise<void> {
     return this.#change(cannot(this, "make symbolic link", path), going, (store, signal) =>
       store.symlink(path, target, { ...going, signal }),
     );

@@ -48,6 +48,7 @@ import type {
   FileEnd,
   FileToRemove,
   Going,
+  LinkOptions,
   ListOptions,
   Move,
   PortableProperties,
@@ -275,7 +276,7 @@ export class LocalFileSystem implements UnderFileSystem {
     if (attributes !== undefined) await this.setAttributes(path, attributes, going);
   }
 
-  async symlink(path: string, target: string, going: Conditional = {}): Promise<void> {
+  async symlink(path: string, target: string, going: LinkOptions = {}): Promise<void> {
     const doing = cannot(this, "make symbolic link", path);
     needLasting(path, doing);
     const { parent, name } = this.#target(path, doing);
@@ -286,6 +287,7 @@ export class LocalFileSystem implements UnderFileSystem {
       const hidden = anchor.child(temporaryName());
       await symlink(Buffer.from(target, "latin1"), hidden);
       try {
+        await applyToLink(hidden, await lstat(hidden, { bigint: true }), going.attributes ?? {});
         await publish(hidden, { anchor, name }, going, doing);
       } catch (thrown) {
         await unlink(hidden).catch(() => undefined);

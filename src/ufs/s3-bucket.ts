@@ -188,12 +188,6 @@ export class Bucket {
     return fingerprintOf(head.ETag ?? "");
   }
 
-  #putGuard(key: string, how: Conditional, doing: string): Guard {
-    if (how.expected === undefined) return (send) => send({});
-    const look = () => this.#look(key, how, doing);
-    return (send) => this.#fence.put({ ...how, look, doing }, send);
-  }
-
   #copyGuard(
     { source, target }: { readonly source: string; readonly target: string },
     head: HeadObjectCommandOutput,
@@ -213,18 +207,10 @@ export class Bucket {
     return (send) => this.#copyFence.put({ ...how, look, doing }, send);
   }
 
-  async putEmpty(
-    key: string,
-    metadata: Record<string, string>,
-    doing: string,
-    how: Conditional = {},
-  ): Promise<void> {
+  async putEmpty(key: string, metadata: Record<string, string>, doing: string): Promise<void> {
     const object = { Bucket: this.#name, Key: key, Metadata: metadata, Body: Buffer.alloc(0) };
-    const guard = this.#putGuard(key, how, doing);
     await this.#run(doing, undefined, () =>
-      guard((condition) =>
-        this.#client.send(new this.#sdk.PutObjectCommand({ ...object, ...condition })),
-      ),
+      this.#client.send(new this.#sdk.PutObjectCommand(object)),
     );
   }
 

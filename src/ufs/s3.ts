@@ -21,7 +21,7 @@
 import { Readable } from "node:stream";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import { markPassing } from "../lib/passing-bytes.ts";
-import { isUnlinkedPath, temporaryPrefix } from "../lib/store-names.ts";
+import { isStagingPath, isUnlinkedPath } from "../lib/store-names.ts";
 import { needExpected } from "./conditions.ts";
 import { httpStatusOf, needPermit, refuseIfAborted, s3Error } from "./errors.ts";
 import {
@@ -69,6 +69,7 @@ import type {
   FileEnd,
   FileToRemove,
   Going,
+  LinkOptions,
   ListOptions,
   Move,
   PortableProperties,
@@ -207,7 +208,7 @@ class S3FileSystem implements UnderFileSystem {
     // A mount that ignores attributes leaves the recorded mode and owner for those that do not.
     const { mode, uid, gid } = fromMetadata(attributes ? {} : (old.Metadata ?? {}));
     // Staging objects are short-lived, and other classes charge for a minimum duration.
-    const isStaging = key.includes(`${temporaryPrefix}staging/`);
+    const isStaging = isStagingPath(key.slice(below(this.#root).length));
     return {
       ...old,
       ContentType: old.ContentType ?? contentTypeOf(key),
@@ -411,12 +412,12 @@ class S3FileSystem implements UnderFileSystem {
     else await setObjectAttributes(this.#bucket, { key, head }, attributes, going, doing);
   }
 
-  async symlink(path: string, target: string, going: Conditional = {}): Promise<void> {
+  async symlink(path: string, target: string, going: LinkOptions = {}): Promise<void> {
     const doing = cannot(this, "make symbolic link", path);
     needLasting(path, doing);
     needPermit(going, doing);
     const { key } = await this.#target(path, doing);
-    const Metadata = linkMetadata(target, doing);
+    const Metadata = { ...toMetadata(going.attributes ?? {}), ...linkMetadata(target, doing) };
     const object = { ...going, size: linkBytes, properties: { Metadata } };
     await this.#bucket.put(key, Readable.from([linkContent(Metadata)]), object, doing);
   }

@@ -167,6 +167,10 @@ export interface WriteOptions extends Conditional {
   readonly aside?: (<T>(waiting: Promise<T>) => Promise<T>) | undefined;
 }
 
+export interface LinkOptions extends Conditional {
+  readonly attributes?: UfsAttributes | undefined;
+}
+
 export interface UnderFileSystem {
   /** Shown to people, without credentials. */
   readonly uri: string;
@@ -207,7 +211,7 @@ export interface UnderFileSystem {
    */
   rename(from: string, to: string, how: Move & Going): Promise<{ readonly aside: boolean }>;
   mkdir(path: string, attributes?: UfsAttributes, going?: Going): Promise<void>;
-  symlink(path: string, target: string, going?: Conditional): Promise<void>;
+  symlink(path: string, target: string, going?: LinkOptions): Promise<void>;
   /**
    * Resolves with the fingerprint that the object has now, where attributes are a part of it (mtime of a local file);
    * undefined where they are not.

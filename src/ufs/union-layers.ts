@@ -221,7 +221,7 @@ export class UnionLayers {
   ): Promise<void> {
     await this.makeParents(path, going, target);
     if (stat.kind === "symlink") {
-      await target.store.symlink(path, stat.target!, going);
+      await target.store.symlink(path, stat.target!, { ...going, attributes: stat });
       return;
     }
     if (stat.kind !== "file") {

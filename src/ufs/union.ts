@@ -21,6 +21,7 @@ import type {
   FileEnd,
   FileToRemove,
   Going,
+  LinkOptions,
   ListOptions,
   Move,
   ReadOptions,
@@ -230,7 +231,7 @@ export class UnionFileSystem implements UnderFileSystem {
     }
   }
 
-  async symlink(path: string, target: string, going: Conditional = {}): Promise<void> {
+  async symlink(path: string, target: string, going: LinkOptions = {}): Promise<void> {
     const doing = cannot(this, "make symbolic link", path);
     this.#needTarget(path, doing);
     const expected = await this.#layers.expectedInWrite(path, going.expected, doing);

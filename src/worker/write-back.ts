@@ -91,10 +91,10 @@ export class WriteBack {
         return {};
       }
       case "symlink": {
-        const { path, target, base } = action;
+        const { path, target, base, attributes } = action;
         const expected = await this.#replaceable(path, base, (seen) => seen.target === target);
         if (expected === false) return occupied(path);
-        await ufs.symlink(path, target, { ...going, expected });
+        await ufs.symlink(path, target, { ...going, expected, attributes });
         return {};
       }
       case "migrate": {

@@ -76,8 +76,17 @@ export async function workOf(
       const { path, mode, uid, gid } = action;
       return anywhere({ kind: "mkdir", path, mode, uid, gid });
     }
-    case "symlink":
-      return anywhere({ kind: "symlink", path: action.path, target: action.target, base });
+    case "symlink": {
+      const link = inodeOf(reader, action.inode);
+      const attributes = link && { uid: link.uid, gid: link.gid, mtime: link.mtime };
+      return anywhere({
+        kind: "symlink",
+        path: action.path,
+        target: action.target,
+        base,
+        attributes,
+      });
+    }
     case "migrate": {
       const { path, from, to, keep, inode } = action;
       const fingerprint = inodeOf(reader, inode)?.source?.fingerprint;

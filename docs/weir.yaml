@@ -30,9 +30,12 @@ master:
   recoveryWaitMs: 120000 # longest wait of a reader for a lost file to be made again
   # How old what is known of a store may get before it is asked again, in milliseconds, where neither a path
   # (weir fs sync-interval) nor a mount (option syncIntervalMs) says otherwise. -1: as old as it likes; 0: every time.
-  syncIntervalMs: -1
-  # Longest wait of a reader for that; then it gets what was known.
+  syncIntervalMs: 60000
+  # Longest wait for that, or for checking a name before it is created or modified; then the cached state is used.
   syncWaitMs: 5000
+  # A file that changes again within this time is written back once it has been quiet for as long, and after six
+  # times as long at the latest. 0: every change is written back at once.
+  writeBackDelayMs: 5000
   rootUri: file:///var/lib/weir/root # under storage of "/"; all workers must see it
   rootOptions: {} # for s3://: endpoint, region, accessKey, secretKey, pathStyle
   jobAttempts: 3 # failures after which a lineage is given up

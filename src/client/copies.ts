@@ -1,10 +1,16 @@
 /** Where the bytes of files are: in the tiers of workers, and in their store. */
-import type { WorkerId } from "../lib/ids.ts";
+import { systemClock } from "../lib/clock.ts";
+import { hasCode } from "../lib/errors.ts";
+import type { InodeId, WorkerId } from "../lib/ids.ts";
 import type { Infer } from "../lib/schema.ts";
 import { masterApi } from "../rpc/master-api.ts";
 import type { FileStatus, Segment, UfsObject, WorkerInfo } from "../rpc/namespace.ts";
 import { inPages } from "./layouts.ts";
 import type { Paths } from "./paths.ts";
+import { untilFree } from "./until-free.ts";
+
+/** A mount learns of a last close shortly after close(2) has returned. */
+const lastCloseWaitMs = 2000;
 
 export interface FileLocations {
   readonly status: FileStatus;
@@ -27,21 +33,32 @@ export class Copies {
   /**
    * Queues the write of a file, or of all files below a directory, to the under storage; with `wait` answers when it is
    * there. Answers the number of files.
+   * @throws WeirError `Busy` for a file that is being overwritten, after handling the others
    */
   async persist(path: string, options: { wait?: boolean } = {}): Promise<number> {
     let files = 0;
+    const busy = new Map<InodeId, () => Promise<unknown>>();
     for await (const { path: each, status } of this.#paths.walk(path, { namesOnly: true })) {
       if (status.kind !== "file") continue;
       files++;
       if (status.persistence === "persisted") continue;
       const doing = `Cannot persist "${each}"`;
-      await this.#paths.execute({ kind: "persist", inode: status.inode }, doing);
+      const request = () => this.#paths.execute({ kind: "persist", inode: status.inode }, doing);
+      await request().catch((error: unknown) => {
+        if (!hasCode(error, "Busy")) throw error;
+        busy.set(status.inode, request);
+      });
     }
     if (options.wait === true) {
       for await (const { status } of this.#paths.walk(path, { namesOnly: true })) {
         if (status.kind !== "file" || status.attributesPending === true) continue;
+        if (busy.has(status.inode)) continue;
         await this.#paths.inodes.waitPersisted(status.inode);
       }
+    }
+    for (const [inode, request] of busy) {
+      await untilFree({ clock: systemClock, operationTimeoutMs: lastCloseWaitMs }, request);
+      if (options.wait === true) await this.#paths.inodes.waitPersisted(inode);
     }
     return files;
   }

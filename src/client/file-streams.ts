@@ -1,5 +1,6 @@
 /** Whole files as streams of bytes. */
 import { WeirError, withOutcomeUnknown } from "../lib/errors.ts";
+import { needsEmptying } from "./draft.ts";
 import type { FileHandle } from "./file-system.ts";
 
 const chunkBytes = 1024 * 1024;
@@ -25,7 +26,7 @@ export async function* bytesOf(
 
 /**
  * Writes all of a source into an open file and closes it, also when that fails. A failure is of unknown outcome: the file was
- * made or emptied before.
+ * made or emptied before. A file that the UFS holds gets that content back.
  */
 export async function writeAll(
   handle: FileHandle,
@@ -33,10 +34,7 @@ export async function writeAll(
   options: { readonly append: boolean },
 ): Promise<void> {
   try {
-    const { size, lineageId } = handle.status;
-    // What a job has yet to make is replaced as well.
-    const isEmpty = size === 0 && lineageId === undefined;
-    if (!options.append && !isEmpty) await handle.truncate(0);
+    if (!options.append && needsEmptying(handle.status)) await handle.truncate(0);
     let offset = 0;
     for await (const chunk of source instanceof Uint8Array ? [source] : source) {
       await handle.write(offset, chunk);
@@ -44,7 +42,7 @@ export async function writeAll(
     }
     await handle.close();
   } catch (error) {
-    await handle.close().catch(() => undefined);
+    await handle.abandon({ discard: true }).catch(() => undefined);
     throw error instanceof WeirError ? withOutcomeUnknown(error) : error;
   }
 }

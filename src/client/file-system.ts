@@ -55,6 +55,8 @@ export interface OpenOptions {
   /** Every write goes to the end of the file, whatever its offset. */
   readonly append?: boolean | undefined;
   readonly truncate?: boolean | undefined;
+  /** Continues a draft that this client's session already has: see `FileHandle.draft`. */
+  readonly draft?: FileStatus["draft"];
   /** It was found by a name, which may be another file's by now: if it has none any more it is `NotFound`, and is not cut. */
   readonly named?: boolean | undefined;
   /** What the caller must be permitted, a sum of `permission`; by default to read and to write as asked for above. */
@@ -120,6 +122,8 @@ export interface FileHandle {
   readonly status: FileStatus;
   /** That of `status`, for who is to see nothing else of it: what is shown of times must stay true. */
   readonly size: number;
+  /** Set while write-back of a created or emptied file waits for this handle. */
+  readonly draft?: FileStatus["draft"];
   /** Bytes [offset, offset + length), fewer at the end of the file; the caller owns the array. */
   read(offset: number, length: number): Promise<Uint8Array>;
   /** Fills `target` from `offset` and answers how many bytes there were: fewer only at the end of the file. */
@@ -148,8 +152,12 @@ export interface FileHandle {
   punch(from: number, to: number): Promise<void>;
   /** lseek(2) with SEEK_DATA and SEEK_HOLE; undefined: ENXIO. What a store has is data, whatever was a hole before. */
   seek(offset: number, wanted: "data" | "hole"): Promise<number | undefined>;
-  /** Publishes what was written: other clients see it, and it survives as its write type says. Ends the write lease. */
-  flush(): Promise<void>;
+  /**
+   * Publishes earlier writes to other clients and ends the write lease. An overwrite replaces the
+   * UFS object only at `sync` or `close`; with a write-through type also here, if the handle has
+   * written and `isLastClose` does not return false.
+   */
+  flush(isLastClose?: () => Promise<boolean>): Promise<void>;
   /**
    * As `flush`, and on disk where the tier is one: all of the file, by whatever handle of this client it was written. Keeps the
    * write lease.
@@ -157,6 +165,11 @@ export interface FileHandle {
   sync(): Promise<void>;
   /** Flushes, and forgets the handle also when that fails. */
   close(): Promise<void>;
+  /**
+   * Closes without completing an overwrite: the name gets the content of the UFS back. The bytes
+   * written so far are kept under another name, unless `discard` is set.
+   */
+  abandon(options?: { readonly discard?: boolean }): Promise<void>;
 }
 
 /** Bytes that open files were read, from storage of this machine and from others; the kernel's own reads are not in it. */

@@ -64,13 +64,18 @@ export class InodeCommands {
     const own = fileKind === "file" ? this.#ownWriteType : undefined;
     const { writeType = own } = options;
     const byDefault = options.writeType === undefined && own !== undefined ? true : undefined;
-    const { status, writeId, ...at } = await this.#session.execute(
+    const created = this.#session.execute(
       {
         ...{ kind: "create", parent, name, fileKind, mode, uid, gid, target },
-        ...{ lease, exclusive, writeType, rdev, umask, byDefault },
+        ...{ lease, exclusive, writeType, rdev, umask, byDefault, draft: lease || undefined },
       },
       `Cannot create "${name}" in directory ${String(parent)}`,
     );
+    const { status, writeId, ...at } = await created.catch((error: unknown) => {
+      // The caller looks the name up next, possibly before the change feed reports it.
+      if (hasCode(error, "AlreadyExists")) this.#cache.forgetName(parent, name);
+      throw error;
+    });
     return { status: this.#entered(parent, name, status, at), writeId };
   }
 
@@ -134,6 +139,7 @@ export class InodeCommands {
   }
 
   async rename(source: PathPlace, target: PathPlace, options: RenameOptions): Promise<void> {
+    await this.#publishBeforeRename(source);
     for (let attempt = 1, isHopeful = true; ; attempt++) {
       try {
         await this.#renameOnce(source, target, options);
@@ -146,6 +152,14 @@ export class InodeCommands {
         isHopeful = await this.#wereTooHigh(moved).catch(() => false);
       }
     }
+  }
+
+  /** The file may replace another in the UFS, so its writes and a pending close come first. */
+  async #publishBeforeRename({ parent, name }: PathPlace): Promise<void> {
+    if (this.#files.size === 0) return;
+    const source = await this.#metadata.lookup(parent, name).catch(() => undefined);
+    if (source === undefined) return;
+    await this.#files.get(source.inode)?.writer?.flush({ release: false, sync: false });
   }
 
   /** Has the masters learn how deep some trees really are; answers whether they took any for deeper. */

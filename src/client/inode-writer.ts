@@ -14,6 +14,7 @@ import type { ClientCommand } from "../rpc/client-commands.ts";
 import type { FileStatus, Timestamp } from "../rpc/namespace.ts";
 import { laterOf } from "../rpc/relatime.ts";
 import { ContainerUpload } from "./container-upload.ts";
+import { Draft, type DraftOutcome } from "./draft.ts";
 import type { Loan } from "./file-system.ts";
 import { overlaid } from "./overlaid.ts";
 import { PendingExtents } from "./pending-extents.ts";
@@ -34,7 +35,21 @@ const recalledMs = 10_000;
 
 type Commit = Extract<ClientCommand, { kind: "commit" }>;
 
+export interface FlushOptions {
+  readonly release: boolean;
+  readonly sync: boolean;
+  readonly endDraft?: DraftOutcome | undefined;
+}
+
+export interface TruncateOptions {
+  /** Takes the write lease in the same entry. */
+  readonly lease?: boolean;
+  /** Token of the handle that truncates. Emptying the file starts a draft that it holds. */
+  readonly holder?: object | undefined;
+}
+
 export class InodeWriter {
+  readonly draft: Draft;
   readonly #targets: WriteTargets;
   readonly #inode: InodeId;
   /** As the caller wants it; undefined: as a policy or the configuration has it. */
@@ -65,6 +80,7 @@ export class InodeWriter {
   /** Bytes of the writes that wait for the lease. */
   #leasingBytes = 0;
   #failure: WeirError | undefined;
+  #abortingDraft: Promise<void> | undefined;
   /** Wall time of the last write: what `stat` shows until the commit has the masters' own, and for good where it was shown. */
   #writtenAt: Timestamp = { sec: 0, nsec: 0 };
   #isSeen = false;
@@ -86,7 +102,9 @@ export class InodeWriter {
     this.#policy = status;
     this.#isBaseUnsynced = this.#mayBeUnsynced(status);
     this.#wantedKeepers = options.keepers;
+    this.draft = new Draft(inode, targets.session);
     const lease = new WriteLease(inode, targets, {
+      requiredSession: () => this.draft.requiredSession,
       held: options.lease,
       onTaken: (taken) => {
         this.#policy = taken;
@@ -197,7 +215,7 @@ export class InodeWriter {
         await this.#inTurn(async () => {
           if (this.#lease.held !== undefined) return;
           await this.#makeWhole();
-          await this.#lease.take();
+          await this.#lease.take({ append: offset === undefined });
         });
       } finally {
         this.#leasingBytes -= data.length;
@@ -246,12 +264,16 @@ export class InodeWriter {
 
   /**
    * Publishes all that was written before. `release` ends the lease, so that the write type takes effect; `sync` puts
-   * the bytes on disk where the tier is one.
+   * the bytes on disk where the tier is one. `endDraft` ends the file's draft with that outcome.
    */
-  async flush(options: { release: boolean; sync: boolean }): Promise<void> {
+  async flush(options: FlushOptions): Promise<void> {
     this.#throwFailure();
     if (this.#throttled !== undefined) await this.#throttled.catch(() => undefined);
-    await this.#exclusively(() => this.#commit(options));
+    await this.#exclusively(async () => {
+      this.draft.check();
+      await this.#commit(options);
+      if (options.endDraft !== undefined) await this.#endDraft(options.endDraft);
+    });
     this.#throwFailure();
   }
 
@@ -261,14 +283,21 @@ export class InodeWriter {
     if (this.dirty || (release && this.busy)) await this.flush({ release, sync: false });
   }
 
-  /**
-   * Changes the size, after publishing what was written before. `lease` takes the write lease in the same entry, so that
-   * the size on the way to what is written next is never persisted.
-   */
-  async truncate(size: number, options: { lease?: boolean } = {}): Promise<void> {
-    const send = () => {
+  /** Changes the size, after publishing earlier writes. */
+  async truncate(size: number, options: TruncateOptions = {}): Promise<void> {
+    const holder = size === 0 ? options.holder : undefined;
+    // Before waiting: a handle that closes meanwhile must not complete the emptied file.
+    if (holder !== undefined) this.draft.holders.add(holder);
+    const send = async () => {
       const leasing = options.lease === true && this.#lease.held === undefined;
-      return leasing ? this.#leaseAndTruncate(size) : this.#truncateAlone(size);
+      const draft = holder === undefined ? undefined : true;
+      const changed = leasing
+        ? await this.#leaseAndTruncate(size, draft)
+        : await this.#truncateAlone(size, draft);
+      const kind = changed.status?.draft;
+      const session = this.#targets.session.current;
+      if (holder && kind && session) this.draft.begin(session, kind, holder);
+      return changed;
     };
     await this.#change(send, { replacesAll: size === 0 });
     if (size === 0) this.#isEmptied = true;
@@ -397,6 +426,8 @@ export class InodeWriter {
         await task();
       } catch (error) {
         this.#fail(toWeirError(error, `Cannot write inode ${String(this.#inode)}`));
+        // The caller finds the old content back as soon as it sees the error.
+        if (isOutOfSpace(error)) await this.#abortingDraft;
       }
     });
   }
@@ -409,6 +440,19 @@ export class InodeWriter {
     this.#targets.budget.letGo(this);
     this.#lease.giveUp();
     this.#targets.onFailure(this.#inode, error);
+    if (this.draft.kind === undefined) return;
+    // A copy of the partial content would go on occupying the space that has run out.
+    const outcome = isOutOfSpace(error) ? "discarded" : "interrupted";
+    this.#abortingDraft = this.#endDraft(outcome).catch(() => undefined);
+    this.#targets.inBackground(this.#abortingDraft);
+  }
+
+  async #endDraft(outcome: DraftOutcome): Promise<void> {
+    const ended = await this.draft.end(outcome, this.#status.version);
+    if (ended?.status === undefined) return;
+    const { status, ...at } = ended;
+    this.refresh(status);
+    this.#targets.onCommitted(status, at, status.version);
   }
 
   async #makeWhole(): Promise<void> {
@@ -416,13 +460,14 @@ export class InodeWriter {
     if (isDerived && !this.#isEmptied) await this.#targets.makeWhole(this.#inode);
   }
 
-  #truncateAlone(size: number): Promise<Changed> {
-    const command = { kind: "truncate", inode: this.#inode, size } as const;
-    return this.#targets.session.execute(command, this.#truncating(size));
+  #truncateAlone(size: number, draft?: true): Promise<Changed> {
+    const command = { kind: "truncate", inode: this.#inode, size, draft } as const;
+    const session = this.draft.requiredSession;
+    return this.#targets.session.execute(command, this.#truncating(size), { session });
   }
 
-  async #leaseAndTruncate(size: number): Promise<Changed> {
-    const command = { kind: "truncate", inode: this.#inode, size } as const;
+  async #leaseAndTruncate(size: number, draft?: true): Promise<Changed> {
+    const command = { kind: "truncate", inode: this.#inode, size, draft } as const;
     const { leased, changed } = await this.#lease.takeWith(command, this.#truncating(size));
     this.#policy = leased.status ?? {};
     return changed;
@@ -482,6 +527,7 @@ export class InodeWriter {
       const fresh = status ?? (await this.#targets.getStatus(this.#inode));
       const { version } = this.#status;
       this.#status = fresh;
+      this.draft.update(fresh);
       if (this.#pending.count === 0) this.#size = fresh.size;
       this.#targets.onCommitted(fresh, at, version);
       this.#noteSynced(fresh.version, version, { sync, nothing });
@@ -522,4 +568,8 @@ export class InodeWriter {
       throw mayBeInPart && error instanceof WeirError ? withOutcomeUnknown(error) : error;
     }
   }
+}
+
+function isOutOfSpace(error: unknown): boolean {
+  return hasCode(error, "NoSpace", "QuotaExceeded");
 }

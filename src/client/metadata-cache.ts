@@ -202,6 +202,10 @@ export class MetadataCache implements ChangeListener {
     this.#statuses.delete(inode);
   }
 
+  forgetName(parent: InodeId, name: string): void {
+    this.#names.delete(nameKey(parent, name));
+  }
+
   invalidateName(parent: InodeId, name: string, index: number): void {
     const key = nameKey(parent, name);
     this.#changed.note(key, this.#hear(index));

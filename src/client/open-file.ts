@@ -7,10 +7,11 @@
  *    before this client writes: bytes that are not committed lie over the version that they will be committed to. Some also
  *    follow those that make the file shorter (`followsCuts`).
  */
-import { hasCode, WeirError, withOutcomeUnknown } from "../lib/errors.ts";
+import { hasCode, toWeirError, WeirError, withOutcomeUnknown } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { FileStatus, WriteType } from "../rpc/namespace.ts";
 import { laterOf } from "../rpc/relatime.ts";
+import type { DraftKind, DraftOutcome } from "./draft.ts";
 import { FileReader, type ReadSources } from "./file-reader.ts";
 import type {
   BytesTaker,
@@ -21,7 +22,7 @@ import type {
   OpenOptions,
   ReadRange,
 } from "./file-system.ts";
-import { InodeWriter } from "./inode-writer.ts";
+import { type FlushOptions, InodeWriter } from "./inode-writer.ts";
 import { layoutWindowBytes } from "./layouts.ts";
 import type { WriteTargets } from "./write-targets.ts";
 
@@ -35,7 +36,7 @@ export interface FileHost {
   readonly defaultWriteType: WriteType;
   /** The masters' word on the inode, now. */
   freshStatus(inode: InodeId): Promise<FileStatus>;
-  truncate(inode: InodeId, size: number): Promise<FileStatus>;
+  truncate(inode: InodeId, size: number, holder: object): Promise<FileStatus>;
   /** Waits until the under storage holds a version, or a later one. */
   waitPersisted(inode: InodeId, version: number): Promise<void>;
   /** Has all of the file on disk that was written before and is kept; answers which version that was. */
@@ -104,8 +105,8 @@ export class SharedFile {
   }
 
   failed(error: WeirError): void {
-    this.writer = undefined;
     for (const handle of this.handles) handle.stick(error);
+    this.writer = undefined;
   }
 
   /** Whoever has the file open must not go on with it. */
@@ -118,6 +119,7 @@ export class SharedFile {
 export class OpenFile implements FileHandle {
   readonly #host: FileHost;
   readonly #file: SharedFile;
+  /** Not shared with other handles: also the token by which this one holds a draft. */
   readonly #options: OpenOptions;
   readonly #reader: FileReader;
   #failure: WeirError | undefined;
@@ -136,6 +138,12 @@ export class OpenFile implements FileHandle {
     this.#options = options;
     this.#reader = new FileReader(host.reads, status);
     file.handles.add(this);
+    const session = options.draft && host.writes.session.current;
+    if (options.draft !== undefined && session !== undefined) {
+      this.#writer().draft.begin(session, options.draft, options);
+    }
+    const holders = file.writer?.draft.holders;
+    if (options.write && holders !== undefined && holders.size > 0) holders.add(options);
     if (options.resumed !== undefined) this.#resume(options.resumed);
     // Of a small file the layout comes with the open.
     if (options.read && status.size > layoutWindowBytes) {
@@ -155,6 +163,11 @@ export class OpenFile implements FileHandle {
 
   get status(): FileStatus {
     return this.#file.overlay(this.#reader.status);
+  }
+
+  get draft(): DraftKind | undefined {
+    const draft = this.#file.writer?.draft;
+    return draft?.holders.has(this.#options) === true ? draft.kind : undefined;
   }
 
   get size(): number {
@@ -219,13 +232,15 @@ export class OpenFile implements FileHandle {
     try {
       await writer.write(this.#options.append === true ? undefined : offset, data, loan);
     } catch (error) {
+      // Whatever the cause, the new content has a gap now and must not replace the old.
+      if (this.draft === "overwrite") writer.lose(toWeirError(error, "Cannot write"));
       throw this.#failure ?? error;
     }
   }
 
   async truncate(size: number): Promise<void> {
     this.#check(this.#options.write, "truncated");
-    await this.#host.truncate(this.#file.inode, size);
+    await this.#host.truncate(this.#file.inode, size, this.#options);
   }
 
   async extend(size: number): Promise<void> {
@@ -269,12 +284,20 @@ export class OpenFile implements FileHandle {
     return this.#reader.seek(offset, wanted);
   }
 
-  async flush(): Promise<void> {
-    await this.#publish({ release: true, sync: false });
+  async flush(isLastClose?: () => Promise<boolean>): Promise<void> {
+    // A write-through file must be in the UFS when close(2) returns, which is before `close`.
+    const mayComplete =
+      this.draft === "overwrite" &&
+      this.#wrote &&
+      this.#isWriteThrough &&
+      this.#file.writer?.draft.holders.size === 1;
+    const completes = mayComplete && (await isLastClose?.()) !== false;
+    const endDraft = completes ? "complete" : undefined;
+    await this.#publish({ release: true, sync: false, endDraft });
   }
 
   async sync(): Promise<void> {
-    await this.#publish({ release: false, sync: true });
+    await this.#publish({ release: false, sync: true, endDraft: "complete" });
     const { writer, inode } = this.#file;
     const { synced } = this.#host.writes;
     // Without the lease others may have written since.
@@ -298,10 +321,24 @@ export class OpenFile implements FileHandle {
     }
   }
 
-  async close(): Promise<void> {
+  close(): Promise<void> {
+    return this.#close("complete");
+  }
+
+  abandon({ discard = false } = {}): Promise<void> {
+    return this.#close(discard ? "discarded" : "interrupted");
+  }
+
+  async #close(outcome: DraftOutcome): Promise<void> {
     if (this.#closed) return;
+    const { writer } = this.#file;
+    if (this.#failure !== undefined && this.draft !== undefined) writer?.lose(this.#failure);
+    const wasHolder = writer?.draft.holders.delete(this.#options) === true;
+    const isLast = wasHolder && writer.draft.holders.size === 0;
+    // Other holders go on writing, so their content must not be discarded under them.
+    const otherwise = wasHolder && outcome !== "complete" ? "interrupted" : undefined;
     try {
-      await this.#publish({ release: true, sync: false });
+      await this.#publish({ release: true, sync: false, endDraft: isLast ? outcome : otherwise });
     } finally {
       this.#closed = true;
       this.#reader.close();
@@ -322,7 +359,7 @@ export class OpenFile implements FileHandle {
 
   /** What was written through this handle is lost: says so from now on. */
   stick(error: WeirError): void {
-    if (this.#wrote) this.lose(error);
+    if (this.#wrote || this.draft === "overwrite") this.lose(error);
   }
 
   /** All that is done with it fails from now on. */
@@ -374,7 +411,7 @@ export class OpenFile implements FileHandle {
     return this.#reader.readInto(target, offset);
   }
 
-  async #publish(options: { release: boolean; sync: boolean }): Promise<void> {
+  async #publish(options: FlushOptions): Promise<void> {
     // fsync(2) is about the file, by whatever handle it was written.
     if (!this.#options.write && !options.sync) return;
     this.#throwFailure();
@@ -382,13 +419,20 @@ export class OpenFile implements FileHandle {
     if (writer === undefined) return;
     await writer.flush(options);
     this.#throwFailure();
-    if (options.release) await this.#untilStored();
+    if (options.release && writer.draft.kind === undefined) await this.#untilStored();
+  }
+
+  get #writeType(): WriteType {
+    return this.#reader.status.writeType ?? this.#host.defaultWriteType;
+  }
+
+  get #isWriteThrough(): boolean {
+    return this.#writeType === "CACHE_THROUGH" || this.#writeType === "THROUGH";
   }
 
   /** Waits for the store where the write type says so, whoever asked for the commit and however long ago. */
   async #untilStored(): Promise<void> {
-    const type = this.#reader.status.writeType ?? this.#host.defaultWriteType;
-    if (type !== "CACHE_THROUGH" && type !== "THROUGH") return;
+    if (!this.#isWriteThrough) return;
     const { unstoredVersion } = this.#file;
     if (unstoredVersion <= this.#awaitedVersion) return;
     // What comes of it is told once, like what comes of writing.
@@ -396,7 +440,7 @@ export class OpenFile implements FileHandle {
     try {
       await this.#host.waitPersisted(this.#file.inode, unstoredVersion);
       if (this.#file.unstoredVersion === unstoredVersion) this.#file.unstoredVersion = 0;
-      if (type === "THROUGH") await this.#host.free(this.#file.inode);
+      if (this.#writeType === "THROUGH") await this.#host.free(this.#file.inode);
     } catch (error) {
       // It is published all the same.
       throw error instanceof WeirError ? withOutcomeUnknown(error) : error;

@@ -10,12 +10,13 @@ import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId, WriteId } from "../lib/ids.ts";
 import { permission } from "../rpc/access.ts";
 import type { FileStatus } from "../rpc/namespace.ts";
+import { needsEmptying } from "./draft.ts";
 import { makeFileHost } from "./file-host.ts";
 import type { CreateOptions, FileHandle, OpenOptions } from "./file-system.ts";
 import { HeldVersions } from "./held-versions.ts";
 import type { InodeCommands } from "./inode-commands.ts";
 import type { InodeMetadata } from "./inode-metadata.ts";
-import { InodeWriter } from "./inode-writer.ts";
+import { InodeWriter, type TruncateOptions } from "./inode-writer.ts";
 import type { Layouts } from "./layouts.ts";
 import { type FileHost, OpenFile, SharedFile } from "./open-file.ts";
 import type { Session } from "./session.ts";
@@ -57,7 +58,8 @@ export class OpenFiles {
       {
         ...callbacks,
         // All but the superuser show by the lease that they have opened the file to write.
-        truncate: (inode, size) => this.#cut(inode, size, { lease: metadata.caller !== undefined }),
+        truncate: (inode, size, holder) =>
+          this.#cut(inode, size, { lease: metadata.caller !== undefined, holder }),
         onClosed: (file) => this.#onClosed(file),
       },
     );
@@ -75,13 +77,15 @@ export class OpenFiles {
       const lease = { session, writeId };
       file.writer = new InodeWriter(this.#host.writes, status, { keepers, lease });
     }
-    const how = { read: true, write: true, append, keepers, followsCuts };
+    const draft = status.draft === "new" ? status.draft : undefined;
+    const how = { read: true, write: true, append, keepers, followsCuts, draft };
     const handle = new OpenFile(this.#host, file, status, how);
     if (append === true && status.lineageId !== undefined) await this.#letJobGo(handle);
     return handle;
   }
 
-  async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
+  async open(inode: InodeId, wanted: OpenOptions): Promise<FileHandle> {
+    const options = { ...wanted };
     const status = await this.#opened(inode, options).catch((error: unknown) => {
       if (hasCode(error, "NotFound")) this.#metadata.forget(inode);
       throw error;
@@ -98,12 +102,16 @@ export class OpenFiles {
         `Cannot open inode ${String(inode)}: it is a ${status.kind}, wanted a file`,
       );
     }
-    // What a job has yet to make is not wanted either.
-    if (options.truncate === true && (status.size > 0 || status.lineageId !== undefined)) {
+    if (options.truncate === true && needsEmptying(status)) {
       return this.#pinned(inode, async (file) => {
         const { write, keepers } = options;
         const writer = (file.writer ??= new InodeWriter(this.#host.writes, status, { keepers }));
-        await writer.truncate(0, { lease: write });
+        try {
+          await writer.truncate(0, { lease: write, holder: write ? options : undefined });
+        } catch (error) {
+          writer.draft.holders.delete(options);
+          throw error;
+        }
         return new OpenFile(this.#host, file, writer.show(), options);
       });
     }
@@ -116,9 +124,8 @@ export class OpenFiles {
 
   async truncate(inode: InodeId, size: number): Promise<FileStatus> {
     // Who writes the file already has shown his right: that is not this caller's.
-    if (this.#metadata.caller !== undefined) {
-      await this.#metadata.freshStatus(inode, permission.write);
-    }
+    // Asking for write access also has the file revalidated against the UFS.
+    await this.#metadata.freshStatus(inode, permission.write);
     return this.#cut(inode, size, { lease: false });
   }
 
@@ -209,7 +216,7 @@ export class OpenFiles {
     return cached !== undefined && this.#layouts.cached(cached, 0) !== undefined;
   }
 
-  #cut(inode: InodeId, size: number, options: { lease: boolean }): Promise<FileStatus> {
+  #cut(inode: InodeId, size: number, options: TruncateOptions): Promise<FileStatus> {
     return this.#pinned(inode, async (file) => {
       const known = await this.#metadata.knownStatus(inode);
       // Even without data: the sizes and commits of one file are changed by its writer alone, one after the other.

@@ -43,6 +43,14 @@ export async function untilPersisted(
     if (status.persistence === "persisted" || storedVersion >= wanted) return;
     const doing = `Cannot persist inode ${String(inode)}`;
     const said = error === undefined ? "" : `: ${error}`;
+    if (status.draft === "new" && status.size === 0) return;
+    if (status.draft === "overwrite") {
+      if (clock.monotonicMs() - beganMs >= patienceMs) {
+        throw new WeirError("Busy", `${doing}: it is being overwritten; close or fsync it first`);
+      }
+      await sleepOn(clock, pauseMs, never);
+      continue;
+    }
     // A later version is queued when its writer is done.
     if (status.persistence === "none" && status.version === wanted) {
       const is = `its store refuses it, see \`weir fs effects\`${said}`;

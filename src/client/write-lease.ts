@@ -35,6 +35,7 @@ export class WriteLease {
   readonly #onTaken: (status: FileStatus) => void;
   readonly #onIdle: () => void;
   readonly #onWatch: () => void;
+  readonly #requiredSession: () => SessionId | undefined;
   #held: Lease | undefined;
   #lastUseMs = 0;
   #stopWatching: (() => void) | undefined;
@@ -49,6 +50,8 @@ export class WriteLease {
     of: {
       readonly held: Lease | undefined;
       readonly onTaken: (status: FileStatus) => void;
+      /** The only session under which the lease may be taken; undefined: any. */
+      readonly requiredSession: () => SessionId | undefined;
       readonly onIdle: () => void;
       readonly onWatch: () => void;
     },
@@ -58,6 +61,7 @@ export class WriteLease {
     this.#onTaken = of.onTaken;
     this.#onIdle = of.onIdle;
     this.#onWatch = of.onWatch;
+    this.#requiredSession = of.requiredSession;
     this.#held = of.held;
     if (of.held !== undefined) this.#watch();
   }
@@ -66,15 +70,15 @@ export class WriteLease {
     return this.#held;
   }
 
-  /** Takes it, as soon as others let it go. */
-  async take(): Promise<void> {
+  /** Takes it, as soon as others let it go. `append`: see the `lease` command. */
+  async take({ append = false } = {}): Promise<void> {
     const { session, spent } = this.#targets;
     await untilFree(this.#targets, async () => {
-      const id = await session.ensure();
+      const id = this.#requiredSession() ?? (await session.ensure());
       const doing = `Cannot write inode ${String(this.#inode)}`;
       const options = { session: id };
       let taken: Done = await session.execute(
-        { kind: "lease", inode: this.#inode },
+        { kind: "lease", inode: this.#inode, append },
         doing,
         options,
       );
@@ -99,7 +103,7 @@ export class WriteLease {
     doing: string,
   ): Promise<{ readonly leased: Done; readonly changed: Changed }> {
     const { session, spent, clock } = this.#targets;
-    const id = await session.ensure();
+    const id = this.#requiredSession() ?? (await session.ensure());
     const { results, index, askedMs } = await session.mutate(
       [{ kind: "lease", inode: this.#inode }, command],
       { atomic: true, session: id },

@@ -146,6 +146,9 @@ export class MountView extends DerivedFiles {
       get size() {
         return handle.size;
       },
+      get draft() {
+        return handle.draft;
+      },
       read: (offset, length) => handle.read(offset, length),
       readInto: (target, offset) => handle.readInto(target, offset),
       readInPlace: (range, take) => handle.readInPlace(range, take),
@@ -156,7 +159,8 @@ export class MountView extends DerivedFiles {
       prepareRead: () => handle.prepareRead(),
       punch: (from, to) => handle.punch(from, to),
       seek: (offset, wanted) => handle.seek(offset, wanted),
-      flush: () => handle.flush(),
+      flush: (isLastClose) => handle.flush(isLastClose),
+      abandon: (options) => handle.abandon(options),
       sync: () => handle.sync(),
       close: () => handle.close(),
     };

@@ -221,7 +221,9 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
           const name = names.at(-1) ?? "";
           const inode = hidden.inodeOf(name);
           return hidden.open(name, () =>
-            inode === undefined ? operations.openAt(names, flags) : operations.open(inode, flags),
+            inode === undefined
+              ? operations.openAt(names, flags)
+              : operations.open(inode, flags).catch(retryOpenOn("NotFound")),
           );
         },
         (handle) => [0, handle],
@@ -231,7 +233,8 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
       run(
         "create",
         reply,
-        async () => operations.create(await placeAt(path), mode),
+        async () =>
+          operations.create(await placeAt(path), mode).catch(retryOpenOn("AlreadyExists")),
         (handle) => [0, handle],
       );
     },
@@ -533,4 +536,14 @@ const notEnoughRoom = -34;
 
 function firstLine(thrown: unknown): string {
   return (thrown instanceof Error ? thrown.message : String(thrown)).split("\n")[0]!;
+}
+
+/**
+ * `create` does not get O_EXCL, O_APPEND or O_TRUNC, and `open` does not get O_CREAT. If the name
+ * has appeared or gone since the lookup, ESTALE makes the kernel look again and apply these flags.
+ */
+function retryOpenOn(code: "AlreadyExists" | "NotFound"): (error: unknown) => never {
+  return (error) => {
+    throw hasCode(error, code) ? new WeirError("Stale", error.message) : error;
+  };
 }

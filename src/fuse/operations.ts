@@ -280,8 +280,8 @@ export class PosixOperations {
     return this.#handle(handle).write(offset, data, loan);
   }
 
-  flush(handle: number): Promise<void> {
-    return this.#handle(handle).flush();
+  flush(handle: number, isLastClose?: () => Promise<boolean>): Promise<void> {
+    return this.#handle(handle).flush(isLastClose);
   }
 
   sync(handle: number): Promise<void> {
@@ -514,11 +514,11 @@ export class PosixOperations {
     return { blockBytes, blocks, freeBlocks, inodes: used + freeInodes, freeInodes };
   }
 
-  /** Closes what the kernel left open; answers the failures. */
+  /** Closes what the kernel left open, without completing overwrites; answers the failures. */
   async releaseAll(): Promise<unknown[]> {
     const handles = [...this.#open.handles.values()];
     this.#open.handles.clear();
-    const settled = await Promise.allSettled(handles.map((handle) => handle.close()));
+    const settled = await Promise.allSettled(handles.map((handle) => handle.abandon()));
     return settled.flatMap((each) => (each.status === "rejected" ? [each.reason as unknown] : []));
   }
 

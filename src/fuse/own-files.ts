@@ -219,6 +219,10 @@ class OwnFile implements FileHandle {
 
   async flush(): Promise<void> {}
 
+  abandon(): Promise<void> {
+    return this.close();
+  }
+
   async sync(): Promise<void> {}
 
   async close(): Promise<void> {

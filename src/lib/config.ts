@@ -107,9 +107,14 @@ const schema = z
          * How old what is known of a store may get before it is asked again, where neither a path nor a mount says
          * otherwise. -1: as old as it likes; 0: every time.
          */
-        syncIntervalMs: z.number().int().min(-1).max(3_155_760_000_000).default(-1),
-        /** Longest wait of a reader for that; then it gets what was known. */
+        syncIntervalMs: z.number().int().min(-1).max(3_155_760_000_000).default(60_000),
+        /** Longest wait for that, or for revalidating a name; then the cached state is used. */
         syncWaitMs: z.number().int().min(0).max(3_600_000).default(5000),
+        /**
+         * A file that changes again within this time is written back once it has been quiet for as
+         * long, and after six times as long at the latest. 0: every change is written back at once.
+         */
+        writeBackDelayMs: z.number().int().min(0).max(600_000).default(5000),
         /** Under storage of "/". Required where masters start an empty cluster. */
         rootUri: z
           .string()

@@ -57,6 +57,8 @@ export const clientCommands = {
     umask: appended(unsigned()),
     /** The write type is that of a client which was told none for this file: a policy's comes first. */
     byDefault: appended(boolean),
+    /** With `lease`: a new file starts as a draft, see `endDraft`. */
+    draft: appended(boolean),
   },
   link: { inode, parent: inode, name },
   /** `held`: the client has the file open and will `release` it; its data outlives the name until then. */
@@ -124,14 +126,23 @@ export const clientCommands = {
 
   // Content
   /** Changes the size alone; refused with `LeaseConflict` while another session holds the write lease. */
-  truncate: { inode, size: unsigned() },
+  truncate: {
+    inode,
+    size: unsigned(),
+    /** With size 0: starts a draft, see `endDraft`. */
+    draft: appended(boolean),
+  },
   /**
    * Takes the bytes [from, to) away: they read as zeros, the size stays. `Busy` where a first part is done: sent again it goes on.
    * `NotSupported` where a store's object has too much of the file: then zeros are to be written.
    */
   punch: { inode, from: unsigned(), to: unsigned() },
   /** Takes the write lease, or answers with the one that this session holds. */
-  lease: { inode },
+  lease: {
+    inode,
+    /** The writer appends, so the leader first revalidates the file against the UFS. */
+    append: appended(boolean),
+  },
   /**
    * Publishes what was written under the lease as the next version: extents replace what they overlap, the file gets
    * `size`. `keepers` hold the container (inode, writeId) until the version is persisted.
@@ -153,13 +164,19 @@ export const clientCommands = {
   },
   releaseLease: { inode, writeId },
   /**
+   * Ends the session's draft of a file, if it began at `version` or earlier. `complete` allows
+   * write-back. The other outcomes give the name its UFS content back; `interrupted` keeps the
+   * partial content under another name.
+   */
+  endDraft: { inode, version: unsigned(), outcome: word("complete", "interrupted", "discarded") },
+  /**
    * Holds a version of a file that the client has open, and the file beyond its last name: for what it learns that others
    * have overwritten, cut or unlinked. Before, `retiredGraceMs` keeps what is needed.
    */
   retain: { inode, version: unsigned() },
   /** Ends the session's holds of a file; with a version that of the version alone. */
   release: { inode, version: appended(unsigned()) },
-  /** Queues the write of the present version to the under storage. */
+  /** Queues the write of the present version to the UFS; `Busy` during an overwrite. */
   persist: { inode },
   /**
    * flock(2) and fcntl(2): a lock in the place of what its owner has in that range. Where others are in the way: `Locked`, or with

@@ -27,7 +27,14 @@ export const ufsObstacle = struct({
 });
 export type UfsObstacle = Infer<typeof ufsObstacle>;
 
-export const conflictKind = word("copy", "partialCopy", "notDeleted", "notRenamed", "notLinked");
+export const conflictKind = word(
+  "copy",
+  "partialCopy",
+  "interrupted",
+  "notDeleted",
+  "notRenamed",
+  "notLinked",
+);
 export type ConflictKind = Infer<typeof conflictKind>;
 
 /** A conflict as it is listed. `path` is absolute; `detail` is a sentence for people. */

@@ -119,6 +119,8 @@ export const leaderCommands = {
     missing: appended(list(struct({ name, inode }))),
     /** Cluster time at which the listing of the directory began: with `last`, what the directory reflects from now on. */
     startedAtMs: appended(unsigned()),
+    /** The leader has left out every name that write-back may have changed since the listing. */
+    omitsChanged: appended(boolean),
   },
   /** Sets the attributes of inodes that still have `attributesPending`. */
   loadAttributes: {
@@ -126,6 +128,8 @@ export const leaderCommands = {
       struct({ inode, mode: unsigned(), uid: unsigned(), gid: unsigned(), mtime: timestamp }),
     ),
   },
+  /** Makes all that is known of every UFS count as too old, whatever the sync interval. */
+  expireUfsMetadata: {},
   /** A side effect on a store was executed; `error`: it was given up and is forgotten. */
   ufsDone: {
     op: unsigned<UfsOpId>(),

@@ -257,6 +257,8 @@ export const fileStatus = struct({
   isImmutable: appended(boolean),
   /** Only in listings with `namesOnly`: mode, owner and mtime are placeholders until a stat. */
   attributesPending: appended(boolean),
+  /** A writer has created (`new`) or emptied (`overwrite`) the file, and write-back waits for it. */
+  draft: appended(word("new", "overwrite")),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 

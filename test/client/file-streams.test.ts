@@ -13,10 +13,10 @@ describe("writing a whole file", () => {
       status: { size: 9 },
       truncate: async () => void done.push("truncate"),
       write: () => Promise.reject(refused),
-      close: async () => void done.push("close"),
+      abandon: async () => void done.push("abandon"),
     } as unknown as FileHandle;
     const writing = writeAll(handle, Buffer.from("new"), { append: false });
     await assert.rejects(writing, { code: "NoSpace", outcome: "unknown" });
-    assert.deepEqual(done, ["truncate", "close"]);
+    assert.deepEqual(done, ["truncate", "abandon"]);
   });
 });

@@ -6,6 +6,8 @@ import { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId } from "../../src/lib/ids.ts";
 import type { FileStatus } from "../../src/rpc/namespace.ts";
 
+const draft = { holders: new Set() };
+
 describe("an open file", () => {
   it("says that what it has published may be there, when nobody can say whether its store has it", async () => {
     const inode = 5 as InodeId;
@@ -20,7 +22,7 @@ describe("an open file", () => {
     } as unknown as FileHost;
     const status = { inode, size: 0, version: 1, writeType: "CACHE_THROUGH" } as FileStatus;
     const handle = new OpenFile(host, file, status, { read: true, write: true });
-    file.writer = { flush: () => Promise.resolve() } as unknown as InodeWriter;
+    file.writer = { draft, flush: () => Promise.resolve() } as unknown as InodeWriter;
     file.committed({ ...status, version: 2, persistence: "pending" });
     await assert.rejects(handle.close(), { code: "Unavailable", outcome: "unknown" });
   });
@@ -37,7 +39,7 @@ describe("an open file", () => {
     const status = { inode, size: 0, version: 1, writeType: "CACHE_THROUGH" } as FileStatus;
     const handle = new OpenFile(host, file, status, { read: true, write: true });
     // Its lease went by itself: nothing is left to commit when the file is closed.
-    file.writer = { busy: false, flush: () => Promise.resolve() } as unknown as InodeWriter;
+    file.writer = { draft, busy: false, flush: () => Promise.resolve() } as unknown as InodeWriter;
     file.committed({ ...status, version: 2, persistence: "pending" });
     await handle.flush();
     await handle.close();
@@ -54,10 +56,10 @@ describe("an open file", () => {
     const flush = async (how: unknown) => {
       flushes.push(how);
     };
-    file.writer = { busy: true, isSynced: true, flush } as unknown as InodeWriter;
+    file.writer = { draft, busy: true, isSynced: true, flush } as unknown as InodeWriter;
     await handle.sync();
     await handle.close();
-    assert.deepEqual(flushes, [{ release: false, sync: true }]);
+    assert.deepEqual(flushes, [{ release: false, sync: true, endDraft: "complete" }]);
   });
 
   it("has synced what its writer let go before, and asks no more for the same version", async () => {
@@ -82,6 +84,7 @@ describe("an open file", () => {
     status = { ...status, version: 4 };
     const flush = () => Promise.resolve();
     file.writer = {
+      draft,
       busy: false,
       isSynced: true,
       flush,

@@ -98,6 +98,9 @@ export class StateMaster {
       isLost: () => false,
       awaitsObject: () => false,
     };
+    // There is no UFS here.
+    const revalidation = { namesFor: () => [], checkOpened: () => Promise.resolve() };
+    const services = { layouts, revalidation, writeBackDelay: { flush: () => [] } };
     const appliedIndex = () => machine.index;
     return {
       store: Object.defineProperty(machine.state, "appliedIndex", { get: appliedIndex }),
@@ -107,6 +110,7 @@ export class StateMaster {
       proofs: new WorkerProofs(undefined),
       leadership: {
         reign: {},
+        clusterTimeMs: () => 0,
         status: { role: "leader" },
         whenReigning: () => Promise.resolve(),
         error: () => new Error("it leads"),
@@ -114,7 +118,8 @@ export class StateMaster {
       raft: { readIndex: () => Promise.resolve(0) },
       machine: { appliedIndex: 0, waitApplied: () => Promise.resolve() },
       locations: { containersOf: () => [] },
-      leader: () => Promise.resolve({ layouts }),
+      leader: () => Promise.resolve(services),
+      leading: () => services,
       proposer: {
         enqueue: apply,
         submit: apply,

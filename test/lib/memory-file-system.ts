@@ -306,6 +306,7 @@ export class MemoryFileSystem implements FileSystem {
       },
       flush: async () => undefined,
       sync: async () => undefined,
+      abandon: async () => undefined,
       close: async () => undefined,
     };
   }

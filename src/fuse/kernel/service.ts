@@ -15,6 +15,7 @@ import { ReadOrder } from "../read-order.ts";
 import { SavedState } from "../saved-state.ts";
 import type { Buffers } from "./buffers.ts";
 import { Callers } from "./callers.ts";
+import { isLastClose } from "./last-close.ts";
 import { KernelLocks } from "./locks.ts";
 import { OpenDirectories } from "./open-directories.ts";
 import { PageCache, type Use } from "./page-cache.ts";
@@ -203,7 +204,7 @@ export class Service {
       case "create":
         return this.#tried(header, this.#create(header, body));
       case "flush":
-        return this.#published(node, this.#flush(node, body));
+        return this.#published(node, this.#flush(header, body));
       case "release":
         if (body.handle === forgetting) return done;
         if (this.#pages.close(body.handle)) this.#dropPages(node);
@@ -300,9 +301,9 @@ export class Service {
     return isInTurn && this.#own.readInPlace(handle, { offset, length: size }, take);
   }
 
-  async #flush(node: InodeId, { handle, owner }: BodyOf<"flush">): Promise<void> {
+  async #flush({ node, pid }: Header, { handle, owner }: BodyOf<"flush">): Promise<void> {
     try {
-      await this.#own.flush(handle);
+      await this.#own.flush(handle, () => isLastClose(pid, node));
     } finally {
       await this.#locks.closed(node, owner);
     }

@@ -176,6 +176,8 @@ async function seedState(
       onInstalled: () => undefined,
     });
     const sessions = await endSessions(store, machine, term);
+    // Cluster time stood still since the backup, but the UFS did not.
+    await machine.apply([commandEntry(store, term, [{ kind: "expireUfsMetadata" }])]);
     const voters = [member.nodeId];
     const configuration = { voters, outgoing: [], learners: [], members: [member] };
     const payload = encodeConfiguration(configuration);
@@ -195,12 +197,16 @@ async function endSessions(store: StateStore, machine: MachineHost, term: number
     if (page.length === 0) return ended.size;
     for (const { id } of page) ended.add(id);
     const commands = page.map(({ id }): Command => ({ kind: "closeSession", session: id }));
-    const { clusterTimeMs, wallTime } = clockOf(store);
-    const session = 0 as SessionId;
-    const request = { session, sequence: 0, acknowledgedBelow: 0, atomic: false, commands };
-    const payload = encode(entryPayload, { clusterTimeMs, wallTime, requests: [request] });
-    await machine.apply([nextEntry(store, term, "command", payload)]);
+    await machine.apply([commandEntry(store, term, commands)]);
   }
+}
+
+function commandEntry(store: StateStore, term: number, commands: readonly Command[]): Entry {
+  const { clusterTimeMs, wallTime } = clockOf(store);
+  const session = 0 as SessionId;
+  const request = { session, sequence: 0, acknowledgedBelow: 0, atomic: false, commands };
+  const payload = encode(entryPayload, { clusterTimeMs, wallTime, requests: [request] });
+  return nextEntry(store, term, "command", payload);
 }
 
 function nextEntry(

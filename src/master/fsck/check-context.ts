@@ -83,6 +83,7 @@ export const facts = {
   staging: (inode: InodeId, writeId: WriteId, path: string) =>
     `staging\0${inode}\0${writeId}\0${path}`,
   lease: (session: SessionId, inode: InodeId) => `lease\0${inode}\0${session}`,
+  draft: (session: SessionId, inode: InodeId) => `draft\0${inode}\0${session}`,
   /** A session has a lock on an inode, or waits for one; it has so many waits for a range of bytes there. */
   locker: (session: SessionId, inode: InodeId) => `locker\0${inode}\0${session}`,
   lockWait: (session: SessionId, inode: InodeId) => `lockWait\0${inode}\0${session}`,

@@ -54,14 +54,14 @@ function describe(
       wanted: "both say the same",
     };
   }
-  if (kind === "lease") {
+  if (kind === "lease" || kind === "draft") {
     const who = `session ${rest[0]!}`;
     return {
       check: "leases",
       is:
         excess > 0
-          ? `${who} has its lease, and it does not say so`
-          : `it names the lease of ${who}, which has none`,
+          ? `${who} has its ${kind}, and it does not say so`
+          : `it names the ${kind} of ${who}, which has none`,
       wanted: "both say the same",
     };
   }

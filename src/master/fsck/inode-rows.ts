@@ -28,6 +28,7 @@ import { UsageRows } from "./usage-rows.ts";
 import { XattrRows } from "./xattr-rows.ts";
 import type { DirectoryTree } from "./directory-tree.ts";
 import type { CheckName } from "../../rpc/fsck-items.ts";
+import { isInodeUnused } from "../state/containers.ts";
 
 /** In the order in which the rows of one inode come. */
 export const inodeTables = [
@@ -462,7 +463,7 @@ export class InodeRows {
     const { relation, known, tables, mode } = this.#context;
     const subject = `inode ${of.id}`;
     const isKept = of.isHollow === true && of.readers !== undefined;
-    const isUnused = of.nlink === 0 && of.holds === 0 && of.lease === undefined && !isKept;
+    const isUnused = isInodeUnused(of) && !isKept;
     if (isUnused && this.#leaks(wholeInode)) {
       this.#report("garbage", subject, "has no name, hold or lease, and leaks", "a garbage row");
     }
@@ -486,6 +487,7 @@ export class InodeRows {
     for (const { lock } of waiting) {
       if (lock.family === "fcntl") relation.add(facts.lockWait(lock.session, of.id), -1);
     }
+    if (of.draft !== undefined) relation.add(facts.draft(of.draft.session, of.id), -1);
     if (of.lease !== undefined) relation.add(facts.lease(of.lease.session, of.id), -1);
     if (of.holds > 0) relation.add(facts.hold(of.id), -of.holds);
     if (of.readers !== undefined) relation.add(facts.reader(of.id), -of.readers);

@@ -13,9 +13,10 @@ export const sessionTables = [
   "lease/",
   "retained/",
   "locker/",
+  "draft/",
 ] as const;
 
-const checkOf: readonly CheckName[] = ["row", "row", "row", "leases", "holds", "leases"];
+const checkOf: readonly CheckName[] = ["row", "row", "row", "leases", "holds", "leases", "leases"];
 
 export class SessionRows {
   readonly #context: CheckContext;
@@ -48,7 +49,8 @@ export class SessionRows {
     else if (table === 2) recordOf(this.#context, model.storedResults, key, value);
     else if (table === 3) relation.add(facts.lease(id, inodeAtEnd(key)), 1);
     else if (table === 4) relation.add(facts.hold(inodeAtEnd(key)), 1);
-    else relation.add(facts.locker(id, inodeAtEnd(key)), 1);
+    else if (table === 5) relation.add(facts.locker(id, inodeAtEnd(key)), 1);
+    else relation.add(facts.draft(id, inodeAtEnd(key)), 1);
   }
 
   /** After the last row of a session. */

@@ -49,6 +49,7 @@ const words = [
   "conflict/",
   "container/",
   "datapolicy/",
+  "draft/",
   "edge/",
   "extent/",
   "extents/",

@@ -16,7 +16,8 @@ import { RecentMap } from "../../lib/recent-map.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import { unlistedMoveOf } from "../state/migrations.ts";
-import { edgeOf, firstLinkOf, inodeOf } from "../state/queries.ts";
+import { edgeOf, firstLinkOf, inodeOf, ufsPathOf } from "../state/queries.ts";
+import { ChangedNames } from "./changed-names.ts";
 import {
   DirectorySync,
   type NameEnd,
@@ -69,6 +70,7 @@ export interface DirectoryLoaderOptions extends StoreListerOptions {
 }
 
 export class DirectoryLoader {
+  readonly changedNames: ChangedNames;
   readonly #options: DirectoryLoaderOptions;
   readonly #sync: DirectorySync;
   readonly #ahead: { readonly directories: number; readonly names: number };
@@ -89,12 +91,16 @@ export class DirectoryLoader {
   readonly #done = new RecentMap<InodeId, { startedAtMs: number; counts: SyncCounts }>(remembered);
   /** Directories that could not be brought in line, and until when they are left alone (monotonic). */
   readonly #resting = new RecentMap<InodeId, number>(remembered);
+  /** Directories whose running sync has outlasted `syncWaitMs`: later readers do not wait. */
+  readonly #overdue = new Set<InodeId>();
   #walking = false;
 
   constructor(options: DirectoryLoaderOptions) {
     const { reader, propose } = options;
     this.#options = options;
-    this.#sync = new DirectorySync({ reader, lister: new StoreLister(options), propose });
+    this.changedNames = new ChangedNames(reader);
+    const lister = new StoreLister(options);
+    this.#sync = new DirectorySync({ reader, lister, propose, changed: this.changedNames });
     this.#ahead = options.ahead ?? defaultAhead;
   }
 
@@ -196,6 +202,7 @@ export class DirectoryLoader {
     // The store does not have it yet.
     if (!of.mountPoint && of.persistence !== "persisted") return;
     if ((this.#resting.get(directory) ?? 0) > clock.monotonicMs()) return;
+    if (this.#overdue.has(directory) || this.#isMoving(directory)) return;
     const { name } = wanted;
     const isAlone = name !== undefined && of.childCount > pageLength;
     const work = isAlone
@@ -207,7 +214,32 @@ export class DirectoryLoader {
       const { message } = toWeirError(thrown, "Cannot bring a directory in line");
       logger.warn({ directory, error: message }, "a directory is shown as it was known");
     });
-    await this.#within(settled, syncWaitMs, signal);
+    const ended = settled.then(() => true);
+    if ((await this.#within(ended, syncWaitMs, signal)) === true) return;
+    this.#overdue.add(directory);
+    void ended.then(() => this.#overdue.delete(directory));
+  }
+
+  /**
+   * Syncs one name that is about to be changed, unless that would wait for a directory rename.
+   * @throws WeirError as `load`
+   */
+  async revalidate(
+    { parent, name, keepsMissing }: { parent: InodeId; name: string; keepsMissing?: boolean },
+    signal: AbortSignal,
+  ): Promise<void> {
+    if (this.#isMoving(parent)) return;
+    const startedAtMs = this.#options.clusterTimeMs();
+    const run = { directory: parent, startedAtMs, counts: noCounts(), onPage: () => true };
+    await this.#sync.one({ ...run, keepsMissing }, name, signal);
+  }
+
+  /** Whether the UFS has yet to follow a rename of the directory, which can take hours. */
+  #isMoving(directory: InodeId): boolean {
+    const { reader, moveOf } = this.#options;
+    const found = inodeOf(reader, directory);
+    const path = found && ufsPathOf(reader, found);
+    return path !== undefined && moveOf(found!.mountId, path) !== undefined;
   }
 
   /**

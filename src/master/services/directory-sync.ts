@@ -26,6 +26,7 @@ import {
 } from "../state/load-commands.ts";
 import { edgeOf, inodeOf, mountOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
+import type { ChangedNames } from "./changed-names.ts";
 import { namesBelow } from "./listings.ts";
 import { type Listing, pageLength, type StoreLister } from "./store-lister.ts";
 
@@ -57,6 +58,8 @@ export interface SyncRun {
   readonly counts: SyncCounts;
   /** All names up to this one were taken in by a run that was ended before its time. */
   readonly after?: string | undefined;
+  /** Of `one`: the name stays even if the UFS does not have it. */
+  readonly keepsMissing?: boolean | undefined;
   /** Called when all names up to this one are known. False ends the run. */
   onPage(upTo: string): boolean;
 }
@@ -73,6 +76,7 @@ export type NameEnd = "known" | "unsure" | "unknown";
 interface DirectorySyncOptions {
   readonly reader: StateReader;
   readonly lister: StoreLister;
+  readonly changed: ChangedNames;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
 }
 
@@ -86,6 +90,7 @@ interface Known {
 interface Difference {
   readonly entries: UfsEntry[];
   readonly missing: { name: string; inode: InodeId }[];
+  readonly omitsChanged?: true;
 }
 
 export class DirectorySync {
@@ -127,6 +132,7 @@ export class DirectorySync {
       const listed = entriesByName(listing);
       const difference = await this.#compare(run, known, listed, signal);
       difference.entries.push(...listed.values());
+      if (run.keepsMissing === true) difference.missing.length = 0;
       const isStale = await this.#propose(run, listing, difference, { isLast: false }, signal);
       if (!isStale) return listing.isSteady ? "known" : "unsure";
       await this.#beforeRepeat(run.directory, repeats, signal);
@@ -253,15 +259,30 @@ export class DirectorySync {
     for (let at = 0; ; at += most) {
       const part = { entries: entries.slice(at, at + most), missing: missing.slice(at, at + most) };
       const isEnd = at + most >= Math.max(entries.length, missing.length);
-      const isStale = await this.#proposePart(run, listing, part, isLast && isEnd, signal);
+      let isStale = await this.#proposePart(run, listing, part, isLast && isEnd, signal);
+      const rest = isStale ? this.#withoutChanged(run, listing, part) : undefined;
+      if (rest) isStale = await this.#proposePart(run, listing, rest, isLast && isEnd, signal);
       if (isStale || isEnd) return isStale;
     }
+  }
+
+  /** Returns the part of a stale difference that still holds; undefined if that is unknown. */
+  #withoutChanged(
+    { directory }: SyncRun,
+    { listedAtIndex }: Listing,
+    { entries, missing }: Difference,
+  ): Difference | undefined {
+    const { changed } = this.#options;
+    if (!changed.covers(directory, listedAtIndex)) return undefined;
+    const holds = ({ name }: { name: string }) =>
+      changed.isUnchanged(directory, name, listedAtIndex);
+    return { entries: entries.filter(holds), missing: missing.filter(holds), omitsChanged: true };
   }
 
   async #proposePart(
     run: SyncRun,
     listing: Listing,
-    { entries, missing }: Difference,
+    { entries, missing, omitsChanged }: Difference,
     isLast: boolean,
     signal: AbortSignal,
   ): Promise<boolean> {
@@ -278,6 +299,7 @@ export class DirectorySync {
       last: isLast,
       missing,
       startedAtMs,
+      omitsChanged,
     };
     const [result] = await propose([command], signal);
     if (result?.ok === true) {

@@ -29,6 +29,7 @@ import type { Proposer } from "./proposer.ts";
 import { graceMs, Reaper } from "./reaper.ts";
 import { RecoveryService } from "./recovery.ts";
 import { Releases } from "./releases.ts";
+import { Revalidation } from "./revalidation.ts";
 import { TaskDispatcher } from "./task-dispatcher.ts";
 import { TimeToLive } from "./time-to-live.ts";
 import { TreeOps } from "./tree-ops.ts";
@@ -37,6 +38,7 @@ import type { WorkerRegistry } from "./worker-registry.ts";
 import { reclaimEarly } from "./early-reclaim.ts";
 import { Spiller } from "./spiller.ts";
 import { StagingObjects } from "./staging-objects.ts";
+import { WriteBackDelay } from "./write-back-delay.ts";
 
 /** How often it is looked whether a worker was heard of. */
 const hearingMs = 200;
@@ -66,10 +68,12 @@ export class LeaderServices {
   readonly dispatcher: TaskDispatcher;
   readonly attributes: AttributeLoader;
   readonly loader: DirectoryLoader;
+  readonly revalidation: Revalidation;
   readonly layouts: Layouts;
   readonly checkpoints: Checkpoints;
   readonly recovery: RecoveryService;
   readonly effects: UfsOpQueue;
+  readonly writeBackDelay: WriteBackDelay;
   readonly copies: Copies;
   readonly staging: StagingObjects;
   readonly spiller: Spiller;
@@ -110,6 +114,12 @@ export class LeaderServices {
       ...{ reader, dispatcher, propose, reign },
       renamesOf: (mount) => moves.renamesOf(mount),
       syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
+    });
+    this.revalidation = new Revalidation({
+      ...{ reader, clock, logger },
+      loader: this.loader,
+      config: config.master,
+      clusterTimeMs: () => leadership.clusterTimeMs(),
     });
     this.layouts = new Layouts({
       reader,
@@ -163,6 +173,12 @@ export class LeaderServices {
       jobAttempts: config.master.jobAttempts,
     });
     void this.recovery.takeOver();
+    this.writeBackDelay = new WriteBackDelay({
+      ...{ reader, clock, isCrowded },
+      delayMs: config.master.writeBackDelayMs,
+      onDue: (op) => this.effects.wake(op),
+    });
+    reign.signal.addEventListener("abort", () => this.writeBackDelay.flush());
     this.effects = new UfsOpQueue({
       reader,
       dispatcher,
@@ -170,7 +186,7 @@ export class LeaderServices {
       resync: resyncer({ reader, loader: this.loader, clock, signal: reign.signal }),
       layoutOf: (op) => layouts.layoutToPersist(op),
       remake: (inode) => this.recovery.recover(inode, reign.signal),
-      isAwaited: (op) => this.checkpoints.isAwaited(op),
+      isAwaited: (op) => this.writeBackDelay.isDelayed(op) || this.checkpoints.isAwaited(op),
       isNeeded: (inode) => this.checkpoints.isNeeded(inode),
       endingElsewhere: () => endingElsewhere({ reader, registry, reign, clock, workerTimeoutMs }),
       deletesFiles: () => {
@@ -182,7 +198,10 @@ export class LeaderServices {
       logger,
       reign,
     });
-    const stopListening = registry.onAnswer((mount) => this.effects.answers(mount));
+    const stopListening = registry.onAnswer((mount) => {
+      this.effects.answers(mount);
+      this.revalidation.resume(mount);
+    });
     const load = (directory: InodeId, signal: AbortSignal) => this.loader.load(directory, signal);
     new PolicySchedule({ reader, propose, reign, clock, logger });
     const answering = () =>
@@ -292,9 +311,11 @@ export class LeaderServices {
     reign.signal.addEventListener("abort", stopListening);
   }
 
-  applied({ applied }: AppliedEvent): void {
+  applied({ applied, index }: AppliedEvent): void {
     const events = applied?.events ?? [];
     if (events.length === 0) return;
+    this.loader.changedNames.applied(events, index);
+    this.writeBackDelay.applied(events);
     this.effects.applied(events);
     this.#treeOps.applied(events);
     this.copies.applied(events);

@@ -12,6 +12,7 @@ import type { Logger } from "../../lib/logger.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { Inode } from "../state/model.ts";
+import { isUnfinished } from "../state/moot-ops.ts";
 import { inodeOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import { repeatWhileLeading } from "./leader-loop.ts";
@@ -68,7 +69,7 @@ export function persistLongWrites(options: LongWritesOptions): Promise<void> {
       still.set(inode, file);
       if (nowMs < file.dueMs) continue;
       const of = inodeOf(reader, inode);
-      if (of === undefined || !isWanted(of)) continue;
+      if (of === undefined || !isWanted(of) || isUnfinished(of)) continue;
       if (of.persistOp !== undefined) file.sinceMs = nowMs;
       file.dueMs = file.sinceMs + intervalMs(of.size);
       if (nowMs < file.dueMs) continue;

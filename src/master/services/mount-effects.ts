@@ -254,6 +254,14 @@ export class MountEffects {
     else this.#givenUp.add(pending);
   }
 
+  /** Ends the pause of one operation. */
+  wake(id: UfsOpId): void {
+    const pending = this.#pending.get(id);
+    if (pending?.phase !== "paused") return;
+    pending.notBeforeMs = 0;
+    this.#pausedUntilMs = 0;
+  }
+
   /** Has what failed of these be tried at once, and with short pauses again. */
   tryAgain(some: Iterable<PendingEffect> = this.#pending.values()): void {
     for (const pending of some) {

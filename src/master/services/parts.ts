@@ -7,7 +7,7 @@ import type { RaftNode } from "../../raft/node.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { syncIntervalsKey } from "../state/keys.ts";
 import { clusterOf, inodeOf } from "../state/queries.ts";
-import { syncIntervalOf } from "../state/sync-interval.ts";
+import { freshSinceMs } from "../state/sync-interval.ts";
 import type { StateStore } from "../store/types.ts";
 import type { ChangeFeed } from "./change-feed.ts";
 import type { LeaderServices } from "./leader-services.ts";
@@ -122,12 +122,23 @@ export async function freshen(
   name: string | undefined,
   signal: AbortSignal,
 ): Promise<void> {
+  const sinceMs = syncNeededSinceMs(parts, directory);
+  if (sinceMs === undefined) return;
+  const { loader } = await parts.leader(signal);
+  const maxAgeMs = parts.leadership.clusterTimeMs() - sinceMs;
+  await loader.freshen(directory, { name, maxAgeMs }, signal);
+}
+
+/** Whether `freshen` has nothing to do, as for nearly all reads. */
+export function isFresh(parts: MasterParts, directory: InodeId): boolean {
+  return syncNeededSinceMs(parts, directory) === undefined;
+}
+
+function syncNeededSinceMs(parts: MasterParts, directory: InodeId): number | undefined {
   const { store, config, leadership } = parts;
   const of = inodeOf(store, directory);
-  if (of?.kind !== "directory" || !of.loaded) return;
-  const { intervalMs } = syncIntervalOf(store, directory, config.master.syncIntervalMs);
-  if (intervalMs < 0) return;
-  if ((of.syncedAtMs ?? -1) >= leadership.clusterTimeMs() - intervalMs) return;
-  const { loader } = await parts.leader(signal);
-  await loader.freshen(directory, { name, maxAgeMs: intervalMs }, signal);
+  if (of?.kind !== "directory" || !of.loaded) return undefined;
+  if (!of.mountPoint && of.persistence !== "persisted") return undefined;
+  const sinceMs = freshSinceMs(store, of, config.master.syncIntervalMs, leadership.clusterTimeMs());
+  return (of.syncedAtMs ?? of.createdAtMs ?? -1) >= sinceMs ? undefined : sinceMs;
 }

@@ -53,7 +53,8 @@ export function serveEffects(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.persistProgress, async ({ inode }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
-    const { effects: queue } = await parts.leader(signal);
+    const { effects: queue, writeBackDelay } = await parts.leader(signal);
+    writeBackDelay.flush(inode);
     const of = inodeOf(store, inode);
     // What was removed with its directory may be there yet, and is of no store any more.
     if (of === undefined || ufsPathOf(store, of) === undefined) throw noInode(inode);

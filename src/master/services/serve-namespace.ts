@@ -40,7 +40,14 @@ import {
   turnToList,
   xattrNames,
 } from "./listings.ts";
-import { answerFrom, freshen, isNeverSynced, type MasterParts, readPoint } from "./parts.ts";
+import {
+  answerFrom,
+  freshen,
+  isFresh,
+  isNeverSynced,
+  type MasterParts,
+  readPoint,
+} from "./parts.ts";
 import { dropCopies } from "./cached-copies.ts";
 import {
   nameOf,
@@ -50,6 +57,7 @@ import {
   needRight,
   needSuperuser,
 } from "./read-rights.ts";
+import { nameOfCleanFile } from "./revalidation.ts";
 import { noInode } from "./serve-paths.ts";
 
 /** Most names in one page of a listing: it is read in one turn, and each name's inode is searched for. */
@@ -72,7 +80,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const find = () => lookup(store, parent, name, caller);
     const read = () => whenLoaded(parts, find, call, answer);
     return answerFrom(parts, consistency, call, () =>
-      isNeverSynced(parts) || consistency === "stale"
+      consistency === "stale" || isFresh(parts, parent)
         ? read()
         : freshen(parts, parent, name, call.signal).then(read),
     );
@@ -108,9 +116,10 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       return { appliedIndex: appliedIndex(), status, feedIndex: parts.feed.lastTold };
     };
     return answerFrom(parts, consistency, call, () => {
+      if (isForWriting(access)) return revalidateOpened(parts, inode, call.signal).then(read);
       if (isNeverSynced(parts) || consistency === "stale") return read();
       const link = firstLinkOf(store, inode);
-      if (link === undefined) return read();
+      if (link === undefined || isFresh(parts, link.parent)) return read();
       return freshen(parts, link.parent, link.name, call.signal).then(read);
     });
   });
@@ -210,6 +219,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const { inode, offset, length, consistency, caller, opened, changed, most, access } = request;
     const { patienceMs } = request;
     await readPoint(parts, consistency, { signal });
+    if (isForWriting(access)) await revalidateOpened(parts, inode, signal);
     await loadAttributes(parts, [inode], signal);
     const of = access === undefined ? undefined : inodeOf(store, inode);
     if (of !== undefined) needOpenable(store, caller, of, access!);
@@ -275,6 +285,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.pendingUfsOps, async ({ inode }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
+    // Callers wait for this count to fall.
+    parts.leading()?.writeBackDelay.flush();
     if (inode === undefined) {
       const count = mountsOf(store).reduce((sum, mount) => sum + mount.pendingOps, 0);
       return { count, isAlive: await isAnyUfsOpAlive(store) };
@@ -345,6 +357,26 @@ async function lookAgain(
   }
 }
 
+function isForWriting(access = 0): boolean {
+  return (access & permission.write) !== 0;
+}
+
+/**
+ * Syncs a file that is being opened for writing.
+ * @throws WeirError `NotFound` if it is gone from the UFS: writes would go to a file without a name
+ */
+async function revalidateOpened(
+  parts: MasterParts,
+  inode: InodeId,
+  signal: AbortSignal,
+): Promise<void> {
+  const link = nameOfCleanFile(parts.store, inode);
+  if (link === undefined) return;
+  const { revalidation } = await parts.leader(signal);
+  await revalidation.checkOpened(inode, link, signal);
+  if (firstLinkOf(parts.store, inode) === undefined) throw noInode(inode);
+}
+
 /** As `freshen`, for all directories that a path leads through. */
 async function freshenAlong(
   parts: MasterParts,
@@ -353,7 +385,9 @@ async function freshenAlong(
   signal: AbortSignal,
 ): Promise<void> {
   for (const { directory, name } of pathSteps(parts.store, path, options)) {
-    if (name !== "." && name !== "..") await freshen(parts, directory, name, signal);
+    if (name !== "." && name !== ".." && !isFresh(parts, directory)) {
+      await freshen(parts, directory, name, signal);
+    }
   }
 }
 

@@ -4,6 +4,7 @@
  * Invariant: what the table of sessions has decided is answered from there, and a refusal for what lies outside of the log
  * (a store, a worker) is decided there too: that has no second say in any copy of a request.
  */
+import { sleepOn } from "../../lib/clock.ts";
 import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import { unwrap } from "../../rpc/command-result.ts";
@@ -13,16 +14,17 @@ import { masterApi } from "../../rpc/master-api.ts";
 import type { RpcServer } from "../../rpc/server.ts";
 import { pendingAttributesOf } from "../state/pending-attributes.ts";
 import { directoriesToLoad, unknownNames } from "../state/preload.ts";
-import { sessionOf } from "../state/queries.ts";
+import { firstLinkOf, sessionOf, ufsOpOf } from "../state/queries.ts";
 import { isDecided, sequenceWindow } from "../state/session-table.ts";
 import { aftermathOf } from "./aftermath.ts";
 import { checkStore, storeToCheck } from "./mount-check.ts";
-import { isNeverSynced, type MasterParts, readPoint } from "./parts.ts";
+import { isFresh, type MasterParts, readPoint } from "./parts.ts";
 import type { Outcome } from "./proposer.ts";
 import { checkDescendantKeys, lengthenedDirectories } from "./rename-check.ts";
 
 /** Rounds of loading before a request is proposed as it is: what it names keeps changing. */
 const loadRounds = 8;
+const uploadPollMs = 20;
 /** Sequences end here: the window beyond each is still of integers that a double holds. */
 const sequencesEnd = 2 ** 53 - 2 * sequenceWindow;
 
@@ -71,17 +73,22 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       );
     }
     const isReady =
-      parts.leadership.reign !== undefined &&
+      parts.leading()?.revalidation.namesFor(request.commands).length === 0 &&
+      !endsWriteBack(request) &&
       directoriesOf(parts, request.commands).length === 0 &&
       pendingAttributesOf(store, request.commands).length === 0 &&
       !asksStores(parts, request);
     const outcome = isReady
       ? proposer.enqueue(request, call)
       : mutateWhenReady(parts, request, call.signal);
-    // What may have changed below is looked at before it is told.
-    if (!isNeverSynced(parts)) return outcome;
     return outcome.then(({ position, results }) => {
-      return { position, results, aftermath: aftermathOf(store, request.commands, results) };
+      const aftermath = aftermathOf(store, request.commands, results);
+      // Clients cache these statuses, and would not ask for one that is due for a sync.
+      const isCacheable = aftermath?.statuses.every(({ inode }) => {
+        const link = firstLinkOf(store, inode);
+        return link === undefined || isFresh(parts, link.parent);
+      });
+      return { position, results, aftermath: isCacheable === true ? aftermath : undefined };
     });
   });
 }
@@ -103,6 +110,24 @@ function changesStores({ kind }: Command): boolean {
   return kind === "mount" || kind === "updateMount";
 }
 
+/** Whether the request needs a mount's write-back to be finished. */
+function endsWriteBack({ commands }: Request): boolean {
+  return commands.some(
+    (each) => each.kind === "unmount" || (each.kind === "updateMount" && each.readOnly === true),
+  );
+}
+
+/** Starts the uploads that coalescing holds back, and waits up to `syncWaitMs` for them. */
+async function finishDelayedUploads(parts: MasterParts, signal: AbortSignal): Promise<void> {
+  const { store, clock, config } = parts;
+  const untilMs = clock.monotonicMs() + config.master.syncWaitMs;
+  for (const { id } of (await parts.leader(signal)).writeBackDelay.flush()) {
+    while (ufsOpOf(store, id) !== undefined && clock.monotonicMs() < untilMs && !signal.aborted) {
+      await sleepOn(clock, uploadPollMs, signal);
+    }
+  }
+}
+
 /** For requests that have to wait for something before they can be proposed. */
 async function mutateWhenReady(
   parts: MasterParts,
@@ -112,6 +137,10 @@ async function mutateWhenReady(
   const { leadership, proposer, store } = parts;
   const reign = await leadership.whenReigning(signal);
   if (isDecided(store, received)) return await proposer.submit(received, signal);
+  const { revalidation } = await parts.leader(signal);
+  const names = revalidation.namesFor(received.commands);
+  await Promise.all(names.map((name) => revalidation.check(name, signal)));
+  if (endsWriteBack(received)) await finishDelayedUploads(parts, signal);
   const absent = await loadForCommands(parts, received.commands, signal);
   const request = absent.length === 0 ? received : { ...received, absent };
   const refusal = asksStores(parts, request)

@@ -98,7 +98,7 @@ export interface UfsOpQueueOptions {
   readonly layoutOf: (op: UfsOp) => Promise<FileLayout | undefined>;
   /** Has recorded jobs make a lost file again; rejects when they cannot. */
   readonly remake: (inode: InodeId) => Promise<unknown>;
-  /** Whether somebody still needs what the operation would replace in the store: it is asked again soon. */
+  /** Whether the operation is delayed, or a job needs the object it replaces. Asked again soon. */
   readonly isAwaited: (op: UfsOp) => boolean;
   /** Whether recorded jobs need the bytes of a file without a name. */
   readonly isNeeded: (inode: InodeId) => boolean;
@@ -174,6 +174,12 @@ export class UfsOpQueue {
         if (op.action.kind === "migrate" && op.action.treeOp === treeOp) cancel?.abort();
       }
     }
+  }
+
+  /** Asks `isAwaited` about an operation again at once. */
+  wake({ mountId, id }: UfsOp): void {
+    this.#queues.get(mountId)?.effects.wake(id);
+    this.#planRound();
   }
 
   /** A store that did not answer does again. */

@@ -27,10 +27,10 @@ type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 const longPathBytes = 700;
 
 /** The name for a conflict copy of the last component of `path`; `serial` makes it unique. */
-export function conflictName(path: string, serial: number): string {
+export function conflictName(path: string, serial: number, label = "conflict"): string {
   // Names that begin with "%" may be escaped keys, which cannot take a suffix.
   const name = nameOf(path).replace(/^%/, "_");
-  const suffix = `.conflict-${serial}`;
+  const suffix = `.${label}-${serial}`;
   const maxBytes = path.length > longPathBytes ? name.length : maxNameBytes;
   let end = Math.max(1, maxBytes - suffix.length);
   // Do not cut a UTF-8 sequence.

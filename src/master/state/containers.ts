@@ -143,7 +143,7 @@ export function holdInode(context: Context, inode: InodeId): void {
 }
 
 export function isInodeUnused(of: Inode | undefined): boolean {
-  return of?.nlink === 0 && of.holds === 0 && of.lease === undefined;
+  return of?.nlink === 0 && of.holds === 0 && of.lease === undefined && of.draft === undefined;
 }
 
 function putGarbage(context: Context, inode: InodeId, writeId: WriteId): void {

@@ -15,6 +15,7 @@ import {
   patchUnseen,
   refuse,
 } from "./context.ts";
+import { beginDraft, noteCommit } from "./drafts.ts";
 import { replaceLimit } from "./extent-rows.ts";
 import { bytesOf, flawOf, reachOf } from "./extents.ts";
 import { holeIn, makeHole, needNameable } from "./holes.ts";
@@ -86,6 +87,7 @@ export function commit(context: Context, command: Of<"commit">): CommandResult {
     keepSeen(context, of, command.seenAt);
   }
   if (command.mtime !== undefined) patchInode(context, of.id, { mtime: command.mtime });
+  noteCommit(context, of.id, command.release);
   if (command.release) endLease(context, of.id);
   return shown(context, of.id);
 }
@@ -129,11 +131,13 @@ export function truncate(context: Context, command: Of<"truncate">): CommandResu
   const { size } = command;
   // Who empties what a job has yet to make wants none of that.
   const isReplaced = size === 0 && isUnmade(context.state, of);
-  if (size === of.size && !isReplaced) {
+  const isDraft = command.draft === true && size === 0;
+  if (size === of.size && !isReplaced && !isDraft) {
     patchInode(context, of.id, { mtime: context.wallTime, ctime: context.wallTime });
     return shown(context, of.id);
   }
   changeContent(context, of, { added: [], size });
+  if (isDraft) beginDraft(context, of.id);
   dropSetId(context, of);
   if (of.lease === undefined) persistByWriteType(context, of.id);
   return shown(context, of.id);
@@ -231,8 +235,13 @@ export function persist(context: Context, command: Of<"persist">): CommandResult
   needWritableMount(context, of);
   needWrite(context, of);
   if (ufsPathOf(context.state, of) === undefined) refuse("NotFound", "no name leads to it");
-  if (of.kind === "file") persistFile(context, of);
-  else if (of.kind !== "directory" && of.kind !== "symlink") {
+  if (of.draft?.kind === "overwrite") {
+    refuse("Busy", "it is being overwritten; close or fsync it first");
+  }
+  if (of.kind === "file") {
+    persistFile(context, of);
+    context.notes.events.push({ kind: "persistRequested", inode: of.id });
+  } else if (of.kind !== "directory" && of.kind !== "symlink") {
     refuse("NotSupported", `stores have no ${of.kind}`);
   } else if (!of.mountPoint && !storeMayHold(of)) queueMake(context, of);
   return shown(context, of.id);

@@ -41,6 +41,7 @@ import {
 } from "./extents.ts";
 import { extentRange, offsetOfExtent } from "./keys.ts";
 import type { Inode } from "./model.ts";
+import { oldObjectOf } from "./old-objects.ts";
 import { containerOf, namedSource, shownSource } from "./queries.ts";
 import { needStorableSize } from "./ufs-limits.ts";
 
@@ -128,6 +129,7 @@ export function changeContent(
   const data = of.size - (of.holes ?? 0) - taken + bytesOf(added);
   const compaction = compactionAfter(context, of, { removed, extentCount, size });
   const lost = of.extentCount === 0 ? 0 : taken + (isTailLong ? of.size - size : 0);
+  const source = sourceAfter(of, { size, extentCount });
   const deadBytes = lost + (change.unnamedBytes ?? 0);
   patchInode(context, of.id, {
     form: "extents",
@@ -135,7 +137,8 @@ export function changeContent(
     ...keepForJobs(context, of),
     extentCount,
     size,
-    source: sourceAfter(of, { size, extentCount }),
+    oldObject: source === undefined ? oldObjectOf(of) : undefined,
+    source,
     cleared,
     compaction,
     evacuation: evacuationAfter(context, of, { deadBytes, extentCount }),
@@ -257,6 +260,7 @@ export function markPersisted(
       compaction: withoutRunning(of.compaction),
       source: { writeId, fingerprint, size: of.size },
       former: undefined,
+      oldObject: undefined,
       persistence: "persisted",
       persistedVersion: of.version,
     });
@@ -269,7 +273,8 @@ export function markPersisted(
 /** The store's object is another one: what the file still names of the old one is found in it. */
 export function moveSource(context: Context, of: Inode, size: number, fingerprint: string): void {
   const source = moveToNewObject(context, of, size, fingerprint);
-  patchUnseen(context, of.id, { source });
+  const oldObject = source === undefined ? { fingerprint, size, mtime: of.mtime } : undefined;
+  patchUnseen(context, of.id, { source, oldObject });
 }
 
 /**

@@ -31,7 +31,7 @@ import {
   mountKey,
   policyRowKey,
 } from "./keys.ts";
-import { count, type Inode, inode, type Mount, mount, storedId } from "./model.ts";
+import { count, type Inode, inode, type Mount, mount, storedId, type UfsOp } from "./model.ts";
 import type { NewNames } from "./new-names.ts";
 import { countsOf, ownPolicy, type PolicyCounts } from "./path-policies.ts";
 import { inodeCount, inodeOf, mountOf, nextId } from "./queries.ts";
@@ -48,6 +48,10 @@ export type StateEvent =
   /** It was given up, or is to be tried again. */
   | { readonly kind: "ufsOpChanged"; readonly mount: MountId; readonly op: UfsOpId }
   | { readonly kind: "ufsOpDone"; readonly mount: MountId; readonly op: UfsOpId }
+  /** These operations have ended, and may have changed their names in the UFS. */
+  | { readonly kind: "ufsChanged"; readonly ops: readonly UfsOp[] }
+  /** Write-back of the file was asked for explicitly, and is not to be delayed. */
+  | { readonly kind: "persistRequested"; readonly inode: InodeId }
   | { readonly kind: "directoryLoaded"; readonly directory: InodeId }
   | { readonly kind: "mounted"; readonly mount: MountId }
   | { readonly kind: "mountUpdated"; readonly mount: MountId }
@@ -269,6 +273,7 @@ export function patchUnseen(
       | "hasFurtherObjects"
       | "persistOp"
       | "source"
+      | "oldObject"
       | "holds"
       | "lease"
       | "link"

@@ -356,6 +356,15 @@ export function leaseRange(session: SessionId): KeyRange {
 }
 export const allLeasesRange = prefixRange("lease/");
 
+/** Says that a session has a draft of an inode. */
+export function draftKey(session: SessionId, inode: InodeId): string {
+  return `draft/${id(session)}/${id(inode)}`;
+}
+export function draftRange(session: SessionId): KeyRange {
+  return prefixRange(`draft/${id(session)}/`);
+}
+export const allDraftsRange = prefixRange("draft/");
+
 /** Says that another session waits for the write lease of an inode. */
 export function recallKey(inode: InodeId): string {
   return `recall/${id(inode)}`;

@@ -46,7 +46,8 @@ export function loadPage(
     refuse("NotFound", `directory ${directory.id} was removed`);
   }
   const movedIndex = movedIndexOf(context.state, directory);
-  if (command.listedAtIndex < Math.max(directory.removedIndex, movedIndex)) {
+  const changedIndex = command.omitsChanged === true ? 0 : directory.removedIndex;
+  if (command.listedAtIndex < Math.max(changedIndex, movedIndex)) {
     refuse("Stale", `the store was listed at index ${command.listedAtIndex}, before a change`);
   }
   if (command.entries.length > 0) takeAsStored(context, directory);
@@ -209,7 +210,8 @@ export function isRefreshable(of: Inode): boolean {
     of.kind === "file" &&
     of.form === "source" &&
     of.persistence === "persisted" &&
-    of.lease === undefined
+    of.lease === undefined &&
+    of.draft === undefined
   );
 }
 

@@ -29,6 +29,7 @@ import { clearExtentsStep } from "./clearing.ts";
 import { compactContent, endCompaction, startCompaction } from "./compaction.ts";
 import { endEvacuation, moveExtents, startEvacuation } from "./evacuation.ts";
 import { lowerHeight } from "./heights.ts";
+import { endDraft } from "./drafts.ts";
 import { fenceLease } from "./leases.ts";
 import { endLockWait, lock, unlock } from "./locks.ts";
 import {
@@ -77,6 +78,7 @@ import {
   registerWorker,
   workerLost,
 } from "./worker-commands.ts";
+import { expireUfsMetadata } from "./sync-interval.ts";
 import { removeXattr, setXattr } from "./xattr-commands.ts";
 
 export type { StateEvent, TransactionalState } from "./context.ts";
@@ -304,6 +306,7 @@ const leaderOnly: ReadonlySet<Command["kind"]> = new Set([
   "forgetStaging",
   "loadPage",
   "loadAttributes",
+  "expireUfsMetadata",
   "ufsDone",
   "ufsAttempt",
   "ufsConflict",
@@ -379,6 +382,8 @@ function dispatch(context: Context, command: Command): CommandResult {
       return lease(context, command);
     case "commit":
       return commit(context, command);
+    case "endDraft":
+      return endDraft(context, command);
     case "releaseLease":
       return releaseLease(context, command);
     case "retain":
@@ -459,6 +464,8 @@ function dispatch(context: Context, command: Command): CommandResult {
       return forgetStaging(context, command);
 
     // Stores
+    case "expireUfsMetadata":
+      return expireUfsMetadata(context);
     case "loadPage":
       return loadPage(context, command);
     case "loadAttributes":

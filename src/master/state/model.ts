@@ -262,6 +262,21 @@ export const inode = struct({
   gatheredAtMs: appended(unsigned()),
   /** Mode, owner and mtime have not been fetched from the UFS yet (pending-attributes.ts). */
   attributesPending: appended(boolean),
+  /** Write-back waits for this session to finish the file: see drafts.ts. */
+  draft: appended(
+    struct({
+      session: sessionId,
+      kind: word("new", "overwrite"),
+      /** Of the file when the draft began. */
+      version: unsigned(),
+      /** Another session has written to the file too. */
+      isShared: boolean,
+    }),
+  ),
+  /** The UFS object of a file whose content no longer refers to it (`source` is absent). */
+  oldObject: appended(struct({ fingerprint: text, size: unsigned(), mtime: timestamp })),
+  /** Of a directory that was created through Weir: the cluster time of that. */
+  createdAtMs: appended(unsigned()),
 });
 export type Inode = Infer<typeof inode>;
 
@@ -384,6 +399,8 @@ export const mount = struct({
   writeLayer: appended(text),
   /** Number of names that files of the mount have beyond their first. */
   hardLinks: unsigned(),
+  /** Cluster time up to which listings of the UFS count as expired: that of a restore. */
+  expiredAtMs: appended(unsigned()),
 });
 export type Mount = Infer<typeof mount>;
 
@@ -491,6 +508,8 @@ export const ufsOp = struct({
   arrivalChain: appended(neighbours),
   /** Of a move that is being given up, how far that is; see detours.ts. */
   detour: appended(struct({ at: name, upTo: unsigned<UfsOpId>(), isWritten: boolean })),
+  /** Of a persist: its object is then renamed over another file. */
+  precedesReplacement: appended(boolean),
 });
 export type UfsOp = Infer<typeof ufsOp>;
 

@@ -27,6 +27,7 @@ import {
 } from "./context.ts";
 import { needRoomToMake } from "./heights.ts";
 import {
+  allDraftsRange,
   allLeasesRange,
   clusterKey,
   counterKey,
@@ -212,10 +213,11 @@ function needNothingToCome({ state }: Context, { id, pendingOps }: Mount): void 
     refuse("Busy", `${pendingOps} changes are not in the store yet, and could not get there`);
   }
   const leases = state.scan({ ...allLeasesRange, limit: mostLeasesSeen + 1 });
-  if (leases.length > mostLeasesSeen) {
+  const drafts = state.scan({ ...allDraftsRange, limit: mostLeasesSeen + 1 });
+  if (Math.max(leases.length, drafts.length) > mostLeasesSeen) {
     refuse("Busy", `more than ${mostLeasesSeen} files are being written, wanted fewer to look at`);
   }
-  for (const [key] of leases) {
+  for (const [key] of [...leases, ...drafts]) {
     const file = inodeOf(state, inodeAtEnd(key))!;
     if (file.mountId !== id || file.writeType === "MUST_CACHE") continue;
     if (file.persistedVersion === file.version || ufsPathOf(state, file) === undefined) continue;

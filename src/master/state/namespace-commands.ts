@@ -18,6 +18,7 @@ import {
   refuse,
 } from "./context.ts";
 import { holdInode } from "./containers.ts";
+import { beginDraft, prepareReplacement } from "./drafts.ts";
 import {
   addEdge,
   addLink,
@@ -143,6 +144,7 @@ export function create(context: Context, command: Of<"create">): CommandResult {
     umask: umask & ~(owner?.mode ?? 0),
   });
   const mode = ownMode(context, { kind, mode: rights.mode, uid: command.uid, gid }, inherits);
+  const createdAtMs = kind === "directory" ? context.clusterTimeMs : undefined;
   let made = makeInode(
     context,
     {
@@ -154,13 +156,14 @@ export function create(context: Context, command: Of<"create">): CommandResult {
       target: command.target,
       rdev: command.rdev,
     },
-    { writeType: writeTypeOfNew(command, writeType), link, lease },
+    { writeType: writeTypeOfNew(command, writeType), link, lease, createdAtMs },
   );
   if (rights.access !== undefined || rights.defaults !== undefined) {
     made = patchKnown(context, made, putNewRights(context, made.id, rights));
   }
   addEdge(context, made, link);
   if (lease !== undefined) noteFirstLease(context, made.id, lease);
+  if (lease !== undefined && command.draft === true) made = beginDraft(context, made.id);
   const writeId = lease?.writeId;
   // A file with a lease is not whole yet: it is persisted when the lease ends.
   if (made.writeType === "MUST_CACHE" || writeId !== undefined) {
@@ -283,7 +286,7 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
   needInTree(context, targetParent.id);
   const from: Link = { parent: sourceParent.id, name: command.sourceName };
   const to: Link = { parent: targetParent.id, name: command.targetName };
-  const source = inodeOf(context.state, needEdge(context, sourceParent, from.name).child)!;
+  let source = inodeOf(context.state, needEdge(context, sourceParent, from.name).child)!;
   const targetEdge = edgeIfAny(context, to.parent, to.name);
   if (targetEdge === undefined) needKnown(context, targetParent, to.name);
   if (targetEdge === undefined && exchanges) refuse("NotFound", `"${to.name}" does not exist`);
@@ -310,6 +313,12 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
   }
   needMovable(context, { sourceParent, source, targetParent, target });
   if (target !== undefined) needReplaceable(source, target, to.name);
+  if (target !== undefined && prepareReplacement(context, source, target)) {
+    forgetFileLink(context, target, to);
+    moveLink(context, source, { from, to, isShown: true });
+    return shown(context, source.id);
+  }
+  source = inodeOf(context.state, source.id)!;
   if (target?.kind === "directory") dropDirectory(context, target, to);
   const unwritten = isFirstName(context, source, from)
     ? undefined

@@ -168,6 +168,7 @@ export function statusOf(of: Inode): FileStatus {
     parent: of.kind === "directory" ? of.link?.parent : undefined,
     isImmutable: undefined,
     attributesPending: of.attributesPending,
+    draft: of.draft?.kind,
   };
 }
 

@@ -17,11 +17,13 @@ import { rangesOfCompaction } from "./compaction.ts";
 import { type ContentChange, isClearedAtOnce, rangesOfChange } from "./extent-rows.ts";
 import { holeIn, rangesOfHole } from "./holes.ts";
 import {
+  allDraftsRange,
   allExtents,
   allLeasesRange,
   answersRange,
   clearingKey,
   containerRange,
+  draftRange,
   extentRange,
   leaseRange,
   lockerRange,
@@ -128,7 +130,7 @@ class Wanted {
     } else if (command.kind === "closeSession") {
       this.#session(command.session);
     } else if (command.kind === "updateMount") {
-      if (command.readOnly === true) this.ranges.push(allLeasesRange);
+      if (command.readOnly === true) this.ranges.push(allLeasesRange, allDraftsRange);
     } else if (command.kind === "reapGarbage") {
       for (const key of command.keys) {
         const garbage = parseGarbageKey(key);
@@ -180,7 +182,14 @@ class Wanted {
     const isWhole = this.#areSessionsTouched || this.#sessions.has(id);
     const limit = isWhole ? undefined : closeStepLimit;
     this.#sessions.add(id);
-    for (const range of [leaseRange, lockerRange, retainedRange, answersRange, resultRange]) {
+    for (const range of [
+      leaseRange,
+      draftRange,
+      lockerRange,
+      retainedRange,
+      answersRange,
+      resultRange,
+    ]) {
       this.ranges.push(limit === undefined ? range(id) : { ...range(id), limit });
     }
   }

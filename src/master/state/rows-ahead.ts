@@ -15,6 +15,7 @@ import {
   allLeasesRange,
   clearingKey,
   containerKey,
+  draftRange,
   edgeKey,
   extentKey,
   inodeAtEnd,
@@ -144,7 +145,7 @@ export class RowsAhead {
   /** What a command finds in its ranges. */
   #addFound(command: Command, state: StateWriter): void {
     if (command.kind === "closeSession") {
-      for (const range of [leaseRange, retainedRange]) {
+      for (const range of [leaseRange, draftRange, retainedRange]) {
         const held = state.scan({ ...range(command.session), limit: closeStepLimit });
         for (const [key] of held) this.#inodes.add(inodeAtEnd(key));
       }

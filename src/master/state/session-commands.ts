@@ -7,8 +7,10 @@ import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import { releaseHold } from "./content-commands.ts";
 import type { Context } from "./context.ts";
+import { abandonDraft } from "./drafts.ts";
 import {
   answersRange,
+  draftRange,
   inodeAtEnd,
   leaseRange,
   lockerRange,
@@ -75,6 +77,10 @@ export function closeSession(context: Context, command: Of<"closeSession">): Com
   take(leaseRange(id), (key) => {
     if (isEntryFull(context)) left = 0;
     else endLease(context, inodeAtEnd(key));
+  });
+  take(draftRange(id), (key) => {
+    if (isEntryFull(context)) left = 0;
+    else abandonDraft(context, inodeAtEnd(key));
   });
   take(lockerRange(id), (key) => {
     endLocksOf(context, id, inodeAtEnd(key));

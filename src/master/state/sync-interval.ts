@@ -2,17 +2,18 @@
  * How old what is known of a store may get before the store is asked again. An interval of -1 never asks again, 0 asks
  * every time. The nearest one counts: of the policy of the directory or of one above it, of the mount, of the cluster.
  *
- * Invariant: while no directory and no mount ever had an interval, `syncIntervalsKey` is absent. So reads that are not
+ * Invariant: while no directory and no mount ever had an interval or expired, `syncIntervalsKey` is absent. So reads that are not
  * under any pay with one look at it.
  */
 import type { InodeId } from "../../lib/ids.ts";
+import type { CommandResult } from "../../rpc/command-result.ts";
 import { syncIntervalOption } from "../../rpc/namespace.ts";
 import type { PointReader } from "../store/types.ts";
-import type { Context } from "./context.ts";
+import { type Context, patchMount } from "./context.ts";
 import { syncIntervalsKey } from "./keys.ts";
-import { type Mount, presence } from "./model.ts";
+import { type Inode, type Mount, presence } from "./model.ts";
 import { ownPolicy } from "./path-policies.ts";
-import { ancestorsOf, inodeOf, mountOf } from "./queries.ts";
+import { ancestorsOf, inodeOf, mountOf, mountsOf } from "./queries.ts";
 
 /** The interval among the options of a mount; undefined when there is none, or none that makes sense. */
 export function syncIntervalOfMount(of: Pick<Mount, "options">): number | undefined {
@@ -55,4 +56,28 @@ export function noteIntervals(context: Context): void {
   if (context.state.get(syncIntervalsKey) === undefined) {
     context.state.put(syncIntervalsKey, presence);
   }
+}
+
+/**
+ * Returns the earliest cluster time at which a directory must have been listed or created to count
+ * as fresh at `nowMs`; `-Infinity` if any time will do.
+ */
+export function freshSinceMs(
+  reader: PointReader,
+  directory: Inode,
+  clusterIntervalMs: number,
+  nowMs: number,
+): number {
+  const { intervalMs } = syncIntervalOf(reader, directory.id, clusterIntervalMs);
+  const expiredAtMs = mountOf(reader, directory.mountId)?.expiredAtMs ?? -Infinity;
+  return Math.max(intervalMs < 0 ? -Infinity : nowMs - intervalMs, expiredAtMs + 1);
+}
+
+/** Has every directory listed again at its next access. */
+export function expireUfsMetadata(context: Context): CommandResult {
+  for (const { id } of mountsOf(context.state)) {
+    patchMount(context, id, { expiredAtMs: context.clusterTimeMs });
+  }
+  noteIntervals(context);
+  return { ok: true };
 }

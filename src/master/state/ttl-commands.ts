@@ -63,6 +63,7 @@ export function expire(context: Context, command: Of<"expire">): CommandResult {
 function isExpendable(context: Context, of: Inode): boolean {
   if (isMarkedImmutable(context.state, of)) return false;
   if (of.kind !== "directory") {
+    if (of.draft !== undefined) return false;
     return of.lease === undefined || !isOpen(context.state, of.lease.session);
   }
   return of.childCount === 0 && of.loaded && !of.mountPoint && of.policies === undefined;

@@ -19,6 +19,7 @@ import { makeDetour } from "./detours.ts";
 import { mayBeSameObject } from "./fingerprints.ts";
 import { ufsOpKey } from "./keys.ts";
 import { type Inode, type Link, type UfsOp, ufsOp } from "./model.ts";
+import { noteOldFingerprint } from "./old-objects.ts";
 import {
   firstLinkOf,
   inodeOf,
@@ -80,6 +81,7 @@ export function filesRemoved(context: Context, { files }: Of<"filesRemoved">): C
 
 /** A listing from before these ended does not tell what the store has in their directories. */
 function storeChanged(context: Context, ended: readonly UfsOp[]): void {
+  context.notes.events.push({ kind: "ufsChanged", ops: ended });
   const left = new Set(ended.map(leftBy));
   for (const directory of new Set(ended.flatMap(({ directories }) => directories))) {
     const of = inodeOf(context.state, directory);
@@ -264,6 +266,9 @@ function settle(context: Context, op: UfsOp, done: End): void {
       break;
     case "rename":
     case "setAttributes":
+      if (isWritten && isStillIts(context, op, of.oldObject?.fingerprint, fingerprint)) {
+        noteOldFingerprint(context, of, fingerprint);
+      }
       // Who asks for the former content would not recognise it.
       if (of.former !== undefined) patchInode(context, of.id, { former: undefined });
       // The object is the same, but what tells it from others may have changed with its name or times.

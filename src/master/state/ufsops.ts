@@ -22,6 +22,7 @@ import { releaseName, sourceNameOf } from "./base-versions.ts";
 import { type Context, patchInode, patchMount, patchUnseen, refuse, takeId } from "./context.ts";
 import { ufsOpKey } from "./keys.ts";
 import { type Inode, type Link, type UfsOp, type UfsOpAction, ufsOp } from "./model.ts";
+import { isUnfinished } from "./moot-ops.ts";
 import { enterNames, leaveNames } from "./pending-names.ts";
 import {
   firstLinkOf,
@@ -35,6 +36,7 @@ import {
 
 /** Whether the store may hold something under the inode's name: it does, did, or will when its queue is executed. */
 export function storeMayHold(of: Inode): boolean {
+  if (of.oldObject !== undefined || of.draft?.kind === "overwrite") return true;
   if (of.hasFurtherObjects === true) return true;
   return of.persistence !== "none" || of.persistedVersion > 0 || of.persistOp !== undefined;
 }
@@ -247,6 +249,7 @@ export function queuePersist(context: Context, of: Inode): void {
 
 /** Queues the write of the file's present version under one name. */
 function persistLink(context: Context, of: Inode, link: Link, primary: boolean): void {
+  if (isUnfinished(of)) return;
   const path = ufsPathOfLink(context.state, link);
   if (path === undefined) return;
   ensureParents(context, link.parent);
@@ -305,7 +308,7 @@ function isPersistedOrQueued(context: Context, of: Inode): boolean {
 /** Queues the persist that the write type asks for, if the store does not have or get the present version. */
 export function persistByWriteType(context: Context, id: InodeId): void {
   const of = inodeOf(context.state, id)!;
-  if (of.writeType !== "MUST_CACHE") persistFile(context, of);
+  if (of.writeType !== "MUST_CACHE" && of.draft === undefined) persistFile(context, of);
 }
 
 /** Queues the write of a file's present version, if the store does not have or get it. */

@@ -2,9 +2,14 @@ import assert from "node:assert/strict";
 import { cp, mkdir, mkdtemp, readdir, rename, rm, stat, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { systemClock } from "../../../src/lib/clock.ts";
 import { loadConfig } from "../../../src/lib/config.ts";
+import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { checkRestored, restoreBackup } from "../../../src/master/backup/restore.ts";
+import { clockOf, inodeOf } from "../../../src/master/state/queries.ts";
+import { freshSinceMs } from "../../../src/master/state/sync-interval.ts";
+import { openStateStore } from "../../../src/master/store/level-store.ts";
 
 const backup = new URL("../../compat/fixtures/v1/small.weirbackup", import.meta.url).pathname;
 const text = "masters: [{name: master-1, rpcPort: 1, raftPort: 2}]\n";
@@ -35,6 +40,20 @@ describe("Restoring a backup into a directory", function () {
     assert.deepEqual(await partsOf(dataDir), ["journal", "state"]);
     assert.deepEqual(await partsOf(base), ["volume"]);
     checkRestored(dataDir);
+  });
+
+  it("expires what was known of the UFS, even where the sync interval is never", async () => {
+    await restore(base);
+    const directory = join(base, "state");
+    const store = await openStateStore({ directory, clock: systemClock, logger: silentLogger });
+    try {
+      const nowMs = clockOf(store).clusterTimeMs;
+      for (const intervalMs of [-1, 60_000]) {
+        assert(freshSinceMs(store, inodeOf(store, rootInodeId)!, intervalMs, nowMs) > nowMs);
+      }
+    } finally {
+      await store.close();
+    }
   });
 
   it("makes a directory that is missing, and leaves none when it fails", async () => {

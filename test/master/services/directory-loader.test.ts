@@ -103,6 +103,22 @@ describe("DirectoryLoader", () => {
     assert(!machine.exists("/gone"));
   });
 
+  it("syncs a directory that write-back changes during every listing", async () => {
+    const { machine } = fixture;
+    machine.onApplied = ({ events }) => loader.changedNames.applied(events, machine.index);
+    const page = { directory: rootInodeId, listedAtIndex: machine.index, last: true };
+    machine.done({ kind: "loadPage", ...page, entries: [entryOf("gone")] });
+    const asked = lister(({ taskId }) => {
+      machine.run({ kind: "unlink", parent: rootInodeId, name: "gone", held: false });
+      machine.create(`/new${asked.length}`);
+      machine.settle();
+      return { kind: "listed", taskId, entries: [entryOf("gone"), entryOf("theirs")], last: true };
+    });
+    await loader.freshen(rootInodeId, { maxAgeMs: 0 }, never);
+    assert.equal(asked.length, 1);
+    assert(machine.exists("/theirs") && machine.exists("/new1") && !machine.exists("/gone"));
+  });
+
   it("ends well when its directory is unmounted while the store is listed", async () => {
     const { machine } = fixture;
     lister(({ taskId }) => {

@@ -41,7 +41,8 @@ describe("a mount whose store cannot be read", () => {
           Promise.resolve(apply(requestOf(commands)).results),
       },
       config: { master: { syncIntervalMs: -1 } },
-      leader: () => Promise.resolve({ dispatcher }),
+      leader: () => Promise.resolve({ dispatcher, revalidation: { namesFor: () => [] } }),
+      leading: () => undefined,
     } as unknown as MasterParts;
     const handlers = new Map<string, (request: Request, call: unknown) => Promise<Answered>>();
     const server = {

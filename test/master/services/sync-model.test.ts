@@ -80,6 +80,7 @@ class World {
       syncWaitMs: 1000,
       ahead: { directories: 0, names: 0 },
     });
+    machine.onApplied = ({ events }) => this.loader.changedNames.applied(events, machine.index);
     this.fixture.worker(
       "lister",
       (task) =>

@@ -80,6 +80,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       uid: present.one([7, 1000]),
       target: fileKind === "symlink" ? "target" : undefined,
       lease: isPlain && present.session !== 0 && !present.once(3),
+      draft: present.once(2),
       exclusive: !isPlain || present.once(2),
       writeType: present.one(writeTypes),
       ...(fileKind === "charDevice" ? { rdev: 5 } : {}),
@@ -194,7 +195,13 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     kind: "truncate",
     inode: present.file(({ size }) => size > 0),
     size: present.once(3) ? 0 : present.below(600),
+    draft: !present.once(3),
   }),
+  endDraft: (present) => {
+    const inode = present.file(({ draft }) => draft?.session === present.session);
+    const outcome = present.one(["complete", "interrupted", "discarded"] as const);
+    return { kind: "endDraft", inode, version: present.versionOf(inode), outcome };
+  },
   punch: (present) => {
     const from = present.below(400);
     const inode = present.file(({ size }) => size > 0);

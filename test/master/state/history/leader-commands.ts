@@ -198,6 +198,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     lineage: present.lineage(({ state }) => state === "failed").id,
   }),
   refuseCommand: () => ({ kind: "refuseCommand", code: "Unavailable", detail: "no store" }),
+  expireUfsMetadata: () => ({ kind: "expireUfsMetadata" }),
   fenceLease: (present) => {
     const recalled = present.marked("recall/");
     const inode = recalled.length === 0 ? present.file() : present.id(recalled);

@@ -1,0 +1,61 @@
+/**
+ * Tells the last close(2) of a file from earlier ones. The kernel sends FLUSH for every duplicated
+ * or inherited descriptor, and sends RELEASE only after close(2) has returned. That is too late for
+ * write-through files, whose close must wait for the UFS, so their FLUSH looks in /proc.
+ */
+import { readdir, readFile } from "node:fs/promises";
+import type { InodeId } from "../../lib/ids.ts";
+
+/** Reading /proc can block on a process in execve(2), which in turn waits for our FLUSH. */
+const timeoutMs = 2000;
+
+/**
+ * Returns false if the process, an ancestor or a child still has the file open for writing.
+ * Processes that cannot be inspected count as not having it open.
+ */
+export async function isLastClose(pid: number, inode: InodeId): Promise<boolean> {
+  let timer: NodeJS.Timeout | undefined;
+  const timedOut = new Promise<true>((resolve) => {
+    timer = setTimeout(resolve, timeoutMs, true);
+  });
+  try {
+    return !(await Promise.race([isOpenInFamily(pid, inode), timedOut]));
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+async function isOpenInFamily(pid: number, inode: InodeId): Promise<boolean> {
+  for (let ancestor = await parentOf(pid); ancestor > 0; ancestor = await parentOf(ancestor)) {
+    if (await isOpenIn(ancestor, inode)) return true;
+  }
+  const children = (await procFile(pid, `task/${pid}/children`)).match(/\d+/g) ?? [];
+  for (const each of [pid, ...children.map(Number)]) {
+    if (await isOpenIn(each, inode)) return true;
+  }
+  return false;
+}
+
+async function parentOf(pid: number): Promise<number> {
+  return Number(field(await procFile(pid, "status"), "PPid"));
+}
+
+/** Uses fdinfo, because stat(2) of a descriptor would call into its file system. */
+async function isOpenIn(pid: number, inode: InodeId): Promise<boolean> {
+  for (const descriptor of await readdir(`/proc/${pid}/fdinfo`).catch(() => [])) {
+    const info = await procFile(pid, `fdinfo/${descriptor}`);
+    const isWritable = (Number.parseInt(field(info, "flags"), 8) & 0o3) !== 0;
+    if (!isWritable || Number(field(info, "ino")) !== inode) continue;
+    const fuseMount = new RegExp(`^${field(info, "mnt_id")} .* - fuse`, "m");
+    if (fuseMount.test(await procFile(pid, "mountinfo"))) return true;
+  }
+  return false;
+}
+
+function procFile(pid: number, name: string): Promise<string> {
+  return readFile(`/proc/${pid}/${name}`, "latin1").catch(() => "");
+}
+
+function field(text: string, name: string): string {
+  return new RegExp(`^${name}:\\s*(\\d+)`, "m").exec(text)?.[1] ?? "0";
+}

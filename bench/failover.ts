@@ -19,6 +19,7 @@ import type { MasterConnection } from "../src/rpc/master-connection.ts";
 import { buildForBench } from "./build.ts";
 import { ListingWorker, MasterCluster, TestSession } from "../test/integration/master-cluster.ts";
 import { eventually } from "../test/lib/eventually.ts";
+import { failoverPhases } from "./failover-phases.ts";
 import { type Figure, figure, percentile } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
 
@@ -31,6 +32,9 @@ const catchUpMs = 60_000;
 
 /** How long a leader is stopped at least. */
 const silenceMs = 3000;
+
+/** A failover that takes longer than this is explained on standard error. */
+const slowMs = 750;
 
 type Departure = "kill" | "silence" | "terminate" | "transfer";
 
@@ -66,7 +70,10 @@ async function measure(
     for (const departure of departures(kills)) {
       await load.more(settledWrites);
       const place = await cluster.leader(observer);
-      timesMs[departure].push(...(await depart(cluster, observer, load, place, departure)));
+      const fromMs = Date.now();
+      const tookMs = await depart(cluster, observer, load, place, departure);
+      timesMs[departure].push(...tookMs);
+      await explainIfSlow(cluster, departure, { fromMs, toMs: fromMs + Math.max(...tookMs) });
       const master = cluster.masters[place]!;
       if (departure === "kill" || departure === "terminate") {
         await master.gone();
@@ -149,6 +156,23 @@ async function depart(
     cluster.masters[place]!.signal(departure === "kill" ? "SIGKILL" : "SIGTERM");
   }
   return [(await next) - start];
+}
+
+/** Prints the phases of a slow failover and what the masters logged during it. */
+async function explainIfSlow(
+  cluster: MasterCluster,
+  departure: Departure,
+  period: { readonly fromMs: number; readonly toMs: number },
+): Promise<void> {
+  const totalMs = period.toMs - period.fromMs;
+  if (totalMs <= slowMs) return;
+  const logs = await Promise.all(cluster.masters.map((_, place) => cluster.log(place)));
+  const { electionMs, catchUpMs, clientRetryMs, timeline } = failoverPhases(logs, period);
+  const ms = (value: number) => `${value.toFixed(0)} ms`;
+  process.stderr.write(
+    `Slow failover (${departure}): ${ms(totalMs)} = election ${ms(electionMs)} + ` +
+      `catch-up ${ms(catchUpMs)} + client retry ${ms(clientRetryMs)}\n${timeline.join("\n")}\n`,
+  );
 }
 
 /** Waits until the master follows and has applied what was committed when it came back. */

@@ -100,6 +100,9 @@ export const facts = {
     `arrivalOf\0${op}\0${directory}\0${name}`,
   /** An operation is queued for an inode. */
   op: (op: number, inode: InodeId) => `op\0${op}\0${inode}`,
+  /** A queued operation needs this key in the index of moves; the index has the key. */
+  queuedMove: (key: string) => `queuedMove\0${key}`,
+  indexedMove: (key: string) => `indexedMove\0${key}`,
   lineage: (lineage: number) => `lineage\0${lineage}`,
   /** A lineage has the inode as an input. */
   reader: (inode: InodeId) => `reader\0${inode}`,

@@ -75,6 +75,7 @@ const words = [
   "tomb/",
   "treedir/",
   "treeop/",
+  "ufsmove/",
   "ufsop/",
   "uuid/",
   "worker/",
@@ -143,6 +144,7 @@ export class StateCheck {
     yield reading(["lineage/", "ufsop/", "tomb/", "arrival/"], (table, key, value) => {
       tables.queue(table, key, value);
     });
+    yield reading(["ufsmove/"], (_table, key) => tables.moveIndexRow(key));
     yield reading(["ufsop/", "tomb/", "arrival/"], (table, key, value) => {
       tables.queueAgain(table, key, value);
     });

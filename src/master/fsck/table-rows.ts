@@ -22,12 +22,14 @@ import {
   treeKey,
   ttlClockKey,
   treeOpIdsKey,
+  ufsMoveKey,
   ufsOpKey,
   workerKey,
   workerUuidKey,
 } from "../state/keys.ts";
 import * as model from "../state/model.ts";
 import { baseVersion } from "../../rpc/conflicts.ts";
+import { isMove } from "../state/move-index.ts";
 import { type CheckContext, facts, recordOf, shownKey } from "./check-context.ts";
 import type { CheckName } from "../../rpc/fsck-items.ts";
 
@@ -209,9 +211,18 @@ export class TableRows {
     if (action.kind === "rename" && action.replaces !== undefined) {
       known.add(facts.op(op.id, action.replaces));
     }
+    if (isMove(op)) known.add(facts.queuedMove(ufsMoveKey(op.mountId, op.id)));
     const { tomb, arrival } = op;
     if (tomb !== undefined) known.add(facts.tombOf(op.id, tomb.directory, tomb.name));
     if (arrival !== undefined) known.add(facts.arrivalOf(op.id, arrival.directory, arrival.name));
+  }
+
+  /** Checks that a row of the index of moves belongs to a queued operation. */
+  moveIndexRow(key: string): void {
+    const { known } = this.#context;
+    known.add(facts.indexedMove(key));
+    if (known.has(facts.queuedMove(key))) return;
+    this.#report("effects", `row ${shownKey(key)}`, "indexes no queued move", "no such row");
   }
 
   /** Rows of ufsop/, tomb/ and arrival/ again: each needs its counterpart. */
@@ -220,6 +231,10 @@ export class TableRows {
     if (table === 0) {
       const op = recordOf(this.#context, model.ufsOp, key, value);
       const subject = `operation ${shownKey(key)}`;
+      const indexKey = op !== undefined && isMove(op) ? ufsMoveKey(op.mountId, op.id) : undefined;
+      if (indexKey !== undefined && !known.has(facts.indexedMove(indexKey))) {
+        this.#report("effects", subject, "is missing from the index of moves", "an index row");
+      }
       const { tomb, arrival } = op ?? {};
       if (tomb !== undefined && !known.has(facts.tomb(tomb.directory, tomb.name))) {
         const is = `takes ${shownKey(tomb.name)} from the store, and nothing hides it`;

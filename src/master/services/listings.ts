@@ -100,7 +100,7 @@ function after(range: ReachingRange, key: string | undefined): ReachingRange {
 }
 
 /** `rowsFor` names the rows that whoever gets a key will look at. */
-async function* keysOf(
+export async function* keysOf(
   reader: StateReader,
   range: ReachingRange,
   rowsFor?: (key: string) => readonly string[],

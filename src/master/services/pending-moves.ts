@@ -4,12 +4,14 @@
  * through what may be a long queue is nothing to begin a reign with.
  */
 import type { MountId, UfsOpId } from "../../lib/ids.ts";
+import { decode } from "../../lib/schema.ts";
 import type { StateEvent } from "../state/context.ts";
-import { ufsOpKey } from "../state/keys.ts";
-import { type UfsOp, ufsOp } from "../state/model.ts";
+import { ufsMoveRange, ufsOpKey } from "../state/keys.ts";
+import { storedId, type UfsOp, ufsOp } from "../state/model.ts";
+import { isMove } from "../state/move-index.ts";
 import { mountsOf, movesPath } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
-import { pendingUfsOps } from "./listings.ts";
+import { keysOf } from "./listings.ts";
 
 export class PendingMoves {
   readonly #reader: StateReader;
@@ -68,8 +70,8 @@ export class PendingMoves {
   async #readAll(): Promise<void> {
     for (const { id, pendingOps } of mountsOf(this.#reader)) {
       if (pendingOps === 0) continue;
-      for await (const op of pendingUfsOps(this.#reader, id)) {
-        if (isMove(op)) this.#add(id, op.id);
+      for await (const [key, value] of keysOf(this.#reader, ufsMoveRange(id))) {
+        this.#add(id, decode(storedId, value, key) as UfsOpId);
       }
     }
   }
@@ -81,8 +83,4 @@ export class PendingMoves {
     if (moves === undefined) this.#moves.set(mount, new Map([[id, op]]));
     else moves.set(id, op);
   }
-}
-
-function isMove(op: UfsOp): boolean {
-  return op.moves || op.action.kind === "rename";
 }

@@ -432,6 +432,14 @@ export function ufsOpRange(mount: MountId, after?: UfsOpId): KeyRange {
     : { from: ufsOpKey(mount, (after + 1) as UfsOpId), to: range.to };
 }
 
+/** Index of the queued operations for which `isMove` holds. The value is the operation's id. */
+export function ufsMoveKey(mount: MountId, op: UfsOpId): string {
+  return `ufsmove/${id(mount)}/${id(op)}`;
+}
+export function ufsMoveRange(mount: MountId): KeyRange {
+  return prefixRange(`ufsmove/${id(mount)}/`);
+}
+
 export function treeOpKey(treeOp: TreeOpId): string {
   return `treeop/${id(treeOp)}`;
 }

@@ -23,6 +23,7 @@ import { type Context, patchInode, patchMount, patchUnseen, refuse, takeId } fro
 import { ufsOpKey } from "./keys.ts";
 import { type Inode, type Link, type UfsOp, type UfsOpAction, ufsOp } from "./model.ts";
 import { isUnfinished } from "./moot-ops.ts";
+import { addToMoveIndex, removeFromMoveIndex } from "./move-index.ts";
 import { enterNames, leaveNames } from "./pending-names.ts";
 import {
   firstLinkOf,
@@ -71,6 +72,7 @@ export function queue(context: Context, wanted: Queued): UfsOpId {
   const queuedMs = context.clusterTimeMs;
   const op = { id, mountId, action, directories, tomb, moves, queuedMs, arrival };
   context.state.add(ufsOp, ufsOpKey(mountId, id), enterNames(context, op));
+  addToMoveIndex(context, op);
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
   patchMount(context, mountId, { pendingOps });
   // Listings above go on meanwhile, and a bucket may show no such directory any more before the end is told.
@@ -288,6 +290,7 @@ export function forgetFailed(context: Context, { mountId, persistOp }: Inode): v
 /** Takes an operation out of the queue, with its tomb and its arrival. */
 export function takeOut(context: Context, op: UfsOp): void {
   context.state.delete(ufsOpKey(op.mountId, op.id));
+  removeFromMoveIndex(context, op);
   const pendingOps = mountOf(context.state, op.mountId)!.pendingOps - 1;
   patchMount(context, op.mountId, { pendingOps });
   leaveNames(context, op);

@@ -41,6 +41,23 @@ describe("PendingMoves", () => {
     assert.equal(moves.renamesOf(rootMountId).length, 1);
   });
 
+  it("starts without reading the other queued operations", async () => {
+    const { machine, watch } = watched("/a");
+    for (let i = 0; i < 50; i++) machine.mkdir(`/d${String(i)}`);
+    rename(machine, "a", "b");
+    const iterate = machine.state.iterate.bind(machine.state);
+    let rowsRead = 0;
+    machine.state.iterate = async (range, limit) => {
+      const page = await iterate(range, limit);
+      rowsRead += page.length;
+      return page;
+    };
+    const moves = watch();
+    await moves.ready;
+    assert.equal(isMoving(moves, "a"), true);
+    assert.equal(rowsRead, 1);
+  });
+
   it("knows what is queued since without reading the queue again", async () => {
     const { machine, watch } = watched("/a");
     const moves = watch();

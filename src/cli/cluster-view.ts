@@ -116,7 +116,7 @@ export async function viewThrough(
       term: failed ? undefined : answer.term,
       appliedIndex: failed ? undefined : answer.appliedIndex,
       stateHash: failed ? undefined : answer.stateHash,
-      hashIndex: failed ? undefined : (answer.hashIndex ?? answer.appliedIndex),
+      hashIndex: failed ? undefined : answer.hashIndex,
       error: failed ? answer.code : undefined,
     };
   });

@@ -20,8 +20,6 @@ export interface ChangeListener {
   onChange(change: {
     index: number;
     inodes: readonly InodeId[];
-    /** Names that came or went, told by masters of an earlier version only. */
-    names: readonly (readonly [InodeId, string])[];
     /** Inodes that got or lost a name, each behind the directory of that name. */
     links?: readonly (readonly [InodeId, InodeId])[] | undefined;
     /** Inodes whose write lease another session waits for. */
@@ -82,11 +80,7 @@ export class ChangeFeed {
       try {
         const askedMs = this.#clock.monotonicMs();
         const { appliedIndex } = await ask(master, firstAnswerMs, over.signal);
-        const items = master.stream(
-          masterApi.subscribe,
-          { after: appliedIndex, links: true },
-          over,
-        );
+        const items = master.stream(masterApi.subscribe, { after: appliedIndex }, over);
         // From here on every change behind that index arrives, or the loss of the stream shows.
         this.#listener.onLive(true, appliedIndex);
         told = new Told({
@@ -120,10 +114,8 @@ export class ChangeFeed {
     while (!signal.aborted) {
       const askedMs = this.#clock.monotonicMs();
       try {
-        const { appliedIndex, feedIndex } = await ask(master, feedSilenceMs, signal);
-        // A master of an earlier version may not have told of the last entries, having nothing to tell: then the feed
-        // is not confirmed until it has.
-        told.confirm(feedIndex ?? appliedIndex, askedMs);
+        const { feedIndex } = await ask(master, feedSilenceMs, signal);
+        told.confirm(feedIndex, askedMs);
       } catch {
         // Nobody leads just now, or the master is away: another question, or the silence, will tell.
       }
@@ -208,7 +200,7 @@ async function ask(
   master: Pick<RpcClient, "call">,
   deadlineMs: number,
   signal: AbortSignal,
-): Promise<{ appliedIndex: number; feedIndex?: number | undefined }> {
+): Promise<{ appliedIndex: number; feedIndex: number }> {
   const request = { inode: rootInodeId, consistency: "linearizable" } as const;
   return master.call(masterApi.getStatus, request, { deadlineMs, signal });
 }

@@ -47,8 +47,8 @@ export interface ContainerOpenerParts {
 export class ContainerOpener {
   readonly #parts: ContainerOpenerParts;
   #machineRun: Promise<number> | undefined;
-  /** Workers of an earlier version, which take nothing whole. */
-  readonly #outdated = new WeakSet<SharedWorker>();
+  /** Workers that refused a whole container. */
+  readonly #refusing = new WeakSet<SharedWorker>();
 
   constructor(parts: ContainerOpenerParts) {
     this.#parts = parts;
@@ -86,7 +86,7 @@ export class ContainerOpener {
     const { whole, signal } = options;
     if (whole === undefined || worker === undefined) return undefined;
     const shared = await this.#parts.sharing.prove(worker);
-    if (shared === undefined || this.#outdated.has(shared)) return undefined;
+    if (shared === undefined || this.#refusing.has(shared)) return undefined;
     const [, further] = await Promise.all([
       this.#handOver(shared, container, whole, signal),
       others.length === 0 ? [] : this.#writeOthers(others, container, { ...options, whole }),
@@ -102,19 +102,15 @@ export class ContainerOpener {
   ): Promise<void> {
     const request = { container: { inode, writeId }, content, crc: sumOf(content), sync };
     const limits = { deadlineMs: wholeTimeoutMs, signal };
-    let why: unknown = "it does not know that we share its storage";
-    try {
-      const { connection } = shared;
-      const { isWritten } = await connection.call(workerApi.writeContainer, request, limits);
-      if (isWritten) return;
-    } catch (error) {
-      if (!hasCode(error, "NotSupported")) throw error;
-      why = error;
-    }
+    const { isWritten } = await shared.connection.call(workerApi.writeContainer, request, limits);
+    if (isWritten) return;
     // Others may have it by now: it is written anew under another name, and to this worker in another way.
-    this.#outdated.add(shared);
+    this.#refusing.add(shared);
     const name = containerName({ inode, writeId });
-    throw new WeirError("Unavailable", `Cannot write container "${name}" in one: ${String(why)}`);
+    throw new WeirError(
+      "Unavailable",
+      `Cannot write container "${name}" in one: the worker does not know that we share its storage`,
+    );
   }
 
   /** Answers which workers behind the first have it. */

@@ -11,7 +11,7 @@
  */
 import { sleep } from "../lib/clock.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
-import { type InodeId, type Position, rootInodeId } from "../lib/ids.ts";
+import type { InodeId, Position } from "../lib/ids.ts";
 import {
   endless,
   type FileLock,
@@ -51,18 +51,6 @@ export class FileLocks {
     this.#options = options;
     this.#shared = shared;
     this.#metadata = metadata;
-  }
-
-  /** Whether all masters know locks by now: asks for the end of a wait that nobody has, which changes nothing. */
-  async areTaken(): Promise<boolean> {
-    const command = { kind: "endLockWait", inode: rootInodeId, wait: 0 as Position } as const;
-    try {
-      await this.#options.session.execute(command, "Cannot ask for locks");
-      return true;
-    } catch (error) {
-      if (hasCode(error, "NotSupported", "ProtocolError")) return false;
-      throw error;
-    }
   }
 
   /** Answers the file as it is under the lock. @throws WeirError `Locked`, `Deadlock`, `TooManyLocks`, `Cancelled` */

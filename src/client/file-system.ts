@@ -230,8 +230,6 @@ export interface FileSystem {
   removeXattr(inode: InodeId, name: string): Promise<FileStatus>;
   truncate(inode: InodeId, size: number): Promise<FileStatus>;
   open(inode: InodeId, options: OpenOptions): Promise<FileHandle>;
-  /** Whether there are locks for the programs of all clients: not while a master of an earlier release may be among the members. */
-  takesLocks(): Promise<boolean>;
   /**
    * flock(2) and fcntl(2), for the programs of all clients. Answers the file as it is under the lock: what is open here follows
    * it. `follow` does what else must be done before the lock is had: where it fails, its owner has what he had before.

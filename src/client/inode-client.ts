@@ -175,10 +175,6 @@ export class InodeClient implements FileSystem {
     return this.#files.open(inode, options);
   }
 
-  takesLocks(): Promise<boolean> {
-    return this.#locks.areTaken();
-  }
-
   lock(inode: InodeId, wanted: LockWanted, options?: LockOptions): Promise<FileStatus> {
     return this.#locks.lock(inode, wanted, options);
   }

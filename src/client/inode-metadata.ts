@@ -122,16 +122,9 @@ export class InodeMetadata {
   /** How far the store is with a file. */
   async persistProgress(inode: InodeId): Promise<PersistProgress> {
     const { askedMs } = this.#cache.mark();
-    try {
-      const progress = await this.read(masterApi.persistProgress, { inode });
-      this.#cache.putStatus(progress.status, { index: progress.appliedIndex, askedMs });
-      return progress;
-    } catch (error) {
-      // Masters of an earlier version tell whether it has the file, and nothing of what goes on.
-      if (!hasCode(error, "NotSupported")) throw error;
-      const status = await this.freshStatus(inode);
-      return { status, storedVersion: 0, error: undefined, quietMs: Infinity };
-    }
+    const progress = await this.read(masterApi.persistProgress, { inode });
+    this.#cache.putStatus(progress.status, { index: progress.appliedIndex, askedMs });
+    return progress;
   }
 
   /** The names of a directory in byte order, those behind `from` if that is given. */

@@ -314,7 +314,7 @@ export class InodeWriter {
     });
   }
 
-  /** Makes a hole of the bytes [from, to), after publishing what was written before. @throws WeirError `NotSupported` */
+  /** Makes a hole of the bytes [from, to), after publishing what was written before. */
   async punch(from: number, to: number): Promise<void> {
     const command = { kind: "punch", inode: this.#inode, from, to } as const;
     const doing = `Cannot make a hole in inode ${String(this.#inode)}`;

@@ -127,7 +127,5 @@ async function syncAt(
     }
   } catch (error) {
     if (hasCode(error, "Unavailable")) away.add(worker);
-    // One of an earlier version does nothing of the kind.
-    else if (hasCode(error, "NotSupported")) for (const writeId of writeIds) synced.add(writeId);
   }
 }

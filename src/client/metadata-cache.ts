@@ -54,7 +54,7 @@ export class MetadataCache implements ChangeListener {
   readonly #statuses: RecentMap<InodeId, Held<FileStatus>>;
   /** `parent/name` → inode, or undefined for a name that is known to be absent. */
   readonly #names: RecentMap<string, Held<InodeId | undefined>>;
-  /** Changes of inodes, and of names (`parent/name`) that this client or a master of an earlier version tells. */
+  /** Changes of inodes, and of names (`parent/name`) that this client made. */
   readonly #changed: LastChanges<InodeId | string>;
   /** When inodes last got or lost a name, and when a name last came or went in directories. */
   readonly #renamed: LastChanges<InodeId>;
@@ -74,9 +74,8 @@ export class MetadataCache implements ChangeListener {
   }
 
   onChange(change: Parameters<ChangeListener["onChange"]>[0]): void {
-    const { index, inodes, names, links = [] } = change;
+    const { index, inodes, links = [] } = change;
     for (const inode of inodes) this.invalidateStatus(inode, index);
-    for (const [parent, name] of names) this.invalidateName(parent, name, index);
     for (const [parent, child] of links) {
       const at = this.#hear(index);
       this.#renamed.note(child, at);

@@ -26,9 +26,6 @@ import { type FlushOptions, InodeWriter } from "./inode-writer.ts";
 import { layoutWindowBytes } from "./layouts.ts";
 import type { WriteTargets } from "./write-targets.ts";
 
-/** For holes that are too much for the masters. */
-const zeros = new Uint8Array(1024 * 1024);
-
 /** What handles need of the client that opened them. */
 export interface FileHost {
   readonly reads: ReadSources;
@@ -267,12 +264,7 @@ export class OpenFile implements FileHandle {
     try {
       await writer.punch(from, to);
     } catch (error) {
-      // The latter from masters that have not heard of holes.
-      if (!hasCode(error, "NotSupported", "ProtocolError")) throw this.#failure ?? error;
-      const end = Math.min(to, writer.size);
-      for (let at = from; at < end; at += zeros.length) {
-        await writer.write(at, zeros.subarray(0, end - at));
-      }
+      throw this.#failure ?? error;
     }
   }
 

@@ -205,7 +205,7 @@ export class OpenFiles {
     if (this.#metadata.caller === undefined) {
       return (await this.#layouts.fetch(inode, 0, { access })).status;
     }
-    // A layout is for who may read; other rights are asked for by themselves, as masters of an earlier version know no others there.
+    // A layout is for who may read; other rights are asked for by themselves.
     const asksMore = access !== undefined && access !== permission.read;
     if (asksMore) await this.#metadata.freshStatus(inode, access);
     return (await this.#layouts.fetch(inode, 0, { opening: !asksMore })).status;

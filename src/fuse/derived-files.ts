@@ -144,10 +144,6 @@ export abstract class DerivedFiles implements FileSystem {
     return this.opened(await this.below.open(this.inward(inode), options));
   }
 
-  takesLocks(): Promise<boolean> {
-    return this.below.takesLocks();
-  }
-
   async lock(
     inode: InodeId,
     wanted: LockWanted,

@@ -304,11 +304,6 @@ export class PosixOperations {
     return this.#handle(handle).truncate(size);
   }
 
-  /** Whether programs of all mounts can have locks now. */
-  takesLocks(): Promise<boolean> {
-    return this.#fileSystem.takesLocks();
-  }
-
   /**
    * fcntl(2) and flock(2), for the programs of all mounts: who has the file open may lock it, so no caller is asked about. Answers
    * the file as it is under the lock.

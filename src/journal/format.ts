@@ -21,22 +21,20 @@
  *    told from zeros in a payload. The mark keeps the last sector, of which a record may fill one byte, from becoming
  *    zero by one flipped bit.
  *
- * Versions. 1: the segment's header also held where the segment before it ends (6 bytes, behind sizeBytes), its crc
- * left the version out, and a file got its name only with its first frame in it. 2: files are named ahead of their use;
+ * Files are named ahead of their use:
  * the first frame links to the segment before it (`link`), and a frame of that one says that this one exists (`next`).
  */
 import { crc32 } from "../lib/crc32.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { Entry, EntryKind, Index, NodeId, Term } from "../raft/types.ts";
 import type { JournalIdentity } from "./types.ts";
+import { needFormatVersion } from "../lib/format-version.ts";
 
 export const sectorBytes = 512;
 const frameHeaderBytes = 32;
 const recordHeaderBytes = 18;
 const mark = Buffer.from("~frame~\n", "latin1");
 const magic = Buffer.from("WEIRJRNL", "latin1");
-/** What is written; older ones are read. */
-export const formatVersion = 2;
 
 /**
  * `base` forgets entries at and below its index; `reset` forgets all and starts behind its index. `link`, in the first
@@ -58,8 +56,6 @@ export interface SegmentHeader {
   /** Journal offset of the segment's first byte. */
   readonly startOffset: number;
   readonly sizeBytes: number;
-  /** Version 1 only: journal offset behind the last frame of the segment before this one. */
-  readonly previousEnd?: number;
 }
 
 /** Where a frame is to be written. */
@@ -110,21 +106,19 @@ function segmentCrcOf(sector: Buffer): number {
 
 /**
  * The header of a segment, or why its first sector is none.
- * @throws WeirError `NotSupported`: a newer version wrote it
+ * @throws WeirError `NotSupported`: it has another format version
  */
 export function decodeSegmentHeader(sector: Buffer): SegmentHeader | string {
   if (sector.length < sectorBytes) return `it has ${sector.length} bytes, wanted ${sectorBytes}`;
   if (!sector.subarray(0, 8).equals(magic)) return "it does not begin like a segment";
   const version = sector.readUInt16BE(8);
-  const crc = version === 1 ? crc32(sector.subarray(14, sectorBytes)) : segmentCrcOf(sector);
-  if (sector.readUInt32BE(10) !== crc) return "the crc of its header is wrong";
-  if (version > formatVersion) throw newer(`a segment of format ${version}`);
+  if (sector.readUInt32BE(10) !== segmentCrcOf(sector)) return "the crc of its header is wrong";
+  needFormatVersion(version, "the journal");
   return {
     version,
     salt: sector.readUInt32BE(14),
     startOffset: sector.readUIntBE(18, 6),
     sizeBytes: sector.readUIntBE(24, 6),
-    ...(version === 1 && { previousEnd: sector.readUIntBE(30, 6) }),
   };
 }
 

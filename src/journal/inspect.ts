@@ -88,7 +88,7 @@ export async function* inspectJournal(files: ReadableFiles): AsyncGenerator<Insp
 /**
  * What opening would decide.
  * @throws WeirError `Corrupt`: where it is damaged, and the ways back
- * @throws WeirError `NotSupported`: a newer version wrote it
+ * @throws WeirError `NotSupported`: it has another format version
  */
 export async function verifyJournal(files: ReadableFiles): Promise<Verdict> {
   const { state, sealed, active, unused, frameCount } = await readOpening(files);

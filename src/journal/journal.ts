@@ -46,7 +46,7 @@ export interface JournalOptions {
 /**
  * Opens a directory's journal, cutting the torn tail of a write that was not acknowledged.
  * @throws WeirError `Corrupt`: acknowledged records are damaged or missing; the message says where and the ways back
- * @throws WeirError `NotSupported`: a newer version wrote it
+ * @throws WeirError `NotSupported`: it has another format version
  * @throws WeirError `Busy`: another process has it open
  */
 export async function openJournal(options: JournalOptions): Promise<Journal> {

@@ -29,7 +29,7 @@ export interface Opening {
 /**
  * Reads a journal without changing anything.
  * @throws WeirError `Corrupt`: acknowledged records are damaged or missing; the message says where and the ways back
- * @throws WeirError `NotSupported`: a newer version wrote it
+ * @throws WeirError `NotSupported`: it has another format version
  */
 export async function readOpening(files: ReadableFiles): Promise<Opening> {
   const replay = new Replay();

@@ -72,7 +72,7 @@ interface ScannedSegment extends RecoveredSegment {
 /**
  * The segments of a directory in order, two at a time in memory.
  * @throws WeirError `Corrupt`: what was acknowledged is damaged or missing
- * @throws WeirError `NotSupported`: a newer version wrote it
+ * @throws WeirError `NotSupported`: it has another format version
  */
 export async function* recoverSegments(files: ReadableFiles): AsyncGenerator<RecoveredSegment> {
   let held: ScannedSegment | undefined;
@@ -144,16 +144,16 @@ function checkFollowed(segment: ScannedSegment, next: ScannedSegment): void {
   }
   if (segment.frames.length === 0) throw damage(path, sectorBytes, "its first frame is not there");
   const first = next.frames[0];
-  if (first === undefined && next.header.version > 1) {
+  if (first === undefined) {
     const isWritten = next.tornEnd > next.end;
-    if (isWritten && (segment.invalid !== undefined || !saysNext(segment))) {
+    if (isWritten && (segment.invalid !== undefined || !segment.isNextAnnounced)) {
       throw damage(path, end, `what was synced before "${next.name}" was written is not there`);
     }
     checkTail(segment);
     checkTail(next);
     return;
   }
-  const { previousEnd, previousSalt } = linkOf(next, header.salt);
+  const { previousEnd, previousSalt } = linkOf(next);
   if (previousEnd !== header.startOffset + end) {
     const wanted = previousEnd - header.startOffset;
     const reason = segment.invalid?.reason ?? "it ends here";
@@ -167,17 +167,8 @@ function checkFollowed(segment: ScannedSegment, next: ScannedSegment): void {
   }
 }
 
-function saysNext({ header, isNextAnnounced }: ScannedSegment): boolean {
-  return isNextAnnounced || header.version === 1;
-}
-
-/** What the first frame of a segment, in version 1 its header, says of the segment before it. */
-function linkOf(
-  segment: ScannedSegment,
-  salt: number,
-): { previousEnd: number; previousSalt: number } {
-  const { previousEnd } = segment.header;
-  if (previousEnd !== undefined) return { previousEnd, previousSalt: salt };
+/** What the first frame of a segment says of the segment before it. */
+function linkOf(segment: ScannedSegment): { previousEnd: number; previousSalt: number } {
   const link = segment.frames[0]!.records.find((record) => record.type === "link");
   if (link === undefined) {
     throw damage(segment.path, sectorBytes, "it says nothing of the segment before it");
@@ -187,10 +178,7 @@ function linkOf(
 
 /** Checks the frames at the end of the journal. */
 function checkTail(segment: ScannedSegment): void {
-  const { path, header, frames, end, invalid } = segment;
-  if (frames.length === 0 && header.version === 1) {
-    throw damage(path, sectorBytes, "its first frame is not there");
-  }
+  const { path, end, invalid } = segment;
   if (invalid !== undefined && !invalid.torn) {
     throw damage(path, end, `${invalid.reason}, and it was written whole`);
   }

@@ -16,7 +16,6 @@ import type { JournalFiles, SegmentWriter } from "./files.ts";
 import {
   encodeFrame,
   encodeSegmentHeader,
-  formatVersion,
   type FramePlace,
   frameBytes,
   type JournalRecord,
@@ -26,6 +25,7 @@ import {
 } from "./format.ts";
 import type { Opening } from "./opening.ts";
 import { nameOfSegment } from "./recovery.ts";
+import { formatVersion } from "../lib/format-version.ts";
 
 /** Size of the first segment: an empty journal opens at once, each further one is up to four times as long. */
 const firstSegmentBytes = 1024 * 1024;
@@ -110,8 +110,6 @@ export class Segments {
   fits(bytes: number): boolean {
     if (this.#active === undefined) return false;
     const { header, end, isNextAnnounced } = this.#active.segment;
-    // What an older version began is left as it is.
-    if (header.version < formatVersion) return false;
     return end + bytes + (isNextAnnounced ? 0 : sectorBytes) <= header.sizeBytes;
   }
 
@@ -161,7 +159,7 @@ export class Segments {
     for (const record of first) bytes += recordBytes(record);
     await this.#provideNext(sectorBytes + frameBytes(bytes) + sectorBytes);
     const { announcement } = this;
-    if (announcement.length > 0 && previous!.segment.header.version === formatVersion) {
+    if (announcement.length > 0) {
       await this.write(announcement, 0);
       const { header, end } = previous!.segment;
       const previousEnd = header.startOffset + end;

@@ -5,8 +5,7 @@
  * value of the wrong type.
  *
  * Invariants
- * 1. Compatibility: fields are only ever appended, and an appended field is `optional`; a reader fills what an older
- *    writer did not know with `undefined` and ignores what a newer one added.
+ * 1. A reader takes missing `optional` fields at the end as `undefined`, and ignores extra fields.
  * 2. `write` and `read` go straight between values and bytes and agree with `toWire` and `fromWire` in all that they do.
  *    What they do not do they refuse with `unfit`; `encode` and `decode` then go the long way, which also finds the words
  *    for what is wrong.
@@ -210,12 +209,12 @@ export function optional<T>(schema: Schema<T>): Schema<T | undefined> {
 }
 
 declare const isAppended: unique symbol;
-/** The schema of a field that a struct did not have at first. */
+/** The schema of a field whose key may be omitted. */
 export interface Appended<T> extends Schema<T | undefined> {
   readonly [isAppended]: true;
 }
 
-/** As `optional`, for a field that came later: values may leave it away, so that what they are made by stays as it is. */
+/** As `optional`, but values may also omit the key. */
 export function appended<T>(schema: Schema<T>): Appended<T> {
   return optional(schema) as Appended<T>;
 }

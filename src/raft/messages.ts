@@ -31,7 +31,7 @@ const entryKinds: readonly EntryKind[] = ["command", "noop", "configuration"];
 
 /**
  * Flags: what is true. `first` is preVote or ok, `second` is granted or transfer. A heartbeat with `first` is the notice of
- * a commit: masters of earlier versions, which do not know it, take it for a heartbeat and answer, which does no harm.
+ * a commit.
  */
 const first = 1;
 const second = 2;

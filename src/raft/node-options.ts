@@ -1,7 +1,7 @@
 /** What a master's consensus is given, and what it tells of itself. */
 import type { Clock, Random } from "../lib/clock.ts";
 import type { Logger } from "../lib/logger.ts";
-import type { Stage, Versions } from "./host/handshake.ts";
+import type { Stage } from "./host/handshake.ts";
 import type { Peer } from "./host/link.ts";
 import type { Journal } from "./journal.ts";
 import type { Entry, Index, NodeId, Role, Term } from "./types.ts";
@@ -84,8 +84,6 @@ export interface RaftNodeOptions {
   readonly retainedBytes: number;
   /** For the file in which a snapshot comes in; made when it is missing. */
   readonly snapshotDirectory: string;
-  /** What it speaks with others, for tests; by default all that it knows. */
-  readonly versions?: Versions;
   /** Called when role, term or leader changed. */
   onStatus(status: RaftStatus): void;
   /** Called once at most: this node can take part no more. */

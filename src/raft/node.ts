@@ -9,7 +9,7 @@ import { WeirError } from "../lib/errors.ts";
 import { hasQuorum } from "./configuration.ts";
 import { checkState } from "./host/fitting-log.ts";
 import { Forming } from "./host/formation.ts";
-import { type Roster, spokenVersions } from "./host/handshake.ts";
+import type { Roster } from "./host/handshake.ts";
 import type { NewMember } from "./host/member-changes.ts";
 import type { MemberStatus } from "./host/members.ts";
 import { leavingTimeouts, Part } from "./host/part.ts";
@@ -30,7 +30,6 @@ const nobody: Roster = {
   boundTo: () => undefined,
   wasRemoved: () => false,
   knownAt: undefined,
-  isChanged: false,
 };
 
 export class RaftNode {
@@ -76,19 +75,18 @@ export class RaftNode {
   static async start(options: RaftNodeOptions): Promise<RaftNode> {
     const node = new RaftNode(options);
     checkState(options);
-    const { listen, peers, clock, logger, versions = spokenVersions } = options;
+    const { listen, peers, clock, logger } = options;
     node.#transport = await Transport.listen({
       listen,
       peers,
       clock,
       logger,
-      versions,
       identity: () => node.#forming.identity,
       roster: () => node.#part?.members ?? nobody,
       onMessage: (message) => node.#part?.driver.receive(message),
-      onSnapshot: (socket, from, version) => {
+      onSnapshot: (socket, from) => {
         if (node.#part === undefined) socket.close();
-        else node.#part.receiver.receive(socket, from, version);
+        else node.#part.receiver.receive(socket, from);
       },
       onFormation: (socket) => void node.#forming.serve(socket),
       onAdmission: (socket) => {
@@ -178,18 +176,6 @@ export class RaftNode {
     const driver = this.#part?.driver;
     if (driver === undefined || this.#isOver) return Promise.reject(this.#notLeader());
     return driver.readIndex();
-  }
-
-  /**
-   * A version of the protocol that every member knows: the oldest of what was spoken with each of them last. A member that
-   * is away, and was not heard of since this node began, counts as the oldest that is spoken with anybody. What is
-   * written for this version can be read by all: nobody goes back to an older release, and nobody is added with one.
-   */
-  get oldestVersion(): number {
-    const { newest } = this.#options.versions ?? spokenVersions;
-    const { nodeId: self } = this.#forming.identity;
-    const others = this.#part?.members.all.filter(({ nodeId }) => nodeId !== self) ?? [];
-    return Math.min(newest, ...others.map((each) => this.#transport.oldestVersionOf(each.nodeId)));
   }
 
   /** The members of the active configuration, voters first; empty until the cluster is formed. */

@@ -23,7 +23,6 @@ import { shortened } from "../lib/shortened.ts";
 import { FramedSocket } from "./host/framed-socket.ts";
 import {
   type Accepted,
-  agreedVersion,
   answerHello,
   type Hello,
   hello,
@@ -32,9 +31,8 @@ import {
   helloReply,
   type Identity,
   type Roster,
-  type Versions,
-  versionsOf,
-  versionsWith,
+  type Refused,
+  versionRefusal,
 } from "./host/handshake.ts";
 import { beat, Link, type Peer, takesMessages, watchSilence } from "./host/link.ts";
 import type { Place } from "./member-change.ts";
@@ -50,8 +48,6 @@ const maxStrangers = 64;
 const maxComplaints = 1000;
 /** Characters of a complaint that are kept. */
 const longestReason = 1000;
-/** Messages that a peer of the first version does not know. */
-const sinceVersion2: ReadonlySet<Message["kind"]> = new Set(["readRequest", "readReply"]);
 
 export interface TransportOptions {
   readonly listen: { readonly host: string; readonly port: number };
@@ -59,13 +55,11 @@ export interface TransportOptions {
   readonly peers: readonly Peer[];
   readonly clock: Clock;
   readonly logger: Logger;
-  /** What it speaks. */
-  readonly versions: Versions;
   readonly identity: () => Identity;
   readonly roster: () => Roster;
   readonly onMessage: (message: Message) => void;
-  /** A peer wants to send a snapshot, in that version of the protocol; the receiver owns the socket. */
-  readonly onSnapshot: (socket: FramedSocket, from: NodeId, version: number) => void;
+  /** A peer wants to send a snapshot; the receiver owns the socket. */
+  readonly onSnapshot: (socket: FramedSocket, from: NodeId) => void;
   /** A peer asks about, or proposes, the forming of the cluster; the receiver owns the socket. */
   readonly onFormation: (socket: FramedSocket) => void;
   /** A leader has found this master at the address of one that is to be added; the receiver owns the socket. */
@@ -95,7 +89,6 @@ export class Refusal extends WeirError {
 /** Somebody's connection to this node. */
 interface Inbound {
   readonly socket: FramedSocket;
-  readonly version: number;
   /** What the caller knew of its membership when it connected: see `Roster.knownAt`. */
   readonly knownAt: number | undefined;
   /** Where the caller says that it listens. */
@@ -177,18 +170,11 @@ export class Transport {
     return new Map([...this.#links].map(([id, { peer }]) => [id, peer]));
   }
 
-  /**
-   * Ends the connections of those that are known to be removed now, and of those whose version does not fit any more: they
-   * are told when they come back.
-   */
+  /** Ends the connections of removed members: they are told when they come back. */
   dropUnfit(): void {
     const roster = this.#options.roster();
-    const { oldest } = this.versions;
-    for (const [id, { socket, knownAt, version }] of this.#inbound) {
-      if (version < oldest || roster.wasRemoved(id, knownAt)) socket.close();
-    }
-    for (const link of this.#links.values()) {
-      if (link.isOpen && link.version < oldest) link.breakOff();
+    for (const [id, { socket, knownAt }] of this.#inbound) {
+      if (roster.wasRemoved(id, knownAt)) socket.close();
     }
   }
 
@@ -207,8 +193,7 @@ export class Transport {
     const payloads = new Map<NodeId, Uint8Array[]>();
     let last: { readonly message: Message; readonly encoded: Uint8Array } | undefined;
     for (const message of messages) {
-      const version = this.#versionTo(message.to);
-      if (version === 0 || (version < 2 && sinceVersion2.has(message.kind))) continue;
+      if (!this.#takesMessages(message.to)) continue;
       if (last === undefined || !haveSameBytes(last.message, message)) {
         last = { message, encoded: encodeMessage(message) };
       }
@@ -260,24 +245,9 @@ export class Transport {
     return link === undefined ? undefined : (this.#moved.get(id) ?? link.peer);
   }
 
-  /** The version that is spoken with a member; undefined while it is away. */
-  versionOf(id: NodeId): number | undefined {
-    const link = this.#links.get(id);
-    return link?.isOpen === true ? link.version : this.#inbound.get(id)?.version;
-  }
-
-  /**
-   * The version that was spoken with a member last, also before it went away; of one that nothing is known of, the oldest
-   * that it may come back with.
-   */
-  oldestVersionOf(id: NodeId): number {
-    const lastSpoken = this.#links.get(id)?.version ?? 0;
-    return this.versionOf(id) ?? (lastSpoken > 0 ? lastSpoken : this.versions.oldest);
-  }
-
-  /** What it speaks now, with whoever comes. */
-  get versions(): Versions {
-    return versionsWith(this.#options.roster(), this.#options.versions);
+  /** Whether a connection with a member is open, in either direction. */
+  hasConnection(id: NodeId): boolean {
+    return this.#links.get(id)?.isOpen === true || this.#inbound.has(id);
   }
 
   /**
@@ -313,15 +283,11 @@ export class Transport {
     try {
       const { identity, roster } = this.#options;
       const { place } = this;
-      const rest = { versions: this.versions, knownAt: roster().knownAt, place };
+      const rest = { knownAt: roster().knownAt, place };
       socket.write([encode(hello, helloOf(identity(), purpose, peer.name, rest))]);
       const reply = decode(helloReply, await socket.next(handshakeTimeoutMs), "helloReply");
       if (reply.kind === "refused") {
         throw new Refusal(peer.name, reply);
-      }
-      if ((reply.version ?? 1) < this.versions.oldest && isOfMembers(purpose)) {
-        // The members have changed meanwhile.
-        throw new WeirError("Unavailable", `Cannot connect to "${peer.name}": upgrade it first`);
       }
       return { socket, accepted: reply };
     } catch (error) {
@@ -385,22 +351,26 @@ export class Transport {
     else logger.debug(known, "a peer's connection failed");
   }
 
-  async #accept(socket: FramedSocket): Promise<void> {
-    const { identity, roster, versions, peers } = this.#options;
-    const { onSnapshot, onFormation, onAdmission } = this.#options;
-    const caller = decode(hello, await socket.next(handshakeTimeoutMs), "hello");
-    const names = peers.map((peer) => peer.name);
-    const reply = answerHello(identity(), { names, roster: roster(), versions }, caller);
+  async #refuse(socket: FramedSocket, name: string, reply: Refused): Promise<void> {
     socket.write([encode(helloReply, reply)]);
-    if (reply.kind === "refused") {
-      if (reply.permanent) this.complain(caller.name, reply.reason);
-      // The caller ends the connection once it has read why.
-      await socket.next(handshakeTimeoutMs).catch(() => undefined);
-      socket.close();
-      return;
-    }
+    if (reply.permanent) this.complain(name, reply.reason);
+    // The caller ends the connection once it has read why.
+    await socket.next(handshakeTimeoutMs).catch(() => undefined);
+    socket.close();
+  }
+
+  async #accept(socket: FramedSocket): Promise<void> {
+    const { identity, roster, peers } = this.#options;
+    const { onSnapshot, onFormation, onAdmission } = this.#options;
+    const encoded = await socket.next(handshakeTimeoutMs);
+    const refusal = versionRefusal(encoded);
+    if (refusal !== undefined) return this.#refuse(socket, "unknown", refusal);
+    const caller = decode(hello, encoded, "hello");
+    const names = peers.map((peer) => peer.name);
+    const reply = answerHello(identity(), { names, roster: roster() }, caller);
+    if (reply.kind === "refused") return this.#refuse(socket, caller.name, reply);
+    socket.write([encode(helloReply, reply)]);
     this.#strangers.delete(socket);
-    const version = agreedVersion(this.versions, versionsOf(caller))!;
     if (isOfMembers(caller.purpose)) socket.trust();
     else this.#bound(this.#guests, socket, "that are no members");
     switch (caller.purpose) {
@@ -422,11 +392,11 @@ export class Transport {
         socket.close();
         return;
       case "snapshot":
-        onSnapshot(socket, caller.nodeId!, version);
+        onSnapshot(socket, caller.nodeId!);
         return;
       case "messages": {
         const { knownAt, place } = caller;
-        this.#receive(caller.nodeId!, { socket, version, knownAt, place });
+        this.#receive(caller.nodeId!, { socket, knownAt, place });
       }
     }
   }
@@ -440,7 +410,7 @@ export class Transport {
       if (this.#inbound.get(from) === inbound) this.#inbound.delete(from);
     });
     // It is back: no need to wait for the next attempt.
-    this.#links.get(from)?.hurry(inbound.version);
+    this.#links.get(from)?.hurry();
     const heard = watchSilence(socket, clock, () => undefined);
     socket.onFrame((payload) => {
       heard();
@@ -515,15 +485,10 @@ export class Transport {
     throw failure?.error;
   }
 
-  /** The version of the best way to a node; 0 when there is none that takes messages. */
-  #versionTo(id: NodeId): number {
-    const link = this.#links.get(id);
-    const { oldest } = this.versions;
-    if (link?.takesMessages === true) return link.version < oldest ? 0 : link.version;
+  #takesMessages(id: NodeId): boolean {
+    if (this.#links.get(id)?.takesMessages === true) return true;
     const inbound = this.#inbound.get(id);
-    // One of the first version does not listen on its own connection.
-    if (inbound === undefined || inbound.version < 2 || !takesMessages(inbound.socket)) return 0;
-    return inbound.version;
+    return inbound !== undefined && takesMessages(inbound.socket);
   }
 }
 

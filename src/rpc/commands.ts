@@ -27,11 +27,10 @@ export const request = struct({
   /** All commands or none: the first failure undoes those before it. */
   atomic: boolean,
   commands: list(command),
-  /** Absent: the superuser. The leader leaves it away below level 2, when members may not know it. */
+  /** Absent: the superuser. */
   caller: appended(caller),
   /**
-   * Names that a store was found not to have, in directories that are not loaded: the leader asked for them alone. Never below
-   * level 6.
+   * Names that a store was found not to have, in directories that are not loaded: the leader asked for them alone.
    */
   absent: appended(list(struct({ directory: unsigned<InodeId>(), name }))),
 });

@@ -7,7 +7,7 @@ const mostAttempts = 100;
 const leastCpuMillis = 10;
 const leastMemoryBytes = 1024 * 1024;
 
-/** Undefined: nothing. Only what jobs could not say below level 7 is looked at: what was recorded before goes on. */
+/** Undefined: nothing. */
 export function flawOfJob({
   argv,
   shell,

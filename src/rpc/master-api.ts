@@ -54,6 +54,7 @@ import {
 import { recoveryBound } from "./recovery-bound.ts";
 import { effectivePolicy, pathPolicy } from "./path-policy.ts";
 import { heartbeat, heartbeatReply, mountTarget, taskResult } from "./tasks.ts";
+import { formatMark } from "../lib/format-version.ts";
 
 /** `linearizable`: reflects everything acknowledged before the call. `stale`: what this master has applied. */
 export const consistency = word("linearizable", "stale");
@@ -98,7 +99,7 @@ export const effect = struct({
   attempts: unsigned(),
   /** What the last attempt met with. */
   error: optional(text),
-  /** Since it was queued; absent: by an earlier version. */
+  /** Since it was queued. */
   ageMs: optional(unsigned()),
 });
 export type Effect = Infer<typeof effect>;
@@ -107,7 +108,7 @@ export const masterApi = {
   // Sessions and commands
   openSession: method(
     "openSession",
-    struct({ clientName: text }),
+    struct({ format: formatMark, clientName: text }),
     struct({ session, timeoutMs: unsigned() }),
   ),
   /** To be called every third of the timeout. `SessionExpired` when it is too late. */
@@ -153,9 +154,9 @@ export const masterApi = {
       status: fileStatus,
       /**
        * The last index, up to `appliedIndex`, that this master's change feed tells of: who has heard of it misses no
-       * change up to `appliedIndex`. A master of an earlier version does not say it.
+       * change up to `appliedIndex`.
        */
-      feedIndex: optional(unsigned()),
+      feedIndex: unsigned(),
     }),
   ),
   /** `NoData` where the inode has no such attribute, or the caller must not know of it. */
@@ -456,14 +457,14 @@ export const masterApi = {
       after: optional(unsigned<LineageId>()),
       limit: unsigned(),
       caller: by,
-      /** Only jobs that have all of these. A master of an earlier version answers with all jobs. */
+      /** Only jobs that have all of these. */
       labels: appended(textMap),
     }),
     struct({
       appliedIndex,
       lineages: list(lineageInfo),
       more: boolean,
-      /** Behind which the next page begins. Absent, of an earlier version: behind the last one of this page. */
+      /** Behind which the next page begins. Absent: behind the last one of this page. */
       next: appended(unsigned<LineageId>()),
     }),
   ),
@@ -524,8 +525,8 @@ export const masterApi = {
       natsUrl: text,
       /** Of the software that this master runs. */
       version: optional(text),
-      /** The log index that `stateHash` belongs to. Of a master of an earlier version, which does not say it: `appliedIndex`. */
-      hashIndex: optional(unsigned()),
+      /** The log index that `stateHash` belongs to. */
+      hashIndex: unsigned(),
       /** Longest time that it went without a turn of its event loop in the last two to three seconds. */
       longestPauseMs: appended(unsigned()),
       /** The same without the time that it waited for a processor, or the host of its machine had them. */
@@ -599,20 +600,14 @@ export const masterApi = {
   /** The change feed. It is told to everybody, so it tells ids alone: no name, of which some are secret. */
   subscribe: streamMethod(
     "subscribe",
-    /**
-     * `after`: the last log index seen; 0 starts with what comes next. `links`: the client understands them; another one is
-     * told of a gap in their place.
-     */
-    struct({ after: unsigned(), links: appended(boolean) }),
+    struct({ after: unsigned() }),
     union({
       /**
-       * Committed changes up to `index`, of one entry or several: inodes whose attributes or content changed, and names
-       * that came or went, by masters of an earlier version.
+       * Committed changes up to `index`, of one entry or several: inodes whose attributes or content changed.
        */
       change: {
         index: unsigned(),
         inodes: list(inode),
-        names: list(pair(inode, name)),
         /** Inodes whose write lease another session waits for: its holder is to publish and let it go. */
         recalled: appended(list(inode)),
         /** For each name that came or went its directory, and the inode that it names or named. */
@@ -636,6 +631,7 @@ export const masterApi = {
   registerWorker: method(
     "registerWorker",
     struct({
+      format: formatMark,
       uuid: text,
       host: text,
       address: text,

@@ -512,7 +512,7 @@ export const mountInfo = struct({
   readOnly: boolean,
   /** Options without credentials. */
   options: textMap,
-  /** False: only who mounted it and the superuser may enter. A master of an earlier version does not say it. */
+  /** False: only who mounted it and the superuser may enter. */
   shared: appended(boolean),
   /** Changes that are not in the store yet. */
   pendingOps: appended(unsigned()),

@@ -3,7 +3,6 @@
  * master that is merely slow is silent too; that others elected a leader meanwhile is reason enough to leave it.
  */
 import { sleep } from "../lib/clock.ts";
-import { hasCode } from "../lib/errors.ts";
 import type { RpcClient } from "./client.ts";
 import { masterApi } from "./master-api.ts";
 
@@ -32,9 +31,7 @@ export async function otherLeader(
           { deadlineMs: waitMs + graceMs, signal },
         );
         if (leaderAddress !== undefined && leaderAddress !== suspect.address) return leaderAddress;
-      } catch (error) {
-        // A master of an older version.
-        if (hasCode(error, "NotSupported")) return undefined;
+      } catch {
         await sleep(retryMs);
       }
     }

@@ -31,6 +31,7 @@ import {
   timestamp,
   ufsObject,
 } from "./namespace.ts";
+import { formatMark } from "../lib/format-version.ts";
 
 /** A mount with all its options: what a worker needs to open the store. Never shown, never logged. */
 export const mountTarget = struct({
@@ -68,7 +69,7 @@ export const effectLeasePart = 0.5;
 export const ufsAction = union({
   /**
    * Writes the file's bytes straight to the final key, with parents as needed. Where the layout says that it ends before the file
-   * does, the worker asks for the rest as it goes: only for one that says `asksForPages`.
+   * does, the worker asks for the rest as it goes.
    */
   persist: {
     path: name,
@@ -120,8 +121,7 @@ export const ufsAction = union({
     base: appended(baseVersion),
   },
   /**
-   * Removes files as `delete` does, each for an operation of its own: the task's is the first one's. Only for a worker that says
-   * `deletesFiles`.
+   * Removes files as `delete` does, each for an operation of its own: the task's is the first one's.
    */
   deleteFiles: {
     files: list(
@@ -168,7 +168,7 @@ export const task = union({
         hash: optional(text),
       }),
     ),
-    /** The worker has the attempt from a leader of before, or answers `NotFound`: there are no inputs. Only for one that `resumes`. */
+    /** The worker has the attempt from a leader of before, or answers `NotFound`: there are no inputs. */
     resume: appended(boolean),
   },
   /** Drops containers that nothing names any more, or cached copies that `free` asked for (never kept ones). */
@@ -180,7 +180,7 @@ export const task = union({
   },
   /**
    * Puts bytes [from, to) of a file, which the layout has, together in the container of this write, on all workers of the
-   * chain. Only for a worker that says `compacts`, the first one of the chain.
+   * chain. For the first worker of the chain.
    */
   compact: {
     taskId: unsigned(),
@@ -192,7 +192,7 @@ export const task = union({
   },
   /**
    * The worker is to have the first `size` bytes of a container: from those that have them, else from the store's object, whose
-   * bytes they are. Without `ufs` no store has them, and the worker keeps them. Only for a worker that says `compacts`.
+   * bytes they are. Without `ufs` no store has them, and the worker keeps them.
    */
   copyContainer: {
     taskId: unsigned(),
@@ -315,6 +315,7 @@ export const unhealthyMount = struct({
 export type UnhealthyMount = Infer<typeof unhealthyMount>;
 
 export const heartbeat = struct({
+  format: formatMark,
   worker: unsigned<WorkerId>(),
   /** Random per start of the process. */
   incarnation: text,
@@ -337,12 +338,10 @@ export const heartbeat = struct({
   jobs: optional(boolean),
   /** Mounts whose stores do not answer the worker now. */
   unhealthy: appended(list(unhealthyMount)),
-  /** The latest term of a leader that the worker follows. Absent: of an earlier version. */
+  /** The latest term of a leader that the worker follows. */
   term: appended(unsigned()),
   /** Side effects that have not ended here yet, and whose results nobody waits for: of earlier terms, or hanging. */
   ending: appended(list(unsigned<UfsOpId>())),
-  /** The worker knows the tasks `compact` and `copyContainer`. */
-  compacts: appended(boolean),
   misplaced: appended(list(misplacedPins)),
   /** Absent: none that is known. */
   disks: appended(diskTrouble),
@@ -350,30 +349,20 @@ export const heartbeat = struct({
   keptBytes: appended(unsigned()),
   /** The worker has refused a write for lack of space in the last few seconds. */
   isFull: appended(boolean),
-  /** Tasks that the worker has: under way, or with results that no leader took yet. Absent: of an earlier version. */
+  /** Tasks that the worker has: under way, or with results that no leader took yet. */
   taskIds: appended(list(unsigned())),
-  /** The worker asks for the rest of a layout that ends before its file does. */
-  asksForPages: appended(boolean),
   /**
    * Of a full report of several pages: many workers may have one to make at once. `wanted`: it waits for a slot, and this one says
    * nothing of containers. `held`: this is a page of it, and more are to come.
    */
   slot: appended(word("wanted", "held")),
-  /** The worker copies a range of blocks of a container where that is all that `copyContainer` wants. */
-  ranges: appended(boolean),
   /** Of what leaders of earlier terms had it copy: some of it may still be on its way from the store. */
   arriving: appended(list(blockSpan)),
-  /** The worker goes on with jobs when the leader changes, and knows `resume` in `runJob`. */
-  resumes: appended(boolean),
   /** Jobs that it runs at once. */
   jobSlots: appended(unsigned()),
-  /** The worker knows `deleteFiles`. */
-  deletesFiles: appended(boolean),
-  /** The worker knows all that a job may say since level 7 of how it runs. */
-  takesOptions: appended(boolean),
   /** The worker can hold jobs to limits of processor time and memory. */
   limitsJobs: appended(boolean),
-  /** Where it can show jobs their files as on a mount; "": nowhere. Absent: it does not know that they may ask for that. */
+  /** Where it can show jobs their files as on a mount; "": nowhere. */
   jobMountPoint: appended(text),
 });
 
@@ -401,7 +390,7 @@ export const heartbeatReply = struct({
   effectLeaseMs: appended(unsigned()),
   /** Tasks of this worker that are to be ended; said again until their results came. */
   cancelled: appended(list(unsigned())),
-  /** To who wants a slot: whether it has one now. Absent: of an earlier version, which takes full reports at any time. */
+  /** To who wants a slot: whether it has one now. */
   slot: appended(boolean),
 });
 export type HeartbeatReply = Infer<typeof heartbeatReply>;

@@ -171,7 +171,7 @@ const sidecar = struct({
   kept: boolean,
   blocks: list(struct({ index: unsigned(), length: unsigned(), crcs: bytes })),
   /** Counts the sidecars of a container: of two the later one counts. */
-  revision: appended(unsigned()),
+  revision: unsigned(),
   /** Of one that was not synced: the run of the machine in which it was written, whose memory alone vouches for the data. */
   run: appended(unsigned()),
 });
@@ -214,7 +214,7 @@ export function decodeSidecar(
   }
   const { inode, writeId, blocks, revision, run, ...rest } = decode(sidecar, body, "sidecar");
   const container = new Container({ id: { inode, writeId }, ...rest, ...place });
-  container.revision = revision ?? 1;
+  container.revision = revision;
   for (const { index, length, crcs } of blocks) {
     if (crcs.length !== 4 * Math.ceil(length / crcUnitBytes)) {
       throw new WeirError("Corrupt", "Cannot read a container's sidecar: crcs are missing");

@@ -81,9 +81,9 @@ export class Reporter {
     };
   }
 
-  /** What the master said to who wanted a slot; one of an earlier version says nothing, and takes the report. */
+  /** What the master said to who wanted a slot. */
   slotAnswered(isGiven: boolean | undefined): void {
-    this.#hasSlot = isGiven ?? true;
+    this.#hasSlot = isGiven === true;
   }
 
   acknowledged(): void {

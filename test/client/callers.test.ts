@@ -82,8 +82,7 @@ describe("a client of several callers", () => {
     const ownership = { uid: 0, gid: 0, mode: 0o644, exclusive: true };
     const file = await client.create(rootInodeId, "new", ownership);
     const { inode } = file.status;
-    const hear = (...inodes: InodeId[]) =>
-      cache.onChange({ index: master.machine.index, inodes, names: [] });
+    const hear = (...inodes: InodeId[]) => cache.onChange({ index: master.machine.index, inodes });
     hear(rootInodeId, inode);
     await file.write(0, Buffer.from("content"));
     await file.close();

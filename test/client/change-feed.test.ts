@@ -19,8 +19,6 @@ class Master implements Feeding {
   isCut = false;
   /** What changes stays in the master: the client has not taken what went before. */
   isFull = false;
-  /** Of an earlier version: does not say what its feed tells of. */
-  isOld = false;
   /** It answers, but no majority confirms its reads. */
   isAlone = false;
   /** Where the feeds that it was asked for go on from. */
@@ -38,7 +36,7 @@ class Master implements Feeding {
   /** A change that is committed now. */
   change(): void {
     this.feedIndex = ++this.appliedIndex;
-    this.#items.push({ kind: "change", index: this.appliedIndex, inodes: [inode], names: [] });
+    this.#items.push({ kind: "change", index: this.appliedIndex, inodes: [inode] });
     if (!this.isCut) this.#wake();
   }
 
@@ -51,9 +49,8 @@ class Master implements Feeding {
   call = ((_method: unknown, _request: unknown, { signal }: { signal: AbortSignal }) => {
     this.asked++;
     if (this.isAlone) return Promise.reject(new Error("no majority"));
-    const { appliedIndex, feedIndex, isOld } = this;
-    if (!this.isCut)
-      return Promise.resolve({ appliedIndex, feedIndex: isOld ? undefined : feedIndex });
+    const { appliedIndex, feedIndex } = this;
+    if (!this.isCut) return Promise.resolve({ appliedIndex, feedIndex });
     return new Promise((_resolve, reject) => {
       signal.addEventListener("abort", () => reject(new Error("cancelled")));
     });
@@ -203,17 +200,13 @@ describe("the change feed of a client", () => {
     assert.deepEqual(master!.subscribed, [10], "the feed was not left");
   });
 
-  it("waits for no entry that the feed says nothing of, nor loses it to one of a master that tells less", async () => {
+  it("waits for no entry that the feed says nothing of", async () => {
     const [master] = masters;
     put();
     master!.appliedIndex++;
     await pass(3000);
     assert.equal(cache.status(inode)?.version, 1);
     assert.deepEqual(master!.subscribed, [10]);
-
-    master!.isOld = true;
-    await pass(1500);
-    assert.deepEqual(masters[1]!.subscribed, [10], "nothing shows that the feed is complete");
   });
 
   it("asks some three times a second", async () => {

@@ -60,7 +60,6 @@ describe("locks of a client", () => {
       const told = { index: master.machine.index, inodes, names: [], recalled, endedWaits };
       setImmediate(() => clients.forEach(({ files }) => files.onChange(told)));
     };
-    assert.equal(await one.takesLocks(), true);
     file = (await one.makeNode(rootInodeId, "file", { ...own, kind: "file" })).inode;
   });
 

@@ -130,7 +130,7 @@ describe("the metadata cache", () => {
     for (const heard of [7, 8]) {
       const { cache, at } = set();
       cache.onLive(true, 5);
-      cache.onChange({ index: heard, inodes: [inode], names: [[root, "a"]] });
+      cache.onChange({ index: heard, inodes: [inode], links: [[root, inode]] });
       cache.putResult(status(1), at(7));
       cache.putNameResult(root, "a", inode, at(7));
       assert.equal(cache.status(inode), undefined);
@@ -149,7 +149,7 @@ describe("the metadata cache", () => {
     const result = { ok: true, status: status(1) } as const;
     const told = { appliedIndex: 6, statuses: [directory, status(2)], named: [0] };
     const heard = (index: number) =>
-      cache.onChange({ index, inodes: [root, inode], names: [], links: [[root, inode]] });
+      cache.onChange({ index, inodes: [root, inode], links: [[root, inode]] });
     for (const isHeardBefore of [true, false]) {
       cache.onLive(true, 4);
       pass(1);
@@ -170,7 +170,7 @@ describe("the metadata cache", () => {
     const { cache, at } = set();
     const [other, directory] = [8 as InodeId, 9 as InodeId];
     const told = (index: number, links: [InodeId, InodeId][]) =>
-      cache.onChange({ index, inodes: [], names: [], links });
+      cache.onChange({ index, inodes: [], links });
     cache.onLive(true, 4);
     cache.onConfirmed(0);
     cache.putName(root, "a", inode, at(5));

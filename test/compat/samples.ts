@@ -1,12 +1,9 @@
-/**
- * One value of everything that masters and clients of different versions exchange, or that a later version finds on a disk.
- * The fixtures hold the bytes that each released version wrote for them; a kind or field that is added gets a sample with
- * the version that adds it.
- */
+/** Sample values of what Weir stores and sends, for the golden fixtures. */
 import { WeirError } from "../../src/lib/errors.ts";
 import type { Entry, Index, Message, MessageBody, Term } from "../../src/raft/types.ts";
 import type { CommandResult } from "../../src/rpc/command-result.ts";
 import type { Command, EntryPayload } from "../../src/rpc/commands.ts";
+import { formatVersion } from "../../src/lib/format-version.ts";
 
 const index = (value: number) => value as Index;
 const term = (value: number) => value as Term;
@@ -189,12 +186,17 @@ export const bodiesOfCalls = {
   status: {
     ...{ clusterId: "c", clusterName: "weir", nodeId: "n", role: "leader", leader: "master-1" },
     ...{ leaderAddress: "127.0.0.1:19998", term: 3, commitIndex: 10, appliedIndex: 9 },
-    ...{ flushedIndex: 8, stateHash: "00ff", inodes: 2, natsUrl: "nats://127.0.0.1:4222" },
+    ...{
+      flushedIndex: 8,
+      hashIndex: 9,
+      stateHash: "00ff",
+      inodes: 2,
+      natsUrl: "nats://127.0.0.1:4222",
+    },
     masters: [{ name: "master-1", address: "127.0.0.1:19998" }],
     version: undefined,
-    hashIndex: undefined,
   },
-  change: { kind: "change", index: 9, inodes: [5, 6], names: [[1, name]] },
+  change: { kind: "change", index: 9, inodes: [5, 6], links: [[1, 5]] },
 } as const;
 
 export const error = new WeirError("NotLeader", "Cannot serve this call: here is no leader", {
@@ -209,7 +211,13 @@ export const rows: readonly (readonly [string, Uint8Array])[] = [
 
 /** What masters say to each other before anything else. */
 export const hello = {
-  ...{ version: 1, purpose: "messages", clusterName: "weir", clusterId: "c", nodeId: "n" },
+  ...{
+    version: formatVersion,
+    purpose: "messages",
+    clusterName: "weir",
+    clusterId: "c",
+    nodeId: "n",
+  },
   ...{ name: "master-1", to: "master-2" },
 } as const;
 export const helloReplies = {

@@ -293,11 +293,10 @@ describe("Masters", function () {
     const controller = new AbortController();
     const seen = connection.each.map(async (master) => {
       const made: InodeId[] = [];
-      const request = { after: 0, links: true };
+      const request = { after: 0 };
       const items = master.stream(masterApi.subscribe, request, { signal: controller.signal });
       for await (const item of items) {
         if (item.kind === "gap") continue;
-        assert.deepEqual(item.names, []);
         made.push(...item.links!.flatMap(([parent, child]) => (parent === home ? [child] : [])));
         if (made.length === 4) return made;
       }

@@ -209,10 +209,6 @@ export class MemoryFileSystem implements FileSystem {
     return this.#handle(node, options);
   }
 
-  async takesLocks(): Promise<boolean> {
-    return true;
-  }
-
   async lock(
     inode: InodeId,
     wanted: LockWanted,

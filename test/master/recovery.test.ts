@@ -67,8 +67,6 @@ class Cluster {
   most = 0;
   /** Whether a job can be given former contents: they are not too large for a page. */
   givesFormer = true;
-  /** Whether its workers ask for the rest. */
-  asksForPages = true;
   behaviour: Behaviour = (assignment) => Promise.resolve(done(assignment));
   proposing: (commands: readonly Command[]) => void = () => undefined;
   #reign = new AbortController();
@@ -91,7 +89,7 @@ class Cluster {
       },
       mayResume: async (worker) => this.live().includes(worker),
       hosts: () => {
-        const able = { asksForPages: this.asksForPages, takesOptions: true, limitsJobs: false };
+        const able = { limitsJobs: false };
         return this.live().map((id) => ({ id, slots: 2, ...able }));
       },
       expectsLimits: () => false,
@@ -411,19 +409,16 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.ran[0]?.worker, holder);
   });
 
-  it("gives a worker no more than a page of the layouts of all inputs, and such a job to none that would not ask for the rest", async () => {
+  it("gives a worker no more than a page of the layouts of all inputs", async () => {
     for (const name of ["a", "b", "c"]) cluster.input(`/${name}`);
     cluster.record(["/a"], ["/x"]);
     cluster.record(["/a", "/b", "/c"], ["/y"]);
     await cluster.recover("/x");
     assert.equal(cluster.most, layoutPageExtents);
     cluster.layoutsEnd = 10;
-    cluster.asksForPages = false;
     const waiting = cluster.recover("/y");
     await eventually("its inputs were looked at", () => cluster.most < layoutPageExtents);
     assert.equal(cluster.most, Math.floor(layoutPageExtents / 3));
-    assert.equal(cluster.ran.length, 1);
-    cluster.asksForPages = true;
     assert.deepEqual(await waiting, { jobs: 1 });
   });
 

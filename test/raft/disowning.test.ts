@@ -2,7 +2,6 @@
 import assert from "node:assert/strict";
 import { systemClock } from "../../src/lib/clock.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { spokenVersions } from "../../src/raft/host/handshake.ts";
 import { Transport } from "../../src/raft/transport.ts";
 import { eventually } from "../lib/eventually.ts";
 
@@ -11,14 +10,14 @@ function listen(name: string): Promise<Transport> {
   return Transport.listen({
     listen: { host: "127.0.0.1", port: 0 },
     peers: [],
-    ...{ clock: systemClock, logger: silentLogger, versions: spokenVersions },
+    ...{ clock: systemClock, logger: silentLogger },
     identity: () => ({
       ...{ name, clusterName: "test", stage: "member", nodeId: `node-${name}`, clusterId: "c" },
       members: [],
     }),
     roster: () => ({
       boundTo: () => undefined,
-      ...{ wasRemoved: () => false, knownAt: undefined, isChanged: true },
+      ...{ wasRemoved: () => false, knownAt: undefined },
     }),
     onMessage: () => undefined,
     onSnapshot: (socket) => socket.close(),
@@ -38,7 +37,7 @@ describe("raft transport: members that do not know this node", function () {
     own = await listen("a");
     other = await listen("b");
     own.setLinks(new Map([["node-b", { name: "b", host: "127.0.0.1", port: other.port }]]));
-    await eventually("the link", () => own.versionOf("node-b"));
+    await eventually("the link", () => own.hasConnection("node-b"));
     assert.deepEqual(own.disowning, ["b"]);
   });
 
@@ -54,7 +53,7 @@ describe("raft transport: members that do not know this node", function () {
 
   it("count as long as they are there", async () => {
     await other.close();
-    await eventually("the link to end", () => own.versionOf("node-b") === undefined);
+    await eventually("the link to end", () => !own.hasConnection("node-b"));
     assert.deepEqual(own.disowning, []);
   });
 

@@ -1,14 +1,9 @@
 import assert from "node:assert/strict";
-import { decode, encode, optional, struct, text, unsigned, word } from "../../src/lib/schema.ts";
 import {
-  agreedVersion,
   answerHello,
   type Hello,
-  hello,
-  helloOf,
   type Identity,
   type Roster,
-  spokenVersions,
 } from "../../src/raft/host/handshake.ts";
 
 const self: Identity = {
@@ -24,11 +19,9 @@ const roster: Roster = {
   boundTo: (name) => (name === "master-2" ? "node-2" : undefined),
   wasRemoved: (id, knownAt) => id !== "node-2" && knownAt !== undefined && knownAt < 40,
   knownAt: 40,
-  isChanged: false,
 };
 const caller: Hello = {
   version: 1,
-  newest: 2,
   purpose: "messages",
   clusterName: "test",
   clusterId: "cluster-1",
@@ -42,11 +35,7 @@ const caller: Hello = {
 function answer(changed: Partial<Hello>, who: Partial<Identity> = {}) {
   const names = ["master-1", "master-2"];
   const identity = { ...self, ...who };
-  return answerHello(
-    identity,
-    { names, roster, versions: spokenVersions },
-    { ...caller, ...changed },
-  );
+  return answerHello(identity, { names, roster }, { ...caller, ...changed });
 }
 function refusal(changed: Partial<Hello>, who: Partial<Identity> = {}) {
   const reply = answer(changed, who);
@@ -55,53 +44,11 @@ function refusal(changed: Partial<Hello>, who: Partial<Identity> = {}) {
 }
 
 describe("raft handshake", () => {
-  it("agrees on the newest version that both speak, if there is one", () => {
-    const versions = (oldest: number, newest: number) => ({ oldest, newest });
-    assert.equal(agreedVersion(versions(1, 2), versions(1, 3)), 2);
-    assert.equal(agreedVersion(versions(1, 2), versions(1, 1)), 1);
-    assert.equal(agreedVersion(versions(2, 3), versions(1, 2)), 2);
-    assert.equal(agreedVersion(versions(1, 2), versions(3, 4)), undefined);
-  });
-
   it("shows itself to who looks for a member, itself too", () => {
     const shown = answer({ purpose: "address", nodeId: "node-1", name: "master-1" });
     assert.equal(shown.kind === "accepted" && shown.nodeId, "node-1");
     assert.match(refusal({ purpose: "address", to: "master-3" }).reason, /here is "master-1"/);
     assert.match(refusal({ nodeId: "node-1" }).reason, /its data is a copy/);
-  });
-
-  it("refuses who speaks none of its versions, and says what to do", () => {
-    const later = spokenVersions.newest + 1;
-    const { reason, permanent } = refusal({ version: later, newest: later + 1 });
-    assert.match(
-      reason,
-      new RegExp(
-        `versions ${later} to ${later + 1} .* here versions 1 to ${spokenVersions.newest} .* upgrade the older one`,
-      ),
-    );
-    assert.equal(permanent, true);
-  });
-
-  it("is understood by a master of the first version, and understands it", () => {
-    const first = struct({
-      version: unsigned(),
-      purpose: word("messages", "snapshot", "formation"),
-      clusterName: text,
-      clusterId: optional(text),
-      nodeId: optional(text),
-      name: text,
-      to: text,
-    });
-    const said = helloOf(self, "messages", "master-2", { versions: spokenVersions, knownAt: 7 });
-    assert.equal(decode(first, encode(hello, said), "hello").version, 1);
-    const heard = decode(hello, encode(first, { ...caller, purpose: "messages" }), "hello");
-    assert.deepEqual(
-      { newest: heard.newest, knownAt: heard.knownAt },
-      { newest: undefined, knownAt: undefined },
-    );
-    assert.equal(heard.place, undefined);
-    const reply = answerHello(self, { names: [], roster, versions: spokenVersions }, heard);
-    assert.equal(reply.kind === "accepted" && reply.version, 1);
   });
 
   it("refuses a node of another cluster for good, whatever it wants", () => {

@@ -97,7 +97,7 @@ describe("raft messages", () => {
     );
   });
 
-  it("that tell of a commit differ from a heartbeat in a flag that masters of earlier versions pass over", () => {
+  it("that tell of a commit differ from a heartbeat in a flag", () => {
     const rest = { from: "n1", to: "n2", term: 3, commit: 7 };
     const notice = encodeMessage({ ...rest, kind: "commitNotice" } as Message);
     const heartbeat = encodeMessage({ ...rest, kind: "heartbeat", readToken: 0 } as Message);

@@ -638,34 +638,6 @@ describe("raft node: members", function () {
     });
   });
 
-  it("refuses changes while a member runs a version that does not know them", async () => {
-    cluster = await LoopbackCluster.make(3);
-    await cluster.start(0);
-    await cluster.start(1);
-    await cluster.start(2, { versions: { oldest: 1, newest: 1 } });
-    await cluster.write("a");
-    await cluster.converged();
-    const place = await cluster.addMaster();
-    await cluster.start(place);
-    const { node } = cluster.members[await cluster.leader()]!;
-    const asked = { ...cluster.addressOf(place), promote: true };
-    const leader = await cluster.leader();
-    if (leader === 2) await node!.transferLeadership("master-1");
-    await eventually("the refusal", async () => {
-      const error: unknown = await (await cluster.leading())
-        .addMember(asked)
-        .catch((e: unknown) => e);
-      return hasCode(error, "NotSupported") && /"master-3" runs a version/.test(error.message);
-    });
-    await cluster.crash(2);
-    await cluster.start(2);
-    await eventually("the upgraded one to do", async () => {
-      await (await cluster.leading()).addMember(asked);
-      return true;
-    });
-    await rolesToBe(...voters(4));
-  });
-
   describe("a master that lost its data", () => {
     it("is refused under its old id, says the way back, and comes back by a replacement", async () => {
       cluster = await LoopbackCluster.make(3);

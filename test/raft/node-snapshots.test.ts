@@ -26,11 +26,10 @@ describe("raft node: snapshots", function () {
     masters: number;
     behind: number;
     count: number;
-    versions?: RaftNodeOptions["versions"];
     logger?: Logger;
     tuning?: Partial<RaftNodeOptions>;
   }): Promise<{ late: number[]; startLate: () => Promise<void> }> {
-    const { masters, behind, count, versions, logger = silentLogger, tuning } = options;
+    const { masters, behind, count, logger = silentLogger, tuning } = options;
     cluster = await LoopbackCluster.make(masters, { retainedEntries: 5, ...tuning });
     const late = Array.from({ length: behind }, (_, i) => masters - behind + i);
     proxies = await Promise.all(late.map((place) => RaftProxy.start(cluster.places[place]!.port)));
@@ -38,10 +37,9 @@ describe("raft node: snapshots", function () {
       const proxy = proxies[late.indexOf(place)];
       return proxy === undefined ? peer : { ...peer, port: proxy.port };
     });
-    const lateOptions = versions === undefined ? {} : { versions };
     const early = cluster.members.map((_, place) => place).filter((each) => !late.includes(each));
     await Promise.all(early.map((place) => cluster.start(place, { peers, logger })));
-    await Promise.all(late.map((place) => cluster.start(place, lateOptions)));
+    await Promise.all(late.map((place) => cluster.start(place)));
     await cluster.write("first");
     for (const place of late) {
       if ((await cluster.leader()) === place) {
@@ -66,7 +64,7 @@ describe("raft node: snapshots", function () {
     return {
       late,
       startLate: async () => {
-        await Promise.all(late.map((place) => cluster.start(place, lateOptions)));
+        await Promise.all(late.map((place) => cluster.start(place)));
       },
     };
   }
@@ -207,25 +205,6 @@ describe("raft node: snapshots", function () {
     for (const proxy of proxies) proxy.bytesPer10Ms = undefined;
     assert.equal((await cluster.converged()).length, 101);
     for (const proxy of proxies) assert.equal(proxy.snapshotBytes.length, 1);
-  });
-
-  it("does not go to a master of the first version, which could not read it, but does once that is upgraded", async () => {
-    const versions = { oldest: 1, newest: 1 };
-    const said: string[] = [];
-    const warn = (fields: object) => said.push(JSON.stringify(fields));
-    const { late, startLate } = await withFollowersBehind({
-      ...{ masters: 3, behind: 1, count: 50, versions },
-      logger: { ...silentLogger, warn },
-    });
-    await startLate();
-    const isSaid = () => said.filter((each) => /master-3.*upgrade it first/.test(each)).length;
-    await eventually("a word on what to do", isSaid);
-    await cluster.write("without it");
-    assert(cluster.members[late[0]!]!.machine.texts.length <= 1);
-    assert.equal(isSaid(), 1);
-    await cluster.crash(late[0]!);
-    await cluster.start(late[0]!);
-    assert.equal((await cluster.converged()).length, 52);
   });
 
   it("is followed by the log, not by another one, though more is written meanwhile than is kept", async () => {

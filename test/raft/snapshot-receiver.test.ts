@@ -45,7 +45,7 @@ describe("raft: receiver of snapshots", () => {
       logger: silentLogger,
       onFatal: (error) => assert.fail(String(error)),
     });
-    const server = createServer((raw) => receiver.receive(new FramedSocket(raw), "n1", 2));
+    const server = createServer((raw) => receiver.receive(new FramedSocket(raw), "n1"));
     server.listen(0, "127.0.0.1");
     await once(server, "listening");
     const socket = new FramedSocket(connect((server.address() as { port: number }).port));

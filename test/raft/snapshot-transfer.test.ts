@@ -7,7 +7,7 @@ import { type ErrorCode, WeirError } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import type { Driver } from "../../src/raft/host/driver.ts";
 import { FramedSocket } from "../../src/raft/host/framed-socket.ts";
-import { filesSinceVersion, type SnapshotMachine } from "../../src/raft/host/snapshot-protocol.ts";
+import type { SnapshotMachine } from "../../src/raft/host/snapshot-protocol.ts";
 import type { HeldSnapshot } from "../../src/raft/node-options.ts";
 import { SnapshotReceiver } from "../../src/raft/host/snapshot-receiver.ts";
 import { SnapshotSender } from "../../src/raft/host/snapshot-sender.ts";
@@ -77,8 +77,6 @@ class Transfers {
   /** Snapshots that are held. */
   held = 0;
   attempt = clean;
-  /** Of the protocol. */
-  version = filesSinceVersion;
   /** Why the receiver cannot install files. */
   refusal: ErrorCode | undefined;
   /** What the receiver was to install, in order. */
@@ -172,12 +170,11 @@ class Transfers {
   #makeSender(): SnapshotSender {
     const connect: Transport["connect"] = () => {
       const { fault } = this.attempt;
-      const { version } = this;
       const [near, far] = wire(fault);
-      this.#receiver.receive(new FramedSocket(far), "a", version);
+      this.#receiver.receive(new FramedSocket(far), "a");
       return Promise.resolve({
         socket: new FramedSocket(near),
-        accepted: { version },
+        accepted: {},
       } as Awaited<ReturnType<Transport["connect"]>>);
     };
     return new SnapshotSender({
@@ -298,15 +295,6 @@ describe("a snapshot's transfer", function () {
       await transfers.run({ ...clean, isNewer: true });
       await transfers.stop();
       assert.deepEqual(transfers.forms, ["files", "rows", "files"]);
-    }));
-
-  it("brings rows to a follower of a version that knows no files", () =>
-    withTempDir(async (directory) => {
-      const transfers = new Transfers(directory);
-      transfers.version = filesSinceVersion - 1;
-      await transfers.run(clean);
-      await transfers.stop();
-      assert.deepEqual([transfers.forms, transfers.appliedIndex], [["rows"], transfers.index]);
     }));
 
   it("begins anew when the receiver's disk has changed what it spooled", async () => {

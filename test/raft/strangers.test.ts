@@ -5,17 +5,12 @@ import { connect, type Socket } from "node:net";
 import { systemClock } from "../../src/lib/clock.ts";
 import { frameHeader, strangerFrameBytes } from "../../src/lib/framing.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { encode } from "../../src/lib/schema.ts";
-import {
-  type Hello,
-  hello,
-  helloOf,
-  type Identity,
-  spokenVersions,
-} from "../../src/raft/host/handshake.ts";
+import { encode, struct, text, unsigned } from "../../src/lib/schema.ts";
+import { type Hello, hello, helloOf, type Identity } from "../../src/raft/host/handshake.ts";
 import { Transport } from "../../src/raft/transport.ts";
 import type { Message } from "../../src/raft/types.ts";
 import { eventually } from "../lib/eventually.ts";
+import { formatVersion } from "../../src/lib/format-version.ts";
 
 const clusterId = "cluster";
 const members = [
@@ -29,7 +24,6 @@ const roster = {
   boundTo: (name: string) => `node-${name}`,
   wasRemoved: () => false,
   knownAt: undefined,
-  isChanged: false,
 };
 
 describe("raft transport among strangers", function () {
@@ -57,7 +51,6 @@ describe("raft transport among strangers", function () {
         },
         error: (_fields, message) => said.push(message),
       },
-      versions: spokenVersions,
       identity: () => identityOf(name),
       roster: () => roster,
       onMessage: (message) => received.push(message),
@@ -94,7 +87,7 @@ describe("raft transport among strangers", function () {
 
   const framed = (payload: Uint8Array) => Buffer.concat([frameHeader(payload), payload]);
   const helloAs = (purpose: Hello["purpose"], name: string, changed: Partial<Identity> = {}) => {
-    const rest = { versions: spokenVersions, knownAt: undefined };
+    const rest = { knownAt: undefined };
     const identity = { ...identityOf(name), ...changed };
     return framed(encode(hello, helloOf(identity, purpose, "a", rest)));
   };
@@ -103,6 +96,18 @@ describe("raft transport among strangers", function () {
     header.writeUInt32BE(bytes, 0);
     return header;
   };
+
+  it("refuses a master of another format version, whatever else its hello holds", async () => {
+    const foreign = struct({ version: unsigned(), other: text });
+    for (const version of [1, formatVersion + 1]) {
+      const { socket } = stranger();
+      let reply = "";
+      socket.on("data", (data) => (reply += data.toString()));
+      socket.write(framed(encode(foreign, { version, other: "field" })));
+      const reason = `format version ${version}, wanted ${formatVersion}: run the same build`;
+      await eventually("the refusal", () => reply.includes(reason));
+    }
+  });
 
   it("ends a connection whose first frame announces more than 64 KiB, and says so", async () => {
     for (const announced of [2 ** 30, 2 ** 20, strangerFrameBytes + 1]) {
@@ -135,7 +140,7 @@ describe("raft transport among strangers", function () {
     try {
       const a = { name: "a", host: "127.0.0.1", port: transport.port };
       other.setLinks(new Map([["node-a", a]]));
-      await eventually("the link", () => other.versionOf("node-a"));
+      await eventually("the link", () => other.hasConnection("node-a"));
       const entry = { index: 8, term: 4, kind: "command", payload: new Uint8Array(2 ** 20) };
       const append = (from: string, to: string) =>
         ({
@@ -162,8 +167,7 @@ describe("raft transport among strangers", function () {
     const { socket } = stranger();
     socket.write(helloAs("messages", "b"));
     await eventually("an answer", () => socket.bytesRead > 0);
-    const version = await eventually("it to be known", () => transport.versionOf("node-b"));
-    assert.equal(version, spokenVersions.newest);
+    await eventually("it to be known", () => transport.hasConnection("node-b"));
     assert(first[0]!.isClosed);
   });
 
@@ -180,7 +184,7 @@ describe("raft transport among strangers", function () {
     assert(!guests[16]!.isClosed);
     assert(!guests.at(-1)!.isClosed);
     stranger().socket.write(helloAs("messages", "b"));
-    await eventually("it to be known", () => transport.versionOf("node-b"));
+    await eventually("it to be known", () => transport.hasConnection("node-b"));
   });
 
   it("says little of a caller that says much of itself, and keeps as little", async () => {

@@ -194,7 +194,7 @@ class WorkerProcess {
       const beat: Heartbeat = {
         ...{ worker: this.worker, incarnation, ...report, complete: !more, waitMs: beatMs },
         ...{ usedBytes: [], keptBytes: this.store.keptBytes, freeSlots: 8, jobs: false },
-        ...{ compacts: true, term: this.#tasks.term, ending: this.#tasks.ending },
+        ...{ term: this.#tasks.term, ending: this.#tasks.ending },
       };
       await steps.next();
       const reply = await master.call(masterApi.heartbeat, connection, beat);

@@ -41,7 +41,7 @@ async function seen(mounted: Mounted, pid: number | undefined): Promise<SeenMoun
   const { mountPoint: directory, source, device } = mounted;
   const cleaning = `weir fuse umount ${shellWord(directory)}`;
   if (pid === undefined) {
-    // Its process may be one that is not seen from here, or of an earlier version.
+    // Its process may be one that is not seen from here.
     if (await isDeadMount(directory)) return { directory, source, state: "dead", cure: cleaning };
     // If the supervisor was just replacing the process, that check has waited for the new one.
     const successor = (await servedMounts([mounted])).get(device);

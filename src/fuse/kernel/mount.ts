@@ -14,7 +14,6 @@ import { type CLibrary, loadCLibrary } from "./c-library.ts";
 import { Device, streamBinding } from "./device.ts";
 import type { Backlog } from "./handover.ts";
 import { PageDropper } from "./page-dropper.ts";
-import { whetherLocksAreShared } from "./lock-scope.ts";
 import { KernelServer, type KernelServerOptions } from "./server.ts";
 import { Service } from "./service.ts";
 import { Splicer } from "./splicer.ts";
@@ -93,8 +92,7 @@ export async function mountKernel(
   const { mountPoint, kernelCacheMs, activity, clock, logger, state, backlog } = options;
   const saved = state.value<SavedConnection>("connection");
   const { inherited } = saved;
-  const areLocksShared =
-    inherited?.areLocksShared ?? (await whetherLocksAreShared(operations, options));
+  const areLocksShared = inherited?.areLocksShared ?? options.locks === "cluster";
   const buffers = new Buffers();
   const library = await cLibrary(logger);
   const device = new Device(buffers, library && new Splicer(library, logger), options.descriptor);

@@ -7,8 +7,10 @@
  * Invariant: whatever is cut, flipped or appended is found, by the crc of a frame, or by the end, which counts and hashes
  * all that lies before it.
  */
+import { formatVersion } from "../../lib/format-version.ts";
 
-export const backupMagic = Buffer.from("WEIRBAK\x01", "latin1");
+/** Its last byte is the format version. */
+export const backupMagic = Buffer.from([...Buffer.from("WEIRBAK"), formatVersion]);
 /** Files in a directory of backups end in this. */
 export const backupSuffix = ".weirbackup";
 /** Largest frame: chunks are far smaller, but for one with a single large value. */

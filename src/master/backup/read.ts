@@ -18,6 +18,7 @@ import { decodeChunk } from "../store/chunk-codec.ts";
 import { StateHash } from "../store/state-hash.ts";
 import type { KeyValue } from "../store/types.ts";
 import { backupMagic, backupSuffix, maxBackupFrameBytes } from "./format.ts";
+import { needFormatVersion } from "../../lib/format-version.ts";
 
 /** A backup that was read to its end and found whole. */
 export interface VerifiedBackup {
@@ -146,9 +147,10 @@ export class BackupReader {
 
   async header(): Promise<BackupHeader> {
     const magic = await readAt(this.#file, 0, backupMagic.length);
-    if (magic?.equals(backupMagic) !== true) {
-      throw this.#damage("it does not begin as a backup of this version does");
+    if (magic?.subarray(0, -1).equals(backupMagic.subarray(0, -1)) !== true) {
+      throw this.#damage("it does not begin as a backup does");
     }
+    needFormatVersion(magic.at(-1)!, `the backup "${this.#path}"`);
     this.#sum.update(magic);
     this.offset = magic.length;
     const item = await this.#next();

@@ -170,7 +170,6 @@ export class TableRows {
       const of = recordOf(this.#context, model.lineage, key, value);
       if (of === undefined) return;
       known.add(facts.lineage(id));
-      if (of.isCounted !== true) return;
       for (const inode of new Set(of.inputs.map((input) => input.inode))) {
         relation.add(facts.reader(inode), 1);
       }

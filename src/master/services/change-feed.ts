@@ -171,16 +171,3 @@ export class ChangeFeed {
     this.#woken.add(waiting);
   }
 }
-
-/**
- * The feed for clients of an earlier version, which know of changed names by these names alone: where some changed they are
- * told of a gap, and drop all that they hold.
- */
-export async function* withoutLinks(
-  items: AsyncIterable<FeedItem>,
-): AsyncGenerator<FeedItem, void, undefined> {
-  for await (const item of items) {
-    if (item.kind === "change" && item.links.length > 0) yield { kind: "gap", index: item.index };
-    yield item;
-  }
-}

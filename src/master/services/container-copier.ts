@@ -45,8 +45,6 @@ export interface CopyTarget {
   readonly freeBytes: number;
   /** Of its tiers. */
   readonly media: readonly Medium[];
-  /** It copies a range of blocks where no more is wanted. */
-  readonly takesRanges: boolean;
   /** Of these some may come without being asked for again. */
   readonly arriving: readonly BlockSpan[];
 }
@@ -163,9 +161,7 @@ export class ContainerCopier {
     signal.throwIfAborted();
     const { blockSizeBytes } = clusterOf(this.#options.reader)!;
     const targets = this.#options.targets();
-    const isWhole =
-      part.size <= blocksInRange(blockSizeBytes) * blockSizeBytes ||
-      !targets.some(({ takesRanges }) => takesRanges);
+    const isWhole = part.size <= blocksInRange(blockSizeBytes) * blockSizeBytes;
     const begun = isWhole ? this.#begunBy(inode, part.writeId) : nobody;
     const isArriving = ({ arriving }: CopyTarget) =>
       arriving.some((each) => {
@@ -180,15 +176,14 @@ export class ContainerCopier {
         (a, b) =>
           Number(isArriving(b)) - Number(isArriving(a)) ||
           Number(begun.has(b.id)) - Number(begun.has(a.id)) ||
-          Number(b.takesRanges) - Number(a.takesRanges) ||
           share(a) - share(b) ||
           a.id - b.id,
       );
     if (target === undefined) throw noFurther(inode, part);
-    const { id, takesRanges } = target;
+    const { id } = target;
     this.#loadedBytes.set(id, (this.#loadedBytes.get(id) ?? 0) + range.bytes);
     const to = { target: id, medium: undefined, bytesPerSecond, signal };
-    await this.#copy(inode, part, takesRanges ? { ...to, range } : to);
+    await this.#copy(inode, part, { ...to, range });
     return id;
   }
 

@@ -19,8 +19,8 @@ const taskTimeoutMs = 120_000;
 export interface ContainerMaker {
   readonly reader: StateReader;
   readonly run: (task: NewTask, placement: Placement, signal: AbortSignal) => Promise<TaskResult>;
-  /** Workers that answer, and whether they can put containers together. */
-  readonly workers: () => readonly { readonly id: WorkerId; readonly compacts: boolean }[];
+  /** Workers that answer. */
+  readonly workers: () => readonly WorkerId[];
   readonly reign: Reign;
 }
 
@@ -66,11 +66,10 @@ function chainOf(
     for (const keeper of keepers) bytes.set(keeper, (bytes.get(keeper) ?? 0) + length);
   }
   const kept = (id: WorkerId) => bytes.get(id) ?? 0;
-  const able = [...workers()].sort((a, b) => kept(b.id) - kept(a.id) || a.id - b.id);
-  const first = able.find(({ compacts }) => compacts)?.id;
+  const able = [...workers()].sort((a, b) => kept(b) - kept(a) || a - b);
+  const [first, ...others] = able;
   if (first === undefined || able.length < wanted) {
     throw new WeirError("Unavailable", `${doing}: ${able.length} workers answer`);
   }
-  const others = able.map(({ id }) => id).filter((id) => id !== first);
   return [first, ...others.slice(0, wanted - 1)];
 }

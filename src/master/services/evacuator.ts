@@ -151,7 +151,7 @@ export class Evacuator {
   /** Whether a keeper answers, and as many workers as keep it. */
   #canCopy({ keepers }: Container): boolean {
     const workers = this.#options.workers();
-    return workers.length >= keepers.length && workers.some(({ id }) => keepers.includes(id));
+    return workers.length >= keepers.length && workers.some((id) => keepers.includes(id));
   }
 
   async #move(inode: InodeId, extents: readonly Extent[]): Promise<void> {

@@ -18,10 +18,6 @@ export interface JobHost {
   readonly id: WorkerId;
   /** Jobs that it runs at once. */
   readonly slots: number;
-  /** It asks for the rest of a layout that ends before its file does. */
-  readonly asksForPages: boolean;
-  /** It knows all that jobs may say of how they run. */
-  readonly takesOptions: boolean;
   /** It can hold jobs to limits of processor time and memory. */
   readonly limitsJobs: boolean;
   /** Where it shows jobs their files as on a mount; "": nowhere. Undefined: it would pass over that they ask for it. */
@@ -33,8 +29,6 @@ export interface JobWish {
   readonly prefer: readonly WorkerId[];
   /** Where it went wrong the last time: another one is better. */
   readonly avoid: WorkerId | undefined;
-  /** Only a worker that does so will do. */
-  readonly asksForPages: boolean;
   readonly job: Job;
   /** Whether somebody waits to read what comes of it. */
   readonly isRead: () => boolean;
@@ -166,19 +160,15 @@ function isLimited({ job }: JobWish): boolean {
   return (job.cpuMillis ?? job.memoryBytes) !== undefined;
 }
 
-/** Those that can run the job: of several versions, and on different machines. */
+/** Those that can run the job. */
 function ableOf(rooms: readonly Room[], wish: JobWish): readonly Room[] {
-  const { asksForPages, job } = wish;
-  const able = rooms.filter((room) => {
-    if (job.mount !== undefined && room.mountPoint === undefined) return false;
-    return room.asksForPages || !asksForPages;
-  });
-  const fitting = able.filter(({ limitsJobs, mountPoint }) => {
+  const { job } = wish;
+  const fitting = rooms.filter(({ limitsJobs, mountPoint }) => {
     if (job.mount !== undefined && job.mount.point !== mountPoint) return false;
     return limitsJobs || !isLimited(wish);
   });
   // Where none can run it as it asks, one of them is to say so.
-  return fitting.length > 0 ? fitting : able;
+  return fitting.length > 0 ? fitting : rooms;
 }
 
 /** The room that a job gets now, if any. */

@@ -154,7 +154,7 @@ export class LeaderServices {
         while (isLive() && registry.lastHeardMs(worker) === undefined && !reign.signal.aborted) {
           await sleepOn(clock, hearingMs, reign.signal);
         }
-        return isLive() && registry.resumes(worker);
+        return isLive();
       },
       hosts: () => jobHosts(reader, registry),
       expectsLimits: () =>
@@ -189,10 +189,6 @@ export class LeaderServices {
       isAwaited: (op) => this.writeBackDelay.isDelayed(op) || this.checkpoints.isAwaited(op),
       isNeeded: (inode) => this.checkpoints.isNeeded(inode),
       endingElsewhere: () => endingElsewhere({ reader, registry, reign, clock, workerTimeoutMs }),
-      deletesFiles: () => {
-        const live = workersOf(reader).filter(({ state }) => state === "live");
-        return live.length > 0 && live.every(({ id }) => registry.deletesFiles(id));
-      },
       clusterTimeMs: () => leadership.clusterTimeMs(),
       clock,
       logger,
@@ -212,7 +208,7 @@ export class LeaderServices {
     const isInformed = () =>
       answering().every(({ id }) => registry.hasToldAll(id, reign.term) || hangs(id));
     const run = dispatcher.run.bind(dispatcher);
-    const copiers = () => staying().map(({ id }) => ({ id, compacts: registry.compacts(id) }));
+    const copiers = () => staying().map(({ id }) => id);
     const copying = { reader, propose, run, workers: copiers, reign, clock, logger };
     new Compactor({ ...copying, layoutOf: layouts.layoutOf.bind(layouts) });
     new Evacuator({ ...copying, packedLayoutOf: layouts.packedLayoutOf.bind(layouts) });
@@ -238,16 +234,13 @@ export class LeaderServices {
       wallTime: () => now().wallTime,
       isInformed,
       targets: () =>
-        staying()
-          .filter(({ id }) => registry.compacts(id))
-          .map(({ id, host, tiers }) => ({
-            id,
-            host,
-            freeBytes: quotaOf(tiers) - registry.keptBytes(id),
-            media: tiers.map(({ medium }) => medium),
-            takesRanges: registry.takesRanges(id),
-            arriving: registry.arriving(id),
-          })),
+        staying().map(({ id, host, tiers }) => ({
+          id,
+          host,
+          freeBytes: quotaOf(tiers) - registry.keptBytes(id),
+          media: tiers.map(({ medium }) => medium),
+          arriving: registry.arriving(id),
+        })),
       reign,
       clock,
       logger,
@@ -338,7 +331,6 @@ export function jobHosts(reader: StateReader, registry: WorkerRegistry): JobHost
     .filter(({ id }) => isStaying(reader, id) && registry.silentMs(id) < 3000)
     .map(({ id }) => ({
       ...{ id, slots: registry.jobSlots(id), limitsJobs: registry.limitsJobs(id) },
-      ...{ asksForPages: registry.asksForPages(id), takesOptions: registry.takesOptions(id) },
       mountPoint: registry.jobMountPoint(id),
     }))
     .filter(({ slots }) => slots > 0);

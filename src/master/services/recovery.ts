@@ -373,8 +373,7 @@ export class RecoveryService {
     const inputs = await this.#inputsOf(record);
     if (inputs === undefined) return "inputsGone";
     const prefer = holdersOf(inputs).filter((worker) => worker !== how.avoid);
-    const asksForPages = inputs.some(({ layout }) => layout.end !== undefined);
-    const wish = { ...how, prefer, asksForPages, job: record.job };
+    const wish = { ...how, prefer, job: record.job };
     return (await this.#scheduler.take(wish)) ?? "noWorker";
   }
 

@@ -5,7 +5,6 @@ import { masterApi } from "../../rpc/master-api.ts";
 import type { Caller } from "../../rpc/namespace.ts";
 import type { RpcServer } from "../../rpc/server.ts";
 import { clusterOf, inodeCount } from "../state/queries.ts";
-import { withoutLinks } from "./change-feed.ts";
 import type { MasterParts } from "./parts.ts";
 import { needSuperuser } from "./read-rights.ts";
 
@@ -120,10 +119,7 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
     }),
   );
 
-  server.handleStream(masterApi.subscribe, async function* ({ after, links }, { signal }) {
-    const items = parts.feed.subscribe(after, signal);
-    for await (const item of links === true ? items : withoutLinks(items)) {
-      yield item.kind === "gap" ? item : { ...item, names: [] };
-    }
-  });
+  server.handleStream(masterApi.subscribe, ({ after }, { signal }) =>
+    parts.feed.subscribe(after, signal),
+  );
 }

@@ -242,7 +242,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
           : "it is lost as fast as it is made";
       if (waitsFor === undefined) continue;
       if (patienceMs !== undefined) return { appliedIndex: reflects, layout, waitsFor };
-      // A client of an earlier version takes any layout for one to read by.
+      // A caller that sets no timeout takes any layout for one to read by.
       const file = quoted(pathOf(store, inode) ?? "");
       throw new WeirError("DeadlineExceeded", `Cannot read ${file} yet: ${waitsFor}`);
     }

@@ -283,7 +283,6 @@ export class TaskDispatcher {
       }
       const open = this.#reaching(queued, [...loads.values()]).filter(
         (load) =>
-          this.#knows(load.poll.worker, queued.task) &&
           load.tasks.length < tasksPerReply &&
           (urgent ? load.urgent > 0 : load.slots > 0 || !takesSlot(queued)) &&
           (only === undefined || load.poll.worker === only) &&
@@ -322,15 +321,6 @@ export class TaskDispatcher {
     this.#cancelRetry?.();
     this.#cancelRetry =
       left.length === 0 ? undefined : this.#clock.after(preferenceMs, () => this.#planRound());
-  }
-
-  /** False for a change of a store that came later than the worker's version. */
-  #knows(worker: WorkerId, task: Task): boolean {
-    if (task.kind !== "ufsOp") return true;
-    const { action } = task;
-    if (action.kind === "deleteFiles") return this.#registry.deletesFiles(worker);
-    const isInPages = action.kind === "persist" && action.layout.end !== undefined;
-    return !isInPages || this.#registry.asksForPages(worker);
   }
 
   #hasRoomForMount({ poll, mounts }: Load, { task, placement }: Queued): boolean {

@@ -104,8 +104,6 @@ export interface UfsOpQueueOptions {
   readonly isNeeded: (inode: InodeId) => boolean;
   /** Operations that go on for earlier leaders; undefined while that is not known. */
   readonly endingElsewhere: () => ReadonlySet<UfsOpId> | undefined;
-  /** Whether all workers remove many files with one task. */
-  readonly deletesFiles: () => boolean;
   /** Makes the namespace show what the UFS has at a path, in the background. */
   readonly resync: (mount: MountId, path: string) => void;
   readonly clusterTimeMs: () => number;
@@ -354,12 +352,9 @@ export class UfsOpQueue {
   }
 
   #startFiles(queue: MountQueue, now: number, barred: ReadonlySet<UfsOpId>): void {
-    const { deletesFiles } = this.#options;
-    const { effects, isUnanswered } = queue;
-    const isMany = deletesFiles();
-    const most = isMany || isUnanswered ? removalsPerMount : underWayPerMount;
-    while (queue.removals < most) {
-      const started = effects.startFiles(now, isMany ? filesAtOnce : 1, barred);
+    const { effects } = queue;
+    while (queue.removals < removalsPerMount) {
+      const started = effects.startFiles(now, filesAtOnce, barred);
       if (started.length === 0) return;
       // The store may have to copy what somebody reads: the others do not wait for that.
       const isHeld = ({ op }: PendingEffect) => isReadStill(this.#options, op);

@@ -55,12 +55,6 @@ interface Heard {
   /** The term that it followed then. */
   completeTerm: number | undefined;
   jobs: boolean;
-  compacts: boolean;
-  asksForPages: boolean;
-  ranges: boolean;
-  resumes: boolean;
-  deletesFiles: boolean;
-  takesOptions: boolean;
   limitsJobs: boolean;
   jobMountPoint: string | undefined;
   jobSlots: number | undefined;
@@ -112,12 +106,6 @@ export class WorkerRegistry {
     }
     heard.misplaced = beat.misplaced ?? [];
     heard.jobs = beat.jobs !== false;
-    heard.compacts = beat.compacts === true;
-    heard.asksForPages = beat.asksForPages === true;
-    heard.ranges = beat.ranges === true;
-    heard.resumes = beat.resumes === true;
-    heard.deletesFiles = beat.deletesFiles === true;
-    heard.takesOptions = beat.takesOptions === true;
     heard.limitsJobs = beat.limitsJobs === true;
     heard.jobMountPoint = beat.jobMountPoint;
     heard.jobSlots = beat.jobSlots;
@@ -243,30 +231,10 @@ export class WorkerRegistry {
     return this.standingOf(worker) !== undefined && completeTerm >= term;
   }
 
-  /** How many jobs the worker runs at once; of an earlier version as many as it does by default. */
+  /** How many jobs the worker runs at once, or the default until it has reported. */
   jobSlots(worker: WorkerId): number {
     const { jobs = true, jobSlots = unsaidJobSlots } = this.#heard.get(worker) ?? {};
     return jobs ? jobSlots : 0;
-  }
-
-  /** Whether the worker knows the tasks `compact` and `copyContainer`. */
-  compacts(worker: WorkerId): boolean {
-    return this.#heard.get(worker)?.compacts === true;
-  }
-
-  /** Whether the worker asks for the rest of a layout: one of an earlier version would take the rest for zeros. */
-  asksForPages(worker: WorkerId): boolean {
-    return this.#heard.get(worker)?.asksForPages === true;
-  }
-
-  /** Whether the worker copies a range of blocks where no more is wanted. */
-  takesRanges(worker: WorkerId): boolean {
-    return this.#heard.get(worker)?.ranges === true;
-  }
-
-  /** Whether the worker goes on with a job that a leader before had it run. */
-  resumes(worker: WorkerId): boolean {
-    return this.#heard.get(worker)?.resumes === true;
   }
 
   /** Whether the worker can hold jobs to limits of processor time and memory. */
@@ -279,16 +247,6 @@ export class WorkerRegistry {
     return this.#heard.get(worker)?.jobMountPoint;
   }
 
-  /** Whether the worker knows all that a job may say of how it runs. */
-  takesOptions(worker: WorkerId): boolean {
-    return this.#heard.get(worker)?.takesOptions === true;
-  }
-
-  /** Whether the worker removes many files of a store with one task. */
-  deletesFiles(worker: WorkerId): boolean {
-    return this.#heard.get(worker)?.deletesFiles === true;
-  }
-
   /** Blocks that leaders before had the worker copy, of which some may still come. */
   arriving(worker: WorkerId): readonly BlockSpan[] {
     return this.#heard.get(worker)?.arriving ?? [];
@@ -296,7 +254,7 @@ export class WorkerRegistry {
 
   /**
    * Side effects that go on at the worker though nobody waits for them, as it said when it followed `term`; undefined while it has
-   * not said so. A worker of an earlier version never says: then nothing is known to go on.
+   * not said so.
    */
   endingAt(worker: WorkerId, term: number): readonly UfsOpId[] | undefined {
     const heard = this.#heard.get(worker);
@@ -348,7 +306,7 @@ export class WorkerRegistry {
     return this.#heard.get(worker)?.isFull === true;
   }
 
-  /** Bytes that the worker has to keep, as last reported; of an earlier version all that are in use. */
+  /** Bytes that the worker has to keep, as last reported. */
   keptBytes(worker: WorkerId): number {
     const { keptBytes, usedBytes = [] } = this.#heard.get(worker) ?? {};
     return keptBytes ?? usedBytes.reduce((sum, each) => sum + each, 0);
@@ -387,12 +345,6 @@ export class WorkerRegistry {
       completeSequence: undefined,
       completeTerm: undefined,
       jobs: beat.jobs !== false,
-      compacts: beat.compacts === true,
-      asksForPages: beat.asksForPages === true,
-      ranges: beat.ranges === true,
-      resumes: beat.resumes === true,
-      deletesFiles: beat.deletesFiles === true,
-      takesOptions: beat.takesOptions === true,
       limitsJobs: beat.limitsJobs === true,
       jobMountPoint: beat.jobMountPoint,
       jobSlots: beat.jobSlots,

@@ -67,7 +67,6 @@ export function setKeepers(
     keepers,
     since: before === undefined ? version : before.since,
     until: before?.until,
-    // Members of before level 3 do not read what a writer says of it.
     wanted: wanted ?? before?.wanted,
   };
   for (const worker of keepers) context.state.put(keptKey(worker, inode, writeId), presence);

@@ -339,7 +339,7 @@ export function nextAnswersRow(sequence: number): number {
   return (Math.floor(sequence / sequencesPerRow) + 1) * sequencesPerRow;
 }
 
-/** The results of one request of a session that are too many for a shared row; those of any, as older versions kept them. */
+/** The results of one request of a session that are too many for a shared row. */
 export function resultKey(session: SessionId, sequence: number): string {
   return `result/${id(session)}/${id(sequence)}`;
 }

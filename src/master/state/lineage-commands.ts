@@ -5,7 +5,7 @@
  * 1. At most one attempt of a lineage is under way; only it may commit. Its epoch is the write id of what it writes.
  * 2. An output's bytes are those of the first committed attempt for ever: a later one that differs is refused.
  * 3. The graph has no cycle: outputs are new inodes, inputs are older ones.
- * 4. `readers` of an inode is the number of lineages that have it as an input, of those that were recorded from level 5 on.
+ * 4. `readers` of an inode is the number of lineages that have it as an input.
  */
 import type { InodeId, LineageId, WriteId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
@@ -91,7 +91,6 @@ export function recordLineage(context: Context, command: Of<"recordLineage">): C
     committed: false,
     attempts: [],
     failures: 0,
-    isCounted: true,
   });
   countReader(context, inputs, 1);
   context.notes.events.push({ kind: "lineageRecorded", lineage: id });
@@ -119,7 +118,6 @@ function needReproducible(context: Context, input: LineageInput): void {
       `input "${input.path}" has version ${of.version}, wanted ${input.version}`,
     );
   }
-  // Below level 5 it was enough that a store was to have it some day.
   const isSafe = of.persistence === "persisted";
   if (!isSafe && of.lineageId === undefined) {
     refuse(
@@ -290,7 +288,7 @@ export function invalidateLineage(
   if (outputs.some(isPending))
     refuse("Busy", "an output is on its way to its store: wait for that");
   countReader(context, inputs, 1);
-  if (of.isCounted === true) countReader(context, of.inputs, -1);
+  countReader(context, of.inputs, -1);
   for (const inode of outputs) {
     const file = inodeOf(context.state, inode);
     if (file?.lineageId !== id) continue;
@@ -303,7 +301,7 @@ export function invalidateLineage(
   const mount = job.mount?.trace && { ...job.mount, trace: { ...job.mount.trace, placeholders } };
   putLineage(context, id, {
     ...(running === undefined ? of : ended({ ...of, running }, how)),
-    ...{ inputs, isCounted: true, state: "recorded", committed: false, failures: 0 },
+    ...{ inputs, state: "recorded", committed: false, failures: 0 },
     job: mount === undefined ? job : { ...job, mount },
     outputs: of.outputs.map((output) => ({ ...output, size: undefined, hash: undefined })),
   });
@@ -345,7 +343,7 @@ export function deleteLineage(context: Context, command: Of<"deleteLineage">): C
     const madeVersion = file.version;
     patchInode(context, inode, { lineageId: undefined, madeVersion });
   }
-  if (of.isCounted === true) countReader(context, of.inputs, -1);
+  countReader(context, of.inputs, -1);
   context.state.delete(lineageKey(command.lineage));
   context.notes.events.push({ kind: "lineageChanged", lineage: command.lineage });
   return { ok: true };

@@ -146,7 +146,7 @@ export const inode = struct({
        * where they do.
        */
       named: appended(writeId),
-      /** Wall time in seconds at which a listing first told of the file. Absent: it was made here, or told of below level 6. */
+      /** Wall time in seconds at which a listing first told of the file. Absent: it was made here. */
       since: appended(unsigned()),
     }),
   ),
@@ -230,8 +230,8 @@ export const inode = struct({
   /** All but this row was reaped when it had no name any more: what reads it has it made again. */
   isHollow: appended(boolean),
   /**
-   * Of a directory: when it last came into another one, or was found in a store. Absent: it is where it was made, or came there
-   * below level 6. From level 11 on also of a symbolic link that was found in a store.
+   * Of a directory: when it last came into another one, or was found in a store. Absent: it is where it was made.
+   * Also of a symbolic link that was found in a store.
    */
   movedAt: appended(timestamp),
   /** Of a directory: a name went out of it in the store by our doing; or is about to. */
@@ -376,7 +376,7 @@ export const storedAnswers: typeof allAnswers = {
   },
 };
 
-/** `result/<session>/<sequence>`: a long answer to one request; of older versions any. */
+/** `result/<session>/<sequence>`: a long answer to one request. */
 export const storedResults = struct({ position: unsigned(), results: list(commandResult) });
 
 /** `mount/<id>`. */
@@ -489,7 +489,7 @@ export const ufsOp = struct({
   tomb: optional(struct({ directory: inodeId, name })),
   /** It moves or removes a directory. */
   moves: boolean,
-  /** Cluster time at which it was queued; absent: by an older version. */
+  /** Cluster time at which it was queued. */
   queuedMs: appended(unsigned()),
   /** It was given up: it waits for somebody to retry or to discard it, and the store is as it was. */
   failed: appended(
@@ -537,8 +537,6 @@ export const lineage = struct({
   /** Ended attempts, oldest first, at most 8. */
   attempts: list(lineageAttempt),
   failures: unsigned(),
-  /** Its inputs count it among their `readers`. Absent: it was recorded below level 5. */
-  isCounted: appended(boolean),
 });
 export type Lineage = Infer<typeof lineage>;
 

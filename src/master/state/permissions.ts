@@ -43,9 +43,8 @@ export function needSearch(context: Context, directory: Inode): void {
 
 /** Refuses who may not make or take names in the directory, which he may search. */
 export function needWriteIn(context: Context, directory: Inode): void {
-  // One entry of an access control list has to grant both (acl(5)). Below level 11 two could.
-  const search = permission.execute;
-  needChangeable(context, directory, permission.write | search);
+  // One entry of an access control list has to grant both (acl(5)).
+  needChangeable(context, directory, permission.write | permission.execute);
 }
 
 function needChangeable(context: Context, directory: Inode, wanted: number): void {
@@ -172,9 +171,8 @@ export function modeAfter(context: Context, of: Inode, wanted: AttributesWanted)
   const { mode, uid, gid } = wanted;
   if (mode !== undefined) return chmodMode(context.caller, mode & 0o7777, gid ?? of.gid);
   const isChown = uid !== undefined || gid !== undefined;
-  // As on Linux for the superuser too: his chown must not have what somebody wrote run as another one. Below level 6 it did.
-  const losesSetId = isChown;
-  return losesSetId ? withoutSetId(of) : of.mode;
+  // As on Linux for the superuser too: his chown must not have what somebody wrote run as another one.
+  return isChown ? withoutSetId(of) : of.mode;
 }
 
 /** The mode of a file whose content the caller has changed. */

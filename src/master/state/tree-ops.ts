@@ -172,7 +172,6 @@ export class TreeProgress {
   /** A file has come to another layer. */
   arrive(sizeBytes: number): void {
     this.done++;
-    // Masters of before that level count no bytes here.
     this.#movedBytes = sumOf(this.#movedBytes ?? 0, sizeBytes);
   }
 

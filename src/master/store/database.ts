@@ -126,11 +126,6 @@ export class Database {
     if (first !== undefined) throw this.#rows.damaged(`its "${appliedKey}" is missing`);
   }
 
-  /** False: an earlier version wrote it. Only its snapshots can be read then, to write it anew. */
-  get hasSums(): boolean {
-    return this.#rows.hasSums;
-  }
-
   /** Called when what is read is not what was written: the process is to exit. */
   set onDamage(told: (error: WeirError) => void) {
     this.#rows.onDamage = told;
@@ -235,7 +230,7 @@ export class Database {
   }
 
   async #checkpoint(): Promise<{ checkpoint: Checkpoint; place: Place; source: SnapshotSource }> {
-    const { path, hasSums } = this;
+    const { path } = this;
     let place = this.#written;
     const checkpoint = await Checkpoint.take(path, (work) =>
       this.#order.between(() => {
@@ -243,7 +238,7 @@ export class Database {
         return work();
       }),
     );
-    const source = { path, files: checkpoint.files, hash: place.hash, hasSums };
+    const source = { path, files: checkpoint.files, hash: place.hash };
     return { checkpoint, place, source };
   }
 

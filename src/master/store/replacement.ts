@@ -52,30 +52,13 @@ export type CheckerReply =
   | { readonly isSound: false; readonly code: ErrorCode; readonly message: string };
 
 /**
- * Opens the database that counts. One that an earlier version wrote is written anew first, which takes microseconds a row.
- * @throws WeirError `Busy`, `Corrupt`
+ * Opens the database that counts.
+ * @throws WeirError `Busy`, `Corrupt`; `NotSupported` for another format version
  */
 export async function openCurrent(directory: string, options: DatabaseOptions): Promise<Named> {
   const name = await currentDatabase(directory);
   const database = await Database.open(join(directory, name), options);
-  if (database.hasSums) return { name, database };
-  options.logger.info(
-    { index: database.place.index },
-    "writing the state anew: it is of an earlier version",
-  );
-  const snapshot = await database.snapshot();
-  try {
-    const next = await openNext(directory, name, options, {
-      wanted: snapshot,
-      contents: { kind: "rows", chunks: snapshot.rows() },
-    });
-    await next.database.close();
-  } finally {
-    await snapshot.close();
-    await database.close();
-  }
-  // Removes the old one too.
-  return openCurrent(directory, options);
+  return { name, database };
 }
 
 /**

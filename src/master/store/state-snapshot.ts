@@ -5,8 +5,9 @@ import { latestIn, type Run, runsOf } from "./checkpoint-entries.ts";
 import type { HeldFile } from "./checkpoint.ts";
 import { ChunkWriter, decodeChunk } from "./chunk-codec.ts";
 import { type RowHash, StateHash } from "./state-hash.ts";
-import { damage, isOwnKey, notWritten, storedValue } from "./stored-rows.ts";
+import { damage, isOwnKey, notWritten } from "./stored-rows.ts";
 import { everything, type KeyRange, type KeyValue } from "./types.ts";
+import { checkedValue } from "./summed-row.ts";
 
 /** A row that is larger is a chunk of its own. */
 const chunkBytes = 512 * 1024;
@@ -25,8 +26,6 @@ export interface SnapshotSource {
   readonly files: readonly HeldFile[];
   /** What its rows must sum up to. */
   readonly hash: string;
-  /** See `StoredRows`. */
-  readonly hasSums: boolean;
 }
 
 /** Somebody who reads a snapshot. */
@@ -53,13 +52,13 @@ export class SnapshotRows {
    * @throws WeirError `Corrupt` at what is damaged; of `everything`, also in the place of the end where the rows do not sum up
    */
   *rows(range: KeyRange): Generator<KeyValue, void> {
-    const { path, files, hasSums } = this.#source;
+    const { path, files } = this.#source;
     this.#runs ??= runsOf(files, (reason) => this.#damaged(reason));
     const sum = new StateHash();
     const hash: RowHash = { low: 0, high: 0 };
     for (const { key, value: row } of latestIn(this.#runs, range)) {
       if (row === undefined || isOwnKey(key)) continue;
-      const value = storedValue(key, row, hash, hasSums);
+      const value = checkedValue(key, row, hash);
       if (value === undefined) throw this.#damaged(notWritten(key));
       sum.addRow(hash);
       yield [key, value];

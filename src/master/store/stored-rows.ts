@@ -8,17 +8,15 @@
  */
 import type { Level } from "level";
 import { WeirError } from "../../lib/errors.ts";
-import { hashRow, type RowHash } from "./state-hash.ts";
+import type { RowHash } from "./state-hash.ts";
 import { checkedValue } from "./summed-row.ts";
 import type { KeyRange, KeyValue } from "./types.ts";
+import { formatVersion, needFormatVersion } from "../../lib/format-version.ts";
 
 export const appliedKey = "meta/applied";
 export const hashKey = "meta/hash";
 const appliedBytes = 13;
 const hashDigits = 16;
-/** The version of all rows, first byte of `meta/applied`. In version 1 rows had no sums. */
-const rowVersion = 2;
-const versionWithoutSums = 1;
 
 /** Rows that are taken over from LevelDB, checked and handed on in one turn of the event loop: about a millisecond. */
 const rowsPerTurn = 300;
@@ -80,18 +78,6 @@ export function keyBytes(key: string): Buffer {
 
 const scratchHash: RowHash = { low: 0, high: 0 };
 
-/** The value of a row, with its hash in `hash`; undefined when it is not what was written. `hasSums`: see `StoredRows`. */
-export function storedValue(
-  key: string,
-  row: Uint8Array,
-  hash: RowHash,
-  hasSums: boolean,
-): Uint8Array | undefined {
-  if (hasSums) return checkedValue(key, row, hash);
-  hashRow(key, row, hash);
-  return row;
-}
-
 /** What is said of such a row: ids in its key are bytes. */
 export function notWritten(key: string): string {
   const escaped = (char: string) => `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`;
@@ -105,7 +91,7 @@ function stringOf(key: Uint8Array): string {
 /** The value of `meta/applied`. */
 export function appliedValue({ index, term }: Place): Uint8Array {
   const applied = Buffer.alloc(appliedBytes);
-  applied[0] = rowVersion;
+  applied[0] = formatVersion;
   applied.writeUIntBE(index, 1, 6);
   applied.writeUIntBE(term, 7, 6);
   return applied;
@@ -113,8 +99,6 @@ export function appliedValue({ index, term }: Place): Uint8Array {
 
 export class StoredRows {
   readonly path: string;
-  /** False: an earlier version wrote them. Only snapshots can be read then, to write them anew. */
-  readonly hasSums: boolean;
   /** Called when what is read is not what was written: the process is to exit. */
   onDamage: ((error: WeirError) => void) | undefined;
   readonly #level: Ldb;
@@ -123,7 +107,6 @@ export class StoredRows {
   constructor(path: string, level: Ldb) {
     this.path = path;
     this.#level = level;
-    this.hasSums = level.getSync(bytesOf(appliedKey))?.[0] !== versionWithoutSums;
   }
 
   /** Where the state stands. */
@@ -133,9 +116,9 @@ export class StoredRows {
     const hash = this.#level.getSync(bytesOf(hashKey));
     const bytes = Buffer.from(this.#checked(appliedKey, applied, scratchHash));
     const digits = hash && Buffer.from(this.#checked(hashKey, hash, scratchHash));
-    const version = this.hasSums ? rowVersion : versionWithoutSums;
-    if (bytes.length !== appliedBytes || bytes[0] !== version || digits?.length !== hashDigits) {
-      throw this.damaged(`its "${appliedKey}" or "${hashKey}" is none of this version`);
+    needFormatVersion(bytes[0] ?? 0, `the state in "${this.path}"`);
+    if (bytes.length !== appliedBytes || digits?.length !== hashDigits) {
+      throw this.damaged(`its "${appliedKey}" or "${hashKey}" is malformed`);
     }
     return {
       index: bytes.readUIntBE(1, 6),
@@ -201,7 +184,7 @@ export class StoredRows {
   }
 
   #checked(key: string, row: Uint8Array, hash: RowHash): Uint8Array {
-    const value = storedValue(key, row, hash, this.hasSums);
+    const value = checkedValue(key, row, hash);
     if (value === undefined) throw this.damaged(notWritten(key));
     return value;
   }

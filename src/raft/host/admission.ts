@@ -32,12 +32,6 @@ export async function admit(
       throw new WeirError("InvalidArgument", `Cannot admit ${place}: ${message}`, { cause });
     });
   try {
-    if ((accepted.version ?? 1) < transport.versions.newest) {
-      throw new WeirError(
-        "NotSupported",
-        `Cannot admit ${place}: it runs an older version than this cluster; upgrade it first`,
-      );
-    }
     if (accepted.stage === "forming") {
       throw new WeirError(
         "InvalidArgument",

@@ -1,5 +1,5 @@
 /**
- * Who is at the other end. Both sides of every connection say which versions they speak, which cluster, which name and
+ * Who is at the other end. Both sides of every connection say which version they speak, which cluster, which name and
  * which data they are, and a connection that does not fit is refused with a reason, before anything else is said.
  *
  * Invariants
@@ -7,11 +7,10 @@
  *    an old one, and the caller its leader (section 4.1 of the dissertation).
  * 2. A caller is called removed only when a configuration that is committed here, and newer than the one that it knows
  *    itself a member of, leaves it out. Ids are never used again, so that is final.
- * 3. Once the log has said who the members are, nothing is spoken with a node of the first version: it would let such
- *    entries pass, and go on deciding by the members of the beginning.
  */
 import {
   boolean,
+  decode,
   type Infer,
   list,
   optional,
@@ -23,22 +22,7 @@ import {
 } from "../../lib/schema.ts";
 import type { Place } from "../member-change.ts";
 import type { NodeId } from "../types.ts";
-
-/** The versions of the protocol between masters that a node speaks, both included. */
-export interface Versions {
-  readonly oldest: number;
-  readonly newest: number;
-}
-
-/**
- * 1: the first. 2: answers may come back on the caller's connection; snapshots resume; followers ask for read indexes;
- * configurations change. 3 to 12, and 14: no other messages; entries may have the commands that `sinceVersion` of src/rpc/command-levels.ts
- * names, and those of the level that `levelOfVersion` says there. 13: snapshots may be files.
- */
-export const spokenVersions: Versions = { oldest: 1, newest: 14 };
-
-/** The first version whose nodes know that members change. */
-export const oldestOfChanges = 2;
+import { formatVersion } from "../../lib/format-version.ts";
 
 /** A node's way into its cluster: no data yet; members agreed on and written; taking part. */
 export type Stage = "empty" | "forming" | "member";
@@ -68,13 +52,11 @@ export interface Roster {
   wasRemoved(nodeId: NodeId, knownAt: number | undefined): boolean;
   /** Index of the newest committed configuration that has this node itself; undefined when it knows of none. */
   readonly knownAt: number | undefined;
-  /** True once the log of this node says who the members are, whether committed or not. */
-  readonly isChanged: boolean;
 }
 
 /** First frame, by the one who connects. */
 export const hello = struct({
-  /** The oldest version that the caller speaks; one of the first version speaks only that one. */
+  /** The caller's `formatVersion`. It stays the first field in every version. */
   version: unsigned(),
   /** `address`: only to see who is here. */
   purpose: word("messages", "snapshot", "formation", "admission", "address"),
@@ -84,8 +66,6 @@ export const hello = struct({
   name: text,
   /** Whom it believes to have reached. */
   to: text,
-  /** The newest version that the caller speaks. */
-  newest: optional(unsigned()),
   /** See `Roster.knownAt`. */
   knownAt: optional(unsigned()),
   /** Where the caller listens, by its own configuration file. */
@@ -101,8 +81,6 @@ export const helloReply = union({
     nodeId: optional(text),
     /** The data that the caller's name is bound to here. */
     boundTo: optional(text),
-    /** What is spoken from here on; absent: the first one. */
-    version: optional(unsigned()),
   },
   /** `permanent`: waiting will not help, a person has to look. `removed`: the caller is no member any more. */
   refused: {
@@ -114,6 +92,7 @@ export const helloReply = union({
   },
 });
 export type HelloReply = Infer<typeof helloReply>;
+export type Refused = Extract<HelloReply, { kind: "refused" }>;
 export type Accepted = Extract<HelloReply, { kind: "accepted" }>;
 
 /** What is agreed on when a cluster begins, and what an empty master is told when it is admitted to one. */
@@ -128,44 +107,36 @@ export type Formation = Infer<typeof formation>;
 /** The answer of an admitted master: the id of its data, and whether that was a member's already. */
 export const admitted = struct({ nodeId: text, wasMember: optional(boolean) });
 
-/** The version to speak with somebody, the newest that both know; undefined when there is none. */
-export function agreedVersion(own: Versions, other: Versions): number | undefined {
-  const newest = Math.min(own.newest, other.newest);
-  return newest >= Math.max(own.oldest, other.oldest) ? newest : undefined;
-}
-
-/** What a node speaks that knows these members (invariant 3). */
-export function versionsWith(roster: Roster, own: Versions): Versions {
-  if (!roster.isChanged) return own;
-  return { oldest: Math.max(own.oldest, oldestOfChanges), newest: own.newest };
-}
-
 /** What a node says first. */
 export function helloOf(
   self: Identity,
   purpose: Hello["purpose"],
   to: string,
-  rest: { versions: Versions; knownAt: number | undefined; place?: Place | undefined },
+  rest: { knownAt: number | undefined; place?: Place | undefined },
 ): Hello {
   const { clusterName, clusterId, nodeId, name } = self;
-  const { oldest: version, newest } = rest.versions;
+  const version = formatVersion;
   const { knownAt, place } = rest;
-  return { version, purpose, clusterName, clusterId, nodeId, name, to, newest, knownAt, place };
+  return { version, purpose, clusterName, clusterId, nodeId, name, to, knownAt, place };
 }
 
-/** The versions that a caller speaks. */
-export function versionsOf({ version, newest }: Hello): Versions {
-  return { oldest: version, newest: newest ?? version };
+const helloVersion = struct({ version: unsigned() });
+
+/** Returns the refusal of an encoded `hello` of another version, whose other fields may differ. */
+export function versionRefusal(encoded: Uint8Array): Refused | undefined {
+  const { version } = decode(helloVersion, encoded, "hello");
+  if (version === formatVersion) return undefined;
+  const reason = `it has format version ${version}, wanted ${formatVersion}: run the same build of Weir on all masters`;
+  return { kind: "refused", reason, permanent: true, removed: undefined, nodeId: undefined };
 }
 
 /** The answer to a caller, given who we are, whom the configuration file names, and the members that we know. */
 export function answerHello(
   self: Identity,
-  knowledge: { names: readonly string[]; roster: Roster; versions: Versions },
+  knowledge: { names: readonly string[]; roster: Roster },
   caller: Hello,
 ): HelloReply {
   const { names, roster } = knowledge;
-  const versions = versionsWith(roster, knowledge.versions);
   const refuse = (reason: string, permanent = true, removed = false): HelloReply => ({
     kind: "refused",
     reason,
@@ -173,19 +144,6 @@ export function answerHello(
     removed: removed || undefined,
     nodeId: self.nodeId,
   });
-  const version = agreedVersion(versions, versionsOf(caller));
-  if (version === undefined && (caller.newest ?? caller.version) < oldestOfChanges) {
-    return refuse(
-      `it speaks ${shown(versionsOf(caller))} of the protocol, which does not know that the members have changed: ` +
-        "upgrade it first",
-    );
-  }
-  if (version === undefined) {
-    return refuse(
-      `it speaks ${shown(versionsOf(caller))} of the protocol, here ${shown(versions)} is spoken: ` +
-        "upgrade the older one, one release at a time",
-    );
-  }
   if (caller.clusterName !== self.clusterName) {
     return refuse(`it belongs to cluster "${caller.clusterName}", wanted "${self.clusterName}"`);
   }
@@ -213,7 +171,7 @@ export function answerHello(
   const accept = (): HelloReply => {
     const { stage, clusterId, nodeId } = self;
     const boundTo = roster.boundTo(caller.name);
-    return { kind: "accepted", stage, clusterId, nodeId, boundTo, version };
+    return { kind: "accepted", stage, clusterId, nodeId, boundTo };
   };
   switch (caller.purpose) {
     case "address":
@@ -238,8 +196,4 @@ export function answerHello(
       }
       return accept();
   }
-}
-
-function shown({ oldest, newest }: Versions): string {
-  return oldest === newest ? `version ${oldest}` : `versions ${oldest} to ${newest}`;
 }

@@ -53,7 +53,6 @@ export class Link {
   readonly peer: Peer;
   readonly #options: LinkOptions;
   #socket: FramedSocket | undefined;
-  #version = 0;
   #wasOpen = false;
   #refusal: Error | undefined;
   #retryMs = firstRetryMs;
@@ -72,10 +71,6 @@ export class Link {
   get isOpen(): boolean {
     return this.#socket !== undefined;
   }
-  /** The version that is spoken with the peer, or was last; 0 while it has not been heard of. */
-  get version(): number {
-    return this.#version;
-  }
 
   /** Why the peer does not want this node, by its answer to the last attempt, and unless it has called since. */
   get refusal(): Error | undefined {
@@ -86,20 +81,14 @@ export class Link {
     this.#socket?.write(payloads);
   }
 
-  /** The peer is known to be there, and to speak that version: try now. */
-  hurry(version: number): void {
-    if (!this.isOpen) this.#version = version;
+  /** The peer is known to be there: try now. */
+  hurry(): void {
     this.#refusal = undefined;
     this.#retryMs = firstRetryMs;
     if (this.#cancelRetry === undefined) return;
     this.#cancelRetry();
     this.#cancelRetry = undefined;
     void this.#open();
-  }
-
-  /** Ends the connection; a new one is tried. */
-  breakOff(): void {
-    this.#socket?.close();
   }
 
   close(): void {
@@ -116,7 +105,7 @@ export class Link {
       if (this.#isClosed) {
         socket.close();
       } else if (accepted.nodeId === nodeId) {
-        this.#use(socket, accepted);
+        this.#use(socket);
       } else {
         // Not for good: either side may have yet to learn who the members are.
         socket.close();
@@ -131,11 +120,10 @@ export class Link {
     }
   }
 
-  #use(socket: FramedSocket, accepted: Accepted): void {
+  #use(socket: FramedSocket): void {
     const { clock, onFrame } = this.#options;
     this.#socket = socket;
     this.#wasOpen = true;
-    this.#version = accepted.version ?? 1;
     this.#retryMs = firstRetryMs;
     const heard = watchSilence(socket, clock, () => socket.write([beat]));
     socket.onFrame((payload) => {

@@ -12,7 +12,6 @@ import type { Transport } from "../transport.ts";
 import type { Configuration, Member, NodeId } from "../types.ts";
 import { admit } from "./admission.ts";
 import type { Driver } from "./driver.ts";
-import { oldestOfChanges } from "./handshake.ts";
 import type { Members, MemberStatus } from "./members.ts";
 
 /** Longest wait for a change that was begun: it needs a majority, and joint consensus two. */
@@ -145,7 +144,6 @@ export class MemberChanges {
    */
   async move(moves: readonly Move[]): Promise<void> {
     this.#requireLead();
-    this.#requireVersions(this.#options.transport.versions.oldest);
     await this.#change({ kind: "move", moves }, () => true);
   }
 
@@ -175,7 +173,6 @@ export class MemberChanges {
     if (this.#admitting !== undefined) {
       throw new WeirError("Busy", `Cannot admit "${name}": "${this.#admitting}" is being admitted`);
     }
-    this.#requireVersions();
     this.#admitting = name;
     try {
       const bindings = members.all.map((each) => ({ name: each.name, nodeId: each.nodeId }));
@@ -194,7 +191,6 @@ export class MemberChanges {
     isDone: (configuration: Configuration) => boolean,
   ): Promise<void> {
     const { driver, notLeader } = this.#options;
-    this.#requireVersions();
     const changed = driver.changeMembers(change);
     if (!changed.ok) {
       throw changed.code === "NotLeader"
@@ -245,23 +241,6 @@ export class MemberChanges {
 
   #requireLead(): void {
     if (this.#options.driver.core.role !== "leader") throw this.#options.notLeader();
-  }
-
-  /**
-   * A member of the first version would let an entry about the members pass, and go on deciding by the old ones. Those that
-   * are away are taken for ones of version `away`.
-   */
-  #requireVersions(away = oldestOfChanges): void {
-    const { members, transport, self } = this.#options;
-    const old = members.all.find(
-      ({ nodeId }) => nodeId !== self && (transport.versionOf(nodeId) ?? away) < oldestOfChanges,
-    );
-    if (old === undefined) return;
-    const what = transport.versionOf(old.nodeId) === undefined ? "is away, and may run" : "runs";
-    throw new WeirError(
-      "NotSupported",
-      `Cannot change the members: "${old.name}" ${what} a version that does not know how; upgrade it first`,
-    );
   }
 
   #find(name: string, verb: string): Member {

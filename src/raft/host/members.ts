@@ -106,9 +106,6 @@ export class Members implements Roster {
   get knownAt(): number | undefined {
     return this.#memberAt;
   }
-  get isChanged(): boolean {
-    return this.#options.activeIndex() > 0;
-  }
 
   /** Once per turn of the core. */
   observe(core: RaftCore): void {

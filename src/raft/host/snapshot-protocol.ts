@@ -2,9 +2,6 @@
  * What is said on a snapshot's connection. The sender: a header; the receiver: from which chunk to go on; the sender: the
  * chunks, one frame each, whose crc the framing checks, and an empty frame; the receiver: an empty frame now and then
  * while it changes over, and that it has, or that it wants rows in the place of the files which it got.
- *
- * A sender of version 1 of the protocol waits for no answer to its header: it begins at the first chunk. To a receiver of
- * version 1 nothing is sent: it could not read the state.
  */
 import {
   appended,
@@ -16,9 +13,6 @@ import {
   unsigned,
 } from "../../lib/schema.ts";
 import type { StateMachineHost } from "../node-options.ts";
-
-/** The first version of the protocol in which a snapshot may be files. */
-export const filesSinceVersion = 13;
 
 /** Longest silence of the other side during a transfer. */
 export const stallTimeoutMs = 30_000;

@@ -69,13 +69,13 @@ export class SnapshotReceiver {
   }
 
   /** Takes a snapshot from a peer, and installs it when it brings this node forward. */
-  receive(socket: FramedSocket, from: NodeId, version: number): void {
+  receive(socket: FramedSocket, from: NodeId): void {
     if (this.#isStopped) {
       socket.close();
       return;
     }
     this.#sockets.add(socket);
-    const arriving = this.#arrive(socket, from, version)
+    const arriving = this.#arrive(socket, from)
       .catch((error: unknown) => {
         this.#options.logger.warn(
           { from, error: String(error) },
@@ -108,7 +108,7 @@ export class SnapshotReceiver {
     return pathIn(this.#options.directory);
   }
 
-  async #arrive(socket: FramedSocket, from: NodeId, version: number): Promise<void> {
+  async #arrive(socket: FramedSocket, from: NodeId): Promise<void> {
     const { driver } = this.#options;
     const header = decode(snapshotHeader, await socket.next(stallTimeoutMs), "snapshotHeader");
     if (header.term < driver.core.term) {
@@ -125,7 +125,7 @@ export class SnapshotReceiver {
     const { promise: over, resolve } = withResolver();
     this.#transfer = { from, term: header.term, socket, over };
     try {
-      socket.write([(await this.#take(socket, from, header, version)) ? done : wantsRows]);
+      socket.write([(await this.#take(socket, from, header)) ? done : wantsRows]);
     } finally {
       this.#transfer = undefined;
       resolve();
@@ -135,12 +135,7 @@ export class SnapshotReceiver {
   }
 
   /** False: it is files, and they cannot be installed. */
-  async #take(
-    socket: FramedSocket,
-    from: NodeId,
-    header: SnapshotHeader,
-    version: number,
-  ): Promise<boolean> {
+  async #take(socket: FramedSocket, from: NodeId, header: SnapshotHeader): Promise<boolean> {
     const { driver, logger, machine } = this.#options;
     const { index, indexTerm: term, hash, isFiles } = header;
     const meta = { index, term, hash, isFiles };
@@ -148,16 +143,14 @@ export class SnapshotReceiver {
     let isInstalled: boolean;
     try {
       const { spool } = partial;
-      if (version >= 2) {
-        socket.write([encode(snapshotResume, { chunks: spool.count, crc: spool.crc })]);
-      }
+      socket.write([encode(snapshotResume, { chunks: spool.count, crc: spool.crc })]);
       logger.info({ from, index: meta.index, fromChunk: spool.count }, "a snapshot comes in");
       for (;;) {
         const chunk = await socket.next(stallTimeoutMs);
         if (chunk.length === 0) break;
         await spool.add(chunk);
       }
-      const stopBeats = version >= 2 ? this.#beat(socket) : () => undefined;
+      const stopBeats = this.#beat(socket);
       isInstalled = await this.#installBetweenApplies(meta, spool).finally(stopBeats);
     } catch (error) {
       await this.#keep(partial, error);

@@ -6,10 +6,9 @@
  * 1. One at a time goes to a follower; several followers may be served at once.
  * 2. A transfer that breaks goes on with the same snapshot, for as long as attempts get further; the log is kept behind
  *    it, and then until the follower has caught up, for as long as it gets on with that.
- * 3. None goes to a node of the first version, which cannot read the rows of this one's state.
- * 4. In memory is what the socket has not taken of at most two chunks, one that is read ahead, and `highWaterBytes` of
+ * 3. In memory is what the socket has not taken of at most two chunks, one that is read ahead, and `highWaterBytes` of
  *    FramedSocket.
- * 5. Commands go first: while the log grows, snapshots leave at a bounded rate, unless the overflow of the log
+ * 4. Commands go first: while the log grows, snapshots leave at a bounded rate, unless the overflow of the log
  *    would not hold what comes behind one until it has arrived.
  * 6. A follower whose next entries are in the overflow of the log (log-overflow.ts) gets those, one append at a time, and no snapshot.
  * 7. A snapshot goes as files where it can. Who could not install those gets rows, which this node checks as it reads them.
@@ -27,7 +26,6 @@ import type { FramedSocket } from "./framed-socket.ts";
 import type { LogOverflow } from "./log-overflow.ts";
 import {
   end,
-  filesSinceVersion,
   installSilenceMs,
   installTimeoutMs,
   keepMs,
@@ -36,9 +34,6 @@ import {
   stallTimeoutMs,
   wantsRows,
 } from "./snapshot-protocol.ts";
-
-/** The first version of the protocol between masters whose nodes can read a state as it is written now. */
-const oldestReader = 2;
 
 /** Of all snapshots that are on their way, while commands come in. Of rows that takes a tenth of a core; of files, a twentieth of a slow disk or link. */
 export const besideCommandsBytesPerSecond = 6 * 1024 * 1024;
@@ -188,17 +183,10 @@ export class SnapshotSender {
     const { transport } = this.#options;
     const peer = transport.peerOf(to);
     if (peer === undefined) return;
-    const { socket, accepted } = await transport.connect(peer, "snapshot");
+    const { socket } = await transport.connect(peer, "snapshot");
     this.#sockets.add(socket);
     try {
-      const { version = 1 } = accepted;
-      if (version < oldestReader) {
-        throw new WeirError(
-          "NotSupported",
-          `Cannot send a snapshot to "${peer.name}": it runs a version that cannot read it; upgrade it first`,
-        );
-      }
-      const held = await this.#hold(to, version >= filesSinceVersion && !this.#wantRows.has(to));
+      const held = await this.#hold(to, !this.#wantRows.has(to));
       try {
         await this.#stream(to, held, socket);
         this.#wantRows.delete(to);

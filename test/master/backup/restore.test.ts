@@ -11,7 +11,7 @@ import { clockOf, inodeOf } from "../../../src/master/state/queries.ts";
 import { freshSinceMs } from "../../../src/master/state/sync-interval.ts";
 import { openStateStore } from "../../../src/master/store/level-store.ts";
 
-const backup = new URL("../../compat/fixtures/v1/small.weirbackup", import.meta.url).pathname;
+const backup = new URL("../../compat/fixtures/small.weirbackup", import.meta.url).pathname;
 const text = "masters: [{name: master-1, rpcPort: 1, raftPort: 2}]\n";
 const config = loadConfig({ file: { path: "/weir.yaml", text } });
 

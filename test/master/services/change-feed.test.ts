@@ -1,10 +1,6 @@
 import assert from "node:assert/strict";
 import type { InodeId } from "../../../src/lib/ids.ts";
-import {
-  ChangeFeed,
-  type FeedItem,
-  withoutLinks,
-} from "../../../src/master/services/change-feed.ts";
+import { ChangeFeed, type FeedItem } from "../../../src/master/services/change-feed.ts";
 
 const change = (index: number) => ({ index, inodes: [index as InodeId], links: [] });
 
@@ -151,25 +147,5 @@ describe("ChangeFeed", () => {
     const items = take(feed, 0, 1);
     publish(feed, change(3));
     assert.equal((await items)[0]!.index, 3);
-  });
-
-  it("tells clients that know changed names by the names alone to drop all, before anything else of that entry", async () => {
-    const feed = new ChangeFeed(1);
-    publish(feed, change(2));
-    feed.publish(3, { ...change(3), links: [[1 as InodeId, 3 as InodeId]], size: size + 1 });
-    const controller = new AbortController();
-    const items: FeedItem[] = [];
-    for await (const item of withoutLinks(feed.subscribe(1, controller.signal))) {
-      items.push(item);
-      if (item.kind === "change" && item.index === 3) controller.abort();
-    }
-    assert.deepEqual(
-      items.map(({ kind, index }) => [kind, index]),
-      [
-        ["change", 2],
-        ["gap", 3],
-        ["change", 3],
-      ],
-    );
   });
 });

@@ -52,7 +52,7 @@ describe("Compactor", function () {
       propose: fixture.propose,
       layoutOf: (inode, offset, length) => layouts.layoutOf(inode, offset, length),
       run: (task, placement, signal) => fixture.dispatcher.run(task, placement, signal),
-      workers: () => able.map((id) => ({ id, compacts: true })),
+      workers: () => able,
       reign: fixture.reign,
       clock: fixture.clock,
       logger: silentLogger,

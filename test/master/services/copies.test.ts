@@ -72,7 +72,6 @@ describe("policies of copies", () => {
             id,
             host: `host ${String(id)}`,
             freeBytes: 1000 - id,
-            takesRanges: true,
             arriving: [],
             media: mediaOf(id),
           })),

@@ -61,7 +61,6 @@ describe("jobs on the bytes of files", () => {
           host: "h",
           freeBytes: 1000,
           media: [],
-          takesRanges: true,
           arriving: [],
         })),
     });

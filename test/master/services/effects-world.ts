@@ -98,7 +98,6 @@ class Leader {
       isNeeded: () => false,
       endingElsewhere: () =>
         endingElsewhere({ reader: machine.state, registry, reign, clock, workerTimeoutMs }),
-      deletesFiles: () => true,
       clusterTimeMs: () => machine.clusterTimeMs,
       clock,
       logger: silentLogger,
@@ -162,7 +161,6 @@ class WorkerProcess {
         ...{ complete: true, jobs: false, unhealthy: undefined },
         ...{ term: this.tasks.term, ending: this.tasks.ending },
         taskIds: this.tasks.ids,
-        deletesFiles: true,
       };
       await world.steps.next();
       leader.registry.report(beat);

@@ -43,7 +43,7 @@ describe("Evacuator", () => {
       ...{ reader, propose, reign, clock, logger: silentLogger },
       packedLayoutOf: (inode, extents) => layouts.packedLayoutOf(inode, extents),
       run: (task, placement, signal) => dispatcher.run(task, placement, signal),
-      workers: () => able.map((id) => ({ id, compacts: true })),
+      workers: () => able,
     });
   });
   afterEach(() => fixture.end());

@@ -13,7 +13,7 @@ import { ManualClock, turn } from "./manual-clock.ts";
 const [one, two, three] = [1, 2, 3] as WorkerId[] as [WorkerId, WorkerId, WorkerId];
 
 const job: Job = { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false };
-const able = { asksForPages: true, takesOptions: true, limitsJobs: false };
+const able = { limitsJobs: false };
 
 describe("The scheduler of jobs", () => {
   let clock: ManualClock;
@@ -39,7 +39,7 @@ describe("The scheduler of jobs", () => {
   afterEach(() => reign.abort(new WeirError("NotLeader", "Another leads")));
 
   function take(name: string, of: Partial<JobWish> = {}): void {
-    const plain = { prefer: [], avoid: undefined, asksForPages: false, isRead: () => false };
+    const plain = { prefer: [], avoid: undefined, isRead: () => false };
     const wish = { ...plain, job, ...of };
     scheduler.take(wish).then(
       (slot) => given.push({ name, slot }),
@@ -104,23 +104,14 @@ describe("The scheduler of jobs", () => {
     assert.deepEqual(workers(), [one, three]);
   });
 
-  it("gives a job for a shell to no worker of an earlier version, which would take the text for a program", async () => {
-    hosts.unshift({ id: three, slots: 9, ...able, takesOptions: false });
-    take("a", { prefer: [three], job: { ...job, shell: true } });
-    take("b", { prefer: [three], job: { ...job, directory: "below" } });
-    take("c", { prefer: [three] });
-    await turn();
-    assert.deepEqual(workers(), [one, two, three]);
-  });
-
-  it("gives a job for a mount point to who has that, else to one who says so, and to none of an earlier version", async () => {
+  it("gives a job for a mount point to who has that, else to one who says so", async () => {
     const at = (point: string) => ({ ...job, mount: { point, directories: undefined } });
     hosts[1] = { id: two, slots: 9, ...able, mountPoint: "/other" };
     hosts.push({ id: three, slots: 1, ...able, mountPoint: "/mnt" });
     take("a", { prefer: [one, two], job: at("/mnt") });
     take("b", { prefer: [one], job: at("/nowhere") });
     await turn();
-    assert.deepEqual(workers(), [three, two]);
+    assert.deepEqual(workers(), [three, one]);
   });
 
   it("gives a job with limits to who can hold it to them, and where nobody can to one who says so", async () => {

@@ -91,7 +91,6 @@ export class LeaderFixture {
           waitMs: 60_000_000,
           complete: undefined,
           jobs: undefined,
-          deletesFiles: true,
         };
         for (const task of await this.registry.poll(beat, worker, this.reign.signal)) {
           free--;

@@ -21,23 +21,18 @@ describe("the workers for jobs", () => {
   it("are those that run jobs, each with as many slots as it says", () => {
     const [first, second, third] = ["1", "2", "3"].map((uuid) => fixture.machine.worker(uuid));
     heard(first!, { jobs: false, jobSlots: 0 });
-    heard(second!, { jobSlots: 7, asksForPages: true, takesOptions: true, jobMountPoint: "/mnt" });
-    // Of an earlier version.
+    heard(second!, { jobSlots: 7, jobMountPoint: "/mnt" });
     heard(third!);
     assert.deepEqual(hosts(), [
       {
         id: second,
         slots: 7,
-        asksForPages: true,
-        takesOptions: true,
         limitsJobs: false,
         mountPoint: "/mnt",
       },
       {
         id: third,
         slots: 2,
-        asksForPages: false,
-        takesOptions: false,
         limitsJobs: false,
         mountPoint: undefined,
       },

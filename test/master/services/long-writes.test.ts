@@ -54,7 +54,6 @@ describe("files that are written for long", () => {
       isAwaited: () => false,
       isNeeded: () => false,
       endingElsewhere: () => new Set(),
-      deletesFiles: () => true,
       clusterTimeMs: () => machine.clusterTimeMs,
     });
     machine.onApplied = ({ events }) => queue.applied(events);

@@ -77,26 +77,4 @@ describe("full reports", () => {
     next.beat();
     assert.equal(next.beat(), true);
   });
-
-  it("are taken from a worker of an earlier version at once, and by such a master", () => {
-    const long = [1, 2, 3].map((id) => worker(id));
-    for (const each of [...long, ...long]) each.beat();
-    const changed = [{ inode: 1 as InodeId, writeId: 9 as WriteId, blocks: [0] }];
-    const old = { worker: 9 as WorkerId, incarnation: "old", sequence: 0, full: true, removed: [] };
-    const rest = { usedBytes: [], freeSlots: 1, waitMs: 0, jobs: true, complete: false };
-    assert.ok(registry.report({ ...old, ...rest, changed: changed as never }));
-    assert.equal(
-      locations.containersOf(1 as InodeId).some(({ worker: by }) => by === 9),
-      true,
-    );
-    const changes = new ChangeLog();
-    for (let inode = 1; inode <= containers; inode++) {
-      changes.note(String(inode), { inode: inode as InodeId, writeId: 1 as WriteId }, false);
-    }
-    const report = () => undefined;
-    const reporter = new Reporter({ changes, isScanned: true, report, keptInTurn: () => none() });
-    assert.equal(reporter.next().slot, "wanted");
-    reporter.slotAnswered(undefined);
-    assert.equal(reporter.next().full, true);
-  });
 });

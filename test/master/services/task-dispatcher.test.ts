@@ -12,7 +12,6 @@ import type {
 import { Locations } from "../../../src/master/services/locations.ts";
 import { type Placement, TaskDispatcher } from "../../../src/master/services/task-dispatcher.ts";
 import { WorkerRegistry } from "../../../src/master/services/worker-registry.ts";
-import type { FileLayout } from "../../../src/rpc/namespace.ts";
 import type { Task } from "../../../src/rpc/tasks.ts";
 import { ManualClock, turn } from "./manual-clock.ts";
 
@@ -235,29 +234,6 @@ describe("TaskDispatcher", () => {
     assert.equal((await poll(one)).length, 1);
     registry.releasePolls();
     assert.deepEqual(await other, []);
-  });
-
-  it("gives a file whose layout comes in pages to a worker that asks for them", async () => {
-    const say = (worker: WorkerId, asksForPages: boolean | undefined) =>
-      registry.report({
-        ...{ worker, incarnation: "first", sequence: 0, full: true, changed: [], removed: [] },
-        ...{ usedBytes: [], freeSlots: 4, waitMs: 0, complete: true, jobs: true, asksForPages },
-      });
-    say(one, undefined);
-    say(two, true);
-    const mount = { id: 1 as MountId, uri: "file:///x", readOnly: false, options: {} };
-    const layout = { end: 100, segments: [] } as unknown as FileLayout;
-    const of = { mode: 0, uid: 0, gid: 0, mtime: { sec: 0, nsec: 0 } };
-    const action = { kind: "persist" as const, path: "a", layout, ...of };
-    const task = { kind: "ufsOp" as const, op: 5 as UfsOpId, mount, action };
-    void dispatcher.run(task, { urgent: false }, reign.signal).catch(() => undefined);
-    const polls = [poll(one), poll(two)];
-    await turn();
-    clock.advance(1000);
-    assert.deepEqual(
-      (await Promise.all(polls)).map((tasks) => tasks.length),
-      [0, 1],
-    );
   });
 
   it("hands a task over again when its reply may have been lost with the connection", async () => {

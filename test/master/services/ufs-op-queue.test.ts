@@ -20,13 +20,11 @@ const restMs = 100;
 describe("UfsOpQueue", () => {
   let fixture: LeaderFixture;
   let ending: ReadonlySet<UfsOpId> | undefined;
-  let knowsAll: boolean;
   let remake: (inode: InodeId) => Promise<void>;
 
   beforeEach(() => {
     fixture = new LeaderFixture();
     ending = new Set();
-    knowsAll = true;
     remake = () => Promise.reject(new Error("nothing is to be made again"));
   });
 
@@ -50,7 +48,6 @@ describe("UfsOpQueue", () => {
       isAwaited: () => false,
       isNeeded: () => false,
       endingElsewhere: () => ending,
-      deletesFiles: () => knowsAll,
       clusterTimeMs: () => machine.clusterTimeMs,
       clock,
       logger: silentLogger,
@@ -201,22 +198,6 @@ describe("UfsOpQueue", () => {
     clock.advance(1000);
     await drained();
     assert.equal(seen.at(-1), "delete b");
-  });
-
-  it("asks no worker of an earlier version to remove files together", async () => {
-    const { machine } = fixture;
-    const { seen, worker } = recorder();
-    knowsAll = false;
-    startQueue();
-    const session = machine.openSession();
-    for (const name of ["a", "b"]) machine.write(`/${name}`, 10, { keepers: [worker], session });
-    await drained();
-    const parent = machine.at("/").id;
-    for (const name of ["a", "b"]) {
-      machine.done({ kind: "unlink", parent, name, held: false }, session);
-    }
-    await drained();
-    assert.deepEqual(seen.slice(2).sort(), ["delete a", "delete b"]);
   });
 
   it("takes what a bucket cannot have for removed, and not what lies too deep in a directory", async () => {

@@ -6,14 +6,7 @@ import { effectiveOf } from "../../../src/master/state/path-policies.ts";
 import { treeOf } from "../../../src/master/state/queries.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import { noPolicy, type PathPolicy, type PolicyKey } from "../../../src/rpc/path-policy.ts";
-import {
-  bootstrapCommand,
-  leader,
-  Machine,
-  nameOf,
-  parentOf,
-  requestOf,
-} from "./machine-fixture.ts";
+import { leader, Machine, nameOf, parentOf, requestOf } from "./machine-fixture.ts";
 
 function setCommand(machine: Machine, path: string, policy: Partial<PathPolicy>): Command {
   return { kind: "setPathPolicy", inode: machine.at(path).id, policy: { ...noPolicy, ...policy } };
@@ -171,12 +164,6 @@ describe("policies on paths", () => {
     const all: Command = { kind: "clearPathPolicy", inode: machine.at("/a").id, keys: [] };
     assert.equal(by(5, all), "NotPermitted");
     assert.equal(by(5, { ...all, keys: ["keepers"] }), "done");
-  });
-
-  it("are refused while masters of an earlier release are among them", () => {
-    const machine = new Machine();
-    machine.done(bootstrapCommand);
-    machine.refused("Unavailable", setCommand(machine, "/", { keepers: 2 }));
   });
 });
 

@@ -518,7 +518,6 @@ describe("side effects", () => {
       machine.done(renameIn(rootInodeId, "b", "c"));
       assert.deepEqual(effects(machine), ["delete b", "persist c v1"]);
       machine.settle();
-      machine.done(deletion);
     });
 
     it("forget the name when it is removed, and not before", () => {
@@ -526,7 +525,6 @@ describe("side effects", () => {
       machine.refused("InvalidArgument", { kind: "discardEffect", op });
       machine.done(unlinkCommand(rootInodeId, "b"));
       assert.deepEqual(effects(machine), ["delete b"]);
-      machine.done(deletion);
     });
   });
 

@@ -26,12 +26,8 @@ export class ChangedNames {
   applied(events: readonly StateEvent[], index: number): void {
     for (const event of events) {
       if (event.kind !== "ufsChanged") continue;
-      for (const { action, directories } of event.ops) {
-        const paths = action.kind === "rename" ? [action.from, action.to] : [action.path];
-        for (const path of ["", ...paths]) {
-          const name = path.slice(path.lastIndexOf("/") + 1);
-          for (const directory of directories) this.#young.set(`${directory}/${name}`, index);
-        }
+      for (const { parent, name } of event.names) {
+        this.#young.set(`${parent}/${name}`, index).set(`${parent}/`, index);
       }
     }
     if (this.#young.size < namesPerGeneration) return;

@@ -6,7 +6,7 @@
  * Only the leader's memory knows of delays, so a new leader uploads everything at once.
  *
  * Invariants
- * 1. A file that changes all the time is uploaded at least every `maxDelayFactor + 1` delays.
+ * 1. No change is held back for longer than `maxDelayFactor + 1` delays.
  * 2. A delay ends when a client or another operation waits for the upload.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -15,7 +15,7 @@ import { RecentMap } from "../../lib/recent-map.ts";
 import type { StateEvent } from "../state/context.ts";
 import { ufsOpKey } from "../state/keys.ts";
 import { type UfsOp, ufsOp } from "../state/model.ts";
-import { touchesPath } from "../state/queries.ts";
+import { inodeOf, touchesPath } from "../state/queries.ts";
 import type { PointReader } from "../store/types.ts";
 
 const maxDelayFactor = 5;
@@ -26,14 +26,14 @@ const maxRememberedFiles = 20_000;
 /** Monotonic times. */
 interface Burst {
   changedMs: number;
-  /** When an upload was last allowed to start. */
-  uploadedMs: number;
+  /** The version in the UFS, and the time of the first change that found it there. */
+  persistedVersion: number;
+  dirtyMs: number;
 }
 
 interface Delay {
   readonly op: UfsOp;
   readonly path: string;
-  readonly burst: Burst;
   readonly cancelTimer: () => void;
 }
 
@@ -75,12 +75,7 @@ export class WriteBackDelay {
   /** Ends the delay of one file, or of all files. Returns the operations that were delayed. */
   flush(inode?: InodeId): UfsOp[] {
     const inodes = inode === undefined ? [...this.#delays.keys()] : [inode];
-    return inodes.flatMap((each) => {
-      const delay = this.#end(each);
-      if (delay === undefined) return [];
-      delay.burst.uploadedMs = this.#options.clock.monotonicMs();
-      return [delay.op];
-    });
+    return inodes.flatMap((each) => this.#end(each)?.op ?? []);
   }
 
   #queued(op: UfsOp): void {
@@ -98,20 +93,19 @@ export class WriteBackDelay {
   }
 
   #changed(op: UfsOp, { inode, path }: { inode: InodeId; path: string }): void {
-    const { clock, delayMs } = this.#options;
+    const { reader, clock, delayMs } = this.#options;
     const nowMs = clock.monotonicMs();
     this.#end(inode);
-    const burst = this.#bursts.get(inode);
-    const leftMs = burst === undefined ? 0 : burst.uploadedMs + maxDelayFactor * delayMs - nowMs;
-    const isInBurst = burst !== undefined && nowMs - burst.changedMs < delayMs;
-    if (!isInBurst || leftMs <= 0 || this.#delays.size >= maxDelayedFiles) {
-      this.#bursts.set(inode, { changedMs: nowMs, uploadedMs: nowMs });
-      return;
-    }
-    burst.changedMs = nowMs;
-    // The timer leaves `uploadedMs` alone: by then an overwrite may have superseded this upload.
+    const last = this.#bursts.get(inode);
+    const persistedVersion = inodeOf(reader, inode)?.persistedVersion ?? 0;
+    // Only a finished upload resets the age: one that was allowed to start may still be dropped.
+    const dirtyMs = last?.persistedVersion === persistedVersion ? last.dirtyMs : nowMs;
+    this.#bursts.set(inode, { changedMs: nowMs, persistedVersion, dirtyMs });
+    const isInBurst = last !== undefined && nowMs - last.changedMs < delayMs;
+    const isOverdue = nowMs - dirtyMs >= maxDelayFactor * delayMs;
+    if (!isInBurst || isOverdue || this.#delays.size >= maxDelayedFiles) return;
     const cancelTimer = clock.after(delayMs, () => this.#end(inode));
-    this.#delays.set(inode, { op, path, burst, cancelTimer });
+    this.#delays.set(inode, { op, path, cancelTimer });
   }
 
   #end(inode: InodeId): Delay | undefined {

@@ -31,7 +31,7 @@ import {
   mountKey,
   policyRowKey,
 } from "./keys.ts";
-import { count, type Inode, inode, type Mount, mount, storedId, type UfsOp } from "./model.ts";
+import { count, type Inode, inode, type Mount, mount, storedId, type Link } from "./model.ts";
 import type { NewNames } from "./new-names.ts";
 import { countsOf, ownPolicy, type PolicyCounts } from "./path-policies.ts";
 import { inodeCount, inodeOf, mountOf, nextId } from "./queries.ts";
@@ -48,8 +48,8 @@ export type StateEvent =
   /** It was given up, or is to be tried again. */
   | { readonly kind: "ufsOpChanged"; readonly mount: MountId; readonly op: UfsOpId }
   | { readonly kind: "ufsOpDone"; readonly mount: MountId; readonly op: UfsOpId }
-  /** These operations have ended, and may have changed their names in the UFS. */
-  | { readonly kind: "ufsChanged"; readonly ops: readonly UfsOp[] }
+  /** Operations have ended that may have changed these names in the UFS. */
+  | { readonly kind: "ufsChanged"; readonly names: readonly Link[] }
   /** Write-back of the file was asked for explicitly, and is not to be delayed. */
   | { readonly kind: "persistRequested"; readonly inode: InodeId }
   | { readonly kind: "directoryLoaded"; readonly directory: InodeId }

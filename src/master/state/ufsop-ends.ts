@@ -11,7 +11,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
-import { advanceBase, baseOf, sourceNameOf } from "./base-versions.ts";
+import { advanceBase, baseOf, sourceNameOf, targetNameOf } from "./base-versions.ts";
 import { afterSkipped } from "./conflicts.ts";
 import { markPersisted, moveSource } from "./content.ts";
 import { type Context, patchInode, patchUnseen, refuse } from "./context.ts";
@@ -81,7 +81,8 @@ export function filesRemoved(context: Context, { files }: Of<"filesRemoved">): C
 
 /** A listing from before these ended does not tell what the store has in their directories. */
 function storeChanged(context: Context, ended: readonly UfsOp[]): void {
-  context.notes.events.push({ kind: "ufsChanged", ops: ended });
+  const names = ended.flatMap((op) => [sourceNameOf(op), targetNameOf(op)]);
+  context.notes.events.push({ kind: "ufsChanged", names });
   const left = new Set(ended.map(leftBy));
   for (const directory of new Set(ended.flatMap(({ directories }) => directories))) {
     const of = inodeOf(context.state, directory);

@@ -52,7 +52,15 @@ describe("coalescing of write-back", () => {
       if (second <= 60 || second === 90) change();
       if (upload() > 0) seconds.push(second);
     }
-    assert.deepEqual(seconds, [25, 50, 65, 90]);
+    assert.deepEqual(seconds, [26, 52, 65, 90]);
+  });
+
+  it("does not delay the successor of an overdue upload that was superseded", () => {
+    for (let second = 1; second <= 30; second++) {
+      clock.advance(1000);
+      change();
+    }
+    assert.equal(upload(), 1);
   });
 
   for (const [cause, act] of Object.entries<() => void>({

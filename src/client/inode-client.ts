@@ -197,7 +197,8 @@ export class InodeClient implements FileSystem {
   }
 
   statFs(inode?: InodeId): Promise<Room> {
-    return this.#metadata.read(masterApi.statFs, { inode });
+    const { writeType } = this.#options.config.client;
+    return this.#metadata.read(masterApi.statFs, { inode, writeType });
   }
 
   /** Drops cached copies of a persisted file; answers how many containers were asked to go. */

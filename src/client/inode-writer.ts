@@ -136,7 +136,10 @@ export class InodeWriter {
     this.#isSeen = true;
     const mtime = this.#mtime ?? this.#writtenAt;
     const ctime = laterOf(this.#status.ctime, this.#writtenAt);
-    return { ...this.#status, mtime, ctime, size: this.#size };
+    // Uncommitted bytes may have filled holes, or made some behind the former end.
+    const dataBytes = this.#status.size - (this.#status.holes ?? 0) + this.#upload.unpublishedBytes;
+    const holes = dataBytes < this.#size ? this.#size - dataBytes : undefined;
+    return { ...this.#status, mtime, ctime, size: this.#size, holes };
   }
 
   get size(): number {

@@ -77,8 +77,8 @@ export class SharedFile {
     if (this.#shown === undefined || this.#shown.version < status.version) this.#shown = status;
     const { writer } = this;
     if (writer === undefined || !writer.dirty) return status;
-    const { size, mtime, ctime } = writer.show();
-    return { ...status, size, mtime, ctime: laterOf(status.ctime, ctime) };
+    const { size, holes, mtime, ctime } = writer.show();
+    return { ...status, size, holes, mtime, ctime: laterOf(status.ctime, ctime) };
   }
 
   /** Versions that its handles read and can go on reading when they are others' past; `latest`: the one that the masters have. */

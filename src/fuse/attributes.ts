@@ -31,6 +31,11 @@ const typeBits: Readonly<Record<FileKind, number>> = {
 /** What mknod(2) makes. */
 const nodeKinds = ["file", "fifo", "socket", "charDevice", "blockDevice"] as const;
 const typeMask = 0o170000;
+const diskBlockBytes = 4096;
+/** Shorter link targets are stored in the inode. */
+const inlineTargetBytes = 60;
+/** With a name of typical length. */
+const directoryEntryBytes = 24;
 /** What programs should read and write at once: the largest request of libfuse 2. */
 export const preferredBytes = 128 * 1024;
 
@@ -52,9 +57,16 @@ export function attributesOf(status: FileStatus): Attributes {
   };
 }
 
-/** The room that an inode takes, in units of 512 bytes. */
-export function blocksOf({ size, holes = 0 }: Pick<FileStatus, "size" | "holes">): number {
-  return Math.ceil(Math.max(0, size - holes) / 512);
+/** Returns `st_blocks`, in units of 512 bytes, as ext4 with blocks of 4 KiB would report it. */
+export function blocksOf({
+  kind,
+  size,
+  holes = 0,
+}: Pick<FileStatus, "kind" | "size" | "holes">): number {
+  if (kind === "symlink" && size < inlineTargetBytes) return 0;
+  // The size of a directory is the number of its entries.
+  const bytes = kind === "directory" ? (size + 1) * directoryEntryBytes : Math.max(0, size - holes);
+  return Math.ceil(bytes / diskBlockBytes) * (diskBlockBytes / 512);
 }
 
 /** Type and permission bits. */

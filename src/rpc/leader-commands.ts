@@ -30,6 +30,8 @@ export const ufsEntry = struct({
   target: optional(name),
   /** The listing does not show mode, owner and mtime. */
   attributesPending: appended(boolean),
+  /** Bytes of a sparse file that take no space. */
+  holes: appended(unsigned()),
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 

@@ -50,6 +50,7 @@ import {
   stagedObject,
   treeOpInfo,
   workerInfo,
+  writeType,
 } from "./namespace.ts";
 import { recoveryBound } from "./recovery-bound.ts";
 import { effectivePolicy, pathPolicy } from "./path-policy.ts";
@@ -344,10 +345,13 @@ export const masterApi = {
       ageMs: optional(unsigned()),
     }),
   ),
-  /** The room in the workers' tiers; for an inode that a quota holds for, what that allows and what is used of it. */
+  /**
+   * Without an inode: the workers' tiers. With one: its quota if it has any, else the space for new
+   * files there, which have `writeType` unless a policy says otherwise. Cache never counts as used.
+   */
   statFs: method(
     "statFs",
-    struct({ inode: appended(inode), caller: by }),
+    struct({ inode: appended(inode), caller: by, writeType: appended(writeType) }),
     struct({
       inodes: unsigned(),
       capacityBytes: unsigned(),

@@ -11,6 +11,7 @@ const problemKind = word(
   "unreachableUfs",
   "stuckWriteBack",
   "conflicts",
+  "failingSpill",
   "deadMount",
 );
 

@@ -153,6 +153,8 @@ export const task = union({
   /** Uploads the bytes of the layout, which are those of one container, as a staging object. */
   stage: { taskId: unsigned(), mount: mountTarget, path: name, layout: fileLayout },
   deleteStaging: { taskId: unsigned(), mount: mountTarget, path: name },
+  /** Asks how many more bytes a UFS can take. */
+  freeSpace: { taskId: unsigned(), uri: text },
   runJob: {
     taskId: unsigned(),
     lineage: unsigned<LineageId>(),
@@ -265,6 +267,7 @@ export const taskResult = union({
     stdoutTail: appended(text),
   },
   staged: { taskId: unsigned(), fingerprint: text },
+  freeSpace: { taskId: unsigned(), bytes: unsigned() },
   dropped: { taskId: unsigned() },
   /** The worker has the container, and keeps it if it was to. */
   copied: { taskId: unsigned() },

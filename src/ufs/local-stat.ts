@@ -20,6 +20,7 @@ export async function entryOf(anchor: Anchor, name: string): Promise<UfsStat | u
 }
 
 export function toStat(stat: BigIntStats, target: string | undefined): UfsStat {
+  const holes = stat.isFile() ? Number(stat.size - stat.blocks * 512n) : 0;
   return {
     kind: kindOf(stat),
     size: stat.isSymbolicLink() || stat.isFile() ? Number(stat.size) : 0,
@@ -29,6 +30,7 @@ export function toStat(stat: BigIntStats, target: string | undefined): UfsStat {
     mtime: timestampOf(stat.mtimeNs),
     fingerprint: fingerprintOf(stat),
     target,
+    ...(holes > 0 ? { holes } : {}),
   };
 }
 

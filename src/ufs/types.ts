@@ -33,6 +33,8 @@ export interface UfsStat {
   readonly fingerprint: string;
   /** Of a symbolic link, shown and never followed. */
   readonly target: string | undefined;
+  /** Bytes of a sparse file that take no space. */
+  readonly holes?: number | undefined;
 }
 
 export interface UfsListEntry extends UfsStat {

@@ -12,6 +12,7 @@ import { type JobOptions, runJob, type RunJobTask } from "./job-task.ts";
 import type { UfsMounts } from "./ufs-mounts.ts";
 import { deleteStaging, stage } from "./staging-tasks.ts";
 import { type FileSources, WriteBack } from "./write-back.ts";
+import { freeBytesOf } from "../ufs/free-space.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;
@@ -85,6 +86,8 @@ export class TaskExecutor {
         return stage(task, this.#options, going);
       case "deleteStaging":
         return deleteStaging(task, this.#options, going);
+      case "freeSpace":
+        return { kind: "freeSpace", taskId, bytes: await freeBytesOf(task.uri) };
       case "runJob":
         return this.#runJob(task, signal);
       case "dropContainers": {

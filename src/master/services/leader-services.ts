@@ -39,6 +39,7 @@ import { reclaimEarly } from "./early-reclaim.ts";
 import { Spiller } from "./spiller.ts";
 import { StagingObjects } from "./staging-objects.ts";
 import { WriteBackDelay } from "./write-back-delay.ts";
+import { UfsFreeSpace } from "./free-space.ts";
 
 /** How often it is looked whether a worker was heard of. */
 const hearingMs = 200;
@@ -77,6 +78,7 @@ export class LeaderServices {
   readonly copies: Copies;
   readonly staging: StagingObjects;
   readonly spiller: Spiller;
+  readonly ufsFreeSpace: UfsFreeSpace;
   readonly releases = new Releases();
   readonly #treeOps: TreeOps;
 
@@ -287,6 +289,7 @@ export class LeaderServices {
       packedLayoutOf: layouts.packedLayoutOf.bind(layouts),
     });
     this.spiller = new Spiller({ ...spilling, staging: this.staging, writeBack: this.effects });
+    this.ufsFreeSpace = new UfsFreeSpace({ run, reign, clock });
     void reclaimEarly({
       ...spilling,
       isRetained,

@@ -15,6 +15,7 @@ import { pathsOf } from "./mount-effects.ts";
 import { type MasterParts, readPoint } from "./parts.ts";
 import type { UfsOpQueue } from "./ufs-op-queue.ts";
 import type { WorkerRegistry } from "./worker-registry.ts";
+import type { StagingObjects } from "./staging-objects.ts";
 
 /** Counting stops here, so that the answer stays quick after a large loss. */
 const maxLostFiles = 10_000;
@@ -23,6 +24,7 @@ export interface ProblemSources {
   readonly reader: StateReader;
   readonly registry: WorkerRegistry;
   readonly writeBack: UfsOpQueue;
+  readonly staging: Pick<StagingObjects, "errorOf">;
   readonly workerTimeoutMs: number;
 }
 
@@ -35,6 +37,7 @@ const finders: readonly Finder[] = [
   findUnreachableUfs,
   findStuckWriteBack,
   findConflicts,
+  findFailingSpills,
 ];
 
 export function serveProblems(server: RpcServer, parts: MasterParts): void {
@@ -43,8 +46,8 @@ export function serveProblems(server: RpcServer, parts: MasterParts): void {
   serveConflicts(server, parts);
   server.handle(masterApi.problems, async ({ caller }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
-    const { effects: writeBack } = await parts.leader(signal);
-    const problems = await findProblems({ reader, registry, writeBack, workerTimeoutMs });
+    const { effects: writeBack, staging } = await parts.leader(signal);
+    const problems = await findProblems({ reader, registry, writeBack, staging, workerTimeoutMs });
     if (caller === undefined) return { problems };
     return { problems: problems.map((problem) => ({ ...problem, examples: [] })) };
   });
@@ -131,6 +134,19 @@ function findStuckWriteBack({ reader, writeBack }: ProblemSources): Problem[] {
         path: `${root}/${pathsOf(op)[0]!}`,
         detail: error,
       })),
+    });
+  });
+}
+
+function findFailingSpills({ reader, staging }: ProblemSources): Problem[] {
+  return mountsOf(reader).flatMap((mount) => {
+    const error = staging.errorOf(mount.id);
+    if (error === undefined) return [];
+    return newProblem({
+      kind: "failingSpill",
+      mountId: mount.id,
+      message: `Tiers are filling up, and spilling to ${mountLabel(reader, mount)} fails: ${error}`,
+      hint: "Give the UFS free space, and let workers write to .weir-tmp-staging in its root",
     });
   });
 }

@@ -23,7 +23,6 @@ import {
   pathOf,
   statusOf,
   type Unknown,
-  workersOf,
   xattrOf,
 } from "../state/queries.ts";
 import { type PathOptions, pathSteps, resolvePath } from "../state/path-walk.ts";
@@ -59,6 +58,7 @@ import {
 } from "./read-rights.ts";
 import { nameOfCleanFile } from "./revalidation.ts";
 import { noInode } from "./serve-paths.ts";
+import { spaceAt } from "./free-space.ts";
 
 /** Most names in one page of a listing: it is read in one turn, and each name's inode is searched for. */
 const longestPage = 500;
@@ -313,17 +313,17 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     return { appliedIndex: appliedIndex(), policies: dataPoliciesOf(store) };
   });
 
-  server.handle(masterApi.statFs, async ({ inode, caller }, { signal }) => {
+  server.handle(masterApi.statFs, async ({ inode, caller, writeType }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
     if (inode !== undefined) needReachable(store, caller, inode, "any");
     const { bytes, inodes } = inode === undefined ? noQuotas : tightestQuotas(store, inode);
-    const live = workersOf(store).filter((worker) => worker.state === "live");
-    const sum = (values: readonly number[]) => values.reduce((total, value) => total + value, 0);
+    const space =
+      bytes === undefined
+        ? await spaceAt(parts, { inode, writeType }, signal)
+        : { capacityBytes: bytes.limit, usedBytes: bytes.used };
     return {
+      ...space,
       inodes: inodes?.used ?? inodeCount(store),
-      capacityBytes:
-        bytes?.limit ?? sum(live.flatMap(({ tiers }) => tiers.map((tier) => tier.quotaBytes))),
-      usedBytes: bytes?.used ?? sum(live.map(({ id }) => sum(parts.registry.usedBytes(id)))),
       freeInodes: inodes && Math.max(0, inodes.limit - inodes.used),
     };
   });

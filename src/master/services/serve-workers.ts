@@ -110,7 +110,8 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   );
 
   server.handle(masterApi.spaceOutlook, async ({ inode }, { signal }) => {
-    const { spiller } = await parts.leader(signal);
+    const { spiller, writeBackDelay } = await parts.leader(signal);
+    writeBackDelay.flush();
     return spiller.outlook(inode);
   });
 

@@ -42,7 +42,7 @@ import {
 import { extentRange, offsetOfExtent } from "./keys.ts";
 import type { Inode } from "./model.ts";
 import { oldObjectOf } from "./old-objects.ts";
-import { containerOf, namedSource, shownSource } from "./queries.ts";
+import { containerOf, holesOf, namedSource, shownSource } from "./queries.ts";
 import { needStorableSize } from "./ufs-limits.ts";
 
 /** Stored extents that each range of a change may overlap or touch and that do not count: a commit has few ranges. */
@@ -138,7 +138,7 @@ export function changeContent(
     extentCount,
     size,
     oldObject: source === undefined ? oldObjectOf(of) : undefined,
-    source,
+    source: withFewerHoles(source, isTailLong ? of.size : taken),
     cleared,
     compaction,
     evacuation: evacuationAfter(context, of, { deadBytes, extentCount }),
@@ -185,6 +185,15 @@ function needOutsideTail(of: Inode, added: readonly Extent[]): void {
   const last = added[added.length - 1];
   if (from === undefined || last === undefined || endOf(last) <= from) return;
   refuse("Busy", `what was cut off at ${from} is still being taken away`);
+}
+
+/**
+ * Accounts for `bytes` that were replaced or cut off. The places of an object's holes are unknown,
+ * so all count as holes: archivers skip the content of a file that claims to have no blocks.
+ */
+export function withFewerHoles(source: Inode["source"], bytes: number): Inode["source"] {
+  if (source?.holes === undefined) return source;
+  return { ...source, holes: source.holes > bytes ? source.holes - bytes : undefined };
 }
 
 /** What is left of the source when the file has changed. */
@@ -253,12 +262,11 @@ export function markPersisted(
     const cleared = of.form === "extents" ? clearExtents(context, of, writeId) : of.cleared;
     patchInode(context, of.id, {
       form: "source",
-      // The store's object has zeros there, which are bytes like others.
       holes: undefined,
       extentCount: 0,
       cleared,
       compaction: withoutRunning(of.compaction),
-      source: { writeId, fingerprint, size: of.size },
+      source: { writeId, fingerprint, size: of.size, holes: holesOf(of) },
       former: undefined,
       oldObject: undefined,
       persistence: "persisted",
@@ -302,8 +310,8 @@ function moveToNewObject(
 ): Inode["source"] {
   if (of.form === "source" || of.source === undefined) return of.source;
   const writeId = context.position as number as WriteId;
-  const { shown } = of.source;
-  if (shown !== undefined) return { writeId, fingerprint, size, shown };
+  const { shown, holes } = of.source;
+  if (shown !== undefined) return { writeId, fingerprint, size, shown, holes };
   // However many extents name it, none is written for that.
-  return { writeId, fingerprint, size, named: namedSource(of) };
+  return { writeId, fingerprint, size, named: namedSource(of), holes };
 }

@@ -4,7 +4,7 @@
  * of the object, as `source.shown` has it.
  */
 import { compactionAfter } from "./compaction.ts";
-import { keepForJobs } from "./content.ts";
+import { keepForJobs, withFewerHoles } from "./content.ts";
 import { type Context, patchInode, refuse } from "./context.ts";
 import { evacuationAfter } from "./evacuation.ts";
 import {
@@ -70,7 +70,7 @@ export function makeHole(
   patchInode(context, of.id, {
     ...keepForJobs(context, of),
     ...{ form: "extents", extentCount, holes: (of.holes ?? 0) + taken },
-    source: sourceBeside(of, { isNamed: isShown, extentCount }),
+    source: withFewerHoles(sourceBeside(of, { isNamed: isShown, extentCount }), taken),
     compaction: compactionAfter(context, of, { removed: [hole], extentCount, size: of.size }),
     evacuation: evacuationAfter(context, of, { deadBytes: taken, extentCount }),
     version: of.version + 1,

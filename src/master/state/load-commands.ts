@@ -159,7 +159,11 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
       persistedVersion: 1,
       link,
       ...(isFile
-        ? { size, form: "source", source: { writeId, fingerprint, size, since } }
+        ? {
+            size,
+            form: "source",
+            source: { writeId, fingerprint, size, since, holes: entry.holes },
+          }
         : { size: 0 }),
       movedAt: !isFile ? context.wallTime : undefined,
     },
@@ -191,7 +195,12 @@ function refresh(context: Context, of: Inode, entry: UfsEntry): void {
     size,
     mtime,
     ctime: context.wallTime,
-    source: { writeId: context.position as number as WriteId, fingerprint, size },
+    source: {
+      writeId: context.position as number as WriteId,
+      fingerprint,
+      size,
+      holes: entry.holes,
+    },
     version: of.version + 1,
     persistedVersion: of.version + 1,
     // A job that made the former content makes this one no more.

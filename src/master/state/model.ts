@@ -148,6 +148,8 @@ export const inode = struct({
       named: appended(writeId),
       /** Wall time in seconds at which a listing first told of the file. Absent: it was made here. */
       since: appended(unsigned()),
+      /** A lower bound of the bytes in holes of the object that still show in the file; for `du`. */
+      holes: appended(unsigned()),
     }),
   ),
   /**

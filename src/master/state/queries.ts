@@ -138,6 +138,11 @@ export function firstLinkOf(reader: PointReader, id: InodeId): Link | undefined 
   return inodeOf(reader, id)?.link ?? reader.read(links, parentKey(id))?.[0];
 }
 
+/** Returns the bytes in holes of a file and of its UFS object; undefined if none are known. */
+export function holesOf({ holes, source }: Inode): number | undefined {
+  return source?.holes === undefined ? holes : source.holes + (holes ?? 0);
+}
+
 /** What `stat` shows of an inode. */
 export function statusOf(of: Inode): FileStatus {
   return {
@@ -163,7 +168,7 @@ export function statusOf(of: Inode): FileStatus {
     rdev: of.rdev,
     hasAcl: ((of.acl ?? 0) & accessAclBit) === 0 ? undefined : true,
     hasXattrs: of.xattrCount === undefined ? undefined : true,
-    holes: of.holes,
+    holes: holesOf(of),
     placement: of.placement,
     parent: of.kind === "directory" ? of.link?.parent : undefined,
     isImmutable: undefined,

@@ -139,6 +139,7 @@ export function obey(task: Task): TaskResult {
       return { kind: "dropped", taskId };
     case "copyContainer":
       return { kind: "copied", taskId };
+    case "freeSpace":
     case "compact":
     case "runJob":
       return { kind: "failed", taskId, code: "NotSupported", message: "no jobs here" };

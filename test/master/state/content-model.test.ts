@@ -7,7 +7,7 @@ import { extentsOf } from "../../../src/master/services/listings.ts";
 import { clearStepLimit, decodeExtent } from "../../../src/master/state/extent-rows.ts";
 import { clearingOfKey, extentRange } from "../../../src/master/state/keys.ts";
 import { isMoot } from "../../../src/master/state/moot-ops.ts";
-import { containerOf, containerUse } from "../../../src/master/state/queries.ts";
+import { containerOf, containerUse, holesOf } from "../../../src/master/state/queries.ts";
 import type { Command } from "../../../src/rpc/commands.ts";
 import type { Extent } from "../../../src/rpc/namespace.ts";
 import { followInMemory } from "./history/another-master.ts";
@@ -542,7 +542,7 @@ describe("content", () => {
           const found = await world.read();
           assert.deepEqual(found, world.bytes);
           const zeros = world.bytes.filter((byte) => byte === 0).length;
-          assert.ok((file.holes ?? 0) <= zeros, "data counts as a hole");
+          assert.ok((holesOf(file) ?? 0) <= zeros, "data counts as a hole");
           const known = byVersion.get(file.version);
           assert.equal(known ?? found.join(), found.join(), "one version, two contents");
           byVersion.set(file.version, found.join());

@@ -351,12 +351,22 @@ export class LocalStorage {
     this.#stopLooking ??= this.#clock.after(idleLookMs, () => {
       this.#stopLooking = undefined;
       for (const [name, entry] of this.#entries) {
-        const isBusy = entry.isOpening || entry.growing !== undefined || entry.holds.size > 0;
-        if (!entry.wasUsed && !isBusy) this.#drop(name, entry);
-        entry.wasUsed = isBusy;
+        if (!entry.wasUsed && !isBusy(entry)) this.#drop(name, entry);
+        entry.wasUsed = isBusy(entry);
       }
+      const workers = new Set([...this.#entries.values()].map(({ shared }) => shared));
+      for (const shared of workers) void this.#yieldIfFull(shared);
       this.#lookForIdleLater();
     });
+  }
+
+  /** Returns leases to a worker that refuses writes: one long read may lease a whole tier. */
+  async #yieldIfFull(shared: SharedWorker): Promise<void> {
+    const asking = shared.connection.call(workerApi.status, {}, { deadlineMs: callTimeoutMs });
+    if ((await asking.catch(() => undefined))?.isFull !== true) return;
+    for (const [name, entry] of this.#entries) {
+      if (entry.shared === shared && !isBusy(entry)) this.#drop(name, entry);
+    }
   }
 
   #evict(): void {
@@ -412,4 +422,8 @@ type BlockName = Pick<BlockRead, "container" | "blockIndex">;
 
 function blockName({ container, blockIndex }: BlockName): string {
   return `${containerName(container)}.${String(blockIndex)}`;
+}
+
+function isBusy({ isOpening, growing, holds }: Entry): boolean {
+  return isOpening || growing !== undefined || holds.size > 0;
 }

@@ -166,7 +166,7 @@ export class WriteLease {
   async #exchange({ session, writeId }: Lease, doing: string): Promise<Done> {
     const { results } = await this.#targets.session.mutate(
       [
-        { kind: "releaseLease", inode: this.#inode, writeId },
+        { kind: "releaseLease", inode: this.#inode, writeId, continues: true },
         { kind: "lease", inode: this.#inode },
       ],
       { atomic: true, session },

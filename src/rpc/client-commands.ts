@@ -162,7 +162,12 @@ export const clientCommands = {
     /** When it was last written to, if somebody was told: these stay its times. */
     seenAt: appended(timestamp),
   },
-  releaseLease: { inode, writeId },
+  releaseLease: {
+    inode,
+    writeId,
+    /** The writer takes the next lease in the same request, so no write-back is due. */
+    continues: appended(boolean),
+  },
   /**
    * Ends the session's draft of a file, if it began at `version` or earlier. `complete` allows
    * write-back. The other outcomes give the name its UFS content back; `interrupted` keeps the

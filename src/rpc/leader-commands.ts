@@ -45,7 +45,14 @@ export const maxKept = 500;
 export const maxTreeStep = 200;
 
 /** An output as an attempt wrote it: extents of the container (output inode, epoch). */
-export const attemptOutput = struct({ inode, size: unsigned(), hash: text, extents: list(extent) });
+export const attemptOutput = struct({
+  inode,
+  size: unsigned(),
+  hash: text,
+  extents: list(extent),
+  /** Fingerprint of its staging object, if it was too large for the tiers. */
+  staged: appended(text),
+});
 
 /** Most failures of a step that are told one by one. */
 export const maxFailures = 8;

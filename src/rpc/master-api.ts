@@ -659,6 +659,12 @@ export const masterApi = {
     struct({ worker: unsigned<WorkerId>(), results: list(taskResult) }),
     nothing,
   ),
+  /** Lets a worker upload an output of its running job to a new staging path of this mount. */
+  stageOutput: method(
+    "stageOutput",
+    struct({ inode, writeId: unsigned<WriteId>(), path: name }),
+    struct({ mount: mountTarget }),
+  ),
   /** Finds the staging object of a container; for workers. */
   stagedObject: method(
     "stagedObject",

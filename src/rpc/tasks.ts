@@ -19,10 +19,9 @@ import {
   word,
 } from "../lib/schema.ts";
 import { baseVersion, objectVersion, ufsObstacle } from "./conflicts.ts";
-import { ufsEntry } from "./leader-commands.ts";
+import { attemptOutput, ufsEntry } from "./leader-commands.ts";
 import {
   diskTrouble,
-  extent,
   fileLayout,
   job,
   medium,
@@ -258,11 +257,7 @@ export const taskResult = union({
     /** The last part of standard error, for people. */
     stderrTail: text,
     /** Present if the exit code is 0: what the attempt wrote and this worker keeps. */
-    outputs: optional(
-      list(
-        struct({ inode: unsigned<InodeId>(), size: unsigned(), hash: text, extents: list(extent) }),
-      ),
-    ),
+    outputs: optional(list(attemptOutput)),
     /** The last part of standard output, where that is no output of the job. */
     stdoutTail: appended(text),
   },

@@ -65,6 +65,8 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     if (container === undefined || proved.get(connection.id)?.has(container.directory) !== true) {
       return { address: undefined };
     }
+    // A lease would keep it from being evicted for the writers that are waiting.
+    if (store.isFull && !container.kept) return { address: undefined };
     // Its threads are few, too.
     if (container.directory.hangs) return { address: undefined };
     if (container.isUnsure) {
@@ -85,7 +87,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     const { end, ufs, from = [], promote, ...block } = request;
     const none = { address: undefined };
     const directories = proved.get(connection.id);
-    if (!isKnown() || directories === undefined) return none;
+    if (!isKnown() || directories === undefined || store.isFull) return none;
     if (block.blockLength > store.blockSizeBytes) return none;
     await store.lookUp(block.container);
     // Who then asks for the bytes is told what is wrong.

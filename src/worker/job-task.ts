@@ -2,13 +2,13 @@
  * One attempt of a lineage job: inputs are staged as files of this machine, the job runs, and what it wrote becomes
  * containers that this worker keeps. Nothing is visible to anybody before the leader commits the attempt.
  */
-import { createHash } from "node:crypto";
+import { createHash, type Hash } from "node:crypto";
 import { constants } from "node:fs";
 import { type FileHandle, open, utimes } from "node:fs/promises";
 import { join } from "node:path";
 import type { ContainerId } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
-import type { InodeId, WriteId } from "../lib/ids.ts";
+import type { WriteId } from "../lib/ids.ts";
 import type { JobUser } from "../lineage/confinement.ts";
 import type { JobFile } from "../lineage/runner.ts";
 import type { Extent, FileLayout, Job } from "../rpc/namespace.ts";
@@ -18,6 +18,7 @@ import type { ContainerWriters } from "./container-sink.ts";
 import { makePlaces } from "./job-places.ts";
 import { inputTime, type JobTreeOptions, runInTree } from "./job-tree.ts";
 import type { ScratchSweeper } from "./scratch-sweeper.ts";
+import type { StageOutput } from "./staging-tasks.ts";
 
 export type RunJobTask = Extract<Task, { kind: "runJob" }>;
 type Output = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"]>[number];
@@ -32,6 +33,8 @@ export interface JobOptions extends JobTreeOptions {
   /** Attempts get a directory each below it. */
   readonly scratchDir: string;
   readonly sweeper: ScratchSweeper;
+  /** For outputs that no tier can hold; without it they fail with `NoSpace`. */
+  readonly stageOutput?: StageOutput;
   readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
 }
 
@@ -60,8 +63,13 @@ export async function runJob(
         : await runInTree(attempt, { ...options, hasChecksums });
     const kept: Output[] = [];
     if (ran.exitCode === 0) {
+      // No output can be evicted before all are committed, so they must fit together.
+      let spaceBytes = Math.max(...options.store.tiers.map(({ limitBytes }) => limitBytes));
       for (const [place, { inode }] of task.outputs.entries()) {
-        kept.push(await keepOutput(outputs[place]!.path, inode, task.epoch, options));
+        const id = { inode, writeId: task.epoch };
+        const output = await keepOutput(outputs[place]!.path, id, options, { spaceBytes, signal });
+        if (output.staged === undefined) spaceBytes -= output.size;
+        kept.push(output);
       }
     }
     const { taskId, lineage, epoch } = task;
@@ -133,11 +141,11 @@ async function stage(
 
 async function keepOutput(
   path: string,
-  inode: InodeId,
-  epoch: WriteId,
+  id: ContainerId,
   options: JobOptions,
+  { spaceBytes, signal }: { readonly spaceBytes: number; readonly signal: AbortSignal },
 ): Promise<Output> {
-  const id: ContainerId = { inode, writeId: epoch };
+  const { inode, writeId: epoch } = id;
   // Of the same attempt, asked for twice.
   const leftover = await options.store.lookUp(id);
   if (leftover !== undefined) options.store.drop(leftover);
@@ -145,7 +153,10 @@ async function keepOutput(
   const file = await openOutput(path, options.jobUser);
   try {
     const { size } = await file.stat();
-    if (size > 0) {
+    let staged: string | undefined;
+    if (size > spaceBytes && options.stageOutput !== undefined) {
+      staged = await options.stageOutput(id, hashed(chunksOf(file, size), hash), { size, signal });
+    } else if (size > 0) {
       const sink = await options.writers.open(id, { resumeAt: 0 });
       try {
         for await (const chunk of chunksOf(file, size)) {
@@ -162,9 +173,17 @@ async function keepOutput(
       }
     }
     const extents = extentsOf(size, epoch, options.store.blockSizeBytes);
-    return { inode, size, hash: hash.digest("hex"), extents };
+    return { inode, size, hash: hash.digest("hex"), extents, staged };
   } finally {
     await file.close();
+  }
+}
+
+/** Adds chunks to a hash, and yields copies of them that an upload may keep. */
+async function* hashed(chunks: AsyncIterable<Uint8Array>, hash: Hash): AsyncGenerator<Uint8Array> {
+  for await (const chunk of chunks) {
+    hash.update(chunk);
+    yield Buffer.from(chunk);
   }
 }
 

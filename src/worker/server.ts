@@ -44,6 +44,7 @@ import { TaskExecutor } from "./task-executor.ts";
 import { openTiers } from "./tiers.ts";
 import { Pins } from "./pins.ts";
 import { UfsMounts } from "./ufs-mounts.ts";
+import { outputStager } from "./staging-tasks.ts";
 
 export interface RunningWorker {
   /** Port of the control RPC. */
@@ -171,6 +172,7 @@ export async function startWorker(
     jobMountPoint,
     scratchDir,
     sweeper,
+    stageOutput: outputStager(masters, mounts),
     readFile: (layout, signal, lost) => readWholeFile(layout, sources, signal, lost),
     existsInNamespace: (path) => existsInNamespace(masters, path),
     holeBytesOf: (layout, signal) => holeBytesOf(layout, sources.ask, signal),

@@ -111,7 +111,6 @@ describe("Small tiers [needs: s3]", function () {
     await file.close();
     await client.copies.persist("/large/whole", { wait: true });
     assert.ok(content.equals(await readFile(join(ufs, "whole"))));
-    await untilCleaned(ufs);
   });
 
   it("take files from several writers at once, for a bucket and a union", async () => {
@@ -141,7 +140,6 @@ describe("Small tiers [needs: s3]", function () {
       for (const path of ["/s3/f", "/union/f"]) await assertContent(path, content);
       for (let i = 0; i < 30; i++) await assertContent(`/union/${i}`, small);
       await client.remove("/s3/f");
-      await untilCleaned(join(directory, "upper"));
       const isEmpty = async () =>
         (await s3.send(new ListObjectsV2Command({ Bucket }))).KeyCount === 0;
       await eventually("an empty bucket", isEmpty, 60_000);
@@ -152,12 +150,13 @@ describe("Small tiers [needs: s3]", function () {
   });
 
   it("keep an open version readable when it is superseded and spilled", async () => {
-    const ufs = await mountLocal("held");
+    await mountLocal("held");
     const other = await connect();
     const first = randomBytes(2 * MiB);
     const file = await create("/held", "f");
     await file.write(0, first);
-    await file.sync();
+    // Seeking commits without asking for write-back.
+    await file.seek(0, "data");
     const reader = await other.open("/held/f");
     await file.write(0, randomBytes(20 * MiB));
     await file.close();
@@ -165,7 +164,16 @@ describe("Small tiers [needs: s3]", function () {
     await reader.close();
     await other.close();
     await client.remove("/held/f");
-    await untilCleaned(ufs);
+  });
+
+  it("take the output of a job that is larger than they are", async () => {
+    await mountLocal("job");
+    const argv = ["sh", "-c", `yes | head -c ${20 * MiB} >"$0"`, "{out}"];
+    const job = { argv, environment: {}, timeoutMs: 60_000, captureStdout: false };
+    await client.lineages.run(
+      await client.lineages.record({ inputs: [], outputs: ["/job/out"], job }),
+    );
+    await assertContent("/job/out", Buffer.alloc(20 * MiB, "y\n"));
   });
 
   it("say why a MUST_CACHE file does not fit, and reclaim it when it is deleted", async () => {
@@ -202,5 +210,9 @@ describe("Small tiers [needs: s3]", function () {
     await client.mounts.remove("/lost", { force: true });
     await file.close().catch(() => undefined);
     await untilCleaned(ufs);
+  });
+
+  it("leave no staging objects of files that were persisted or deleted", async () => {
+    for (const name of ["large", "upper", "held", "job"]) await untilCleaned(join(directory, name));
   });
 });

@@ -18,6 +18,7 @@ import { dutiesOf } from "./listings.ts";
 import { type MasterParts, readPoint } from "./parts.ts";
 import { wholeCopies } from "./wanted-copies.ts";
 import type { Heartbeat } from "./worker-registry.ts";
+import { stagingOf } from "../state/staging.ts";
 
 /** Longest that a heartbeat is held back, whatever the worker asks for: silence must not look like death. */
 const longestWaitMs = 5000;
@@ -106,6 +107,16 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     proofs.only("stagedObject", async ({ inode, writeId }, { signal }) => {
       await readPoint(parts, "linearizable", { signal });
       return { staged: containerOf(store, inode, writeId)?.staged };
+    }),
+  );
+
+  server.handle(
+    masterApi.stageOutput,
+    proofs.only("stageOutput", async (object, { signal }) => {
+      await leadership.whenReigning(signal);
+      const [result] = await proposer.propose([{ kind: "startStaging", ...object }], signal);
+      unwrap(result!, `Cannot spill inode ${object.inode}, which is larger than the tiers`);
+      return { mount: stagingOf(store, object)!.mount };
     }),
   );
 

@@ -18,7 +18,7 @@ import { effectLeasePart, type MountTarget, unmountedId } from "../../rpc/tasks.
 import { wholeBlocks } from "../state/extents.ts";
 import { allStagingRange, containerKey, containerOfKept } from "../state/keys.ts";
 import { clusterOf, containerOf, mountOf, mountTargetOf } from "../state/queries.ts";
-import { stagingOf } from "../state/staging.ts";
+import { isStagingInUse, stagingOf } from "../state/staging.ts";
 import type { StateReader } from "../store/types.ts";
 import { repeatWhileLeading } from "./leader-loop.ts";
 import type { Reign } from "./leadership.ts";
@@ -136,7 +136,7 @@ export class StagingObjects {
     await reader.readAhead(ids.map(({ inode, writeId }) => containerKey(inode, writeId)));
     const unused = new Map<MountId, Unused[]>();
     for (const id of ids) {
-      const isUsed = containerOf(reader, id.inode, id.writeId)?.staged !== undefined;
+      const isUsed = isStagingInUse(reader, id);
       const row = isUsed || this.isUploading(id) ? undefined : stagingOf(reader, id);
       if (row === undefined || this.#cleaning.has(row.mount.id)) continue;
       if (!unused.has(row.mount.id)) unused.set(row.mount.id, []);

@@ -167,7 +167,7 @@ export function punch(context: Context, command: Of<"punch">): CommandResult {
 /** Result: the status. */
 export function releaseLease(context: Context, command: Of<"releaseLease">): CommandResult {
   needLease(context, command);
-  endLease(context, command.inode);
+  endLease(context, command.inode, command);
   return shown(context, command.inode);
 }
 

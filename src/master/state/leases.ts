@@ -87,13 +87,17 @@ export function fenceLease(
 }
 
 /** Ends the lease: what was committed is persisted by the write type, what was not is nobody's. */
-export function endLease(context: Context, id: InodeId): void {
+export function endLease(
+  context: Context,
+  id: InodeId,
+  { continues }: { readonly continues?: boolean | undefined } = {},
+): void {
   const { lease } = inodeOf(context.state, id)!;
   if (lease === undefined) return;
   context.state.delete(leaseKey(lease.session, id));
   if (lease.recalledAtMs !== undefined) context.state.delete(recallKey(id));
   patchUnseen(context, id, { lease: undefined });
   retireContainer(context, id, lease.writeId);
-  persistByWriteType(context, id);
+  if (continues !== true) persistByWriteType(context, id);
   retireInode(context, id);
 }

@@ -35,6 +35,7 @@ import { needSuperuser } from "./permissions.ts";
 import { persistFile } from "./ufsops.ts";
 import { inodeOf, isReachable, lineageOf, linksOf, workerOf } from "./queries.ts";
 import { needStorableName } from "./ufs-limits.ts";
+import { finishStaging, stagingOf } from "./staging.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
@@ -201,6 +202,12 @@ export function commitAttempt(context: Context, command: Of<"commitAttempt">): C
     }
     const version = of.committed ? file.version : file.version + 1;
     setContent(context, file, { ...output, version });
+    if (output.staged !== undefined) {
+      const id = { inode: file.id, writeId: epoch };
+      const path = stagingOf(context.state, id)?.path ?? "";
+      finishStaging(context, { ...id, path, fingerprint: output.staged });
+      if (file.nlink > 0) persistFile(context, inodeOf(context.state, file.id)!);
+    }
     // What was made before it was invalidated is in the store still, or was to come there.
     const isMeantForStore = file.persistedVersion > 0 || file.persistOp !== undefined;
     const isOutdated = !of.committed && isMeantForStore && file.nlink > 0;

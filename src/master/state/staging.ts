@@ -14,10 +14,10 @@ import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { PointReader } from "../store/types.ts";
 import { markStaged } from "./containers.ts";
-import { type Context, needInode, needWritable, refuse } from "./context.ts";
+import { type Context, needInode, needWritableMount, refuse } from "./context.ts";
 import { stagingKey } from "./keys.ts";
 import { type Staging, staging } from "./model.ts";
-import { containerOf, mountOf, mountTargetOf } from "./queries.ts";
+import { containerOf, containerUse, mountOf, mountTargetOf } from "./queries.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
@@ -29,23 +29,36 @@ export function stagingOf(
   return reader.read(staging, stagingKey(inode, writeId));
 }
 
-/** Records that a sealed container is about to be uploaded. */
+/** Whether a container uses its staging object, or a running job is producing it. */
+export function isStagingInUse(
+  reader: PointReader,
+  id: { readonly inode: InodeId; readonly writeId: WriteId },
+): boolean {
+  const isStaged = containerOf(reader, id.inode, id.writeId)?.staged !== undefined;
+  return isStaged || containerUse(reader, id) === "writing";
+}
+
+/** Records that a sealed container, or a job's output, is about to be uploaded. Idempotent. */
 export function startStaging(context: Context, command: Of<"startStaging">): CommandResult {
   const { state } = context;
   const { inode, writeId, path } = command;
   if (!isStagingPath(path)) refuse("InvalidArgument", "the path is not a staging path");
   const file = needInode(context, inode);
-  needWritable(context, file);
-  if (containerOf(state, inode, writeId) === undefined) refuse("NotFound", "no such container");
+  needWritableMount(context, file);
+  if (containerUse(state, command) === "unknown") refuse("NotFound", "no such container");
   if (file.lease?.writeId === writeId) refuse("Busy", "the container is still being written");
-  if (stagingOf(state, command) !== undefined) refuse("Busy", "it already has a staging object");
+  if ((stagingOf(state, command)?.path ?? path) !== path)
+    refuse("Busy", "it already has a staging object");
   const mount = mountTargetOf(mountOf(state, file.mountId)!);
   state.write(staging, stagingKey(inode, writeId), { path, mount });
   return { ok: true };
 }
 
 /** Records a completed upload, and turns the container's replicas into cache. */
-export function finishStaging(context: Context, command: Of<"finishStaging">): CommandResult {
+export function finishStaging(
+  context: Context,
+  command: Omit<Of<"finishStaging">, "kind">,
+): CommandResult {
   const { inode, writeId, path, fingerprint } = command;
   const started = stagingOf(context.state, command);
   if (started?.path !== path || containerOf(context.state, inode, writeId) === undefined) {
@@ -59,7 +72,7 @@ export function finishStaging(context: Context, command: Of<"finishStaging">): C
 export function forgetStaging(context: Context, command: Of<"forgetStaging">): CommandResult {
   const { inode, writeId, path } = command;
   if (stagingOf(context.state, command)?.path !== path) refuse("NotFound", "no such object");
-  if (containerOf(context.state, inode, writeId)?.staged !== undefined) {
+  if (isStagingInUse(context.state, command)) {
     refuse("Busy", "the staging object is in use");
   }
   context.state.delete(stagingKey(inode, writeId));

@@ -171,6 +171,7 @@ describe("commit", () => {
       keepers: [worker],
       since: 1,
       until: undefined,
+      staged: undefined,
       wanted: 2,
     });
     assert.ok(isKept(machine.state, { worker, inode, writeId }));

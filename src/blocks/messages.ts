@@ -66,7 +66,7 @@ const header = union({
   /** More credit: `bytes` on top of all that was granted before. */
   grant: { bytes: unsigned() },
   /** Everything before it is to be held by all workers of the chain; on disk with `sync`. */
-  flush: { id: unsigned(), sync: boolean },
+  flush: { id: unsigned(), sync: boolean, toDisk: appended(boolean) },
   close: { id: unsigned(), keep: boolean },
   /** A `flush` or `close` was carried out by `holders`; `trouble` says why not by others. */
   done: { id: unsigned(), holders: list(worker), trouble: optional(text) },

@@ -61,7 +61,7 @@ export interface ContainerSink {
   readonly length: number;
   append(chunk: Uint8Array): Promise<void>;
   /** All appended bytes can be read by others; with `sync` they are also fsynced where the tier is a disk. */
-  flush(options: { sync: boolean }): Promise<void>;
+  flush(options: FlushOptions): Promise<void>;
   /** `keep: false` takes back what was appended since the opening: the caller never committed it. */
   close(options: { keep: boolean }): Promise<void>;
   /** The writer went away without a close: only what was flushed stays. */
@@ -79,7 +79,7 @@ export interface ContainerWriter {
   /** As `write` of one after the other, where that is done sooner at once. */
   writeAll?(chunks: readonly Uint8Array[]): Promise<void>;
   /** Resolves when every worker of the chain holds all bytes so far (on disk, with `sync`). */
-  flush(options: { sync: boolean }): Promise<void>;
+  flush(options: FlushOptions): Promise<void>;
   close(options: { keep: boolean }): Promise<void>;
   /** Lets go at once; the workers keep only what was flushed. */
   abort(): Promise<void>;
@@ -108,4 +108,10 @@ export interface BlockClient {
     },
   ): Promise<ContainerWriter>;
   close(): Promise<void>;
+}
+
+export interface FlushOptions {
+  readonly sync: boolean;
+  /** First move the container from memory to a disk tier, if one has space. */
+  readonly toDisk?: boolean | undefined;
 }

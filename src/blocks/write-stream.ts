@@ -9,7 +9,12 @@ import { ClientStream } from "./client-stream.ts";
 import type { BlockConnection } from "./connection.ts";
 import { SendWindow, smallestChunkBytes } from "./credit.ts";
 import type { Message } from "./messages.ts";
-import { type ContainerId, containerName, type ContainerWriter } from "./types.ts";
+import {
+  type ContainerId,
+  containerName,
+  type ContainerWriter,
+  type FlushOptions,
+} from "./types.ts";
 
 export interface OpenOptions {
   readonly connection: BlockConnection;
@@ -126,10 +131,10 @@ class StreamWriter implements ContainerWriter {
     this.#check();
   }
 
-  async flush(options: { sync: boolean }): Promise<void> {
+  async flush(options: FlushOptions): Promise<void> {
     this.#check();
     await this.#call((id) => {
-      this.#stream.send({ kind: "flush", id, sync: options.sync });
+      this.#stream.send({ kind: "flush", id, sync: options.sync, toDisk: options.toDisk });
     });
   }
 

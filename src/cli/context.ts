@@ -15,8 +15,8 @@ export interface CliContext {
     isTTY?: boolean;
   };
   readonly stderr: { write(text: string): unknown };
-  /** From this call on SIGINT, SIGTERM and SIGHUP abort the signal (reason: `Cancelled`) instead of ending the process. */
-  interruption(): AbortSignal;
+  /** From this call on SIGINT, SIGTERM and SIGHUP (or `signals`) abort the signal instead of ending the process. */
+  interruption(signals?: readonly NodeJS.Signals[]): AbortSignal;
   connect(config: Config): Promise<WeirClient>;
   /** Runs `src/PART/main` in this process, with these arguments. */
   runPart(part: "master" | "worker" | "fuse", args: readonly string[]): Promise<void>;

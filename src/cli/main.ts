@@ -22,9 +22,9 @@ const context: CliContext = {
   stdin: process.stdin,
   stdout: process.stdout,
   stderr: process.stderr,
-  interruption: () => {
+  interruption: (signals = ["SIGINT", "SIGTERM", "SIGHUP"]) => {
     const controller = new AbortController();
-    for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
+    for (const signal of signals) {
       // npm passes on what the terminal has sent already: the second of a pair means no more than the first.
       process.on(signal, () => {
         interrupted = true;

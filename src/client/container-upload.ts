@@ -42,6 +42,8 @@ interface Container {
   named: boolean;
   /** Some of what is published of it may not be on disk. */
   unsynced: boolean;
+  /** Workers that confirmed having it on a disk tier, where it stays while it is dirty. */
+  onDisk?: readonly WorkerId[];
   /** Some of its bytes lie elsewhere in the file. */
   isScattered: boolean;
 }
@@ -63,6 +65,8 @@ interface UploadParts {
   readonly keepers: () => number;
   /** Whether the write fails with fewer. */
   readonly isStrict: () => boolean;
+  /** Whether a sync may leave the data in a memory tier. */
+  readonly isMemoryOnly: () => boolean;
 }
 
 export class ContainerUpload {
@@ -72,6 +76,7 @@ export class ContainerUpload {
   readonly #lease: WriteLease;
   readonly #keepers: () => number;
   readonly #isStrict: () => boolean;
+  readonly #isMemoryOnly: () => boolean;
   readonly #pace: WritePace;
   #container: Container | undefined;
   /** Log positions [0, #sent) were handed to the container, [0, #published) are published. */
@@ -85,13 +90,14 @@ export class ContainerUpload {
   /** No container with committed bytes was sealed for its length, or for lack of space. */
   #isFirst = true;
 
-  constructor({ inode, targets, log, lease, keepers, isStrict }: UploadParts) {
+  constructor({ inode, targets, log, lease, keepers, isStrict, isMemoryOnly }: UploadParts) {
     this.#inode = inode;
     this.#targets = targets;
     this.#log = log;
     this.#lease = lease;
     this.#keepers = keepers;
     this.#isStrict = isStrict;
+    this.#isMemoryOnly = isMemoryOnly;
     this.#pace = new WritePace(targets.clock);
   }
 
@@ -108,9 +114,9 @@ export class ContainerUpload {
     return this.#log.end - this.#published;
   }
 
-  /** Whether containers that are written to no more have something that may not be on disk. */
-  get leftUnsynced(): boolean {
-    return this.#leftUnsynced;
+  /** Whether some published data may not be on disk. */
+  get hasUnsynced(): boolean {
+    return this.#leftUnsynced || this.#container?.unsynced === true;
   }
 
   /** All that was left is on disk, or of no use any more. */
@@ -139,8 +145,10 @@ export class ContainerUpload {
       const extents = await this.#extentsOf(pieces);
       try {
         const container = this.#container!;
+        // Before the commit, which may replace bytes that an earlier fsync made durable.
+        const isDurable = flush.sync && (await this.#makeDurable(container));
         const result = await this.#name((keepers) => commit(extents, keepers));
-        container.unsynced = !flush.sync;
+        container.unsynced = !isDurable;
         container.isScattered ||= pieces.some(
           (each) => each.fileOffset !== each.logOffset - container.base,
         );
@@ -277,7 +285,17 @@ export class ContainerUpload {
         if (persistence !== "persisted") throw error;
       }
     }
-    if (this.#container !== undefined) this.#container.unsynced = false;
+    const synced = this.#container;
+    if (synced !== undefined) synced.unsynced = !(await this.#makeDurable(synced));
+  }
+
+  /** Moves a synced container out of memory tiers. Returns false if no replica is on disk. */
+  async #makeDurable(container: Container): Promise<boolean> {
+    const { writer, onDisk = [] } = container;
+    if (this.#isMemoryOnly() || writer.workers.some((each) => onDisk.includes(each))) return true;
+    const id = { inode: this.#inode, writeId: this.#lease.held!.writeId };
+    container.onDisk = await this.#targets.moveToDisk(id, writer.length, writer.workers);
+    return container.onDisk.length > 0;
   }
 
   /** After a commit that released the lease: the container is whole, closing it holds nobody up. */

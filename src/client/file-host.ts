@@ -1,9 +1,12 @@
 /** What open files use of the client that they belong to: where they read, where they write, and whom they tell. */
+import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
+import type { InodeId } from "../lib/ids.ts";
+import { isMemoryOnly } from "../rpc/durability.ts";
 import { masterApi } from "../rpc/master-api.ts";
 import { chooseChain } from "./chain.ts";
 import { ContainerOpener } from "./container-opener.ts";
 import type { InodeMetadata } from "./inode-metadata.ts";
-import { syncKept } from "./late-sync.ts";
+import { moveToDisk, syncKept } from "./late-sync.ts";
 import type { Layouts } from "./layouts.ts";
 import type { FileHost } from "./open-file.ts";
 import type { Candidate } from "./placement.ts";
@@ -26,6 +29,23 @@ export function makeFileHost(
   const { operationTimeoutMs, writeType } = config.client;
   const { local, workers, budget, copies, readBytes, awakeClock: clock } = shared;
   const { recoveryWaitMs } = config.master;
+  /** fsync of a file that no disk tier took. Returns the version that the UFS holds. */
+  const syncToUfs = async (inode: InodeId, diskError: unknown): Promise<number> => {
+    const status = await metadata.freshStatus(inode);
+    if (isMemoryOnly(status)) throw diskError;
+    // A file without a name does not outlive a power loss anyway.
+    if (status.nlink === 0) return status.version;
+    const doing = `Cannot sync inode ${String(inode)}`;
+    try {
+      await options.session.execute({ kind: "persist", inode }, doing);
+      await callbacks.waitPersisted(inode, status.version);
+    } catch (cause) {
+      if (hasCode(cause, "NotFound")) return status.version;
+      const why = `neither a disk tier nor the UFS took it (${toWeirError(cause, doing).message})`;
+      throw new WeirError("Unavailable", `${doing}: ${why}`, { cause, outcome: "unknown" });
+    }
+    return status.version;
+  };
   return {
     reads: {
       ...{ layouts, local, workers, blocks, budget, copies, clock },
@@ -36,7 +56,9 @@ export function makeFileHost(
     freshStatus: (inode) => metadata.freshStatus(inode),
     // In the name of all: who may write a file need not be able to ask where it lies.
     syncKept: (inode) =>
-      syncKept(inode, { layouts: shared.layouts, workers, clock, operationTimeoutMs }),
+      syncKept(inode, { layouts: shared.layouts, workers, clock, operationTimeoutMs }).catch(
+        (error: unknown) => syncToUfs(inode, error),
+      ),
     isSessionResumed: () => options.session.isResumed,
     ...callbacks,
   };
@@ -76,6 +98,8 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
       const within = { deadlineMs: operationTimeoutMs, idempotent: true };
       return masters.call(masterApi.spaceOutlook, { inode }, within);
     },
+    moveToDisk: (container, end, holders) =>
+      moveToDisk(container, { end, holders: new Set(holders) }, { workers, operationTimeoutMs }),
     blockSizeBytes: (inode) => layouts.blockSizeBytes(inode),
     getStatus: (inode) => metadata.freshStatus(inode),
     makeWhole: async (inode) => {

@@ -159,8 +159,8 @@ export interface FileHandle {
    */
   flush(isLastClose?: () => Promise<boolean>): Promise<void>;
   /**
-   * As `flush`, and on disk where the tier is one: all of the file, by whatever handle of this client it was written. Keeps the
-   * write lease.
+   * As `flush`, and makes the whole file survive a power loss, whoever wrote it: its bytes are on a
+   * disk tier or in the UFS. A MUST_CACHE file may stay in memory. Keeps the write lease.
    */
   sync(): Promise<void>;
   /** Flushes, and forgets the handle also when that fails. */

@@ -11,6 +11,7 @@
 import { hasCode, toWeirError, WeirError, withOutcomeUnknown } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { ClientCommand } from "../rpc/client-commands.ts";
+import { isMemoryOnly } from "../rpc/durability.ts";
 import type { FileStatus, Timestamp } from "../rpc/namespace.ts";
 import { laterOf } from "../rpc/relatime.ts";
 import { ContainerUpload } from "./container-upload.ts";
@@ -124,6 +125,7 @@ export class InodeWriter {
       ...{ inode, targets, log: this.#log, lease },
       keepers,
       isStrict,
+      isMemoryOnly: () => isMemoryOnly(this.#status),
     });
   }
 
@@ -161,9 +163,9 @@ export class InodeWriter {
     return this.dirty || this.#lease.held !== undefined;
   }
 
-  /** Whether all of the file is on disk, where its tiers are, after a `flush` with `sync`. */
+  /** Whether all of the file is as durable as fsync promises, after a `flush` with `sync`. */
   get isSynced(): boolean {
-    return !this.#isBaseUnsynced && !this.#upload.leftUnsynced;
+    return !this.#isBaseUnsynced && !this.#upload.hasUnsynced;
   }
 
   /** All of a version is on disk that this writer had let go. */
@@ -267,7 +269,7 @@ export class InodeWriter {
 
   /**
    * Publishes all that was written before. `release` ends the lease, so that the write type takes effect; `sync` puts
-   * the bytes on disk where the tier is one. `endDraft` ends the file's draft with that outcome.
+   * the bytes on disk if possible (see `isSynced`). `endDraft` ends the file's draft with that outcome.
    */
   async flush(options: FlushOptions): Promise<void> {
     this.#throwFailure();
@@ -504,6 +506,8 @@ export class InodeWriter {
     const nothing = this.#pending.count === 0;
     if (nothing && !options.release) {
       if (options.sync) await this.#upload.sync();
+      const { version } = this.#status;
+      this.#noteSynced(version, version, { sync: options.sync, nothing });
       return;
     }
     const target = this.#log.end;
@@ -514,7 +518,10 @@ export class InodeWriter {
     this.#committing = batch;
     this.#ending = options.release;
     try {
-      const { release, sync } = options;
+      const { release } = options;
+      // Commits survive a power loss. One whose data did not would damage a file that was fsynced.
+      const staysDurable = this.#targets.synced.hasAny(this.#inode) && !isMemoryOnly(this.#status);
+      const sync = options.sync || staysDurable;
       const { status, ...at } = nothing
         ? await this.#sendCommit({ size, mtime, release, extents: [], keepers: [] })
         : await this.#upload.publish(

@@ -2,9 +2,11 @@
  * fsync of what was written earlier: by a writer that has let the file go, through another handle, or by another client. Writers
  * put on disk what they write themselves.
  */
+import type { ContainerId } from "../blocks/types.ts";
 import { type Clock, sleep } from "../lib/clock.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../lib/ids.ts";
+import { isMemoryOnly } from "../rpc/durability.ts";
 import { workerApi } from "../rpc/worker-api.ts";
 import type { KeptContainer, Layouts } from "./layouts.ts";
 import type { Workers } from "./workers.ts";
@@ -34,7 +36,7 @@ interface Round {
 }
 
 /**
- * Has the workers that keep a file put it on disk, where their tier is one; answers which version that was. What its store has
+ * Has the workers that keep a file put it on disk (MUST_CACHE: if its tier is one); answers which version that was. What its store has
  * needs none of that. Keepers that are away are waited for, as readers wait for them.
  * @throws WeirError `Unavailable` when nobody could do it for a part of the file
  */
@@ -48,7 +50,10 @@ export async function syncKept(inode: InodeId, of: SyncParts): Promise<number> {
       const is = "no worker that keeps it could put all of it on disk";
       throw new WeirError("Unavailable", `Cannot sync inode ${String(inode)}: ${is}`);
     }
-    const { synced, away } = await syncAll(inode, containers, of);
+    const { synced, away } = await syncAll(inode, containers, {
+      ...of,
+      toDisk: !isMemoryOnly(status),
+    });
     const left = [...containers].filter(([writeId]) => !synced.has(writeId));
     if (left.length === 0) return status.version;
     const mayComeBack = ({ holders }: KeptContainer) =>
@@ -62,6 +67,21 @@ export async function syncKept(inode: InodeId, of: SyncParts): Promise<number> {
   }
 }
 
+/** As `WriteTargets.moveToDisk`. Never rejects. */
+export async function moveToDisk(
+  { inode, writeId }: ContainerId,
+  container: KeptContainer,
+  parts: Pick<SyncParts, "workers" | "operationTimeoutMs">,
+): Promise<WorkerId[]> {
+  const kept = new Map([[writeId, container]]);
+  const moved = [...container.holders].map(async (worker) => {
+    const round: Round = { synced: new Set(), away: new Set() };
+    await syncAt(worker, { inode, writeIds: [writeId], kept, toDisk: true, ...parts }, round);
+    return round.synced.has(writeId) ? [worker] : [];
+  });
+  return (await Promise.all(moved)).flat();
+}
+
 /**
  * Workers drop what the store has got meanwhile, what was put together anew, and what others keep now: a failure is what is still
  * needed, of none but those who have failed.
@@ -73,7 +93,11 @@ function isHopeless(needed: Kept, failed: Kept): boolean {
   });
 }
 
-async function syncAll(inode: InodeId, containers: Kept, of: SyncParts): Promise<Round> {
+async function syncAll(
+  inode: InodeId,
+  containers: Kept,
+  of: SyncParts & { readonly toDisk: boolean },
+): Promise<Round> {
   const wanted = new Map<WorkerId, WriteId[]>();
   for (const [writeId, { holders }] of containers) {
     for (const holder of holders) {
@@ -100,6 +124,7 @@ async function syncAt(
     readonly inode: InodeId;
     readonly writeIds: readonly WriteId[];
     readonly kept: Kept;
+    readonly toDisk: boolean;
     readonly workers: Workers;
     readonly operationTimeoutMs: number;
   },
@@ -119,7 +144,7 @@ async function syncAt(
       const connection = workers.connection(info);
       const answer = await connection.call(
         workerApi.syncContainers,
-        { containers, ends },
+        { containers, ends, toDisk: of.toDisk },
         { deadlineMs },
       );
       const failed = new Set(answer.failed);

@@ -296,7 +296,11 @@ export class OpenFile implements FileHandle {
     const isOurs = writer?.busy === true;
     if (isOurs && writer.isSynced) return;
     const { size, persistence, version } = isOurs ? this.#reader.status : await this.#latest();
-    if (size === 0 || persistence === "persisted") return;
+    if (size === 0) return;
+    if (persistence === "persisted") {
+      synced.note(inode, version);
+      return;
+    }
     if (!isOurs && synced.has(inode, version)) return;
     const syncedVersion = await this.#host.syncKept(inode);
     synced.note(inode, syncedVersion);

@@ -11,6 +11,11 @@ export class SyncedVersions {
     return this.#versions.get(inode) === version;
   }
 
+  /** Whether any version of the file was synced. */
+  hasAny(inode: InodeId): boolean {
+    return this.#versions.has(inode);
+  }
+
   note(inode: InodeId, version: number): void {
     this.#versions.delete(inode);
     this.#versions.set(inode, version);

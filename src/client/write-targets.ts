@@ -1,4 +1,5 @@
 /** What a writer of a file needs of the client that it belongs to. */
+import type { ContainerId } from "../blocks/types.ts";
 import type { Clock } from "../lib/clock.ts";
 import type { WeirError } from "../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../lib/ids.ts";
@@ -34,6 +35,12 @@ export interface WriteTargets {
   isAnyFull(workers: readonly WorkerId[]): Promise<boolean>;
   /** Asks the leader whether full workers will get space for this file. */
   spaceOutlook(inode: InodeId): Promise<SpaceOutlook>;
+  /** Asks workers to move a container of `length` bytes to a disk tier; returns those that did. */
+  moveToDisk(
+    container: ContainerId,
+    length: number,
+    workers: readonly WorkerId[],
+  ): Promise<WorkerId[]>;
   blockSizeBytes(inode: InodeId): Promise<number>;
   getStatus(inode: InodeId): Promise<FileStatus>;
   /** Has recorded jobs make a file whole, at once if it is. @throws WeirError `Lost`, `JobFailed`, `DeadlineExceeded` */

@@ -2,6 +2,7 @@
  * One mount, from its checks to its end: that comes when the kernel ends the connection. Until then the file system may be mounted
  * elsewhere, too (`mount --bind`, volumes of containers), whatever becomes of the place where it was mounted first.
  */
+import { spawn } from "node:child_process";
 import { closeSync } from "node:fs";
 import { writeFile } from "node:fs/promises";
 import { processCaller } from "../client/caller.ts";
@@ -127,6 +128,7 @@ export async function startFuse(
         await unmount(mountPoint, { lazy: false }).catch(async (error: unknown) => {
           if (!hasCode(error, "Busy")) throw error;
           logger.warn({ mountPoint }, "the mount is in use, it is taken away from its users");
+          await writeDirtyPages(mountPoint, config.client.operationTimeoutMs / 2);
           await unmount(mountPoint, { lazy: true });
         });
       }
@@ -134,15 +136,26 @@ export async function startFuse(
         await sleep(20);
       }
       connection?.disconnect();
-      for (const failure of await operations.releaseAll()) {
+      const failures = await operations.releaseAll();
+      for (const failure of failures) {
         logger.error(
           { error: String(failure) },
           "a file could not be closed, its last writes are lost",
         );
       }
       await removeDeadMounts(mountPoint);
+      if (failures.length > 0) throw toWeirError(failures[0], "Cannot publish an open file");
     },
   };
+}
+
+/** Has the kernel send the dirty pages of files that programs still have mapped (syncfs(2)). */
+function writeDirtyPages(mountPoint: string, timeoutMs: number): Promise<unknown> {
+  return new Promise((resolve) => {
+    const child = spawn("sync", ["--file-system", mountPoint], { stdio: "ignore" });
+    child.once("exit", resolve).once("error", resolve);
+    setTimeout(resolve, timeoutMs).unref();
+  });
 }
 
 /** Mounts by the transport that the configuration names, or by the first that can be used here. */

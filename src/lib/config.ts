@@ -157,6 +157,8 @@ const schema = z
           })
           .prefault({}),
         heartbeatMs: milliseconds.default(1000),
+        /** How long a stopping worker waits for write-back. Remaining dirty data moves to disk. */
+        shutdownTimeoutMs: milliseconds.default(60_000),
         blockLeaseMs: milliseconds.default(30_000),
         /** A tier directory is out of service while a call to its disk takes longer; one that syncs may take ten times as long. */
         diskTimeoutMs: milliseconds.default(30_000),

@@ -46,7 +46,11 @@ export function complain(message: string): void {
  * status; only the first call counts.
  */
 export function stopOnSignals(options: {
+  /** Saves data before `stop`. It is never cut short, so it needs timeouts of its own. */
+  prepare?: () => Promise<void>;
   stop: () => Promise<void>;
+  /** Time limit of `stop`; 4.5 s by default. */
+  limitMs?: number;
   logger: Logger;
   doing: string;
 }): (exitCode: number) => void {
@@ -55,8 +59,11 @@ export function stopOnSignals(options: {
     if (stopping) return;
     stopping = true;
     options.logger.info({}, "stopping");
-    setTimeout(() => process.exit(exitCode), stopLimitMs).unref();
-    options.stop().then(
+    const stop = () => {
+      setTimeout(() => process.exit(exitCode), options.limitMs ?? stopLimitMs).unref();
+      return options.stop();
+    };
+    (options.prepare?.().finally(stop) ?? stop()).then(
       () => process.exit(exitCode),
       (error: unknown) => die(error, options.doing),
     );

@@ -28,6 +28,7 @@ import { Pauses } from "./services/pauses.ts";
 import { PendingMoves } from "./services/pending-moves.ts";
 import { Proposer } from "./services/proposer.ts";
 import { serveBackup } from "./services/serve-backup.ts";
+import { serveFlush } from "./services/serve-flush.ts";
 import { serveFsck } from "./services/serve-fsck.ts";
 import { serveCluster } from "./services/serve-cluster.ts";
 import { serveProblems } from "./services/problems.ts";
@@ -270,6 +271,7 @@ async function start(
     leading: () => (leadership.reign === undefined ? undefined : late.services),
   };
   serveEffects(server, parts);
+  serveFlush(server, parts);
   serveProblems(server, parts);
   serveSessions(server, parts);
   serveNamespace(server, parts);

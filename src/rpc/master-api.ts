@@ -56,6 +56,7 @@ import { recoveryBound } from "./recovery-bound.ts";
 import { effectivePolicy, pathPolicy } from "./path-policy.ts";
 import { heartbeat, heartbeatReply, mountTarget, taskResult } from "./tasks.ts";
 import { formatMark } from "../lib/format-version.ts";
+import { dirtyFiles, flushProgress } from "./durability.ts";
 
 /** `linearizable`: reflects everything acknowledged before the call. `stale`: what this master has applied. */
 export const consistency = word("linearizable", "stale");
@@ -670,6 +671,24 @@ export const masterApi = {
     "stagedObject",
     struct({ inode, writeId: unsigned<WriteId>() }),
     struct({ staged: optional(stagedObject) }),
+  ),
+  /**
+   * Queues write-back of the dirty files on a worker (absent: on any), except MUST_CACHE ones.
+   * Returns the id of the latest operation.
+   */
+  beginFlush: method(
+    "beginFlush",
+    struct({ worker: optional(unsigned<WorkerId>()) }),
+    struct({ lastOp: unsigned() }),
+  ),
+  /** Counts the queued write-back operations up to `lastOp` (absent: all). */
+  flushProgress: method("flushProgress", struct({ lastOp: optional(unsigned()) }), flushProgress),
+  dirtyFiles: method("dirtyFiles", struct({ worker: optional(unsigned<WorkerId>()) }), dirtyFiles),
+  /** Copies the dirty containers that only this worker holds to other workers. */
+  handOff: method(
+    "handOff",
+    struct({ worker: unsigned<WorkerId>() }),
+    struct({ copied: unsigned(), failed: unsigned() }),
   ),
   /** Mounts with credentials; for workers. */
   mountTargets: method("mountTargets", nothing, struct({ mounts: list(mountTarget) })),

@@ -31,6 +31,7 @@ import {
   ufsObject,
 } from "./namespace.ts";
 import { formatMark } from "../lib/format-version.ts";
+import { toDisk } from "./durability.ts";
 
 /** A mount with all its options: what a worker needs to open the store. Never shown, never logged. */
 export const mountTarget = struct({
@@ -190,6 +191,8 @@ export const task = union({
     from: unsigned(),
     to: unsigned(),
     chain: list(unsigned<WorkerId>()),
+    /** "required" applies to the first worker of the chain. */
+    toDisk: appended(toDisk),
   },
   /**
    * The worker is to have the first `size` bytes of a container: from those that have them, else from the store's object, whose
@@ -208,6 +211,7 @@ export const task = union({
     bytesPerSecond: appended(unsigned()),
     /** Only blocks [from, to) of what a store has. Only for a worker that says `ranges`: others have all. */
     blocks: appended(struct({ from: unsigned(), to: unsigned() })),
+    toDisk: appended(toDisk),
   },
 });
 export type Task = Infer<typeof task>;

@@ -146,7 +146,12 @@ export const workerApi = {
    */
   syncContainers: method(
     "syncContainers",
-    struct({ containers: list(container), ends: appended(list(unsigned())) }),
+    struct({
+      containers: list(container),
+      ends: appended(list(unsigned())),
+      /** Move them out of memory tiers first, and fail those that cannot be moved. */
+      toDisk: appended(boolean),
+    }),
     struct({ failed: list(unsigned()) }),
   ),
   /** One renewal for all leases of this connection. */

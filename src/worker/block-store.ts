@@ -353,9 +353,16 @@ export class BlockStore {
     await this.placement.alone(container, () => this.checks.repair(container, read));
   }
 
-  /** Has a container on the disk that nobody writes to, where its tier is one. @throws as `syncData` */
-  async sync(container: Container): Promise<void> {
+  /**
+   * Syncs a container that has no writer, if its tier is a disk. `toDisk`: see `FlushOptions`.
+   * @throws as `syncData`
+   */
+  async sync(container: Container, { toDisk = false } = {}): Promise<void> {
     while (container.stillness !== undefined) await container.stillness;
+    if (toDisk && !container.directory.persistent) {
+      await this.placement.moveToDisk(container);
+      return;
+    }
     const { directory } = container;
     if (!directory.persistent || container.syncedRevision === container.revision) return;
     await this.placement.alone(container, async () => {

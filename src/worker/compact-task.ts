@@ -3,11 +3,13 @@ import type { BlockClient } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { FileLayout } from "../rpc/namespace.ts";
 import type { Task, TaskResult } from "../rpc/tasks.ts";
+import type { ContainerWriters } from "./container-sink.ts";
 
 export type CompactTask = Extract<Task, { kind: "compact" }>;
 
 export interface CompactOptions {
   readonly client: Pick<BlockClient, "openContainer">;
+  readonly writers: ContainerWriters;
   readonly readRange: (
     layout: FileLayout,
     range: { readonly offset: number; readonly length: number },
@@ -21,7 +23,7 @@ export interface CompactOptions {
  */
 export async function compact(
   task: CompactTask,
-  { client, readRange }: CompactOptions,
+  { client, writers, readRange }: CompactOptions,
   signal: AbortSignal,
 ): Promise<TaskResult> {
   const { layout, writeId, from, to, chain, taskId } = task;
@@ -39,7 +41,10 @@ export async function compact(
         `Cannot compact inode ${inode}: got ${writer.length} bytes, wanted ${range.length}`,
       );
     }
-    await writer.flush({ sync: true });
+    await writer.flush({ sync: true, toDisk: task.toDisk !== undefined });
+    if (task.toDisk === "required") {
+      await writers.sync({ inode, writeId }, range.length, { toDisk: true });
+    }
   } catch (error) {
     // What stays of it at a worker that does not answer is dropped as nobody's.
     await writer.close({ keep: false }).catch(() => undefined);

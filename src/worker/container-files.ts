@@ -7,7 +7,7 @@
  *    nothing may be left of them, or of the data that they alone name.
  */
 import { renameSync, writeFileSync } from "node:fs";
-import { open, rename, unlink, writeFile } from "node:fs/promises";
+import { rename, unlink, writeFile } from "node:fs/promises";
 import { basename, join } from "node:path";
 import { BlockChecksums, type BlockInfo } from "../blocks/block-sums.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
@@ -16,6 +16,7 @@ import { areEqual, type Container, encodeSidecar } from "./container.ts";
 import { sidecarsOf } from "./sidecar-files.ts";
 import type { TierDirectory } from "./tier-directory.ts";
 import type { TierFile } from "../lib/guarded-file.ts";
+import { syncPath } from "./sync-path.ts";
 
 /** In one piece. */
 const copiedBytes = 1024 * 1024;
@@ -43,7 +44,7 @@ export async function writeSidecar(
       throw error;
     }
     if (synced) {
-      await directory.call(() => syncDirectory(directory.containersPath), { syncs: true });
+      await directory.call(() => syncPath(directory.containersPath), { syncs: true });
       await removeFile(directory, beside);
       container.syncedRevision = revision;
     }
@@ -229,13 +230,4 @@ function ignoreMissing(error: unknown): void {
 
 export function isMissing(error: unknown): boolean {
   return (error as NodeJS.ErrnoException).code === "ENOENT";
-}
-
-async function syncDirectory(path: string): Promise<void> {
-  const directory = await open(path, "r");
-  try {
-    await directory.sync();
-  } finally {
-    await directory.close();
-  }
 }

@@ -8,7 +8,12 @@
  * 4. A file that a client may still write to, or reads, gets no bytes of others: who goes on with the container does so in a copy.
  */
 import { type BlockInfo, GrowingBlocks } from "../blocks/block-sums.ts";
-import { type ContainerId, type ContainerSink, containerName } from "../blocks/types.ts";
+import {
+  type ContainerId,
+  type ContainerSink,
+  containerName,
+  type FlushOptions,
+} from "../blocks/types.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { TierFile } from "../lib/guarded-file.ts";
 import type { BlockStore } from "./block-store.ts";
@@ -52,6 +57,7 @@ export class ContainerWriters {
   /** Openings wait for each other by container. */
   readonly #openings = new Map<string, Promise<unknown>>();
   #writtenBytes = 0;
+  #isStopping = false;
 
   constructor(store: BlockStore) {
     this.#store = store;
@@ -92,20 +98,31 @@ export class ContainerWriters {
 
   /**
    * Has what is there of a container on the disk, where its tier is one, whoever wrote it and is gone.
+   * With `toDisk` it is moved out of memory first, and `NoSpace` is thrown if that is impossible.
    * @throws WeirError `NotFound`, also where its bytes up to `end` are not kept here; `Unavailable`
    */
-  sync(id: ContainerId, end?: number): Promise<void> {
+  sync(id: ContainerId, end?: number, { toDisk = false } = {}): Promise<void> {
     const key = containerName(id);
     const missing = (why: string) =>
       new WeirError("NotFound", `Cannot sync container "${key}": ${why}`);
     return this.#inTurn(key, async () => {
-      const isSynced = (await this.#sinks.get(key)?.syncUnlessEnded()) === true;
+      const isSynced = (await this.#sinks.get(key)?.syncUnlessEnded({ toDisk })) === true;
       const container = await this.#store.lookUp(id);
       if (container === undefined) throw missing("it is not here");
       const keptBytes = container.kept ? container.soundLength : 0;
       if (keptBytes < (end ?? 0)) throw missing(`${keptBytes} bytes are kept here, wanted ${end}`);
-      if (!isSynced) await this.#store.sync(container);
+      if (!isSynced) await this.#store.sync(container, { toDisk });
+      if (toDisk && !container.directory.persistent) {
+        throw new WeirError("NoSpace", `Cannot sync container "${key}": no disk tier can take it`);
+      }
     });
+  }
+
+  /** As `close`, and refuses new writers, so that no more data is acknowledged. */
+  async stop(): Promise<void> {
+    this.#isStopping = true;
+    await Promise.allSettled(this.#openings.values());
+    await this.close();
   }
 
   /** Ends all writers: what they flushed stays. */
@@ -150,6 +167,7 @@ export class ContainerWriters {
     this.#store.keep(container);
     container.writers += 1;
     try {
+      if (this.#isStopping) throw new WeirError("Unavailable", "The worker stops");
       // Who has a lease may read the file to its end, wherever that is.
       const isFree = container.isOwn && container.leases === 0;
       if (!isNew && !isFree) await copyToOwnFile(this.#store, container);
@@ -230,19 +248,23 @@ class StoreSink implements ContainerSink, LentContainer {
     });
   }
 
-  flush(options: { sync: boolean }): Promise<void> {
+  flush(options: FlushOptions): Promise<void> {
     return this.#inTurn(async () => {
       this.#check();
+      if (options.toDisk === true) await this.#moveToDisk();
       await this.#flush(options);
     });
   }
 
   /** For others than its writer, who may be closing it: false when he came first. */
-  syncUnlessEnded(): Promise<boolean> {
+  syncUnlessEnded({ toDisk }: { toDisk: boolean }): Promise<boolean> {
     return this.#inTurn(async () => {
       if (this.#ended) return false;
       this.#check();
-      await this.#flush({ sync: true });
+      if (toDisk) await this.#moveToDisk();
+      const { revision, syncedRevision } = this.#container;
+      const isSynced = syncedRevision === revision && this.#length === this.#flushed.length;
+      if (!isSynced) await this.#flush({ sync: true });
       return true;
     });
   }
@@ -343,6 +365,16 @@ class StoreSink implements ContainerSink, LentContainer {
 
   async #move(bytes: number): Promise<void> {
     await this.#store.move(this.#container, bytes);
+    await this.#reopen();
+  }
+
+  async #moveToDisk(): Promise<void> {
+    // A client that holds reserved space may be writing to the present file.
+    if (this.#container.directory.persistent || this.#lentBytes > 0) return;
+    if (await this.#store.placement.moveToDisk(this.#container)) await this.#reopen();
+  }
+
+  async #reopen(): Promise<void> {
     await this.#file.close();
     this.#file = await this.#container.directory.openForPieces(this.#container.path, "r+");
   }

@@ -120,14 +120,14 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     return {};
   });
 
-  server.handle(workerApi.syncContainers, async ({ containers, ends }) => {
+  server.handle(workerApi.syncContainers, async ({ containers, ends, toDisk = false }) => {
     const failed: number[] = [];
     // One after the other: a disk does them no sooner side by side.
     for (const [place, container] of containers.entries()) {
-      await options.writers.sync(container, ends?.[place]).catch((err: unknown) => {
+      await options.writers.sync(container, ends?.[place], { toDisk }).catch((err: unknown) => {
         failed.push(place);
         // What is not here was dropped when the store got it, as a rule.
-        const level = hasCode(err, "NotFound") ? "debug" : "warn";
+        const level = hasCode(err, "NotFound", "NoSpace") ? "debug" : "warn";
         options.logger[level]({ err, container }, "a container could not be put on disk");
       });
     }

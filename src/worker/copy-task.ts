@@ -52,7 +52,8 @@ async function keep(task: CopyTask, options: CopyOptions, signal: AbortSignal): 
       const is = `got ${sink.length} bytes, wanted ${size}`;
       throw new WeirError("Corrupt", `Cannot copy container ${inode}.${writeId}: ${is}`);
     }
-    await sink.flush({ sync: true });
+    await sink.flush({ sync: true, toDisk: task.toDisk !== undefined });
+    if (task.toDisk === "required") await writers.sync({ inode, writeId }, size, { toDisk: true });
   } catch (error) {
     await sink.close({ keep: false });
     throw error;

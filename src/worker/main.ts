@@ -1,4 +1,7 @@
-/** Runs one worker as a process: `node … main.js --config weir.yaml`. */
+/**
+ * Runs one worker as a process: `node … main.js --config weir.yaml`. SIGTERM and SIGINT stop it
+ * after write-back. SIGUSR2 stops it without waiting for the UFS. Dirty data moves to disk either way.
+ */
 import { parseArgs } from "node:util";
 import { exitCodeOf } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
@@ -13,14 +16,27 @@ async function main(): Promise<void> {
   const config = await configOfProcess(values.config);
   const logger = createLogger("worker", config.logLevel);
   const threads = Number(process.env["UV_THREADPOOL_SIZE"] ?? 4);
-  const worker = await startWorker(config, logger, { threads });
+  const starting = startWorker(config, logger, { threads });
+  const skipWriteBack = new AbortController();
+  // Also during the start: the memory tiers may hold dirty data of an earlier process.
+  const end = stopOnSignals({
+    prepare: async () => (await starting).prepareStop(skipWriteBack.signal),
+    stop: async () => (await starting).stop(),
+    logger,
+    doing,
+  });
+  process.on("SIGUSR2", () => {
+    skipWriteBack.abort();
+    end(0);
+  });
+  const worker = await starting;
   process.on("exit", () => {
     // A process that ends waits for its threads, which may be for ever.
     if (worker.hangs()) process.kill(process.pid, "SIGKILL");
   });
-  const end = stopOnSignals({ stop: () => worker.stop(), logger, doing });
   void worker.failure.then((error) => {
     complain(error.message);
+    skipWriteBack.abort();
     end(exitCodeOf[error.code]);
   });
   const { port, uuid } = worker;

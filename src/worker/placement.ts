@@ -35,10 +35,28 @@ export class Placement {
    * long as it is leased. False when no tier has the room.
    */
   async outgrow(container: Container, bytes: number): Promise<boolean> {
-    const { tiers, room, moves } = this.#options;
-    const { kept, tier: own } = container;
+    const own = container.tier;
+    const faster = this.#options.tiers.slice(0, own.place);
+    return await this.#moveToFirst([own, ...this.#below(container), ...faster], container, bytes);
+  }
+
+  /**
+   * Moves a container from memory to the fastest disk tier with space, evicting cache if needed.
+   * The caller must be its only writer. Returns false if no disk tier has space.
+   */
+  async moveToDisk(container: Container): Promise<boolean> {
+    const disks = this.#options.tiers.filter(({ medium }) => medium !== "MEM");
+    return await this.#moveToFirst(disks, container, 0);
+  }
+
+  async #moveToFirst(
+    inOrder: readonly Tier[],
+    container: Container,
+    bytes: number,
+  ): Promise<boolean> {
+    const { room, moves } = this.#options;
+    const { kept } = container;
     const all = container.bytes + bytes;
-    const inOrder = [own, ...this.#below(container), ...tiers.slice(0, own.place)];
     // What was never synced was not promised to survive a start of the machine.
     const mayLieIn = (tier: Tier) =>
       tier.directoryFor(container) !== undefined &&

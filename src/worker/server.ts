@@ -14,6 +14,7 @@ import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import { currentMachineRun } from "../lib/machine-run.ts";
+import { stateDirOf } from "../lib/worker-state-dir.ts";
 import { removeTrees } from "../lineage/remove-trees.ts";
 import { openedOptions } from "../rpc/credentials.ts";
 import { masterApi } from "../rpc/master-api.ts";
@@ -37,8 +38,10 @@ import { type LayoutSourceOptions, readRangeOf, readWholeFile } from "./layout-s
 import { type OwnRunner, openRunner } from "./job-runner.ts";
 import { existsInNamespace } from "./job-tree.ts";
 import { BlockLeases } from "./leases.ts";
+import { discardSavedContainers, restoreSaved, saveIdentity } from "./saved-memory.ts";
 import { ScratchSweeper } from "./scratch-sweeper.ts";
 import { scrub } from "./scrubber.ts";
+import { persistDirtyData, secureDirtyData } from "./shutdown.ts";
 import { collectSpentBuffers } from "./spent-buffers.ts";
 import { TaskExecutor } from "./task-executor.ts";
 import { openTiers } from "./tiers.ts";
@@ -56,6 +59,12 @@ export interface RunningWorker {
   readonly failure: Promise<WeirError>;
   /** Whether a disk does not answer: threads of the process wait for it. */
   hangs(): boolean;
+  /**
+   * Persists dirty data and moves the rest to disk; call it before `stop`. No writes are accepted
+   * afterwards. Aborting `skipWriteBack` ends the wait for the UFS.
+   * @throws WeirError if dirty data remains in memory only
+   */
+  prepareStop(skipWriteBack: AbortSignal): Promise<void>;
   stop(): Promise<void>;
 }
 
@@ -91,6 +100,8 @@ export async function startWorker(
     callMs: own.diskTimeoutMs,
     mostAtOnce: threadsOfOne,
   });
+  const stateDir = stateDirOf(own, hostname());
+  const isRestored = await restoreSaved(tiers, stateDir);
   const { order, halfLifeMs, highWatermark, lowWatermark } = own.eviction;
   const store = await BlockStore.open({
     tiers,
@@ -101,6 +112,12 @@ export async function startWorker(
     logger,
   });
   const uuid = await workerUuid(tiers, hostname());
+  await saveIdentity(tiers, stateDir).catch((err: unknown) => {
+    logger.warn(
+      { err },
+      "no disk tier, and worker.scratchDir is not writable: nothing survives a reboot",
+    );
+  });
   // Other workers of this machine may use the same directory. Attempts that were cut short are of no use to anybody.
   const scratchDir = join(own.scratchDir, `worker-${uuid}`);
   await removeTrees(scratchDir);
@@ -248,7 +265,7 @@ export async function startWorker(
       );
     }
     await bindToCluster(store, clusterId, logger);
-    if (stopped) throw new WeirError("Cancelled", "The worker was stopped");
+    if (stopping.signal.aborted) throw new WeirError("Cancelled", "The worker was stopped");
     id = worker;
     served = serveBlocks(connection, { clusterName, worker, service, logger });
     heartbeat.start();
@@ -263,9 +280,10 @@ export async function startWorker(
     await connection.subscribed(natsWaitMs).catch(() => undefined);
     return worker;
   };
+  if (isRestored) await discardSavedContainers(stateDir);
   const registered = begin();
   registered.catch((error: unknown) => {
-    if (!stopped) fail(toWeirError(error, "Cannot register the worker"));
+    if (!stopping.signal.aborted) fail(toWeirError(error, "Cannot register the worker"));
   });
 
   return {
@@ -274,6 +292,17 @@ export async function startWorker(
     registered,
     failure,
     hangs: () => tiers.some(({ directories }) => directories.some((each) => each.hangs)),
+    prepareStop: async (signal) => {
+      const parts = { store, writers, masters, logger };
+      if (id !== undefined && !signal.aborted) {
+        await persistDirtyData(parts, { worker: id, timeoutMs: own.shutdownTimeoutMs, signal });
+      }
+      // Nothing else may move or release containers from here on.
+      stopping.abort(new WeirError("Unavailable", "The worker stops"));
+      await heartbeat.stop();
+      await writers.stop();
+      await secureDirtyData(parts, stateDir);
+    },
     stop: async () => {
       if (stopped) return;
       stopped = true;

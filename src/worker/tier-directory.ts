@@ -16,6 +16,7 @@ import { DiskCalls, type DiskLimits, usualDiskLimits } from "../lib/disk-calls.t
 import { isDiskError, isFullDisk } from "./disk-errors.ts";
 import { openGuarded, type TierFile } from "../lib/guarded-file.ts";
 import { MemoryFile } from "../lib/memory-file.ts";
+import { syncPath } from "./sync-path.ts";
 
 /** Blocks that a disk does not give before it is given up. */
 const mostReadErrors = 5;
@@ -200,6 +201,7 @@ export class TierDirectory {
     const options = { mode: 0o600, flush: this.persistent };
     await this.call(() => writeFile(`${file}.new`, `${text}\n`, options), { syncs: true });
     await this.call(() => rename(`${file}.new`, file));
+    if (this.persistent) await this.call(() => syncPath(this.path), { syncs: true });
   }
 
   /** Which file system it is on, how many bytes that has, and how many are free for us. */

@@ -108,6 +108,7 @@ class FakeFile {
         this.workers = this.workers.filter((each) => !failed.includes(each));
       },
       hasOthers: async (chain) => this.workers.some((each) => !chain.includes(each)),
+      moveToDisk: async (_container, _length, workers) => [...workers],
       isAnyFull: async () => false,
       spaceOutlook: async () => {
         this.persists -= 1;

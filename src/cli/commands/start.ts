@@ -95,14 +95,27 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
       }
     }
     if (options.once !== true && !signal.aborted) {
-      tell(output, "The cluster stays up. Ctrl-C takes everything down.", "dim");
+      tell(output, "The cluster stays up. Ctrl-C stops it.", "dim");
       await once(signal, "abort");
     }
   } finally {
-    tell(output, "Taking everything down …", "dim");
-    await cluster.stop({ keepLogs: outcome !== "passed" });
+    tell(output, "Stopping. Press Ctrl-C again to skip write-back.", "dim");
+    const onProgress = (line: string) => tell(output, line, "dim");
+    const shutdown = { skipWriteBack: secondInterrupt(context), onProgress };
+    const report = await cluster.stop({ keepLogs: outcome !== "passed", shutdown });
+    for (const line of report.messages) tell(output, line);
+    if (!report.isSafe) outcome = "failed";
   }
   context.setExitCode(outcome === "passed" ? 0 : outcome === "failed" ? 1 : 130);
+}
+
+/** Aborts at a further Ctrl-C. npm repeats the first one at once, which must not count. */
+function secondInterrupt(context: CliContext): AbortSignal {
+  const second = new AbortController();
+  const listen = () =>
+    context.interruption(["SIGINT"]).addEventListener("abort", () => second.abort());
+  setTimeout(listen, 1000).unref();
+  return second.signal;
 }
 
 async function tourOf(

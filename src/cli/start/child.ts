@@ -45,6 +45,7 @@ export class SupervisedChild {
   #readiness: Readiness | undefined;
   #logOffset = 0;
   #failures = 0;
+  #hasExitedCleanly = false;
   #cancelRestart: (() => void) | undefined;
 
   constructor(spec: ChildSpec, layout: Layout, onEvent: (line: string) => void) {
@@ -111,18 +112,20 @@ export class SupervisedChild {
     return this.#readiness;
   }
 
-  /** SIGTERM, then SIGKILL after `graceMs`; resolves when the process is gone. */
-  async stop(graceMs: number): Promise<void> {
+  /** Sends `signal`, then SIGKILL after `graceMs`. Returns whether the process exited with 0. */
+  async stop(graceMs: number, signal: NodeJS.Signals = "SIGTERM"): Promise<boolean> {
     this.suspend();
     const child = this.#process;
-    if (child === undefined) return;
-    child.kill("SIGTERM");
+    if (child === undefined) return this.#hasExitedCleanly;
+    child.kill(signal);
+    child.kill("SIGCONT");
     const cancel = systemClock.after(graceMs, () => {
       this.#onEvent(`${this.name} did not end within ${String(graceMs / 1000)} s and was killed`);
       child.kill("SIGKILL");
     });
     await ended(child);
     cancel();
+    return child.exitCode === 0;
   }
 
   async #spawn(): Promise<void> {
@@ -154,6 +157,7 @@ export class SupervisedChild {
   #ended(child: ChildProcess, how: string, startedMs: number): void {
     if (this.#process !== child) return;
     this.#process = undefined;
+    this.#hasExitedCleanly = child.exitCode === 0;
     removePidFile(this.#layout.run, this.name);
     if (!this.#wanted) return;
     this.#failures = performance.now() - startedMs > soundAfterMs ? 1 : this.#failures + 1;

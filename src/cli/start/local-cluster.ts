@@ -30,10 +30,13 @@ import { abortConnection, unmount } from "./mounts.ts";
 import { autoPorts, type ClusterPorts, requireFree, usualPorts } from "./ports.ts";
 import { requireFuse, requireNatsServer, requireSpace } from "./preflight.ts";
 import { argumentsOf } from "./programs.ts";
+import { removeTree } from "./remove-tree.ts";
 import { addMasters, mastersToAdd, mastersWithData } from "./restored.ts";
 import { stopS3 } from "./s3-server.ts";
-import { requireCompatible, savedConfig } from "./saved-state.ts";
+import { changeTiers, recordStop, requireCompatible, savedConfig } from "./saved-state.ts";
 import { readSettings } from "./settings.ts";
+import { type ShutdownOptions, type ShutdownReport, stopDataPath } from "./shutdown.ts";
+import { StopChannel } from "./stop-channel.ts";
 
 export interface LocalClusterOptions {
   readonly home: string;
@@ -48,7 +51,6 @@ export interface LocalClusterOptions {
 const readyLimitMs = 30_000;
 /** Free space for a later start: saved data must stay reachable on a disk that has filled up. */
 const restartDiskBytes = 64 * 1024 ** 2;
-const fuseGraceMs = 3000;
 const graceMs = 4000;
 
 export class LocalCluster {
@@ -86,6 +88,7 @@ export class LocalCluster {
     const layout = layoutOf(options.home, options);
     mkdirSync(layout.run, { recursive: true });
     const lock = takeLock(layout.lock);
+    StopChannel.remove(layout);
     let parts: Parts | undefined;
     try {
       for (const line of await clearLeftovers(layout))
@@ -116,7 +119,7 @@ export class LocalCluster {
         lock.release();
         removeIfEmpty(layout.run, layout.state, dirname(layout.run));
       } else {
-        await takeDown(parts, { keepLogs: true, failedToStart: true });
+        await takeDown(parts, { keepLogs: true });
       }
       throw error;
     }
@@ -137,9 +140,9 @@ export class LocalCluster {
     return [this.nats, ...this.masters, ...this.workers, ...(this.mount ? [this.mount] : [])];
   }
 
-  /** Takes everything down within 10 s. `keepLogs`: the logs stay, because something went wrong. */
-  async stop(options: { keepLogs: boolean }): Promise<void> {
-    await takeDown(
+  /** Saves dirty data and ends all processes. `keepLogs`: even those of an ephemeral cluster. */
+  async stop(options: { keepLogs: boolean; shutdown: ShutdownOptions }): Promise<ShutdownReport> {
+    return await takeDown(
       {
         layout: this.layout,
         config: this.config,
@@ -182,7 +185,11 @@ function prepare(from: {
   const { blockSizeBytes } = saved?.worker ?? sizes;
   const text = localConfigText(layout, ports, { ...sizes, blockSizeBytes }, settings);
   const config = localConfig(layout, text);
-  if (saved !== undefined) requireCompatible(saved, config);
+  if (saved !== undefined) {
+    requireCompatible(saved, config);
+    changeTiers(layout, saved, config);
+  }
+  recordStop(layout, undefined);
   for (const directory of [layout.logs, layout.root]) mkdirSync(directory, { recursive: true });
   if (!existsSync(layout.secret)) {
     const secret = randomBytes(32).toString("hex");
@@ -281,27 +288,37 @@ async function untilServing(parts: Parts, signal: AbortSignal): Promise<void> {
   }
 }
 
+/** `shutdown` is absent after a failed start. */
 async function takeDown(
   parts: Parts,
-  options: { keepLogs: boolean; failedToStart?: true },
-): Promise<void> {
-  const { layout, mount } = parts;
-  const others = [...parts.workers, ...parts.masters];
-  for (const child of [parts.nats, ...others]) child.suspend();
-  if (mount !== undefined) {
-    await mount.stop(fuseGraceMs);
-    if (mountAt(layout.mountPoint) !== undefined) abortConnection(layout.mountPoint);
-    await unmount(layout.mountPoint);
-  }
-  await Promise.all(others.map((child) => child.stop(graceMs)));
+  options: { keepLogs: boolean; shutdown?: ShutdownOptions },
+): Promise<ShutdownReport> {
+  const { layout } = parts;
+  const { shutdown } = options;
+  const channel = new StopChannel(layout);
+  const { timeoutMs } = channel.receive()[0] ?? {};
+  const onProgress = (progress: string) => {
+    channel.send({ progress });
+    shutdown?.onProgress(progress);
+  };
+  const report = await stopDataPath(parts, shutdown && { ...shutdown, timeoutMs, onProgress });
+  await Promise.all(parts.masters.map((child) => child.stop(graceMs)));
+  recordStop(layout, report);
   await Promise.all([parts.nats.stop(1000), stopS3(layout)]);
   // A first start that ended before all masters ran has stored nothing, and cannot be resumed.
   const neverFormed =
-    parts.isNew && mastersWithData(layout, parts.config).length <= 1 && options.failedToStart;
+    parts.isNew && mastersWithData(layout, parts.config).length <= 1 && shutdown === undefined;
   if (layout.ephemeral || neverFormed) {
     wipeState(layout, options.keepLogs ? ["logs"] : []);
+  } else if (report.isPersisted) {
+    // Only cache is left there, and a stopped cluster should not hold memory.
+    removeTree(layout.memory);
   }
+  channel.send({ report });
+  channel.close();
+  StopChannel.remove(layout);
   parts.lock.release();
   removeIfEmpty(layout.run, layout.state, dirname(layout.run));
   if (existsSync(layout.mountPoint)) removeIfEmpty(layout.mountPoint);
+  return report;
 }

@@ -106,8 +106,12 @@ export function workerEnvironment(
 ): Record<string, string> {
   return {
     WEIR_WORKER_TIERS: JSON.stringify(workerTiers(config, name)),
-    WEIR_WORKER_SCRATCH_DIR: join(layout.state, name, "jobs"),
+    WEIR_WORKER_SCRATCH_DIR: scratchDirOf(layout, name),
   };
+}
+
+export function scratchDirOf(layout: Layout, name: string): string {
+  return join(layout.state, name, "jobs");
 }
 
 /** The tiers of one worker. The last component of each directory is the worker's name. */

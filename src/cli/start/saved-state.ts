@@ -1,10 +1,14 @@
 /** The state that an earlier `weir start` left, and whether the next start can use it. */
-import { existsSync, readFileSync } from "node:fs";
-import { dirname } from "node:path";
+import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { hostname } from "node:os";
+import { dirname, join } from "node:path";
 import type { Config } from "../../lib/config.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { stateDirOf } from "../../lib/worker-state-dir.ts";
 import type { Layout } from "./layout.ts";
-import { localConfig } from "./local-config.ts";
+import { localConfig, scratchDirOf, workerNames, workerTiers } from "./local-config.ts";
+import { removeTree } from "./remove-tree.ts";
+import type { ShutdownReport } from "./shutdown.ts";
 
 /**
  * Returns the configuration of the last start, if there was one.
@@ -36,4 +40,67 @@ export function requireCompatible(saved: Config, next: Config): void {
         `Set it to ${was} in weir.yaml, or delete the cluster with: weir destroy`,
     );
   }
+}
+
+/** Records how the cluster stopped, for `changeTiers`; undefined while it runs. */
+export function recordStop(layout: Layout, report: ShutdownReport | undefined): void {
+  rmSync(lastStopPath(layout), { force: true });
+  if (report?.isSafe !== true) return;
+  try {
+    writeFileSync(lastStopPath(layout), report.isPersisted ? "persisted" : "on disk");
+  } catch {
+    // The disk is full. Without the record the next start is only more careful.
+  }
+}
+
+/**
+ * Carries each worker's identity over to new tier directories, and deletes the cache in those that
+ * are no longer used.
+ * @throws WeirError `ConfigInvalid` if one of those may hold dirty data
+ */
+export function changeTiers(layout: Layout, saved: Config, next: Config): void {
+  const path = lastStopPath(layout);
+  const lastStop = existsSync(path) ? readFileSync(path, "utf8") : undefined;
+  const changes = workerNames.map((name) => {
+    const [before, after] = [storageOf(layout, saved, name), storageOf(layout, next, name)];
+    const dropped = (all: readonly string[]) =>
+      all.filter((each) => !after.disk.includes(each) && !after.memory.includes(each));
+    return { before, after, disk: dropped(before.disk), memory: dropped(before.memory) };
+  });
+  const dirty = changes
+    .flatMap(({ disk, memory }) => (lastStop === "on disk" ? disk : [...disk, ...memory]))
+    .find((directory) => lastStop !== "persisted" && hasContainers(directory));
+  if (dirty !== undefined) {
+    throw new WeirError(
+      "ConfigInvalid",
+      `Cannot stop using "${dirty}": it may hold data that is not persisted. Start with the ` +
+        `previous tiers (see ${layout.config}), run weir fs persist --wait / and weir stop, then change them`,
+    );
+  }
+  for (const { before, after, disk, memory } of changes) {
+    const [from, to] = [join(before.disk[0]!, "uuid"), join(after.disk[0]!, "uuid")];
+    if (existsSync(from) && !existsSync(to)) {
+      mkdirSync(dirname(to), { recursive: true });
+      writeFileSync(to, readFileSync(from), { mode: 0o600, flush: true });
+    }
+    for (const directory of [...disk, ...memory]) removeTree(directory);
+  }
+}
+
+/** The directories of a worker. The first on disk holds its identity. */
+function storageOf(layout: Layout, config: Config, name: string) {
+  const tiers = workerTiers(config, name);
+  const directories = (isMemory: boolean) =>
+    tiers.flatMap((tier) => ((tier.medium === "MEM") === isMemory ? tier.directories : []));
+  const stateDir = stateDirOf({ tiers, scratchDir: scratchDirOf(layout, name) }, hostname());
+  return { memory: directories(true), disk: [...directories(false), stateDir] };
+}
+
+function hasContainers(directory: string): boolean {
+  const containers = join(directory, "containers");
+  return existsSync(containers) && readdirSync(containers).length > 0;
+}
+
+function lastStopPath(layout: Layout): string {
+  return join(layout.state, "last-stop");
 }

@@ -16,13 +16,14 @@ import { type CommandResult, unwrap } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { Medium, UfsObject } from "../../rpc/namespace.ts";
 import type { BlockSpan, TaskResult } from "../../rpc/tasks.ts";
-import { clusterOf, workerOf } from "../state/queries.ts";
+import { clusterOf, containerOf, workerOf } from "../state/queries.ts";
 import type { PointReader } from "../store/types.ts";
 import type { Reign } from "./leadership.ts";
 import type { Locations } from "./locations.ts";
 import { type BlockRange, blocksInRange } from "./short-ranges.ts";
 import type { NewTask, Placement } from "./task-dispatcher.ts";
 import { type Part, wholeCopies } from "./wanted-copies.ts";
+import { diskNeed } from "./disk-replicas.ts";
 
 const mostAtOnce = 8;
 const firstPauseMs = 1000;
@@ -332,9 +333,12 @@ export class ContainerCopier {
     if (isStored && ufs?.writeId !== writeId) {
       throw new WeirError("Stale", `${doing}: the store has another content by now`);
     }
+    // A repair leaves the replica in its tier.
+    const isRepair = containerOf(reader, inode, writeId)?.keepers.includes(worker) === true;
     const task = {
       ...{ kind: "copyContainer" as const, inode, writeId, size, from, ufs, medium },
       ...{ bytesPerSecond, blocks: range && { from: range.from, to: range.to } },
+      toDisk: isStored || isRepair ? undefined : diskNeed(reader, inode, [writeId], part.holders),
     };
     const result = await this.#run(task, to, doing);
     if (result.kind !== "copied") {

@@ -13,6 +13,7 @@ import { containerOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import type { Reign } from "./leadership.ts";
 import type { NewTask, Placement } from "./task-dispatcher.ts";
+import { diskNeed, hasDiskTier } from "./disk-replicas.ts";
 
 const taskTimeoutMs = 120_000;
 
@@ -34,7 +35,10 @@ export async function makeContainer(
   doing: string,
 ): Promise<readonly WorkerId[]> {
   const chain = chainOf(maker, wanted.layout, doing);
-  const task = { kind: "compact", ...wanted, chain } as const;
+  const { status, segments } = wanted.layout;
+  const sources = segments.flatMap(({ block }) => block?.writeId ?? []);
+  const toDisk = diskNeed(maker.reader, status.inode, sources);
+  const task = { kind: "compact", ...wanted, chain, toDisk } as const;
   const signal = AbortSignal.any([maker.reign.signal, timeoutSignal(taskTimeoutMs)]);
   const result = await maker.run(task, { only: chain[0], urgent: false }, signal);
   if (result.kind !== "compacted") {
@@ -47,7 +51,7 @@ export async function makeContainer(
   return result.keepers;
 }
 
-/** As many workers as keep what is there, those first that keep most of it. */
+/** As many workers as keep what is there, preferring a disk tier, then those with most of it. */
 function chainOf(
   { reader, workers }: ContainerMaker,
   { status, segments }: FileLayout,
@@ -66,7 +70,8 @@ function chainOf(
     for (const keeper of keepers) bytes.set(keeper, (bytes.get(keeper) ?? 0) + length);
   }
   const kept = (id: WorkerId) => bytes.get(id) ?? 0;
-  const able = [...workers()].sort((a, b) => kept(b) - kept(a) || a - b);
+  const disk = (id: WorkerId) => Number(hasDiskTier(reader, id));
+  const able = [...workers()].sort((a, b) => disk(b) - disk(a) || kept(b) - kept(a) || a - b);
   const [first, ...others] = able;
   if (first === undefined || able.length < wanted) {
     throw new WeirError("Unavailable", `${doing}: ${able.length} workers answer`);

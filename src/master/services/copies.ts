@@ -42,6 +42,7 @@ import {
   wantedCopies,
   wholeCopies,
 } from "./wanted-copies.ts";
+import { diskNeed } from "./disk-replicas.ts";
 
 /** From the end of one round to the next, as long as the round took within these bounds. */
 const shortestRestMs = 2000;
@@ -318,6 +319,7 @@ export class Copies {
       const staying = workersOf(reader).filter(({ id }) => isStaying(reader, id)).length;
       const least = Math.max(1, Math.min(leastOf(part, wanted), staying));
       if (holders.filter((each) => whole.includes(each)).length < least) continue;
+      if (diskNeed(reader, inode, [writeId], holders) === "required") continue;
       const containers = [{ inode, writeId }];
       const commands = leaving.map((worker) => ({
         ...{ kind: "keeperGone" as const, worker, containers },

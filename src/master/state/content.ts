@@ -44,6 +44,7 @@ import type { Inode } from "./model.ts";
 import { oldObjectOf } from "./old-objects.ts";
 import { containerOf, holesOf, namedSource, shownSource } from "./queries.ts";
 import { needStorableSize } from "./ufs-limits.ts";
+import { withoutLineage } from "./without-lineage.ts";
 
 /** Stored extents that each range of a change may overlap or touch and that do not count: a commit has few ranges. */
 const rowsPerRange = 3;
@@ -145,7 +146,7 @@ export function changeContent(
     holes: isTailLong ? undefined : holesBeside(data, size),
     version: of.version + 1,
     persistence: of.persistOp === undefined ? "none" : "pending",
-    lineageId: undefined,
+    ...withoutLineage(of),
     mtime: context.wallTime,
     ctime: context.wallTime,
   });

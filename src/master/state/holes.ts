@@ -19,6 +19,7 @@ import { extentRange } from "./keys.ts";
 import type { ScanRange } from "../store/types.ts";
 import type { Inode } from "./model.ts";
 import { shownSource } from "./queries.ts";
+import { withoutLineage } from "./without-lineage.ts";
 
 /** Most blocks of a store's object that become extents by one command. */
 const mostBlocks = 1000;
@@ -75,7 +76,7 @@ export function makeHole(
     evacuation: evacuationAfter(context, of, { deadBytes: taken, extentCount }),
     version: of.version + 1,
     persistence: of.persistOp === undefined ? "none" : "pending",
-    lineageId: undefined,
+    ...withoutLineage(of),
     ...{ mtime: context.wallTime, ctime: context.wallTime },
   });
   return { isWhole };

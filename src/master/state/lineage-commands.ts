@@ -36,6 +36,7 @@ import { persistFile } from "./ufsops.ts";
 import { inodeOf, isReachable, lineageOf, linksOf, workerOf } from "./queries.ts";
 import { needStorableName } from "./ufs-limits.ts";
 import { finishStaging, stagingOf } from "./staging.ts";
+import { withoutLineage } from "./without-lineage.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
@@ -348,7 +349,7 @@ export function deleteLineage(context: Context, command: Of<"deleteLineage">): C
     if (!of.committed) dropNames(context, inode);
     if (inodeOf(context.state, inode) === undefined) continue;
     const madeVersion = file.version;
-    patchInode(context, inode, { lineageId: undefined, madeVersion });
+    patchInode(context, inode, { ...withoutLineage(file), madeVersion });
   }
   countReader(context, of.inputs, -1);
   context.state.delete(lineageKey(command.lineage));

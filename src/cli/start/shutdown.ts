@@ -1,0 +1,148 @@
+/**
+ * Ends a local cluster's mount and workers without losing data. The mount publishes its open
+ * files, write-back runs, and the workers move the remaining dirty data to disk.
+ */
+import { systemClock } from "../../lib/clock.ts";
+import { readClusterSecret } from "../../lib/cluster-secret.ts";
+import type { Config } from "../../lib/config.ts";
+import { toWeirError } from "../../lib/errors.ts";
+import { silentLogger } from "../../lib/logger.ts";
+import { mountAt } from "../../lib/mount-table.ts";
+import type { DirtyFiles, FlushProgress } from "../../rpc/durability.ts";
+import { flush, type FlushResult } from "../../rpc/flush.ts";
+import { MasterConnection } from "../../rpc/master-connection.ts";
+import { proveWorker } from "../../rpc/worker-proof.ts";
+import { bytesText, countOf } from "../output.ts";
+import { showMessage, showPath } from "../paths.ts";
+import type { SupervisedChild } from "./child.ts";
+import type { Layout } from "./layout.ts";
+import { abortConnection, unmount } from "./mounts.ts";
+
+/** Long enough for a leader election, or for the restart of a worker. */
+const stallMs = 8000;
+/** A worker may have to copy its whole memory tier to a slow disk. */
+const workerGraceMs = 600_000;
+
+export interface ShutdownOptions {
+  /** How long to wait for write-back; by default `worker.shutdownTimeoutMs`. */
+  readonly timeoutMs?: number | undefined;
+  /** Ends that wait early. */
+  readonly skipWriteBack: AbortSignal;
+  readonly onProgress: (line: string) => void;
+}
+
+export interface ShutdownReport {
+  /** Whether the UFS has everything, so that the tiers hold only cache. */
+  readonly isPersisted: boolean;
+  /** False if data was discarded, or would be lost in a reboot. */
+  readonly isSafe: boolean;
+  /** What is left, for the user. */
+  readonly messages: readonly string[];
+}
+
+interface Running {
+  readonly layout: Layout;
+  readonly config: Config;
+  readonly mount: SupervisedChild | undefined;
+  readonly workers: readonly SupervisedChild[];
+}
+
+/** Without `options` nothing is waited for: the cluster never came up. */
+export async function stopDataPath(
+  cluster: Running,
+  options: ShutdownOptions | undefined,
+): Promise<ShutdownReport> {
+  const { layout, config, mount, workers } = cluster;
+  const failures: string[] = [];
+  if (mount !== undefined) {
+    const wasServing = mount.readiness() !== undefined;
+    const isClean = await mount.stop(wasServing ? mountGraceMs(config) : 3000);
+    if (wasServing && !isClean) {
+      failures.push(
+        `The mount did not stop cleanly; unsynced writes to open files may be lost. Log: ${mount.log}`,
+      );
+    }
+    if (mountAt(layout.mountPoint) !== undefined) abortConnection(layout.mountPoint);
+    await unmount(layout.mountPoint);
+  }
+  const left: FlushResult =
+    options === undefined
+      ? { kind: "unknown", error: "not started" }
+      : await persistAll(cluster, options);
+  const messages = leftText(left);
+  const isPersisted = messages.length === 0;
+  if (!isPersisted && !layout.ephemeral) options?.onProgress("Moving unpersisted data to disk …");
+  const stopWorker = async (worker: SupervisedChild) => {
+    // One that has just crashed must run again to empty its memory tier.
+    if (options !== undefined && !isPersisted) await worker.ready(stallMs).catch(() => undefined);
+    if ((await worker.stop(workerGraceMs, "SIGUSR2")) || isPersisted) return;
+    failures.push(
+      `${worker.name} did not stop cleanly and may have left data in memory. ` +
+        `Run weir start again before you reboot. Log: ${worker.log}`,
+    );
+  };
+  await Promise.all(workers.map(stopWorker));
+  if (layout.ephemeral && !isPersisted) {
+    const isOnlyCache =
+      left.kind === "known" && left.queue.operations + left.dirty.unpersisted.files === 0;
+    (isOnlyCache ? messages : failures).push("This data was deleted with the ephemeral state.");
+  } else if (!isPersisted && failures.length === 0) {
+    messages.push(
+      "This data is on the workers' disks and survives a reboot. The next weir start resumes write-back.",
+    );
+  }
+  return { isPersisted, isSafe: failures.length === 0, messages: [...messages, ...failures] };
+}
+
+/** Longer than the limit that the mount sets itself for publishing its open files. */
+function mountGraceMs(config: Config): number {
+  return config.client.operationTimeoutMs + 15_000;
+}
+
+async function persistAll(
+  { layout, config }: Running,
+  options: ShutdownOptions,
+): Promise<FlushResult> {
+  let masters: MasterConnection | undefined;
+  try {
+    masters = new MasterConnection({
+      masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
+      logger: silentLogger,
+      clock: systemClock,
+      introduce: proveWorker(readClusterSecret(layout.secret)),
+    });
+    return await flush(masters, {
+      worker: undefined,
+      timeoutMs: options.timeoutMs ?? config.worker.shutdownTimeoutMs,
+      stallMs,
+      signal: options.skipWriteBack,
+      onProgress: (progress) => options.onProgress(`Persisting: ${queueText(progress)} left`),
+    });
+  } catch (error) {
+    return { kind: "unknown", error: toWeirError(error, "Cannot wait for write-back").message };
+  } finally {
+    masters?.close();
+  }
+}
+
+function leftText(left: FlushResult): string[] {
+  if (left.kind === "unknown") return [`Some data may not be persisted: ${left.error}`];
+  const { queue, dirty } = left;
+  const lines = [
+    ...filesText("Not persisted", dirty.unpersisted),
+    ...filesText("Not persisted by choice (MUST_CACHE)", dirty.mustCache),
+  ];
+  if (queue.operations > 0) lines.push(`Write-back left: ${queueText(queue)}`);
+  if (queue.error !== undefined) lines.push(`Last error: ${showMessage(queue.error)}`);
+  return lines;
+}
+
+function filesText(title: string, { files, bytes, examples }: DirtyFiles["unpersisted"]): string[] {
+  if (files === 0) return [];
+  const names = [...examples.map(showPath), ...(files > examples.length ? ["…"] : [])];
+  return [`${title}: ${countOf(files, "file")}, ${bytesText(bytes)} (${names.join(", ")})`];
+}
+
+function queueText({ operations, bytes, more }: FlushProgress): string {
+  return `${countOf(operations, "operation")}, ${more ? "over " : ""}${bytesText(bytes)}`;
+}

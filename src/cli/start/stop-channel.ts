@@ -1,0 +1,61 @@
+/**
+ * How `weir stop` and the supervisor talk: JSON lines appended to one file. The supervisor removes
+ * the file before it exits, and `weir stop` reads the last lines through its open descriptor.
+ */
+import { appendFileSync, closeSync, openSync, readFileSync, rmSync } from "node:fs";
+import { join } from "node:path";
+import type { Layout } from "./layout.ts";
+import type { ShutdownReport } from "./shutdown.ts";
+
+export interface StopMessage {
+  /** From `weir stop`. */
+  readonly timeoutMs?: number | undefined;
+  /** From the supervisor. */
+  readonly progress?: string;
+  readonly report?: ShutdownReport;
+}
+
+/** Never throws: a full disk must not prevent a stop. */
+export class StopChannel {
+  readonly #path: string;
+  #descriptor: number | undefined;
+  #partialLine = "";
+
+  constructor(layout: Layout) {
+    this.#path = pathOf(layout);
+    quietly(() => (this.#descriptor = openSync(this.#path, "a+", 0o600)));
+  }
+
+  /** Removes the messages of a stop that is over, or was killed. */
+  static remove(layout: Layout): void {
+    rmSync(pathOf(layout), { force: true });
+  }
+
+  send(message: StopMessage): void {
+    quietly(() => appendFileSync(this.#path, `${JSON.stringify(message)}\n`));
+  }
+
+  /** Returns the messages since the last call. */
+  receive(): StopMessage[] {
+    const text = quietly(() => readFileSync(this.#descriptor!, "utf8")) ?? "";
+    const lines = (this.#partialLine + text).split("\n");
+    this.#partialLine = lines.pop()!;
+    return lines.flatMap((line) => quietly(() => JSON.parse(line) as StopMessage) ?? []);
+  }
+
+  close(): void {
+    if (this.#descriptor !== undefined) closeSync(this.#descriptor);
+  }
+}
+
+function pathOf(layout: Layout): string {
+  return join(layout.run, "stop.jsonl");
+}
+
+function quietly<T>(action: () => T): T | undefined {
+  try {
+    return action();
+  } catch {
+    return undefined;
+  }
+}

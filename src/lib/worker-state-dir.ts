@@ -1,0 +1,18 @@
+import { createHash } from "node:crypto";
+import { join } from "node:path";
+import type { Config } from "./config.ts";
+
+/**
+ * Returns where a worker saves the parts of its memory tiers that must outlive a reboot: in the
+ * first disk tier, outside its quota, or else in `scratchDir`.
+ */
+export function stateDirOf(
+  { tiers, scratchDir }: Pick<Config["worker"], "tiers" | "scratchDir">,
+  host: string,
+): string {
+  const disk = tiers.find(({ medium }) => medium !== "MEM");
+  if (disk !== undefined) return join(disk.directories[0]!, "saved");
+  // Workers may share the scratch directory, even across machines.
+  const hash = createHash("sha256").update(`${host}:${tiers[0]!.directories[0]!}`).digest("hex");
+  return join(scratchDir, `saved-${hash.slice(0, 16)}`);
+}

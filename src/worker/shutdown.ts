@@ -1,0 +1,100 @@
+/** Gets a stopping worker's dirty data out of memory: to the UFS, to disk, or to another worker. */
+import { sleepOn, systemClock } from "../lib/clock.ts";
+import { toWeirError } from "../lib/errors.ts";
+import type { WorkerId } from "../lib/ids.ts";
+import type { Logger } from "../lib/logger.ts";
+import { flush } from "../rpc/flush.ts";
+import { masterApi } from "../rpc/master-api.ts";
+import type { MasterConnection } from "../rpc/master-connection.ts";
+import type { BlockStore } from "./block-store.ts";
+import type { ContainerWriters } from "./container-sink.ts";
+import type { Container } from "./container.ts";
+import { saveContainers } from "./saved-memory.ts";
+
+const stallMs = 3000;
+/** A service manager may send SIGKILL before the timeout, so slow write-back is not relied on. */
+const moveAfterMs = 2000;
+const handOffTimeoutMs = 10_000;
+/** Concurrent fsyncs share a commit of the file system's journal. */
+const syncConcurrency = 8;
+
+interface ShutdownParts {
+  readonly store: BlockStore;
+  readonly writers: ContainerWriters;
+  readonly logger: Logger;
+}
+
+/** First step, while the worker still serves: waits for write-back and logs what is left. */
+export async function persistDirtyData(
+  parts: ShutdownParts & { readonly masters: MasterConnection },
+  options: { readonly worker: WorkerId; readonly timeoutMs: number; readonly signal: AbortSignal },
+): Promise<void> {
+  const { masters, logger } = parts;
+  const { worker, signal } = options;
+  const flushed = new AbortController();
+  const moving = sleepOn(systemClock, moveAfterMs, flushed.signal).then(async () => {
+    if (!flushed.signal.aborted) await moveToDisk(parts);
+  });
+  const left = await flush(masters, {
+    ...options,
+    stallMs,
+    onProgress: ({ operations, bytes, error }) =>
+      logger.info({ operations, bytes, error }, "persisting dirty data before stopping"),
+  });
+  flushed.abort();
+  await moving;
+  if (left.kind === "unknown") {
+    logger.warn({ error: left.error }, "cannot persist dirty data; it moves to disk");
+    return;
+  }
+  if (left.dirty.unpersisted.files + left.dirty.mustCache.files === 0) return;
+  logger.warn(
+    { ...left.dirty, error: left.queue.error },
+    "files are not persisted; they move to disk",
+  );
+  if ((await moveToDisk(parts)).length === 0) return;
+  const limits = { deadlineMs: handOffTimeoutMs, idempotent: true, signal };
+  await masters.call(masterApi.handOff, { worker }, limits).then(
+    (result) =>
+      logger.info(result, "no disk tier has space; copied sole replicas to other workers"),
+    (err: unknown) => logger.warn({ err }, "cannot copy dirty data to other workers"),
+  );
+}
+
+/**
+ * Last step, when the worker accepts no more writes: puts all dirty containers on disk. Those that
+ * fit no disk tier are saved in `stateDir`.
+ * @throws WeirError if some remain in memory only
+ */
+export async function secureDirtyData(parts: ShutdownParts, stateDir: string): Promise<void> {
+  const left = await moveToDisk(parts);
+  if (left.length === 0) return;
+  const bytes = left.reduce((sum, container) => sum + container.bytes, 0);
+  try {
+    await saveContainers(left, stateDir);
+  } catch (error) {
+    const risk = "start this worker again before the machine reboots";
+    throw toWeirError(error, `Cannot move ${bytes} dirty bytes from memory to disk (${risk})`);
+  }
+  parts.logger.warn({ bytes, directory: stateDir }, "saved dirty data that fits no disk tier");
+}
+
+/** Returns the dirty containers that are still in memory afterwards. */
+async function moveToDisk({ store, writers, logger }: ShutdownParts): Promise<Container[]> {
+  await store.scanned;
+  const isDirty = ({ kept, dropped, blocks }: Container) => kept && !dropped && blocks.size > 0;
+  const dirty = [...store.containers].filter(isDirty);
+  // Memory first: the system writes back the others even if this process is killed.
+  dirty.sort((a, b) => Number(a.directory.persistent) - Number(b.directory.persistent));
+  const queue = dirty.values();
+  const work = async () => {
+    for (const container of queue) {
+      if (!isDirty(container) || container.directory.hangs) continue;
+      await writers.sync(container.id, 0, { toDisk: true }).catch((err: unknown) => {
+        logger.debug({ err, container: container.key }, "cannot put a container on a disk tier");
+      });
+    }
+  };
+  await Promise.all(Array.from({ length: syncConcurrency }, work));
+  return dirty.filter((container) => isDirty(container) && !container.directory.persistent);
+}

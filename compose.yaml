@@ -2,6 +2,7 @@
 #
 #   docker-compose up -d --build                         docker-compose exec worker-1 weir status
 #   docker-compose --profile fuse up -d                  also mounts the namespace at ./mnt of this machine
+#   docker-compose down                                  persists dirty data and ends it; the data stays
 #   docker-compose down --volumes                        ends it and removes its data
 #
 # Where the default base image cannot be pulled: WEIR_BASE=NAME:TAG docker-compose build
@@ -81,6 +82,9 @@ services:
       MALLOC_MMAP_THRESHOLD_: "131072"
     healthcheck: *healthcheck
     shm_size: 512m
+    # worker.shutdownTimeoutMs for write-back, and time to move the rest from memory to disk.
+    stop_grace_period: 3m
+    # Services stop in reverse order, so write-back still has the masters and NATS.
     depends_on: [nats, master-1, master-2, master-3]
     volumes:
       - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
@@ -110,6 +114,8 @@ services:
     devices: [/dev/fuse]
     cap_add: [SYS_ADMIN]
     security_opt: ["apparmor:unconfined"]
+    # It publishes its open files, before the workers stop.
+    stop_grace_period: 1m
     depends_on: [worker-1, worker-2]
     volumes:
       - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro

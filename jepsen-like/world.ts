@@ -19,6 +19,7 @@ import { memberStrikes } from "./faults/members.ts";
 import { type ClientMount, mountStrikes } from "./faults/mounts.ts";
 import { cutStrikes, packetStrikes } from "./faults/network.ts";
 import { longestStartMs, processStrikes, startAgain } from "./faults/processes.ts";
+import { rebootStrikes } from "./faults/reboots.ts";
 import { storeStrikes } from "./faults/store.ts";
 import type { Victims } from "./faults/victims.ts";
 import { type Timed, writeLines } from "./history.ts";
@@ -122,6 +123,7 @@ async function inflictAll(world: World): Promise<InflictedFault[]> {
   const strikes: Strikes<FaultKind> = {
     ...processStrikes(world),
     ...mountStrikes(world.clientMounts),
+    ...rebootStrikes(world, faults),
     ...cutStrikes(world),
     ...packetStrikes(world),
     ...diskStrikes(world),
@@ -204,6 +206,8 @@ function settingsOf({ faults }: RunOptions, setup: Setup, { disks, bucket }: Sur
       ...(faults.includes("damage-snapshot") && { retainedEntries: 50 }),
       ...setup.settings?.master,
     },
+    // A worker that stops while its UFS is cut off must be back before the run ends.
+    worker: { shutdownTimeoutMs: 5000, ...setup.settings?.worker },
     client: {
       strictKeepers: losesCopies(faults),
       // Who reads the files of a tier by himself compares no sums.

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Runs compose.yaml for real, where a docker engine is at hand (DOCKER_HOST or the local socket): builds, brings up,
-# writes and reads a file, kills the leader's container, reads and writes again, takes everything down.
+# writes and reads a file, kills the leader's container, reads and writes again, takes everything down and
+# up again, and reads files that were dirty.
 #   WEIR_BASE=NAME:TAG   another base image than the default
 set -eu
 cd "$(dirname "$0")/.."
@@ -27,12 +28,15 @@ say "up"
 $compose up -d >/dev/null 2>&1 || fail "the services did not come up"
 leader_of() { weir status --json 2>/dev/null | sed -n 's/.*"leader":"\([^"]*\)".*/\1/p'; }
 live_workers() { weir status --json 2>/dev/null | grep -o '"state":"live"' | wc -l; }
-tries=0
-while [ -z "$(leader_of)" ] || [ "$(live_workers)" -lt 2 ]; do
-  tries=$((tries + 1))
-  [ "$tries" -lt 60 ] || fail "no leader and two workers within a minute"
-  sleep 1
-done
+until_up() {
+  tries=0
+  while [ -z "$(leader_of)" ] || [ "$(live_workers)" -lt 2 ]; do
+    tries=$((tries + 1))
+    [ "$tries" -lt 60 ] || fail "no leader and two workers within a minute"
+    sleep 1
+  done
+}
+until_up
 leader=$(leader_of)
 say "leader $leader, two workers"
 
@@ -47,6 +51,16 @@ $compose kill -s SIGKILL "$leader" >/dev/null 2>&1
 weir fs put - /after <expected.$$ >/dev/null || fail "nothing can be written without $leader"
 [ "$(weir fs cat /after)" = "$(cat expected.$$)" ] || fail "the second file reads differently"
 say "$leader killed: $(leader_of) leads, a file read and another written"
+
+# New containers have an empty /dev/shm and new host names.
+weir fs put --write-type MUST_CACHE - /cached <expected.$$ >/dev/null || fail "no MUST_CACHE file"
+weir run --in /after --out /output -- cp '{in}' '{out}' >/dev/null || fail "the job failed"
+{ $compose down && $compose up -d; } >/dev/null 2>&1 || fail "the services did not come up again"
+stored=$($compose exec -T worker-1 cat /var/lib/weir/root/output) || true
+[ "$stored" = "$(cat expected.$$)" ] || fail "the job's output was not persisted"
+until_up
+[ "$(weir fs cat /cached)" = "$(cat expected.$$)" ] || fail "the MUST_CACHE file was lost"
+say "down and up: nothing lost"
 
 $compose down --volumes --timeout 10 >/dev/null 2>&1 || fail "down failed"
 say "down"

@@ -35,6 +35,9 @@ const table = {
   "kill-worker": ["kill", "workers"],
   "lose-workers": ["kill", "workers"],
 
+  "reboot-workers": ["reboot", "workers"],
+  "reboot-cluster": ["reboot", "workers"],
+
   "pause-leader": ["pause", "masters"],
   "pause-some": ["pause", "masters"],
   "pause-worker": ["pause", "workers"],

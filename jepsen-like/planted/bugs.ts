@@ -117,6 +117,15 @@ export const plantedBugs: readonly PlantedBug[] = [
   // Workers
   {
     bug: {
+      name: "stops with dirty data in memory",
+      file: "src/worker/main.ts",
+      find: "(await starting).prepareStop(skipWriteBack.signal),",
+      replace: "undefined,",
+    },
+    ...{ workload: "bytes", nemesis: "reboot" },
+  },
+  {
+    bug: {
       name: "evicts the only copy",
       file: "src/worker/eviction.ts",
       find: "return !candidate.kept && isMovable(candidate);",

@@ -100,11 +100,12 @@ async function main(): Promise<void> {
     await tellSupervisor({ kind: "stopping" });
     await ending;
     ending = mounted.stop();
-    await ending;
-    await client.close();
+    await ending.finally(() => client.close());
     note.remove();
   };
-  const end = stopOnSignals({ stop, logger, doing });
+  // Open files are published first, which may take as long as any write.
+  const limitMs = config.client.operationTimeoutMs + 5000;
+  const end = stopOnSignals({ stop, limitMs, logger, doing });
   const endBadly = (thrown: unknown) => {
     const detail = thrown instanceof Error ? thrown.message : String(thrown);
     logger.error({ error: thrown instanceof Error ? thrown.stack : detail }, "uncaught");

@@ -1,7 +1,15 @@
 import assert from "node:assert/strict";
 import { type ChildProcess, execFileSync, spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
-import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import {
+  existsSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { layoutOf } from "../../src/cli/start/layout.ts";
@@ -72,7 +80,7 @@ async function withHome(use: (home: string, starts: Start[]) => Promise<void>): 
       await use(home, starts);
     } finally {
       for (const start of starts) await start.end("SIGTERM");
-      // What --keep keeps in memory does not lie below the home.
+      // The memory tiers do not lie below the home.
       rmSync(layoutOf(home).memory, { recursive: true, force: true });
     }
   });
@@ -82,7 +90,12 @@ function assertNothingLeft(home: string, identities: readonly ProcessIdentity[])
   const layout = layoutOf(home);
   assert.deepEqual(identities.filter(isAlive), [], "processes");
   assert.equal(mountAt(layout.mountPoint), undefined, "mount");
-  for (const path of [layout.state, layout.memory, layout.mountPoint]) {
+  for (const path of [
+    layout.state,
+    layout.memory,
+    layoutOf(home, { ephemeral: true }).memory,
+    layout.mountPoint,
+  ]) {
     assert.equal(existsSync(path), false, path);
   }
 }
@@ -109,9 +122,9 @@ before(function () {
 describe("weir start", function () {
   this.timeout(120 * seconds);
 
-  it("serves, refuses a second start with the cure, goes on when processes die, and leaves nothing after weir stop", () =>
+  it("serves, refuses a second start with the cure, goes on when processes die, and leaves nothing if ephemeral", () =>
     withHome(async (home, starts) => {
-      const start = new Start(home, "--no-fuse");
+      const start = new Start(home, "--no-fuse", "--ephemeral");
       starts.push(start);
       await start.up();
       assert.equal(processesOf(home).length, 7); // supervisor, nats-server, three masters, two workers
@@ -135,36 +148,59 @@ describe("weir start", function () {
       assertNothingLeft(home, processes);
     }));
 
-  it("keeps the files of the last start with --keep, and only then", () =>
+  it("keeps all files through Ctrl-C, a reboot and temporary starts, until a confirmed destroy", () =>
     withHome(async (home, starts) => {
+      const setTiers = (disk: string, more = "") => {
+        const tiers = `[{ medium: MEM, quotaBytes: 8e6 }, { medium: SSD, quotaBytes: 9e7, directories: [${home}/${disk}] }]`;
+        writeFileSync(join(home, "weir.yaml"), `worker: { tiers: ${tiers}, ${more} }`);
+      };
+      const start = async (...args: string[]) => {
+        starts.push(new Start(home, "--no-fuse", ...args));
+        await starts.at(-1)!.up();
+        return starts.at(-1)!;
+      };
+      const refusal = () => weir(home, "start", "--no-fuse", "--ports", "auto").output;
       writeFileSync(join(home, "text"), "kept\n");
-      const first = new Start(home, "--no-fuse", "--keep");
-      starts.push(first);
-      await first.up();
+      setTiers("disk");
+      const first = await start();
+      assert.match(weir(home, "status").output, /of 8.00 MB.* of 90.0 MB/);
       assert.equal(
-        weir(home, "fs", "put", "--write-type", "CACHE_THROUGH", "text", "/text").status,
+        weir(home, "fs", "put", "--write-type", "MUST_CACHE", "text", "/text").status,
         0,
       );
+      assert.match(weir(home, "destroy", "--yes").output, /Stop it first/);
+      // As in `weir start | tee`, where Ctrl-C ends both.
+      first.process.stdout!.destroy();
       assert.equal(await first.end("SIGINT"), 0);
+      rmSync(layoutOf(home).memory, { recursive: true });
 
-      const second = new Start(home, "--no-fuse", "--keep");
-      starts.push(second);
-      await second.up();
-      assert.equal(weir(home, "fs", "cat", "/text").output, "kept\n");
-      await second.end("SIGINT");
-
-      const third = new Start(home, "--no-fuse");
-      starts.push(third);
-      await third.up();
+      assert.match(weir(home, "destroy").output, /not confirmed/);
+      const temporary = await start("--ephemeral");
       assert.equal(weir(home, "fs", "stat", "/text").status, 2);
+      await temporary.end("SIGINT");
+      setTiers("other");
+      assert.match(refusal(), /Cannot stop using ".*disk\/worker-1"/);
+      setTiers("disk", "blockSizeBytes: 65536");
+      assert.match(refusal(), /Cannot change "worker.blockSizeBytes"/);
+
+      setTiers("disk");
+      await start("--tour");
+      assert.equal(weir(home, "fs", "persist", "/text").status, 0);
+      assert.match(weir(home, "stop").output, /^Stopped/);
+      setTiers("other");
+      await start();
+      assert.equal(weir(home, "fs", "cat", "/text").output, "kept\n");
+      assert.equal((JSON.parse(weir(home, "workers", "ls", "--json").output) as []).length, 2);
       const processes = processesOf(home);
-      await third.end("SIGINT");
+      assert.equal(weir(home, "stop").status, 0);
+      assert.equal(weir(home, "destroy", "--yes").status, 0);
       assertNothingLeft(home, processes);
+      assert.deepEqual(readdirSync(join(home, "other")), []);
     }));
 
   it("brings a backup back into its own cluster, and nowhere else", () =>
     withHome(async (home, starts) => {
-      const first = new Start(home, "--no-fuse", "--keep");
+      const first = new Start(home, "--no-fuse");
       starts.push(first);
       await first.up();
       assert.equal(weir(home, "fs", "mkdir", "/before").status, 0);
@@ -184,9 +220,9 @@ describe("weir start", function () {
       }
       const restored = weir(home, "backup", "restore", "b", "--name", "master-2");
       assert.equal(restored.status, 0, restored.output);
-      assert.match(restored.output, /weir start --keep/);
+      assert.match(restored.output, /weir start\n/);
 
-      const second = new Start(home, "--no-fuse", "--keep");
+      const second = new Start(home, "--no-fuse");
       starts.push(second);
       await second.up();
       assert.equal(weir(home, "fs", "stat", "/before").status, 0);
@@ -253,7 +289,7 @@ describe("weir start with a mount [needs: fuse]", function () {
   it("A2: cleans up after kill -9 of everything: processes, the dead mount, files in memory", () =>
     withHome(async (home, starts) => {
       const layout = layoutOf(home);
-      const first = new Start(home);
+      const first = new Start(home, "--ephemeral");
       starts.push(first);
       await first.up();
       mkdirSync(join(layout.mountPoint, "a"));
@@ -265,7 +301,7 @@ describe("weir start with a mount [needs: fuse]", function () {
       }
       assert.notEqual(mountAt(layout.mountPoint), undefined);
 
-      const second = new Start(home);
+      const second = new Start(home, "--ephemeral");
       starts.push(second);
       await second.up();
       assert.match(second.output, /left by an earlier start: took away the dead mount/);
@@ -291,6 +327,38 @@ describe("weir start with a mount [needs: fuse]", function () {
         return readFileSync(join(layout.mountPoint, "text"), "utf8") === "hello\n";
       });
       assertWhole(home);
+    }));
+
+  it("persists open files at weir stop, and names what the UFS did not take", () =>
+    withHome(async (home, starts) => {
+      const { mountPoint, root, memory } = layoutOf(home);
+      const ufs = join(home, "ufs");
+      starts.push(new Start(home));
+      await starts[0]!.up();
+      mkdirSync(ufs);
+      assert.equal(weir(home, "fs", "mount", "/d", `file://${ufs}`).status, 0);
+      mkdirSync(join(mountPoint, "d", "new"));
+      await eventually("the directory", () => existsSync(join(ufs, "new")));
+      renameSync(ufs, `${ufs}.away`);
+      writeFileSync(ufs, "");
+      writeFileSync(join(mountPoint, "d", "new", "late"), "late");
+      const script =
+        'fs.writeSync(fs.openSync("mnt/open", "w"), "open"); console.log(); process.stdin.resume()';
+      const writer = spawn(process.execPath, ["-e", script], { cwd: home });
+      await once(writer.stdout, "data");
+      const stopped = weir(home, "stop", "--timeout", "3s");
+      writer.kill();
+      assert.equal(stopped.status, 0, stopped.output);
+      assert.match(stopped.output, /Persisting: /);
+      assert.match(stopped.output, /Not persisted: 1 file, 4 B \(\/d\/new\/late\)/);
+      assert.equal(readFileSync(join(root, "open"), "utf8"), "open");
+
+      for (const path of [memory, ufs]) rmSync(path, { recursive: true });
+      renameSync(`${ufs}.away`, ufs);
+      starts.push(new Start(home));
+      await starts[1]!.up();
+      assert.match(weir(home, "stop").output, /^Stopped/);
+      assert.equal(readFileSync(join(ufs, "new", "late"), "utf8"), "late");
     }));
 
   it("does not hide files that lie at the mount point", () =>
@@ -364,7 +432,7 @@ function makeAgainWhatWasLost(home: string): void {
   const recorded = weir(home, "lineage", "record", "--in", "/in", "--out", "/out", ...job);
   assert.equal(recorded.status, 0, recorded.output);
   assert.equal(weir(home, "lineage", "run", "1").status, 0);
-  const { memory, run } = layoutOf(home);
+  const { memory, run } = layoutOf(home, { ephemeral: true });
   const holders = readdirSync(memory).filter((name) => {
     const containers = join(memory, name, "containers");
     return readdirSync(containers).some(

@@ -30,7 +30,6 @@ import { abortConnection, unmount } from "./mounts.ts";
 import { autoPorts, type ClusterPorts, requireFree, usualPorts } from "./ports.ts";
 import { requireFuse, requireNatsServer, requireSpace } from "./preflight.ts";
 import { argumentsOf } from "./programs.ts";
-import { removeTree } from "./remove-tree.ts";
 import { addMasters, mastersToAdd, mastersWithData } from "./restored.ts";
 import { stopS3 } from "./s3-server.ts";
 import { changeTiers, recordStop, requireCompatible, savedConfig } from "./saved-state.ts";
@@ -310,9 +309,6 @@ async function takeDown(
     parts.isNew && mastersWithData(layout, parts.config).length <= 1 && shutdown === undefined;
   if (layout.ephemeral || neverFormed) {
     wipeState(layout, options.keepLogs ? ["logs"] : []);
-  } else if (report.isPersisted) {
-    // Only cache is left there, and a stopped cluster should not hold memory.
-    removeTree(layout.memory);
   }
   channel.send({ report });
   channel.close();

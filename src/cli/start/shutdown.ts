@@ -65,23 +65,29 @@ export async function stopDataPath(
     if (mountAt(layout.mountPoint) !== undefined) abortConnection(layout.mountPoint);
     await unmount(layout.mountPoint);
   }
-  const left: FlushResult =
+  let left: FlushResult =
     options === undefined
       ? { kind: "unknown", error: "not started" }
       : await persistAll(cluster, options);
+  const isDrained = leftText(left).length === 0;
+  if (options !== undefined && !isDrained && !layout.ephemeral) {
+    options.onProgress("Moving unpersisted data to disk …");
+    // A worker that has just crashed must run again to empty its memory tier.
+    await Promise.allSettled(workers.map((worker) => worker.ready(stallMs)));
+  }
+  const exits = await Promise.all(workers.map((worker) => worker.stop(workerGraceMs, "SIGUSR2")));
+  if (options !== undefined && isDrained) {
+    // Other clients could write until the workers stopped.
+    left = await persistAll(cluster, { ...options, skipWriteBack: AbortSignal.abort() });
+  }
   const messages = leftText(left);
   const isPersisted = messages.length === 0;
-  if (!isPersisted && !layout.ephemeral) options?.onProgress("Moving unpersisted data to disk …");
-  const stopWorker = async (worker: SupervisedChild) => {
-    // One that has just crashed must run again to empty its memory tier.
-    if (options !== undefined && !isPersisted) await worker.ready(stallMs).catch(() => undefined);
-    if ((await worker.stop(workerGraceMs, "SIGUSR2")) || isPersisted) return;
+  for (const worker of workers.filter((_, index) => !exits[index] && !isPersisted)) {
     failures.push(
       `${worker.name} did not stop cleanly and may have left data in memory. ` +
         `Run weir start again before you reboot. Log: ${worker.log}`,
     );
-  };
-  await Promise.all(workers.map(stopWorker));
+  }
   if (layout.ephemeral && !isPersisted) {
     const isOnlyCache =
       left.kind === "known" && left.queue.operations + left.dirty.unpersisted.files === 0;

@@ -233,7 +233,8 @@ export function releaseHold(context: Context, session: SessionId, inode: Inode["
 export function persist(context: Context, command: Of<"persist">): CommandResult {
   const of = needInode(context, command.inode);
   needWritableMount(context, of);
-  needWrite(context, of);
+  // fsync may send this for a file that was created read-only.
+  needWriteOrOwn(context, of);
   if (ufsPathOf(context.state, of) === undefined) refuse("NotFound", "no name leads to it");
   if (of.draft?.kind === "overwrite") {
     refuse("Busy", "it is being overwritten; close or fsync it first");

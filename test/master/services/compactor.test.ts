@@ -64,9 +64,10 @@ describe("Compactor", function () {
     path: string,
     keepers: readonly WorkerId[],
     count = fewExtents + 100,
+    writeType: "MUST_CACHE" | "ASYNC_THROUGH" = "MUST_CACHE",
   ): InodeId {
     const { machine } = fixture;
-    const inode = machine.create(path, { writeType: "MUST_CACHE" }).inode;
+    const inode = machine.create(path, { writeType }).inode;
     const { writeId } = machine.done({ kind: "lease", inode }, session);
     for (let from = 0, version = 1; from < count; from += 500, version++) {
       const extents: Extent[] = [];
@@ -76,7 +77,7 @@ describe("Compactor", function () {
       }
       const size = 2 * Math.min(count, from + 500);
       const of = { inode, writeId: writeId!, size, extents, keepers, baseVersion: version };
-      machine.done(commitCommand({ ...of, release: size === 2 * count }), session);
+      machine.done(commitCommand({ ...of, release: writeType === "MUST_CACHE" && size === 2 * count }), session);
     }
     return inode;
   }
@@ -105,6 +106,15 @@ describe("Compactor", function () {
     for (const { chain } of tasks) assert.deepEqual(chain, [able[1], able[2]]);
     assert.deepEqual(tasks[0]!.from, 0);
     assert.ok(tasks.every(({ to }, i) => i === 0 || to > tasks[i - 1]!.to));
+  });
+
+  it("keeps a file on disk that may have been fsynced", async () => {
+    const tiers = [{ medium: "SSD", quotaBytes: 1e9 }] as const;
+    fixture.machine.done({ kind: "registerWorker", uuid: "c", host: "c", address: "c:1", tiers });
+    scattered("/database", [able[1]!, able[2]!], undefined, "ASYNC_THROUGH");
+    start();
+    await until(() => tasks.length > 0);
+    assert.deepEqual([tasks[0]!.toDisk, tasks[0]!.chain[0]], ["required", able[2]]);
   });
 
   it("tries again, later each time, what has failed, and leaves nothing under way", async () => {

@@ -50,6 +50,7 @@ worker:
     - { medium: SSD, directories: [/var/lib/weir/blocks], quotaBytes: 10737418240 }
   blockSizeBytes: 67108864 # fixed for ever when a cluster starts empty
   heartbeatMs: 1000
+  shutdownTimeoutMs: 60000 # how long a stopping worker waits for write-back; remaining dirty data moves to disk
   blockLeaseMs: 30000
   diskTimeoutMs: 30000 # a tier directory is out of service while a call to its disk takes longer (a sync: ten times as long)
   scrubBytesPerSecond: 8388608 # to find damage, all copies are read once a day, no faster than this; 0: never

@@ -77,7 +77,10 @@ describe("Compactor", function () {
       }
       const size = 2 * Math.min(count, from + 500);
       const of = { inode, writeId: writeId!, size, extents, keepers, baseVersion: version };
-      machine.done(commitCommand({ ...of, release: writeType === "MUST_CACHE" && size === 2 * count }), session);
+      machine.done(
+        commitCommand({ ...of, release: writeType === "MUST_CACHE" && size === 2 * count }),
+        session,
+      );
     }
     return inode;
   }

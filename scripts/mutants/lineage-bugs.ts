@@ -58,7 +58,7 @@ export const lineageMutants: readonly Mutant[] = [
   {
     name: "forgets which version a deleted lineage had made",
     file: "src/master/state/lineage-commands.ts",
-    find: "patchInode(context, inode, { lineageId: undefined, madeVersion });",
+    find: "patchInode(context, inode, { ...withoutLineage(file), madeVersion });",
     replace: "patchInode(context, inode, { lineageId: undefined });",
     suites: recovery,
   },

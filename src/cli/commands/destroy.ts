@@ -17,7 +17,7 @@ export function registerDestroy(program: Command, context: CliContext): void {
     .description("delete the state that `weir start` keeps for this directory")
     .option("-y, --yes", "do not ask for confirmation")
     .option("--json", "print JSON instead of text")
-    .addHelpText("after", "\nExamples:\n  $ weir stop && weir destroy")
+    .addHelpText("after", "\nExamples:\n  $ weir destroy")
     .action(async (options: CommonOptions & { yes?: true }) => {
       const layout = layoutOf(context.cwd);
       if (!existsSync(layout.state)) {

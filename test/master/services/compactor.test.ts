@@ -67,16 +67,16 @@ describe("Compactor", function () {
     writeType: "MUST_CACHE" | "ASYNC_THROUGH" = "MUST_CACHE",
   ): InodeId {
     const { machine } = fixture;
-    const inode = machine.create(path, { writeType }).inode;
-    const { writeId } = machine.done({ kind: "lease", inode }, session);
+    const { inode } = machine.create(path, { writeType, lease: true }, session);
+    const { writeId } = machine.inode(inode).lease!;
     for (let from = 0, version = 1; from < count; from += 500, version++) {
       const extents: Extent[] = [];
       for (let i = from; i < Math.min(count, from + 500); i++) {
         const place = { blockIndex: i, offset: 0 };
-        extents.push({ fileOffset: 2 * i, length: 1, writeId: writeId!, ...place });
+        extents.push({ fileOffset: 2 * i, length: 1, writeId, ...place });
       }
       const size = 2 * Math.min(count, from + 500);
-      const of = { inode, writeId: writeId!, size, extents, keepers, baseVersion: version };
+      const of = { inode, writeId, size, extents, keepers, baseVersion: version };
       machine.done(
         commitCommand({ ...of, release: writeType === "MUST_CACHE" && size === 2 * count }),
         session,

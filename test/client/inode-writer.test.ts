@@ -507,6 +507,7 @@ describe("the writer of a file", () => {
 
   it("knows whether something that it let go may not be on disk", async () => {
     const file = new FakeFile();
+    file.status = { ...file.status, writeType: "MUST_CACHE" };
     const writer = new InodeWriter(file.targets, file.status);
     await writer.write(0, Buffer.from("one"));
     await writer.flush({ release: false, sync: false });
@@ -528,6 +529,7 @@ describe("the writer of a file", () => {
 
   it("knows that a file is on disk that it has synced and closed before", async () => {
     const file = new FakeFile();
+    file.status = { ...file.status, writeType: "MUST_CACHE" };
     for (const [at, text] of ["one", "two"].entries()) {
       const writer = new InodeWriter(file.targets, file.status);
       await writer.write(3 * at, Buffer.from(text));
@@ -539,6 +541,22 @@ describe("the writer of a file", () => {
     await writer.write(6, Buffer.from("three"));
     await writer.flush({ release: true, sync: false });
     assert(!new InodeWriter(file.targets, file.status).isSynced);
+  });
+
+  it("moves data to disk before every commit from the first fsync on", async () => {
+    const file = new FakeFile();
+    const commitsBeforeMove: number[] = [];
+    const moveToDisk: WriteTargets["moveToDisk"] = async (_container, _length, workers) => {
+      commitsBeforeMove.push(file.commits);
+      return [...workers];
+    };
+    const writer = new InodeWriter({ ...file.targets, moveToDisk }, file.status);
+    for (const sync of [true, false]) {
+      await writer.write(0, Buffer.from("one"));
+      await writer.flush({ release: true, sync });
+    }
+    assert.deepEqual(commitsBeforeMove, [0, 1]);
+    assert(writer.isSynced);
   });
 
   it("commits earlier where many files are written, so that a mount holds no more than it has", async () => {

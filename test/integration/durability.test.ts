@@ -51,6 +51,11 @@ describe("dirty data", function () {
     return WeirClient.connect({ config, logger: silentLogger, name: "test" });
   }
 
+  async function create(by: WeirClient, path: string, options: object = {}) {
+    await by.writeFile(path, Buffer.alloc(0), options);
+    return await by.open(path, "r+");
+  }
+
   const workerIds = () =>
     Promise.all(cluster.workers.map(async (each) => (await each.ready())["worker"]));
 
@@ -84,7 +89,7 @@ describe("dirty data", function () {
     it("survives a power loss after fsync, however it was written or moved since", async () => {
       const remote = await connect({ shortCircuit: false });
       for (const [name, writer] of Object.entries({ local: client, remote })) {
-        const file = await writer.create(`/down/d/${name}`);
+        const file = await create(writer, `/down/d/${name}`);
         for (let offset = 0; offset < content.length; offset += 100_000) {
           await file.write(offset, content.subarray(offset, offset + 100_000));
           await file.sync();
@@ -173,7 +178,7 @@ describe("dirty data", function () {
     it("is in the UFS after fsync, unless it is MUST_CACHE, and fsync fails without the UFS", async () => {
       const impatient = await connect({ operationTimeoutMs: 2000 });
       const sync = async (by: WeirClient, path: string, options: object = {}) => {
-        const file = await by.create(path, options);
+        const file = await create(by, path, options);
         await file.write(0, content);
         await file.sync();
       };

@@ -34,6 +34,7 @@ import { placeholdersFor } from "./pending-attributes.ts";
 import { edgeOf, firstLinkOf, inodeOf, isReachable, mountOf } from "./queries.ts";
 import { storeMayHold } from "./ufsops.ts";
 import type { PointReader } from "../store/types.ts";
+import { withoutLineage } from "./without-lineage.ts";
 
 /** Result: the status of the directory is not shown; `Stale` asks for a new listing. */
 export function loadPage(
@@ -204,7 +205,7 @@ function refresh(context: Context, of: Inode, entry: UfsEntry): void {
     version: of.version + 1,
     persistedVersion: of.version + 1,
     // A job that made the former content makes this one no more.
-    lineageId: undefined,
+    ...withoutLineage(of),
   });
 }
 

@@ -36,7 +36,12 @@ export async function gather(of: Gathering, path: string, found: Found): Promise
     await layers.show(path, going);
   } else if (found.layer === write) await layers.mendCopy(path, write, found.stat, going);
   else await layers.copyUp(path, found, going);
-  await layers.dropHidden(path, kind === "directory" ? "emptyDirectory" : "file", going);
+  await layers.dropHidden(
+    path,
+    kind === "directory" ? "emptyDirectory" : "file",
+    going,
+    found.stat,
+  );
   // It would move along, and stay for ever.
   if (layers.all[0] !== write) await layers.dropIdleMask(path, going);
 }

@@ -6,6 +6,7 @@ import { buffer } from "node:stream/consumers";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import { isUnlinkedPath, markPrefix } from "../lib/store-names.ts";
 import { areSameBytes, needExpected } from "./conditions.ts";
+import { secondsOf } from "./local-stat.ts";
 import { placesOf, shown, splitPath } from "./paths.ts";
 import type { Expected, Going, PortableProperties, UfsStat, UnderFileSystem } from "./types.ts";
 import {
@@ -176,10 +177,19 @@ export class UnionLayers {
     await dropMask(this.write.store, path, going);
   }
 
-  /** Takes what is shown no more out of the other layers, as far as they may be changed. */
-  async dropHidden(path: string, of: "file" | "emptyDirectory", going: Going): Promise<void> {
+  /** Takes what is shown no more out of the other layers, but nothing newer than `shownStat`. */
+  async dropHidden(
+    path: string,
+    of: "file" | "emptyDirectory",
+    going: Going,
+    shownStat?: UfsStat,
+  ): Promise<void> {
     const writable = this.others.filter(({ store }) => !store.readOnly);
-    for (const { store } of await this.having(writable, path)) {
+    for (const { store } of await this.having(
+      writable,
+      path,
+      (stat) => !isNewer(stat, shownStat),
+    )) {
       // First: without its object no further attempt would look for it.
       if (of === "file") await dropProvenance(store, path, going);
       await store.delete(path, { of, ...going });
@@ -234,7 +244,11 @@ export class UnionLayers {
     const content = source.store.read(path, { offset: 0, length: size, fingerprint });
     // Without setuid and setgid: whoever may write to a bucket can say any mode and owner there.
     const attributes = { mode: mode & 0o1777, uid, gid, mtime };
-    const expected = (await this.statIn(target, path))?.fingerprint ?? null;
+    // An object in a higher layer would have been shown, so one that is there now is not ours.
+    const isUpward = this.all.indexOf(target) < this.all.indexOf(source);
+    const isMasked = isUpward && source === this.write && (await this.hasMask(path));
+    const hidden = isUpward && !isMasked ? undefined : await this.statIn(target, path);
+    const expected = hidden?.fingerprint ?? null;
     const properties = await propertiesIn(source, path);
     const now = await target.store.write(path, content, {
       size,
@@ -367,6 +381,15 @@ async function propertiesIn(
 ): Promise<PortableProperties | undefined> {
   const properties = await store.propertiesOf?.(path);
   return properties && store.readOnly ? { ...properties, grants: undefined } : properties;
+}
+
+/**
+ * Whether a hidden file was modified after the one that hides it. Weir's own copies and superseded
+ * versions are not, so it counts as an outside write: it is masked, not deleted.
+ */
+export function isNewer(hidden: UfsStat, visible: UfsStat | undefined): boolean {
+  if (hidden.kind !== "file" || visible?.kind !== "file") return false;
+  return secondsOf(hidden.mtime) > secondsOf(visible.mtime) + 0.001;
 }
 
 /** What fails says in which layer. */

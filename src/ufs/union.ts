@@ -37,6 +37,7 @@ import {
   checkPath,
   type Found,
   inUnion,
+  isNewer,
   namingLayer,
   parsePrint,
   printIn,
@@ -340,10 +341,11 @@ export class UnionFileSystem implements UnderFileSystem {
       await layers.copyUp(path, found, going);
       found = (await layers.find(path, cannot(this, "delete", path))) ?? found;
     }
+    const visible = fingerprint === undefined ? undefined : found.stat;
     const stays = await layers.having(
       layers.others,
       path,
-      ({ kind }, { store }) => store.readOnly || kind === "directory",
+      (stat, { store }) => store.readOnly || stat.kind === "directory" || isNewer(stat, visible),
     );
     if (stays.length > 0) {
       // The mask would show what the write layer has hidden there.
@@ -356,6 +358,9 @@ export class UnionFileSystem implements UnderFileSystem {
     for (const layer of [...layers.all].reverse()) {
       if (layer.store.readOnly) continue;
       const isShown = layer === found.layer;
+      const hidden =
+        !isShown && stays.includes(layer) ? await layers.statIn(layer, path) : undefined;
+      if (hidden !== undefined && isNewer(hidden, visible)) continue;
       const removal = isShown ? { aside, fingerprint: found.stat.fingerprint } : {};
       const done = await layer.store.delete(path, { of: "file", ...removal, ...going });
       isAside ||= done.aside;
@@ -447,7 +452,7 @@ export class UnionFileSystem implements UnderFileSystem {
     await layers.show(to, going);
     if (how.of === "directory") return;
     await dropProvenance(layers.write.store, from, going);
-    await layers.dropHidden(from, "file", going);
+    await layers.dropHidden(from, "file", going, await layers.statIn(layers.write, to));
   }
 
   /**

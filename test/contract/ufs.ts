@@ -201,6 +201,36 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     });
   });
 
+  it("refuses a write whose target was changed while its source was being read", async () => {
+    const large = Buffer.alloc(16 * 1024 ** 2 + 1);
+    for (const [path, content] of [
+      ["new", "ours"],
+      ["old", "ours"],
+      ["parts", large],
+    ] as const) {
+      const expected = path === "new" ? null : await put(store, path, "base");
+      async function* source(): AsyncIterable<Uint8Array> {
+        yield* chunksOf(content);
+        await put(store, path, "theirs");
+      }
+      await assert.rejects(
+        store.write(path, source(), { size: content.length, expected }),
+        rejectsWith("Conflict"),
+      );
+      assert.equal((await readWhole(store, path)).toString(), "theirs");
+    }
+  });
+
+  it("renames only if both source and target are as expected", async () => {
+    const [source, expected] = [await put(store, "a", "ours"), await put(store, "b", "theirs")];
+    const how = { of: "file", source, expected } as const;
+    for (const wrong of [{ expected: null }, { expected: source }, { source: expected }]) {
+      await assert.rejects(store.rename("a", "b", { ...how, ...wrong }), rejectsWith("Conflict"));
+    }
+    await store.rename("a", "b", how);
+    assert.equal((await readWhole(store, "b")).toString(), "ours");
+  });
+
   it("gives back what was written, with its size and the fingerprint that write resolved with", async () => {
     const fingerprint = await put(store, "a/b/c.txt", "hello world");
     const stat = await store.stat("a/b/c.txt");

@@ -6,6 +6,7 @@ import type { Logger } from "../../lib/logger.ts";
 import type { Worker } from "../state/model.ts";
 import { isStaying, workerOf, workersOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
+import { prefetchBase } from "./base-prefetch.ts";
 import { resyncer } from "./conflicts.ts";
 import { type Copy, dropCopies } from "./cached-copies.ts";
 import { Checkpoints } from "./checkpoints.ts";
@@ -80,6 +81,7 @@ export class LeaderServices {
   readonly spiller: Spiller;
   readonly ufsFreeSpace: UfsFreeSpace;
   readonly releases = new Releases();
+  readonly #prefetchBase: (inode: InodeId) => void;
   readonly #treeOps: TreeOps;
 
   constructor(options: LeaderServicesOptions) {
@@ -181,6 +183,9 @@ export class LeaderServices {
       onDue: (op) => this.effects.wake(op),
     });
     reign.signal.addEventListener("abort", () => this.writeBackDelay.flush());
+    this.#prefetchBase = (inode) => {
+      prefetchBase({ reader, layouts, dispatcher }, inode, reign.signal).catch(() => undefined);
+    };
     this.effects = new UfsOpQueue({
       reader,
       dispatcher,
@@ -320,6 +325,7 @@ export class LeaderServices {
     this.recovery.applied(events);
     for (const event of events) {
       if (event.kind === "workerLost") this.dispatcher.workerLost(event.worker);
+      else if (event.kind === "persistedFileChanged") this.#prefetchBase(event.inode);
     }
   }
 }

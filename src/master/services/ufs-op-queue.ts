@@ -534,11 +534,10 @@ export class UfsOpQueue {
       this.#pause(pending);
       return;
     }
-    const queued = this.#queues.get(op.mountId)?.effects.all() ?? [];
     // A file that had another version before a worker knew all of this one is asked for again in a while (long-writes.ts): until
     // then its extents can be made fewer.
     const isTooQuick = error.code === "Stale" && hasMovedOn(reader, op);
-    if (isTooQuick || isNothingToDo(reader, op, error.code, queued)) {
+    if (isTooQuick || isNothingToDo(reader, op, error.code)) {
       this.#propose([pending], [done(op, {})]).catch(() => this.#pause(pending));
       return;
     }
@@ -558,7 +557,7 @@ export class UfsOpQueue {
       this.#propose([pending], [done(op, { error: message })]).catch(() => this.#pause(pending));
       return;
     }
-    const isGivenUp = isHopeless(op, error.code) && attempts >= hopelessAttempts;
+    const isGivenUp = isHopeless(error.code) && attempts >= hopelessAttempts;
     if (isGivenUp) {
       logger.error({ op: op.id, error: error.message }, "a side effect on a store is given up");
       const { message, code } = error;

@@ -150,6 +150,8 @@ export function changeContent(
     mtime: context.wallTime,
     ctime: context.wallTime,
   });
+  if (of.form === "source")
+    context.notes.events.push({ kind: "persistedFileChanged", inode: of.id });
   return { isWhole };
 }
 

@@ -77,6 +77,8 @@ export type StateEvent =
   | { readonly kind: "lineageChanged"; readonly lineage: LineageId }
   /** A file that recorded jobs read has other content, or one name less. */
   | { readonly kind: "inputChanged"; readonly inode: InodeId }
+  /** A persisted file was changed; its other bytes may exist only in its UFS object. */
+  | { readonly kind: "persistedFileChanged"; readonly inode: InodeId }
   | { readonly kind: "garbageAdded" }
   | { readonly kind: "trashAdded" }
   | { readonly kind: "treeOpStarted"; readonly treeOp: TreeOpId }

@@ -25,6 +25,9 @@ import { layerNames, World } from "./effects-world.ts";
 
 let directory: string;
 
+/** Of the latest union. */
+let lowerLayer: UnderFileSystem;
+
 async function local(): Promise<UnderFileSystem> {
   return openUfs({
     uri: `file://${await mkdtemp(join(directory, "ufs-"))}`,
@@ -47,6 +50,7 @@ async function union(): Promise<UnderFileSystem> {
   const layers = await Promise.all(
     layerNames.map(async (name) => ({ name, store: await local() })),
   );
+  lowerLayer = layers[1]!.store;
   return new UnionFileSystem({ uri: "union", layers, writeLayer: layerNames[0] });
 }
 
@@ -257,6 +261,19 @@ for (const [title, open] of Object.entries(stores)) {
       await outside("b");
       await expect({ a: ours, b: "theirs", "b~": ours, c: ours }, ["copy"]);
     });
+
+    if (open === union) {
+      it("does not delete an outside file that a higher layer hides", async () => {
+        for (const path of ["a", "b"]) await stored(path);
+        const attributes = { mtime: { sec: world.machine.wallSeconds + 1, nsec: 0 } };
+        for (const path of ["a", "b"])
+          await lowerLayer.write(path, Readable.from([]), { size: 0, attributes });
+        unlink("a");
+        rename("b", "c");
+        await expect({ c: world.contentOf(inode("c")) }, []);
+        for (const path of ["a", "b"]) assert.ok(await lowerLayer.stat(path));
+      });
+    }
 
     it("recognises a superseded upload that landed unacknowledged", async () => {
       const landUnheard = async (path: string) => {

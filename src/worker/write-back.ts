@@ -196,7 +196,8 @@ export class WriteBack {
   async #delete({ path, of = "file", base, aside }: Of<"delete">): Promise<Outcome> {
     if (of !== "file") {
       await this.#ufs.delete(path, { of, ...this.#going });
-      return {};
+      // Outside files keep their directory.
+      return (await this.#ufs.stat(path)) === undefined ? {} : skipped;
     }
     const fingerprint = await this.#deletable(path, base);
     const end =

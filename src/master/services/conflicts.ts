@@ -1,7 +1,6 @@
 /** The leader's part in conflicts: preparing the command that resolves one, and listing them. */
-import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
-import type { InodeId, MountId, UfsOpId } from "../../lib/ids.ts";
+import type { MountId, UfsOpId } from "../../lib/ids.ts";
 import { decode } from "../../lib/schema.ts";
 import { isExchangePath } from "../../lib/store-names.ts";
 import type { Command } from "../../rpc/commands.ts";
@@ -9,18 +8,16 @@ import type { ConflictInfo, ConflictKind, UfsObstacle } from "../../rpc/conflict
 import { masterApi } from "../../rpc/master-api.ts";
 import { maxExamples, newProblem, type Problem } from "../../rpc/problems.ts";
 import type { RpcServer } from "../../rpc/server.ts";
-import { NameTracker, nameOf } from "../state/conflicts.ts";
-import { conflictPrefix, tombKey } from "../state/keys.ts";
-import { conflict, type UfsOp } from "../state/model.ts";
-import { edgeOf, mountOf, nextId, pathOf } from "../state/queries.ts";
+import { linkAt, NameTracker, nameOf } from "../state/conflicts.ts";
+import { conflictPrefix, treeOpIdsKey } from "../state/keys.ts";
+import { conflict, treeOpIds, type UfsOp } from "../state/model.ts";
+import { ancestorsOf, mountOf, nextId, pathOf, treeOpOf } from "../state/queries.ts";
 import { prefixRange, type StateReader } from "../store/types.ts";
 import type { DirectoryLoader } from "./directory-loader.ts";
 import { pendingUfsOps } from "./listings.ts";
 import { type MasterParts, readPoint } from "./parts.ts";
 
 const pageLength = 1000;
-/** How long and how often to wait for the queued removal of a name before it is looked up again. */
-const [tombstonePauseMs, tombstonePauses] = [200, 150];
 
 /** Scans the queue, which may be long, so that applying the command does not have to. */
 export async function conflictCommand(
@@ -41,39 +38,23 @@ export async function conflictCommand(
 }
 
 /**
- * Returns a function that loads the outside version at a path into the namespace. It is best
- * effort: the next sync of the directory does the same.
+ * Loads the outside version at a path into the namespace. This is best effort: the next sync of the
+ * directory does the same.
  */
-export function resyncer(options: {
-  readonly reader: StateReader;
-  readonly loader: Pick<DirectoryLoader, "syncName">;
-  readonly clock: Clock;
-  readonly signal: AbortSignal;
-}): (mount: MountId, path: string) => void {
-  const { reader, loader, clock, signal } = options;
-  const waiting = new Set<string>();
-  const sync = async (parent: InodeId, name: string) => {
-    const key = tombKey(parent, name);
-    if (waiting.has(key)) return;
-    waiting.add(key);
-    for (let i = 0; i < tombstonePauses && !signal.aborted && reader.get(key) !== undefined; i++) {
-      await sleepOn(clock, tombstonePauseMs, signal);
-    }
-    waiting.delete(key);
-    await loader.syncName(parent, name, signal);
-  };
-  return (mount, path) => {
-    let parent = mountOf(reader, mount)?.root;
-    if (parent === undefined || path === "") return;
-    const names = path.split("/");
-    // After `rm -r`, the directories above it have to come back first.
-    for (; names.length > 1; names.shift()) {
-      const edge = edgeOf(reader, parent, names[0]!);
-      if (edge?.kind !== "directory") break;
-      parent = edge.child;
-    }
-    if (!isExchangePath(names[0]!)) sync(parent, names[0]!).catch(() => undefined);
-  };
+export function resync(
+  { reader, loader }: { readonly reader: StateReader; readonly loader: DirectoryLoader },
+  { mountId, path }: { readonly mountId: MountId; readonly path: string },
+  signal: AbortSignal,
+): void {
+  const link = linkAt(reader, { mountId }, path);
+  if (link === undefined || path === "" || isExchangePath(path)) return;
+  // A recursive removal must not meet the name again. Its root is loaded when the UFS keeps that.
+  const above = new Set(ancestorsOf(reader, link.parent));
+  const isBeingRemoved = (reader.read(treeOpIds, treeOpIdsKey) ?? []).some((id) => {
+    const op = treeOpOf(reader, id);
+    return op?.state === "running" && op.work.kind === "remove" && above.has(op.root);
+  });
+  if (!isBeingRemoved) loader.syncName(link.parent, link.name, signal).catch(() => undefined);
 }
 
 const details: Readonly<Record<ConflictKind, (name: string) => string>> = {

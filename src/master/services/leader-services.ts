@@ -7,7 +7,7 @@ import type { Worker } from "../state/model.ts";
 import { isStaying, workerOf, workersOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import { prefetchBase } from "./base-prefetch.ts";
-import { resyncer } from "./conflicts.ts";
+import { resync } from "./conflicts.ts";
 import { type Copy, dropCopies } from "./cached-copies.ts";
 import { Checkpoints } from "./checkpoints.ts";
 import { Compactor } from "./compactor.ts";
@@ -190,7 +190,8 @@ export class LeaderServices {
       reader,
       dispatcher,
       propose,
-      resync: resyncer({ reader, loader: this.loader, clock, signal: reign.signal }),
+      resync: (mountId, path) =>
+        resync({ reader, loader: this.loader }, { mountId, path }, reign.signal),
       layoutOf: (op) => layouts.layoutToPersist(op),
       remake: (inode) => this.recovery.recover(inode, reign.signal),
       isAwaited: (op) => this.writeBackDelay.isDelayed(op) || this.checkpoints.isAwaited(op),

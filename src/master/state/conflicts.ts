@@ -226,7 +226,7 @@ function putOp(context: Context, op: UfsOp): void {
 }
 
 /** Resolves a path below a mount in the namespace; undefined if its directory does not exist. */
-function linkAt(
+export function linkAt(
   reader: PointReader,
   { mountId }: Pick<UfsOp, "mountId">,
   path: string,

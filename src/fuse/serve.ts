@@ -8,7 +8,7 @@ import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { WeirClient } from "../client/client.ts";
 import type { SessionTicket } from "../client/session.ts";
-import { toWeirError } from "../lib/errors.ts";
+import { exitCodeOf, toWeirError } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
 import { settingsOfMasters, settingsOfOptions } from "../lib/mount-options.ts";
 import { announceMount } from "../lib/mount-presence.ts";
@@ -110,7 +110,8 @@ async function main(): Promise<void> {
     const detail = thrown instanceof Error ? thrown.message : String(thrown);
     logger.error({ error: thrown instanceof Error ? thrown.stack : detail }, "uncaught");
     complain(`${doing}: ${detail}`);
-    crash();
+    if (mounted.transport === "native") crash();
+    else process.exit(exitCodeOf.Internal);
   };
   process.on("uncaughtException", endBadly);
   process.on("unhandledRejection", endBadly);

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { promisify } from "node:util";
 import { WeirClient } from "../../src/client/client.ts";
 import { removeDeadMounts } from "../../src/fuse/mount-point.ts";
+import { isDeadMount } from "../../src/lib/dead-mount.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { mountAt } from "../../src/lib/mount-table.ts";
 import { eventually } from "../lib/eventually.ts";
@@ -113,6 +114,7 @@ describe("a supervised mount [needs: fuse] [needs: root]", function () {
       await writeFile(at("one/served"), "yes");
       process.kill(mounts.get("one")!.servers[0]!.pid, "SIGKILL");
       await assert.rejects(writeFile(at("one/refused"), ""), { code: "EIO" });
+      assert(await isDeadMount(at("one")));
     } finally {
       await writeFile(cluster.configPath, config);
     }

@@ -12,6 +12,8 @@ import type { SavedState } from "../saved-state.ts";
 
 /** FUSE_NOTIFY_RESEND (Linux 6.9). Unlike the invalidation notices, it never blocks. */
 const notifyResend = 7;
+/** ENOTCONN from statfs(2) is how `weir status` recognises a mount that nobody serves. */
+const notConnected = -107;
 const maxRefusalsPerTurn = 1000;
 
 export class HeldDevice {
@@ -60,7 +62,8 @@ export class HeldDevice {
       } else if (body.kind === "write" && !backlog.failedHandles.includes(body.handle)) {
         backlog.failedHandles.push(body.handle);
       }
-      this.#send(decodeHeader(message).unique, errnoOf.Unavailable);
+      const errno = body.kind === "statfs" ? notConnected : errnoOf.Unavailable;
+      this.#send(decodeHeader(message).unique, errno);
     }
     return true;
   }

@@ -30,6 +30,8 @@ import {
 
 /** Pause after a successor failed to start. Calls fail with EIO until one succeeds. */
 const retryDelayMs = 1000;
+/** So many failures in a short time suggest a request that crashes each process it is resent to. */
+const crashLoop = { count: 3, withinMs: 30_000 };
 const refuseEveryMs = 10;
 const watchEveryMs = 200;
 
@@ -58,6 +60,7 @@ export class Supervisor {
   #successor: Server | undefined;
   readonly #restartWaiters: ((outcome: RestartOutcome) => void)[] = [];
   #refusing: NodeJS.Timeout | undefined;
+  #failureTimesMs: number[] = [];
   #isStopping = false;
 
   constructor(options: SupervisorOptions) {
@@ -181,10 +184,10 @@ export class Supervisor {
       this.#backlog.requests = [];
     }
     if (this.#successor?.phase === "prepared") this.#activate(this.#successor);
-    // A process that was killed while it started says nothing about the next one's chances.
-    else if (phase === "serving" || phase === "handedOver" || reason === "SIGKILL") {
-      this.#startSuccessor();
-    } else {
+    // That a process was killed says nothing about the next one's chances.
+    else if (phase === "handedOver" || reason === "SIGKILL") this.#startSuccessor();
+    else if (phase === "serving" && this.#countFailure() < crashLoop.count) this.#startSuccessor();
+    else {
       this.#endRestart({ error: `the new process failed: ${reason}` });
       this.#refusing ??= setInterval(() => {
         if (!device.refuseQueued(this.#backlog)) this.stop();
@@ -193,6 +196,13 @@ export class Supervisor {
         if (this.#active === undefined) this.#startSuccessor();
       }, retryDelayMs);
     }
+  }
+
+  /** Records a failure and returns the number of recent ones. */
+  #countFailure(): number {
+    const nowMs = performance.now();
+    this.#failureTimesMs = this.#failureTimesMs.filter((ms) => nowMs - ms < crashLoop.withinMs);
+    return this.#failureTimesMs.push(nowMs);
   }
 
   /**

@@ -36,6 +36,7 @@ class ServedFiles {
   readonly #server: KernelServer;
   /** Of the requests. */
   thread = 0;
+  isResending = false;
   #unique = 0;
 
   constructor(passing?: ServiceOptions["passing"]) {
@@ -72,6 +73,7 @@ class ServedFiles {
     message.writeUInt32LE(message.length, inHeader.length);
     message.writeUInt32LE(operation, inHeader.opcode);
     message.writeUInt32LE(unique, inHeader.unique);
+    if (this.isResending) message[inHeader.unique + 7] = 0x80;
     writeNode(message, inHeader.node, typeof node === "number" ? firstNodeOf(node) : node);
     message.writeUInt32LE(uid, inHeader.uid);
     message.writeUInt32LE(this.thread, inHeader.pid);
@@ -100,6 +102,14 @@ class ServedFiles {
 }
 
 describe("The server of the kernel's requests", () => {
+  it("repeats a resent lookup, and fails a resent unlink without executing it", async () => {
+    const served = new ServedFiles();
+    const inode = await served.make("file");
+    served.isResending = true;
+    assert.equal((await served.ask(opcode.unlink, 1, Buffer.from("file\0"))).errno, -5);
+    assert.equal((await served.lookUp("file")).inode, inode);
+  });
+
   it("answers what it does not know, does not understand or cannot do with an error each", async () => {
     const served = new ServedFiles();
     assert.deepEqual(await served.ask(4000, 1), { errno: -38, bytes: 16 });

@@ -138,7 +138,7 @@ export const fuseMutants: readonly Mutant[] = [
   {
     name: "takes another mount's readiness for its own",
     file: "src/cli/fuse-mounts/background.ts",
-    find: "if (ready.pid === pid) return ready;",
+    find: "if (ready.supervisorPid === pid) return ready;",
     replace: "if (pid !== undefined) return ready;",
     suites: ["test/cli/fuse-mounts.test.ts"],
   },

@@ -137,7 +137,7 @@ export const lockMutants: readonly Mutant[] = [
   {
     name: "leaves the locks of a program that has closed the file",
     file: "src/fuse/kernel/locks.ts",
-    find: 'if (isKnown) await this.#operations.unlock(node, allOf("fcntl", owner));',
+    find: 'await this.#operations.unlock(node, allOf("fcntl", owner));',
     replace: "",
     suites: server,
   },

@@ -109,8 +109,8 @@ export const pathMutants: readonly Mutant[] = [
   {
     name: "lets the owner of a directory give files away",
     file: "src/master/state/policy-commands.ts",
-    find: `new Set(["quota", "owner", "pin"])`,
-    replace: `new Set(["quota", "pin"])`,
+    find: `new Set(["quota", "owner", "pin", "immutable"])`,
+    replace: `new Set(["quota", "pin", "immutable"])`,
     suites: policies,
   },
   {

@@ -3,7 +3,7 @@
  * by its name. Paths are absolute latin1 strings, one character per byte.
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
-import type { SessionId } from "../lib/ids.ts";
+import type { InodeId, SessionId } from "../lib/ids.ts";
 import { permission } from "../rpc/access.ts";
 import { masterApi } from "../rpc/master-api.ts";
 import type { MasterConnection } from "../rpc/master-connection.ts";
@@ -87,8 +87,8 @@ export class WeirClient {
   }
 
   /** Continues the session of a process that has exited; see `Session.resume`. */
-  resumeSession(ticket: SessionTicket): Promise<void> {
-    return this.#connection.session.resume(ticket);
+  resumeSession(ticket: SessionTicket, keptDrafts: readonly InodeId[]): Promise<void> {
+    return this.#connection.session.resume(ticket, keptDrafts);
   }
 
   /** Ends the session of a client that is gone, with its locks and leases; without effect if there is none of that name. */

@@ -45,6 +45,7 @@ export interface HandleState {
   /** It has unpublished writes, or has failed. In another process every call on it fails. */
   readonly isDirty: boolean;
   readonly wrote: boolean;
+  readonly draft?: FileStatus["draft"];
 }
 
 export interface OpenOptions {

@@ -140,7 +140,8 @@ export class OpenFile implements FileHandle {
       this.#writer().draft.begin(session, options.draft, options);
     }
     const holders = file.writer?.draft.holders;
-    if (options.write && holders !== undefined && holders.size > 0) holders.add(options);
+    const joins = options.write && options.resumed === undefined;
+    if (joins && holders !== undefined && holders.size > 0) holders.add(options);
     if (options.resumed !== undefined) this.#resume(options.resumed);
     // Of a small file the layout comes with the open.
     if (options.read && status.size > layoutWindowBytes) {
@@ -174,19 +175,26 @@ export class OpenFile implements FileHandle {
 
   get state(): HandleState {
     const hasUnpublished = this.#wrote && this.#file.writer?.dirty === true;
-    return { isDirty: hasUnpublished || this.#failure !== undefined, wrote: this.#wrote };
+    const isDirty = hasUnpublished || this.#failure !== undefined;
+    return { isDirty, wrote: this.#wrote, draft: this.draft };
   }
 
-  #resume({ isDirty, wrote, hasLocked }: NonNullable<OpenOptions["resumed"]>): void {
+  #resume({ isDirty, wrote, draft, hasLocked }: NonNullable<OpenOptions["resumed"]>): void {
     const file = this.#file;
     file.mayBeHeld = true;
     this.#wrote = wrote;
     const doing = `Cannot use inode ${String(file.inode)} through this descriptor`;
-    if (isDirty) {
+    const isResumed = this.#host.isSessionResumed();
+    const current = isResumed ? this.#reader.status.draft : undefined;
+    // An abandoned overwrite has its old content back: further writes would land in that.
+    if (isDirty || (draft === "overwrite" && current === undefined)) {
       this.lose(new WeirError("Lost", `${doing}: it has lost writes or locks; open it again`));
-    } else if (hasLocked && !this.#host.isSessionResumed()) {
+    } else if (hasLocked && !isResumed) {
       this.lose(new WeirError("SessionExpired", `${doing}: its session expired; open it again`));
-    } else if (wrote) {
+    } else if (wrote || draft !== undefined) {
+      if (draft !== undefined && current !== undefined) {
+        this.#writer().draft.begin(this.#host.writes.session.current!, current, this.#options);
+      }
       // With a write-through type, closing must still wait for the UFS.
       file.committed(this.#writer().base);
     }

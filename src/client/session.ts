@@ -10,7 +10,7 @@
  */
 import type { Clock } from "../lib/clock.ts";
 import { hasCode, WeirError, withOutcomeUnknown } from "../lib/errors.ts";
-import { indexOfPosition, type Position, type SessionId } from "../lib/ids.ts";
+import { type InodeId, indexOfPosition, type Position, type SessionId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { ClientCommand } from "../rpc/client-commands.ts";
 import { type CommandResult, unwrap } from "../rpc/command-result.ts";
@@ -127,12 +127,13 @@ export class Session {
   /**
    * Continues the session of a process that has exited, unless it has expired. Call it before any
    * command. Skipping ahead in the sequence fences that process's requests that are still in flight.
+   * `keptDrafts`: the unfinished files that this process will go on writing.
    */
-  async resume(ticket: SessionTicket): Promise<void> {
+  async resume(ticket: SessionTicket, keptDrafts: readonly InodeId[]): Promise<void> {
     const { session, firstSequence } = ticket;
     this.#begin({ ...ticket, firstSequence: firstSequence + sequencesPerProcess });
     this.#shared.resumed = session;
-    const command = { kind: "resumeSession" } as const;
+    const command = { kind: "resumeSession", keptDrafts } as const;
     try {
       for (let isDone = false; !isDone; ) {
         isDone = (await this.execute(command, "Cannot resume the session", { session })).id === 0;

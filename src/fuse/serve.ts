@@ -13,6 +13,7 @@ import { createLogger } from "../lib/logger.ts";
 import { settingsOfMasters, settingsOfOptions } from "../lib/mount-options.ts";
 import { announceMount } from "../lib/mount-presence.ts";
 import { complain, configOfProcess, die, stopOnSignals } from "../lib/process.ts";
+import { intactDrafts } from "./kernel/saved-handles.ts";
 import { SavedState } from "./saved-state.ts";
 import { type RunningMount, startFuse } from "./server.ts";
 import { SessionNote } from "./session-note.ts";
@@ -78,8 +79,9 @@ async function main(): Promise<void> {
     }
   };
   const former = note.former();
-  if (inherited !== undefined) await client.resumeSession(inherited);
-  else if (former !== undefined) {
+  if (inherited !== undefined) {
+    await client.resumeSession(inherited, intactDrafts(state, backlog.failedHandles));
+  } else if (former !== undefined) {
     logger.info({ session: former.session }, "ending the session of a mount that was killed");
     await client.endSession(former);
   }

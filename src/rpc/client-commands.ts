@@ -304,9 +304,10 @@ export const clientCommands = {
 
   /**
    * A new process continues the session: ends the write leases of the previous one, whose write ids
-   * must not be used again. Locks and holds stay. Result: `id` 1 if it must be sent again.
+   * must not be used again. Locks, holds and the drafts of `keptDrafts` stay; other drafts are
+   * abandoned. Result: `id` 1 if it must be sent again.
    */
-  resumeSession: {},
+  resumeSession: { keptDrafts: list(inode) },
 } as const;
 
 /** Most directories in one whose height is lowered: each is a row that is read. */

@@ -249,7 +249,7 @@ for (const { transport, needs } of transports) {
 
     afterEach(async () => {
       for (const child of children.splice(0)) await end(child, "SIGKILL");
-      if ((await mountedAt(mnt)) !== undefined) await unmount(mnt, { lazy: true });
+      while ((await mountedAt(mnt)) !== undefined) await unmount(mnt, { lazy: true });
       await rm(scratch, { recursive: true, force: true });
     });
 

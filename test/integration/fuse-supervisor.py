@@ -127,11 +127,21 @@ def crash_with_passthrough():
         assert read("../ro/big") == reader.read() == b"p" * 3_000_000
 
 
+def start_overwrite(path):
+    write(path, b"old")
+    until(lambda: os.path.exists(f"{ufs}/{path}") and read(f"{ufs}/{path}") == b"old")
+    descriptor = os.open(path, os.O_WRONLY | os.O_TRUNC)
+    os.write(descriptor, b"first")
+    os.close(os.dup(descriptor))  # publishes without completing
+    return descriptor
+
+
 def hold_things():
     """Opens what must survive a change of process, and returns the function that checks it."""
     write("unlinked", b"u" * 300_000)
     unlinked = os.open("unlinked", os.O_RDONLY | os.O_DIRECT)
     os.unlink("unlinked")
+    overwrite = start_overwrite("overwritten")
     synced = os.open("synced", os.O_CREAT | os.O_WRONLY | os.O_APPEND)
     os.write(synced, b"1")
     os.fsync(synced)
@@ -154,6 +164,10 @@ def hold_things():
 
     def check(keeps_waits=True):
         assert os.read(unlinked, 400_000) == b"u" * 300_000
+        assert read(f"{ufs}/overwritten") == b"old"
+        os.write(overwrite, b" second")
+        os.close(overwrite)
+        until(lambda: read(f"{ufs}/overwritten") == b"first second")
         os.write(synced, b"2")
         os.close(synced)
         assert read("synced") == b"12"
@@ -176,15 +190,20 @@ def crash():
     write("lost", b"old")
     lost, reader = os.open("lost", os.O_RDWR), os.open("lost", os.O_RDONLY)
     os.read(reader, 3)
+    torn = start_overwrite("torn")
+    os.write(torn, b" lost")
     os.write(lost, b"new")
     kill()
     assert error_of(os.write, lost, b"more") == "EIO"
     kill()
     assert error_of(os.fsync, lost) == error_of(os.close, lost) == "EIO"
+    assert error_of(os.close, torn) == "EIO"
+    until(lambda: read("torn") == b"old")
     until(lambda: os.pread(reader, 3, 0) == b"old")
     write("lost", b"er", "ab")
     assert read("lost") == b"older"
     check(keeps_waits=can_resend)
+    assert read(f"{ufs}/torn") == b"old"
 
 
 def crash_in_flight():

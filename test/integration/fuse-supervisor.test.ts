@@ -41,7 +41,13 @@ describe("a supervised mount [needs: fuse] [needs: root]", function () {
           return mounts.get(name)!;
         },
       );
-    cluster = await LocalCluster.start({ directory, masters: 1, beside, startTimeoutMs: 60_000 });
+    cluster = await LocalCluster.start({
+      directory,
+      masters: 1,
+      beside,
+      overrides: { master: { writeBackDelayMs: 0 } },
+      startTimeoutMs: 60_000,
+    });
     client = await WeirClient.connect({
       config: cluster.config,
       logger: silentLogger,

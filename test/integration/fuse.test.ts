@@ -74,7 +74,7 @@ describe("a mount of a cluster [needs: fuse]", function () {
   after(async () => {
     await client?.close();
     await mount?.kill();
-    if ((await mountedAt(mnt)) !== undefined) await unmount(mnt, { lazy: true });
+    while ((await mountedAt(mnt)) !== undefined) await unmount(mnt, { lazy: true });
     await cluster?.close();
     await rm(directory, { recursive: true, force: true });
   });

@@ -34,7 +34,7 @@ describe("a mount does as a local disk [needs: fuse] [needs: root] [needs: progr
     await Promise.all((mounts ?? []).map((each) => each.kill()));
     for (const transport of transports) {
       const mountPoint = join(directory, transport);
-      if ((await mountedAt(mountPoint)) !== undefined) await unmount(mountPoint, { lazy: true });
+      while ((await mountedAt(mountPoint)) !== undefined) await unmount(mountPoint, { lazy: true });
     }
     await cluster?.close();
     await rm(directory, { recursive: true, force: true });

@@ -4,8 +4,10 @@
  * Invariant: a handle is saved as dirty before a write through it starts, and stays so until its
  * writes are published. A successor fails every call on a dirty handle with EIO.
  */
+import { constants } from "node:fs";
 import { isDeepStrictEqual } from "node:util";
 import type { HandleState } from "../../client/file-system.ts";
+import type { InodeId } from "../../lib/ids.ts";
 import type { Caller } from "../../rpc/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 import type { SavedState, SavedTable } from "../saved-state.ts";
@@ -30,6 +32,17 @@ export interface SavedHandle {
   readonly state: HandleState;
   /** Whether a lock was ever requested through it. */
   readonly hasLocked?: boolean;
+}
+
+/** Returns the files with a draft that can be continued, because no holder has lost a write. */
+export function intactDrafts(state: SavedState, failedHandles: readonly number[]): InodeId[] {
+  const isIntact = new Map<InodeId, boolean>();
+  for (const [handle, saved] of state.table<SavedHandle>("handles").inherited) {
+    const { inode } = saved.node;
+    if (saved.state.draft === undefined || isIntact.get(inode) === false) continue;
+    isIntact.set(inode, !saved.state.isDirty && !failedHandles.includes(handle));
+  }
+  return [...isIntact.keys()].filter((inode) => isIntact.get(inode));
 }
 
 export class SavedHandles {
@@ -119,8 +132,8 @@ export class SavedHandles {
   /** Catches up with commits and failures that happened in the background. */
   refreshAll(): void {
     for (const [handle, { saved }] of this.#open) {
-      if (saved.state.wrote || saved.state.isDirty || saved.hasLocked === true)
-        this.#refresh(handle);
+      const mayWrite = (saved.flags & (constants.O_WRONLY | constants.O_RDWR)) !== 0;
+      if (mayWrite || saved.hasLocked === true) this.#refresh(handle);
     }
   }
 

@@ -441,7 +441,7 @@ function dispatch(context: Context, command: Command): CommandResult {
     case "touchSessions":
       return touchSessions(context, command);
     case "resumeSession":
-      return resumeSession(context);
+      return resumeSession(context, command);
     case "closeSession":
       return closeSession(context, command);
 

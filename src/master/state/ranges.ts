@@ -65,7 +65,7 @@ export function rangesOf(entry: EntryPayload, reader: PointReader): readonly Sca
   for (const command of commands) wanted.add(command);
   for (const request of entry.requests) {
     const resumes = request.commands.some(({ kind }) => kind === "resumeSession");
-    if (resumes) wanted.ranges.push(leaseRange(request.session));
+    if (resumes) wanted.ranges.push(leaseRange(request.session), draftRange(request.session));
   }
   return wanted.ranges;
 }

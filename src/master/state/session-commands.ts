@@ -104,12 +104,20 @@ export function closeSession(context: Context, command: Of<"closeSession">): Com
   return { ok: true, id: 0 };
 }
 
-/** Result: `id` 1 while leases remain. */
-export function resumeSession(context: Context): CommandResult {
-  const leases = context.state.scan({ ...leaseRange(context.session), limit: closeStepLimit });
-  for (const [key] of leases) {
+/** Result: `id` 1 while more is to do. */
+export function resumeSession(context: Context, command: Of<"resumeSession">): CommandResult {
+  const { state, session } = context;
+  const kept = new Set(command.keptDrafts);
+  const leased = state.scan({ ...leaseRange(session), limit: closeStepLimit });
+  const drafts = state.scan({ ...draftRange(session), limit: closeStepLimit + kept.size });
+  const orphans = drafts.map(([key]) => inodeAtEnd(key)).filter((inode) => !kept.has(inode));
+  const steps = [
+    ...leased.map(([key]) => ({ end: endLease, inode: inodeAtEnd(key) })),
+    ...orphans.map((inode) => ({ end: abandonDraft, inode })),
+  ];
+  for (const { end, inode } of steps.slice(0, closeStepLimit)) {
     if (isEntryFull(context)) return { ok: true, id: 1 };
-    endLease(context, inodeAtEnd(key));
+    end(context, inode);
   }
-  return { ok: true, id: leases.length === closeStepLimit ? 1 : 0 };
+  return { ok: true, id: steps.length >= closeStepLimit ? 1 : 0 };
 }

@@ -260,7 +260,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     ...{ owner: present.one(["p", "q"]), from: present.once(2) ? 0 : present.below(20) },
     to: present.once(2) ? endless : 30,
   }),
-  resumeSession: () => ({ kind: "resumeSession" }),
+  resumeSession: () => ({ kind: "resumeSession", keptDrafts: [] }),
   endLockWait: (present) => {
     const inode = present.locked();
     const waits = locksOf(present.machine.state, inode).waiting;

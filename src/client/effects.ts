@@ -59,14 +59,13 @@ export class Effects {
   }
 
   /**
-   * Forgets those that were given up: the store keeps what it has. What was to be moved goes to where the namespace has it by
-   * now.
+   * Forgets those that were given up: the store keeps what it has. A rename to a name that
+   * the UFS refuses goes to `weir-renamed-N` instead; other renames can only be retried.
    */
   async discard(ops: readonly UfsOpId[]): Promise<void> {
     for (const op of ops) {
       const doing = `Cannot discard operation ${String(op)}`;
-      // It answers 1 as long as more is to do.
-      while ((await this.#paths.execute({ kind: "discardEffect", op }, doing)).id === 1);
+      await this.#paths.execute({ kind: "discardEffect", op }, doing);
     }
   }
 }

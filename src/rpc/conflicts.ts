@@ -16,13 +16,19 @@ export const baseVersion = struct({
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 
+/** Errors by which a UFS may refuse a name. */
+export const refusedNameCodes = ["NameTooLong", "InvalidArgument"] as const;
+/** Followed by a number, it replaces a refused name: short and plain, so that any UFS takes it. */
+export const substitutePrefix = "weir-renamed-";
+
 /** Why a worker did not carry out an operation. */
 export const ufsObstacle = struct({
   /**
    * `occupied`: an outside version is at `path`, which is the target or a directory above it.
    * `baseLost`: the file needs bytes of an object that is gone, and no worker has them cached.
+   * `refused`: the UFS does not accept the last name of `path`, in the target of a rename.
    */
-  reason: word("occupied", "baseLost"),
+  reason: word("occupied", "baseLost", "refused"),
   path: name,
 });
 export type UfsObstacle = Infer<typeof ufsObstacle>;
@@ -34,6 +40,7 @@ export const conflictKind = word(
   "notDeleted",
   "notRenamed",
   "notLinked",
+  "refused",
 );
 export type ConflictKind = Infer<typeof conflictKind>;
 

@@ -102,6 +102,8 @@ export const ufsAction = union({
     fingerprint: appended(text),
     base: appended(baseVersion),
     targetBase: appended(baseVersion),
+    /** Report a name that the UFS refuses as an obstacle, not as an error. */
+    maySubstitute: appended(boolean),
   },
   mkdir: { path: name, mode: unsigned(), uid: unsigned(), gid: unsigned() },
   symlink: {

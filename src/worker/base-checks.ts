@@ -1,6 +1,6 @@
 /** Tells Weir's own objects in a UFS from those that were written from outside. */
 import { hasCode, WeirError } from "../lib/errors.ts";
-import type { BaseVersion } from "../rpc/conflicts.ts";
+import { type BaseVersion, substitutePrefix } from "../rpc/conflicts.ts";
 import type { UfsObject } from "../rpc/namespace.ts";
 import { areSameBytes } from "../ufs/conditions.ts";
 import type { Going, UfsStat, UfsTimestamp, UnderFileSystem } from "../ufs/types.ts";
@@ -112,6 +112,24 @@ export class BaseChecks {
     for (const above of prefixesOf(path).slice(0, -1)) {
       const stat = await this.#ufs.stat(above);
       if (stat?.kind !== "directory") return stat && above;
+    }
+    return undefined;
+  }
+
+  /**
+   * The part of a refused path to rename: the first directory that the UFS lacks, else the path
+   * itself. Undefined if those all have substitute names already.
+   */
+  async refusedPath(path: string): Promise<string | undefined> {
+    for (const each of prefixesOf(path)) {
+      if (each.startsWith(substitutePrefix, each.lastIndexOf("/") + 1)) continue;
+      if (each === path) return each;
+      try {
+        if ((await this.look(each)) === undefined) return each;
+      } catch (thrown) {
+        if (hasCode(thrown, "NameTooLong")) return each;
+        throw thrown;
+      }
     }
     return undefined;
   }

@@ -7,7 +7,7 @@
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { WriteId } from "../lib/ids.ts";
-import type { BaseVersion, ObjectVersion } from "../rpc/conflicts.ts";
+import { type BaseVersion, type ObjectVersion, refusedNameCodes } from "../rpc/conflicts.ts";
 import { type FileLayout, replacedSource } from "../rpc/namespace.ts";
 import type { TaskResult, UfsAction } from "../rpc/tasks.ts";
 import type { Expected, FileEnd, Going, UnderFileSystem } from "../ufs/types.ts";
@@ -54,6 +54,14 @@ export class WriteBack {
         return await this.#perform(action);
       } catch (thrown) {
         if (hasCode(thrown, "Conflict") && round < maxRounds) continue;
+        if (
+          action.kind === "rename" &&
+          action.maySubstitute === true &&
+          hasCode(thrown, ...refusedNameCodes)
+        ) {
+          const refused = await this.#checks.refusedPath(action.to);
+          if (refused !== undefined) return { obstacle: { reason: "refused", path: refused } };
+        }
         const path = await this.#blockedPath(action, thrown);
         if (path === undefined) throw thrown;
         return occupied(path);

@@ -50,7 +50,8 @@ export function registerEffects(command: FsCommand, context: CliContext): void {
   });
   registerDecision(command, context, {
     name: "effects-discard [id...]",
-    description: "forget changes that were given up: the store keeps what it has",
+    description:
+      "forget changes that were given up: the store keeps what it has; a refused rename gets the name weir-renamed-N",
     examples: ["effects-discard 17", "effects-discard --all"],
     verb: "discard",
     done: "discarded",

@@ -69,6 +69,7 @@ export async function workOf(
         aside: asideOf(files, replaced),
         fingerprint,
         base,
+        maySubstitute: action.maySubstitute,
         targetBase: isExchangePath(to) ? undefined : baseOf(reader, targetNameOf(op)),
       });
     }

@@ -15,7 +15,6 @@ import { getHeapStatistics } from "node:v8";
 import type { UfsOpId } from "../../lib/ids.ts";
 import { SortedIds } from "../../lib/sorted-ids.ts";
 import { maxExamples } from "../../rpc/problems.ts";
-import { detourPath } from "../state/detours.ts";
 import type { UfsOp } from "../state/model.ts";
 import { PathOrder } from "./path-order.ts";
 
@@ -369,9 +368,9 @@ function contentPathOf({ action }: UfsOp): readonly string[] {
   return action.kind === "persist" ? [`\0${String(action.inode)}`] : [];
 }
 
-export function pathsOf({ id, action, detour }: UfsOp): readonly string[] {
+export function pathsOf({ action }: UfsOp): readonly string[] {
   if (action.kind === "persist" && action.reads !== undefined) return [action.path, action.reads];
   if (action.kind !== "rename") return [action.path];
   const { from, to } = action;
-  return detour === undefined ? [from, to] : [from, to, detourPath(id)];
+  return [from, to];
 }

@@ -9,7 +9,7 @@
 import type { UfsOpId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
-import type { ConflictKind } from "../../rpc/conflicts.ts";
+import { type ConflictKind, substitutePrefix } from "../../rpc/conflicts.ts";
 import { maxNameBytes } from "../../rpc/namespace.ts";
 import type { PointReader } from "../store/types.ts";
 import { dropBase, sourceNameOf, targetNameOf, targetPathOf } from "./base-versions.ts";
@@ -97,7 +97,7 @@ export function ufsConflict(context: Context, command: Of<"ufsConflict">): Comma
   if (op === undefined || path === "" || !isWithin(targetPathOf(op), path)) {
     refuse("Stale", `operation ${command.op} no longer writes "${path}"`);
   }
-  if (reason === "occupied") divertName(context, op, { ...command, path });
+  if (reason !== "baseLost") divertName(context, op, { ...command, path });
   else salvage(context, op, command);
   return { ok: true };
 }
@@ -131,10 +131,12 @@ function salvage(context: Context, op: UfsOp, command: Of<"ufsConflict">): void 
  * Substitutes a conflict name for `path`, the target of `op` or a directory above it. `affected`
  * lists the operations up to `scannedUpTo` that a `NameTracker` reports; later ones are read here.
  */
-export function divertName(
+function divertName(
   context: Context,
   op: UfsOp,
-  scan: Pick<Of<"ufsConflict">, "affected" | "scannedUpTo"> & { readonly path: string },
+  scan: Pick<Of<"ufsConflict">, "obstacle" | "affected" | "scannedUpTo"> & {
+    readonly path: string;
+  },
 ): void {
   const { state } = context;
   const { mountId } = op;
@@ -149,9 +151,10 @@ export function divertName(
       return path === undefined ? [] : [{ id, path }];
     });
   const from = tracker.path === undefined ? undefined : linkAt(state, op, tracker.path);
+  const isRefused = scan.obstacle.reason === "refused";
   let serial: number = op.id;
   let name: string;
-  do name = conflictName(scan.path, serial++);
+  do name = isRefused ? `${substitutePrefix}${serial++}` : conflictName(scan.path, serial++);
   while (name === nameOf(scan.path) || (from && edgeOf(state, from.parent, name)) !== undefined);
 
   if (scan.path === targetPathOf(op)) dropBase(context, targetNameOf(op));
@@ -163,7 +166,7 @@ export function divertName(
   if (from === undefined || ours?.mountId !== mountId) return;
   const to = { parent: from.parent, name };
   moveLink(context, ours, { from, to, isShown: true });
-  recordConflict(context, to, { kind: "copy", mountId, path: scan.path });
+  recordConflict(context, to, { kind: isRefused ? "refused" : "copy", mountId, path: scan.path });
 }
 
 /** Rewrites one operation so that the last component of `path` is `name`. */

@@ -451,6 +451,8 @@ export const ufsOpAction = union({
     of: appended(word("file", "directory")),
     /** The file whose object it replaces; it has no other name. */
     replaces: appended(inodeId),
+    /** Set by `discardEffect`: a target name that the UFS refuses may be replaced by another. */
+    maySubstitute: appended(boolean),
   },
   mkdir: { path: name, inode: inodeId, mode: unsigned(), uid: unsigned(), gid: unsigned() },
   symlink: { path: name, inode: inodeId, target: name },
@@ -508,8 +510,6 @@ export const ufsOp = struct({
   /** Others with the same `tomb`, with the same `arrival`; see pending-names.ts. Absent: there never were any. */
   tombChain: appended(neighbours),
   arrivalChain: appended(neighbours),
-  /** Of a move that is being given up, how far that is; see detours.ts. */
-  detour: appended(struct({ at: name, upTo: unsigned<UfsOpId>(), isWritten: boolean })),
   /** Of a persist: its object is then renamed over another file. */
   precedesReplacement: appended(boolean),
 });

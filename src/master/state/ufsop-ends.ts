@@ -11,24 +11,16 @@
 import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
+import { refusedNameCodes } from "../../rpc/conflicts.ts";
 import { advanceBase, baseOf, sourceNameOf, targetNameOf } from "./base-versions.ts";
 import { afterSkipped } from "./conflicts.ts";
 import { markPersisted, moveSource } from "./content.ts";
 import { type Context, patchInode, patchUnseen, refuse } from "./context.ts";
-import { makeDetour } from "./detours.ts";
 import { mayBeSameObject } from "./fingerprints.ts";
 import { ufsOpKey } from "./keys.ts";
 import { type Inode, type Link, type UfsOp, ufsOp } from "./model.ts";
 import { noteOldFingerprint } from "./old-objects.ts";
-import {
-  firstLinkOf,
-  inodeOf,
-  linksOf,
-  mountOf,
-  ufsOpOf,
-  ufsPathOf,
-  ufsPathOfLink,
-} from "./queries.ts";
+import { inodeOf, linksOf, mountOf, ufsOpOf, ufsPathOf, ufsPathOfLink } from "./queries.ts";
 import { fileArrived } from "./tree-ops.ts";
 import {
   attributesEnded,
@@ -37,7 +29,6 @@ import {
   queueAttributes,
   queueForgetAside,
   queueMake,
-  storeMayHold,
   takeOut,
   writeFurtherName,
 } from "./ufsops.ts";
@@ -127,8 +118,6 @@ function needFailed(context: Context, command: Of<"retryEffect"> | Of<"discardEf
 export function retryEffect(context: Context, command: Of<"retryEffect">): CommandResult {
   const op = needFailed(context, command);
   const { action } = op;
-  if (op.detour !== undefined)
-    refuse("InvalidArgument", "it is being discarded, wanted the rest of that");
   if (action.kind === "delete" || action.kind === "rename") {
     putFailed(context, op, undefined);
     return { ok: true };
@@ -167,20 +156,6 @@ export function retryEffect(context: Context, command: Of<"retryEffect">): Comma
   return { ok: true };
 }
 
-/** Has a file written under the name that a move was to give it, if that is a further one; a symbolic link under any. */
-function persistMoved(context: Context, { arrival }: UfsOp, inode: InodeId): void {
-  const of = inodeOf(context.state, inode);
-  if (of === undefined || !storeMayHold(of)) return;
-  const isIt = ({ parent, name }: Link) => parent === arrival?.directory && name === arrival.name;
-  if (of.kind === "symlink") {
-    const link = linksOf(context.state, inode).find(isIt);
-    if (link !== undefined) writeFurtherName(context, of, link);
-  }
-  if (of.kind !== "file") return;
-  const first = firstLinkOf(context.state, inode);
-  if (first !== undefined && !isIt(first)) writeAgain(context, of, isIt);
-}
-
 /**
  * Has a name of a file written that fits, and that was a further one; where none does, it has another name by now, and all
  * further ones are.
@@ -194,30 +169,24 @@ function writeAgain(context: Context, of: Inode, fits: (link: Link) => boolean):
 }
 
 /**
- * The store keeps what it has. A move is forgotten only where there was nothing to move: else the namespace would show bytes
- * where there are none. Result: `id` 1 while more is to do.
+ * Forgets a failed operation; the UFS keeps what it has. A rename cannot be forgotten, because the
+ * namespace and later operations rely on it. Only its target name is given up: it runs again, and a
+ * name that is still refused is replaced as in a conflict.
  */
 export function discardEffect(context: Context, command: Of<"discardEffect">): CommandResult {
   const op = needFailed(context, command);
   const { action, failed } = op;
   needOtherName(context, op);
-  if (action.kind !== "rename" || failed?.code === "NotFound") {
-    forgetOp(context, op);
-    // What lies under a further name is a copy: it can be made again.
-    if (action.kind === "rename") persistMoved(context, op, action.inode);
-    return { ok: true, id: 0 };
+  if (action.kind !== "rename") forgetOp(context, op);
+  else if (refusedNameCodes.some((code) => code === failed?.code)) {
+    putFailed(context, { ...op, action: { ...action, maySubstitute: true } }, undefined);
+  } else {
+    refuse(
+      "InvalidArgument",
+      "the rename did not fail because of its name: fix the cause, then run weir fs effects-retry",
+    );
   }
-  const { isDone, isWritten } = makeDetour(context, op, action);
-  if (!isDone) return { ok: true, id: 1 };
-  if (isWritten) {
-    const moved = inodeOf(context.state, action.inode);
-    if (moved !== undefined) persistFile(context, moved);
-    persistMoved(context, op, action.inode);
-  }
-  if (action.replaces !== undefined) {
-    objectRemoved(context, op, action.replaces, { fingerprint: undefined, error: failed?.error });
-  }
-  return { ok: true, id: 0 };
+  return { ok: true };
 }
 
 /** Ends an operation that the store will not see. */

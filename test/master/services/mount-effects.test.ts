@@ -18,7 +18,7 @@ function opOf(id: number, action: UfsOpAction): UfsOp {
   const none = { tomb: undefined, arrival: undefined, tombChain: undefined };
   return {
     ...{ id: id as UfsOpId, mountId: 1 as MountId, action, directories: [], moves: false },
-    ...{ ...none, queuedMs: 0, failed: undefined, arrivalChain: undefined, detour: undefined },
+    ...{ ...none, queuedMs: 0, failed: undefined, arrivalChain: undefined },
   };
 }
 

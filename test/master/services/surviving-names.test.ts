@@ -5,6 +5,7 @@ import type { InodeId } from "../../../src/lib/ids.ts";
 import { isMoot } from "../../../src/master/state/moot-ops.ts";
 import { cacheOnly, entryOf, pageOf } from "../state/machine-fixture.ts";
 import { World } from "./effects-world.ts";
+import { pathOf } from "../../../src/master/state/queries.ts";
 
 describe("a name that outlives the tree of the first one", function () {
   this.timeout(60_000);
@@ -100,6 +101,18 @@ describe("a name that outlives the tree of the first one", function () {
     machine.done(move("bad", "good"));
     await world.settleFailed();
     await needStored("good");
+  });
+
+  it("gets a substitute for each refused name on its path", async () => {
+    const { machine, store } = world;
+    await world.settle();
+    store.refused = "bad";
+    machine.done({ ...move("b", "bad"), targetParent: machine.mkdir("/bad").inode });
+    removeTree();
+    await world.settleFailed();
+    const path = pathOf(machine.state, inode)!;
+    assert.match(path, /^(\/weir-renamed-\d+){2}$/);
+    await needStored(path.slice(1));
   });
 
   it("recreates a symbolic link whose refused name was renamed and became the first", async () => {

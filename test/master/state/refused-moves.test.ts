@@ -8,11 +8,11 @@ import { type Random, seededRandom } from "../../../src/lib/clock.ts";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { decode } from "../../../src/lib/schema.ts";
 import { PathOrder } from "../../../src/master/services/path-order.ts";
-import { detourPath, detourStep } from "../../../src/master/state/detours.ts";
 import { type Inode, inode, type UfsOp } from "../../../src/master/state/model.ts";
 import { isMoot } from "../../../src/master/state/moot-ops.ts";
 import { pathInStore, pathOf, ufsPathOf } from "../../../src/master/state/queries.ts";
 import { createCommand, entryOf, Machine, pageOf } from "./machine-fixture.ts";
+import { conflictOf } from "../../../src/master/state/conflicts.ts";
 
 const runs = Number(process.env["WEIR_MODEL_RUNS"] ?? 150);
 
@@ -32,11 +32,9 @@ class PickyStore {
     if (action.kind === "persist") {
       this.objects.set(action.path, contentOf({ id: action.inode, version: action.version }));
     } else if (action.kind === "delete") {
-      for (const path of this.#within(action.path, action.of === "tree")) this.objects.delete(path);
+      for (const path of this.#within(action.path, false)) this.objects.delete(path);
     } else if (action.kind === "rename") {
       const moved = this.#within(action.from, true);
-      if (moved.length === 0 && action.of === "file" && !this.objects.has(action.to))
-        return "NotFound";
       const contents = moved.map((path) => this.objects.get(path)!);
       for (const path of moved) this.objects.delete(path);
       for (const [i, path] of moved.entries()) {
@@ -123,13 +121,16 @@ class World {
       const holdsUp = action.kind === "delete" || action.kind === "rename";
       if (failed !== undefined && !holdsUp) continue;
       const paths = action.kind === "rename" ? [action.from, action.to] : [action.path];
-      if (op.detour !== undefined) paths.push(detourPath(id));
       order.put(id, paths);
       if (failed !== undefined || !order.isFree(id) || left-- <= 0) continue;
       const code = isMoot(this.machine.state, op) ? undefined : this.store.execute(op);
       if (code === undefined) {
         this.machine.ufsDone(id, { fingerprint: "print" });
         order.delete(id);
+      } else if (action.kind === "rename" && action.maySubstitute === true) {
+        const obstacle = { reason: "refused", path: /^.*?bad/.exec(action.to)![0] } as const;
+        this.machine.done({ kind: "ufsConflict", op: id, obstacle, affected: [], scannedUpTo: id });
+        return;
       } else {
         this.machine.done({ kind: "ufsFailed", op: id, error: "no", attempts: 5, code });
       }
@@ -142,10 +143,7 @@ class World {
       if (failed === undefined) continue;
       const isForgotten = action.kind !== "delete" && this.#random.below(3) === 0;
       const kind = action.kind === "rename" || isForgotten ? "discardEffect" : "retryEffect";
-      while (this.machine.run({ kind, op }).ok && kind === "discardEffect") {
-        if (this.machine.pending().every((each) => each.id !== op || each.detour === undefined))
-          break;
-      }
+      this.machine.run({ kind, op });
     }
   }
 
@@ -223,27 +221,20 @@ describe("a move that a store refuses", () => {
     );
   });
 
-  it("is discarded in steps, and holds up what was queued for its object until the last one", () => {
+  it("gets a substitute name when discarded, together with all that was written below it", () => {
     const world = new World(1);
     const { machine } = world;
-    machine.isChecked = false;
     world.move(machine.at("/d"), rootInodeId, "bad");
     world.settle(1);
     const [{ id: op }] = machine.pending() as [UfsOp];
-    machine.create("/bad/first");
-    for (let i = 0; i < detourStep; i++) machine.create(`/${String(i)}`);
-    machine.create("/bad/last");
-    world.rename();
-    assert.equal(machine.done({ kind: "discardEffect", op }).id, 1);
-    machine.refused("InvalidArgument", { kind: "retryEffect", op });
+    machine.create("/bad/new");
+    machine.done({ kind: "discardEffect", op });
     world.settle(Infinity);
     world.check();
-    const places = [...world.store.objects.keys()].filter((path) => path.includes("/"));
-    assert.deepEqual(places.sort(), ["d/x", "d/y"], "something was put where the directory goes");
-    assert.equal(machine.done({ kind: "discardEffect", op }).id, 0);
-    world.check();
     world.settle(Infinity);
-    while (machine.pending().length > 0) world.settle(Infinity);
+    const name = `weir-renamed-${op}`;
+    assert.ok(machine.exists(`/${name}/new`));
+    assert.equal(conflictOf(machine.state, { parent: rootInodeId, name })?.kind, "refused");
     assert.deepEqual([...world.store.objects].sort(), world.shown().sort());
   });
 
@@ -269,16 +260,18 @@ describe("a move that a store refuses", () => {
     );
   });
 
-  it("is forgotten where there was nothing to move", () => {
+  it("can only be retried if the name was not the cause", () => {
     const world = new World(1);
     const { machine } = world;
     world.move(machine.at("/a"), rootInodeId, "c");
-    world.store.objects.delete("a");
-    world.settle(1);
     const [{ id: op }] = machine.pending() as [UfsOp];
-    machine.done({ kind: "discardEffect", op });
-    assert.deepEqual(machine.pending(), []);
-    machine.done(pageOf(rootInodeId, [], { missing: [{ name: "c", inode: machine.at("/c").id }] }));
-    assert.ok(!machine.exists("/c"), "the next look at the store finds that it is gone");
+    machine.done({ kind: "ufsFailed", op, error: "no", attempts: 5, code: "ReadOnly" });
+    assert.match(
+      machine.refused("InvalidArgument", { kind: "discardEffect", op }),
+      /effects-retry/,
+    );
+    machine.done({ kind: "retryEffect", op });
+    world.settle(Infinity);
+    assert.deepEqual([...world.store.objects].sort(), world.shown().sort());
   });
 });

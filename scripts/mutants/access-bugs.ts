@@ -64,7 +64,7 @@ export const accessMutants: readonly Mutant[] = [
     name: "keeps setuid on what somebody else has written",
     file: "src/master/state/permissions.ts",
     find: "return hasSetId && context.caller !== undefined ? withoutSetId(of) : of.mode;",
-    replace: "return hasSetId && context.level < 0 ? withoutSetId(of) : of.mode;",
+    replace: "return hasSetId && context.index < 0 ? withoutSetId(of) : of.mode;",
     suites: commands,
   },
   {

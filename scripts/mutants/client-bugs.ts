@@ -49,13 +49,6 @@ export const clientMutants: readonly Mutant[] = [
     suites: ["test/master/state/every-command.test.ts"],
   },
   {
-    name: "lets clients of an earlier version keep names that have changed",
-    file: "src/master/services/change-feed.ts",
-    find: 'if (item.kind === "change" && item.links.length > 0)',
-    replace: 'if (item.kind === "change" && item.links.length > 1)',
-    suites: ["test/master/services/change-feed.test.ts"],
-  },
-  {
     name: "counts the age of what is cached from its arrival",
     file: "src/client/metadata-cache.ts",
     find: "this.#statuses.set(status.inode, { value: status, index, askedMs });",
@@ -81,15 +74,15 @@ export const clientMutants: readonly Mutant[] = [
   {
     name: "confirms the feed with an answer that overtook changes",
     file: "src/client/change-feed.ts",
-    find: "told.confirm(feedIndex ?? appliedIndex, askedMs);",
+    find: "told.confirm(feedIndex, askedMs);",
     replace: "told.confirm(0, askedMs);",
     suites: feed,
   },
   {
     name: "waits for the feed to tell of entries that change nothing",
     file: "src/client/change-feed.ts",
-    find: "told.confirm(feedIndex ?? appliedIndex, askedMs);",
-    replace: "told.confirm(appliedIndex, askedMs);",
+    find: "told.confirm(feedIndex, askedMs);",
+    replace: "told.confirm(feedIndex + 1, askedMs);",
     suites: feed,
   },
   {

@@ -30,7 +30,7 @@ export const contentMutants: readonly Mutant[] = [
   {
     name: "never copies what was being written when it looked, and got an earlier time by it",
     file: "src/master/state/policy-runs.ts",
-    find: "context.level < 5 ? begunAt : earliestSeen(begunAt)",
+    find: "earliestSeen(begunAt)",
     replace: "begunAt",
     suites: ["test/master/state/data-policies.test.ts"],
   },

@@ -1,42 +1,12 @@
 /** Bugs at the edges: towards masters of other versions, and towards connections that are nobody's. */
 import type { Mutant } from "./mutant.ts";
 
-const misfits = ["test/raft/node-misfits.test.ts"];
-const sessions = ["test/master/services/serve-sessions.test.ts"];
 const exactlyOnce = ["test/master/state/exactly-once.test.ts"];
 const rpcStrangers = ["test/rpc/strangers.test.ts"];
 const rpc = ["test/rpc/rpc.test.ts"];
 const strangers = ["test/raft/strangers.test.ts"];
 
 export const edgeMutants: readonly Mutant[] = [
-  {
-    name: "writes down a move while a member is away that may not know how members change",
-    file: "src/raft/host/member-changes.ts",
-    find: "this.#requireVersions(this.#options.transport.versions.oldest);",
-    replace: "this.#requireVersions();",
-    suites: misfits,
-  },
-  {
-    name: "takes a member that is away for one of the newest version",
-    file: "src/raft/transport.ts",
-    find: "(lastSpoken > 0 ? lastSpoken : this.versions.oldest)",
-    replace: "this.versions.newest",
-    suites: misfits,
-  },
-  {
-    name: "adds a master that cannot read what the log may hold",
-    file: "src/raft/host/admission.ts",
-    find: "if ((accepted.version ?? 1) < transport.versions.newest) {",
-    replace: "if ((accepted.version ?? 1) < transport.versions.oldest) {",
-    suites: misfits,
-  },
-  {
-    name: "writes a command that a member of the version before cannot decode",
-    file: "src/master/services/serve-sessions.ts",
-    find: "if (raft.oldestVersion >= sinceVersion.refuseCommand) {",
-    replace: "if (raft.oldestVersion >= sinceVersion.refuseCommand - 1) {",
-    suites: sessions,
-  },
   {
     name: "stores a code that it does not know as another one",
     file: "src/rpc/command-result.ts",

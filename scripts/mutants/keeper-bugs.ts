@@ -19,8 +19,8 @@ export const keeperMutants: readonly Mutant[] = [
   {
     name: "forgets how many keepers a writer wanted when one of them is gone",
     file: "src/master/state/containers.ts",
-    find: "wanted: context.level < 3 ? undefined : (wanted ?? before?.wanted),",
-    replace: "wanted: context.level < 3 ? undefined : wanted,",
+    find: "wanted: wanted ?? before?.wanted,",
+    replace: "wanted: wanted,",
     suites: ["test/master/state/keepers.test.ts"],
   },
   {

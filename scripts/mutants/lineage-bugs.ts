@@ -65,7 +65,7 @@ export const lineageMutants: readonly Mutant[] = [
   {
     name: "deletes a lineage that something depends on",
     file: "src/master/state/lineage-commands.ts",
-    find: "if (context.level >= 5) needDispensable(context, command.lineage, of);",
+    find: "needDispensable(context, command.lineage, of);",
     replace: "",
     suites: state,
   },
@@ -114,8 +114,8 @@ export const lineageMutants: readonly Mutant[] = [
   {
     name: "leaves what was made before in the store when it is made anew",
     file: "src/master/state/lineage-commands.ts",
-    find: "if (context.level >= 5 && isOutdated)",
-    replace: "if (context.level < 5 && isOutdated)",
+    find: "if (isOutdated)",
+    replace: "if (context.index < 0 && isOutdated)",
     suites: state,
   },
   {
@@ -135,14 +135,14 @@ export const lineageMutants: readonly Mutant[] = [
   {
     name: "makes an output while somebody writes it",
     file: "src/master/state/lineage-commands.ts",
-    find: "if (context.level >= 7 && !of.committed) needUnwritten",
-    replace: "if (context.level < 7 && !of.committed) needUnwritten",
+    find: "if (!of.committed) needUnwritten",
+    replace: "if (context.index < 0 && !of.committed) needUnwritten",
     suites: state,
   },
   {
     name: "takes what others put into a store for what a job made",
     file: "src/master/state/load-commands.ts",
-    find: "lineageId: context.level < 7 ? of.lineageId : undefined,",
+    find: "lineageId: undefined,",
     replace: "",
     suites: state,
   },

@@ -9,20 +9,6 @@ const server = ["test/fuse/kernel/server.test.ts"];
 
 export const lockMutants: readonly Mutant[] = [
   {
-    name: "has programs get errors for locks and holes that not all masters know",
-    file: "src/master/services/serve-sessions.ts",
-    find: 'replaceable.has(command.kind) ? "NotSupported" : "Unavailable"',
-    replace: '"Unavailable"',
-    suites: client,
-  },
-  {
-    name: "keeps locks to a mount that is there a moment before the masters know each other",
-    file: "src/fuse/kernel/lock-scope.ts",
-    find: "if (clock.monotonicMs() >= endMs) {",
-    replace: "if (endMs > 0) {",
-    suites: ["test/fuse/kernel/lock-scope.test.ts"],
-  },
-  {
     name: "lets others read what somebody has locked to write",
     file: "src/rpc/locks.ts",
     find: "(lock.isExclusive || other.isExclusive) &&",

@@ -63,18 +63,11 @@ export const metadataMutants: readonly Mutant[] = [
     suites: ["test/ufs/local.test.ts"],
   },
   {
-    name: "removes the tree that has the only object of a file, whose other name the store refused",
-    file: "src/master/state/unwritten-names.ts",
-    find: "if (op.isOfHeir !== true && !isOfNextName(context, op, of)) return;",
-    replace: "if (of.id > 0) return;",
-    suites: ["test/master/state/store-effects.test.ts"],
-  },
-  {
-    name: "removes trees at once where a store lacks names of files",
+    name: "removes trees at once on a mount with hard links",
     file: "src/master/state/tree-removal.ts",
-    find: "(mount?.unwrittenNames ?? 0) > 0",
+    find: "(mountOf(context.state, directory.mountId)?.hardLinks ?? 0) > 0",
     replace: "directory.mountPoint",
-    suites: ["test/master/state/store-effects.test.ts"],
+    suites: ["test/master/services/surviving-names.test.ts"],
   },
   {
     name: "forgets to remove what lies too deep in a directory to be reached",
@@ -86,7 +79,7 @@ export const metadataMutants: readonly Mutant[] = [
   {
     name: "leaves the mode in the store that others have set there",
     file: "src/master/state/namespace-commands.ts",
-    find: 'if (level < 3 || persistence !== "persisted") return false;',
+    find: 'if (persistence !== "persisted") return false;',
     replace: 'if (persistence !== "none") return false;',
     suites: ["test/master/state/store-effects.test.ts"],
   },

@@ -72,13 +72,6 @@ export const pathMutants: readonly Mutant[] = [
     suites: usage,
   },
   {
-    name: "counts what is not counted yet",
-    file: ledger,
-    find: "(id < known.countedBelow || id >= known.countedFrom);",
-    replace: "(id <= known.countedBelow || id >= known.countedFrom);",
-    suites: usage,
-  },
-  {
     name: "refuses what reaches a quota exactly",
     file: "src/master/state/quotas.ts",
     find: "change.bytes > 0 && total.bytes > limit.bytes",
@@ -116,8 +109,8 @@ export const pathMutants: readonly Mutant[] = [
   {
     name: "deletes what was only to be freed",
     file: "src/master/state/ttl-commands.ts",
-    find: `if (lifetime?.ttl.action !== "delete" || !isOverFor(`,
-    replace: `if (lifetime === undefined || !isOverFor(`,
+    find: `if (lifetime?.ttl.action !== "delete" || !hasEnded(`,
+    replace: `if (lifetime === undefined || !hasEnded(`,
     suites: ttl,
   },
   {

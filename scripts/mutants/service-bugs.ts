@@ -181,13 +181,6 @@ export const serviceMutants: readonly Mutant[] = [
     suites: ["test/master/services/long-writes.test.ts"],
   },
   {
-    name: "gives the first page of a layout to a worker that takes the rest for zeros",
-    file: "src/master/services/task-dispatcher.ts",
-    find: "return !isInPages || this.#registry.asksForPages(worker);",
-    replace: "return true;",
-    suites: ["test/master/services/task-dispatcher.test.ts"],
-  },
-  {
     name: "lets a worker that died keep its turn for a full report",
     file: "src/master/services/report-slots.ts",
     find: "if (now - heardMs > silentMs) each.delete(other);",
@@ -200,13 +193,6 @@ export const serviceMutants: readonly Mutant[] = [
     find: "changed.some((each) => contents.has(each))",
     replace: "false",
     suites: ["test/master/services/proposer.test.ts"],
-  },
-  {
-    name: "gives a job whose inputs are told of in part to a worker that takes that for all",
-    file: "src/master/services/recovery.ts",
-    find: "inputs.some(({ layout }) => layout.end !== undefined)",
-    replace: "inputs.length === 0",
-    suites: ["test/master/recovery.test.ts"],
   },
   {
     name: "ships the state to a new member in very many small chunks",

@@ -39,13 +39,6 @@ export const stateMutants: readonly Mutant[] = [
     suites: effects,
   },
   {
-    name: "leaves the writes behind a discarded move where it was to go",
-    file: "src/master/state/detours.ts",
-    find: "      if (instead(action.path) !== action.path) {",
-    replace: "      if (instead(action.path) === undefined) {",
-    suites: effects,
-  },
-  {
     name: "takes away a name that is on its way into the store",
     file: "src/master/state/load-commands.ts",
     find: "if (hasTomb(context, at, name) || hasArrival(context, at, name)) return false;",
@@ -78,13 +71,6 @@ export const stateMutants: readonly Mutant[] = [
     file: "src/master/state/ufsop-ends.ts",
     find: "if (done.error === undefined) queueForgetAside(context, op.mountId, inode);",
     replace: "if (aside !== undefined) queueForgetAside(context, op.mountId, inode);",
-    suites: ["test/master/state/store-effects.test.ts"],
-  },
-  {
-    name: "knows a file by an object that went with the tree of its first name",
-    file: "src/master/state/first-names.ts",
-    find: "  forgetFirstObject(context, id);\n",
-    replace: "",
     suites: ["test/master/state/store-effects.test.ts"],
   },
   {

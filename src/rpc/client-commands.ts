@@ -199,9 +199,8 @@ export const clientCommands = {
   retryEffect: { op: unsigned<UfsOpId>() },
   /**
    * Forgets an operation that was given up; the store keeps what it has. What was to be deleted is shown again when its
-   * directory is loaded anew, a file stays un-persisted until it is written again. What was to be moved goes out of the way,
-   * and to where the namespace has it now. Result: `id` 1 while more is to do: then the same command is to be sent again. For
-   * the superuser.
+   * directory is loaded anew, a file stays un-persisted until it is written again. A rename to a name that
+   * the UFS refuses gets a substitute name; other renames can only be retried. For the superuser.
    */
   discardEffect: { op: unsigned<UfsOpId>() },
   /** Stops reporting these conflicts; no file changes. Only for the superuser. */

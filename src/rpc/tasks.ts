@@ -87,8 +87,7 @@ export const ufsAction = union({
   /** Removes an object, or a directory and all below it; missing is done. */
   delete: {
     path: name,
-    /** Absent: whatever it is, as masters of an earlier version ask. */
-    of: appended(word("file", "emptyDirectory", "tree")),
+    of: word("file", "emptyDirectory"),
     base: appended(baseVersion),
     aside: appended(aside),
   },
@@ -228,8 +227,6 @@ export const taskResult = union({
     taskId: unsigned(),
     entries: list(ufsEntry),
     last: boolean,
-    /** The answer is about `only`: a worker of an earlier version lists as ever. */
-    only: appended(boolean),
     /** Where the next page begins, if that is not behind the last entry. */
     after: appended(name),
   },

@@ -52,7 +52,7 @@ export function fingerprintOf(stat: BigIntStats): string {
   return `${stat.size}-${stat.mtimeNs}-${stat.ino}-${stat.birthtimeNs}-${stat.ctimeNs}`;
 }
 
-/** Whether a file has the content of a fingerprint; those of earlier versions say less. */
+/** Whether a file has the content of a fingerprint. */
 export function isOf(fingerprint: string, stat: BigIntStats): boolean {
   const parts = fingerprint.split("-");
   const now = fingerprintOf(stat).split("-");

@@ -109,7 +109,7 @@ export function listedPrintOf({
   return printOf({ ETag: etag, ContentLength: size, LastModified: modified });
 }
 
-/** Whether an object may be the one that is known by `fingerprint`: an earlier version of Weir knew the etag alone. */
+/** Whether an object may be the one that is known by `fingerprint`, which may be a bare etag. */
 export function isOf(print: string, fingerprint: string): boolean {
   return print === fingerprint || (!isTelling(fingerprint) && print.startsWith(`${fingerprint}-`));
 }

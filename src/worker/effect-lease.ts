@@ -20,7 +20,7 @@ export class EffectLease {
     this.#onEnd = onEnd;
   }
 
-  /** `leaseMs` undefined: of a master of an earlier version, which knows of no end. */
+  /** `leaseMs` undefined: without an end. */
   extend(sentMs: number, leaseMs: number | undefined): void {
     this.#untilMs = leaseMs === undefined ? Infinity : Math.max(this.#untilMs, sentMs + leaseMs);
     this.#cancelTimer();

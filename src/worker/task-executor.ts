@@ -145,7 +145,7 @@ async function listIn(
   ufs: UnderFileSystem,
   { path, after, limit, only, paths }: Extract<Task, { kind: "listDirectory" }>,
   signal: AbortSignal,
-): Promise<Pick<Extract<TaskResult, { kind: "listed" }>, "entries" | "last" | "only" | "after">> {
+): Promise<Pick<Extract<TaskResult, { kind: "listed" }>, "entries" | "last" | "after">> {
   if (paths !== undefined) {
     const found = await inParallel(paths, async (name) => {
       const stat = await ufs.stat(name);
@@ -158,6 +158,5 @@ async function listIn(
   return {
     entries: stat === undefined ? [] : [{ name: only, ...stat }],
     last: false,
-    only: true,
   };
 }

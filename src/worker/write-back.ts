@@ -201,7 +201,7 @@ export class WriteBack {
     return known ?? { aside: false, isChanged: true };
   }
 
-  async #delete({ path, of = "file", base, aside }: Of<"delete">): Promise<Outcome> {
+  async #delete({ path, of, base, aside }: Of<"delete">): Promise<Outcome> {
     if (of !== "file") {
       await this.#ufs.delete(path, { of, ...this.#going });
       // Outside files keep their directory.

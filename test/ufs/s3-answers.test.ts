@@ -10,7 +10,7 @@ describe("the fingerprint of an object", () => {
     assert.equal(print('"abc"', 5, 10), "abc");
     assert.notEqual(print('""', 5, 10), print('""', 5, 11));
     assert.notEqual(print('""', 5, 10), print('""', 6, 10));
-    assert.ok(isOf(print('""', 5, 10), ""), "as an earlier version knew it");
+    assert.ok(isOf(print('""', 5, 10), ""), "by its bare etag");
   });
 
   it("of a hidden copy is that of the original, whatever the time of the copy", () => {

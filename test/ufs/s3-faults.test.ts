@@ -155,7 +155,6 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
       const [listed] = (await store.list("", { limit: 9 })).entries;
       assert.equal(listed?.fingerprint, fingerprint);
       assert.equal((await store.stat("f"))?.fingerprint, fingerprint);
-      // What an earlier version knew of it counts on.
       assert.equal((await readWhole(store, "f", { fingerprint: etag })).toString(), "former");
       await putDirectly("f", "changed");
       assert.notEqual((await store.stat("f"))?.fingerprint, fingerprint);

@@ -157,8 +157,7 @@ export class DirectoryLoader {
     const { reader } = this.#options;
     while (this.#isUnloaded(directory) && edgeOf(reader, directory, name) === undefined) {
       if (this.#large.get(directory) !== undefined) {
-        if ((await this.#ask(directory, name, signal)) !== "unknown") return;
-        await this.load(directory, signal);
+        await this.#ask(directory, name, signal);
         return;
       }
       const flight = this.#fly(directory, false);
@@ -264,9 +263,8 @@ export class DirectoryLoader {
    */
   async syncName(directory: InodeId, name: string, signal: AbortSignal): Promise<SyncCounts> {
     const counts = noCounts();
-    if ((await this.#ask(directory, name, signal, counts)) !== "unknown") return counts;
-    const whole = this.#runSince(directory, this.#options.clusterTimeMs());
-    return abortable(whole, signal, waitingToSync);
+    await this.#ask(directory, name, signal, counts);
+    return counts;
   }
 
   /** What `work` comes to, or undefined after `waitMs`; it goes on all the same. */
@@ -405,7 +403,7 @@ export class DirectoryLoader {
     const startedAtMs = this.#options.clusterTimeMs();
     const run = { directory, startedAtMs, counts, onPage: () => true };
     const end = await this.#sync.one(run, name, signal);
-    if (end !== "unknown") this.#asked.set(askedKey(directory, name), startedAtMs);
+    this.#asked.set(askedKey(directory, name), startedAtMs);
     return end;
   }
 

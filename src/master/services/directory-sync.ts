@@ -68,10 +68,10 @@ export interface SyncRun {
 export type SyncEnd = "whole" | "partial" | "gone";
 
 /**
- * What is known after a name was asked for alone: whether the store has it; nothing for sure, since the directory was moved
- * meanwhile; or nothing, since the worker that was asked is of an earlier version.
+ * What is known after a name was asked for alone: whether the store has it, or nothing for sure, since the directory was moved
+ * meanwhile.
  */
-export type NameEnd = "known" | "unsure" | "unknown";
+export type NameEnd = "known" | "unsure";
 
 interface DirectorySyncOptions {
   readonly reader: StateReader;
@@ -127,7 +127,6 @@ export class DirectorySync {
     for (let repeats = 0; ; repeats++) {
       const listing = await this.#options.lister.list(run.directory, { only: name }, signal);
       if (listing === undefined) return "unsure";
-      if (!listing.isOfOne) return "unknown";
       const known = this.#known(run.directory, name);
       const listed = entriesByName(listing);
       const difference = await this.#compare(run, known, listed, signal);

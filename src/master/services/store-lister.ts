@@ -23,8 +23,6 @@ export interface Listing {
   /** All names up to this one are told of, but for escaped ones; undefined: all names are. */
   readonly upTo: string | undefined;
   readonly listedAtIndex: number;
-  /** Of an answer about one name: a worker of an earlier version may have listed instead. */
-  readonly isOfOne: boolean;
   /** The store has no such directory: it is as if it were empty. */
   readonly isGone: boolean;
   /** The directory was neither on its way nor somewhere else when the store was asked and when it had answered. */
@@ -96,13 +94,13 @@ export class StoreLister {
     const isThere = this.#placeOf(directory)?.path === path;
     const isSteady = isThere && moveOf(mount.id, path) === undefined;
     if (result.kind === "listed") {
-      const { entries, last, only = false } = result;
+      const { entries, last } = result;
       const upTo = last ? undefined : (result.after ?? entries.at(-1)?.name);
-      return { entries, upTo, listedAtIndex, isOfOne: only, isGone: false, isSteady };
+      return { entries, upTo, listedAtIndex, isGone: false, isSteady };
     }
     if (path !== "" && isMissing(result)) {
       await this.#checkRoot(mount, signal);
-      return { entries: [], upTo: undefined, listedAtIndex, isOfOne: true, isGone: true, isSteady };
+      return { entries: [], upTo: undefined, listedAtIndex, isGone: true, isSteady };
     }
     if (path === "" && isMissing(result)) throw noRoot(mount, result);
     throw failureOf(result, `Cannot list "${mount.uri}/${path}"`);

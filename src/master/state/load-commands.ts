@@ -187,10 +187,6 @@ function refresh(context: Context, of: Inode, entry: UfsEntry): void {
   const isChanging = of.attributesOp !== undefined;
   if (isChanging && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: true })) return;
   adoptBase(context, firstLinkOf(context.state, of.id)!, entry);
-  if (saysMore(fingerprint, source.fingerprint)) {
-    patchUnseen(context, of.id, { source: { ...source, fingerprint } });
-    return;
-  }
   if (of.readers !== undefined) context.notes.events.push({ kind: "inputChanged", inode: of.id });
   patchInode(context, of.id, {
     size,
@@ -207,11 +203,6 @@ function refresh(context: Context, of: Inode, entry: UfsEntry): void {
     // A job that made the former content makes this one no more.
     ...withoutLineage(of),
   });
-}
-
-/** Whether a fingerprint is that of the same content, with more to tell it by: an earlier version knew less. */
-function saysMore(fingerprint: string, than: string): boolean {
-  return fingerprint.startsWith(`${than}-`);
 }
 
 /** Whether the content of the inode is nothing but the store's object. */

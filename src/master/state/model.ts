@@ -172,7 +172,7 @@ export const inode = struct({
   ),
   /** Sessions that hold the inode beyond its last name (`retained/…`). */
   holds: unsigned(),
-  /** Its name, if it has only one; what an older version wrote has it in `parent/<inode>` all the same. */
+  /** Its name, if it has only one. */
   link: optional(struct({ parent: inodeId, name })),
   /** Of a device node: major · 2^32 + minor. */
   rdev: appended(unsigned()),
@@ -318,7 +318,6 @@ export const container = struct({
   keepers: list(workerId),
   /**
    * No version of the file before `since` names it, and none from `until` on, if that is there: then it has no references.
-   * Absent in what an older version wrote.
    */
   since: appended(unsigned()),
   until: appended(unsigned()),
@@ -354,8 +353,8 @@ export const session = struct({
   prunedBelow: unsigned(),
   /** It is being closed, in steps: no request is served any more, its leases are free to take. */
   closing: boolean,
-  /** No sequence from here on was executed. Absent: an older version opened it, and there may be `result/…` rows. */
-  executedBelow: optional(unsigned()),
+  /** No sequence from here on was executed. */
+  executedBelow: unsigned(),
   /** Each wait of its owners for a lock on a range of bytes. Absent: none. */
   waits: appended(list(struct({ owner: name, inode: inodeId }))),
 });
@@ -439,8 +438,7 @@ export const ufsOpAction = union({
   },
   delete: {
     path: name,
-    /** Absent: whatever it is, as older versions queued it. `tree`: a directory with all below, known here or not. */
-    of: appended(word("file", "emptyDirectory", "tree")),
+    of: word("file", "emptyDirectory"),
     /** The file whose object it is; it has no other name. */
     inode: appended(inodeId),
   },

@@ -59,8 +59,8 @@ export function admit(state: StateWriter, of: Request, clusterTimeMs: number): A
     return refusal("InvalidArgument", `sequence ${of.sequence}, wanted one below ${sequenceEnd}`);
   }
   // Most requests come in the order of their sequences: then there is nothing to look for.
-  const isFirst = found.executedBelow !== undefined && of.sequence >= found.executedBelow;
-  const known = isFirst ? undefined : answerOf(state, found, of);
+  const isFirst = of.sequence >= found.executedBelow;
+  const known = isFirst ? undefined : answerOf(state, of);
   if (known !== undefined) {
     return { kind: "replay", position: known.position as Position, results: known.results };
   }
@@ -91,8 +91,8 @@ export function isDecided(state: PointReader, of: Request): boolean {
   if (of.session === 0) return false;
   const found = sessionOf(state, of.session);
   if (found === undefined || found.closing || of.sequence < found.prunedBelow) return true;
-  if (found.executedBelow !== undefined && of.sequence >= found.executedBelow) return false;
-  return answerOf(state, found, of) !== undefined;
+  if (of.sequence >= found.executedBelow) return false;
+  return answerOf(state, of) !== undefined;
 }
 
 interface Answer {
@@ -100,11 +100,11 @@ interface Answer {
   readonly results: readonly CommandResult[];
 }
 
-function answerOf(state: PointReader, session: Session, of: Request): Answer | undefined {
+function answerOf(state: PointReader, of: Request): Answer | undefined {
   const answers = state.read(storedAnswers, answersKey(of.session, of.sequence));
   const answer = answers?.find(({ sequence }) => sequence === of.sequence);
-  if (answer === undefined && session.executedBelow !== undefined) return undefined;
-  if (answer !== undefined && answer.results.length > 0) return answer;
+  if (answer === undefined) return undefined;
+  if (answer.results.length > 0) return answer;
   return state.read(storedResults, resultKey(of.session, of.sequence)) ?? answer;
 }
 
@@ -118,10 +118,6 @@ function prune(state: StateWriter, session: Session, id: SessionId, prunedBelow:
     }
     state.delete(key);
     first = nextAnswersRow(first);
-  }
-  if (session.executedBelow !== undefined) return;
-  for (let sequence = session.prunedBelow; sequence < end; sequence++) {
-    state.delete(resultKey(id, sequence));
   }
 }
 

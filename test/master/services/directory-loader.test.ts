@@ -194,7 +194,7 @@ describe("DirectoryLoader", () => {
         asked.alone.push(only);
         const place = Number(only.slice(1));
         const entries = place < count && nameAt(place) === only ? [entryOf(only)] : [];
-        return { kind: "listed", taskId, entries, last: false, only: true };
+        return { kind: "listed", taskId, entries, last: false };
       }
       asked.pages++;
       const from = placeAfter(after);
@@ -301,7 +301,7 @@ describe("DirectoryLoader", () => {
     lister(({ taskId, after, only }) => {
       const names = only === undefined ? pages.get(after)! : [only];
       const entries = names.map((name) => entryOf(name));
-      if (only !== undefined) return { kind: "listed", taskId, entries, last: false, only: true };
+      if (only !== undefined) return { kind: "listed", taskId, entries, last: false };
       return { kind: "listed", taskId, entries, last: after !== undefined };
     });
     await loader.load(rootInodeId, never);

@@ -11,7 +11,7 @@ function make(id: number, path: string): UfsOp {
 }
 
 function remove(id: number, path: string): UfsOp {
-  return opOf(id, { kind: "delete", path, of: "tree", inode: undefined });
+  return opOf(id, { kind: "delete", path, of: "emptyDirectory", inode: undefined });
 }
 
 function opOf(id: number, action: UfsOpAction): UfsOp {

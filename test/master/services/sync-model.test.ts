@@ -102,7 +102,7 @@ class World {
     if (at === "") entries.push(entryOf("s", { kind: "directory", size: 0 }));
     if (only !== undefined) {
       const found = entries.filter(({ name }) => name === only);
-      return { kind: "listed", taskId, entries: found, last: false, only: true };
+      return { kind: "listed", taskId, entries: found, last: false };
     }
     const later = entries
       .filter(({ name }) => name > after)

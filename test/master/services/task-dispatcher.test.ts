@@ -49,7 +49,7 @@ describe("TaskDispatcher", () => {
 
   function affect(placement: Partial<Placement> = {}) {
     const mount = { id: 1 as MountId, uri: "file:///x", readOnly: false, options: {} };
-    const action = { kind: "delete" as const, path: "a" };
+    const action = { kind: "delete" as const, of: "file" as const, path: "a" };
     return dispatcher.run(
       { kind: "ufsOp", op: 5 as UfsOpId, mount, action },
       { urgent: false, ...placement },
@@ -95,7 +95,7 @@ describe("TaskDispatcher", () => {
 
   function effect(mount: number): Promise<unknown> {
     const target = { id: mount as MountId, uri: "file:///x", readOnly: false, options: {} };
-    const action = { kind: "delete" as const, path: "x" };
+    const action = { kind: "delete" as const, of: "file" as const, path: "x" };
     const { signal } = new AbortController();
     return dispatcher.run(
       { kind: "ufsOp", op: 1 as UfsOpId, mount: target, action },

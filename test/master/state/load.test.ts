@@ -164,14 +164,6 @@ describe("a listing of what is known already", () => {
     assert.equal(machine.at("/m/d").kind, "file");
   });
 
-  it("takes over a fingerprint that only says more, and keeps the blocks", () => {
-    const { version, source } = machine.at("/m/a");
-    const fingerprint = `${source!.fingerprint}-more`;
-    machine.done(refreshOf(machine, root, [], { entries: [entryOf("a", { fingerprint })] }));
-    assert.deepEqual(machine.at("/m/a").source, { ...source, fingerprint });
-    assert.equal(machine.at("/m/a").version, version);
-  });
-
   it("keeps a directory that is nothing but its objects, when they were removed from here", () => {
     const bucket = Machine.make();
     const top = mountAt(bucket, "s3://bucket");

@@ -178,22 +178,6 @@ describe("extended attributes", () => {
     machine.refused("ReadOnly", remove(machine.at("/m").id, "user.a"));
   });
 
-  it("wait until all masters know them", () => {
-    const machine = new Machine();
-    machine.done({
-      kind: "bootstrap",
-      clusterId: "c",
-      clusterName: "c",
-      blockSizeBytes: 100,
-      rootUri: "file:///r",
-      rootOptions: {},
-      uid: 0,
-      gid: 0,
-    });
-    machine.refused("Unavailable", set(rootInodeId, "user.a"));
-    machine.refused("Unavailable", remove(rootInodeId, "user.a"));
-  });
-
   it("die with their inode, in every way that an inode dies", () => {
     const machine = Machine.make();
     const file = () => machine.create("/f").inode;

@@ -210,8 +210,10 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     ] as const) {
       const expected = path === "new" ? null : await put(store, path, "base");
       async function* source(): AsyncIterable<Uint8Array> {
-        yield* chunksOf(content);
+        const all = Buffer.from(content);
+        yield all.subarray(0, -1);
         await put(store, path, "theirs");
+        yield all.subarray(-1);
       }
       await assert.rejects(
         store.write(path, source(), { size: content.length, expected }),

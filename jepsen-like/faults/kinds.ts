@@ -86,6 +86,11 @@ export const faultKinds = Object.keys(table) as readonly FaultKind[];
 /** These need a workload whose clients have mounts and expect them to be struck. */
 export const mountFaults: readonly FaultKind[] = ["kill-fuse", "restart-fuse"];
 
+/** The other clients' mounts are only restarted, so any failed call there is a violation. */
+export function mayBeKilled(client: number): boolean {
+  return client % 2 === 0;
+}
+
 export const clusterFaults = faultKinds.filter((kind) => !mountFaults.includes(kind));
 
 /** All but the one after which bytes are rightly gone that no store has and no job makes. */

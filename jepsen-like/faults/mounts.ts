@@ -5,6 +5,7 @@ import { eventually } from "../../test/lib/eventually.ts";
 import type { ControlledProcess } from "../../test/lib/local-cluster.ts";
 import { signalProcess } from "../../src/lib/process-identity.ts";
 import type { Strikes } from "../nemesis.ts";
+import { mayBeKilled } from "./kinds.ts";
 import { longestStartMs } from "./processes.ts";
 import { one } from "./victims.ts";
 
@@ -12,11 +13,6 @@ export interface ClientMount {
   readonly client: number;
   readonly mountPoint: string;
   readonly supervisor: ControlledProcess;
-}
-
-/** The other clients' mounts are only restarted, so any failed call there is a violation. */
-export function mayBeKilled(client: number): boolean {
-  return client % 2 === 0;
 }
 
 export function mountStrikes(mounts: readonly ClientMount[]) {

@@ -10,8 +10,7 @@ import { text } from "node:stream/consumers";
 import { WeirClient } from "../../src/client/client.ts";
 import { sleep } from "../../src/lib/clock.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { mountFaults } from "../faults/kinds.ts";
-import { mayBeKilled } from "../faults/mounts.ts";
+import { mayBeKilled, mountFaults } from "../faults/kinds.ts";
 import { groupBy, type Operation, type Violation } from "../history.ts";
 import type { ClientOptions, MastersWorkload } from "../masters-workload.ts";
 

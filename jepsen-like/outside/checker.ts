@@ -39,13 +39,9 @@ export function checkOutside(history: readonly OutsideOperation[], files: Files)
   }
   for (const path of [...files.keys()].filter(isConflictCopy)) {
     const operations = byName.get(originOf(path)) ?? [];
-    // An overwrite that did not finish is kept as such a copy too.
-    const hasCause = operations.some(
-      ({ client, input, result }) =>
-        client === outsider || (input.kind === "overwrite" && result.kind !== "ok"),
-    );
-    if (!hasCause)
-      violations.push({ explanation: `${path}: a conflict without an outside write`, operations });
+    if (operations.some(({ client }) => client === outsider)) continue;
+
+    violations.push({ explanation: `${path}: a conflict without an outside write`, operations });
   }
   return violations;
 }

@@ -49,6 +49,8 @@ export function registerMounts(
         "mount /data file:///srv/data --read-only",
         "mount /photos s3://photos --option endpoint=http://127.0.0.1:7480 --option-file photos.options",
         "mount /photos s3://photos --option accessKey=@env:ACCESS_KEY --option secretKey=@env:SECRET_KEY",
+        "mount /open s3://public-data --read-only --option anonymous=true",
+        "mount /vault s3://vault --option sse=aws:kms --option storageClass=STANDARD_IA",
         "mount /data --layer hot=file:///fast --layer cold=s3://bucket --write hot --option-file cold.options",
       ],
     ),

@@ -82,7 +82,14 @@ async function runIn(world: World): Promise<Verdict> {
       for await (const [path, text] of writer.files()) files.set(`${mount}/${path}`, text);
     }
     await writeLines(join(options.directory, "files.jsonl"), [...files]);
-    const different = await complaintsOf(async () => differences(await readAll(client), files));
+    const different = await complaintsOf(async () =>
+      differences(
+        await eventually("every file to be readable", () => readAll(client), healingMs).catch(
+          throwCause,
+        ),
+        files,
+      ),
+    );
     const violations = checkOutside(history, files);
     const required = requiredWrites(history);
     const fromOutside = required.filter((write) => write.client === outsider).length;
@@ -157,16 +164,17 @@ async function drain(client: WeirClient): Promise<void> {
 async function readAll(client: WeirClient): Promise<Files> {
   const files = new Map<string, string>();
   for (const mount of mounts) {
-    await eventually(
-      `a sync of ${mount}`,
-      () => client.sync(mount, { recursive: true }),
-      healingMs,
-    );
+    await client.sync(mount, { recursive: true });
     for await (const { path, status } of client.walk(mount)) {
       if (status.kind !== "file") continue;
-      const bytes = await eventually(`${path} to be readable`, () => buffer(client.readFile(path)));
+      const bytes = await buffer(client.readFile(path));
       files.set(path, bytes.toString("latin1"));
     }
   }
   return files;
+}
+
+/** The last error names the file, which the timeout does not. */
+function throwCause(error: unknown): never {
+  throw (error as Error).cause;
 }

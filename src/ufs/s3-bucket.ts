@@ -8,7 +8,7 @@ import type { HeadObjectCommandOutput, S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../lib/clock.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import { needExpected } from "./conditions.ts";
-import { isNoSuchObject, needPermit, s3Error } from "./errors.ts";
+import { httpStatusOf, isNoSuchObject, needPermit, s3Error } from "./errors.ts";
 import {
   conditionOf,
   fingerprintOf,
@@ -81,8 +81,16 @@ export class Bucket {
     this.#uploads = new PartedUploads(options);
   }
 
-  checkWritable(doing: string): Promise<void> {
-    return this.#run(doing, undefined, () => this.#uploads.probe());
+  async checkWritable(doing: string): Promise<void> {
+    const { storageClass, sse } = this.options;
+    try {
+      await this.#uploads.probe({ StorageClass: storageClass });
+    } catch (thrown) {
+      const error = s3Error(thrown, doing);
+      if (httpStatusOf(thrown) !== 400 || (storageClass ?? sse) === undefined) throw error;
+      const hint = "check that the server supports the given storageClass, sse and sseKmsKeyId";
+      throw new WeirError("InvalidArgument", `${error.message}; ${hint}`, { cause: thrown });
+    }
   }
 
   close(): void {

@@ -85,10 +85,12 @@ export class PartedUploads {
    * Checks the permission to write below the root with an upload that is never completed. A PUT
    * and a DELETE would trigger notifications, and leave two versions in a versioned bucket.
    */
-  async probe(): Promise<void> {
+  async probe(properties: ObjectProperties): Promise<void> {
     const { sdk, client, bucket: Bucket, root } = this.#options;
     const target = { Bucket, Key: `${below(root)}${temporaryPrefix}probe` };
-    const { UploadId } = await client.send(new sdk.CreateMultipartUploadCommand(target));
+    const { UploadId } = await client.send(
+      new sdk.CreateMultipartUploadCommand({ ...properties, ...target }),
+    );
     const upload = { ...target, UploadId: UploadId! };
     try {
       await client.send(

@@ -285,6 +285,16 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
       }
     });
 
+    it("finds at mount time that the server lacks the storage class or the key", async () => {
+      for (const options of [{ storageClass: "COLD" }, { sseKmsKeyId: "k" }]) {
+        await assert.rejects((await open({ ...owner, ...options })).checkWritable!(), {
+          code: "InvalidArgument",
+          message: /storageClass, sse/,
+        });
+      }
+      await (await open({ ...owner, storageClass: "STANDARD" })).checkWritable!();
+    });
+
     it("names an invalid option and says what is wanted", async () => {
       const invalid: Record<string, string>[] = [
         { anonymous: "yes" },

@@ -216,10 +216,13 @@ export class GuardedStore implements UnderFileSystem {
     attributes: UfsAttributes,
     going: Conditional = {},
   ): Promise<string | undefined> {
-    // A bucket copies the whole object for this, so there is no fixed timeout.
-    return this.#changeTree(cannot(this, "change attributes of", path), going, (store, signal) =>
-      store.setAttributes(path, attributes, { ...going, signal }),
-    );
+    const doing = cannot(this, "change attributes of", path);
+    const run = (store: UnderFileSystem, signal: AbortSignal) =>
+      store.setAttributes(path, attributes, { ...going, signal });
+    // A bucket copies the whole object for this, so no fixed timeout fits.
+    return this.uri.startsWith("s3:")
+      ? this.#changeTree(doing, going, run)
+      : this.#change(doing, going, run);
   }
 
   checkWritable(): Promise<void> {

@@ -8,6 +8,7 @@ const nameAt = (place: number) => `f${String(place).padStart(8, "0")}`;
 
 /** Makes up the keys that it is asked for, and counts them. */
 class HugeBucket implements Pick<Bucket, "list" | "hasPrefix"> {
+  readonly options = { attributes: true };
   keysGiven = 0;
   requests = 0;
 

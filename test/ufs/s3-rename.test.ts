@@ -17,6 +17,7 @@ interface Input {
 class EncryptingClient {
   readonly etags = new Map<string, string>();
   readonly metadata = new Map<string, Record<string, string>>();
+  readonly middlewareStack = { add: () => undefined };
   copies = 0;
 
   readonly send = ({ input }: { readonly input: Input }) => {

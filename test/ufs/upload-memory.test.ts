@@ -49,7 +49,7 @@ class SlowBucket {
         key: "k",
       },
       ...{
-        metadata: {},
+        properties: {},
         size,
         signal,
         permit: undefined,
@@ -60,6 +60,7 @@ class SlowBucket {
         run: (target: object, _: unknown, use: (begun: object, onPart: () => void) => unknown) =>
           use({ ...target, UploadId: "u" }, () => undefined),
       },
+      check: async () => undefined,
       ...{ look: async () => undefined, memory: this.memory, aside: undefined },
     };
     return upload(of as unknown as Upload, source());

@@ -1,12 +1,15 @@
 /** Lists the cluster's problems: those that the leader finds, and those that only a client sees. */
 import type { Config } from "../lib/config.ts";
-import { isDeadMount } from "../lib/dead-mount.ts";
+import { isAnsweringMount } from "../lib/dead-mount.ts";
 import { hasCode } from "../lib/errors.ts";
+import { askAboutMount, servedMounts } from "../lib/mount-presence.ts";
 import { isOfWeir, mountAt } from "../lib/mount-table.ts";
 import { masterApi } from "../rpc/master-api.ts";
 import type { MasterConnection } from "../rpc/master-connection.ts";
 import { newProblem, type Problem } from "../rpc/problems.ts";
 import { toText } from "./path-names.ts";
+
+const mountTimeoutMs = 3000;
 
 /**
  * Returns all problems, with paths as text; none for a healthy cluster. A leader that does not
@@ -37,9 +40,19 @@ async function askLeader(masters: MasterConnection, deadlineMs: number): Promise
   }
 }
 
+/** Checks the configured mount point alone: a dead mount elsewhere may be another cluster's. */
 async function findDeadMount({ fuse: { mountPoint } }: Config): Promise<Problem[]> {
-  if (!isOfWeir(mountAt(mountPoint)) || !(await isDeadMount(mountPoint))) return [];
-  const message = `The FUSE mount at "${mountPoint}" is dead: no process serves it`;
-  const hint = "Unmount it with weir fuse umount, then mount it again with weir fuse mount";
-  return [newProblem({ kind: "deadMount", message, hint })];
+  const mounted = mountAt(mountPoint);
+  if (mounted === undefined || !isOfWeir(mounted)) return [];
+  const report = (state: string, hint: string) => [
+    newProblem({ kind: "deadMount", message: `The FUSE mount at "${mountPoint}" ${state}`, hint }),
+  ];
+  // Ask the process first, since a call on the mount would also wait for the masters.
+  const pid = (await servedMounts([mounted])).get(mounted.device);
+  if (pid !== undefined) {
+    if ((await askAboutMount(mounted.device, pid, mountTimeoutMs)) !== undefined) return [];
+    return report("does not answer", `End its process, which is then replaced: kill -9 ${pid}`);
+  }
+  if (await isAnsweringMount(mountPoint)) return [];
+  return report("is dead: no process serves it", "Run weir fuse umount, then weir fuse mount");
 }

@@ -11,3 +11,8 @@ const script = `try { require("node:fs").statfsSync(process.argv[1]) } catch (er
 export async function isDeadMount(directory: string): Promise<boolean> {
   return (await runMountTool(process.execPath, ["-e", script, directory])) === deadStatus;
 }
+
+/** False for a mount that is dead, and for one that hangs. */
+export async function isAnsweringMount(directory: string): Promise<boolean> {
+  return (await runMountTool(process.execPath, ["-e", script, directory])) === 0;
+}

@@ -21,6 +21,7 @@ import { text as textOf } from "node:stream/consumers";
 import { promisify } from "node:util";
 import { logOfMount } from "../../src/cli/fuse-mounts/background.ts";
 import { WeirClient } from "../../src/client/client.ts";
+import { connect } from "../../src/client/sdk.ts";
 import { mountedAt, unmount } from "../../src/fuse/mount-point.ts";
 import { sleep } from "../../src/lib/clock.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
@@ -447,6 +448,12 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
       await eventually("the mount to be dead", async () =>
         (await listed())!.state === "dead" ? true : undefined,
       );
+      const sdk = await connect({
+        configFile: cluster.configPath,
+        settings: { "fuse.mountPoint": at },
+      });
+      const problems = await sdk.problems().finally(() => sdk.close());
+      assert.equal(problems.at(-1)?.kind, "deadMount");
       await assert.rejects(user.stat(), /ENOTCONN|ECONNABORTED/);
       await user.close();
       assert.equal((await umount()).status, 0);

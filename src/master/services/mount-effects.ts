@@ -133,20 +133,22 @@ export class MountEffects {
     return this.#stuck.size > this.#givenUp.size;
   }
 
-  /** Whether any waits for somebody to decide, and holds up nobody. */
-  get hasGivenUp(): boolean {
-    return this.#givenUp.size > 0;
+  get hasStuck(): boolean {
+    return this.#stuck.size > 0;
   }
 
-  /** Up to `most` of these: the next call goes on behind them, and around. */
-  nextGivenUp(most: number): PendingEffect[] {
+  /**
+   * Visits up to `most` stuck operations, round robin. Returns those that could leave the queue
+   * now if they were superseded.
+   */
+  nextStuck(most: number): PendingEffect[] {
     const some: PendingEffect[] = [];
-    for (const pending of this.#givenUp) if (some.push(pending) === most) break;
+    for (const pending of this.#stuck) if (some.push(pending) === most) break;
     for (const pending of some) {
-      this.#givenUp.delete(pending);
-      this.#givenUp.add(pending);
+      this.#stuck.delete(pending);
+      this.#stuck.add(pending);
     }
-    return some;
+    return some.filter((pending) => pending.phase === "paused" || this.#givenUp.has(pending));
   }
 
   /** Takes the latest operation, or one as it is now: at the place where it is. */
@@ -352,7 +354,7 @@ export class MountEffects {
   }
 }
 
-/** A waiting operation takes about 1.5 kB. Reading ahead must not run the leader out of memory. */
+/** A waiting operation takes about 1.2 kB. Reading ahead must not run the leader out of memory. */
 function hasSpareHeap(): boolean {
   const { used_heap_size: usedBytes, heap_size_limit: limitBytes } = getHeapStatistics();
   return usedBytes < 0.75 * limitBytes;

@@ -129,7 +129,9 @@ function findStuckWriteBack({ reader, writeBack }: ProblemSources): Problem[] {
       mountId: mount.id,
       count,
       message: `Write-back to ${mountLabel(reader, mount)} is stuck: ${failing}`,
-      hint: "Fix the cause that weir fs effects shows, then run: weir fs effects-retry --all",
+      hint:
+        "Fix the cause that weir fs effects shows. Retries follow within a minute; " +
+        'for operations in state "failed" run: weir fs effects-retry --all',
       examples: examples.map(({ op, error }) => ({
         path: `${root}/${pathsOf(op)[0]!}`,
         detail: error,

@@ -202,7 +202,7 @@ export class UfsOpQueue {
   isBacklogStuck(mount: MountId): boolean {
     const queue = this.#queues.get(mount);
     if (queue === undefined || queue.isUnanswered || !queue.complete) return false;
-    return queue.effects.stuck().count > 0 && !queue.effects.isFull;
+    return queue.effects.hasStuck && !queue.effects.isFull;
   }
 
   /** How many recorded jobs made files that were lost on their way to the mount, and are not there again. */
@@ -368,16 +368,21 @@ export class UfsOpQueue {
     }
   }
 
-  /** Has what was given up, and is moot by now, leave the queue; returns when to look again. */
+  /** Removes stuck operations that are superseded by now; returns when to look again. */
   #startMoot(queue: MountQueue, now: number): number {
     const { effects, lookMs } = queue;
-    if (!effects.hasGivenUp) return Infinity;
+    if (!effects.hasStuck) return Infinity;
     if (now < lookMs) return lookMs;
     queue.lookMs = now + givenUpPauseMs;
-    for (const pending of effects.nextGivenUp(givenUpAtOnce)) {
+    for (const pending of effects.nextStuck(givenUpAtOnce)) {
       if (!isMoot(this.#options.reader, pending.op)) continue;
-      effects.start(pending);
-      void this.#execute(pending);
+      if (pending.phase === "paused") {
+        effects.tryAgain([pending]);
+        this.#planRound();
+      } else {
+        effects.start(pending);
+        void this.#execute(pending);
+      }
     }
     return queue.lookMs;
   }

@@ -71,7 +71,7 @@ describe("MountEffects", () => {
     effects.put({ ...remove(3, "c"), failed }, 0);
     assert.deepEqual(start(0), [2]);
     assert.deepEqual(
-      effects.nextGivenUp(9).map(({ op }) => op.id),
+      effects.nextStuck(9).map(({ op }) => op.id),
       [1],
     );
     effects.put(remove(3, "c"), 0);
@@ -125,7 +125,7 @@ describe("MountEffects", () => {
 
   it("hands out what was given up in turn", () => {
     for (const id of [1, 2, 3]) effects.put({ ...make(id, String(id)), failed }, 0);
-    const next = (most: number) => effects.nextGivenUp(most).map(({ op }) => op.id);
+    const next = (most: number) => effects.nextStuck(most).map(({ op }) => op.id);
     assert.deepEqual(
       [next(2), next(2), next(5)],
       [

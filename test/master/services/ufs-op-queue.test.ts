@@ -420,6 +420,56 @@ describe("UfsOpQueue", () => {
     await drained();
   });
 
+  it("goes on behind 6,000 operations that wait for a failing one, and runs them after it", async () => {
+    const { machine, clock } = fixture;
+    machine.isChecked = false;
+    let refuses = true;
+    const { seen } = recorder((task) =>
+      refuses && shown(task) === "mkdir bad"
+        ? { kind: "failed", taskId: task.taskId, code: "PermissionDenied", message: "no" }
+        : obey(task),
+    );
+    machine.mkdir("/bad");
+    for (let i = 0; i < 6000; i++) machine.mkdir(`/bad/${String(i)}`);
+    machine.mkdir("/good");
+    const queue = startQueue();
+    await eventually("the independent operation", () => seen.includes("mkdir good"), 60_000);
+    await eventually("background work to be let through", () => {
+      clock.advance(60_000);
+      return queue.isBacklogStuck(machine.at("/").mountId);
+    });
+    assert.deepEqual(new Set(seen), new Set(["mkdir bad", "mkdir good"]));
+    refuses = false;
+    await eventually(
+      "the dependent operations",
+      () => {
+        if (!seen.includes("mkdir bad/0")) clock.advance(60_000);
+        return new Set(seen).size === 6002;
+      },
+      60_000,
+    );
+  }).timeout(120_000);
+
+  it("drops a failing upload of a removed file without waiting for its next retry", async () => {
+    const { machine, clock } = fixture;
+    const { seen, worker } = recorder((task) =>
+      task.action.kind === "persist"
+        ? { kind: "failed", taskId: task.taskId, code: "PermissionDenied", message: "no" }
+        : obey(task),
+    );
+    const queue = startQueue();
+    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    const { id, mountId } = machine.pending()[0]!;
+    for (let attempts = 1; attempts <= 5; attempts++) {
+      clock.advance(60_000);
+      await eventually("an attempt", () => queue.progressOf(mountId, id)?.attempts === attempts);
+    }
+    machine.done({ kind: "unlink", parent: machine.at("/").id, name: "f", held: false });
+    clock.advance(3000);
+    await drained();
+    assert.equal(seen.filter((each) => each === "persist f").length, 5);
+  });
+
   it("gives up what the store refuses for what it is, shows it, and tries again when asked", async () => {
     const { machine, clock } = fixture;
     let refuses = true;

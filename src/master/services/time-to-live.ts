@@ -242,7 +242,7 @@ export class TimeToLive {
   }
 
   async #end(directory: InodeId, names: readonly string[], copies: readonly Copy[]): Promise<void> {
-    const { reader, propose, drop, reign } = this.#options;
+    const { propose, drop, reign } = this.#options;
     if (copies.length > 0) await drop(copies, reign.signal);
     if (names.length === 0 || !this.#isTrusted) return;
     // The walk may have begun for a time to live that frees. The next one finds these names again.

@@ -1,5 +1,5 @@
 /** Waits for write-back before a worker, or a whole cluster, stops. */
-import { sleepOn, systemClock } from "../lib/clock.ts";
+import { sleep, sleepOn, systemClock } from "../lib/clock.ts";
 import { toWeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { DirtyFiles, FlushProgress } from "./durability.ts";
@@ -53,6 +53,10 @@ export async function flush(
       queue = await progress();
       if (!isDrained || queue.operations === 0) break;
     }
+    if (worker === undefined) {
+      const obsolete = () => masters.call(masterApi.obsoleteStaging, {}, limits);
+      await untilStagingDeleted(obsolete, endMs, signal);
+    }
     const dirty = await masters.call(masterApi.dirtyFiles, { worker }, limits);
     return { kind: "known", queue, dirty };
   } catch (error) {
@@ -84,5 +88,24 @@ async function drain(
       onProgress(progress);
     }
     await sleepOn(systemClock, pollMs, signal);
+  }
+}
+
+/** Longer than the leader takes to notice that a staging object is obsolete. */
+const cleanupStallMs = 10_000;
+
+/** Waits while obsolete staging objects are being deleted: the cluster may never start again. */
+async function untilStagingDeleted(
+  obsolete: () => Promise<{ readonly count: number }>,
+  endMs: number,
+  signal: AbortSignal,
+): Promise<void> {
+  let fewest = Infinity;
+  let stalledAtMs = Infinity;
+  while (!signal.aborted && performance.now() < Math.min(endMs, stalledAtMs)) {
+    const { count } = await obsolete();
+    if (count === 0) return;
+    if (count < fewest) [fewest, stalledAtMs] = [count, performance.now() + cleanupStallMs];
+    await sleep(250);
   }
 }

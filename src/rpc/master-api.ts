@@ -265,11 +265,7 @@ export const masterApi = {
   pendingUfsOps: method(
     "pendingUfsOps",
     struct({ inode: optional(inode) }),
-    struct({
-      count: unsigned(),
-      /** Of all: whether some were not given up. */
-      isAlive: appended(boolean),
-    }),
+    struct({ count: unsigned() }),
   ),
   /** Tells the writer of a file, whose workers are full, whether to keep waiting. */
   spaceOutlook: method("spaceOutlook", struct({ inode }), spaceOutlook),
@@ -684,6 +680,8 @@ export const masterApi = {
   /** Counts the queued write-back operations up to `lastOp` (absent: all). */
   flushProgress: method("flushProgress", struct({ lastOp: optional(unsigned()) }), flushProgress),
   dirtyFiles: method("dirtyFiles", struct({ worker: optional(unsigned<WorkerId>()) }), dirtyFiles),
+  /** Counts the staging objects that no file needs, and that have yet to be deleted. */
+  obsoleteStaging: method("obsoleteStaging", nothing, struct({ count: unsigned() })),
   /** Copies the dirty containers that only this worker holds to other workers. */
   handOff: method(
     "handOff",

@@ -1,12 +1,12 @@
 /** Writes and deletes staging objects, which hold unpersisted containers in the UFS. */
-import { type Task, type TaskResult, unmountedId } from "../rpc/tasks.ts";
-import type { UnderFileSystem } from "../ufs/types.ts";
-import type { Attempt, TaskOptions } from "./task-executor.ts";
 import { randomUUID } from "node:crypto";
 import type { ContainerId } from "../blocks/types.ts";
 import { stagingPath } from "../lib/store-names.ts";
 import { masterApi } from "../rpc/master-api.ts";
 import type { MasterConnection } from "../rpc/master-connection.ts";
+import { type Task, type TaskResult, unmountedId } from "../rpc/tasks.ts";
+import type { UnderFileSystem } from "../ufs/types.ts";
+import type { Attempt, TaskOptions } from "./task-executor.ts";
 
 /** Only the worker's own user may read a staging object. */
 const attributes = { mode: 0o600 };

@@ -2,17 +2,17 @@
 import type { BlockClient } from "../blocks/types.ts";
 import { partsOf, toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
-import { inParallel } from "../ufs/in-parallel.ts";
 import { type Task, type TaskResult, unmountedId } from "../rpc/tasks.ts";
+import { freeBytesOf } from "../ufs/free-space.ts";
+import { inParallel } from "../ufs/in-parallel.ts";
 import type { UnderFileSystem } from "../ufs/types.ts";
 import { UnionFileSystem } from "../ufs/union.ts";
 import { compact, type CompactOptions } from "./compact-task.ts";
 import { copyContainer, type CopyOptions } from "./copy-task.ts";
 import { type JobOptions, runJob, type RunJobTask } from "./job-task.ts";
-import type { UfsMounts } from "./ufs-mounts.ts";
 import { deleteStaging, stage } from "./staging-tasks.ts";
+import type { UfsMounts } from "./ufs-mounts.ts";
 import { type FileSources, WriteBack } from "./write-back.ts";
-import { freeBytesOf } from "../ufs/free-space.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;

@@ -9,9 +9,11 @@ import { CreateBucketCommand, ListObjectsV2Command, S3Client } from "@aws-sdk/cl
 import { WeirClient } from "../../src/client/client.ts";
 import type { FileHandle } from "../../src/client/file-system.ts";
 import { blocksOf } from "../../src/fuse/attributes.ts";
+import { sleep } from "../../src/lib/clock.ts";
 import { rootInodeId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { stagingDirectory } from "../../src/lib/store-names.ts";
+import { masterApi } from "../../src/rpc/master-api.ts";
 import { eventually } from "../lib/eventually.ts";
 import { damageIn } from "../lib/fsck.ts";
 import { LocalCluster } from "../lib/local-cluster.ts";
@@ -74,6 +76,36 @@ describe("Small tiers [needs: s3]", function () {
     const { capacityBytes, usedBytes } = await client.inodes.statFs(rootInodeId);
     assert.equal(usedBytes, 0);
     assert.ok(capacityBytes > 160 * MiB);
+  });
+
+  it("take writes while a long read has filled them with cache", async () => {
+    const ufs = await mountLocal("read");
+    const readers: FileHandle[] = [];
+    // Neighbouring inodes are cached on different workers.
+    for (const name of ["a", "b"]) await writeFile(join(ufs, name), randomBytes(6 * MiB));
+    for (const name of ["a", "b"]) readers.push(await client.open(`/read/${name}`));
+    const readAll = async () => {
+      for (const reader of readers) for (let at = 0; at < 6; at++) await reader.read(at * MiB, MiB);
+    };
+    await eventually(
+      "both files to be cached",
+      async () => {
+        await readAll();
+        const { workers } = await client.masters.call(
+          masterApi.workers,
+          { consistency: "stale" },
+          { deadlineMs: 30_000, idempotent: true },
+        );
+        return workers.every(({ tiers }) => tiers[1]!.usedBytes === 6 * MiB);
+      },
+      30_000,
+    );
+    const writing = client.writeFile("/read/new", randomBytes(5 * MiB), {
+      writeType: "MUST_CACHE",
+    });
+    while ((await Promise.race([writing, sleep(100)])) === undefined) await readAll();
+    for (const reader of readers) await reader.close();
+    await client.remove("/read/new");
   });
 
   it("report the blocks of sparse files, also after write-back and from the UFS", async () => {

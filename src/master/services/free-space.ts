@@ -1,13 +1,13 @@
 /** The space that `df` shows. */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { type InodeId, type MountId, rootInodeId } from "../../lib/ids.ts";
-import type { Mount } from "../state/model.ts";
-import type { Reign } from "./leadership.ts";
-import type { TaskDispatcher } from "./task-dispatcher.ts";
 import type { WriteType } from "../../rpc/namespace.ts";
+import type { Mount } from "../state/model.ts";
 import { nearestValue } from "../state/path-policies.ts";
 import { inodeOf, mountOf, workersOf } from "../state/queries.ts";
+import type { Reign } from "./leadership.ts";
 import type { MasterParts } from "./parts.ts";
+import type { TaskDispatcher } from "./task-dispatcher.ts";
 
 /** Shown for a UFS without a known limit, such as a bucket: 1 PiB. */
 const unlimitedBytes = 2 ** 50;

@@ -23,6 +23,7 @@ import { decodeExtent, extentsFrom } from "../state/extent-rows.ts";
 import { endOf } from "../state/extents.ts";
 import {
   allLeasesRange,
+  allStagingRange,
   clearingOfKey,
   clearingRange,
   compactKey,
@@ -48,14 +49,14 @@ import {
   sessionOfKey,
   sessionRange,
   shortRange,
+  sparseKey,
+  sparseRange,
   treeDirectoryRange,
   treeOpOfKey,
   treeOpRange,
   ufsOpRange,
   writeIdOfContainer,
   xattrRange,
-  sparseKey,
-  sparseRange,
 } from "../state/keys.ts";
 import {
   type Container,
@@ -303,6 +304,23 @@ export async function dutiesOf(
 /** Files with containers that the worker must keep. */
 export function filesKeptBy(reader: StateReader, worker: WorkerId): AsyncGenerator<InodeId, void> {
   return filesOf(reader, keptRange(worker));
+}
+
+/** Files with staging objects. */
+export function stagedFiles(reader: StateReader): AsyncGenerator<InodeId, void> {
+  return filesOf(reader, allStagingRange);
+}
+
+/** Counts the staging objects of content that was persisted, superseded or deleted. */
+export async function countObsoleteStaging(reader: StateReader): Promise<number> {
+  let count = 0;
+  for await (const [key] of keysOf(reader, allStagingRange)) {
+    const { inode, writeId } = containerOfKept(key);
+    const file = inodeOf(reader, inode);
+    const isLive = file?.form === "extents" && !isInodeUnused(file);
+    if (!isLive || (containerOf(reader, inode, writeId)?.references ?? 0) === 0) count++;
+  }
+  return count;
 }
 
 /** Files with containers that have fewer than `keepers` of them, and than their writers wanted. */

@@ -8,7 +8,13 @@ import type { Inode } from "../state/model.ts";
 import { inodeOf, mountsOf, nextId, pathOf, sessionOf, workersOf } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import type { LeaderServices } from "./leader-services.ts";
-import { filesKeptBy, pendingUfsOpsPage, sessionsPage } from "./listings.ts";
+import {
+  countObsoleteStaging,
+  filesKeptBy,
+  pendingUfsOpsPage,
+  sessionsPage,
+  stagedFiles,
+} from "./listings.ts";
 import { type MasterParts, readPoint } from "./parts.ts";
 import { partsOf } from "./wanted-copies.ts";
 
@@ -65,6 +71,14 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
   );
 
   server.handle(
+    masterApi.obsoleteStaging,
+    proofs.only("obsoleteStaging", async (_request, { signal }) => {
+      await currentLeader(signal);
+      return { count: await countObsoleteStaging(store) };
+    }),
+  );
+
+  server.handle(
     masterApi.handOff,
     proofs.only("handOff", async ({ worker }, { signal }) => {
       const { copies } = await currentLeader(signal);
@@ -94,15 +108,19 @@ async function untilSessionsClosed(reader: StateReader, signal: AbortSignal): Pr
   }
 }
 
-/** Yields each unpersisted file with data on `worker` (undefined: on any worker) once. */
+/** Yields each unpersisted file with data on `worker` (undefined: on any, or spilled) once. */
 async function* dirtyFilesOf(
   reader: StateReader,
   worker: WorkerId | undefined,
   signal: AbortSignal,
 ): AsyncGenerator<Inode, void> {
   const seen = new Set<InodeId>();
-  for (const id of worker === undefined ? workersOf(reader).map((each) => each.id) : [worker]) {
-    for await (const inode of filesKeptBy(reader, id)) {
+  const sources =
+    worker === undefined
+      ? [...workersOf(reader).map(({ id }) => filesKeptBy(reader, id)), stagedFiles(reader)]
+      : [filesKeptBy(reader, worker)];
+  for (const files of sources) {
+    for await (const inode of files) {
       signal.throwIfAborted();
       const file = inodeOf(reader, inode);
       if (file === undefined || file.persistence === "persisted" || seen.has(inode)) continue;

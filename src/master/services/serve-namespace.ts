@@ -31,14 +31,7 @@ import { tightestQuotas } from "../state/quotas.ts";
 import { treeOpInfoOf } from "../state/tree-op-info.ts";
 import { copiesToSpare } from "./wanted-copies.ts";
 import { isListed, xattrRefusal } from "../state/xattr-rights.ts";
-import {
-  countUfsOpsAt,
-  isAnyUfsOpAlive,
-  listDirectory,
-  treeOpsPage,
-  turnToList,
-  xattrNames,
-} from "./listings.ts";
+import { countUfsOpsAt, listDirectory, treeOpsPage, turnToList, xattrNames } from "./listings.ts";
 import {
   answerFrom,
   freshen,
@@ -289,7 +282,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     parts.leading()?.writeBackDelay.flush();
     if (inode === undefined) {
       const count = mountsOf(store).reduce((sum, mount) => sum + mount.pendingOps, 0);
-      return { count, isAlive: await isAnyUfsOpAlive(store) };
+      return { count };
     }
     const of = inodeOf(store, inode);
     return { count: of === undefined ? 0 : await countUfsOpsAt(store, of) };

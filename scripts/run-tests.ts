@@ -1,15 +1,19 @@
 /**
- * Runs every test in phases, two at a time where there are processors for it, each within its budget, and ends with one line
- * of totals. The exit status is 0 only when nothing failed and nothing was left out but what `WEIR_TEST_WITHOUT` names.
+ * Runs the tests in parallel by file, and ends with one line of totals. The exit status is 0 only
+ * if nothing failed and nothing was left out except what `WEIR_TEST_WITHOUT` names.
  *
  * Usage: node --import tsx scripts/run-tests.ts [PHASE …]
  */
 import { availableParallelism, constants } from "node:os";
+import { s3Server } from "../test/lib/s3-server.ts";
 import { readCommandLine, refuse } from "./command-line.ts";
 import { runCommand, runMocha } from "./tests/execute.ts";
 import { type Need, needs, needsOf, probeNeeds, switchedOff } from "./tests/needs.ts";
 import { type Phase, phases, testFilesOf } from "./tests/phases.ts";
 import { addTally, emptyTally, type Tally, totalsLine } from "./tests/tally.ts";
+
+/** A test file may run a whole cluster, with memory tiers in /dev/shm. */
+const maxJobs = 4;
 
 const known = phases.map((phase) => phase.name).join(", ");
 const usage = `Usage: npm test -- [PHASE …]
@@ -44,9 +48,13 @@ for (const signal of ["SIGINT", "SIGTERM"] as const) {
 }
 
 let total: Tally = emptyTally;
-const left = [...chosen];
-// With one processor they would only take longer, each beyond its limits of time.
-await Promise.all(Array.from({ length: Math.min(2, availableParallelism()) }, runWhatIsLeft));
+const processors = availableParallelism();
+const left = chosen.flatMap(jobsOf);
+// Starting the S3 server takes longer than most test files, so they all share one.
+if (needsOf(files).includes("s3") && !off.includes("s3")) {
+  process.env["WEIR_TEST_S3"] = (await s3Server()).endpoint;
+}
+await Promise.all(Array.from({ length: Math.min(processors, maxJobs) }, runWhatIsLeft));
 if (off.length > 0 && total.skipped > 0) {
   process.stdout.write(
     `\nLeft out by WEIR_TEST_WITHOUT=${off.join(",")}: ${String(total.skipped)}\n`,
@@ -61,24 +69,25 @@ if (interruptedBy !== undefined) {
 }
 
 async function runWhatIsLeft(): Promise<void> {
-  for (let phase = left.shift(); phase !== undefined; phase = left.shift()) {
+  for (let job = left.shift(); job !== undefined; job = left.shift()) {
     if (interruptedBy !== undefined) return;
-    await run(phase);
+    const startedMs = performance.now();
+    const tally = await job.run();
+    total = addTally(total, tally);
+    const seconds = ((performance.now() - startedMs) / 1000).toFixed(1);
+    process.stdout.write(`== ${job.name}: ${totalsLine(tally)} in ${seconds} s\n`);
   }
 }
 
-async function run(phase: Phase): Promise<void> {
+function jobsOf(phase: Phase): { name: string; run: () => Promise<Tally> }[] {
   const { name, command, budgetMs } = phase;
+  if (command !== undefined) return [{ name, run: () => runCommand({ name, command, budgetMs }) }];
   const specs = testFilesOf(phase);
-  process.stdout.write(`\n== ${name} (budget ${String(budgetMs / 60_000)} min)\n`);
-  const startedMs = performance.now();
-  const tally =
-    command === undefined
-      ? await runMocha({ specs, without: off, budgetMs })
-      : await runCommand({ name, command, budgetMs });
-  total = addTally(total, tally);
-  const seconds = ((performance.now() - startedMs) / 1000).toFixed(1);
-  process.stdout.write(`== ${name}: ${totalsLine(tally)} in ${seconds} s\n`);
+  const options = { without: off, budgetMs };
+  if (phase.sharesProcesses === true) {
+    return [{ name, run: () => runMocha({ ...options, specs, jobs: processors }) }];
+  }
+  return specs.map((file) => ({ name: file, run: () => runMocha({ ...options, specs: [file] }) }));
 }
 
 function needsSwitchedOff(): Need[] {

@@ -79,7 +79,7 @@ missing_packages() {
     command -v ceph-osd >/dev/null 2>&1 || echo ceph-osd
   fi
   if [ "$want_programs" = yes ]; then
-    for program in git rsync make python3 fio strace; do
+    for program in git rsync make python3 fio strace curl jq; do
       command -v $program >/dev/null 2>&1 || echo $program
     done
   fi
@@ -107,6 +107,7 @@ purpose_of() {
     fuse3) echo "mounts file systems (fusermount)" ;;
     libfuse2) echo "libfuse.so.2, used by the fuse-native package" ;;
     git | rsync | gcc | make | python3 | fio | libc6-dev) echo "one of the programs that are tried on a mount" ;;
+    curl | jq) echo "used by the scripts in test/scenarios" ;;
     strace) echo "sees which files a program opens (weir run --trace)" ;;
     iproute2 | nftables | e2fsprogs) echo "makes the hosts and disks of fault runs, and cuts them off" ;;
     munge | slurmctld | slurmd | python3-distributed) echo "of an engine on which tests run jobs" ;;

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Sets up, then runs everything: check, unit and property tests, simulation, integration on real parts, fault runs.
 #   WEIR_TEST_WITHOUT=fuse,s3   leaves out, by name, the tests that need what this machine does not have
-#   npm test -- PHASE …         runs only these of: check unit simulation integration mount jepsen
+#   npm test -- PHASE …         runs only these of: check unit model simulation mount jepsen integration
 set -u
 cd "$(dirname "$0")/.." || exit 1
 case ${1:-} in -h | --help) exec sed -n 's/^#   *//p' "$0" ;; esac

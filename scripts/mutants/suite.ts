@@ -28,6 +28,7 @@ async function runMocha(tree: string, files: readonly string[]): Promise<Verdict
     "node_modules/mocha/bin/mocha.js",
     "--no-config",
     "--import=tsx",
+    "--require=./test/setup.ts",
     "--bail",
     "--timeout=20000",
     "--reporter=json-stream",

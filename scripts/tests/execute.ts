@@ -1,5 +1,5 @@
 /**
- * Runs one phase as a child process within its budget, shows its failures as they come, and counts. A child that
+ * Runs test files or a command as a child process within its budget, shows its failures as they come, and counts. A child that
  * crashes, hangs beyond the budget or says nothing counts as one failure: silence never passes.
  */
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
@@ -29,18 +29,20 @@ export async function runMocha(options: {
   specs: readonly string[];
   without: readonly Need[];
   budgetMs: number;
+  /** Number of worker processes among which the files are divided. Default: 1. */
+  jobs?: number;
   print?: Print;
 }): Promise<Tally> {
   const print = options.print ?? toStdout;
-  const base = [mocha, "--no-config", "--import=tsx", "--timeout=20000", "--forbid-only"];
+  const pool = (options.jobs ?? 1) > 1 ? ["--parallel", `--jobs=${String(options.jobs)}`] : [];
   const reporter = ["--reporter=json-stream", ...options.specs];
   const left =
     options.without.length === 0
       ? 0
-      : countTests([...base, "--dry-run", `--grep=${patternOf(options.without)}`, ...reporter]);
+      : countTests([mocha, "--dry-run", `--grep=${patternOf(options.without)}`, ...reporter]);
   const filter =
     options.without.length === 0 ? [] : [`--grep=${patternOf(options.without)}`, "--invert"];
-  const child = spawn(process.execPath, [...base, ...filter, ...reporter], {
+  const child = spawn(process.execPath, [mocha, ...pool, ...filter, ...reporter], {
     stdio: ["ignore", "pipe", "inherit"],
     detached: true,
   });
@@ -74,7 +76,7 @@ export async function runMocha(options: {
   await read;
   if (end === "budget") {
     tally.failed++;
-    print(`  ✗ the phase took longer than its budget; last was: ${last}\n`);
+    print(`  ✗ the run took longer than its budget; last was: ${last}\n`);
   } else if (!ended || (end !== 0 && tally.failed === 0)) {
     tally.failed++;
     print(`  ✗ the run ended early (${String(end)}); last was: ${last}\n`);

@@ -77,7 +77,8 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
       ? undefined
       : { problem: "fusermount is missing", cure: "sudo apt-get install fuse3" };
   },
-  programs: () => withPackages(["git", "rsync", "gcc", "make", "python3", "fio", "strace"]),
+  programs: () =>
+    withPackages(["git", "rsync", "gcc", "make", "python3", "fio", "strace", "curl", "jq"]),
   s3: () => withPackages(["radosgw", "ceph-mon", "ceph-osd"]),
   netns: () =>
     spawnSync("unshare", ["--net", "true"], { stdio: "ignore" }).status === 0

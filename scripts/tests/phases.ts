@@ -1,27 +1,33 @@
-/** The phases of a full run, in the order in which they begin: the telling one, then from the longest on, so that all end together. */
-import { readdirSync } from "node:fs";
+/** The phases of a full run, in the order in which they start, and the test files of each. */
+import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 
 export interface Phase {
   readonly name: string;
-  /** What takes longer is taken to hang. */
+  /** A process of this phase that runs for longer is considered hung. */
   readonly budgetMs: number;
-  /** Absent: it is mocha over its test files. */
+  /** The command to run. Without it, the phase runs its test files with mocha. */
   readonly command?: readonly string[];
+  /**
+   * Run the files in mocha's worker pool instead of one process each. This suits many short files,
+   * for which starting a process would take longer than the tests.
+   */
+  readonly sharesProcesses?: boolean;
 }
 
 const minute = 60_000;
 
 export const phases: readonly Phase[] = [
-  { name: "check", budgetMs: 3 * minute, command: ["sh", "scripts/check.sh"] },
-  { name: "integration", budgetMs: 20 * minute },
-  { name: "unit", budgetMs: 18 * minute },
+  { name: "check", budgetMs: 5 * minute, command: ["sh", "scripts/check.sh"] },
+  { name: "unit", budgetMs: 12 * minute, sharesProcesses: true },
+  { name: "model", budgetMs: 8 * minute },
+  { name: "simulation", budgetMs: 8 * minute },
   { name: "mount", budgetMs: 12 * minute },
-  { name: "simulation", budgetMs: 6 * minute },
-  { name: "jepsen", budgetMs: 6 * minute, command: ["sh", "scripts/jepsen.sh"] },
+  { name: "jepsen", budgetMs: 8 * minute, command: ["sh", "scripts/jepsen.sh"] },
+  { name: "integration", budgetMs: 8 * minute },
 ];
 
-/** The test files of a phase, sorted. */
+/** Returns the test files of a phase, sorted. */
 export function testFilesOf({ name }: Phase): string[] {
   return readdirSync("test", { recursive: true, encoding: "utf8" })
     .filter((file) => file.endsWith(".test.ts") && phaseOf(file) === name)
@@ -29,10 +35,12 @@ export function testFilesOf({ name }: Phase): string[] {
     .sort();
 }
 
-/** `file`: below `test/`. */
+/** `file` is relative to `test/`. */
 function phaseOf(file: string): string {
-  if (/^(fuse\/|integration\/(fuse|posix|programs|quota-mount|start)\.)/.test(file)) return "mount";
-  if (file.startsWith("integration/")) return "integration";
-  // What is left after many random failures.
-  return /^(sim|journal)\//.test(file) ? "simulation" : "unit";
+  const text = readFileSync(join("test", file), "utf8");
+  if (text.includes("[needs: fuse]") && !file.startsWith("scripts/")) return "mount";
+  const usesServers = /\[needs: |lib\/(local-cluster|nats-server)\.ts/.test(text);
+  if (usesServers || /^(integration|scripts)\//.test(file)) return "integration";
+  if (/^(sim|journal)\//.test(file)) return "simulation";
+  return file.endsWith("-model.test.ts") || text.includes("[slow]") ? "model" : "unit";
 }

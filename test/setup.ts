@@ -1,0 +1,6 @@
+/** Settings for every test process. Mocha loads this file before the tests. */
+import fc from "fast-check";
+
+// Without this, fast-check treats `maxLength` and `maxCommands` only as upper bounds, and its
+// default size limits every generated sequence to about ten elements.
+fc.configureGlobal({ defaultSizeToMaxWhenMaxSpecified: true });

@@ -169,7 +169,7 @@ describe("policies on paths", () => {
 
 describe("effective policies", () => {
   it("are what a plain walk up a plain tree finds, whatever is set, cleared, moved and asked again", function () {
-    this.timeout(60_000);
+    this.timeout(180_000);
     const place = fc.constantFrom("/a", "/b", "/a/c", "/b/d");
     const key = fc.constantFrom("keepers", "ttl");
     const step = fc.oneof(

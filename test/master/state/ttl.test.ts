@@ -275,6 +275,8 @@ describe("a time to live", () => {
               ...{ targetParent: idOf(of.to), targetName: of.file, noReplace: true },
             });
             known.at = of.to;
+            // A rename sets the ctime, from which the time to live counts.
+            known.changed = machine.wallSeconds;
           } else if ("file" in of) {
             const known = find(of.at, of.file);
             if (of.kind === "make" && known === undefined) {

@@ -222,8 +222,8 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
           const inode = hidden.inodeOf(name);
           return hidden.open(name, () =>
             inode === undefined
-              ? operations.openAt(names, flags)
-              : operations.open(inode, flags).catch(retryOpenOn("NotFound")),
+              ? operations.openAt(names, flags).catch(retryOpenOn("NotFound"))
+              : operations.open(inode, flags),
           );
         },
         (handle) => [0, handle],

@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { text as readText } from "node:stream/consumers";
 import { promisify } from "node:util";
 import { WeirClient } from "../../src/client/client.ts";
+import type { SessionTicket } from "../../src/client/session.ts";
 import { mountedAt, unmount } from "../../src/fuse/mount-point.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { eventually } from "../lib/eventually.ts";
@@ -219,6 +220,23 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     assert.deepEqual(await stored(), { g: "old", "g.partial": "part+other" });
     await client.writeFile(inWeir("g"), Buffer.from("+new"), { append: true });
     assert.deepEqual(await stored(), { g: "old+new", "g.partial": "part+other" });
+  });
+
+  it("fails the writes of an overwrite whose session has expired", async () => {
+    const tickets: SessionTicket[] = [];
+    const writer = await WeirClient.connect({
+      ...{ config: cluster.config, logger: silentLogger, name: "test" },
+      onSession: (ticket) => tickets.push(ticket),
+    });
+    const file = await writer.open(inWeir("f"), "r+");
+    await file.truncate(0);
+    await file.flush();
+    await client.endSession({ session: tickets[0]!.session, clientName: "test" });
+    await assert.rejects(file.write(0, Buffer.from("X")), { code: "SessionExpired" });
+    await assert.rejects(file.close(), { code: "SessionExpired" });
+    await writer.close();
+    assert.equal(await read("f"), "old");
+    assert.deepEqual(await stored(), { f: "old" });
   });
 
   it("holds a burst of appends back until persist or unmount", async () => {

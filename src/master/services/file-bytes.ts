@@ -10,6 +10,7 @@ import { type CommandResult, unwrap } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { Caller, DataJob } from "../../rpc/namespace.ts";
 import type { Inode } from "../state/model.ts";
+import { isUnfinished } from "../state/moot-ops.ts";
 import { inodeOf, may } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 import type { Copy } from "./cached-copies.ts";
@@ -171,6 +172,8 @@ export class FileBytes {
       if (now.persistence === "none") {
         // Another content came in its place, which is not to be persisted by itself.
         if (now.version !== version) return 0;
+        // It is still open and empty.
+        if (isUnfinished(now)) return 0;
         throw new WeirError(
           "Unavailable",
           `${doing}: its store refuses it, see \`weir fs effects\``,

@@ -109,6 +109,26 @@ describe("files that are written for long", () => {
     assert.equal(stored.length, 2);
   });
 
+  it("are written back as new drafts, but not during an overwrite", async () => {
+    const { machine } = fixture;
+    const inode = machine.create("/log", { lease: true, draft: true }, session).inode;
+    movesOn = false;
+    const write = () => {
+      const { version: baseVersion, lease } = machine.inode(inode);
+      const { writeId } = lease!;
+      const extents = extentsOver(writeId, 0, 10);
+      const commit = { inode, writeId, baseVersion, size: 10, extents, keepers: [worker] };
+      machine.done(commitCommand(commit), session);
+    };
+    write();
+    await pass(80);
+    assert.equal(stored.length, 1);
+    machine.done({ kind: "truncate", inode, size: 0, draft: true }, session);
+    write();
+    await pass(200);
+    assert.equal(stored.length, 1);
+  });
+
   it("that change while their store takes them are known to have been there as they were", async () => {
     const { machine } = fixture;
     create("/log");

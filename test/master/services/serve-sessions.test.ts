@@ -41,7 +41,12 @@ describe("a mount whose store cannot be read", () => {
           Promise.resolve(apply(requestOf(commands)).results),
       },
       config: { master: { syncIntervalMs: -1 } },
-      leader: () => Promise.resolve({ dispatcher, revalidation: { namesFor: () => [] } }),
+      leader: () =>
+        Promise.resolve({
+          dispatcher,
+          attributes: { load: async () => undefined },
+          revalidation: { namesFor: () => [] },
+        }),
       leading: () => undefined,
     } as unknown as MasterParts;
     const handlers = new Map<string, (request: Request, call: unknown) => Promise<Answered>>();

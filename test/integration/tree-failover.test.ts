@@ -4,6 +4,7 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { WeirClient } from "../../src/client/client.ts";
+import { type InodeId, rootInodeId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import type { ClientCommand } from "../../src/rpc/client-commands.ts";
 import { masterApi } from "../../src/rpc/master-api.ts";
@@ -47,10 +48,16 @@ describe("A tree that is changed when the leader is killed", function () {
   const status = () => client.masters.call(masterApi.status, { exact: undefined }, options);
 
   async function makeTree(path: string): Promise<void> {
-    const top = await client.mkdir(path, { mode: 0o755 });
     const session = await TestSession.open(client.masters);
+    // Only a cache-only tree goes to the trash as a whole.
+    const mkdir = async (parent: InodeId, name: string) => {
+      const how = { fileKind: "directory", mode: 0o755, writeType: "MUST_CACHE" };
+      return (await session.do({ ...createCommand(parent, name), ...how } as ClientCommand))
+        .status!;
+    };
+    const top = await mkdir(rootInodeId, path.slice(1));
     for (let made = 0; made < directories; made++) {
-      const { inode } = (await session.create(top.inode, `d${made}`, "directory")).status!;
+      const { inode } = await mkdir(top.inode, `d${made}`);
       const creates = Array.from({ length: filesPerDirectory }, (_, i) => ({
         ...createCommand(inode, `f${i}`),
         writeType: "MUST_CACHE",

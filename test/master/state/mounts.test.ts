@@ -318,7 +318,7 @@ describe("the mount table", () => {
     const create = { kind: "deleteTree" as const, parent, name: "d" };
     assert.match(machine.refused("ReadOnly", create), /read-only/);
     machine.done(update(id, { readOnly: false }));
-    machine.done(create);
+    assert.ok(machine.removeTree(parent, "d").ok);
   });
 
   for (const size of [0, 50]) {

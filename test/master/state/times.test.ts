@@ -54,7 +54,11 @@ const table: [string, (at: (path: string) => Inode, machine: Machine) => Command
     { "/d/file": "c", "/d": "mc" },
   ],
   ["rmdir", (at) => ({ kind: "rmdir", parent: at("/d").id, name: "empty" }), { "/d": "mc" }],
-  ["deleteTree", () => ({ kind: "deleteTree", parent: rootInodeId, name: "d" }), { "/": "mc" }],
+  [
+    "deleteTree",
+    (at) => ({ kind: "deleteTree", parent: at("/d").id, name: "empty" }),
+    { "/d": "mc" },
+  ],
   [
     "rename in a directory",
     (at) => renameOf(at("/d").id, at("/d").id, { targetName: "new" }),

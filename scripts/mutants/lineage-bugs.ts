@@ -142,7 +142,7 @@ export const lineageMutants: readonly Mutant[] = [
   {
     name: "takes what others put into a store for what a job made",
     file: "src/master/state/load-commands.ts",
-    find: "lineageId: undefined,",
+    find: "...withoutLineage(of),",
     replace: "",
     suites: state,
   },

@@ -342,14 +342,17 @@ describe("weir start with a mount [needs: fuse]", function () {
       renameSync(ufs, `${ufs}.away`);
       writeFileSync(ufs, "");
       writeFileSync(join(mountPoint, "d", "new", "late"), "late");
+      writeFileSync(join(mountPoint, "old"), "old");
+      assert.equal(weir(home, "fs", "persist", "--wait", "/old").status, 0);
       const script =
-        'fs.writeSync(fs.openSync("mnt/open", "w"), "open"); console.log(); process.stdin.resume()';
+        'for (const f of ["open", "old"]) fs.writeSync(fs.openSync("mnt/" + f, "w"), "open"); console.log(); process.stdin.resume()';
       const writer = spawn(process.execPath, ["-e", script], { cwd: home });
       await once(writer.stdout, "data");
       const stopped = weir(home, "stop", "--timeout", "3s");
       writer.kill();
       assert.equal(stopped.status, 0, stopped.output);
       assert.match(stopped.output, /Persisting: /);
+      assert.match(stopped.output, /\/old\.partial-\d+: an interrupted overwrite/);
       assert.match(stopped.output, /Not persisted: 1 file, 4 B \(\/d\/new\/late\)/);
       assert.equal(readFileSync(join(root, "open"), "utf8"), "open");
 
@@ -357,7 +360,7 @@ describe("weir start with a mount [needs: fuse]", function () {
       renameSync(`${ufs}.away`, ufs);
       starts.push(new Start(home));
       await starts[1]!.up();
-      assert.match(weir(home, "stop").output, /^Stopped/);
+      assert.match(weir(home, "stop").output, /^Conflict at .*\nStopped/);
       assert.equal(readFileSync(join(ufs, "new", "late"), "utf8"), "late");
     }));
 

@@ -10,8 +10,10 @@ import { silentLogger } from "../../lib/logger.ts";
 import { mountAt } from "../../lib/mount-table.ts";
 import type { DirtyFiles, FlushProgress } from "../../rpc/durability.ts";
 import { flush, type FlushResult } from "../../rpc/flush.ts";
+import { masterApi } from "../../rpc/master-api.ts";
 import { MasterConnection } from "../../rpc/master-connection.ts";
 import { proveWorker } from "../../rpc/worker-proof.ts";
+import { connectMasters } from "../cluster-view.ts";
 import { bytesText, countOf } from "../output.ts";
 import { showMessage, showPath } from "../paths.ts";
 import type { SupervisedChild } from "./child.ts";
@@ -97,6 +99,8 @@ export async function stopDataPath(
       "This data is on the workers' disks and survives a reboot. The next weir start resumes write-back.",
     );
   }
+  if (options !== undefined && left.kind === "known")
+    messages.push(...(await conflictsText(config)));
   return { isPersisted, isSafe: failures.length === 0, messages: [...messages, ...failures] };
 }
 
@@ -129,6 +133,18 @@ async function persistAll(
   } finally {
     masters?.close();
   }
+}
+
+/** The stop itself may have made conflict copies, of files that were being overwritten. */
+async function conflictsText(config: Config): Promise<string[]> {
+  const masters = connectMasters(config);
+  const { problems } = await masters
+    .call(masterApi.problems, {}, { deadlineMs: stallMs, idempotent: true })
+    .catch(() => ({ problems: [] }));
+  masters.close();
+  return problems
+    .flatMap(({ kind, examples }) => (kind === "conflicts" ? examples : []))
+    .map(({ path, detail }) => `Conflict at ${showPath(path)}: ${showMessage(detail)}`);
 }
 
 function leftText(left: FlushResult): string[] {

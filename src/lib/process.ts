@@ -59,11 +59,15 @@ export function stopOnSignals(options: {
     if (stopping) return;
     stopping = true;
     options.logger.info({}, "stopping");
-    const stop = () => {
-      setTimeout(() => process.exit(exitCode), options.limitMs ?? stopLimitMs).unref();
-      return options.stop();
+    const stop = async () => {
+      try {
+        if (options.prepare !== undefined) await options.prepare();
+      } finally {
+        setTimeout(() => process.exit(exitCode), options.limitMs ?? stopLimitMs).unref();
+        await options.stop();
+      }
     };
-    (options.prepare?.().finally(stop) ?? stop()).then(
+    stop().then(
       () => process.exit(exitCode),
       (error: unknown) => die(error, options.doing),
     );

@@ -26,7 +26,6 @@ import {
   workerNames,
 } from "./local-config.ts";
 import { type Lock, takeLock } from "./lock.ts";
-import { abortConnection, unmount } from "./mounts.ts";
 import { autoPorts, type ClusterPorts, requireFree, usualPorts } from "./ports.ts";
 import { requireFuse, requireNatsServer, requireSpace } from "./preflight.ts";
 import { argumentsOf } from "./programs.ts";

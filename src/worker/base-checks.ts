@@ -1,4 +1,5 @@
 /** Tells Weir's own objects in a UFS from those that were written from outside. */
+import { buffer } from "node:stream/consumers";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import { type BaseVersion, substitutePrefix } from "../rpc/conflicts.ts";
 import type { UfsObject } from "../rpc/namespace.ts";
@@ -97,7 +98,7 @@ export class BaseChecks {
   /** Whether the UFS answers, and no longer has this version of the object. */
   async isGone({ path, fingerprint }: UfsObject): Promise<boolean> {
     try {
-      for await (const _ of this.#read({ path, fingerprint, size: 1 })) break;
+      await buffer(this.#read({ path, fingerprint, size: 1 }));
       return false;
     } catch (thrown) {
       if (!hasCode(thrown, "Stale", "NotFound", "NotDirectory", "IsDirectory", "InvalidArgument"))

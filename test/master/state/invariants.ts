@@ -298,7 +298,8 @@ function checkInode(
     }
   }
   const isForReaders = inode.isHollow === true && inode.readers !== undefined;
-  if (inode.nlink === 0 && inode.holds === 0 && inode.lease === undefined && !isForReaders) {
+  const isWritten = inode.lease !== undefined || inode.draft !== undefined;
+  if (inode.nlink === 0 && inode.holds === 0 && !isWritten && !isForReaders) {
     assert.ok(garbage.has(garbageOf(inode.id, wholeInode)), "an inode leaks");
   }
   if (inode.lease !== undefined) assert.ok(state.get(leaseKey(inode.lease.session, inode.id)));

@@ -30,7 +30,6 @@ import {
 import type { StateReader } from "../store/types.ts";
 import { extentsOf } from "./listings.ts";
 import type { Locations } from "./locations.ts";
-import { sourceOf } from "../../blocks/layout-reader.ts";
 
 /** As many as are read as of one moment, or fewer: between two changes of a file there is time for them. */
 const fewestExtents = 500;
@@ -336,6 +335,9 @@ function hole(from: number, to: number): Segment {
 function hasLostBytes(layout: FileLayout): boolean {
   return layout.segments.some(
     ({ block, locations }) =>
-      block !== undefined && locations.length === 0 && sourceOf(layout, block) === undefined,
+      block !== undefined &&
+      locations.length === 0 &&
+      block.staged === undefined &&
+      layout.ufs?.writeId !== block.writeId,
   );
 }

@@ -5,13 +5,12 @@
  * Spilled bytes cross the network three times, so nothing is spilled while workers have space, or
  * when write-back or reclamation is about to free the container anyway.
  */
-import { type ContainerId, containerName } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { dropOldest } from "../../lib/drop-oldest.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { SpaceOutlook } from "../../rpc/namespace.ts";
-import { isInodeUnused } from "../state/containers.ts";
+import { type ContainerName, isInodeUnused } from "../state/containers.ts";
 import { containerKey, containerOfKept, inodeKey, keptRange } from "../state/keys.ts";
 import type { Container, Inode } from "../state/model.ts";
 import { containerOf, inodeOf, mountOf } from "../state/queries.ts";
@@ -54,7 +53,7 @@ export class Spiller {
   /** When containers were first expected to be freed without spilling, by name. */
   readonly #deferredAtMs = new Map<string, number>();
   /** Containers to spill, as of the latest step. */
-  readonly #queues = new Map<MountId, ContainerId[]>();
+  readonly #queues = new Map<MountId, ContainerName[]>();
   readonly #uploaderCounts = new Map<MountId, number>();
   #progressUntilMs = 0;
 
@@ -111,22 +110,22 @@ export class Spiller {
     for (const worker of workers) if (registry.isFull(worker)) registry.pollOf(worker)?.answer([]);
   }
 
-  async #nextContainers(workers: readonly WorkerId[]): Promise<Iterable<ContainerId>> {
+  async #nextContainers(workers: readonly WorkerId[]): Promise<Iterable<ContainerName>> {
     const { reader } = this.#options;
-    const found = new Map<string, ContainerId>();
+    const found = new Map<string, ContainerName>();
     for (const worker of workers) {
       if (!this.#walks.has(worker)) this.#walks.set(worker, new RangeWalk(reader));
       const ids = (await this.#walks.get(worker)!.next(keptRange(worker))).map(containerOfKept);
       await reader.readAhead(
         ids.flatMap(({ inode, writeId }) => [inodeKey(inode), containerKey(inode, writeId)]),
       );
-      for (const id of ids) found.set(containerName(id), id);
+      for (const id of ids) found.set(containerKey(id.inode, id.writeId), id);
     }
     return found.values();
   }
 
   /** `wait`: its space is about to become free. `keep`: nothing can be done about it now. */
-  #planFor(id: ContainerId, file: Inode, container: Container): "spill" | "wait" | "keep" {
+  #planFor(id: ContainerName, file: Inode, container: Container): "spill" | "wait" | "keep" {
     const { reader, staging } = this.#options;
     if (file.lease?.writeId === id.writeId) return "keep";
     if (staging.isUploading(id)) return "wait";
@@ -141,7 +140,7 @@ export class Spiller {
   }
 
   /** Whether write-back frees the container about as soon as spilling would. */
-  #awaitsWriteBack(id: ContainerId, file: Inode, { size }: Container): boolean {
+  #awaitsWriteBack(id: ContainerName, file: Inode, { size }: Container): boolean {
     const { writeBack } = this.#options;
     const { mountId, persistOp } = file;
     if (persistOp === undefined || file.persistence !== "pending") return false;
@@ -153,8 +152,8 @@ export class Spiller {
   }
 
   /** True for `deferMs` after the first call with the same arguments. */
-  #defers(id: ContainerId, reason: "reclaim" | "writeBack"): boolean {
-    const key = `${containerName(id)} ${reason}`;
+  #defers(id: ContainerName, reason: "reclaim" | "writeBack"): boolean {
+    const key = `${containerKey(id.inode, id.writeId)} ${reason}`;
     const nowMs = this.#options.clock.monotonicMs();
     const sinceMs = this.#deferredAtMs.get(key) ?? nowMs;
     this.#deferredAtMs.set(key, sinceMs);

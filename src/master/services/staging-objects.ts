@@ -6,7 +6,6 @@
  * outcome.
  */
 import { randomUUID } from "node:crypto";
-import { type ContainerId, containerName } from "../../blocks/types.ts";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -24,6 +23,7 @@ import { repeatWhileLeading } from "./leader-loop.ts";
 import type { Reign } from "./leadership.ts";
 import { RangeWalk } from "./range-walk.ts";
 import type { TaskDispatcher } from "./task-dispatcher.ts";
+import type { ContainerName } from "../state/containers.ts";
 
 const sweepEveryMs = 500;
 const retryMs = 2000;
@@ -42,7 +42,7 @@ export interface StagingObjectsOptions {
   readonly logger: Logger;
 }
 
-interface Unused extends ContainerId {
+interface Unused extends ContainerName {
   readonly path: string;
   readonly mount: MountTarget;
 }
@@ -69,8 +69,8 @@ export class StagingObjects {
     });
   }
 
-  isUploading(id: ContainerId): boolean {
-    return this.#uploading.has(containerName(id));
+  isUploading(id: ContainerName): boolean {
+    return this.#uploading.has(containerKey(id.inode, id.writeId));
   }
 
   /** Returns the error of the mount's latest upload, if that failed recently. */
@@ -81,19 +81,19 @@ export class StagingObjects {
   }
 
   /** Tries once to stage a container. Never rejects, and pauses after a failure. */
-  async upload(id: ContainerId): Promise<void> {
+  async upload(id: ContainerName): Promise<void> {
     const { clock, reign, logger } = this.#options;
     if (this.isUploading(id)) return;
-    this.#uploading.add(containerName(id));
+    this.#uploading.add(containerKey(id.inode, id.writeId));
     const error = await this.#upload(id).catch(String);
-    this.#uploading.delete(containerName(id));
+    this.#uploading.delete(containerKey(id.inode, id.writeId));
     if (error === undefined || reign.signal.aborted) return;
     logger.warn({ ...id, error }, "a container could not be spilled to the UFS");
     await sleepOn(clock, retryMs, reign.signal);
   }
 
   /** Resolves with the worker's error, if any. */
-  async #upload({ inode, writeId }: ContainerId): Promise<string | undefined> {
+  async #upload({ inode, writeId }: ContainerName): Promise<string | undefined> {
     const { reader, run, packedLayoutOf, reign, clock } = this.#options;
     const object = { inode, writeId, path: stagingPath(randomUUID()) };
     const started = await this.#decide({ kind: "startStaging", ...object });

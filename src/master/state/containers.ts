@@ -39,7 +39,7 @@ export function needStaying(context: Context, keepers: readonly WorkerId[]): voi
   }
 }
 
-interface ContainerName {
+export interface ContainerName {
   readonly inode: InodeId;
   readonly writeId: WriteId;
 }

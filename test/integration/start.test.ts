@@ -218,6 +218,8 @@ describe("weir start", function () {
       for (const name of ["master-1", "master-2", "master-3"]) {
         rmSync(join(state, name), { recursive: true });
       }
+      // The stop persisted it, and a restored cluster would find it in the UFS.
+      rmSync(join(state, "root", "after"), { recursive: true });
       const restored = weir(home, "backup", "restore", "b", "--name", "master-2");
       assert.equal(restored.status, 0, restored.output);
       assert.match(restored.output, /weir start\n/);

@@ -35,7 +35,7 @@ export async function runMocha(options: {
 }): Promise<Tally> {
   const print = options.print ?? toStdout;
   const pool = (options.jobs ?? 1) > 1 ? ["--parallel", `--jobs=${String(options.jobs)}`] : [];
-  const reporter = ["--reporter=json-stream", ...options.specs];
+  const reporter = ["--reporter=./scripts/tests/reporter.cjs", ...options.specs];
   const left =
     options.without.length === 0
       ? 0

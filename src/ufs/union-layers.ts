@@ -37,6 +37,13 @@ export interface Found {
   readonly counting: readonly UnionLayer[];
 }
 
+/** The object that a write would replace. */
+interface WriteTarget {
+  readonly found: Found | undefined;
+  /** Whether all layers answered. */
+  readonly isComplete: boolean;
+}
+
 export class UnionLayers {
   readonly all: readonly UnionLayer[];
   readonly write: UnionLayer;
@@ -92,23 +99,30 @@ export class UnionLayers {
   }
 
   /** As `find`, for a write. While another layer does not answer, only the write layer counts. */
-  async findToReplace(path: string, doing: string): Promise<Found | undefined> {
+  async findToReplace(path: string, doing: string): Promise<WriteTarget> {
     try {
-      return await this.find(path, doing);
+      return { found: await this.find(path, doing), isComplete: true };
     } catch (thrown) {
       if (!isAway(thrown)) throw thrown;
       const stat = await this.statIn(this.write, path);
-      return stat && { layer: this.write, stat, counting: [this.write] };
+      const found = stat && { layer: this.write, stat, counting: [this.write] };
+      return { found, isComplete: false };
     }
   }
 
   /**
    * Checks a precondition on the union, and returns the one that follows for the write layer.
+   * `target` saves the lookup if the caller has just made it.
    * @throws WeirError `Conflict`
    */
-  async expectedInWrite(path: string, expected: Expected, doing: string): Promise<Expected> {
+  async expectedInWrite(
+    path: string,
+    expected: Expected,
+    doing: string,
+    target?: WriteTarget,
+  ): Promise<Expected> {
     if (expected === undefined) return undefined;
-    const found = await this.findToReplace(path, doing);
+    const { found } = target ?? (await this.findToReplace(path, doing));
     needExpected(expected, found && printIn(found.layer, found.stat.fingerprint), doing);
     if (found === undefined) return null;
     if (found.layer === this.write) return found.stat.fingerprint;
@@ -265,10 +279,11 @@ export class UnionLayers {
   }
 
   /** Returns the properties that a write inherits from a file that another layer shows. */
-  async inheritedProperties(path: string): Promise<PortableProperties | undefined> {
+  async inheritedProperties(
+    path: string,
+    { found }: WriteTarget,
+  ): Promise<PortableProperties | undefined> {
     try {
-      if ((await this.having(this.others, path)).length === 0) return undefined;
-      const found = await this.find(path, `Cannot write ${shown(path)}`);
       if (found?.stat.kind !== "file" || found.layer === this.write) return undefined;
       return await propertiesIn(found.layer, path);
     } catch (thrown) {

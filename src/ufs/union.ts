@@ -126,7 +126,7 @@ export class UnionFileSystem implements UnderFileSystem {
 
   /** As `stat`, but answers from the write layer while another layer does not answer. */
   async statToReplace(path: string): Promise<UfsStat | undefined> {
-    const found = await this.#layers.findToReplace(path, cannot(this, "stat", path));
+    const { found } = await this.#layers.findToReplace(path, cannot(this, "stat", path));
     return found && inUnion(found.layer, found.stat);
   }
 
@@ -144,17 +144,19 @@ export class UnionFileSystem implements UnderFileSystem {
   ): Promise<string> {
     const doing = cannot(this, "write", path);
     this.#needTarget(path, doing);
-    const expected = await this.#layers.expectedInWrite(path, options.expected, doing);
     const { write } = this.#layers;
     if (isStagingPath(path)) return printIn(write, await write.store.write(path, source, options));
+    const target = await this.#layers.findToReplace(path, doing);
+    const expected = await this.#layers.expectedInWrite(path, options.expected, doing, target);
     await this.#layers.makeParents(path, goingOf(options));
     // What another layer has stays there, hidden; but its copy here may be all that is left of it.
     const keeps = options.keeps && (await this.#layers.printInWrite(path, options.keeps));
     // The write layer enforces its own condition, but knows nothing of the other layers.
-    const checked = followedBy(source, () =>
-      this.#layers.expectedInWrite(path, options.expected, doing),
-    );
-    const properties = await this.#layers.inheritedProperties(path);
+    // A layer that has just failed to answer is not asked again: each try costs a timeout.
+    const checked = target.isComplete
+      ? followedBy(source, () => this.#layers.expectedInWrite(path, options.expected, doing))
+      : source;
+    const properties = await this.#layers.inheritedProperties(path, target);
     const own = await write.store.write(path, checked, { ...options, properties, keeps, expected });
     await this.#layers.show(path, goingOf(options));
     return printIn(write, own);

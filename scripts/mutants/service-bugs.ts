@@ -176,8 +176,8 @@ export const serviceMutants: readonly Mutant[] = [
   {
     name: "never persists a file that has moved on from what was queued",
     file: "src/master/state/moot-ops.ts",
-    find: "return file?.lease !== undefined && file.nlink === 1;",
-    replace: "return false;",
+    find: "(file.lease !== undefined && file.nlink === 1) || ",
+    replace: "",
     suites: ["test/master/services/long-writes.test.ts"],
   },
   {

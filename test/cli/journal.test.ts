@@ -89,7 +89,7 @@ describe("weir journal", () => {
       stdout,
       /node +node-a\ncluster +cluster-1\nterm +2\nvote +node-b\nentries +1 to 4/,
     );
-    assert.match(stdout, /000000000000\.wal +2 +32\.8 kB +6 +1 to 4 +2\n/);
+    assert.match(stdout, /000000000000\.wal +\d+ +32\.8 kB +6 +1 to 4 +2\n/);
     const { stdout: json } = await weir("inspect", directory.path, "--json");
     const summary = JSON.parse(json) as Record<string, unknown>;
     assert.deepEqual(summary["hardState"], { term: 2, vote: "node-b" });

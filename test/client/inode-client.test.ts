@@ -50,6 +50,7 @@ class OneFileMaster {
     rpc.handle(masterApi.closeSession, async () => ({}));
     rpc.handle(masterApi.getStatus, async () => ({
       appliedIndex: this.#index,
+      feedIndex: this.#index,
       status: this.status,
     }));
     rpc.handle(masterApi.layout, async ({ length }) => {

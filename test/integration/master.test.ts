@@ -345,15 +345,15 @@ describe("Masters", function () {
       const before = await master.call(masterApi.getStatus, request, { deadlineMs: 10_000 });
       await session.create(home, `told-by-${master.address}`);
       const after = await master.call(masterApi.getStatus, request, { deadlineMs: 10_000 });
-      assert(after.feedIndex! > before.appliedIndex, "the feed tells of the new name");
-      assert(after.feedIndex! <= after.appliedIndex);
+      assert(after.feedIndex > before.appliedIndex, "the feed tells of the new name");
+      assert(after.feedIndex <= after.appliedIndex);
       const over = new AbortController();
       for await (const { index } of master.stream(
         masterApi.subscribe,
         { after: before.appliedIndex },
         over,
       )) {
-        if (index >= after.feedIndex!) break;
+        if (index >= after.feedIndex) break;
       }
     }
   });

@@ -15,7 +15,7 @@ import { type S3Server, s3Server } from "../lib/s3-server.ts";
 import { SwitchableProxy } from "../lib/switchable-proxy.ts";
 import { weir } from "./weir-command.ts";
 
-const bucket = "weir-mounts";
+const bucket = `weir-mounts-${String(Date.now())}`;
 
 describe("Mounts of several stores [needs: s3]", function () {
   this.timeout(120_000);
@@ -80,7 +80,7 @@ describe("Mounts of several stores [needs: s3]", function () {
     proxy.swallow();
     await assert.rejects(list("/view"), (thrown) => {
       assert(hasCode(thrown, "DeadlineExceeded", "Unavailable"), String(thrown));
-      assert.match(thrown.message, /s3:\/\/weir-mounts\/p.* within 10 s/);
+      assert.match(thrown.message, /s3:\/\/weir-mounts-\d+\/p.* within 10 s/);
       return true;
     });
     const silent = `s3://${bucket}/dead`;
@@ -88,7 +88,7 @@ describe("Mounts of several stores [needs: s3]", function () {
       client.mounts.add("/dead", silent, { options: optionsOfBucket() }),
       (thrown) => {
         assert(hasCode(thrown, "DeadlineExceeded", "Unavailable"), String(thrown));
-        assert.match(thrown.message, /s3:\/\/weir-mounts\/dead/);
+        assert.match(thrown.message, /s3:\/\/weir-mounts-\d+\/dead/);
         return true;
       },
     );
@@ -107,7 +107,7 @@ describe("Mounts of several stores [needs: s3]", function () {
         (await client.mounts.all()).find(({ path }) => path === "/one/s3")?.unhealthy?.[0],
       90_000,
     );
-    assert.match(unhealthy.reason, /s3:\/\/weir-mounts\/p.*did not answer/);
+    assert.match(unhealthy.reason, /s3:\/\/weir-mounts-\d+\/p.*did not answer/);
     const others = (await client.mounts.all()).filter(({ uri }) => !uri.startsWith("s3:"));
     assert(others.every((each) => each.unhealthy?.length === 0));
 

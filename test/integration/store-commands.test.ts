@@ -1,6 +1,7 @@
 /** Commands around stores, on real processes: mounts in layers, looking again, policies, and changes that were given up. */
 import assert from "node:assert/strict";
-import { mkdir, mkdtemp, readdir, rename, rm, stat, writeFile } from "node:fs/promises";
+import { execFileSync } from "node:child_process";
+import { mkdir, mkdtemp, readdir, rm, stat, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
@@ -21,6 +22,7 @@ describe("The commands around stores", function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;
+  let isBound = false;
   const stores = ["hot", "cold", "new", "single"] as const;
   const at = (store: string, ...names: string[]) => join(directory, store, ...names);
   const uri = (store: string) => `${store}=${pathToFileURL(at(store)).href}`;
@@ -42,6 +44,7 @@ describe("The commands around stores", function () {
   });
   after(async () => {
     await cluster?.close();
+    if (isBound) execFileSync("umount", ["--lazy", at("single")]);
     await rm(directory, { recursive: true, force: true });
   });
 
@@ -83,23 +86,24 @@ describe("The commands around stores", function () {
     assert.match(await ok("fs", "df"), /^tiers .*\n(.*\n)*not persisted/);
   });
 
-  it("try again, or forget, what a store refused for good", async () => {
+  it("try again, or forget, what a store refused for good [needs: root]", async () => {
     const givenUp = () => json<EffectLine[]>("fs", "effects", "--failed");
     const names = ["kept", "dropped"];
     for (const name of names) await writeFile(at("single", name), name);
     const mode = async (name: string) => (await stat(at("single", name))).mode & 0o777;
     const unseen = await mode("dropped");
+    execFileSync("mount", ["--bind", at("single"), at("single")]);
+    isBound = true;
     await ok("fs", "mount", "/s", pathToFileURL(at("single")).href);
     await ok("fs", "sync-interval", "/s", "never");
     await ok("fs", "ls", "/s");
-    // Somebody takes them away, and Weir is not to look.
-    for (const name of names) await rename(at("single", name), at("new", name));
+    execFileSync("mount", ["-o", "remount,bind,ro", at("single")]);
     for (const name of names) await ok("fs", "chmod", "600", `/s/${name}`);
     const isGivenUp = async () => (await givenUp()).length === 2;
     await eventually("both to be given up, after growing pauses", isGivenUp, 60_000);
     const dropped = (await givenUp()).find(({ path }) => path.endsWith("dropped"))!;
     await ok("fs", "effects-discard", String(dropped.op));
-    for (const name of names) await rename(at("new", name), at("single", name));
+    execFileSync("mount", ["-o", "remount,bind,rw", at("single")]);
     await ok("fs", "effects-retry", "--all");
     await eventually("the other one to get its mode", async () => (await mode("kept")) === 0o600);
     assert.deepEqual([await givenUp(), await mode("dropped")], [[], unseen]);

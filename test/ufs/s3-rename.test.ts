@@ -58,7 +58,7 @@ describe("the rename of a directory in a bucket", () => {
       {
         ...{ sdk, client: client as unknown as sdk.S3Client, bucket: "bucket" },
         ...{ root: "", nowMs: Date.now },
-        warn: (message) => assert.fail(message),
+        warn: (message: string) => assert.fail(new Error(message)),
       },
       bucketOptionsOf({}, ""),
     );

@@ -14,5 +14,8 @@ export function removeTree(path: string): void {
   spawnSync("chmod", ["-R", "u+rwX", "--", path], { stdio: "ignore" });
   const { status, stderr, error } = remove();
   if (status === 0) return;
-  throw new WeirError("Internal", `Cannot remove "${path}": ${error?.message ?? stderr.split("\n")[0]!}`);
+  throw new WeirError(
+    "Internal",
+    `Cannot remove "${path}": ${error?.message ?? stderr.split("\n")[0]!}`,
+  );
 }

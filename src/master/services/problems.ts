@@ -96,7 +96,9 @@ async function findLostFiles({ reader }: ProblemSources): Promise<Problem[]> {
       kind: "lostFiles",
       count,
       message: `${count} ${files} data that is neither on a live worker nor in the UFS`,
-      hint: "Start the workers that hold the data, or overwrite or remove the files; weir fsck lists them",
+      hint:
+        "Start the workers that hold the data; weir fsck lists the files. Otherwise copy any " +
+        "earlier version out of the UFS first: overwriting or removing a file deletes it there too",
       examples: [...examples.values()].slice(0, maxExamples),
     }),
   ];

@@ -74,7 +74,8 @@ export function removeIfEmpty(...directories: readonly string[]): void {
   }
 }
 
-function safeList(directory: string): string[] {
+/** Returns the names in a directory; none if it cannot be read. */
+export function safeList(directory: string): string[] {
   try {
     return readdirSync(directory);
   } catch {

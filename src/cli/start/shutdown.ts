@@ -18,6 +18,7 @@ import { bytesText, countOf } from "../output.ts";
 import { showMessage, showPath } from "../paths.ts";
 import type { SupervisedChild } from "./child.ts";
 import type { Layout } from "./layout.ts";
+import { removeIfEmpty, safeList } from "./leftovers.ts";
 import { abortConnection, unmount } from "./mounts.ts";
 
 /** Long enough for a leader election, or for the restart of a worker. */
@@ -55,18 +56,7 @@ export async function stopDataPath(
   options: ShutdownOptions | undefined,
 ): Promise<ShutdownReport> {
   const { layout, config, mount, workers } = cluster;
-  const failures: string[] = [];
-  if (mount !== undefined) {
-    const wasServing = mount.readiness() !== undefined;
-    const isClean = await mount.stop(wasServing ? mountGraceMs(config) : 3000);
-    if (wasServing && !isClean) {
-      failures.push(
-        `The mount did not stop cleanly; unsynced writes to open files may be lost. Log: ${mount.log}`,
-      );
-    }
-    if (mountAt(layout.mountPoint) !== undefined) abortConnection(layout.mountPoint);
-    await unmount(layout.mountPoint);
-  }
+  const failures = mount === undefined ? [] : await stopMount(mount, cluster);
   let left: FlushResult =
     options === undefined
       ? { kind: "unknown", error: "not started" }
@@ -101,7 +91,35 @@ export async function stopDataPath(
   }
   if (options !== undefined && left.kind === "known")
     messages.push(...(await conflictsText(config)));
+  if (mount !== undefined) messages.push(...strayFilesText(layout));
   return { isPersisted, isSafe: failures.length === 0, messages: [...messages, ...failures] };
+}
+
+/** Returns the failures, for the user. */
+async function stopMount(mount: SupervisedChild, { layout, config }: Running): Promise<string[]> {
+  const { mountPoint } = layout;
+  const wasServing = mount.readiness() !== undefined;
+  // Running programs would write to the local directory for the rest of the shutdown. Removing it
+  // fails while it is a mount point.
+  const removing = setInterval(removeIfEmpty, 1, mountPoint);
+  const isClean = await mount.stop(wasServing ? mountGraceMs(config) : 3000);
+  clearInterval(removing);
+  if (mountAt(mountPoint) !== undefined) abortConnection(mountPoint);
+  await unmount(mountPoint);
+  removeIfEmpty(mountPoint);
+  if (!wasServing || isClean) return [];
+  return [
+    `The mount did not stop cleanly; unsynced writes to open files may be lost. Log: ${mount.log}`,
+  ];
+}
+
+/** A program may create the directory again, or write to it just before it is removed. */
+function strayFilesText({ mountPoint }: Layout): string[] {
+  if (mountAt(mountPoint) !== undefined || safeList(mountPoint).length === 0) return [];
+  return [
+    `A program wrote to ${mountPoint} after the unmount. Those files are on the local disk, ` +
+      "not in Weir. Move them away before the next weir start.",
+  ];
 }
 
 /** Longer than the limit that the mount sets itself for publishing its open files. */

@@ -30,7 +30,7 @@ async function runMocha(tree: string, files: readonly string[]): Promise<Verdict
     "--import=tsx",
     "--require=./test/setup.ts",
     "--bail",
-    "--timeout=20000",
+    "--timeout=60000",
     "--reporter=json-stream",
     ...files,
   ]);

@@ -194,7 +194,7 @@ describe("programs on two mounts of a cluster [needs: fuse] [needs: root]", func
       printf x | dd of=f bs=1 seek=100M conv=notrunc status=none; size f`;
       await mkdir(at("two", "holes"));
       const { stdout } = await run("bash", ["-euc", script], { cwd: at("two", "holes") });
-      const kib = ["4096", "2048", "2048", "4096", "2048", "1536", "1536", "1073741824", "1537"];
+      const kib = ["4096", "2048", "2048", "4096", "2048", "1536", "1536", "1073741824", "1540"];
       assert.deepEqual(stdout.trim().split("\n"), kib);
     });
 

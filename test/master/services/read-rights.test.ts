@@ -47,6 +47,7 @@ class Served {
       leader: () =>
         Promise.resolve({
           layouts: { layoutOf, isLost: () => false, awaitsObject: () => false },
+          ufsFreeSpace: { bytesOf: () => Promise.resolve(0) },
           recovery: {
             recover: () => Promise.resolve({ jobs: 0 }),
             run: () => Promise.resolve(),

@@ -102,6 +102,7 @@ describe("what is written", () => {
     assert.deepEqual(file.source, {
       ...{ writeId, fingerprint: "etag", size: 250, shown: undefined, named: undefined },
       since: undefined,
+      holes: undefined,
     });
     assert.deepEqual([file.persistence, file.persistedVersion, file.version], ["persisted", 2, 2]);
     assert.deepEqual(await containersOf(machine.state, inode), [], "nobody must keep it any more");

@@ -107,8 +107,8 @@ describe("locks of a client", () => {
         waits: false,
       } as const;
     });
-    for (let at = 0; at < others.length; at += 512)
-      await session.mutate(others.slice(at, at + 512));
+    for (let at = 0; at < others.length; at += 64)
+      await session.mutate(others.slice(at, at + 64));
     await one.lock(file, shared);
     await refused("TooManyLocks", one.unlock(file, { ...range, from: 10, to: 20 }));
     await session.mutate([{ kind: "unlock", inode: file, ...range }]);

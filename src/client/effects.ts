@@ -1,4 +1,5 @@
 /** Side effects on stores: what the namespace has changed already, and the stores have yet to follow. */
+import { sleep } from "../lib/clock.ts";
 import type { MountId, UfsOpId } from "../lib/ids.ts";
 import { type Effect, masterApi } from "../rpc/master-api.ts";
 import type { ConflictInfo } from "../rpc/conflicts.ts";
@@ -48,6 +49,21 @@ export class Effects {
       const ids = conflicts.slice(from, from + pageLimit).map(({ id }) => id);
       await this.#paths.execute({ kind: "dismissConflicts", ids }, "Cannot dismiss conflicts");
     }
+  }
+
+  /**
+   * Returns a closed file to its version in the UFS, and keeps Weir's as `NAME.partial-N`. Resolves
+   * to false if that still waits for earlier write-back after 5 s; it then happens later.
+   * @throws WeirError `NotPermitted`; `InvalidArgument` if it is open or has no such version
+   */
+  async revert(path: string): Promise<boolean> {
+    const { inode } = await this.#paths.stat(path);
+    await this.#paths.execute({ kind: "revert", inode }, `Cannot revert "${path}"`);
+    for (let polls = 0; polls < 50; polls++) {
+      if ((await this.#paths.stat(path)).persistence === "persisted") return true;
+      await sleep(100);
+    }
+    return false;
   }
 
   /** Has those tried again that were given up. */

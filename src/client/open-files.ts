@@ -102,12 +102,14 @@ export class OpenFiles {
         `Cannot open inode ${String(inode)}: it is a ${status.kind}, wanted a file`,
       );
     }
-    if (options.truncate === true && needsEmptying(status)) {
+    if (options.truncate === true) {
       return this.#pinned(inode, async (file) => {
-        const { write, keepers } = options;
+        const { keepers } = options;
+        // An empty file has no content to protect: it only gets a new mtime.
+        const isDraft = options.write && needsEmptying(status);
         const writer = (file.writer ??= new InodeWriter(this.#host.writes, status, { keepers }));
         try {
-          await writer.truncate(0, { lease: write, holder: write ? options : undefined });
+          await writer.truncate(0, { lease: isDraft, holder: isDraft ? options : undefined });
         } catch (error) {
           writer.draft.holders.delete(options);
           throw error;

@@ -307,6 +307,8 @@ export const clientCommands = {
    * abandoned. Result: `id` 1 if it must be sent again.
    */
   resumeSession: { keptDrafts: list(inode) },
+  /** Returns a closed file to its version in the UFS, and keeps Weir's under another name. */
+  revert: { inode },
 } as const;
 
 /** Most directories in one whose height is lowered: each is a row that is read. */

@@ -98,7 +98,7 @@ describe("a cluster in trouble", function () {
       const kinds = await failingStatus();
       assert.deepEqual(kinds.slice(0, 3), ["noWorkers", "lostWorker", "lostFiles"]);
       await client.copies.forget((await problemOf("lostWorker")).worker!);
-      assert.match((await problemOf("lostFiles")).hint, /earlier version out of the UFS first/);
+      assert.match((await problemOf("lostFiles")).hint, /weir fs revert PATH/);
       await client.remove("/memory");
       assert.deepEqual(await failingStatus(), ["noWorkers"]);
       await client.close();

@@ -5,7 +5,12 @@ import { mkdir, mkdtemp, readdir, readFile, rm, stat, truncate, writeFile } from
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
-import { CreateBucketCommand, ListObjectsV2Command, S3Client } from "@aws-sdk/client-s3";
+import {
+  CreateBucketCommand,
+  GetObjectCommand,
+  ListObjectsV2Command,
+  S3Client,
+} from "@aws-sdk/client-s3";
 import { WeirClient } from "../../src/client/client.ts";
 import type { FileHandle } from "../../src/client/file-system.ts";
 import { blocksOf } from "../../src/fuse/attributes.ts";
@@ -50,6 +55,22 @@ describe("Small tiers [needs: s3]", function () {
     await mkdir(ufs);
     await client.mounts.add(`/${name}`, `file://${ufs}`);
     return ufs;
+  }
+
+  /** Mounts a new bucket. The caller destroys the S3 client. */
+  async function mountBucket(path: string): Promise<{ s3: S3Client; Bucket: string }> {
+    const server = await s3Server();
+    const Bucket = `spill-${randomUUID()}`;
+    const s3 = new S3Client({
+      ...{ endpoint: server.endpoint, region: "us-east-1", forcePathStyle: true },
+      credentials: { accessKeyId: server.accessKey, secretAccessKey: server.secretKey },
+    });
+    await s3.send(new CreateBucketCommand({ Bucket }));
+    const { endpoint, accessKey, secretKey } = server;
+    await client.mounts.add(path, `s3://${Bucket}`, {
+      options: { endpoint, accessKey, secretKey },
+    });
+    return { s3, Bucket };
   }
 
   const stagedIn = (ufs: string) => readdir(join(ufs, stagingDirectory));
@@ -146,17 +167,7 @@ describe("Small tiers [needs: s3]", function () {
   });
 
   it("take files from several writers at once, for a bucket and a union", async () => {
-    const server = await s3Server();
-    const Bucket = `spill-${randomUUID()}`;
-    const s3 = new S3Client({
-      ...{ endpoint: server.endpoint, region: "us-east-1", forcePathStyle: true },
-      credentials: { accessKeyId: server.accessKey, secretAccessKey: server.secretKey },
-    });
-    await s3.send(new CreateBucketCommand({ Bucket }));
-    const { endpoint, accessKey, secretKey } = server;
-    await client.mounts.add("/s3", `s3://${Bucket}`, {
-      options: { endpoint, accessKey, secretKey },
-    });
+    const { s3, Bucket } = await mountBucket("/s3");
     const layers = ["lower", "upper"].map((name) => ({ name, uri: `file://${directory}/${name}` }));
     for (const { name } of layers) await mkdir(join(directory, name));
     await client.mounts.addUnion("/union", { layers, writeLayer: "upper" });
@@ -178,6 +189,31 @@ describe("Small tiers [needs: s3]", function () {
     } finally {
       s3.destroy();
       await remote.close();
+    }
+  });
+
+  it("bring a spilled overwrite to its new name in a bucket after fsync, chmod and rename", async () => {
+    const { s3, Bucket } = await mountBucket("/moved");
+    try {
+      await client.writeFile("/moved/f", randomBytes(MiB));
+      await client.copies.persist("/moved/f", { wait: true });
+      const content = randomBytes(20 * MiB);
+      const file = await client.open("/moved/f", "r+");
+      await file.truncate(0);
+      await file.write(0, content);
+      await file.sync();
+      await client.setAttributes("/moved/f", { mode: 0o600 });
+      await client.rename("/moved/f", "/moved/g");
+      await file.close();
+      const isMoved = async () => {
+        const { Contents = [] } = await s3.send(new ListObjectsV2Command({ Bucket }));
+        return Contents.some(({ Key, Size }) => Key === "g" && Size === content.length);
+      };
+      await eventually("the new name in the bucket", isMoved, 60_000);
+      const { Body } = await s3.send(new GetObjectCommand({ Bucket, Key: "g" }));
+      assert.ok(content.equals(await Body!.transformToByteArray()));
+    } finally {
+      s3.destroy();
     }
   });
 

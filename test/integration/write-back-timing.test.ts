@@ -13,6 +13,7 @@ import { mountedAt, unmount } from "../../src/fuse/mount-point.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { eventually } from "../lib/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../lib/local-cluster.ts";
+import { weir } from "./weir-command.ts";
 
 const transports = ["kernel", "native"] as const;
 
@@ -96,6 +97,17 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
         await pausing("pause >f 2>g", holdsOld);
         await untilStored("f", "");
         await untilStored("g", "");
+      });
+
+      it("gives an empty file a new mtime at O_TRUNC", async () => {
+        await fs.writeFile(inUfs("stamp"), "");
+        await fs.utimes(inUfs("stamp"), 5, 5);
+        await client.sync(inWeir());
+        await run(": >stamp");
+        await stored();
+        for (const path of [mounted("stamp"), inUfs("stamp")]) {
+          assert.notEqual((await fs.stat(path)).mtimeMs, 5000, path);
+        }
       });
 
       it("keeps the old object while children close the descriptor", async () => {
@@ -264,6 +276,19 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     await stored();
     await fs.mkdir(inUfs("own/unseen"));
     await client.mkdir(inWeir("own/unseen"));
+  });
+
+  it("reverts a lost overwrite to the version in the UFS", async () => {
+    await client.writeFile(inWeir("f"), Buffer.from("stored"));
+    await stored();
+    // The second change of a burst is held back.
+    await client.writeFile(inWeir("f"), Buffer.from("lost"));
+    await cluster.replaceWorkers();
+    assert.equal((await weir(cluster.configPath, "fs", "revert", inWeir("f"))).status, 0);
+    assert.equal(await read("f"), "stored");
+    const conflicts = await client.effects.conflicts();
+    await client.remove(conflicts.find(({ path }) => path.startsWith(inWeir("f.partial-")))!.path);
+    assert.deepEqual(await stored(), { f: "stored" });
   });
 
   describe("without a worker", () => {

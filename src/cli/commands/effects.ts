@@ -7,7 +7,7 @@ import type { Effect } from "../../rpc/master-api.ts";
 import { type CliContext, type CommonOptions, withClient } from "../context.ts";
 import { eachInTurn } from "../each-path.ts";
 import { answer, countOf, durationText, table } from "../output.ts";
-import { showPath } from "../paths.ts";
+import { parsePath, showPath } from "../paths.ts";
 
 type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
 
@@ -58,10 +58,24 @@ export function registerEffects(command: FsCommand, context: CliContext): void {
     decide: (client, ops) => client.effects.discard(ops),
   });
   registerConflicts(command, context);
+  command(
+    "revert <path>",
+    "return a file to its version in the UFS; newer content is kept as NAME.partial-N",
+    ["revert /data/model.ckpt"],
+  ).action((path: string, options: CommonOptions) =>
+    withClient(context, options, async (client, output) => {
+      const isDone = await client.effects.revert(parsePath(path));
+      answer(output, { path, isDone }, () =>
+        isDone
+          ? `${path} has its UFS version; weir fs conflicts lists any newer content`
+          : `${path} returns to its UFS version after earlier write-back; see weir fs effects`,
+      );
+    }),
+  );
 }
 
 function registerConflicts(command: FsCommand, context: CliContext): void {
-  command("conflicts", "list conflicts with changes made directly in a UFS", [
+  command("conflicts", "list conflict copies, partial files and changes that a UFS did not get", [
     "conflicts",
     "conflicts --dismiss",
   ])

@@ -61,7 +61,8 @@ const details: Readonly<Record<ConflictKind, (name: string) => string>> = {
   copy: (name) => `Weir's version of "${name}", which was also changed in the UFS`,
   partialCopy: (name) =>
     `Weir's changes to "${name}", which was replaced or deleted in the UFS; unchanged ranges that were not cached are zeros`,
-  interrupted: (name) => `an interrupted overwrite of "${name}", which has its old content again`,
+  interrupted: (name) =>
+    `an interrupted overwrite of "${name}", or a reverted change; that name is as in the UFS again`,
   refused: (name) => `renamed by Weir, because the UFS does not accept the name "${name}"`,
   notDeleted: () => "not deleted, because it was changed in the UFS",
   notRenamed: () => "not renamed, because it was changed or deleted in the UFS",
@@ -103,13 +104,23 @@ export async function findConflicts({
   }
   const count = page.conflicts.length;
   if (count === 0) return [];
-  const noun =
-    page.next !== undefined ? "or more conflicts" : count === 1 ? "conflict" : "conflicts";
+  const partials = page.conflicts.filter(({ kind }) => kind === "interrupted").length;
+  const more = page.next === undefined ? "" : " or more";
+  const part = (n: number, noun: string, rest: string) =>
+    n === 0 ? [] : [`${n}${more} ${noun}${n === 1 && more === "" ? "" : "s"} ${rest}`];
+  const message = [
+    ...part(partials, "partial file", "left by interrupted or reverted writes"),
+    ...part(
+      count - partials,
+      "conflict",
+      "with changes made directly in the UFS; the outside changes were kept",
+    ),
+  ].join(", and ");
   return [
     newProblem({
       kind: "conflicts",
       count,
-      message: `${count} ${noun} with changes made directly in the UFS; the outside changes were kept`,
+      message,
       hint: "List them with weir fs conflicts. Rename or remove each copy, or run: weir fs conflicts --dismiss",
       examples: page.conflicts.slice(0, maxExamples).map(({ path, detail }) => ({ path, detail })),
     }),

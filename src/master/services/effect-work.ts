@@ -59,6 +59,7 @@ export async function workOf(
     }
     case "rename": {
       const { from, to, of, replaces, inode } = action;
+      if (op.isOutdated === true) return anywhere({ kind: "delete", of: "file", path: from, base });
       const replaced = replaces === undefined ? undefined : inodeOf(reader, replaces);
       const fingerprint = inodeOf(reader, inode)?.source?.fingerprint;
       return anywhere({

@@ -97,8 +97,9 @@ async function findLostFiles({ reader }: ProblemSources): Promise<Problem[]> {
       count,
       message: `${count} ${files} data that is neither on a live worker nor in the UFS`,
       hint:
-        "Start the workers that hold the data; weir fsck lists the files. Otherwise copy any " +
-        "earlier version out of the UFS first: overwriting or removing a file deletes it there too",
+        "Start the workers that hold the data; weir fsck lists the files. Otherwise return a " +
+        "file to its version in the UFS with weir fs revert PATH, then remove PATH.partial-N. " +
+        "Overwriting or removing PATH itself deletes that version",
       examples: [...examples.values()].slice(0, maxExamples),
     }),
   ];

@@ -152,6 +152,9 @@ export class UfsOpQueue {
       } else if (event.kind === "ufsOpDone") {
         this.#queues.get(event.mount)?.effects.delete(event.op);
         this.#planRound();
+      } else if (event.kind === "restoreWaits") {
+        this.#queues.get(event.mount)?.effects.wake(event.op);
+        this.#planRound();
       } else if (event.kind === "mountUpdated") {
         // What the store refused with the former options may go well now.
         this.#tryAgain(this.#queues.get(event.mount));

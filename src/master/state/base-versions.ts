@@ -110,7 +110,7 @@ export function advanceBase(
   const link = sourceNameOf(op);
   const base = baseOf(context.state, link);
   if (action.kind === "delete" || action.kind === "rename") dropBase(context, link);
-  if (skipped || action.kind === "delete") return;
+  if (skipped || action.kind === "delete" || op.isOutdated === true) return;
   const put = (now: Partial<BaseVersion>) => putBase(context, targetNameOf(op), now);
   if (stored !== undefined) put({ object: stored });
   else if (action.kind === "symlink") put({ target: action.target });

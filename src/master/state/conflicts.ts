@@ -223,7 +223,7 @@ function recordSkipped(context: Context, op: UfsOp, kind: ConflictKind): void {
   recordConflict(context, sourceNameOf(op), { kind, mountId, path });
 }
 
-function putOp(context: Context, op: UfsOp): void {
+export function putOp(context: Context, op: UfsOp): void {
   context.state.write(ufsOp, ufsOpKey(op.mountId, op.id), op);
   context.notes.events.push({ kind: "ufsOpChanged", mount: op.mountId, op: op.id });
 }

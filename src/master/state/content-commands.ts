@@ -22,7 +22,9 @@ import { holeIn, makeHole, needNameable } from "./holes.ts";
 import { readingKey, retainedKey } from "./keys.ts";
 import { endLease, grantLease, needFile, needNoOtherLease } from "./leases.ts";
 import { type Inode, readings } from "./model.ts";
+import { isUnfinished } from "./moot-ops.ts";
 import { shown } from "./namespace-commands.ts";
+import { objectToRestore, restoreFromUfs } from "./old-objects.ts";
 import { modeAfterWrite, needWrite, needWriteOrOwn } from "./permissions.ts";
 import { inodeOf, isUnmade, readingsOf, ufsPathOf } from "./queries.ts";
 import { earliestSeen, needTime } from "./times.ts";
@@ -130,13 +132,19 @@ export function truncate(context: Context, command: Of<"truncate">): CommandResu
   needNoOtherLease(context, of);
   const { size } = command;
   // Who empties what a job has yet to make wants none of that.
-  const isReplaced = size === 0 && isUnmade(context.state, of);
+  const isReplaced = size === 0 && (isUnmade(context.state, of) || of.pendingRestore !== undefined);
   const isDraft = command.draft === true && size === 0;
   if (size === of.size && !isReplaced && !isDraft) {
-    patchInode(context, of.id, { mtime: context.wallTime, ctime: context.wallTime });
+    const mtime = context.wallTime;
+    const touched = patchInode(context, of.id, { mtime, ctime: mtime });
+    // Otherwise the next upload carries the time.
+    if (of.persistence !== "none" && !isUnfinished(of)) {
+      queueAttributes(context, touched, { mode: undefined, uid: undefined, gid: undefined, mtime });
+    }
     return shown(context, of.id);
   }
   changeContent(context, of, { added: [], size });
+  if (isReplaced) patchInode(context, of.id, { pendingRestore: undefined });
   if (isDraft) beginDraft(context, of.id);
   dropSetId(context, of);
   if (of.lease === undefined) persistByWriteType(context, of.id);
@@ -245,5 +253,25 @@ export function persist(context: Context, command: Of<"persist">): CommandResult
   } else if (of.kind !== "directory" && of.kind !== "symlink") {
     refuse("NotSupported", `stores have no ${of.kind}`);
   } else if (!of.mountPoint && !storeMayHold(of)) queueMake(context, of);
+  return shown(context, of.id);
+}
+
+/** Returns a file's names to the version in the UFS. Weir's version becomes `NAME.partial-N`. */
+export function revert(context: Context, command: Of<"revert">): CommandResult {
+  if (context.caller !== undefined) refuse("NotPermitted", "only the superuser reverts files");
+  const of = needInode(context, command.inode);
+  needFile(of);
+  needWritable(context, of);
+  if (of.lease !== undefined || of.draft !== undefined) {
+    refuse("InvalidArgument", "it is being written; close it first");
+  }
+  if (of.persistedVersion === of.version) return shown(context, of.id);
+  if (objectToRestore(context, of) === undefined) {
+    refuse("InvalidArgument", "Weir knows of no earlier version in the UFS");
+  }
+  // A new version makes the queued uploads moot, those of hard links too.
+  changeContent(context, of, { added: [], size: of.size });
+  restoreFromUfs(context, of.id, { keepsBytes: true });
+  persistByWriteType(context, of.id);
   return shown(context, of.id);
 }

@@ -44,6 +44,8 @@ export interface TransactionalState extends StateWriter {
 
 /** What happened, for the services of the leader: hints to look, the state itself says what is to do. */
 export type StateEvent =
+  /** The upload is moot, and a file returns to its UFS version once that has ended. */
+  | { readonly kind: "restoreWaits"; readonly mount: MountId; readonly op: UfsOpId }
   | { readonly kind: "ufsOpQueued"; readonly mount: MountId; readonly op: UfsOpId }
   /** It was given up, or is to be tried again. */
   | { readonly kind: "ufsOpChanged"; readonly mount: MountId; readonly op: UfsOpId }

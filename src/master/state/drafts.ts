@@ -17,12 +17,7 @@ import { type Context, needInode, patchInode } from "./context.ts";
 import { draftKey, ufsOpKey } from "./keys.ts";
 import { endLease } from "./leases.ts";
 import { type Inode, presence, ufsOp } from "./model.ts";
-import {
-  objectToRestore,
-  oldObjectOf,
-  restoreBesidePartial,
-  restoreInPlace,
-} from "./old-objects.ts";
+import { oldObjectOf, restoreFromUfs } from "./old-objects.ts";
 import { inodeOf, statusOf } from "./queries.ts";
 import { persistByWriteType, storeMayHold } from "./ufsops.ts";
 
@@ -43,7 +38,8 @@ export function beginDraft(context: Context, id: InodeId): Inode {
 
 /** Updates a file's draft after a commit; `release`: the commit also ends the lease. */
 export function noteCommit(context: Context, id: InodeId, release: boolean): void {
-  const { draft, size } = inodeOf(context.state, id)!;
+  const { draft, size, pendingRestore } = inodeOf(context.state, id)!;
+  if (pendingRestore) patchInode(context, id, { pendingRestore: { keepsBytes: true } });
   if (draft === undefined) return;
   if (draft.kind === "new" && release && size > 0) removeDraft(context, id);
   else if (draft.session !== context.session && !draft.isShared) {
@@ -69,14 +65,10 @@ function settleDraft(context: Context, id: InodeId, outcome: EndDraft["outcome"]
   const file = inodeOf(context.state, id)!;
   const { session, kind, isShared } = file.draft!;
   const hasFailed = outcome !== "complete" && kind === "overwrite";
-  const oldObject = hasFailed ? objectToRestore(context, file) : undefined;
-  if (oldObject !== undefined && file.writeType !== "MUST_CACHE") {
+  if (hasFailed && file.writeType !== "MUST_CACHE") {
     if (file.lease?.session === session) endLease(context, id);
-    const now = patchInode(context, id, { oldObject });
     // Only a writer that was told of the failure may lose bytes that it had committed.
-    const keepsBytes = now.size > 0 && (outcome === "interrupted" || isShared);
-    if (keepsBytes || now.lease !== undefined) restoreBesidePartial(context, now);
-    else restoreInPlace(context, now);
+    restoreFromUfs(context, id, { keepsBytes: outcome === "interrupted" || isShared });
   }
   const { lease } = removeDraft(context, id);
   // A new file that is still being written goes to the UFS when its lease ends.

@@ -24,6 +24,7 @@ import {
   releaseLease,
   truncate,
   retain,
+  revert,
 } from "./content-commands.ts";
 import { clearExtentsStep } from "./clearing.ts";
 import { compactContent, endCompaction, startCompaction } from "./compaction.ts";
@@ -382,6 +383,8 @@ function dispatch(context: Context, command: Command): CommandResult {
       return lease(context, command);
     case "commit":
       return commit(context, command);
+    case "revert":
+      return revert(context, command);
     case "endDraft":
       return endDraft(context, command);
     case "releaseLease":

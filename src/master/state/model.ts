@@ -279,6 +279,8 @@ export const inode = struct({
   oldObject: appended(struct({ fingerprint: text, size: unsigned(), mtime: timestamp })),
   /** Of a directory that was created through Weir: the cluster time of that. */
   createdAtMs: appended(unsigned()),
+  /** The name returns to the UFS version when `persistOp` ends: see `restoreFromUfs`. */
+  pendingRestore: appended(struct({ keepsBytes: boolean })),
 });
 export type Inode = Infer<typeof inode>;
 
@@ -510,6 +512,10 @@ export const ufsOp = struct({
   arrivalChain: appended(neighbours),
   /** Of a persist: its object is then renamed over another file. */
   precedesReplacement: appended(boolean),
+  /** Of such a persist: the renames that would destroy the only object of another file. */
+  replacements: appended(list(unsigned<UfsOpId>())),
+  /** Of such a rename: the persist was dropped, so the source is deleted and the target stays. */
+  isOutdated: appended(boolean),
 });
 export type UfsOp = Infer<typeof ufsOp>;
 

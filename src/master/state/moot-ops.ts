@@ -16,7 +16,8 @@ export function takesLaterVersion(reader: PointReader, op: UfsOp): boolean {
 }
 
 /** Whether the file's current content is an intermediate state that the UFS must not get. */
-export function isUnfinished({ draft, size }: Inode): boolean {
+export function isUnfinished({ draft, size, pendingRestore }: Inode): boolean {
+  if (pendingRestore !== undefined) return true;
   return draft !== undefined && (draft.kind === "overwrite" || size === 0);
 }
 

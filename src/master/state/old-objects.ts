@@ -1,15 +1,15 @@
 /** Remembers the UFS object of an emptied file, and shows it again if the overwrite fails. */
 import type { WriteId } from "../../lib/ids.ts";
-import { baseOf } from "./base-versions.ts";
+import { baseOf, targetNameOf } from "./base-versions.ts";
 import { startClearing } from "./clearing.ts";
 import { withoutRunning } from "./compaction.ts";
-import { conflictName, recordConflict } from "./conflicts.ts";
+import { conflictName, putOp, recordConflict } from "./conflicts.ts";
 import { type Context, makeInode, patchInode, patchUnseen } from "./context.ts";
 import { tombKey } from "./keys.ts";
 import { addEdge, addLink, moveLink, removeLink } from "./links.ts";
-import type { Inode, Link } from "./model.ts";
-import { aclOf, edgeOf, inodeOf, linksOf, ufsPathOf } from "./queries.ts";
-import { forgetFailed, writeFurtherName } from "./ufsops.ts";
+import type { Inode, Link, UfsOp } from "./model.ts";
+import { aclOf, edgeOf, inodeOf, linksOf, ufsOpOf, ufsPathOf } from "./queries.ts";
+import { writeFurtherName } from "./ufsops.ts";
 import { putNewRights } from "./xattrs.ts";
 
 /** Returns the object that the UFS is known to hold for a file. */
@@ -27,16 +27,58 @@ export function noteOldFingerprint(context: Context, file: Inode, fingerprint: s
  * Returns the object to go back to. A file that was renamed over another and emptied before its
  * first upload has none of its own, but the replaced file's is still under its name.
  */
-export function objectToRestore({ state }: Context, file: Inode): Inode["oldObject"] {
+export function objectToRestore(context: Context, file: Inode): Inode["oldObject"] {
+  const { state } = context;
   const [link] = linksOf(state, file.id);
   if (link === undefined || ufsPathOf(state, file) === undefined) return undefined;
+  return file.oldObject ?? objectStayingAt(context, link);
+}
+
+function objectStayingAt({ state }: Context, link: Link): Inode["oldObject"] {
   const isLeaving = state.get(tombKey(link.parent, link.name)) !== undefined;
-  return file.oldObject ?? (isLeaving ? undefined : baseOf(state, link).object);
+  return isLeaving ? undefined : baseOf(state, link).object;
+}
+
+/**
+ * Handles an upload that was dropped because its file was emptied. The renames queued behind it
+ * would move an older object over their targets. Instead the file becomes an overwrite of those.
+ */
+export function keepRenameTargets(context: Context, upload: UfsOp, file: Inode): void {
+  // The renames may have overtaken a failed upload.
+  if (file.oldObject === undefined || file.nlink !== 1 || upload.failed !== undefined) return;
+  for (const id of upload.replacements ?? []) {
+    const rename = ufsOpOf(context.state, id);
+    if (rename === undefined) continue;
+    putOp(context, { ...rename, isOutdated: true });
+    patchUnseen(context, file.id, { oldObject: objectStayingAt(context, targetNameOf(rename)) });
+  }
+}
+
+/**
+ * Returns a file's names to the content in the UFS. A queued upload of an earlier version may
+ * still change that content, so the restore waits until the upload has ended or is dropped.
+ */
+export function restoreFromUfs(
+  context: Context,
+  id: Inode["id"],
+  how: NonNullable<Inode["pendingRestore"]>,
+): void {
+  const file = patchInode(context, id, { pendingRestore: undefined });
+  if (ufsPathOf(context.state, file) === undefined) return;
+  const upload = file.persistOp && ufsOpOf(context.state, file.persistOp);
+  if (upload !== undefined) {
+    patchInode(context, id, { pendingRestore: how });
+    context.notes.events.push({ kind: "restoreWaits", mount: file.mountId, op: upload.id });
+    return;
+  }
+  const now = patchInode(context, id, { oldObject: objectToRestore(context, file) });
+  const keepsBytes = (how.keepsBytes && now.size > 0) || now.lease !== undefined;
+  if (keepsBytes || now.oldObject === undefined) restoreBesidePartial(context, now);
+  else restoreInPlace(context, now);
 }
 
 /** Drops the file's content and makes the old object its next version. */
-export function restoreInPlace(context: Context, file: Inode): void {
-  forgetFailed(context, file);
+function restoreInPlace(context: Context, file: Inode): void {
   patchInode(context, file.id, {
     ...oldContent(context, file, file.version + 1),
     cleared: file.extentCount > 0 ? startClearing(context, file, 0) : file.cleared,
@@ -52,14 +94,13 @@ export function restoreInPlace(context: Context, file: Inode): void {
 }
 
 /**
- * Renames the file to `NAME.partial-N` and gives its names to a new inode for the old object. The
- * partial content keeps the inode, because block files are named by it.
+ * Renames the file to `NAME.partial-N` and gives its names to a new inode for the old object, if
+ * there is one. The partial content keeps the inode, because block files are named by it.
  */
-export function restoreBesidePartial(context: Context, file: Inode): void {
+function restoreBesidePartial(context: Context, file: Inode): void {
   const { state } = context;
   const { id, kind, mode, uid, gid, mountId, writeType, nlink } = file;
   const [link, ...hardLinks] = linksOf(state, id) as [Link, ...Link[]];
-  forgetFailed(context, file);
   for (const each of hardLinks) removeLink(context, file, each, inodeOf(state, id)!.nlink - 1);
   const path = ufsPathOf(state, file)!;
   const to = partialName(context, link.parent, path);
@@ -72,6 +113,7 @@ export function restoreBesidePartial(context: Context, file: Inode): void {
     former: undefined,
     oldObject: undefined,
   });
+  if (file.oldObject === undefined) return;
 
   const restored = makeInode(
     context,

@@ -173,7 +173,7 @@ export function statusOf(of: Inode): FileStatus {
     parent: of.kind === "directory" ? of.link?.parent : undefined,
     isImmutable: undefined,
     attributesPending: of.attributesPending,
-    draft: of.draft?.kind,
+    draft: of.pendingRestore === undefined ? of.draft?.kind : "overwrite",
   };
 }
 

@@ -12,19 +12,20 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import { refusedNameCodes } from "../../rpc/conflicts.ts";
-import { advanceBase, baseOf, sourceNameOf, targetNameOf } from "./base-versions.ts";
+import { advanceBase, baseOf, releaseName, sourceNameOf, targetNameOf } from "./base-versions.ts";
 import { afterSkipped } from "./conflicts.ts";
 import { markPersisted, moveSource } from "./content.ts";
 import { type Context, patchInode, patchUnseen, refuse } from "./context.ts";
 import { mayBeSameObject } from "./fingerprints.ts";
 import { ufsOpKey } from "./keys.ts";
 import { type Inode, type Link, type UfsOp, ufsOp } from "./model.ts";
-import { noteOldFingerprint } from "./old-objects.ts";
+import { keepRenameTargets, noteOldFingerprint, restoreFromUfs } from "./old-objects.ts";
 import { inodeOf, linksOf, mountOf, ufsOpOf, ufsPathOf, ufsPathOfLink } from "./queries.ts";
 import { fileArrived } from "./tree-ops.ts";
 import {
   attributesEnded,
   leftBy,
+  persistByWriteType,
   persistFile,
   queueAttributes,
   queueForgetAside,
@@ -52,6 +53,9 @@ function finish(context: Context, op: UfsOp, done: Omit<Of<"ufsDone">, "kind" | 
   const { object, target } = baseOf(context.state, sourceNameOf(op));
   if (done.error === undefined) advanceBase(context, op, done);
   takeOut(context, op);
+  // A failed overwrite may have given the name up meanwhile.
+  if (op.action.kind === "persist" || op.action.kind === "rename")
+    releaseName(context, targetNameOf(op));
   settle(context, op, done);
   // A name that never reached the UFS has nothing to move or delete: that is no conflict.
   if (done.skipped === true && (object ?? target) !== undefined) afterSkipped(context, op);
@@ -223,6 +227,7 @@ function settle(context: Context, op: UfsOp, done: End): void {
   switch (action.kind) {
     case "persist": {
       const { written = action } = done;
+      if (!isWritten) keepRenameTargets(context, op, of);
       if (!isWritten || !action.primary) break;
       if (isKept(context, of)) markPersisted(context, of, written, fingerprint);
       else moveSource(context, of, written.size, fingerprint);
@@ -252,6 +257,10 @@ function settle(context: Context, op: UfsOp, done: End): void {
   if (now.persistOp !== op.id || now.nlink === 0) return;
   const persistence = now.persistence === "pending" ? "none" : now.persistence;
   patchInode(context, of.id, { persistence, persistOp: undefined });
+  if (now.pendingRestore === undefined) return;
+  restoreFromUfs(context, of.id, now.pendingRestore);
+  // A forced unmount forgets operations, and must not get new ones.
+  if (done.error === undefined) persistByWriteType(context, of.id);
 }
 
 /** Whether the object under the file's first name stays in the store: not where that was removed. */

@@ -159,6 +159,11 @@ export function queueRename(
   if (replaced !== undefined) {
     patchUnseen(context, replaced, { removeOp: op });
   }
+  const upload = of.persistOp && context.state.read(ufsOp, ufsOpKey(of.mountId, of.persistOp));
+  if (replaces !== undefined && upload?.precedesReplacement === true) {
+    const replacements = [...(upload.replacements ?? []), op];
+    context.state.write(ufsOp, ufsOpKey(of.mountId, upload.id), { ...upload, replacements });
+  }
 }
 
 function kindOfMove({ kind }: Inode): "file" | "directory" {
@@ -242,6 +247,7 @@ export function isEntryFull(context: Context): boolean {
 
 /** Queues the write of the file's present version under all its names. */
 export function queuePersist(context: Context, of: Inode): void {
+  if (of.pendingRestore !== undefined) return;
   const names = linksOf(context.state, of.id);
   needRoom(context, names.length);
   forgetFailed(context, of);

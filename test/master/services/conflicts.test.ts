@@ -13,6 +13,7 @@ import { text } from "node:stream/consumers";
 import { CreateBucketCommand, S3Client } from "@aws-sdk/client-s3";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { decode } from "../../../src/lib/schema.ts";
+import { findConflicts } from "../../../src/master/services/conflicts.ts";
 import { conflictName } from "../../../src/master/state/conflicts.ts";
 import { conflict } from "../../../src/master/state/model.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
@@ -138,7 +139,7 @@ for (const [title, open] of Object.entries(stores)) {
         for (const { name } of (await ufs.list(at, { limit: 100 })).entries) {
           const path = at === "" ? name : `${at}/${name}`;
           const { kind, size, target } = (await ufs.stat(path))!;
-          const short = path.replace(/\.conflict-\d+/, "~");
+          const short = path.replace(/\.(conflict|partial)-\d+/, "~");
           if (short !== path) assert.ok(inode(path), `the namespace lacks ${path}`);
           if (kind === "directory") await walk(path);
           else found[short] = target ?? (await text(ufs.read(path, { offset: 0, length: size })));
@@ -164,6 +165,67 @@ for (const [title, open] of Object.entries(stores)) {
         "copy",
         "copy",
       ]);
+    });
+
+    /** Starts a truncating overwrite. The returned function ends it, and returns its content. */
+    const overwrite = (path: string) => {
+      const { machine, session } = world;
+      const id = inode(path);
+      machine.done({ kind: "truncate", inode: id, size: 0, draft: true }, session);
+      world.writeEnd(id, { from: 0, to: 9, release: true });
+      const { version } = machine.inode(id);
+      return (outcome: "complete" | "interrupted" | "discarded") => {
+        machine.done({ kind: "endDraft", inode: id, version, outcome }, session);
+        return world.contentOf(id, version);
+      };
+    };
+
+    for (const upload of ["first", "second"]) {
+      it(`returns a failed overwrite to the ${upload} upload, which was in flight`, async () => {
+        if (upload === "second") await stored("f");
+        const whole = write("f");
+        let partial = "";
+        isLost = () => {
+          partial ||= overwrite("f")("interrupted");
+          return false;
+        };
+        await world.settle();
+        await expect({ f: whole, "f~": partial }, ["interrupted"]);
+        assert.equal(await world.read(inode("f")), whole);
+      });
+    }
+
+    it("reports a failed overwrite of a file that was never uploaded as a partial file", async () => {
+      write("f");
+      await expect({ "f~": overwrite("f")("interrupted") }, ["interrupted"]);
+      const [problem] = await findConflicts({ reader: world.machine.state });
+      assert.equal(problem?.message, "1 partial file left by interrupted or reverted writes");
+    });
+
+    for (const end of ["completes", "fails late", "fails early"]) {
+      it(`renames no outdated object over a file whose overwrite ${end}`, async () => {
+        const old = await stored("f");
+        await stored("tmp");
+        write("tmp");
+        rename("tmp", "f");
+        const finish = overwrite("f");
+        if (end !== "fails early") await expect({ f: old }, []);
+        const written = finish(end === "completes" ? "complete" : "discarded");
+        const f = end === "completes" ? written : old;
+        await expect({ f }, []);
+        assert.equal(await world.read(inode("f")), f);
+      });
+    }
+
+    it("reverts an overwrite and an append, and keeps both versions", async () => {
+      const old = { a: await stored("a"), b: await stored("b") };
+      const id = inode("a");
+      overwrite("a")("complete");
+      world.writeEnd(inode("b"), { from: 24, to: 30, release: true });
+      const kept = { "a~": world.contentOf(id), "b~": world.contentOf(inode("b")) };
+      for (const path of ["a", "b"]) world.revert(inode(path));
+      await expect({ ...old, ...kept }, ["interrupted", "interrupted"]);
+      assert.deepEqual({ a: await world.read(inode("a")), b: await world.read(inode("b")) }, old);
     });
 
     it("saves appended bytes whose base was replaced or deleted", async () => {

@@ -414,6 +414,13 @@ export class World {
     );
   }
 
+  /** Reverts a file; the inode keeps its content under a new version. */
+  revert(inode: InodeId): void {
+    const content = this.contentOf(inode);
+    const { version } = this.machine.done({ kind: "revert", inode }).status!;
+    this.#contents.set([version, inode].join(), content);
+  }
+
   /** Ends the write of a file, if one goes on. */
   close(inode: InodeId): void {
     const writeId = inodeOf(this.machine.state, inode)?.lease?.writeId;

@@ -202,6 +202,10 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const outcome = present.one(["complete", "interrupted", "discarded"] as const);
     return { kind: "endDraft", inode, version: present.versionOf(inode), outcome };
   },
+  revert: (present) => ({
+    kind: "revert",
+    inode: present.file((file) => file.persistedVersion > 0 && file.form === "extents"),
+  }),
   punch: (present) => {
     const from = present.below(400);
     const inode = present.file(({ size }) => size > 0);

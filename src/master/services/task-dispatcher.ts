@@ -356,7 +356,7 @@ function takesSlot({ task, placement }: Queued): boolean {
 }
 
 function mountOfTask(task: Task): MountId | undefined {
-  return task.kind === "listDirectory" || task.kind === "ufsOp" ? task.mount.id : undefined;
+  return "mount" in task ? task.mount.id : undefined;
 }
 
 function countMount({ mounts }: Load, { task, placement }: Queued): void {

@@ -12,6 +12,7 @@ import type {
 import { Locations } from "../../../src/master/services/locations.ts";
 import { type Placement, TaskDispatcher } from "../../../src/master/services/task-dispatcher.ts";
 import { WorkerRegistry } from "../../../src/master/services/worker-registry.ts";
+import type { FileLayout } from "../../../src/rpc/namespace.ts";
 import type { Task } from "../../../src/rpc/tasks.ts";
 import { ManualClock, turn } from "./manual-clock.ts";
 
@@ -105,9 +106,21 @@ describe("TaskDispatcher", () => {
   }
 
   const mountsIn = (tasks: readonly Task[]) =>
-    tasks.map((task) =>
-      task.kind === "listDirectory" || task.kind === "ufsOp" ? (task.mount.id as number) : 0,
-    );
+    tasks.map((task) => ("mount" in task ? (task.mount.id as number) : 0));
+
+  it("counts staging tasks against the limit of their mount", async () => {
+    live = new Set([one]);
+    const mount = { id: 7 as MountId, uri: "file:///x", readOnly: false, options: {} };
+    for (let i = 0; i < 20; i++) {
+      for (const kind of ["stage", "deleteStaging"] as const) {
+        const task = { kind, mount, path: "x", layout: {} as FileLayout };
+        const { signal } = new AbortController();
+        dispatcher.run(task, { urgent: false }, signal).catch(() => undefined);
+      }
+    }
+    effect(8).catch(() => undefined);
+    assert.deepEqual(mountsIn(await poll(one, { slots: 32 })), [...Array<number>(16).fill(7), 8]);
+  });
 
   it("gives one mount a part of a worker, however much waits for it, and the rest to others", async () => {
     live = new Set([one]);

@@ -201,16 +201,22 @@ export class BucketProperties {
    */
   async afterRename(
     source: Described,
-    target: { readonly key: string; readonly head: HeadObjectCommandOutput | undefined },
+    target: {
+      readonly key: string;
+      readonly head: HeadObjectCommandOutput | undefined;
+      readonly properties: PortableProperties | undefined;
+    },
     doing: string,
   ): Promise<ObjectProperties> {
     const own = await this.of(source, doing);
     if (!isPlain(source.key, own)) return own;
-    const { key, head } = target;
-    if (head === undefined) {
+    const { key, head, properties } = target;
+    const replaced = properties
+      ? fromPortable(properties)
+      : head && (await this.of({ key, head }, doing));
+    if (replaced === undefined) {
       return own.ContentType === unknownType ? { ...own, ContentType: contentTypeOf(key) } : own;
     }
-    const replaced = await this.of({ key, head }, doing);
     return {
       ...{ ...own, ...replaced },
       ...(own.SSEKMSKeyId === undefined ? {} : encryptionOf(source.head)),

@@ -76,7 +76,7 @@ export async function renameObject(
     ) {
       const properties = await bucket.properties.afterRename(
         { key: source, head },
-        { key: target, head: present },
+        { key: target, head: present, properties: going.replacedProperties },
         doing,
       );
       needPermit(going, doing);

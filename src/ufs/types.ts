@@ -140,6 +140,8 @@ export interface Move {
   readonly expected?: Expected;
   /** Precondition on the source of a file. With null, only an earlier attempt is completed. */
   readonly source?: Expected;
+  /** Properties of the replaced file, if that is in another layer of a union. */
+  readonly replacedProperties?: PortableProperties | undefined;
   /** For the object that is replaced. */
   readonly aside?: Aside | undefined;
 }

@@ -8,7 +8,14 @@ import { isUnlinkedPath, markPrefix } from "../lib/store-names.ts";
 import { areSameBytes, needExpected } from "./conditions.ts";
 import { secondsOf } from "./local-stat.ts";
 import { placesOf, shown, splitPath } from "./paths.ts";
-import type { Expected, Going, PortableProperties, UfsStat, UnderFileSystem } from "./types.ts";
+import type {
+  Conditional,
+  Expected,
+  Going,
+  PortableProperties,
+  UfsStat,
+  UnderFileSystem,
+} from "./types.ts";
 import {
   dropMask,
   dropProvenance,
@@ -43,6 +50,12 @@ interface WriteTarget {
   /** Whether all layers answered. */
   readonly isComplete: boolean;
 }
+
+/** Identifies a new file or link, so that a retry recognizes the result of an earlier attempt. */
+type Incoming = { readonly [Key in "size" | "mtime" | "target"]?: UfsStat[Key] | undefined };
+
+/** Leaves room for the suffix `.hidden-N` in a name of 255 bytes. */
+const maxStemBytes = 240;
 
 export class UnionLayers {
   readonly all: readonly UnionLayer[];
@@ -112,23 +125,65 @@ export class UnionLayers {
 
   /**
    * Checks a precondition on the union, and returns the one that follows for the write layer.
-   * `target` saves the lookup if the caller has just made it.
+   * Moves a hidden outside file out of the way.
    * @throws WeirError `Conflict`
    */
-  async expectedInWrite(
+  async prepareWrite(
     path: string,
-    expected: Expected,
+    { found, incoming }: { found: Found | undefined; incoming: Incoming },
+    { expected, signal, permit, outlives }: Conditional,
     doing: string,
-    target?: WriteTarget,
   ): Promise<Expected> {
     if (expected === undefined) return undefined;
-    const { found } = target ?? (await this.findToReplace(path, doing));
-    needExpected(expected, found && printIn(found.layer, found.stat.fingerprint), doing);
+    needShown(expected, found, doing);
     if (found === undefined) return null;
     if (found.layer === this.write) return found.stat.fingerprint;
     if (this.all.indexOf(this.write) < this.all.indexOf(found.layer)) return null;
-    // An object that a higher layer hides, such as a copy made by a data policy.
-    return (await this.statIn(this.write, path))?.fingerprint ?? null;
+    const hidden = await this.statIn(this.write, path);
+    if (hidden === undefined) return null;
+    if (isResultOf(incoming, hidden)) return hidden.fingerprint;
+    const going = { signal, permit, outlives };
+    return this.rescueHidden(path, { layer: this.write, hidden, visible: found }, going);
+  }
+
+  /**
+   * Renames a hidden file or link to `NAME.hidden-N`, unless it has the content of the visible one.
+   * Returns the precondition for replacing the path in its layer.
+   */
+  async rescueHidden(
+    path: string,
+    of: { layer: UnionLayer; hidden: UfsStat; visible: Pick<Found, "layer" | "stat"> },
+    going: Going,
+  ): Promise<Expected> {
+    const { layer, hidden, visible } = of;
+    const read = ({ store }: UnionLayer, { size, fingerprint }: UfsStat) =>
+      store.read(path, { offset: 0, length: size, fingerprint, signal: going.signal });
+    const source = hidden.fingerprint;
+    if (hidden.kind === "directory") return source;
+    if (hidden.kind === "symlink" && hidden.target === visible.stat.target) return source;
+    const isDuplicate =
+      hidden.kind === "file" &&
+      visible.stat.kind === "file" &&
+      hidden.size === visible.stat.size &&
+      ((await this.isKnownAs(path, printIn(layer, source), visible.layer, visible.stat)) ||
+        (await this.isKnownAs(
+          path,
+          printIn(visible.layer, visible.stat.fingerprint),
+          layer,
+          hidden,
+        )) ||
+        (await areSameBytes(read(layer, hidden), read(visible.layer, visible.stat))));
+    if (isDuplicate) return source;
+    const excess = splitPath(path).name.length - maxStemBytes;
+    // Do not end within a UTF-8 sequence.
+    const stem = excess > 0 ? path.slice(0, -excess).replace(/[\xc0-\xff][\x80-\xbf]*$/, "") : path;
+    for (let number = 1; ; number++) {
+      const to = `${stem}.hidden-${number}`;
+      const stats = await Promise.all(this.all.map((each) => this.statIn(each, to)));
+      if (stats.some((stat) => stat !== undefined) || (await this.hasMask(to))) continue;
+      await layer.store.rename(path, to, { ...going, of: "file", source, expected: null });
+      return null;
+    }
   }
 
   /** A layer whose root is gone is away: what it had is not to be taken for removed. */
@@ -244,8 +299,18 @@ export class UnionLayers {
     going: Going,
   ): Promise<void> {
     await this.makeParents(path, going, target);
+    // An object in a higher layer would have been shown, so one that is there now is not ours.
+    const isUpward = this.all.indexOf(target) < this.all.indexOf(source);
+    const isMasked = isUpward && source === this.write && (await this.hasMask(path));
+    const hidden = isUpward && !isMasked ? undefined : await this.statIn(target, path);
+    // Weir leaves superseded versions in the other layers, but never in the write layer.
+    const visible = { layer: source, stat };
+    const expected =
+      hidden !== undefined && (target === this.write || isNewer(hidden, stat))
+        ? await this.rescueHidden(path, { layer: target, hidden, visible }, going)
+        : (hidden?.fingerprint ?? null);
     if (stat.kind === "symlink") {
-      await target.store.symlink(path, stat.target!, { ...going, attributes: stat });
+      await target.store.symlink(path, stat.target!, { ...going, expected, attributes: stat });
       return;
     }
     if (stat.kind !== "file") {
@@ -258,11 +323,6 @@ export class UnionLayers {
     const content = source.store.read(path, { offset: 0, length: size, fingerprint });
     // Without setuid and setgid: whoever may write to a bucket can say any mode and owner there.
     const attributes = { mode: mode & 0o1777, uid, gid, mtime };
-    // An object in a higher layer would have been shown, so one that is there now is not ours.
-    const isUpward = this.all.indexOf(target) < this.all.indexOf(source);
-    const isMasked = isUpward && source === this.write && (await this.hasMask(path));
-    const hidden = isUpward && !isMasked ? undefined : await this.statIn(target, path);
-    const expected = hidden?.fingerprint ?? null;
     const properties = await propertiesIn(source, path);
     const now = await target.store.write(path, content, {
       size,
@@ -405,6 +465,16 @@ async function propertiesIn(
 export function isNewer(hidden: UfsStat, visible: UfsStat | undefined): boolean {
   if (hidden.kind !== "file" || visible?.kind !== "file") return false;
   return secondsOf(hidden.mtime) > secondsOf(visible.mtime) + 0.001;
+}
+
+/** Checks a precondition against the visible object. @throws WeirError `Conflict` */
+export function needShown(expected: Expected, found: Found | undefined, doing: string): void {
+  needExpected(expected, found && printIn(found.layer, found.stat.fingerprint), doing);
+}
+
+function isResultOf({ size, mtime, target }: Incoming, stat: UfsStat): boolean {
+  if (stat.kind === "symlink") return stat.target === target;
+  return size !== undefined && mtime !== undefined && looksAlike({ size, mtime }, stat);
 }
 
 /** What fails says in which layer. */

@@ -13,7 +13,6 @@
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath, markPrefix } from "../lib/store-names.ts";
-import { needExpected } from "./conditions.ts";
 import { deleteEach } from "./files-removal.ts";
 import { cannot, cannotRename, needBelowRoot, needOutside, shown } from "./paths.ts";
 import type {
@@ -39,6 +38,7 @@ import {
   inUnion,
   isNewer,
   namingLayer,
+  needShown,
   parsePrint,
   printIn,
   type UnionLayer,
@@ -147,15 +147,17 @@ export class UnionFileSystem implements UnderFileSystem {
     const { write } = this.#layers;
     if (isStagingPath(path)) return printIn(write, await write.store.write(path, source, options));
     const target = await this.#layers.findToReplace(path, doing);
-    const expected = await this.#layers.expectedInWrite(path, options.expected, doing, target);
+    const incoming = { size: options.size, mtime: options.attributes?.mtime };
+    const expected = await this.#layers.prepareWrite(path, { ...target, incoming }, options, doing);
     await this.#layers.makeParents(path, goingOf(options));
     // What another layer has stays there, hidden; but its copy here may be all that is left of it.
     const keeps = options.keeps && (await this.#layers.printInWrite(path, options.keeps));
     // The write layer enforces its own condition, but knows nothing of the other layers.
     // A layer that has just failed to answer is not asked again: each try costs a timeout.
-    const checked = target.isComplete
-      ? followedBy(source, () => this.#layers.expectedInWrite(path, options.expected, doing))
-      : source;
+    const check = async () =>
+      needShown(options.expected, (await this.#layers.findToReplace(path, doing)).found, doing);
+    const checked =
+      target.isComplete && expected !== undefined ? followedBy(source, check) : source;
     const properties = await this.#layers.inheritedProperties(path, target);
     const own = await write.store.write(path, checked, { ...options, properties, keeps, expected });
     await this.#layers.show(path, goingOf(options));
@@ -198,7 +200,7 @@ export class UnionFileSystem implements UnderFileSystem {
     this.#needTarget(to, doing);
     needOutside(from, to, doing);
     const found = await this.#layers.find(from, doing);
-    needExpected(how.source, found && printIn(found.layer, found.stat.fingerprint), doing);
+    needShown(how.source, found, doing);
     if (found !== undefined) {
       await this.#layers.makeParents(to, goingOf(how));
       if (found.stat.kind !== "directory") return await this.#moveFile(found, from, to, how);
@@ -237,7 +239,9 @@ export class UnionFileSystem implements UnderFileSystem {
   async symlink(path: string, target: string, going: LinkOptions = {}): Promise<void> {
     const doing = cannot(this, "make symbolic link", path);
     this.#needTarget(path, doing);
-    const expected = await this.#layers.expectedInWrite(path, going.expected, doing);
+    const { found } = await this.#layers.findToReplace(path, doing);
+    const incoming = { target };
+    const expected = await this.#layers.prepareWrite(path, { found, incoming }, going, doing);
     await this.#layers.makeParents(path, goingOf(going));
     await this.#layers.write.store.symlink(path, target, { ...going, expected });
     await this.#layers.show(path, goingOf(going));
@@ -256,7 +260,7 @@ export class UnionFileSystem implements UnderFileSystem {
     const found = await this.#layers.find(path, doing);
     if (found === undefined) throw new WeirError("NotFound", `${doing}: it is not there`);
     const { stat } = found;
-    needExpected(going.expected, printIn(found.layer, stat.fingerprint), doing);
+    needShown(going.expected, found, doing);
     const how = { ...going, expected: going.expected && stat.fingerprint };
     let changed: string | undefined;
     for (const layer of found.counting) {
@@ -344,6 +348,12 @@ export class UnionFileSystem implements UnderFileSystem {
       found = (await layers.find(path, cannot(this, "delete", path))) ?? found;
     }
     const visible = fingerprint === undefined ? undefined : found.stat;
+    // A mask cannot hide a file of the write layer, so a newer one needs another name.
+    const hidden =
+      found.layer === layers.write ? undefined : await layers.statIn(layers.write, path);
+    if (hidden !== undefined && isNewer(hidden, visible)) {
+      await layers.rescueHidden(path, { layer: layers.write, hidden, visible: found }, going);
+    }
     const stays = await layers.having(
       layers.others,
       path,
@@ -360,9 +370,9 @@ export class UnionFileSystem implements UnderFileSystem {
     for (const layer of [...layers.all].reverse()) {
       if (layer.store.readOnly) continue;
       const isShown = layer === found.layer;
-      const hidden =
+      const masked =
         !isShown && stays.includes(layer) ? await layers.statIn(layer, path) : undefined;
-      if (hidden !== undefined && isNewer(hidden, visible)) continue;
+      if (masked !== undefined && isNewer(masked, visible)) continue;
       const removal = isShown ? { aside, fingerprint: found.stat.fingerprint } : {};
       const done = await layer.store.delete(path, { of: "file", ...removal, ...going });
       isAside ||= done.aside;
@@ -437,11 +447,14 @@ export class UnionFileSystem implements UnderFileSystem {
     if (isWriteLayers) await layers.mendCopy(from, write, found.stat, going);
     const former = await formerOf(write.store, from, own);
     if (former.length > 0) await putProvenance(write.store, to, { former, now: own }, going);
-    const expected = await layers.expectedInWrite(to, how.expected, cannotRename(this, from, to));
+    const doing = cannotRename(this, from, to);
+    const target = await layers.findToReplace(to, doing);
+    const expected = await layers.prepareWrite(to, { ...target, incoming: found.stat }, how, doing);
     const moved = await write.store.rename(from, to, {
       ...how,
       expected,
       source: how.source && own,
+      replacedProperties: await layers.inheritedProperties(to, target),
     });
     await this.#endMove(from, to, how);
     return moved;

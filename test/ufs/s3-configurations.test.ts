@@ -353,6 +353,17 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
       assert.deepEqual(await propertiesAt("f"), other);
     });
 
+    for (const readOnly of [false, true]) {
+      it(`survive sed -i on a ${readOnly ? "read-only" : "writable"} lower layer`, async () => {
+        const before = await putOutside("b/f");
+        const union = unionOf({ a: await open(owner, "a"), b: await open(owner, "b", readOnly) });
+        await put(union, "sedXYZ", "new");
+        await union.rename("sedXYZ", "f", { of: "file" });
+        const grants = readOnly ? ["weir FULL_CONTROL"] : before.grants;
+        assert.deepEqual(await propertiesAt("a/f"), { ...before, grants });
+      });
+    }
+
     it("survive a rename onto an object with the same bytes and metadata", async () => {
       const before = await putOutside("f");
       await putOutside("g", { Metadata: decorations.Metadata });

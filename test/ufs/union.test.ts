@@ -151,6 +151,58 @@ describe("a union of stores", () => {
       assert.equal((await store.stat("e/l"))!.target, "target");
     });
 
+    describe("with a hidden file in the write layer", () => {
+      const mtime = { sec: 5, nsec: 0 };
+      const write = (to: UnderFileSystem, content: string, expected?: string) =>
+        to.write("f", chunksOf(content), { size: content.length, attributes: { mtime }, expected });
+      let expected: string;
+
+      beforeEach(async () => {
+        store = union({ cold, hot, archive }, "hot");
+        expected = `cold:${await write(cold, "shown")}`;
+      });
+
+      const changes: Record<string, () => Promise<unknown>> = {
+        "a write": () => write(store, "new", expected),
+        "a symbolic link": () => store.symlink("f", "target", { expected }),
+        "a rename onto the name": () => store.rename("g", "f", { of: "file", expected }),
+        "a rename of the visible file": () => store.rename("f", "h", { of: "file" }),
+        "a move between layers": () => store.relocate("f", { from: "cold", to: "hot" }),
+        "a delete": () => store.delete("f", { of: "file", fingerprint: expected }),
+      };
+      for (const [name, change] of Object.entries(changes)) {
+        it(`keeps it under a free name after ${name}`, async () => {
+          await put(hot, "g", "new");
+          await put(hot, "f", "someone else's");
+          await put(archive, "f.hidden-1", "taken");
+          await change();
+          assert.equal(await text(store, "f.hidden-1"), "taken");
+          assert.equal(await text(store, "f.hidden-2"), "someone else's");
+        });
+      }
+
+      const own: Record<string, () => Promise<unknown>> = {
+        "a policy's copy": () => store.relocate("f", { from: "cold", to: "hot", keep: true }),
+        "an earlier attempt of the same write": () => write(hot, "new"),
+      };
+      for (const [name, make] of Object.entries(own)) {
+        it(`replaces ${name}`, async () => {
+          await make();
+          await write(store, "new", expected);
+          assert.deepEqual(await namesIn(store, ""), ["f"]);
+          assert.equal(await text(store, "f"), "new");
+        });
+      }
+    });
+
+    it("keeps a newer hidden file when a policy moves a file down onto it", async () => {
+      await put(hot, "f", "shown");
+      await hot.setAttributes("f", { mtime: { sec: 5, nsec: 0 } });
+      await put(cold, "f", "someone else's");
+      await store.relocate("f", { from: "hot", to: "cold" });
+      assert.equal(await text(store, "f.hidden-1"), "someone else's");
+    });
+
     it("removes from every layer that it may change, and hides what stays", async () => {
       for (const layer of [hot, cold, archive]) await put(layer, "d/f", "x");
       await put(archive, "d/g", "x");
@@ -526,7 +578,13 @@ describe("a union of stores", () => {
               const wanted = stepOf(model, each, count++);
               if (wanted === undefined) continue;
               for (let time = 0; time < 2; time++) await wanted(store);
-              assert.deepEqual(await treeOf(store), model, JSON.stringify(each));
+              const tree = await treeOf(store);
+              // A rescued file is an ordinary one from now on. It never duplicates a visible file.
+              for (const [name, content] of tree) {
+                const isRescued = /\.hidden-\d+$/.test(name) && !model.has(name);
+                if (isRescued && ![...model.values()].includes(content)) model.set(name, content);
+              }
+              assert.deepEqual(tree, model, JSON.stringify(each));
             }
           },
         ),

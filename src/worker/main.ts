@@ -41,7 +41,9 @@ async function main(): Promise<void> {
   });
   const { port, uuid } = worker;
   const id = await worker.registered.catch(() => undefined);
-  if (id !== undefined) sayReady({ port, worker: id, uuid });
+  if (id === undefined) return;
+  await worker.checkRoot();
+  sayReady({ port, worker: id, uuid });
 }
 
 process.on("uncaughtException", dieAsWorker);

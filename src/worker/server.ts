@@ -57,6 +57,8 @@ export interface RunningWorker {
   readonly registered: Promise<WorkerId>;
   /** Resolves when the worker cannot go on; it is to be stopped then. */
   readonly failure: Promise<WeirError>;
+  /** Logs an error if the root UFS fails a write test. The worker still serves its data. */
+  checkRoot(): Promise<void>;
   /** Whether a disk does not answer: threads of the process wait for it. */
   hangs(): boolean;
   /**
@@ -291,6 +293,11 @@ export async function startWorker(
     uuid,
     registered,
     failure,
+    checkRoot: () =>
+      mounts.checkRoot().catch((err: unknown) => {
+        if (stopping.signal.aborted) return;
+        logger.error({ err }, "the root UFS failed a write test: create it and make it writable");
+      }),
     hangs: () => tiers.some(({ directories }) => directories.some((each) => each.hangs)),
     prepareStop: async (signal) => {
       const parts = { store, writers, masters, logger };

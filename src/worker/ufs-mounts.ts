@@ -4,7 +4,7 @@
  */
 import type { Clock } from "../lib/clock.ts";
 import { WeirError } from "../lib/errors.ts";
-import type { MountId } from "../lib/ids.ts";
+import { type MountId, rootMountId } from "../lib/ids.ts";
 import type { MountTarget, UnhealthyMount } from "../rpc/tasks.ts";
 import { defaultLimits, GuardedStore, type GuardLimits } from "../ufs/guarded.ts";
 import type { UnderFileSystem } from "../ufs/types.ts";
@@ -78,6 +78,15 @@ export class UfsMounts {
       // One that hangs is closed when it comes back.
       void store.close().catch(() => undefined);
     }
+  }
+
+  /**
+   * Tests that the root mount is writable. Other mounts are tested when they are added.
+   * @throws WeirError from the UFS or the masters
+   */
+  async checkRoot(): Promise<void> {
+    const root = (await this.#options.targets()).find(({ id }) => id === rootMountId);
+    if (root !== undefined) await this.useOnce(root, async (store) => store.checkWritable?.());
   }
 
   /** The mounts whose stores do not answer here. */

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { parseReadiness, SupervisedChild } from "../../src/cli/start/child.ts";
 import { layoutOf } from "../../src/cli/start/layout.ts";
 import { clearLeftovers, wipeState } from "../../src/cli/start/leftovers.ts";
+import { LocalCluster } from "../../src/cli/start/local-cluster.ts";
 import {
   localConfig,
   localConfigText,
@@ -297,4 +298,20 @@ describe("what a killed start left behind", () => {
       lock.release();
       return Promise.resolve();
     }));
+});
+
+describe("the root UFS of a local cluster", () => {
+  // Not even root can create a file in /sys.
+  for (const [what, path] of Object.entries({ missing: "/no/such/root", unwritable: "/sys" })) {
+    it(`is refused before any state is saved if it is ${what}`, () =>
+      withTempDir(async (home) => {
+        writeFileSync(join(home, "weir.yaml"), `master:\n  rootUri: file://${path}\n`);
+        const options = { home, ports: "auto", fuse: false, ephemeral: false } as const;
+        await assert.rejects(
+          LocalCluster.start({ ...options, onEvent: () => undefined }, AbortSignal.abort()),
+          /as the root UFS: .*master\.rootUri/,
+        );
+        assert.deepEqual(readdirSync(home), ["weir.yaml"]);
+      }));
+  }
 });

@@ -27,7 +27,7 @@ import {
 } from "./local-config.ts";
 import { type Lock, takeLock } from "./lock.ts";
 import { autoPorts, type ClusterPorts, requireFree, usualPorts } from "./ports.ts";
-import { requireFuse, requireNatsServer, requireSpace } from "./preflight.ts";
+import { requireFuse, requireNatsServer, requireRoot, requireSpace } from "./preflight.ts";
 import { argumentsOf } from "./programs.ts";
 import { addMasters, mastersToAdd, mastersWithData } from "./restored.ts";
 import { stopS3 } from "./s3-server.ts";
@@ -95,7 +95,7 @@ export class LocalCluster {
       if (options.fuse) requireFuse(layout);
       const ports = options.ports === "auto" ? await autoPorts(3) : usualPorts;
       await requireFree(ports);
-      parts = prepare({ layout, lock, nats, ports, options });
+      parts = await prepare({ layout, lock, nats, ports, options });
       const toAdd = mastersToAdd(layout, parts.config);
       const startedMs = performance.now();
       const all = [
@@ -167,13 +167,13 @@ interface Parts {
   readonly lock: Lock;
 }
 
-function prepare(from: {
+async function prepare(from: {
   layout: Layout;
   lock: Lock;
   nats: string;
   ports: ClusterPorts;
   options: LocalClusterOptions;
-}): Parts {
+}): Promise<Parts> {
   const { layout, lock, ports, options } = from;
   const isNew = !existsSync(layout.root) && !existsSync(layout.config);
   const settings = readSettings(layout);
@@ -183,10 +183,9 @@ function prepare(from: {
   const { blockSizeBytes } = saved?.worker ?? sizes;
   const text = localConfigText(layout, ports, { ...sizes, blockSizeBytes }, settings);
   const config = localConfig(layout, text);
-  if (saved !== undefined) {
-    requireCompatible(saved, config);
-    changeTiers(layout, saved, config);
-  }
+  if (saved !== undefined) requireCompatible(saved, config);
+  if (settings.master?.rootUri !== undefined) await requireRoot(config.master, { isNew });
+  if (saved !== undefined) changeTiers(layout, saved, config);
   recordStop(layout, undefined);
   for (const directory of [layout.logs, layout.root]) mkdirSync(directory, { recursive: true });
   if (!existsSync(layout.secret)) {

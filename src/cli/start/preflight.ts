@@ -1,7 +1,8 @@
 /** What must hold before a local cluster is started: each thing that does not is one line with its cure. */
 import { accessSync, constants, existsSync, mkdirSync, readdirSync, statfsSync } from "node:fs";
 import { delimiter, join } from "node:path";
-import { WeirError } from "../../lib/errors.ts";
+import type { Config } from "../../lib/config.ts";
+import { partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import { mountAt } from "../../lib/mount-table.ts";
 import type { Layout } from "./layout.ts";
 import type { Space } from "./local-config.ts";
@@ -58,6 +59,38 @@ export function requireFuse(layout: Layout, device = "/dev/fuse"): void {
     throw new WeirError(
       "NotEmpty",
       `Cannot mount at "${layout.mountPoint}": the directory is not empty. Cure: move its files away`,
+    );
+  }
+}
+
+/**
+ * Checks a configured root UFS. For a new cluster it must pass a write test. Later only a local
+ * directory must exist: saved data has to stay reachable while the UFS is full or offline.
+ * A missing directory is not created, because it may be on a disk that is not mounted.
+ * @throws WeirError with the code of the UFS error
+ */
+export async function requireRoot(
+  { rootUri: uri, rootOptions: options }: Config["master"],
+  { isNew }: { readonly isNew: boolean },
+): Promise<void> {
+  if (!isNew && !uri.startsWith("file:")) return;
+  const { openUfs, validateUri } = await import("../../ufs/open.ts");
+  try {
+    await validateUri(uri, options);
+    if (!isNew) return;
+    const ufs = await openUfs({ uri, readOnly: false, options });
+    try {
+      await ufs.checkWritable?.();
+    } finally {
+      await ufs.close();
+    }
+  } catch (cause) {
+    const { code, message } = toWeirError(cause, "Cannot start");
+    throw new WeirError(
+      code,
+      `Cannot use ${uri} as the root UFS: ${partsOf(message).reason}. ` +
+        "Cure: make sure that it exists and is writable, or correct master.rootUri in weir.yaml",
+      { cause },
     );
   }
 }

@@ -4,7 +4,6 @@
  * Invariants
  * 1. What is asked for a file never takes a directory, and the other way round.
  * 2. `removeEmpty` takes nothing that somebody put into the directory.
- * 3. Whatever the size of a tree, a bounded number of its names is in memory for each level of it.
  */
 import { link, lstat, mkdir, opendir, rename, rmdir, unlink } from "node:fs/promises";
 import { hasCode, WeirError } from "../lib/errors.ts";
@@ -18,8 +17,6 @@ import type { FileEnd, Going, Removal } from "./types.ts";
 
 /** Names of a directory that are taken out before it is read on. */
 const namesAtOnce = 1000;
-/** Times that a directory is read again since names came while others were taken out. */
-const treeAttempts = 20;
 /** rename(2) and link(2), where the file system or its owner does not let us put the file aside. */
 const noAside = new Set(["EACCES", "EPERM", "EROFS", "EXDEV", "EMLINK", "ENOTSUP", "EOPNOTSUPP"]);
 
@@ -181,48 +178,6 @@ export async function removeEmpty(at: LocalChanges, path: string, going: Going):
       if (!hasCode(thrown, "NotEmpty")) throw thrown;
     });
   });
-}
-
-/** Removes a directory and all below it, a bounded number of names at a time. */
-export async function removeTree(at: LocalChanges, path: string, going: Going): Promise<void> {
-  const { parent, name } = splitPath(path);
-  await whereThere(async () => {
-    const isDirectory = await at.changing(parent, async (anchor) =>
-      (await lstat(anchor.child(name))).isDirectory(),
-    );
-    if (!isDirectory) return;
-    for (let attempt = 1; ; attempt++) {
-      await emptyDirectory(at, path, going);
-      try {
-        await removeDirectory(at, { parent, name }, going);
-        return;
-      } catch (thrown) {
-        if (!hasCode(thrown, "NotEmpty") || attempt === treeAttempts) throw thrown;
-      }
-    }
-  });
-}
-
-async function emptyDirectory(at: LocalChanges, path: string, going: Going): Promise<void> {
-  for (;;) {
-    const { names, hidden } = await namesIn(at, path, namesAtOnce);
-    if (names.length + hidden.length === 0) return;
-    const directories = await at.changing(path, async (anchor) => {
-      const found: string[] = [];
-      for (const each of [...hidden, ...names]) {
-        const host = anchor.child(each);
-        const stat = await lstatIfAny(host);
-        if (stat?.isDirectory() === true) {
-          found.push(each);
-        } else if (stat !== undefined) {
-          needPermit(going, at.doing);
-          await unlink(host);
-        }
-      }
-      return found;
-    });
-    for (const each of directories) await removeTree(at, `${path}/${each}`, going);
-  }
 }
 
 async function removeDirectory(

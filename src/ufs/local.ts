@@ -32,7 +32,7 @@ import { readProperties } from "./local-xattrs.ts";
 import { LocalListing } from "./local-listing.ts";
 import { entryOf, fingerprintOf, toStat } from "./local-stat.ts";
 import { dropReplaced, moveReplaced, openVersion } from "./local-replaced.ts";
-import { isThere, keepAside, removeEmpty, removeFile, removeTree } from "./local-removal.ts";
+import { isThere, keepAside, removeEmpty, removeFile } from "./local-removal.ts";
 import {
   cannot,
   cannotRename,
@@ -205,9 +205,6 @@ export class LocalFileSystem implements UnderFileSystem {
         return removeFile(changes, path, what);
       case "emptyDirectory":
         await removeEmpty(changes, path, what);
-        return { aside: false };
-      case "tree":
-        await removeTree(changes, path, what);
         return { aside: false };
     }
   }

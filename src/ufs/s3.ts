@@ -50,7 +50,7 @@ import {
   toMetadata,
 } from "./s3-keys.ts";
 import { type ObjectToRemove, removeObjects } from "./s3-files-removal.ts";
-import { dropNotesBelow, findKnown, formerOf, keep } from "./s3-former.ts";
+import { findKnown, formerOf, keep } from "./s3-former.ts";
 import { listBelow } from "./s3-listing.ts";
 import { bucketOptionsOf } from "./s3-options.ts";
 import {
@@ -323,12 +323,7 @@ class S3FileSystem implements UnderFileSystem {
       const aside = await this.#asideOf(what.aside, doing);
       return removeObject(this.#bucket, key, { ...what, aside }, doing);
     }
-    if (what.of === "tree") {
-      await this.#bucket.deleteBelow(key, what, doing);
-      await dropNotesBelow(this.#bucket, key, what, doing);
-    } else {
-      await removeEmpty(this.#bucket, key, what, doing);
-    }
+    await removeEmpty(this.#bucket, key, what, doing);
     return { aside: false };
   }
 

@@ -105,10 +105,7 @@ export interface Aside {
   readonly must: boolean;
 }
 
-/**
- * What is to be removed: exactly one object that is no directory; a directory if nothing lies below it; or all below a
- * path, whoever put it there.
- */
+/** Selects one object that is not a directory, or a directory if it is empty. */
 export type Removal =
   | {
       readonly of: "file";
@@ -116,7 +113,7 @@ export type Removal =
       readonly fingerprint?: string | undefined;
       readonly aside?: Aside | undefined;
     }
-  | { readonly of: "emptyDirectory" | "tree" };
+  | { readonly of: "emptyDirectory" };
 
 /** A file that is to be removed together with others. */
 export type FileToRemove = { readonly path: string } & Omit<

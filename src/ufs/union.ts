@@ -185,8 +185,7 @@ export class UnionFileSystem implements UnderFileSystem {
     // An earlier attempt may have come as far as the mask.
     if (found === undefined) await this.#layers.dropHidden(path, "emptyDirectory", goingOf(what));
     if (found?.stat.kind !== "directory") return { aside: false };
-    if (what.of === "tree") await this.#deleteTree(path, what);
-    else await this.#deleteEmpty(path, what);
+    await this.#deleteEmpty(path, what);
     return { aside: false };
   }
 
@@ -397,19 +396,6 @@ export class UnionFileSystem implements UnderFileSystem {
   async #isAside(path: string | undefined): Promise<boolean> {
     if (path === undefined) return false;
     return (await this.#layers.having(this.#layers.all, path)).length > 0;
-  }
-
-  async #deleteTree(path: string, going: Going): Promise<void> {
-    const layers = this.#layers;
-    const stays = await layers.having(
-      layers.others,
-      path,
-      ({ kind }, { store }) => store.readOnly || kind !== "directory",
-    );
-    if (stays.length > 0) await layers.mask(path, going);
-    for (const { store } of [...layers.all].reverse()) {
-      if (!store.readOnly) await store.delete(path, { of: "tree", ...goingOf(going) });
-    }
   }
 
   /** What hides the names of others below it goes last, and what hides the others themselves comes first. */

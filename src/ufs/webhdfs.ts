@@ -225,8 +225,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     if (what.of !== "file") {
       if (!isDirectory) return { aside: false };
       needPermit(what, doing);
-      if (what.of === "tree") await this.#hdfs.remove(place, true, doing);
-      else await this.#removeEmpty(place, what, doing);
+      await this.#removeEmpty(place, what, doing);
       return { aside: false };
     }
     const isOther = what.fingerprint !== undefined && what.fingerprint !== printOf(present);

@@ -50,6 +50,18 @@ async function listAll(
   }
 }
 
+/** Removes a directory from the bottom up, as write-back does. */
+export async function removeTree(store: UnderFileSystem, path: string): Promise<void> {
+  const isThere = (await store.stat(path))?.kind === "directory";
+  const files: FileToRemove[] = [];
+  for (const { name, kind } of isThere ? await listAll(store, path, 1000) : []) {
+    if (kind === "directory") await removeTree(store, `${path}/${name}`);
+    else files.push({ path: `${path}/${name}` });
+  }
+  for (const { error } of await store.deleteFiles(files, {})) if (error) throw error;
+  await store.delete(path, { of: "emptyDirectory" });
+}
+
 const namesOf = (entries: readonly UfsListEntry[]) => entries.map((entry) => entry.name);
 const rejectsWith = (code: Parameters<typeof hasCode>[1]) => (thrown: unknown) =>
   hasCode(thrown, code) && thrown.message.startsWith("Cannot ");
@@ -311,7 +323,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     }
     await store.rename("odd/a+b", "odd/moved %41", { of: "file" });
     assert.equal((await readWhole(store, "odd/moved %41")).toString(), "a+b");
-    await store.delete("odd", { of: "tree" });
+    await removeTree(store, "odd");
     assert.equal(await store.stat("odd"), undefined);
   });
 
@@ -376,8 +388,8 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     await store.delete("t/a", { of: "file" });
     assert.equal(await store.stat("t/a"), undefined);
     await store.delete("t/a", { of: "file" });
-    await store.delete("t", { of: "tree" });
-    await store.delete("t", { of: "tree" });
+    await removeTree(store, "t");
+    await removeTree(store, "t");
     assert.equal(await store.stat("t"), undefined);
     assert.equal((await readWhole(store, "t-not/a")).toString(), "3");
   });
@@ -386,7 +398,6 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     await put(store, "d/a", "1");
     await put(store, "f", "2");
     await store.delete("d", { of: "file" });
-    await store.delete("f", { of: "tree" });
     await store.delete("f", { of: "emptyDirectory" });
     assert.equal((await readWhole(store, "d/a")).toString(), "1");
     assert.equal((await readWhole(store, "f")).toString(), "2");
@@ -483,7 +494,10 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     };
     const refused = rejectsWith("Cancelled");
     await assert.rejects(store.delete("f", { of: "file", permit }), refused);
-    await assert.rejects(store.delete("d", { of: "tree", permit }), refused);
+    await store.mkdir("empty");
+    await assert.rejects(store.delete("empty", { of: "emptyDirectory", permit }), refused);
+    assert.equal((await store.stat("empty"))?.kind, "directory");
+    await store.delete("empty", { of: "emptyDirectory" });
     await assert.rejects(store.deleteFiles([{ path: "f" }, { path: "d/g" }], { permit }), refused);
     await assert.rejects(store.rename("f", "h", { of: "file", permit }), refused);
     await assert.rejects(store.rename("d", "e", { of: "directory", permit }), refused);

@@ -138,7 +138,7 @@ export class MemoryStore implements UnderFileSystem {
         this.#keep(path, aside);
       }
       const below = this.#below(path);
-      if (what.of === "emptyDirectory" && !below.every(isHidden)) return;
+      if (!below.every(isHidden)) return;
       for (const each of [...below, replacedPath(path), path]) this.nodes.delete(each);
       return undefined;
     });

@@ -271,7 +271,10 @@ describe("a local directory as under storage", () => {
       assert.deepEqual(await readdir("e"), ["moved"]);
       await assert.rejects(store.write("d/f", [], { size: 1 }));
       assert.equal(await modeOf("d"), 0o555);
-      await store.delete("d", { of: "tree" });
+      for (const name of (await readdir("d", { recursive: true })).sort().reverse()) {
+        for (const of of ["file", "emptyDirectory"]) await store.delete("d/" + name, { of });
+      }
+      await store.delete("d", { of: "emptyDirectory" });
       assert.equal(await store.stat("d"), undefined);`;
     await chmod(directory, 0o777);
     const args = ["--import=tsx", "--input-type=module", "--eval", script];
@@ -293,20 +296,6 @@ describe("a local directory as under storage", () => {
       await assert.rejects(removed, (e) => hasCode(e, "Cancelled"));
       assert.equal((await readWhole(store, "f")).toString(), "somebody's new file");
     }
-  });
-
-  it("asks before each name of a tree that it takes out, with nothing in between", async () => {
-    const directory = await freshDirectory();
-    const store = await openAt(directory);
-    await put(store, "d/f", "a file");
-    await store.mkdir("d/e");
-    let asked = 0;
-    const permit = () => {
-      asked++;
-    };
-    await store.delete("d", { of: "tree", permit });
-    assert.equal(asked, 3, "wanted: for the file and for two directories");
-    assert.deepEqual(await readdir(directory), []);
   });
 
   it("keeps the setuid bit and a mode that the owner cannot read", async () => {

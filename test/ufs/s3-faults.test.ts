@@ -18,7 +18,7 @@ import { unlinkedPath } from "../../src/lib/store-names.ts";
 import { openUfs } from "../../src/ufs/open.ts";
 import { openS3 } from "../../src/ufs/s3.ts";
 import type { UnderFileSystem } from "../../src/ufs/types.ts";
-import { chunksOf, put, readWhole } from "../contract/ufs.ts";
+import { chunksOf, put, readWhole, removeTree } from "../contract/ufs.ts";
 import { eventually } from "../lib/eventually.ts";
 import { type S3Server, s3Server } from "../lib/s3-server.ts";
 import { S3Tap, type TappedAnswer } from "../lib/s3-tap.ts";
@@ -91,7 +91,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
     assert.equal((await readWhole(store, "d/f")).toString(), "content");
     assert.equal((await store.list("d", { limit: 9 })).entries[0]?.name, "f");
     await store.rename("d/f", "d/g", { of: "file" });
-    await store.delete("d", { of: "tree" });
+    await removeTree(store, "d");
     assert.equal(await store.stat("d"), undefined);
     assert.ok(next > troubles.length);
   });

@@ -22,7 +22,7 @@ import { openUfs, validateUri } from "../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../src/ufs/types.ts";
 import { putProvenance } from "../../src/ufs/union-marks.ts";
 import { UnionFileSystem } from "../../src/ufs/union.ts";
-import { chunksOf, describeUfsContract, put, readWhole } from "../contract/ufs.ts";
+import { chunksOf, describeUfsContract, put, readWhole, removeTree } from "../contract/ufs.ts";
 import { type S3Server, s3Server } from "../lib/s3-server.ts";
 import { S3Tap, type TappedRequest } from "../lib/s3-tap.ts";
 
@@ -367,7 +367,7 @@ describe("a bucket as under storage [needs: s3]", function () {
       assert.equal(await firstByte("d/b"), 1);
       await store.forgetReplaced("d/b", fingerprint);
       await assert.rejects(firstByte("d/b"), (thrown) => hasCode(thrown, "Stale"));
-      await store.delete("d", { of: "tree" });
+      await removeTree(store, "d");
       assert.deepEqual(await allKeys(), []);
     });
 
@@ -506,7 +506,7 @@ describe("a bucket as under storage [needs: s3]", function () {
       last = page.last;
     }
     assert.deepEqual(seen, [...names, "f00600"].sort());
-    await store.delete("d", { of: "tree" });
+    await removeTree(store, "d");
     assert.equal(await store.stat("d"), undefined);
     await store.close();
   });
@@ -519,7 +519,7 @@ describe("a bucket as under storage [needs: s3]", function () {
     assert.equal((await store.stat("a"))?.kind, "directory");
     assert.equal((await readWhole(store, "a/b")).toString(), "x");
     await store.rename("moved", "a", { of: "file" });
-    await store.delete("a", { of: "tree" });
+    await removeTree(store, "a");
     assert.equal((await readWhole(store, "a")).toString(), "x");
     await put(store, "a/b", "y");
     await store.delete("a", { of: "file" });
@@ -645,7 +645,7 @@ describe("a bucket as under storage [needs: s3]", function () {
       await store.rename("a", "z", { of: "directory" });
       assert.equal((await readWhole(store, "a")).toString(), "a");
       assert.equal((await readWhole(store, "z/%S3%/b")).toString(), "a//b");
-      await store.delete("z", { of: "tree" });
+      await removeTree(store, "z");
       assert.equal(await store.stat("z"), undefined);
       assert.equal((await readWhole(store, "a")).toString(), "a");
     });

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { InodeId, UfsOpId } from "../../src/lib/ids.ts";
 import { exchangePath, unlinkedPath } from "../../src/lib/store-names.ts";
 import type { UnionFileSystem } from "../../src/ufs/union.ts";
-import { chunksOf, put } from "../contract/ufs.ts";
+import { chunksOf, put, removeTree } from "../contract/ufs.ts";
 import { atEveryCut, orders, text, type WatchedUnion, withUnion } from "./watched-union.ts";
 
 const files = {
@@ -23,7 +23,7 @@ const changes: Record<string, Change> = {
   "a link in the place of a file": (store) => store.symlink("lower", "target"),
   "a change of a directory's mode": (store) => store.setAttributes("d", { mode: 0o700 }),
   "a removal of an empty directory": (store) => store.delete("emptied", { of: "emptyDirectory" }),
-  "a removal of a tree": (store) => store.delete("d", { of: "tree" }),
+  "a removal of a tree": (store) => removeTree(store, "d"),
   "a removal of several files": (store) =>
     store.deleteFiles([{ path: "all" }, { path: "d/lower" }], {}),
 };

@@ -13,7 +13,7 @@ import { openUfs } from "../../src/ufs/open.ts";
 import { readOnlyView } from "../../src/ufs/read-only.ts";
 import type { UnderFileSystem } from "../../src/ufs/types.ts";
 import { UnionFileSystem } from "../../src/ufs/union.ts";
-import { chunksOf, describeUfsContract, put, readWhole } from "../contract/ufs.ts";
+import { chunksOf, describeUfsContract, put, readWhole, removeTree } from "../contract/ufs.ts";
 import { type S3Server, s3Server } from "../lib/s3-server.ts";
 import { StubbornStore } from "../lib/stubborn-store.ts";
 
@@ -54,8 +54,8 @@ const text = async (store: UnderFileSystem, path: string, fingerprint?: string) 
 
 /** As the namespace asks for it, which knows what it is. */
 async function remove(store: UnderFileSystem, path: string): Promise<void> {
-  const of = (await store.stat(path))?.kind === "directory" ? "tree" : "file";
-  await store.delete(path, { of });
+  if ((await store.stat(path))?.kind === "directory") await removeTree(store, path);
+  else await store.delete(path, { of: "file" });
 }
 async function move(store: UnderFileSystem, from: string, to: string): Promise<void> {
   const of = (await store.stat(from))?.kind === "directory" ? "directory" : "file";

@@ -188,4 +188,24 @@ describe("attributes of objects in a bucket [needs: fuse] [needs: s3] [needs: ro
       );
     }
   });
+
+  it("keeps the headers of a union's lower layer through sed -i", async () => {
+    for (const Key of ["lower/f", "lower/g"]) {
+      await s3.putObject({ Bucket, Key, Body: "a\n", ContentType: "text/x-own" });
+    }
+    const layers = ["upper", "lower"].map((name) => ({
+      name,
+      uri: `s3://${Bucket}/${name}`,
+      options,
+    }));
+    await client.mounts.addUnion("/buckets", { layers, writeLayer: "upper", overlap: true });
+    // The second temporary file is persisted before its rename.
+    for (const script of ["sed -i s/a/b/ f; echo b >temporary", "mv temporary g"]) {
+      await sh("/buckets", script);
+      await drain("/buckets");
+    }
+    for (const Key of ["upper/f", "upper/g"]) {
+      assert.equal((await s3.headObject({ Bucket, Key })).ContentType, "text/x-own", Key);
+    }
+  });
 });

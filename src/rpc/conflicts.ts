@@ -1,9 +1,25 @@
 /** Base versions of UFS names, and conflicts with changes made outside Weir. */
-import { type Infer, list, name, optional, struct, text, unsigned, word } from "../lib/schema.ts";
+import {
+  appended,
+  type Infer,
+  list,
+  name,
+  optional,
+  struct,
+  text,
+  unsigned,
+  word,
+} from "../lib/schema.ts";
 import { timestamp } from "./namespace.ts";
 
 /** One version of an object in a UFS. `size` is in bytes. */
-export const objectVersion = struct({ fingerprint: text, size: unsigned(), mtime: timestamp });
+export const objectVersion = struct({
+  fingerprint: text,
+  size: unsigned(),
+  mtime: timestamp,
+  /** The mode that Weir expects. Permissions that the object lacks were removed from outside. */
+  mode: appended(unsigned()),
+});
 export type ObjectVersion = Infer<typeof objectVersion>;
 
 /** What Weir last saw or put under a name, and so may replace. Empty: the name was absent. */
@@ -13,6 +29,8 @@ export const baseVersion = struct({
   target: optional(name),
   /** Uploads that were started since and never acknowledged, oldest first. Any may have landed. */
   uploads: list(struct({ size: unsigned(), mtime: timestamp })),
+  /** If the object was written for a further hard link: the version of the file that it holds. */
+  copyOf: appended(unsigned()),
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 

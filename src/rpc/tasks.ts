@@ -81,6 +81,8 @@ export const ufsAction = union({
     base: appended(baseVersion),
     /** Writes zeros for ranges that were only in an object which is gone. */
     salvage: appended(boolean),
+    /** Objects of hard links with the same bytes as `layout.ufs`, to read if that is gone. */
+    copies: appended(list(struct({ path: name, fingerprint: text }))),
   },
   /** The end of the persist is in the state: what its object replaced is needed no more. */
   forgetReplaced: { path: name, fingerprint: text },

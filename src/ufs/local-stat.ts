@@ -31,6 +31,7 @@ export function toStat(stat: BigIntStats, target: string | undefined): UfsStat {
     fingerprint: fingerprintOf(stat),
     target,
     ...(holes > 0 ? { holes } : {}),
+    ...(stat.isFile() && stat.nlink > 1n ? { hasHardLinks: true } : {}),
   };
 }
 

@@ -35,6 +35,8 @@ export interface UfsStat {
   readonly target: string | undefined;
   /** Bytes of a sparse file that take no space. */
   readonly holes?: number | undefined;
+  /** The file has other names in the UFS, which share its attributes. */
+  readonly hasHardLinks?: true;
 }
 
 export interface UfsListEntry extends UfsStat {

@@ -10,7 +10,8 @@ import type { WriteId } from "../lib/ids.ts";
 import { type BaseVersion, type ObjectVersion, refusedNameCodes } from "../rpc/conflicts.ts";
 import { type FileLayout, replacedSource } from "../rpc/namespace.ts";
 import type { TaskResult, UfsAction } from "../rpc/tasks.ts";
-import type { Expected, FileEnd, Going, UnderFileSystem } from "../ufs/types.ts";
+import { contentPart } from "../ufs/local-stat.ts";
+import type { Expected, FileEnd, Going, UfsAttributes, UnderFileSystem } from "../ufs/types.ts";
 import { UnionFileSystem } from "../ufs/union.ts";
 import { BaseChecks, type Seen } from "./base-checks.ts";
 
@@ -140,6 +141,13 @@ export class WriteBack {
     const direct = await this.#upload(action, layout);
     if (!("readError" in direct)) return direct;
     if (source === undefined || !(await this.#checks.isGone(source))) throw direct.readError;
+    for (const copy of action.copies ?? []) {
+      const ufs = { ...source, ...copy };
+      if (await this.#checks.isGone(ufs)) continue;
+      const copied = await this.#upload(action, { ...layout, ufs });
+      if ("readError" in copied) throw copied.readError;
+      return copied;
+    }
     // The unchanged ranges were in an object that is gone. Other workers may have them cached.
     const lost = action.salvage === true ? source.writeId : undefined;
     const cached = await this.#upload(action, { ...layout, ufs: undefined }, lost);
@@ -172,19 +180,33 @@ export class WriteBack {
         this.#checks.hasBytes(seen, size, bytes),
       );
       if (expected === false) return occupied(path);
+      const revoked = await this.#revokedBits(path, base, expected);
       const fingerprint = await this.#ufs.write(path, bytes(), {
         size,
         expected,
-        attributes: { mode, uid, gid, mtime },
+        attributes: { mode: mode & ~revoked, uid, gid, mtime },
         keeps: replacedSource(layout, path),
         holeBytes: () => holeBytesOf(layout, signal),
         ...this.#going,
       });
-      return { fingerprint, stored: { fingerprint, size, mtime } };
+      return { fingerprint, stored: { fingerprint, size, mtime, mode } };
     } catch (thrown) {
       if (readError === undefined || signal.aborted) throw thrown;
       return { readError };
     }
+  }
+
+  /** Permission bits that an outside chmod removed from the local file about to be replaced. */
+  async #revokedBits(
+    path: string,
+    base: BaseVersion | undefined,
+    found: Expected,
+  ): Promise<number> {
+    const known = base?.object?.mode;
+    const isLocal = typeof found === "string" && contentPart(found) !== found;
+    if (known === undefined || !isLocal) return 0;
+    const seen = await this.#checks.lookAtTarget(path);
+    return known & ~(seen?.mode ?? known) & 0o777;
   }
 
   /** The fingerprint to delete by; if there is none, whether an outside version is there. */
@@ -296,9 +318,35 @@ export class WriteBack {
         : await this.#checks.isOurs(seen, withTime(base, mtime));
     if (!isOurs) return skipped;
     const how = { ...this.#going, expected: base && seen.fingerprint };
-    const fingerprint = await this.#ufs.setAttributes(path, { mode, uid, gid, mtime }, how);
+    const fingerprint =
+      seen.hasHardLinks && mtime !== undefined
+        ? await this.#separate(seen, { mode, uid, gid, mtime })
+        : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime }, how);
     const now = { fingerprint: fingerprint ?? seen.fingerprint, mtime: mtime ?? seen.mtime };
-    return { fingerprint, stored: versionOf({ ...seen, ...now }) };
+    const stored = versionOf({ ...seen, ...now });
+    // Without a fingerprint the mode may not have been set, as in a read-only layer.
+    return {
+      fingerprint,
+      stored: stored && fingerprint !== undefined ? { ...stored, mode } : stored,
+    };
+  }
+
+  /**
+   * Replaces a hard link in the UFS with a copy that has the attributes. Its other names are
+   * separate files in Weir, on which a new mtime would look like an outside write.
+   */
+  #separate(seen: Seen, attributes: UfsAttributes): Promise<string> {
+    const { path, size, fingerprint } = seen;
+    const { mode = seen.mode, uid = seen.uid, gid = seen.gid, mtime } = attributes;
+    // As with chown(2), a new owner does not inherit setuid and setgid.
+    const keepsMode = attributes.mode !== undefined || (uid === seen.uid && gid === seen.gid);
+    const range = { offset: 0, length: size, fingerprint, signal: this.#going.signal };
+    return this.#ufs.write(path, this.#ufs.read(path, range), {
+      size,
+      expected: fingerprint,
+      attributes: { mode: keepsMode ? mode : mode & 0o1777, uid, gid, mtime },
+      ...this.#going,
+    });
   }
 }
 

@@ -16,6 +16,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { UfsEntry } from "../../rpc/leader-commands.ts";
+import { hasDiverged } from "../state/hard-links.ts";
 import { arrivalKey } from "../state/keys.ts";
 import {
   isCacheDirectory,
@@ -200,6 +201,12 @@ export class DirectorySync {
       const of = inodeOf(reader, child);
       if (of === undefined) continue;
       if (entry !== undefined && isSameKind(of, entry)) {
+        if (isRefreshable(of) && hasDiverged(reader, of, run.directory, entry)) {
+          // The state decides by the mtime, which the listing of a bucket does not have.
+          const exact = await this.#alone(run.directory, name, signal);
+          if (exact !== undefined) difference.entries.push(exact);
+          continue;
+        }
         const isChanged =
           isRefreshable(of) &&
           of.source?.fingerprint !== entry.fingerprint &&
@@ -234,7 +241,14 @@ export class DirectorySync {
     name: string,
     signal: AbortSignal,
   ): Promise<UfsEntry | undefined> {
-    if (!mayBeElsewhere(name)) return undefined;
+    return mayBeElsewhere(name) ? this.#alone(directory, name, signal) : undefined;
+  }
+
+  async #alone(
+    directory: InodeId,
+    name: string,
+    signal: AbortSignal,
+  ): Promise<UfsEntry | undefined> {
     const alone = await this.#options.lister.list(directory, { only: name }, signal);
     return alone?.entries.find((entry) => entry.name === name);
   }

@@ -5,9 +5,10 @@ import type { FileLayout } from "../../rpc/namespace.ts";
 import type { UfsAction } from "../../rpc/tasks.ts";
 import { baseOf, sourceNameOf, targetNameOf, targetPathOf } from "../state/base-versions.ts";
 import { conflictOf, nameOf, siblingPath } from "../state/conflicts.ts";
+import { currentCopies } from "../state/hard-links.ts";
 import type { Inode, UfsOp } from "../state/model.ts";
 import { takesLaterVersion } from "../state/moot-ops.ts";
-import { inodeOf } from "../state/queries.ts";
+import { inodeOf, ufsPathOfLink } from "../state/queries.ts";
 import type { StateReader } from "../store/types.ts";
 
 export interface EffectWork {
@@ -50,6 +51,7 @@ export async function workOf(
           mtime,
           base,
           salvage: action.salvage,
+          ...(action.primary && copiesOf(reader, file)),
         },
         prefer: holdersOf(layout),
       };
@@ -108,6 +110,19 @@ export async function workOf(
       });
     }
   }
+}
+
+/** Keeps the task small for a file with a thousand names. */
+const maxCopies = 8;
+
+function copiesOf(reader: StateReader, file: Inode) {
+  const copies = currentCopies(reader, file)
+    .slice(0, maxCopies)
+    .flatMap(({ link, object: { fingerprint } }) => {
+      const path = ufsPathOfLink(reader, link);
+      return path === undefined ? [] : [{ path, fingerprint }];
+    });
+  return copies.length === 0 ? {} : { copies };
 }
 
 /** The base of a new conflict copy may survive under the contested name, in a lower layer. */

@@ -15,7 +15,7 @@ import { tombKey } from "../state/keys.ts";
 import { isValidName } from "../state/links.ts";
 import { isRefreshable } from "../state/load-commands.ts";
 import type { Link } from "../state/model.ts";
-import { edgeOf, firstLinkOf, inodeOf, mountOf } from "../state/queries.ts";
+import { edgeOf, firstLinkOf, inodeOf, linksOf, mountOf } from "../state/queries.ts";
 import { freshSinceMs } from "../state/sync-interval.ts";
 import type { PointReader } from "../store/types.ts";
 import type { DirectoryLoader } from "./directory-loader.ts";
@@ -24,6 +24,8 @@ import type { DirectoryLoader } from "./directory-loader.ts";
 const openIsRecentMs = 1000;
 /** After a failed check, its mount is not checked for this multiple of the time that it took. */
 const backOffFactor = 4;
+/** Hard links that one open checks. Conditional write-back protects the rest. */
+const maxCheckedLinks = 16;
 
 export interface NameToCheck extends Link {
   /** The file is open, so it keeps its name and its next writes even if the UFS has lost it. */
@@ -68,21 +70,27 @@ export class Revalidation {
         this.#add(names, { parent: command.targetParent, name: command.targetName });
       } else if (command.kind === "recordLineage") {
         for (const output of command.outputs) this.#add(names, output);
+      } else if (command.kind === "setAttributes") {
+        const { inode, mode, uid, gid, mtime, touch } = command;
+        if ((mode ?? uid ?? gid ?? mtime) !== undefined || touch === true)
+          this.#addFile(names, inode);
       } else if (command.kind === "lease" && command.append === true) {
         // Writes at offsets stay based on the version that was opened: a newer one is a conflict.
-        const { reader, clock } = this.#options;
+        const { clock } = this.#options;
         const ageMs = clock.monotonicMs() - (this.#openedMs.get(command.inode) ?? -Infinity);
-        const link = ageMs < openIsRecentMs ? undefined : nameOfCleanFile(reader, command.inode);
-        if (link !== undefined) names.push({ ...link, keepsMissing: true });
+        if (ageMs >= openIsRecentMs) this.#addFile(names, command.inode);
       }
     }
     return names;
   }
 
-  /** Checks a file that is being opened for writing. */
-  async checkOpened(inode: InodeId, link: Link, signal: AbortSignal): Promise<void> {
-    await this.check(link, signal);
-    this.#openedMs.set(inode, this.#options.clock.monotonicMs());
+  /** Checks a file that is being opened for writing. Returns false if it lost a name. */
+  async checkOpened(inode: InodeId, signal: AbortSignal): Promise<boolean> {
+    const { reader, clock } = this.#options;
+    const links = linksOf(reader, inode);
+    await Promise.all(links.slice(0, maxCheckedLinks).map((link) => this.check(link, signal)));
+    this.#openedMs.set(inode, clock.monotonicMs());
+    return linksOf(reader, inode).length >= Math.max(1, links.length);
   }
 
   /** Syncs one name, for at most `syncWaitMs`. Rejects only if `signal` is aborted. */
@@ -105,6 +113,13 @@ export class Revalidation {
   /** Resumes the checks of a mount whose UFS answers again. */
   resume(mount: MountId): void {
     this.#backOffUntilMs.delete(mount);
+  }
+
+  #addFile(names: NameToCheck[], inode: InodeId): void {
+    const { reader } = this.#options;
+    const link = nameOfCleanFile(reader, inode);
+    if (link !== undefined)
+      names.push({ ...link, keepsMissing: inodeOf(reader, inode)?.nlink === 1 });
   }
 
   #add(names: NameToCheck[], { parent, name }: Link, { opensExisting = true } = {}): void {

@@ -356,18 +356,16 @@ function isForWriting(access = 0): boolean {
 
 /**
  * Syncs a file that is being opened for writing.
- * @throws WeirError `NotFound` if it is gone from the UFS: writes would go to a file without a name
+ * @throws WeirError `NotFound` if it lost a name: the caller must look up its path again
  */
 async function revalidateOpened(
   parts: MasterParts,
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<void> {
-  const link = nameOfCleanFile(parts.store, inode);
-  if (link === undefined) return;
+  if (nameOfCleanFile(parts.store, inode) === undefined) return;
   const { revalidation } = await parts.leader(signal);
-  await revalidation.checkOpened(inode, link, signal);
-  if (firstLinkOf(parts.store, inode) === undefined) throw noInode(inode);
+  if (!(await revalidation.checkOpened(inode, signal))) throw noInode(inode);
 }
 
 /** As `freshen`, for all directories that a path leads through. */

@@ -59,12 +59,12 @@ export function dropBase({ state }: Context, { parent, name }: Link): void {
 
 /** Records that the namespace now shows a listed object. */
 export function adoptBase(context: Context, link: Link, entry: UfsEntry): void {
-  const { kind, fingerprint, size, mtime, target } = entry;
+  const { kind, fingerprint, size, mtime, mode, target } = entry;
   if (kind === "directory") return;
   putBase(
     context,
     link,
-    kind === "symlink" ? { target } : { object: { fingerprint, size, mtime } },
+    kind === "symlink" ? { target } : { object: { fingerprint, size, mtime, mode } },
   );
 }
 
@@ -112,7 +112,10 @@ export function advanceBase(
   if (action.kind === "delete" || action.kind === "rename") dropBase(context, link);
   if (skipped || action.kind === "delete" || op.isOutdated === true) return;
   const put = (now: Partial<BaseVersion>) => putBase(context, targetNameOf(op), now);
-  if (stored !== undefined) put({ object: stored });
+  let { copyOf } = base;
+  if (action.kind === "persist") copyOf = action.primary ? undefined : action.version;
+  if (stored !== undefined)
+    put({ object: { ...stored, mode: stored.mode ?? base.object?.mode }, copyOf });
   else if (action.kind === "symlink") put({ target: action.target });
   else if (action.kind === "rename" && base !== absent) put(base);
   else if (action.kind === "migrate" && fingerprint !== undefined && base.object !== undefined) {

@@ -7,6 +7,10 @@
 const mtimePart = 2;
 const localFile = /^((?:[a-z0-9-]+:)?)(\d+)-(-?\d+)-(\d+)(?:-(-?\d+))?(?:-(-?\d+))?$/;
 
+export function isOfLocalFile(fingerprint: string | undefined): fingerprint is string {
+  return fingerprint !== undefined && localFile.test(fingerprint);
+}
+
 /** All parts but the time of the last change of status. */
 function partsOf(fingerprint: string): readonly string[] {
   const parts = localFile

@@ -3,21 +3,58 @@
  *
  * Invariants
  * 1. The object under the first name is the file's content. The others are copies, which Weir
- *    writes but never reads.
+ *    reads only if that object is changed or deleted from outside.
  * 2. When the first name is removed, its object is renamed onto the second (`dropFileLink`). So
  *    the content survives whether or not a copy was ever written.
  * 3. No name escapes rule 2: while a mount has hard links, its trees are removed name by name.
+ * 4. A name that is changed from outside becomes a separate file. The others keep their content.
  */
 import type { MountId, UfsOpId } from "../../lib/ids.ts";
+import type { ObjectVersion } from "../../rpc/conflicts.ts";
+import type { UfsEntry } from "../../rpc/leader-commands.ts";
+import type { PointReader } from "../store/types.ts";
+import { baseOf } from "./base-versions.ts";
 import { type Context, patchMount, refuse } from "./context.ts";
+import { mayBeSameObject } from "./fingerprints.ts";
 import { arrivalKey, ufsOpKey } from "./keys.ts";
 import { type Inode, type Link, storedId, type UfsOp, ufsOp } from "./model.ts";
-import { edgeOf, inodeOf, mountOf } from "./queries.ts";
+import { edgeOf, inodeOf, linksOf, mountOf } from "./queries.ts";
 
 /** Counts a further name that was added or removed. The mount may be gone already. */
 export function countHardLink(context: Context, mountId: MountId, delta: 1 | -1): void {
   const mount = mountOf(context.state, mountId);
   if (mount !== undefined) patchMount(context, mountId, { hardLinks: mount.hardLinks + delta });
+}
+
+/** Returns the names of a file whose objects are copies of its last persisted version. */
+export function currentCopies(
+  reader: PointReader,
+  file: Inode,
+): { link: Link; object: ObjectVersion }[] {
+  if (file.hasFurtherObjects !== true) return [];
+  return linksOf(reader, file.id).flatMap((link) => {
+    const { object, copyOf } = baseOf(reader, link);
+    return object !== undefined && copyOf === file.persistedVersion ? [{ link, object }] : [];
+  });
+}
+
+/** Whether `entry`, listed in `parent`, is an outside version under one of a file's hard links. */
+export function hasDiverged(
+  reader: PointReader,
+  file: Inode,
+  parent: Link["parent"],
+  entry: UfsEntry,
+): boolean {
+  if (file.kind !== "file" || file.nlink < 2) return false;
+  const { object } = baseOf(reader, { parent, name: entry.name });
+  if (object === undefined) return true;
+  // A queued operation may have set the mtime already.
+  const hasNewTime = mountOf(reader, file.mountId)?.pendingOps !== 0;
+  if (mayBeSameObject(object.fingerprint, entry.fingerprint, { hasNewTime })) return false;
+  // Weir's own moves can change an ETag or a layer, but keep size and mtime (to a millisecond).
+  const isListedTime = ({ sec, nsec }: Inode["mtime"]) =>
+    Math.abs((sec - entry.mtime.sec) * 1e9 + nsec - entry.mtime.nsec) < 1e6;
+  return entry.size !== object.size || ![object.mtime, file.mtime].some(isListedTime);
 }
 
 /** Whether the operation writes a copy of a file or symbolic link under a further name. */

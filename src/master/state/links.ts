@@ -164,6 +164,12 @@ export function removeLink(context: Context, child: Inode, link: Link, nlink?: n
   context.notes.link(link.parent, child.id);
 }
 
+/** Makes one of a file's names the first, whose object is its content. */
+export function makeFirstLink(context: Context, { id }: Inode, link: Link): void {
+  const rest = linksOf(context.state, id).filter((each) => !isSameLink(each, link));
+  setLinks(context, id, [link, ...rest]);
+}
+
 function isSameLink(a: Link, b: Link): boolean {
   return a.parent === b.parent && a.name === b.name;
 }

@@ -9,7 +9,7 @@ import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/command-result.ts";
 import type { Command } from "../../rpc/commands.ts";
 import type { UfsEntry } from "../../rpc/leader-commands.ts";
-import { adoptBase, releaseName } from "./base-versions.ts";
+import { adoptBase, baseOf, releaseName } from "./base-versions.ts";
 import {
   type Context,
   makeInode,
@@ -19,6 +19,7 @@ import {
   refuse,
 } from "./context.ts";
 import { mayBeSameObject } from "./fingerprints.ts";
+import { currentCopies, hasDiverged, unwrittenName } from "./hard-links.ts";
 import { arrivalKey, tombKey } from "./keys.ts";
 import {
   addEdge,
@@ -26,13 +27,14 @@ import {
   forgetDirectory,
   forgetFileLink,
   isValidName,
+  makeFirstLink,
   maxTargetBytes,
 } from "./links.ts";
 import { needRoomToShow } from "./heights.ts";
 import type { Inode, Link, Mount } from "./model.ts";
 import { placeholdersFor } from "./pending-attributes.ts";
-import { edgeOf, firstLinkOf, inodeOf, isReachable, mountOf } from "./queries.ts";
-import { storeMayHold } from "./ufsops.ts";
+import { edgeOf, firstLinkOf, inodeOf, isReachable, linksOf, mountOf } from "./queries.ts";
+import { storeMayHold, writeFurtherName } from "./ufsops.ts";
 import type { PointReader } from "../store/types.ts";
 import { withoutLineage } from "./without-lineage.ts";
 
@@ -101,7 +103,7 @@ function takeEntry(context: Context, at: Place, entry: UfsEntry): void {
   }
   const of = inodeOf(context.state, existing.child)!;
   if (hasArrival(context, at, entry.name)) return;
-  if (isSameKind(of, entry)) {
+  if (isSameKind(of, entry) && !hasDiverged(context.state, of, directory.id, entry)) {
     const link: Link = { parent: directory.id, name: entry.name };
     if (isContentName(context.state, of, link)) refresh(context, of, entry);
     takeAsStored(context, of);
@@ -180,13 +182,29 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
 /** A file whose object changed in the store gets the new content as its next version; a pending change here wins. */
 function refresh(context: Context, of: Inode, entry: UfsEntry): void {
   if (!isRefreshable(of) || entry.kind !== "file") return;
-  const { size, fingerprint, mtime } = entry;
+  const { fingerprint } = entry;
   const source = of.source!;
   if (source.fingerprint === fingerprint) return;
   // The end of the change that was asked for here says how the object looks with it.
   const isChanging = of.attributesOp !== undefined;
   if (isChanging && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: true })) return;
-  adoptBase(context, firstLinkOf(context.state, of.id)!, entry);
+  adoptBase(context, firstLinkOf(context.state, of.id)!, { ...entry, mode: of.mode });
+  if (of.nlink > 1 && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: false })) {
+    // A new ctime alone is no reason to write every copy again.
+    patchUnseen(context, of.id, { source: { ...source, fingerprint } });
+    return;
+  }
+  takeContent(context, of, entry);
+  const now = inodeOf(context.state, of.id)!;
+  for (const link of linksOf(context.state, of.id).slice(1)) writeFurtherName(context, now, link);
+}
+
+/** Makes an object the next version of a clean file. */
+function takeContent(
+  context: Context,
+  of: Inode,
+  { size, fingerprint, mtime, holes }: Pick<UfsEntry, "size" | "fingerprint" | "mtime" | "holes">,
+): void {
   if (of.readers !== undefined) context.notes.events.push({ kind: "inputChanged", inode: of.id });
   patchInode(context, of.id, {
     size,
@@ -196,7 +214,7 @@ function refresh(context: Context, of: Inode, entry: UfsEntry): void {
       writeId: context.position as number as WriteId,
       fingerprint,
       size,
-      holes: entry.holes,
+      holes,
     },
     version: of.version + 1,
     persistedVersion: of.version + 1,
@@ -229,9 +247,33 @@ function takeAway(
   const of = inodeOf(context.state, inode)!;
   if (of.childCount > 0 || staysWithout(of, mount, { isReplaced })) return false;
   const link: Link = { parent: directory.id, name };
+  const needsHeir = of.kind === "file" && of.nlink > 1 && isContentName(context.state, of, link);
+  if (needsHeir && !promoteCopy(context, of)) return false;
   if (of.kind === "directory") forgetDirectory(context, of, link);
   else forgetFileLink(context, of, link);
   releaseName(context, link);
+  return true;
+}
+
+/**
+ * Takes a clean file's content from another hard link, because the first has lost its object.
+ * Returns false while queued operations on the other names still rely on the first.
+ */
+function promoteCopy(context: Context, file: Inode): boolean {
+  const { state } = context;
+  const others = linksOf(state, file.id).slice(1);
+  const isArriving = (link: Link) =>
+    state.get(arrivalKey(link.parent, link.name)) !== undefined &&
+    unwrittenName(context, file, link) === undefined;
+  if (others.some(isArriving)) return false;
+  const current = currentCopies(state, file).find(({ link }) => !isContentName(state, file, link));
+  const heir = current?.link ?? others.find((link) => baseOf(state, link).object !== undefined);
+  if (heir === undefined) return true;
+  const object = baseOf(state, heir).object!;
+  makeFirstLink(context, file, heir);
+  if (current === undefined) takeContent(context, file, object);
+  else
+    patchInode(context, file.id, { source: { ...file.source!, fingerprint: object.fingerprint } });
   return true;
 }
 

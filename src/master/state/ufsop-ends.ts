@@ -16,7 +16,7 @@ import { advanceBase, baseOf, releaseName, sourceNameOf, targetNameOf } from "./
 import { afterSkipped } from "./conflicts.ts";
 import { markPersisted, moveSource } from "./content.ts";
 import { type Context, patchInode, patchUnseen, refuse } from "./context.ts";
-import { mayBeSameObject } from "./fingerprints.ts";
+import { isOfLocalFile, mayBeSameObject } from "./fingerprints.ts";
 import { ufsOpKey } from "./keys.ts";
 import { type Inode, type Link, type UfsOp, ufsOp } from "./model.ts";
 import { keepRenameTargets, noteOldFingerprint, restoreFromUfs } from "./old-objects.ts";
@@ -56,7 +56,7 @@ function finish(context: Context, op: UfsOp, done: Omit<Of<"ufsDone">, "kind" | 
   // A failed overwrite may have given the name up meanwhile.
   if (op.action.kind === "persist" || op.action.kind === "rename")
     releaseName(context, targetNameOf(op));
-  settle(context, op, done);
+  settle(context, op, { ...done, actedOn: done.stored && object?.fingerprint });
   // A name that never reached the UFS has nothing to move or delete: that is no conflict.
   if (done.skipped === true && (object ?? target) !== undefined) afterSkipped(context, op);
 }
@@ -200,6 +200,8 @@ export function forgetOp(context: Context, op: UfsOp): void {
 }
 
 interface End {
+  /** The fingerprint of the base version that the worker verified. */
+  readonly actedOn?: string | undefined;
   readonly fingerprint: string | undefined;
   readonly error: string | undefined;
   readonly aside?: boolean | undefined;
@@ -241,13 +243,13 @@ function settle(context: Context, op: UfsOp, done: End): void {
       break;
     case "rename":
     case "setAttributes":
-      if (isWritten && isStillIts(context, op, of.oldObject?.fingerprint, fingerprint)) {
+      if (isWritten && isStillIts(context, op, of.oldObject?.fingerprint, done)) {
         noteOldFingerprint(context, of, fingerprint);
       }
       // Who asks for the former content would not recognise it.
       if (of.former !== undefined) patchInode(context, of.id, { former: undefined });
       // The object is the same, but what tells it from others may have changed with its name or times.
-      if (!isStillIts(context, op, of.source?.fingerprint, fingerprint)) return;
+      if (!isStillIts(context, op, of.source?.fingerprint, done)) return;
       if (isWritten && of.source !== undefined) {
         patchUnseen(context, of.id, { source: { ...of.source, fingerprint } });
       }
@@ -276,13 +278,20 @@ function isStillIts(
   context: Context,
   { action, mountId }: UfsOp,
   before: string | undefined,
-  after: string | undefined,
+  { fingerprint: after, actedOn }: End,
 ): boolean {
   if (before === undefined || after === undefined) return false;
   // A union tells of a file that it moved only if it is that one: it may lie in another layer now.
   if (action.kind === "rename" && mountOf(context.state, mountId)?.layers !== undefined)
     return true;
   const hasNewTime = action.kind === "setAttributes" && action.mtime !== undefined;
+  // A local file with hard links in the UFS gets a new mtime by being copied.
+  if (
+    hasNewTime &&
+    isOfLocalFile(actedOn) &&
+    mayBeSameObject(before, actedOn, { hasNewTime: false })
+  )
+    return true;
   return mayBeSameObject(before, after, { hasNewTime });
 }
 

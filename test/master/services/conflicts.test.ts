@@ -5,7 +5,7 @@
  */
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
-import { mkdtemp, rm } from "node:fs/promises";
+import { link as hardLink, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Readable } from "node:stream";
@@ -14,6 +14,13 @@ import { CreateBucketCommand, S3Client } from "@aws-sdk/client-s3";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { decode } from "../../../src/lib/schema.ts";
 import { findConflicts } from "../../../src/master/services/conflicts.ts";
+import { ChangedNames } from "../../../src/master/services/changed-names.ts";
+import { DirectorySync, noCounts } from "../../../src/master/services/directory-sync.ts";
+import {
+  Revalidation,
+  type RevalidationOptions,
+} from "../../../src/master/services/revalidation.ts";
+import { StoreLister } from "../../../src/master/services/store-lister.ts";
 import { conflictName } from "../../../src/master/state/conflicts.ts";
 import { conflict } from "../../../src/master/state/model.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
@@ -323,6 +330,131 @@ for (const [title, open] of Object.entries(stores)) {
       await outside("b");
       await expect({ a: ours, b: "theirs", "b~": ours, c: ours }, ["copy"]);
     });
+
+    /** Syncs the top directory, or one name in it. */
+    const sync = async (name?: string) => {
+      const { machine, leader, clock } = world;
+      const reader = machine.state;
+      const syncer = new DirectorySync({
+        reader,
+        lister: new StoreLister({
+          reader,
+          clock,
+          dispatcher: leader.dispatcher,
+          appliedIndex: () => machine.index,
+          moveOf: () => undefined,
+        }),
+        changed: new ChangedNames(reader),
+        propose: (commands) => world.propose(leader, commands),
+      });
+      const run = { directory: world.top, startedAtMs: 0, counts: noCounts(), onPage: () => true };
+      const signal = AbortSignal.any([]);
+      const work = name === undefined ? syncer.run(run, signal) : syncer.one(run, name, signal);
+      let isOver = false;
+      await Promise.all([work.finally(() => (isOver = true)), world.runUntil(() => isOver)]);
+    };
+    /** Stores one file under the names a, b and c. */
+    const linked = async () => {
+      const content = write("a");
+      for (const path of ["b", "c"])
+        world.machine.done({ kind: "link", inode: inode("a"), ...link(path) });
+      await world.settle();
+      return content;
+    };
+    const append = (path: string) => {
+      world.writeEnd(inode(path), { from: 24, to: 30, release: true });
+      return world.contentOf(inode(path));
+    };
+
+    it("applies a chmod to a file that was replaced before the call", async () => {
+      await stored("a");
+      await outside("a");
+      const unchanged = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+      const chmod = {
+        kind: "setAttributes",
+        inode: inode("a"),
+        mode: 0o600,
+        ...unchanged,
+      } as const;
+      const options: Partial<RevalidationOptions> = { reader: world.machine.state };
+      for (const { name } of new Revalidation(options as RevalidationOptions).namesFor([chmod]))
+        await sync(name);
+      world.machine.done(chmod);
+      await expect({ a: "theirs" }, []);
+      assert.equal((await ufs.stat("a"))?.mode, 0o600);
+      assert.equal(await world.read(inode("a")), "theirs");
+    });
+
+    for (const [changed, other] of [
+      ["a", "b"],
+      ["b", "a"],
+    ] as const) {
+      it(`detaches the hard link ${changed} when it is replaced outside`, async () => {
+        const old = await linked();
+        await outside(changed);
+        await sync();
+        assert.equal(await world.read(inode(changed)), "theirs");
+        assert.equal(await world.read(inode(other)), old);
+        const ours = append(other);
+        await expect({ [changed]: "theirs", [other]: ours, c: ours }, []);
+      });
+    }
+
+    it("keeps hard links together through its own changes", async () => {
+      await linked();
+      touch("a");
+      rename("b", "d");
+      unlink("a");
+      await world.settle();
+      await sync();
+      assert.equal(inode("c"), inode("d"));
+    });
+
+    for (const isSynced of [true, false]) {
+      it(`appends to a hard link after ${isSynced ? "a known" : "an unnoticed"} delete of the first name`, async () => {
+        await linked();
+        await ufs.delete("a", { of: "file" });
+        if (isSynced) await sync("a");
+        const ours = append("b");
+        await expect({ ...(!isSynced && { a: ours }), b: ours, c: ours }, []);
+      });
+    }
+
+    it("completes a conflict copy from another hard link", async () => {
+      await linked();
+      const ours = append("b");
+      await outside("a");
+      await expect({ a: "theirs", "a~": ours, b: ours, c: ours }, ["copy"]);
+    });
+
+    if (open === local) {
+      it("touches one of the hard links that the UFS had without changing the others", async () => {
+        const root = new URL(ufs.uri).pathname;
+        await outside("a");
+        for (const name of ["b", "c"]) await hardLink(join(root, "a"), join(root, name));
+        await sync();
+        touch("a");
+        await world.settle();
+        unlink("b");
+        await expect({ a: "theirs", c: "theirs" }, []);
+        assert.equal((await ufs.stat("a"))?.mtime.sec, 5);
+        for (const name of ["a", "c"]) assert.equal(await world.read(inode(name)), "theirs");
+      });
+    }
+
+    if (open !== bucket) {
+      it("does not grant permissions again that were removed outside", async () => {
+        await stored("a");
+        await ufs.setAttributes("a", { mode: 0o640 });
+        await stored("a");
+        assert.equal((await ufs.stat("a"))?.mode, 0o640);
+        await ufs.setAttributes("a", { mode: 0o600 });
+        await sync();
+        rename("a", "b");
+        await expect({ b: write("b") }, []);
+        assert.equal((await ufs.stat("b"))?.mode, 0o600);
+      });
+    }
 
     if (open === union) {
       it("does not delete an outside file that a higher layer hides", async () => {

@@ -19,14 +19,14 @@ import {
   type WriteId,
 } from "../src/lib/ids.ts";
 import { silentLogger } from "../src/lib/logger.ts";
-import { encode } from "../src/lib/schema.ts";
-import { ChangeFeed } from "../src/master/services/change-feed.ts";
-import { MachineHost } from "../src/master/services/machine-host.ts";
-import { lookup } from "../src/master/state/queries.ts";
-import { openStateStore } from "../src/master/store/level-store.ts";
-import type { StateStore } from "../src/master/store/types.ts";
+import { encode } from "../src/lib/codec/schema.ts";
+import { ChangeFeed } from "../src/master/reads/change-feed.ts";
+import { MachineHost } from "../src/master/runtime/machine-host.ts";
+import { lookup } from "../src/master/state/core/queries.ts";
+import { openStateStore } from "../src/master/metastore/level-store.ts";
+import type { StateStore } from "../src/master/metastore/types.ts";
 import type { Entry, Index, Term } from "../src/raft/types.ts";
-import { type Command, entryPayload, type Request } from "../src/rpc/commands.ts";
+import { type Command, entryPayload, type Request } from "../src/rpc/protocol/commands.ts";
 import { type Figure, figure } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
 

@@ -8,7 +8,7 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
-import { freePorts } from "../test/lib/free-ports.ts";
+import { freePorts } from "../test/support/free-ports.ts";
 
 export interface EtcdFigures {
   /** Puts per second over 60 s with 1,000 clients, each write synced by a majority. */

@@ -2,8 +2,8 @@
  * `eviction`: how many uses of files a tier finds that holds a part of them, as programs used them once (test/traces), by
  * LRFU beside LRU, and what could be found at most by who knows the future. Pure computation: the same on every machine.
  */
-import { loadConfig } from "../src/lib/config.ts";
-import { byFuture, byOrder, hitRate, readTrace } from "../test/lib/access-trace.ts";
+import { loadConfig } from "../src/lib/config/config.ts";
+import { byFuture, byOrder, hitRate, readTrace } from "../test/support/access-trace.ts";
 import { compare, type Figure, figure } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
 

@@ -14,11 +14,15 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type InodeId, rootInodeId } from "../src/lib/ids.ts";
-import { masterApi } from "../src/rpc/master-api.ts";
-import type { MasterConnection } from "../src/rpc/master-connection.ts";
+import { masterApi } from "../src/rpc/protocol/master-api.ts";
+import type { MasterConnection } from "../src/rpc/discovery/master-connection.ts";
 import { buildForBench } from "./build.ts";
-import { ListingWorker, MasterCluster, TestSession } from "../test/integration/master-cluster.ts";
-import { eventually } from "../test/lib/eventually.ts";
+import {
+  ListingWorker,
+  MasterCluster,
+  TestSession,
+} from "../test/integration/support/master-cluster.ts";
+import { eventually } from "../test/support/eventually.ts";
 import { failoverPhases } from "./failover-phases.ts";
 import { type Figure, figure, percentile } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";

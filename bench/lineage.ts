@@ -13,8 +13,8 @@ import { buffer } from "node:stream/consumers";
 import { promisify } from "node:util";
 import { WeirClient } from "../src/client/client.ts";
 import { silentLogger } from "../src/lib/logger.ts";
-import { eventually } from "../test/lib/eventually.ts";
-import { type LocalCluster, withCluster } from "../test/lib/local-cluster.ts";
+import { eventually } from "../test/support/eventually.ts";
+import { type LocalCluster, withCluster } from "../test/support/local-cluster.ts";
 import { buildForBench } from "./build.ts";
 import { compare, type Figure, figure, shown, timed } from "./figure.ts";
 import {

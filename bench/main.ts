@@ -14,14 +14,14 @@ const benches: Readonly<
   apply: () => import("./apply.ts"),
   metadata: () => import("./metadata.ts"),
   failover: () => import("./failover.ts"),
-  scale: () => import("./scale.ts"),
+  scale: () => import("./scale/scale.ts"),
   stream: () => import("./stream.ts"),
   fuse: () => import("./fuse.ts"),
   s3: () => import("./s3.ts"),
   lineage: () => import("./lineage.ts"),
   load: () => import("./load.ts"),
   eviction: () => import("./eviction.ts"),
-  containers: () => import("./containers.ts"),
+  containers: () => import("./block-files.ts"),
 };
 
 export interface BenchOptions {

@@ -7,8 +7,8 @@ import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { CreateBucketCommand } from "@aws-sdk/client-s3";
 import type { WeirClient } from "../src/client/client.ts";
-import type { LocalCluster } from "../test/lib/local-cluster.ts";
-import { s3Server } from "../test/lib/s3-server.ts";
+import type { LocalCluster } from "../test/support/local-cluster.ts";
+import { s3Server } from "../test/support/servers/s3-server.ts";
 import { compare, type Figure, figure, percentile, timed } from "./figure.ts";
 import { optionsOf, plainClient } from "./s3.ts";
 

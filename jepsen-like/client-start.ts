@@ -1,7 +1,7 @@
 /** What the process of a client is told at its start, and how it tells what it does. */
 import { readFileSync } from "node:fs";
 import { type Random, sleep } from "../src/lib/clock.ts";
-import { type Config, loadConfig } from "../src/lib/config.ts";
+import { type Config, loadConfig } from "../src/lib/config/config.ts";
 import { encodeLine, type Timed } from "./history.ts";
 import { randomOf } from "./nemesis.ts";
 import type { RunOptions } from "./workload.ts";

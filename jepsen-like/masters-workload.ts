@@ -2,11 +2,11 @@
 import type { Session } from "../src/client/session.ts";
 import { type ErrorCode, hasCode, knownCode, WeirError } from "../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../src/lib/ids.ts";
-import type { ClientCommand } from "../src/rpc/client-commands.ts";
-import { masterApi } from "../src/rpc/master-api.ts";
-import type { CallOptions, MasterConnection } from "../src/rpc/master-connection.ts";
-import type { Method } from "../src/rpc/method.ts";
-import type { FileStatus } from "../src/rpc/namespace.ts";
+import type { ClientCommand } from "../src/rpc/protocol/client-commands.ts";
+import { masterApi } from "../src/rpc/protocol/master-api.ts";
+import type { CallOptions, MasterConnection } from "../src/rpc/discovery/master-connection.ts";
+import type { Method } from "../src/rpc/transport/method.ts";
+import type { FileStatus } from "../src/rpc/protocol/namespace.ts";
 import type { ClientStart } from "./client-start.ts";
 import type { FaultKind } from "./faults/kinds.ts";
 import type { Operation, Result, Violation } from "./history.ts";

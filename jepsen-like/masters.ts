@@ -1,9 +1,9 @@
 /** What a run asks the masters themselves. */
-import type { RpcClient } from "../src/rpc/client.ts";
-import { masterApi } from "../src/rpc/master-api.ts";
-import type { MasterConnection } from "../src/rpc/master-connection.ts";
-import { eventually } from "../test/lib/eventually.ts";
-import { damageIn } from "../test/lib/fsck.ts";
+import type { RpcClient } from "../src/rpc/transport/client.ts";
+import { masterApi } from "../src/rpc/protocol/master-api.ts";
+import type { MasterConnection } from "../src/rpc/discovery/master-connection.ts";
+import { eventually } from "../test/support/eventually.ts";
+import { damageIn } from "../test/support/fsck.ts";
 
 /** With masters that have just come back, on a busy machine. */
 const patienceMs = 60_000;

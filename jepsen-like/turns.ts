@@ -3,7 +3,7 @@
  * directory. So each object has a history that can be searched for an order that explains it (linearizability.ts).
  */
 import type { InodeId } from "../src/lib/ids.ts";
-import { eventually } from "../test/lib/eventually.ts";
+import { eventually } from "../test/support/eventually.ts";
 import { groupBy, type Operation, type Result, type Violation } from "./history.ts";
 import { checkLinearizable, type Specification } from "./linearizability.ts";
 import { type ClientOptions, directoryOf } from "./masters-workload.ts";

@@ -4,10 +4,10 @@
  */
 import { join } from "node:path";
 import { systemClock } from "../src/lib/clock.ts";
-import type { Config } from "../src/lib/config.ts";
+import type { Config } from "../src/lib/config/config.ts";
 import { silentLogger } from "../src/lib/logger.ts";
-import { MasterConnection } from "../src/rpc/master-connection.ts";
-import { LocalCluster, type LocalClusterOptions } from "../test/lib/local-cluster.ts";
+import { MasterConnection } from "../src/rpc/discovery/master-connection.ts";
+import { LocalCluster, type LocalClusterOptions } from "../test/support/local-cluster.ts";
 import { runClient } from "./clients.ts";
 import { Proxies } from "./cluster/proxies.ts";
 import { hostIn, type Names, surround, type Surroundings } from "./cluster/surroundings.ts";

@@ -5,7 +5,7 @@
  * Usage: node --import tsx scripts/run-tests.ts [PHASE …]
  */
 import { availableParallelism, constants } from "node:os";
-import { s3Server } from "../test/lib/s3-server.ts";
+import { s3Server } from "../test/support/servers/s3-server.ts";
 import { readCommandLine, refuse } from "./command-line.ts";
 import { runCommand, runMocha } from "./tests/execute.ts";
 import { type Need, needs, needsOf, probeNeeds, switchedOff } from "./tests/needs.ts";

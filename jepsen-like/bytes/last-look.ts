@@ -1,7 +1,7 @@
 /** What there is when all is healed: as any client sees it, and then in the stores. */
 import type { WeirClient } from "../../src/client/client.ts";
 import { Weir } from "../../src/client/sdk.ts";
-import { eventually } from "../../test/lib/eventually.ts";
+import { eventually } from "../../test/support/eventually.ts";
 import { sumsOf } from "./content.ts";
 import {
   type BytesOperation,

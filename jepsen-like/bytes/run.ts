@@ -6,7 +6,7 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { WeirClient } from "../../src/client/client.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { eventually } from "../../test/lib/eventually.ts";
+import { eventually } from "../../test/support/eventually.ts";
 import { survivable } from "../faults/kinds.ts";
 import { writeLines } from "../history.ts";
 import type { InflictedFault } from "../nemesis.ts";

@@ -1,9 +1,9 @@
 /** A bucket of a real S3 server, behind a tap that can hold requests up, refuse them, or lose their answers. */
 import { randomUUID } from "node:crypto";
 import type { S3Client } from "@aws-sdk/client-s3";
-import { clientOf } from "../../src/ufs/s3-client.ts";
-import { s3Server } from "../../test/lib/s3-server.ts";
-import { S3Tap } from "../../test/lib/s3-tap.ts";
+import { clientOf } from "../../src/ufs/s3/client.ts";
+import { s3Server } from "../../test/support/servers/s3-server.ts";
+import { S3Tap } from "../../test/support/servers/s3-tap.ts";
 import { lacks } from "../lacks.ts";
 
 export interface Bucket {

@@ -6,7 +6,7 @@
  */
 import { mkdir, readdir, readFile, rm, rmdir, statfs, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { eventually } from "../../test/lib/eventually.ts";
+import { eventually } from "../../test/support/eventually.ts";
 import { run } from "./command.ts";
 
 /** EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH: nothing more is written, not even what the kernel holds. */

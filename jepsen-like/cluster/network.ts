@@ -9,7 +9,7 @@ import { once } from "node:events";
 import { existsSync } from "node:fs";
 import { writeFile } from "node:fs/promises";
 import { fileURLToPath } from "node:url";
-import type { Host } from "../../test/lib/local-cluster.ts";
+import type { Host } from "../../test/support/local-cluster.ts";
 import { compile, run } from "./command.ts";
 
 /** For tests of networks (RFC 2544): none that the machine is in has them. */

@@ -2,9 +2,9 @@
  * What stands in for a network where there can be no hosts: all processes are on loopback, and reach NATS through TCP proxies of their
  * own, as masters reach each other. Requests to masters go past them: a master that does not lead tells where the leader really is.
  */
-import type { Config } from "../../src/lib/config.ts";
-import { freePorts } from "../../test/lib/free-ports.ts";
-import { SwitchableProxy } from "../../test/lib/switchable-proxy.ts";
+import type { Config } from "../../src/lib/config/config.ts";
+import { freePorts } from "../../test/support/free-ports.ts";
+import { SwitchableProxy } from "../../test/support/servers/switchable-proxy.ts";
 import type { Link, Links } from "./network.ts";
 
 export class Proxies implements Links {

@@ -1,6 +1,6 @@
 /** What is around the processes of a run, as far as its faults need it: hosts, disks, machines, a bucket. Each is tried before all starts. */
 import { join } from "node:path";
-import type { Host } from "../../test/lib/local-cluster.ts";
+import type { Host } from "../../test/support/local-cluster.ts";
 import { type Means, needing } from "../faults/kinds.ts";
 import { lacks } from "../lacks.ts";
 import { type Bucket, makeBucket } from "./bucket.ts";

@@ -1,5 +1,5 @@
 /** Disks that are full, fail, or lose their power. */
-import type { ControlledProcess } from "../../test/lib/local-cluster.ts";
+import type { ControlledProcess } from "../../test/support/local-cluster.ts";
 import type { Strikes, Struck } from "../nemesis.ts";
 import { needRunning, startAgain } from "./processes.ts";
 import { one, some, together, type Victims } from "./victims.ts";

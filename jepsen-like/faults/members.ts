@@ -1,9 +1,9 @@
 /** Masters that lose all they have and join anew, and leaders that hand over. */
 import { join } from "node:path";
-import { masterApi } from "../../src/rpc/master-api.ts";
-import type { MasterConnection } from "../../src/rpc/master-connection.ts";
-import { eventually } from "../../test/lib/eventually.ts";
-import type { ControlledProcess } from "../../test/lib/local-cluster.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
+import type { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import { eventually } from "../../test/support/eventually.ts";
+import type { ControlledProcess } from "../../test/support/local-cluster.ts";
 import type { Strikes, Struck } from "../nemesis.ts";
 import { wipe } from "./files.ts";
 import { kill, longestStartMs } from "./processes.ts";

@@ -1,9 +1,9 @@
 /** Faults of the process that serves a client's FUSE mount. Its supervisor must replace it. */
-import { requestRestart } from "../../src/lib/mount-control.ts";
-import { mountAt } from "../../src/lib/mount-table.ts";
-import { eventually } from "../../test/lib/eventually.ts";
-import type { ControlledProcess } from "../../test/lib/local-cluster.ts";
-import { signalProcess } from "../../src/lib/process-identity.ts";
+import { requestRestart } from "../../src/lib/os/mount-control.ts";
+import { mountAt } from "../../src/lib/os/mount-table.ts";
+import { eventually } from "../../test/support/eventually.ts";
+import type { ControlledProcess } from "../../test/support/local-cluster.ts";
+import { signalProcess } from "../../src/lib/os/process-identity.ts";
 import type { Strikes } from "../nemesis.ts";
 import { mayBeKilled } from "./kinds.ts";
 import { longestStartMs } from "./processes.ts";

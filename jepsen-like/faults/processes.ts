@@ -1,7 +1,7 @@
 /** Harm to processes: they are killed or stopped, and come back with what their disks have. */
 import { join } from "node:path";
-import { eventually } from "../../test/lib/eventually.ts";
-import type { ControlledProcess } from "../../test/lib/local-cluster.ts";
+import { eventually } from "../../test/support/eventually.ts";
+import type { ControlledProcess } from "../../test/support/local-cluster.ts";
 import { leaderOf } from "../masters.ts";
 import type { Strikes, Struck } from "../nemesis.ts";
 import { wipe } from "./files.ts";

@@ -1,6 +1,6 @@
 /** Clean shutdowns, each followed by a reboot that clears the memory tiers. Nothing may be lost. */
 import { join } from "node:path";
-import type { ControlledProcess } from "../../test/lib/local-cluster.ts";
+import type { ControlledProcess } from "../../test/support/local-cluster.ts";
 import type { Strikes, Struck } from "../nemesis.ts";
 import { wipe } from "./files.ts";
 import { kindsNamed } from "./kinds.ts";

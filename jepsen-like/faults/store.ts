@@ -1,6 +1,6 @@
 /** A bucket that is away, slow, or asks to slow down. */
 import { sleep } from "../../src/lib/clock.ts";
-import { type S3Tap, slowDown } from "../../test/lib/s3-tap.ts";
+import { type S3Tap, slowDown } from "../../test/support/servers/s3-tap.ts";
 import type { Strikes, Struck } from "../nemesis.ts";
 import type { Victims } from "./victims.ts";
 

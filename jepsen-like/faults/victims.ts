@@ -1,7 +1,7 @@
 /** Who faults can happen to, and how some of them are chosen. */
 import type { Random } from "../../src/lib/clock.ts";
-import type { MasterConnection } from "../../src/rpc/master-connection.ts";
-import type { LocalCluster } from "../../test/lib/local-cluster.ts";
+import type { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import type { LocalCluster } from "../../test/support/local-cluster.ts";
 import type { Names, Surroundings } from "../cluster/surroundings.ts";
 import type { Struck } from "../nemesis.ts";
 

@@ -8,7 +8,7 @@ import { buffer } from "node:stream/consumers";
 import { WeirClient } from "../../src/client/client.ts";
 import { sleep } from "../../src/lib/clock.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { eventually } from "../../test/lib/eventually.ts";
+import { eventually } from "../../test/support/eventually.ts";
 import { bucketMount, localMount, mounts } from "../bytes/setup.ts";
 import { survivable } from "../faults/kinds.ts";
 import { linesOf, writeLines } from "../history.ts";

@@ -12,10 +12,10 @@ import {
   paginateListObjectsV2,
   PutObjectCommand,
 } from "@aws-sdk/client-s3";
-import { temporaryPrefix } from "../../src/lib/store-names.ts";
+import { temporaryPrefix } from "../../src/lib/reserved-names.ts";
 import { httpStatusOf } from "../../src/ufs/errors.ts";
 import { replacedPrefix } from "../../src/ufs/paths.ts";
-import { fingerprintOf } from "../../src/ufs/s3-answers.ts";
+import { fingerprintOf } from "../../src/ufs/s3/responses.ts";
 import type { Bucket } from "../cluster/bucket.ts";
 import type { OutsideOutput } from "./operations.ts";
 

@@ -1,9 +1,9 @@
 /**
  * Bugs that fault runs must find: each breaks a promise of the whole system in a way that needs a cluster, and most of them a fault,
- * to be seen. Some are planted for suites as well (scripts/mutants/), where they have their names and places from.
+ * to be seen. Some are planted for suites as well (test/mutation/), where they have their names and places from.
  */
-import { allMutants } from "../../scripts/mutants/all.ts";
-import type { Bug } from "../../scripts/mutants/mutant.ts";
+import { allMutants } from "../../test/mutation/all.ts";
+import type { Bug } from "../../test/mutation/mutant.ts";
 
 export interface PlantedBug {
   readonly bug: Bug;
@@ -47,7 +47,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "replaces a file that it was told not to",
-      file: "src/master/state/namespace-commands.ts",
+      file: "src/master/state/namespace/commands.ts",
       find: "if (targetEdge !== undefined && command.noReplace) {",
       replace: "if (targetEdge !== undefined && command.noReplace && exchanges) {",
     },
@@ -56,7 +56,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "mounts a store in two places",
-      file: "src/master/state/mount-commands.ts",
+      file: "src/master/state/mounts/commands.ts",
       find: "if (how === undefined) continue;",
       replace: "if (how === undefined || itself === undefined) continue;",
     },
@@ -70,7 +70,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "forgets the sessions when another master leads",
-      file: "src/master/services/housekeeping.ts",
+      file: "src/master/runtime/housekeeping.ts",
       find: "(of.closing || of.expiresAtMs <= now)",
       replace:
         "(of.closing || this.#options.clock.monotonicMs() - this.#options.reign.sinceMs < 1000)",
@@ -127,7 +127,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "evicts the only copy",
-      file: "src/worker/eviction.ts",
+      file: "src/worker/tiers/eviction.ts",
       find: "return !candidate.kept && isMovable(candidate);",
       replace: "return isMovable(candidate);",
     },
@@ -136,7 +136,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "lets a file be written to its store after it was deleted",
-      file: "src/master/state/ufsops.ts",
+      file: "src/master/state/writeback/queue.ts",
       find: 'return of.persistence !== "none" || of.persistedVersion > 0 || of.persistOp !== undefined;',
       replace: 'return of.persistence === "persisted" || of.persistedVersion > 0;',
     },
@@ -145,7 +145,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "overwrites whatever the UFS has, without comparing it with the base version",
-      file: "src/worker/write-back.ts",
+      file: "src/worker/writeback/executor.ts",
       find: "const seen = await this.#checks.lookAtTarget(path);",
       replace:
         "const seen = await this.#checks.lookAtTarget(path); if (seen) return seen.fingerprint;",

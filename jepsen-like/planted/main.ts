@@ -7,8 +7,8 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { readCommandLine, refuse } from "../../scripts/command-line.ts";
-import { misplaced, plant } from "../../scripts/mutants/mutant.ts";
-import { copyTree } from "../../scripts/mutants/tree.ts";
+import { misplaced, plant } from "../../test/mutation/mutant.ts";
+import { copyTree } from "../../test/mutation/tree.ts";
 import { type PlantedBug, plantedBugs } from "./bugs.ts";
 
 const root = resolve(import.meta.dirname, "../..");

@@ -6,7 +6,7 @@
 import { Weir } from "../../src/client/sdk.ts";
 import { WeirClient } from "../../src/client/client.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { eventually } from "../../test/lib/eventually.ts";
+import { eventually } from "../../test/support/eventually.ts";
 import { checkAppends } from "../checkers/appends.ts";
 import type { Transaction } from "../checkers/transactions.ts";
 import type { Operation } from "../history.ts";

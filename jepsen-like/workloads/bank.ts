@@ -7,8 +7,8 @@
 import { sleep } from "../../src/lib/clock.ts";
 import { hasCode } from "../../src/lib/errors.ts";
 import type { InodeId } from "../../src/lib/ids.ts";
-import type { ClientCommand } from "../../src/rpc/client-commands.ts";
-import { masterApi } from "../../src/rpc/master-api.ts";
+import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import type { Specification } from "../linearizability.ts";
 import {
   type Answer,

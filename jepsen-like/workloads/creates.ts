@@ -4,8 +4,8 @@
  * nothing. The model is in creates-model.ts.
  */
 import { type InodeId, maxCommandsPerEntry } from "../../src/lib/ids.ts";
-import { masterApi } from "../../src/rpc/master-api.ts";
-import { eventually } from "../../test/lib/eventually.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
+import { eventually } from "../../test/support/eventually.ts";
 import {
   type Answer,
   callOne,

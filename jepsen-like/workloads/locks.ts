@@ -8,11 +8,11 @@ import { sleep, systemClock } from "../../src/lib/clock.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, Position, SessionId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import type { ClientCommand } from "../../src/rpc/client-commands.ts";
-import { unwrap } from "../../src/rpc/command-result.ts";
-import { endless } from "../../src/rpc/locks.ts";
-import { masterApi } from "../../src/rpc/master-api.ts";
-import { eventually } from "../../test/lib/eventually.ts";
+import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
+import { unwrap } from "../../src/rpc/protocol/command-result.ts";
+import { endless } from "../../src/rpc/posix/locks.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
+import { eventually } from "../../test/support/eventually.ts";
 import {
   checkLocks,
   type LocksInput,

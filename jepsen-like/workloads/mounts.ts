@@ -6,7 +6,7 @@ import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId } from "../../src/lib/ids.ts";
-import { masterApi } from "../../src/rpc/master-api.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import type { Specification } from "../linearizability.ts";
 import {
   type Answer,

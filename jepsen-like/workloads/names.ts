@@ -3,9 +3,9 @@
  * for a short while (turns.ts).
  */
 import type { InodeId } from "../../src/lib/ids.ts";
-import type { ClientCommand } from "../../src/rpc/client-commands.ts";
-import { masterApi } from "../../src/rpc/master-api.ts";
-import type { FileStatus } from "../../src/rpc/namespace.ts";
+import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
+import type { FileStatus } from "../../src/rpc/protocol/namespace.ts";
 import {
   type Answer,
   type ClientOptions,

@@ -3,8 +3,8 @@
  * the same few elements, and each must be had by exactly one (checkers/queue.ts).
  */
 import type { InodeId } from "../../src/lib/ids.ts";
-import { masterApi } from "../../src/rpc/master-api.ts";
-import { eventually } from "../../test/lib/eventually.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
+import { eventually } from "../../test/support/eventually.ts";
 import {
   checkQueue,
   type QueueInput,

@@ -3,8 +3,8 @@
  * of a directory: `user.value` has it, and `user.is-VALUE` is there while it is that one. So who removes the second by its name
  * compares, and all of a change is one request that is done whole or not at all.
  */
-import type { ClientCommand } from "../../src/rpc/client-commands.ts";
-import { masterApi } from "../../src/rpc/master-api.ts";
+import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import type { Specification } from "../linearizability.ts";
 import {
   type Answer,

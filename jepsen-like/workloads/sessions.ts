@@ -6,10 +6,10 @@
 import { sleep } from "../../src/lib/clock.ts";
 import { hasCode } from "../../src/lib/errors.ts";
 import type { InodeId, SessionId } from "../../src/lib/ids.ts";
-import type { ClientCommand } from "../../src/rpc/client-commands.ts";
-import { unwrap } from "../../src/rpc/command-result.ts";
-import { masterApi } from "../../src/rpc/master-api.ts";
-import { eventually } from "../../test/lib/eventually.ts";
+import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
+import { unwrap } from "../../src/rpc/protocol/command-result.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
+import { eventually } from "../../test/support/eventually.ts";
 import {
   checkExactlyOnce,
   sessionTimeoutMs,

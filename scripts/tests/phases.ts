@@ -39,7 +39,7 @@ export function testFilesOf({ name }: Phase): string[] {
 function phaseOf(file: string): string {
   const text = readFileSync(join("test", file), "utf8");
   if (text.includes("[needs: fuse]") && !file.startsWith("scripts/")) return "mount";
-  const usesServers = /\[needs: |lib\/(local-cluster|nats-server)\.ts/.test(text);
+  const usesServers = /\[needs: |\/(local-cluster|nats-server)\.ts/.test(text);
   if (usesServers || /^(integration|scripts)\//.test(file)) return "integration";
   if (/^(sim|journal)\//.test(file)) return "simulation";
   return file.endsWith("-model.test.ts") || text.includes("[slow]") ? "model" : "unit";

@@ -8,7 +8,7 @@
  */
 import { type Msg, type NatsConnection, nuid, type Subscription } from "nats";
 import { sleep } from "../lib/clock.ts";
-import { withoutCredentials } from "../lib/config.ts";
+import { withoutCredentials } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import { type CreditOptions, CreditPool } from "./credit.ts";

@@ -4,7 +4,7 @@
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../lib/ids.ts";
-import { type Copies, type Place, readFirstAnswer } from "./first-answer.ts";
+import { type Copies, type Place, readFirstAnswer } from "./hedged-read.ts";
 import type { BlockClient, ContainerId, UfsSource } from "./types.ts";
 
 /** What is needed of a file's layout (`FileLayout` of the RPC fits). */

@@ -26,7 +26,7 @@ import {
   text,
   union,
   unsigned,
-} from "../lib/schema.ts";
+} from "../lib/codec/schema.ts";
 import { WeirError } from "../lib/errors.ts";
 
 const worker = unsigned<WorkerId>();

@@ -1,5 +1,5 @@
 /** The reading end of a block stream: checks order and crc of what arrives, and grants credit as it is consumed. */
-import { crc32 } from "../lib/crc32.ts";
+import { crc32 } from "../lib/codec/crc32.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import { ClientStream } from "./client-stream.ts";

@@ -1,7 +1,7 @@
 /** The sending end of a block stream: as much as the reader's credit allows, and no more. */
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import { freePassing } from "../lib/passing-bytes.ts";
-import { partOf, sumOf } from "../lib/unit-sums.ts";
+import { partOf, sumOf } from "../lib/codec/chunk-checksums.ts";
 import { SendWindow, smallestChunkBytes } from "./credit.ts";
 import type { Message, ReadHeader } from "./messages.ts";
 import type { ServerStream } from "./server-stream.ts";

@@ -6,7 +6,7 @@
  */
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
-import { rememberUnitSums, sumOf, unitSumsOf } from "../lib/unit-sums.ts";
+import { rememberUnitSums, sumOf, unitSumsOf } from "../lib/codec/chunk-checksums.ts";
 import type { CreditShare } from "./credit.ts";
 import type { Message, OpenHeader } from "./messages.ts";
 import type { ServerStream } from "./server-stream.ts";

@@ -4,7 +4,7 @@
  */
 import { WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
-import { partOf, sumOf } from "../lib/unit-sums.ts";
+import { partOf, sumOf } from "../lib/codec/chunk-checksums.ts";
 import { ClientStream } from "./client-stream.ts";
 import type { BlockConnection } from "./connection.ts";
 import { SendWindow, smallestChunkBytes } from "./credit.ts";

@@ -3,7 +3,14 @@
  * groups are numbers. Pure.
  */
 import { WeirError } from "../lib/errors.ts";
-import { type Acl, type AclEntry, aclFault, type AclTag, aclTags, isNamed } from "../rpc/acl.ts";
+import {
+  type Acl,
+  type AclEntry,
+  aclFault,
+  type AclTag,
+  aclTags,
+  isNamed,
+} from "../rpc/posix/acl.ts";
 
 /** What an entry is about; `permissions` is absent where it is only named, to be removed. */
 interface ParsedEntry {

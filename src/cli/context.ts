@@ -1,9 +1,9 @@
 /** What a command gets from the process: streams, environment, and the way to a client. Tests hand in their own. */
 import type { Command } from "commander";
 import type { WeirClient } from "../client/client.ts";
-import type { Config } from "../lib/config.ts";
+import type { Config } from "../lib/config/config.ts";
 import { actingAs } from "./users.ts";
-import { findConfig, readConfig } from "./find-config.ts";
+import { findConfig, readConfig } from "../lib/config/find-config.ts";
 import { type Output, outputTo } from "./output.ts";
 
 export interface CliContext {

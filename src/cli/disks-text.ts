@@ -1,5 +1,5 @@
 /** What the disks of workers suffer from, as people are told. */
-import type { DiskTrouble, WorkerInfo } from "../rpc/namespace.ts";
+import type { DiskTrouble, WorkerInfo } from "../rpc/protocol/namespace.ts";
 import { countOf } from "./output.ts";
 
 /** Lines about those that have any trouble. */

@@ -4,10 +4,10 @@
  */
 import { isMap, isScalar, isSeq, LineCounter, parseDocument } from "yaml";
 import * as z from "zod";
-import { atMountPoint } from "../client/lineages.ts";
+import { atMountPoint } from "../client/admin/lineages.ts";
 import { WeirError } from "../lib/errors.ts";
-import { flawOfJob } from "../rpc/job-flaws.ts";
-import type { Job } from "../rpc/namespace.ts";
+import { flawOfJob } from "../rpc/protocol/job-validation.ts";
+import type { Job } from "../rpc/protocol/namespace.ts";
 import { parsePath } from "./paths.ts";
 import { parseDuration, parseSize } from "./units.ts";
 

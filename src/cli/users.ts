@@ -1,7 +1,7 @@
 /** Users and groups as people type them: by number, or by the names that this machine knows. */
 import { WeirError } from "../lib/errors.ts";
-import { readUserFiles, type Users, usersOf } from "../lib/user-files.ts";
-import type { Caller } from "../rpc/namespace.ts";
+import { readUserFiles, type Users, usersOf } from "../lib/os/user-files.ts";
+import type { Caller } from "../rpc/protocol/namespace.ts";
 
 /** The largest uid or gid. */
 const maxId = 0xffff_fffe;

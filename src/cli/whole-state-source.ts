@@ -1,7 +1,7 @@
 /** Which master to ask for all of its state: any has it, and the leader has other things to do. */
-import type { Config } from "../lib/config.ts";
+import type { Config } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
-import { type MasterView, viewCluster } from "./cluster-view.ts";
+import { type MasterView, viewCluster } from "../client/admin/cluster-view.ts";
 
 /** A follower that is at most so many entries behind the leader is as good a source as the leader. */
 const freshEntries = 1000;

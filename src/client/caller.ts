@@ -1,7 +1,7 @@
 /** In whose name a client asks, and what it can tell by itself of what he may do. */
-import type { SecurityConfig } from "../lib/config.ts";
-import { isMember } from "../rpc/access.ts";
-import type { Caller } from "../rpc/namespace.ts";
+import type { SecurityConfig } from "../lib/config/config.ts";
+import { isMember } from "../rpc/posix/access.ts";
+import type { Caller } from "../rpc/protocol/namespace.ts";
 
 /** The user of this process, by its effective ids. */
 export function processCaller(): Caller {

@@ -4,17 +4,17 @@
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId, SessionId } from "../lib/ids.ts";
-import { permission } from "../rpc/access.ts";
-import { masterApi } from "../rpc/master-api.ts";
-import type { MasterConnection } from "../rpc/master-connection.ts";
-import type { Caller, FileKind, FileStatus, WriteType } from "../rpc/namespace.ts";
-import type { Problem } from "../rpc/problems.ts";
-import { type AccessLists, readAcls, writeAcls } from "./access-lists.ts";
+import { permission } from "../rpc/posix/access.ts";
+import { masterApi } from "../rpc/protocol/master-api.ts";
+import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { Caller, FileKind, FileStatus, WriteType } from "../rpc/protocol/namespace.ts";
+import type { Problem } from "../rpc/protocol/problems.ts";
+import { type AccessLists, readAcls, writeAcls } from "./metadata/acls.ts";
 import { type ClientOptions, type Connection, inNameOf, openConnection } from "./connection.ts";
-import { Copies } from "./copies.ts";
-import { DataPolicies } from "./data-policies.ts";
-import { Effects } from "./effects.ts";
-import { bytesOf, writeAll } from "./file-streams.ts";
+import { Copies } from "./admin/replicas.ts";
+import { DataPolicies } from "./admin/data-policies.ts";
+import { Effects } from "./admin/writeback.ts";
+import { bytesOf, writeAll } from "./files/file-streams.ts";
 import type {
   AttributeChanges,
   DirectoryEntry,
@@ -23,16 +23,16 @@ import type {
   RenameOptions,
 } from "./file-system.ts";
 import type { InodeClient } from "./inode-client.ts";
-import { Lineages } from "./lineages.ts";
-import { Mounts } from "./mounts.ts";
+import { Lineages } from "./admin/lineages.ts";
+import { Mounts } from "./admin/mounts.ts";
 import { splitPath } from "./path-names.ts";
-import { PathPolicies } from "./path-policies.ts";
+import { PathPolicies } from "./admin/path-policies.ts";
 import { type FollowOptions, Paths } from "./paths.ts";
-import { listProblems } from "./problems.ts";
-import { removeTree } from "./removal.ts";
+import { listProblems } from "./admin/problems.ts";
+import { removeTree } from "./metadata/removal.ts";
 import type { SessionTicket } from "./session.ts";
-import { TreeOps } from "./tree-ops.ts";
-import { TreeSync, type TreeSyncOptions, type TreeSyncProgress } from "./tree-sync.ts";
+import { TreeOps } from "./admin/tree-ops.ts";
+import { TreeSync, type TreeSyncOptions, type TreeSyncProgress } from "./admin/tree-sync.ts";
 
 export interface WriteFileOptions {
   readonly writeType?: WriteType | undefined;

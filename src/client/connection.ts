@@ -5,16 +5,16 @@
 import { createBlockClient } from "../blocks/client.ts";
 import { connectBlocks } from "../blocks/connection.ts";
 import { systemClock } from "../lib/clock.ts";
-import type { Config } from "../lib/config.ts";
+import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
-import { MasterConnection } from "../rpc/master-connection.ts";
-import type { Caller } from "../rpc/namespace.ts";
+import { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { Caller } from "../rpc/protocol/namespace.ts";
 import { processCaller } from "./caller.ts";
-import { ChangeFeed, type ChangeListener } from "./change-feed.ts";
+import { ChangeFeed, type ChangeListener } from "./metadata/change-feed.ts";
 import { InodeClient } from "./inode-client.ts";
-import type { RecoveryWait } from "./layouts.ts";
-import { MetadataCache } from "./metadata-cache.ts";
-import { patienceMs } from "./patience.ts";
+import type { RecoveryWait } from "./read/layouts.ts";
+import { MetadataCache } from "./metadata/cache.ts";
+import { patienceMs } from "./timeouts.ts";
 import { Session, type SessionTicket } from "./session.ts";
 
 export interface ClientOptions {

@@ -4,8 +4,14 @@
  * WeirError; `errnoOf` maps its code.
  */
 import type { InodeId } from "../lib/ids.ts";
-import type { FileLock, LockRange, LockWanted } from "../rpc/locks.ts";
-import type { Caller, FileKind, FileStatus, Timestamp, WriteType } from "../rpc/namespace.ts";
+import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
+import type {
+  Caller,
+  FileKind,
+  FileStatus,
+  Timestamp,
+  WriteType,
+} from "../rpc/protocol/namespace.ts";
 
 /** Who and what a new inode belongs to; permission bits 0 … 0o7777. */
 export interface Ownership {

@@ -1,9 +1,9 @@
 /** The file system over a cluster, in terms of inodes, for one caller: its parts together, and how they end. */
 import type { InodeId } from "../lib/ids.ts";
-import type { FileLock, LockRange, LockWanted } from "../rpc/locks.ts";
-import { masterApi } from "../rpc/master-api.ts";
-import type { Caller, FileKind, FileStatus } from "../rpc/namespace.ts";
-import type { ChangeListener } from "./change-feed.ts";
+import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
+import { masterApi } from "../rpc/protocol/master-api.ts";
+import type { Caller, FileKind, FileStatus } from "../rpc/protocol/namespace.ts";
+import type { ChangeListener } from "./metadata/change-feed.ts";
 import type {
   AttributeChanges,
   CreateOptions,
@@ -16,14 +16,14 @@ import type {
   RenameOptions,
   Room,
 } from "./file-system.ts";
-import { FileLocks, type LockOptions } from "./file-locks.ts";
-import { InodeCommands } from "./inode-commands.ts";
-import { InodeMetadata } from "./inode-metadata.ts";
-import type { Layouts } from "./layouts.ts";
-import { OpenFiles } from "./open-files.ts";
+import { FileLocks, type LockOptions } from "./files/file-locks.ts";
+import { InodeCommands } from "./metadata/inode-commands.ts";
+import { InodeMetadata } from "./metadata/inode-metadata.ts";
+import type { Layouts } from "./read/layouts.ts";
+import { OpenFiles } from "./files/open-files.ts";
 import type { PathPlace } from "./path-names.ts";
 import { type InodeClientOptions, makeSharedParts, type SharedParts } from "./shared-parts.ts";
-import { untilPersisted } from "./until-persisted.ts";
+import { untilPersisted } from "./write/until-persisted.ts";
 import type { Workers } from "./workers.ts";
 
 export class InodeClient implements FileSystem {

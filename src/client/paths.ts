@@ -1,11 +1,11 @@
 /** Where paths lead, and the ways to ask the masters about them: all that is done by path stands on it. */
-import type { Config } from "../lib/config.ts";
+import type { Config } from "../lib/config/config.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import { rootInodeId } from "../lib/ids.ts";
-import { masterApi } from "../rpc/master-api.ts";
-import type { MasterConnection } from "../rpc/master-connection.ts";
-import type { Method } from "../rpc/method.ts";
-import type { FileStatus } from "../rpc/namespace.ts";
+import { masterApi } from "../rpc/protocol/master-api.ts";
+import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { Method } from "../rpc/transport/method.ts";
+import type { FileStatus } from "../rpc/protocol/namespace.ts";
 import { processCaller } from "./caller.ts";
 import type { Connection } from "./connection.ts";
 import type { ListOptions } from "./file-system.ts";

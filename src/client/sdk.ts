@@ -14,7 +14,7 @@
  * `WeirError`, whose `code` is of a closed list and whose `outcome` says whether the call may have taken effect.
  */
 import { readFile } from "node:fs/promises";
-import { type Config, loadConfig } from "../lib/config.ts";
+import { type Config, loadConfig } from "../lib/config/config.ts";
 import { silentLogger } from "../lib/logger.ts";
 import type {
   Caller,
@@ -23,14 +23,14 @@ import type {
   LineageNode,
   MountInfo,
   WorkerInfo,
-} from "../rpc/namespace.ts";
-import type { Problem } from "../rpc/problems.ts";
-import type { AccessLists } from "./access-lists.ts";
+} from "../rpc/protocol/namespace.ts";
+import type { Problem } from "../rpc/protocol/problems.ts";
+import type { AccessLists } from "./metadata/acls.ts";
 import { WeirClient, type WriteFileOptions } from "./client.ts";
-import type { RecoveryWait } from "./layouts.ts";
-import { atMountPoint } from "./lineages.ts";
+import type { RecoveryWait } from "./read/layouts.ts";
+import { atMountPoint } from "./admin/lineages.ts";
 import type { FileHandle, RenameOptions } from "./file-system.ts";
-import type { MountChanges, MountOptions, UnionOptions } from "./mount-options.ts";
+import type { MountChanges, MountOptions, UnionOptions } from "./admin/mount-options.ts";
 import { fromText, toText } from "./path-names.ts";
 
 export { type ErrorCode, type Outcome, WeirError } from "../lib/errors.ts";
@@ -40,9 +40,9 @@ export type {
   LineageNode,
   MountInfo,
   WorkerInfo,
-} from "../rpc/namespace.ts";
-export type { Acl, AclEntry, AclTag } from "../rpc/acl.ts";
-export type { AccessLists } from "./access-lists.ts";
+} from "../rpc/protocol/namespace.ts";
+export type { Acl, AclEntry, AclTag } from "../rpc/posix/acl.ts";
+export type { AccessLists } from "./metadata/acls.ts";
 export type { WriteFileOptions } from "./client.ts";
 export type { FileHandle, RenameOptions } from "./file-system.ts";
 export type {
@@ -51,7 +51,7 @@ export type {
   MountChanges,
   MountOptions,
   UnionOptions,
-} from "./mount-options.ts";
+} from "./admin/mount-options.ts";
 export type { Problem, RecoveryWait };
 
 export interface ConnectOptions {

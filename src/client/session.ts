@@ -12,12 +12,12 @@ import type { Clock } from "../lib/clock.ts";
 import { hasCode, WeirError, withOutcomeUnknown } from "../lib/errors.ts";
 import { type InodeId, indexOfPosition, type Position, type SessionId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
-import type { ClientCommand } from "../rpc/client-commands.ts";
-import { type CommandResult, unwrap } from "../rpc/command-result.ts";
-import { masterApi } from "../rpc/master-api.ts";
-import type { MasterConnection } from "../rpc/master-connection.ts";
-import type { Aftermath } from "../rpc/namespace.ts";
-import type { AnswerTime } from "./metadata-cache.ts";
+import type { ClientCommand } from "../rpc/protocol/client-commands.ts";
+import { type CommandResult, unwrap } from "../rpc/protocol/command-result.ts";
+import { masterApi } from "../rpc/protocol/master-api.ts";
+import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { Aftermath } from "../rpc/protocol/namespace.ts";
+import type { AnswerTime } from "./metadata/cache.ts";
 
 /** Sequences that may be open at once; masters keep results of a window of 4,096. */
 const widestWindow = 2048;

@@ -1,28 +1,28 @@
 /** What a file system over a cluster is made of, and what of it all callers of one client have in common. */
 import type { BlockClient } from "../blocks/types.ts";
 import { type Clock, systemRandom } from "../lib/clock.ts";
-import type { Config } from "../lib/config.ts";
+import type { Config } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { InodeId, WriteId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
-import type { MasterConnection } from "../rpc/master-connection.ts";
-import type { Caller } from "../rpc/namespace.ts";
-import { Atimes } from "./atimes.ts";
+import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { Caller } from "../rpc/protocol/namespace.ts";
+import { Atimes } from "./metadata/atimes.ts";
 import { AwakeClock } from "./awake-clock.ts";
-import { CopyChoice } from "./copy-choice.ts";
-import { distanceTo } from "./distance.ts";
-import { Layouts, type RecoveryWait } from "./layouts.ts";
-import { LocalStorage } from "./local-storage.ts";
-import type { MetadataCache } from "./metadata-cache.ts";
-import type { SharedFile } from "./open-file.ts";
-import { LockOwners } from "./lock-owners.ts";
-import { OwnVersions } from "./own-versions.ts";
-import { patienceMs } from "./patience.ts";
-import { ReadBudget } from "./read-ahead.ts";
+import { CopyChoice } from "./read/replica-choice.ts";
+import { distanceTo } from "./read/distance.ts";
+import { Layouts, type RecoveryWait } from "./read/layouts.ts";
+import { LocalStorage } from "./short-circuit/local-storage.ts";
+import type { MetadataCache } from "./metadata/cache.ts";
+import type { SharedFile } from "./files/open-file.ts";
+import { LockOwners } from "./files/lock-owners.ts";
+import { OwnVersions } from "./files/own-versions.ts";
+import { patienceMs } from "./timeouts.ts";
+import { ReadBudget } from "./read/read-ahead.ts";
 import type { Session } from "./session.ts";
-import { SyncedVersions } from "./synced-versions.ts";
+import { SyncedVersions } from "./write/synced-versions.ts";
 import { Workers } from "./workers.ts";
-import { WriteBudget } from "./write-budget.ts";
+import { WriteBudget } from "./write/budget.ts";
 
 /** A worker that the masters have not heard of for so long is read from last. */
 const silentMs = 3000;

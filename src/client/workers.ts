@@ -2,11 +2,11 @@
 import type { Clock } from "../lib/clock.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
-import { RpcClient } from "../rpc/client.ts";
-import { masterApi } from "../rpc/master-api.ts";
-import type { MasterConnection } from "../rpc/master-connection.ts";
-import type { WorkerInfo } from "../rpc/namespace.ts";
-import { workerApi } from "../rpc/worker-api.ts";
+import { RpcClient } from "../rpc/transport/client.ts";
+import { masterApi } from "../rpc/protocol/master-api.ts";
+import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { WorkerInfo } from "../rpc/protocol/namespace.ts";
+import { workerApi } from "../rpc/protocol/worker-api.ts";
 
 /** Age after which the list is fetched anew: beside its use, and from `staleMs` on before it. */
 const freshMs = 2000;

@@ -1,5 +1,5 @@
 /** Attributes of inodes as stat(2) has them: types and devices in the numbers of the kernel, times in milliseconds for libfuse 2. Pure. */
-import type { FileKind, FileStatus, Timestamp } from "../rpc/namespace.ts";
+import type { FileKind, FileStatus, Timestamp } from "../rpc/protocol/namespace.ts";
 
 /** stat(2), with times in milliseconds since 1970. */
 export interface Attributes {

@@ -15,8 +15,8 @@ import type {
   Room,
 } from "../client/file-system.ts";
 import type { InodeId } from "../lib/ids.ts";
-import type { FileLock, LockRange, LockWanted } from "../rpc/locks.ts";
-import type { Caller, FileKind, FileStatus } from "../rpc/namespace.ts";
+import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
+import type { Caller, FileKind, FileStatus } from "../rpc/protocol/namespace.ts";
 
 type Place = Parameters<FileSystem["rename"]>[0];
 

@@ -5,11 +5,11 @@
 import { constants } from "node:fs";
 import { access, mkdir, readdir, realpath, stat } from "node:fs/promises";
 import { dirname, basename, join } from "node:path";
-import { isDeadMount } from "../lib/dead-mount.ts";
+import { isDeadMount } from "../lib/os/dead-mount.ts";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
-import { mountAt, type Mounted } from "../lib/mount-table.ts";
-import { runMountTool } from "../lib/mount-tool.ts";
+import { mountAt, type Mounted } from "../lib/os/mount-table.ts";
+import { runMountTool } from "../lib/os/mount-tool.ts";
 
 const device = "/dev/fuse";
 

@@ -8,11 +8,11 @@
  */
 import type { AttributeChanges, FileHandle, FileSystem } from "../client/file-system.ts";
 import { processCaller } from "../client/caller.ts";
-import type { Config } from "../lib/config.ts";
+import type { Config } from "../lib/config/config.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../lib/ids.ts";
-import { isMember } from "../rpc/access.ts";
-import type { Caller, FileStatus } from "../rpc/namespace.ts";
+import { isMember } from "../rpc/posix/access.ts";
+import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { DerivedFiles } from "./derived-files.ts";
 import { SavedState } from "./saved-state.ts";
 

@@ -12,10 +12,10 @@
 import { readdirSync, readlinkSync } from "node:fs";
 import { createRequire } from "node:module";
 import { hasCode, WeirError } from "../lib/errors.ts";
-import { untilFree } from "../lib/guarded-file.ts";
+import { untilFree } from "../lib/os/guarded-file.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { Activity } from "./activity.ts";
-import type { FileStatus } from "../rpc/namespace.ts";
+import type { FileStatus } from "../rpc/protocol/namespace.ts";
 import { errnoFor } from "./failures.ts";
 import { HiddenFiles } from "./hidden-files.ts";
 import { nameOf, textOf } from "./names.ts";

@@ -21,9 +21,9 @@ import type {
 } from "../client/file-system.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
-import { permission } from "../rpc/access.ts";
-import type { FileLock, LockRange, LockWanted } from "../rpc/locks.ts";
-import type { Caller, FileStatus, Timestamp } from "../rpc/namespace.ts";
+import { permission } from "../rpc/posix/access.ts";
+import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
+import type { Caller, FileStatus, Timestamp } from "../rpc/protocol/namespace.ts";
 import { type Attributes, attributesOf, deviceOf, nodeKindOf } from "./attributes.ts";
 
 export interface Place {

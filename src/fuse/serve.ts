@@ -10,13 +10,13 @@ import { WeirClient } from "../client/client.ts";
 import type { SessionTicket } from "../client/session.ts";
 import { exitCodeOf, toWeirError } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
-import { settingsOfMasters, settingsOfOptions } from "../lib/mount-options.ts";
-import { announceMount } from "../lib/mount-presence.ts";
-import { complain, configOfProcess, die, stopOnSignals } from "../lib/process.ts";
+import { settingsOfMasters, settingsOfOptions } from "../lib/config/mount-options.ts";
+import { announceMount } from "../lib/os/mount-presence.ts";
+import { complain, configOfProcess, die, stopOnSignals } from "../lib/os/process.ts";
 import { intactDrafts } from "./kernel/saved-handles.ts";
 import { SavedState } from "./saved-state.ts";
 import { type RunningMount, startFuse } from "./server.ts";
-import { SessionNote } from "./session-note.ts";
+import { SessionNote } from "./session-file.ts";
 import { awaitTurn, crash, onHandOver, saveLine, tellSupervisor } from "./supervisor/link.ts";
 import { inheritedDescriptor } from "./supervisor/protocol.ts";
 

@@ -8,7 +8,7 @@ import { writeFile } from "node:fs/promises";
 import { processCaller } from "../client/caller.ts";
 import type { FileSystem } from "../client/file-system.ts";
 import { sleep, systemClock } from "../lib/clock.ts";
-import type { Config } from "../lib/config.ts";
+import type { Config } from "../lib/config/config.ts";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import { Activity } from "./activity.ts";
@@ -30,7 +30,7 @@ import {
 import { viewOf } from "./mount-view.ts";
 import { isConnected, mountNative } from "./native.ts";
 import { PosixOperations } from "./operations.ts";
-import { OwnFiles } from "./own-files.ts";
+import { OwnFiles } from "./control-files.ts";
 import { SavedState } from "./saved-state.ts";
 
 /** How long the end of a mount waits for the kernel to let open files go. */

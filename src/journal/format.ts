@@ -24,11 +24,11 @@
  * Files are named ahead of their use:
  * the first frame links to the segment before it (`link`), and a frame of that one says that this one exists (`next`).
  */
-import { crc32 } from "../lib/crc32.ts";
+import { crc32 } from "../lib/codec/crc32.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { Entry, EntryKind, Index, NodeId, Term } from "../raft/types.ts";
 import type { JournalIdentity } from "./types.ts";
-import { needFormatVersion } from "../lib/format-version.ts";
+import { needFormatVersion } from "../lib/codec/format-version.ts";
 
 export const sectorBytes = 512;
 const frameHeaderBytes = 32;

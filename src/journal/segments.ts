@@ -25,7 +25,7 @@ import {
 } from "./format.ts";
 import type { Opening } from "./opening.ts";
 import { nameOfSegment } from "./recovery.ts";
-import { formatVersion } from "../lib/format-version.ts";
+import { formatVersion } from "../lib/codec/format-version.ts";
 
 /** Size of the first segment: an empty journal opens at once, each further one is up to four times as long. */
 const firstSegmentBytes = 1024 * 1024;

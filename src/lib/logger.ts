@@ -1,6 +1,6 @@
 /** Logging as a seam: pino behind a small interface, so that pure parts need not know of it. */
 import { pino } from "pino";
-import { LineOutput } from "./output.ts";
+import { LineOutput } from "./os/output.ts";
 
 export interface Logger {
   debug(fields: object, message: string): void;

@@ -6,7 +6,7 @@ export const maxObjectBytes = 5 * 2 ** 40;
 /** Of an encoded link target. It is stored in user metadata, of which S3 allows 2 KiB. */
 export const maxTargetBytes = 1600;
 
-/** Begins the part of a key that stands for a name which is not UTF-8; see ufs/s3-names.ts. */
+/** Begins the part of a key that stands for a name which is not UTF-8; see ufs/s3/names.ts. */
 export const bytesPrefix = "%B%";
 
 /** Returns the part of a key (text) that stores a name (latin1) which is not escaped. */

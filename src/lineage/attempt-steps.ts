@@ -2,7 +2,7 @@
 import { chown, type FileHandle, lstat, mkdir, open, readdir } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { WeirError } from "../lib/errors.ts";
-import type { Job } from "../rpc/namespace.ts";
+import type { Job } from "../rpc/protocol/namespace.ts";
 import type { JobStart, JobUser } from "./confinement.ts";
 import { hostPath, mountTreeOf, seenPath } from "./mount-tree.ts";
 import { commandOf, fileVariables } from "./placeholders.ts";

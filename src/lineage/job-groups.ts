@@ -7,7 +7,7 @@ import { randomUUID } from "node:crypto";
 import { mkdir, readdir, readFile, rmdir, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
-import type { Job } from "../rpc/namespace.ts";
+import type { Job } from "../rpc/protocol/namespace.ts";
 
 export type JobLimits = Pick<Job, "cpuMillis" | "memoryBytes">;
 

@@ -4,7 +4,7 @@
  * argument. `{{` and `}}` are not special: other braces stay as they are.
  */
 import { WeirError } from "../lib/errors.ts";
-import type { Job } from "../rpc/namespace.ts";
+import type { Job } from "../rpc/protocol/namespace.ts";
 
 /** Host paths of a job's files. */
 export interface JobPaths {

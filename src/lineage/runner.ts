@@ -2,7 +2,7 @@
  * Running the job of one attempt somewhere. The caller has staged the inputs as host files, owns the directory of the
  * attempt, and publishes the outputs; a runner only runs.
  */
-import type { Job } from "../rpc/namespace.ts";
+import type { Job } from "../rpc/protocol/namespace.ts";
 
 /** A file of the machine that runs the job. */
 export interface JobFile {

@@ -1,10 +1,10 @@
 /** Runs one master as a process: `node … main.js --config weir.yaml --name master-1`. */
 import { parseArgs } from "node:util";
 import { createLogger } from "../lib/logger.ts";
-import { configOfProcess, die, sayReady, stopOnSignals } from "../lib/process.ts";
-import { lowerHelpers } from "../lib/thread-priority.ts";
+import { configOfProcess, die, sayReady, stopOnSignals } from "../lib/os/process.ts";
+import { lowerHelpers } from "../lib/os/thread-priority.ts";
 import { startMaster } from "./server.ts";
-import { collectAlone, collectSeldom } from "./collections.ts";
+import { collectAlone, collectSeldom } from "./runtime/gc-tuning.ts";
 
 const doing = "Cannot go on as a master";
 const dieAsMaster = (thrown: unknown) => die(thrown, doing);

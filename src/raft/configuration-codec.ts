@@ -2,7 +2,16 @@
  * The bytes of a configuration: the payload of a `configuration` entry, and what snapshots carry. Equal configurations
  * have equal bytes, since they are part of the replicated state.
  */
-import { boolean, decode, encode, list, optional, struct, text, unsigned } from "../lib/schema.ts";
+import {
+  boolean,
+  decode,
+  encode,
+  list,
+  optional,
+  struct,
+  text,
+  unsigned,
+} from "../lib/codec/schema.ts";
 import type { Configuration } from "./types.ts";
 
 const member = struct({

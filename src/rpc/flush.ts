@@ -2,9 +2,9 @@
 import { sleep, sleepOn, systemClock } from "../lib/clock.ts";
 import { toWeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
-import type { DirtyFiles, FlushProgress } from "./durability.ts";
-import { masterApi } from "./master-api.ts";
-import type { MasterConnection } from "./master-connection.ts";
+import type { DirtyFiles, FlushProgress } from "./protocol/durability.ts";
+import { masterApi } from "./protocol/master-api.ts";
+import type { MasterConnection } from "./discovery/master-connection.ts";
 
 const pollMs = 100;
 const reportEveryMs = 2000;

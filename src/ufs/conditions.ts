@@ -1,7 +1,7 @@
 /** Preconditions of UFS changes, for stores that cannot enforce them atomically. */
 import { createHash } from "node:crypto";
 import { WeirError } from "../lib/errors.ts";
-import { contentPart } from "./local-stat.ts";
+import { contentPart } from "./local/stat.ts";
 import type { Expected } from "./types.ts";
 
 /**

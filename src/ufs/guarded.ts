@@ -14,7 +14,7 @@ import type { Clock } from "../lib/clock.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import { cancellation } from "./errors.ts";
 import { cannot, cannotRename } from "./paths.ts";
-import { StoreHealth } from "./store-health.ts";
+import { StoreHealth } from "./circuit-breaker.ts";
 import type {
   Conditional,
   FileEnd,

@@ -2,13 +2,13 @@
 import { timeoutSignal } from "../lib/clock.ts";
 import { WeirError } from "../lib/errors.ts";
 import { holesOption } from "./holes.ts";
-import { openHttp } from "./http.ts";
-import { LocalFileSystem } from "./local.ts";
+import { openHttp } from "./http/http.ts";
+import { LocalFileSystem } from "./local/local.ts";
 import { readOnlyView } from "./read-only.ts";
-import { openS3 } from "./s3.ts";
+import { openS3 } from "./s3/s3.ts";
 import type { UnderFileSystem, Warn } from "./types.ts";
 import { parseStoreUri, type StoreAddress } from "./uri.ts";
-import { openWebHdfs } from "./webhdfs.ts";
+import { openWebHdfs } from "./webhdfs/webhdfs.ts";
 
 /** Keys that a mount of the scheme may have among its options; unknown ones are refused. */
 const knownOptions = {

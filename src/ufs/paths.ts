@@ -13,7 +13,7 @@ import {
   stagingDirectory,
   temporaryPrefix,
   unlinkedDirectory,
-} from "../lib/store-names.ts";
+} from "../lib/reserved-names.ts";
 
 /** Names of what a write replaced, as long as it may be needed again. */
 export const replacedPrefix = `${temporaryPrefix}old-`;

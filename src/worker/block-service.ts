@@ -11,10 +11,10 @@ import {
   type Demand,
 } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
-import type { BlockLoader } from "./block-loader.ts";
-import type { BlockStore } from "./block-store.ts";
-import type { ContainerWriters } from "./container-sink.ts";
-import type { StagedObject } from "../rpc/namespace.ts";
+import type { BlockLoader } from "./read/block-loader.ts";
+import type { BlockStore } from "./storage/block-store.ts";
+import type { ContainerWriters } from "./storage/sink.ts";
+import type { StagedObject } from "../rpc/protocol/namespace.ts";
 
 /** Asks the masters for the staging object of a container. */
 type FindStaged = (

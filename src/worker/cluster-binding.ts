@@ -4,7 +4,7 @@
  */
 import { WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
-import type { BlockStore } from "./block-store.ts";
+import type { BlockStore } from "./storage/block-store.ts";
 
 /**
  * Notes the cluster in every directory; cached copies of another cluster are dropped.

@@ -8,15 +8,15 @@ import { type BlockClient, containerName } from "../blocks/types.ts";
 import { hasCode } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
-import type { RpcServer } from "../rpc/server.ts";
-import { workerApi } from "../rpc/worker-api.ts";
-import type { BlockLoader } from "./block-loader.ts";
-import type { BlockStore } from "./block-store.ts";
-import type { ContainerWriters } from "./container-sink.ts";
-import { readCopies } from "./layout-source.ts";
+import type { RpcServer } from "../rpc/transport/server.ts";
+import { workerApi } from "../rpc/protocol/worker-api.ts";
+import type { BlockLoader } from "./read/block-loader.ts";
+import type { BlockStore } from "./storage/block-store.ts";
+import type { ContainerWriters } from "./storage/sink.ts";
+import { readCopies } from "./read/layout-source.ts";
 import type { BlockLeases } from "./leases.ts";
 import { serveLocalWrites } from "./local-writes.ts";
-import type { TierDirectory } from "./tier-directory.ts";
+import type { TierDirectory } from "./tiers/directory.ts";
 
 export interface ControlOptions {
   readonly store: BlockStore;

@@ -11,9 +11,9 @@ import { randomBytes } from "node:crypto";
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import { toWeirError } from "../lib/errors.ts";
-import { isDiskError } from "./disk-errors.ts";
-import type { TierDirectory } from "./tier-directory.ts";
-import type { Tier } from "./tiers.ts";
+import { isDiskError } from "./integrity/disk-errors.ts";
+import type { TierDirectory } from "./tiers/directory.ts";
+import type { Tier } from "./tiers/tiers.ts";
 
 /** What each directory says in `uuid-copy`. */
 interface Copy {

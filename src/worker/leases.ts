@@ -3,8 +3,8 @@
  * leases of a connection; they end with it, or when it does not renew in time. So does what the client writes itself.
  */
 import type { Clock } from "../lib/clock.ts";
-import type { BlockStore } from "./block-store.ts";
-import type { Container } from "./container.ts";
+import type { BlockStore } from "./storage/block-store.ts";
+import type { Container } from "./storage/block-file.ts";
 
 interface Holder {
   expiresMs: number;

@@ -6,15 +6,15 @@
  * writer, and only what was flushed stays.
  */
 import { randomInt } from "node:crypto";
-import type { BlockInfo } from "../blocks/block-sums.ts";
+import type { BlockInfo } from "../blocks/block-checksums.ts";
 import { containerName } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
-import { rememberUnitSums, sumOf, unitBytes, unitSumsOf } from "../lib/unit-sums.ts";
-import type { CallContext, RpcServer } from "../rpc/server.ts";
-import { workerApi } from "../rpc/worker-api.ts";
-import type { ContainerWriters, LentContainer } from "./container-sink.ts";
+import { rememberUnitSums, sumOf, unitBytes, unitSumsOf } from "../lib/codec/chunk-checksums.ts";
+import type { CallContext, RpcServer } from "../rpc/transport/server.ts";
+import { workerApi } from "../rpc/protocol/worker-api.ts";
+import type { ContainerWriters, LentContainer } from "./storage/sink.ts";
 import type { BlockLeases } from "./leases.ts";
-import type { TierDirectory } from "./tier-directory.ts";
+import type { TierDirectory } from "./tiers/directory.ts";
 
 export interface LocalWritesOptions {
   readonly writers: ContainerWriters;

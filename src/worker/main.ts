@@ -5,7 +5,7 @@
 import { parseArgs } from "node:util";
 import { exitCodeOf } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
-import { complain, configOfProcess, die, sayReady, stopOnSignals } from "../lib/process.ts";
+import { complain, configOfProcess, die, sayReady, stopOnSignals } from "../lib/os/process.ts";
 import { startWorker } from "./server.ts";
 
 const doing = "Cannot go on as a worker";

@@ -4,12 +4,12 @@ import { toWeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import { flush } from "../rpc/flush.ts";
-import { masterApi } from "../rpc/master-api.ts";
-import type { MasterConnection } from "../rpc/master-connection.ts";
-import type { BlockStore } from "./block-store.ts";
-import type { ContainerWriters } from "./container-sink.ts";
-import type { Container } from "./container.ts";
-import { saveContainers } from "./saved-memory.ts";
+import { masterApi } from "../rpc/protocol/master-api.ts";
+import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { BlockStore } from "./storage/block-store.ts";
+import type { ContainerWriters } from "./storage/sink.ts";
+import type { Container } from "./storage/block-file.ts";
+import { saveContainers } from "./tiers/saved-memory.ts";
 
 const stallMs = 3000;
 /** A service manager may send SIGKILL before the timeout, so slow write-back is not relied on. */

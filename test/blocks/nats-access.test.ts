@@ -11,13 +11,13 @@ import { serveBlocks } from "../../src/blocks/server.ts";
 import type { InodeId, WorkerId, WriteId } from "../../src/lib/ids.ts";
 import { hasCode } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { eventually } from "../lib/eventually.ts";
-import { freePorts } from "../lib/free-ports.ts";
-import { startNatsServer, type TestNatsServer } from "../lib/nats-server.ts";
-import { withTempDir } from "../lib/temp-dir.ts";
+import { eventually } from "../support/eventually.ts";
+import { freePorts } from "../support/free-ports.ts";
+import { startNatsServer, type TestNatsServer } from "../support/servers/nats-server.ts";
+import { withTempDir } from "../support/temp-dir.ts";
 import { MemoryBlockService } from "./memory-service.ts";
 
-const tls = fileURLToPath(new URL("../lib/tls", import.meta.url));
+const tls = fileURLToPath(new URL("../support/tls", import.meta.url));
 const [caFile, certFile, keyFile] = ["authority", "local", "local-key"].map((name) =>
   join(tls, `${name}.pem`),
 ) as [string, string, string];

@@ -6,7 +6,7 @@ import type { NatsConnection } from "nats";
 import { connectBlocks } from "../../src/blocks/connection.ts";
 import { connectInBulk, publishInPlace } from "../../src/blocks/nats-transport.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { startNatsServer, type TestNatsServer } from "../lib/nats-server.ts";
+import { startNatsServer, type TestNatsServer } from "../support/servers/nats-server.ts";
 
 describe("the transport of NATS", () => {
   let server: TestNatsServer;

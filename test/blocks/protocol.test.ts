@@ -13,7 +13,7 @@ import { sleep } from "../../src/lib/clock.ts";
 import { hasCode } from "../../src/lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { startNatsServer, type TestNatsServer } from "../lib/nats-server.ts";
+import { startNatsServer, type TestNatsServer } from "../support/servers/nats-server.ts";
 import { MemoryBlockService } from "./memory-service.ts";
 
 const clusterName = "test";

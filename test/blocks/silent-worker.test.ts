@@ -6,7 +6,7 @@ import { workerSubject } from "../../src/blocks/messages.ts";
 import { serveBlocks } from "../../src/blocks/server.ts";
 import type { InodeId, WorkerId, WriteId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { startNatsServer } from "../lib/nats-server.ts";
+import { startNatsServer } from "../support/servers/nats-server.ts";
 import { MemoryBlockService } from "./memory-service.ts";
 
 const clusterName = "test";

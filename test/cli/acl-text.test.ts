@@ -2,7 +2,7 @@
 import { deepEqual, equal, throws } from "node:assert/strict";
 import fc from "fast-check";
 import { aclLines, parseAclText, withEntries, withoutEntries } from "../../src/cli/acl-text.ts";
-import { type Acl, aclFault, aclOfMode } from "../../src/rpc/acl.ts";
+import { type Acl, aclFault, aclOfMode } from "../../src/rpc/posix/acl.ts";
 
 const plain = { isDefault: false, isNaming: false };
 

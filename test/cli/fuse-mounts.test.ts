@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { mountsText } from "../../src/cli/commands/fuse.ts";
+import { mountsText } from "../../src/cli/commands/fuse/fuse.ts";
 import { complaintIn, readinessIn } from "../../src/cli/fuse-mounts/background.ts";
 import { shellWord } from "../../src/cli/shell-word.ts";
 

@@ -21,10 +21,10 @@ import { lockHolder, takeLock } from "../../src/cli/start/lock.ts";
 import { readPidFiles, writePidFile } from "../../src/cli/start/pid-file.ts";
 import { autoPorts, requireFree, usualPorts } from "../../src/cli/start/ports.ts";
 import { requireFuse, requireSpace } from "../../src/cli/start/preflight.ts";
-import { identify, isAlive, parseStat, signalProcess } from "../../src/lib/process-identity.ts";
-import { loadConfig } from "../../src/lib/config.ts";
-import { eventually } from "../lib/eventually.ts";
-import { withTempDir } from "../lib/temp-dir.ts";
+import { identify, isAlive, parseStat, signalProcess } from "../../src/lib/os/process-identity.ts";
+import { loadConfig } from "../../src/lib/config/config.ts";
+import { eventually } from "../support/eventually.ts";
+import { withTempDir } from "../support/temp-dir.ts";
 
 const gibibyte = 1024 ** 3;
 const mebibyte = 1024 ** 2;

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
-import { recordAll } from "../../src/cli/commands/pipeline.ts";
+import { recordAll } from "../../src/cli/commands/lineage/pipeline.ts";
 import { parsePipeline, type PipelineJob } from "../../src/cli/pipeline.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, LineageId } from "../../src/lib/ids.ts";
-import type { LineageInfo } from "../../src/rpc/namespace.ts";
+import type { LineageInfo } from "../../src/rpc/protocol/namespace.ts";
 
 const parse = (text: string) => parsePipeline(text, "p.yaml");
 const refusal = (text: string): string => {

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import type { CliContext } from "../../src/cli/context.ts";
 import { runProgram } from "../../src/cli/program.ts";
 import { WeirError } from "../../src/lib/errors.ts";
-import { withTempDir } from "../lib/temp-dir.ts";
+import { withTempDir } from "../support/temp-dir.ts";
 
 interface Ended {
   readonly status: number;

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import * as fc from "fast-check";
 import { inWordsOf } from "../../src/cli/attempt.ts";
-import { modeText } from "../../src/cli/commands/file-text.ts";
-import { lineageSheet, lineageValue } from "../../src/cli/commands/lineage.ts";
-import { dotOf, estimateOf } from "../../src/cli/commands/lineage-graph.ts";
+import { modeText } from "../../src/cli/commands/fs/file-text.ts";
+import { lineageSheet, lineageValue } from "../../src/cli/commands/lineage/lineage.ts";
+import { dotOf, estimateOf } from "../../src/cli/commands/lineage/graph.ts";
 import {
   bytesText,
   countOf,
@@ -17,7 +17,7 @@ import { parsePath, showMessage, showPath } from "../../src/cli/paths.ts";
 import { failedRecord, stepText, summaryText } from "../../src/cli/tour/line.ts";
 import { StepFailure } from "../../src/cli/tour/step.ts";
 import { WeirError } from "../../src/lib/errors.ts";
-import type { LineageInfo, LineageNode } from "../../src/rpc/namespace.ts";
+import type { LineageInfo, LineageNode } from "../../src/rpc/protocol/namespace.ts";
 
 const plain: Output = { json: false, colour: false, write: () => undefined };
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { touch } from "../../src/cli/commands/fs-files.ts";
-import type { FileStatus } from "../../src/rpc/namespace.ts";
+import { touch } from "../../src/cli/commands/fs/files.ts";
+import type { FileStatus } from "../../src/rpc/protocol/namespace.ts";
 
 describe("weir fs touch", () => {
   it("asks for the present time, which who may write the file may set, and names none", async () => {

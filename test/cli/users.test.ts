@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { parseCaller, parseGroup, parseOwnership } from "../../src/cli/users.ts";
 import { hasCode } from "../../src/lib/errors.ts";
-import { usersOf } from "../../src/lib/user-files.ts";
+import { usersOf } from "../../src/lib/os/user-files.ts";
 
 const users = usersOf({
   passwd: "root:x:0:0::/:/bin/sh\nann:x:1000:100::/:\n42:x:7:8::/:\n",

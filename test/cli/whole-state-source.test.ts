@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { MasterView } from "../../src/cli/cluster-view.ts";
+import type { MasterView } from "../../src/client/admin/cluster-view.ts";
 import { bestSource } from "../../src/cli/whole-state-source.ts";
 
 function master(

@@ -1,10 +1,10 @@
-/** What `weir workers` says and when it ends; with real workers: test/integration/drain.test.ts. */
+/** What `weir workers` says and when it ends; with real workers: test/integration/cluster/drain.test.ts. */
 import assert from "node:assert/strict";
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { WeirError } from "../../src/lib/errors.ts";
-import { withTempDir } from "../lib/temp-dir.ts";
-import { weirIn } from "../integration/weir-command.ts";
+import { withTempDir } from "../support/temp-dir.ts";
+import { weirIn } from "../integration/support/weir-command.ts";
 
 interface Worker {
   readonly id: number;

@@ -2,17 +2,17 @@
 import assert from "node:assert/strict";
 import { callerToMasters, processCaller } from "../../src/client/caller.ts";
 import { InodeClient } from "../../src/client/inode-client.ts";
-import { MetadataCache } from "../../src/client/metadata-cache.ts";
+import { MetadataCache } from "../../src/client/metadata/cache.ts";
 import { Session } from "../../src/client/session.ts";
 import { systemClock } from "../../src/lib/clock.ts";
-import { type Config, loadConfig } from "../../src/lib/config.ts";
+import { type Config, loadConfig } from "../../src/lib/config/config.ts";
 import { type ErrorCode, hasCode } from "../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { accessAclName, type Acl, encodeAcl } from "../../src/rpc/acl.ts";
-import { MasterConnection } from "../../src/rpc/master-connection.ts";
-import type { Caller } from "../../src/rpc/namespace.ts";
-import { MemoryBlocks } from "../lib/memory-blocks.ts";
+import { accessAclName, type Acl, encodeAcl } from "../../src/rpc/posix/acl.ts";
+import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import type { Caller } from "../../src/rpc/protocol/namespace.ts";
+import { MemoryBlocks } from "../support/fakes/memory-blocks.ts";
 import { blockSizeBytes } from "../master/state/machine-fixture.ts";
 import { StateMaster } from "./state-master.ts";
 

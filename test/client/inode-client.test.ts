@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { InodeClient } from "../../src/client/inode-client.ts";
-import { MetadataCache } from "../../src/client/metadata-cache.ts";
+import { MetadataCache } from "../../src/client/metadata/cache.ts";
 import { Session } from "../../src/client/session.ts";
 import { systemClock } from "../../src/lib/clock.ts";
-import { loadConfig } from "../../src/lib/config.ts";
+import { loadConfig } from "../../src/lib/config/config.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import type {
   InodeId,
@@ -14,13 +14,13 @@ import type {
   WriteId,
 } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import type { ClientCommand } from "../../src/rpc/client-commands.ts";
-import type { CommandResult } from "../../src/rpc/command-result.ts";
-import { masterApi } from "../../src/rpc/master-api.ts";
-import { MasterConnection } from "../../src/rpc/master-connection.ts";
-import type { Extent, FileLayout, FileStatus } from "../../src/rpc/namespace.ts";
-import { RpcServer } from "../../src/rpc/server.ts";
-import { MemoryBlocks } from "../lib/memory-blocks.ts";
+import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
+import type { CommandResult } from "../../src/rpc/protocol/command-result.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
+import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import type { Extent, FileLayout, FileStatus } from "../../src/rpc/protocol/namespace.ts";
+import { RpcServer } from "../../src/rpc/transport/server.ts";
+import { MemoryBlocks } from "../support/fakes/memory-blocks.ts";
 
 const inode = 5 as InodeId;
 const blockSizeBytes = 1000;

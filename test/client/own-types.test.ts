@@ -1,17 +1,17 @@
 /** What a client's own read and write types mean beside those of the policies of paths. */
 import assert from "node:assert/strict";
 import { InodeClient } from "../../src/client/inode-client.ts";
-import { Layouts } from "../../src/client/layouts.ts";
-import { MetadataCache } from "../../src/client/metadata-cache.ts";
+import { Layouts } from "../../src/client/read/layouts.ts";
+import { MetadataCache } from "../../src/client/metadata/cache.ts";
 import { Session } from "../../src/client/session.ts";
 import { systemClock } from "../../src/lib/clock.ts";
-import { loadConfig } from "../../src/lib/config.ts";
+import { loadConfig } from "../../src/lib/config/config.ts";
 import { type InodeId, rootInodeId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { MasterConnection } from "../../src/rpc/master-connection.ts";
-import type { FileLayout } from "../../src/rpc/namespace.ts";
-import { noPolicy, type ReadType } from "../../src/rpc/path-policy.ts";
-import { MemoryBlocks } from "../lib/memory-blocks.ts";
+import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import type { FileLayout } from "../../src/rpc/protocol/namespace.ts";
+import { noPolicy, type ReadType } from "../../src/rpc/protocol/path-policy.ts";
+import { MemoryBlocks } from "../support/fakes/memory-blocks.ts";
 import { blockSizeBytes } from "../master/state/machine-fixture.ts";
 import { layoutInStore } from "./reader-of.ts";
 import { StateMaster } from "./state-master.ts";

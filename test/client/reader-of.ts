@@ -1,11 +1,11 @@
 /** A reader of one file whose layout is given, over any block client: no masters, and nothing shared unless it is said. */
 import type { BlockClient } from "../../src/blocks/types.ts";
-import { CopyChoice } from "../../src/client/copy-choice.ts";
-import { FileReader, type ReadSources } from "../../src/client/file-reader.ts";
-import { ReadBudget } from "../../src/client/read-ahead.ts";
+import { CopyChoice } from "../../src/client/read/replica-choice.ts";
+import { FileReader, type ReadSources } from "../../src/client/read/file-reader.ts";
+import { ReadBudget } from "../../src/client/read/read-ahead.ts";
 import { seededRandom, systemClock } from "../../src/lib/clock.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../../src/lib/ids.ts";
-import type { FileLayout, FileStatus } from "../../src/rpc/namespace.ts";
+import type { FileLayout, FileStatus } from "../../src/rpc/protocol/namespace.ts";
 
 export const writeId = 100 as WriteId;
 

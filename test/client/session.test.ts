@@ -7,11 +7,11 @@ import { systemClock } from "../../src/lib/clock.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, Position, SessionId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import type { ClientCommand } from "../../src/rpc/client-commands.ts";
-import type { CommandResult } from "../../src/rpc/command-result.ts";
-import { masterApi } from "../../src/rpc/master-api.ts";
-import { MasterConnection } from "../../src/rpc/master-connection.ts";
-import { RpcServer } from "../../src/rpc/server.ts";
+import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
+import type { CommandResult } from "../../src/rpc/protocol/command-result.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
+import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import { RpcServer } from "../../src/rpc/transport/server.ts";
 
 const inode = 3 as InodeId;
 const release: ClientCommand = { kind: "release", inode };

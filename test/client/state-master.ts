@@ -2,22 +2,22 @@
  * A master in this process on a real state machine, behind a real wire: its sessions and its namespace are served by the
  * masters' own handlers, its workers are memory.
  */
-import { loadConfig, type SecurityConfig } from "../../src/lib/config.ts";
+import { loadConfig, type SecurityConfig } from "../../src/lib/config/config.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { Identities } from "../../src/master/services/identities.ts";
-import type { MasterParts } from "../../src/master/services/parts.ts";
-import { serveNamespace } from "../../src/master/services/serve-namespace.ts";
-import { WorkerProofs } from "../../src/master/services/worker-proofs.ts";
-import { serveSessions } from "../../src/master/services/serve-sessions.ts";
+import { Identities } from "../../src/master/auth/identities.ts";
+import type { MasterParts } from "../../src/master/handlers/context.ts";
+import { serveNamespace } from "../../src/master/handlers/namespace.ts";
+import { WorkerProofs } from "../../src/master/auth/worker-auth.ts";
+import { serveSessions } from "../../src/master/handlers/sessions.ts";
 import type { AppliedEntry } from "../../src/master/state/machine.ts";
-import { inodeOf, statusOf } from "../../src/master/state/queries.ts";
-import type { Command, Request } from "../../src/rpc/commands.ts";
-import { masterApi } from "../../src/rpc/master-api.ts";
-import type { FileLayout } from "../../src/rpc/namespace.ts";
-import { RpcServer } from "../../src/rpc/server.ts";
-import { ManualClock } from "../master/services/manual-clock.ts";
+import { inodeOf, statusOf } from "../../src/master/state/core/queries.ts";
+import type { Command, Request } from "../../src/rpc/protocol/commands.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
+import type { FileLayout } from "../../src/rpc/protocol/namespace.ts";
+import { RpcServer } from "../../src/rpc/transport/server.ts";
+import { ManualClock } from "../support/manual-clock.ts";
 import { blockSizeBytes, Machine, requestOf } from "../master/state/machine-fixture.ts";
 
 export class StateMaster {

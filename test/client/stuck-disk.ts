@@ -1,15 +1,18 @@
 /** A worker on this machine whose file is written by clients themselves, on a disk that can be made to hang. */
 import { stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { ContainerOpener } from "../../src/client/container-opener.ts";
-import { SharedWorker, type SharedWorkers } from "../../src/client/shared-workers.ts";
+import { ContainerOpener } from "../../src/client/write/block-file-opener.ts";
+import {
+  SharedWorker,
+  type SharedWorkers,
+} from "../../src/client/short-circuit/colocated-workers.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import type { WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import type { RpcClient } from "../../src/rpc/client.ts";
-import { workerApi } from "../../src/rpc/worker-api.ts";
-import type { MemoryBlocks } from "../lib/memory-blocks.ts";
-import { StuckDisk } from "../lib/stuck-disk.ts";
+import type { RpcClient } from "../../src/rpc/transport/client.ts";
+import { workerApi } from "../../src/rpc/protocol/worker-api.ts";
+import type { MemoryBlocks } from "../support/fakes/memory-blocks.ts";
+import { StuckDisk } from "../support/stuck-disk.ts";
 
 /** Containers of `worker` lie on that disk, those of all others in `blocks`. */
 export async function openStuckDisk(

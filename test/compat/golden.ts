@@ -1,19 +1,19 @@
 /** The samples with their codecs. `fixtures/encoded.json` holds the bytes of each, by name. */
 import { fileURLToPath } from "node:url";
-import { decode, encode, type Schema } from "../../src/lib/schema.ts";
-import { decodeChunk, encodeChunk } from "../../src/master/store/chunk-codec.ts";
+import { decode, encode, type Schema } from "../../src/lib/codec/schema.ts";
+import { decodeChunk, encodeChunk } from "../../src/master/metastore/snapshot/chunk-codec.ts";
 import { formation, hello, helloReply } from "../../src/raft/host/handshake.ts";
 import { decodeMessage, encodeMessage } from "../../src/raft/messages.ts";
-import { commandResult } from "../../src/rpc/command-result.ts";
-import { entryPayload } from "../../src/rpc/commands.ts";
-import { masterApi } from "../../src/rpc/master-api.ts";
+import { commandResult } from "../../src/rpc/protocol/command-result.ts";
+import { entryPayload } from "../../src/rpc/protocol/commands.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import {
   decodeBody,
   decodeFrame,
   encodeBody,
   encodeFrame,
   type Frame,
-} from "../../src/rpc/wire.ts";
+} from "../../src/rpc/transport/wire.ts";
 import * as samples from "./samples.ts";
 
 export const fixtures = fileURLToPath(new URL("fixtures/", import.meta.url));

@@ -1,9 +1,9 @@
 /** Sample values of what Weir stores and sends, for the golden fixtures. */
 import { WeirError } from "../../src/lib/errors.ts";
 import type { Entry, Index, Message, MessageBody, Term } from "../../src/raft/types.ts";
-import type { CommandResult } from "../../src/rpc/command-result.ts";
-import type { Command, EntryPayload } from "../../src/rpc/commands.ts";
-import { formatVersion } from "../../src/lib/format-version.ts";
+import type { CommandResult } from "../../src/rpc/protocol/command-result.ts";
+import type { Command, EntryPayload } from "../../src/rpc/protocol/commands.ts";
+import { formatVersion } from "../../src/lib/codec/format-version.ts";
 
 const index = (value: number) => value as Index;
 const term = (value: number) => value as Term;

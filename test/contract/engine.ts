@@ -3,13 +3,13 @@ import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { engineSchema } from "../../src/lib/engine-config.ts";
+import { engineSchema } from "../../src/lib/config/engine-config.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import type { Engine, EngineOwner } from "../../src/lineage/engines/engine.ts";
 import { EngineRunner, type EngineRunnerOptions } from "../../src/lineage/engines/engine-runner.ts";
 import type { JobOutcome, JobRunner } from "../../src/lineage/runner.ts";
-import { engineOf } from "../../src/worker/job-engine.ts";
-import { eventually } from "../lib/eventually.ts";
+import { engineOf } from "../../src/worker/jobs/engine.ts";
+import { eventually } from "../support/eventually.ts";
 import { AttemptDirectory, type AttemptOptions, testRunner } from "./runner.ts";
 
 /** Its user is `nobody`: Slurm takes none that the machine does not know. */

@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
 import type { JobOutcome, JobRunner } from "../../src/lineage/runner.ts";
-import type { Job } from "../../src/rpc/namespace.ts";
+import type { Job } from "../../src/rpc/protocol/namespace.ts";
 
 export interface AttemptOptions extends Partial<Job> {
   /** What the inputs have in them. */

@@ -7,7 +7,7 @@ import {
   prefixRange,
   type ScanRange,
   type StateStore,
-} from "../../src/master/store/types.ts";
+} from "../../src/master/metastore/types.ts";
 
 /** One store's place, which outlives the stores opened on it. */
 export interface StatePlace {

@@ -5,7 +5,7 @@
 import assert from "node:assert/strict";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, UfsOpId } from "../../src/lib/ids.ts";
-import { exchangePath, unlinkedPath } from "../../src/lib/store-names.ts";
+import { exchangePath, unlinkedPath } from "../../src/lib/reserved-names.ts";
 import type { FileToRemove, UfsListEntry, UnderFileSystem } from "../../src/ufs/types.ts";
 
 export interface UfsUnderTest {

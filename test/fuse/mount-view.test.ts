@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import type { FileSystem } from "../../src/client/file-system.ts";
 import { viewOf } from "../../src/fuse/mount-view.ts";
-import { loadConfig } from "../../src/lib/config.ts";
+import { loadConfig } from "../../src/lib/config/config.ts";
 import { rootInodeId } from "../../src/lib/ids.ts";
-import type { Caller } from "../../src/rpc/namespace.ts";
-import { MemoryFileSystem } from "../lib/memory-file-system.ts";
+import type { Caller } from "../../src/rpc/protocol/namespace.ts";
+import { MemoryFileSystem } from "../support/fakes/memory-file-system.ts";
 
 /** Keeps who asked. */
 class AskedFileSystem extends MemoryFileSystem {

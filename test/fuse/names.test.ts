@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { parseMountInfo } from "../../src/lib/mount-table.ts";
+import { parseMountInfo } from "../../src/lib/os/mount-table.ts";
 import { nameOf, textOf } from "../../src/fuse/names.ts";
 
 const latin1 = (bytes: Uint8Array) => Buffer.from(bytes).toString("latin1");

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { constants } from "node:fs";
 import { WeirClient } from "../../src/client/client.ts";
 import { PosixOperations } from "../../src/fuse/operations.ts";
-import { loadConfig } from "../../src/lib/config.ts";
+import { loadConfig } from "../../src/lib/config/config.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { StateMaster } from "../client/state-master.ts";
 

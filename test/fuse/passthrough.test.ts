@@ -12,9 +12,9 @@ import { Passthrough } from "../../src/fuse/kernel/passthrough.ts";
 import { unmount } from "../../src/fuse/mount-point.ts";
 import type { InodeId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { ManualClock } from "../master/services/manual-clock.ts";
+import { ManualClock } from "../support/manual-clock.ts";
 import { statusOfFile } from "./status.ts";
-import { hasPassthrough } from "../lib/kernel-release.ts";
+import { hasPassthrough } from "../support/kernel-release.ts";
 
 const inode = 5 as InodeId;
 const first = { inode, generation: 0 };
@@ -141,7 +141,7 @@ describe("large files on a mount that lie on this machine [needs: fuse] [needs: 
   before(async () => {
     scratch = await mkdtemp(join(tmpdir(), "weir-pass-"));
     await mkdir(join(scratch, "files"));
-    const program = join(import.meta.dirname, "../lib/memory-mount.ts");
+    const program = join(import.meta.dirname, "../support/fakes/memory-mount.ts");
     const directories = [join(scratch, "mnt"), join(scratch, "files")];
     server = spawn(process.execPath, ["--import=tsx", program, ...directories], {
       stdio: ["ignore", "pipe", "inherit"],

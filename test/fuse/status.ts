@@ -1,6 +1,6 @@
 /** The status of a file as masters tell it, for tests of what is made of it. */
 import { type InodeId, rootMountId } from "../../src/lib/ids.ts";
-import type { FileStatus } from "../../src/rpc/namespace.ts";
+import type { FileStatus } from "../../src/rpc/protocol/namespace.ts";
 
 export function statusOfFile(inode: number, version = 1): FileStatus {
   return {

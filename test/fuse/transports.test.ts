@@ -7,8 +7,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import { mountedAt, unmount } from "../../src/fuse/mount-point.ts";
-import { isDeadMount } from "../../src/lib/dead-mount.ts";
-import { eventually } from "../lib/eventually.ts";
+import { isDeadMount } from "../../src/lib/os/dead-mount.ts";
+import { eventually } from "../support/eventually.ts";
 
 const run = promisify(execFile);
 const sh = (script: string, cwd: string) =>
@@ -29,7 +29,7 @@ async function startMount(
 ): Promise<ChildProcess> {
   const child = spawn(
     process.execPath,
-    ["--import=tsx", join(import.meta.dirname, "../lib/memory-mount.ts"), directory],
+    ["--import=tsx", join(import.meta.dirname, "../support/fakes/memory-mount.ts"), directory],
     {
       stdio: ["ignore", "pipe", stderr],
       env: { ...process.env, WEIR_FUSE_TRANSPORT: transport, ...settings },
@@ -300,7 +300,7 @@ for (const { transport, needs } of transports) {
         const refused = (directory: string) =>
           run(process.execPath, [
             "--import=tsx",
-            join(import.meta.dirname, "../lib/memory-mount.ts"),
+            join(import.meta.dirname, "../support/fakes/memory-mount.ts"),
             directory,
           ]).then(
             () => "",

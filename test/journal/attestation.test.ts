@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { type JournalFiles, openJournalFiles } from "../../src/journal/files.ts";
 import { entryAt, identity } from "../contract/journal.ts";
-import { eventually } from "../lib/eventually.ts";
-import { JournalDirectory } from "../lib/journal-directory.ts";
+import { eventually } from "../support/eventually.ts";
+import { JournalDirectory } from "../support/journal-directory.ts";
 
 /** The files of a journal, each write of which is `perform`'s to do. */
 function withWrites(perform: (write: () => Promise<void>) => Promise<void>) {

@@ -6,7 +6,7 @@ import { inspectJournal, openStoppedJournal } from "../../src/journal/inspect.ts
 import { Replay } from "../../src/journal/replay.ts";
 import type { Index, Term } from "../../src/raft/types.ts";
 import { entriesOf, entryAt, identity } from "../contract/journal.ts";
-import { JournalDirectory } from "../lib/journal-directory.ts";
+import { JournalDirectory } from "../support/journal-directory.ts";
 
 describe("journal, cases", () => {
   it("R17: misses the last segment, also one that nothing was written to yet", async () => {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { describeJournal } from "../contract/journal.ts";
-import { JournalDirectory } from "../lib/journal-directory.ts";
-import { MemoryJournal } from "../lib/memory-journal.ts";
+import { JournalDirectory } from "../support/journal-directory.ts";
+import { MemoryJournal } from "../support/fakes/memory-journal.ts";
 
 describeJournal("on files", async () => {
   const directory = await JournalDirectory.make();

@@ -3,8 +3,8 @@ import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { constants, type FileHandle, mkdir, open } from "node:fs/promises";
 import { join } from "node:path";
 import { openJournalFiles, openThreadedFiles } from "../../src/journal/files.ts";
-import { JournalDirectory } from "../lib/journal-directory.ts";
-import { withTempDir } from "../lib/temp-dir.ts";
+import { JournalDirectory } from "../support/journal-directory.ts";
+import { withTempDir } from "../support/temp-dir.ts";
 
 /** Paths that are synced while `work` runs, in order. */
 async function syncsOf(directory: string, work: () => Promise<void>): Promise<string[]> {

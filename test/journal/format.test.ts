@@ -12,9 +12,9 @@ import {
 import { verifyJournal } from "../../src/journal/inspect.ts";
 import type { JournalState } from "../../src/journal/types.ts";
 import { entryAt } from "../contract/journal.ts";
-import { JournalDirectory } from "../lib/journal-directory.ts";
-import { readDisk } from "../lib/recorded-files.ts";
-import { formatVersion } from "../../src/lib/format-version.ts";
+import { JournalDirectory } from "../support/journal-directory.ts";
+import { readDisk } from "../support/recorded-files.ts";
+import { formatVersion } from "../../src/lib/codec/format-version.ts";
 
 const fixtures = fileURLToPath(new URL("../compat/fixtures/journal/", import.meta.url));
 const names = ["plain", "segments", "reset", "torn"];

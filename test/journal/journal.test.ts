@@ -13,12 +13,12 @@ import {
 import { seededRandom } from "../../src/lib/clock.ts";
 import type { Index, Term } from "../../src/raft/types.ts";
 import { entriesOf, entryAt, identity } from "../contract/journal.ts";
-import { payloadAt } from "../lib/journal-child.ts";
-import { eventually } from "../lib/eventually.ts";
-import { JournalDirectory } from "../lib/journal-directory.ts";
-import { RecordedFiles } from "../lib/recorded-files.ts";
+import { payloadAt } from "../support/journal-child.ts";
+import { eventually } from "../support/eventually.ts";
+import { JournalDirectory } from "../support/journal-directory.ts";
+import { RecordedFiles } from "../support/recorded-files.ts";
 
-const childPath = fileURLToPath(new URL("../lib/journal-child.ts", import.meta.url));
+const childPath = fileURLToPath(new URL("../support/journal-child.ts", import.meta.url));
 
 function startChild(directory: string): ChildProcess {
   return spawn(process.execPath, ["--import", "tsx", childPath, directory], {

@@ -8,7 +8,7 @@ import type { JournalState } from "../../src/journal/types.ts";
 import { type Clock, systemClock } from "../../src/lib/clock.ts";
 import type { Entry, Index, Term } from "../../src/raft/types.ts";
 import { entriesOf, entryAt, identity } from "../contract/journal.ts";
-import { JournalDirectory } from "../lib/journal-directory.ts";
+import { JournalDirectory } from "../support/journal-directory.ts";
 
 /** A segment with some acknowledged writes and the bytes of one more, which is at the end. */
 interface Recorded {

@@ -22,7 +22,7 @@ import {
   readDisk,
   RecordedFiles,
   torn,
-} from "../lib/recorded-files.ts";
+} from "../support/recorded-files.ts";
 
 /** One call; the numbers are relative, so that any list of them is a possible life. */
 type Step =

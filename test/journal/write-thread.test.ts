@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { openThreadedFiles } from "../../src/journal/files.ts";
 import { WriteThread } from "../../src/journal/write-thread.ts";
 import { entryAt, identity } from "../contract/journal.ts";
-import { JournalDirectory } from "../lib/journal-directory.ts";
+import { JournalDirectory } from "../support/journal-directory.ts";
 
 describe("journal: the thread that writes", () => {
   let directory: string;

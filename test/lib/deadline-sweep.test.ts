@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { DeadlineSweep } from "../../src/lib/deadline-sweep.ts";
-import { eventually } from "./eventually.ts";
+import { eventually } from "../support/eventually.ts";
 
 interface Item {
   readonly name: string;

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { JobGroups } from "../../src/lineage/job-groups.ts";
-import { withTempDir } from "../lib/temp-dir.ts";
+import { withTempDir } from "../support/temp-dir.ts";
 
 /** Directories with the files of a cgroup that the worker reads; the kernel makes all of them. */
 async function madeUp(directory: string, controllers: string): Promise<string> {

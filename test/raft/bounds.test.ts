@@ -7,7 +7,7 @@ import {
   makeLeader,
   persistAll,
   receive,
-} from "./lib/core-cluster.ts";
+} from "./support/core-cluster.ts";
 import type { Index } from "../../src/raft/types.ts";
 
 const voters = ["n1", "n2", "n3"];

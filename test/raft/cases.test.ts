@@ -8,7 +8,7 @@ import {
   makeCore,
   persistAll,
   receive,
-} from "./lib/core-cluster.ts";
+} from "./support/core-cluster.ts";
 
 const voters = ["n1", "n2", "n3"];
 

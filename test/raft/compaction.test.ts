@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { Index } from "../../src/raft/types.ts";
-import { leadingCore, persistAll, receive } from "./lib/core-cluster.ts";
+import { leadingCore, persistAll, receive } from "./support/core-cluster.ts";
 
 describe("raft core, compacting its log", () => {
   it("R16: asks for a snapshot when what was sent ahead is lost and compacted away", () => {

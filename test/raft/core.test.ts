@@ -9,7 +9,7 @@ import {
   makeLeader,
   persistAll,
   receive,
-} from "./lib/core-cluster.ts";
+} from "./support/core-cluster.ts";
 
 const voters = ["n1", "n2", "n3"];
 const ack = (from: string, term: number, index: number) => ({

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { seededRandom } from "../../src/lib/clock.ts";
 import type { RaftCore } from "../../src/raft/core.ts";
 import type { Message, NodeId } from "../../src/raft/types.ts";
-import { CoreCluster, leadingCore, makeCore, receive } from "./lib/core-cluster.ts";
+import { CoreCluster, leadingCore, makeCore, receive } from "./support/core-cluster.ts";
 
 const ofKind = (messages: readonly Message[], kind: Message["kind"]) =>
   messages.filter((each) => each.kind === kind);

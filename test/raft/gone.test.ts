@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { Message, NodeId } from "../../src/raft/types.ts";
-import { CoreCluster, makeCore, persistAll, receive } from "./lib/core-cluster.ts";
+import { CoreCluster, makeCore, persistAll, receive } from "./support/core-cluster.ts";
 
 /** A cluster that n1 leads. */
 function led(count: number): CoreCluster {

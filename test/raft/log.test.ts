@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import { Log } from "../../src/raft/log.ts";
 import type { Entry, Index, Term } from "../../src/raft/types.ts";
-import { entry } from "./lib/core-cluster.ts";
+import { entry } from "./support/core-cluster.ts";
 
 const start = { index: 0 as Index, term: 0 as Term };
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { membersOf } from "../../src/raft/configuration.ts";
-import { CoreWorld } from "./lib/core-world.ts";
+import { CoreWorld } from "./support/core-world.ts";
 
 const nodes = 5;
 const ids = Array.from({ length: nodes }, (_, i) => `n${i + 1}`);

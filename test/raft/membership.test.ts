@@ -11,7 +11,7 @@ import {
   makeCore,
   persistAll,
   receive,
-} from "./lib/core-cluster.ts";
+} from "./support/core-cluster.ts";
 
 const ack = (core: RaftCore, from: NodeId, index: number = core.lastIndex) => {
   const { term } = core;

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { startingLog } from "../../src/raft/starting-log.ts";
 import type { Index, Term } from "../../src/raft/types.ts";
-import { entry } from "./lib/core-cluster.ts";
+import { entry } from "./support/core-cluster.ts";
 
 const journal = {
   entries: [entry(6, 2), entry(7, 2), entry(8, 3)],

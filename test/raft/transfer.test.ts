@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { Configuration, Message, NodeId } from "../../src/raft/types.ts";
-import { CoreCluster, makeCore, makeLeader, persistAll, receive } from "./lib/core-cluster.ts";
+import { CoreCluster, makeCore, makeLeader, persistAll, receive } from "./support/core-cluster.ts";
 
 const led = (count: number, configuration?: Configuration) => {
   const cluster = new CoreCluster(count, configuration && { configuration });

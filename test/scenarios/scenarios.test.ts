@@ -8,8 +8,8 @@ import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { readdirSync, readFileSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
-import { s3Server } from "../lib/s3-server.ts";
-import { withTempDir } from "../lib/temp-dir.ts";
+import { s3Server } from "../support/servers/s3-server.ts";
+import { withTempDir } from "../support/temp-dir.ts";
 
 const repository = join(import.meta.dirname, "../..");
 const scriptTimeoutMs = 240_000;

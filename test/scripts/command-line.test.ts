@@ -4,11 +4,11 @@ import { join } from "node:path";
 
 const root = join(import.meta.dirname, "../..");
 const programs = {
-  "scripts/mutants.ts": "Cannot plant bugs",
+  "test/mutation/main.ts": "Cannot plant bugs",
   "scripts/run-tests.ts": "Cannot run the tests",
   "bench/main.ts": "Cannot run a bench",
   "jepsen-like/main.ts": "Cannot run a workload",
-  "real-programs/main.ts": "Cannot run programs",
+  "test/programs/main.ts": "Cannot run programs",
   "test/sim/main.ts": "Cannot simulate",
 };
 

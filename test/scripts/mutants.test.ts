@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { allMutants } from "../../scripts/mutants/all.ts";
-import { misplaced, unjudged } from "../../scripts/mutants/mutant.ts";
+import { allMutants } from "../mutation/all.ts";
+import { misplaced, unjudged } from "../mutation/mutant.ts";
 import { plantedBugs } from "../../jepsen-like/planted/bugs.ts";
 
 const root = join(import.meta.dirname, "../..");

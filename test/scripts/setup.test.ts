@@ -11,7 +11,7 @@ import {
 } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { withTempDir } from "../lib/temp-dir.ts";
+import { withTempDir } from "../support/temp-dir.ts";
 
 const setup = fileURLToPath(new URL("../../scripts/setup.sh", import.meta.url));
 

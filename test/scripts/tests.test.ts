@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { runCommand, runMocha } from "../../scripts/tests/execute.ts";
 import { needsOf, patternOf, switchedOff } from "../../scripts/tests/needs.ts";
 import { totalsLine } from "../../scripts/tests/tally.ts";
-import { withTempDir } from "../lib/temp-dir.ts";
+import { withTempDir } from "../support/temp-dir.ts";
 
 const sample = `
 const { strictEqual } = require("node:assert");

@@ -1,9 +1,9 @@
 /** Who does harm to a simulated cluster, within the limits in which nothing may be lost. */
 import type { NodeId } from "../../src/raft/types.ts";
 import type { Harm } from "./faults.ts";
-import type { Network } from "./network.ts";
+import type { Network } from "./environment/network.ts";
 import type { Operator } from "./operator.ts";
-import type { SimulatedNode } from "./simulated-node.ts";
+import type { SimulatedNode } from "./environment/simulated-node.ts";
 import type { World } from "./world.ts";
 
 export interface AdversaryOptions {

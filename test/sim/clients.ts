@@ -10,7 +10,7 @@
  */
 import type { Entry, NodeId } from "../../src/raft/types.ts";
 import type { Invariants } from "./invariants.ts";
-import type { Answer, SimulatedNode } from "./simulated-node.ts";
+import type { Answer, SimulatedNode } from "./environment/simulated-node.ts";
 import type { ClientRequest, Outcome, Workload } from "./state-machine.ts";
 import { require } from "./violation.ts";
 import type { World } from "./world.ts";

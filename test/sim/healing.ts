@@ -12,7 +12,7 @@ import type { Configuration, NodeId } from "../../src/raft/types.ts";
 import { calm } from "./faults.ts";
 import { decide } from "./operator.ts";
 import type { RaftSimulation } from "./raft-simulation.ts";
-import type { SimulatedNode } from "./simulated-node.ts";
+import type { SimulatedNode } from "./environment/simulated-node.ts";
 import { require } from "./violation.ts";
 
 /** A healed core has not done its work before so many commands were committed. */

@@ -3,7 +3,7 @@ import type { Message } from "../../src/raft/types.ts";
 import { calm, drawFaults } from "./faults.ts";
 import { seededRandom } from "../../src/lib/clock.ts";
 import { RaftSimulation } from "./raft-simulation.ts";
-import type { SimulatedNode } from "./simulated-node.ts";
+import type { SimulatedNode } from "./environment/simulated-node.ts";
 
 /** A cluster to which nothing happens but what a test does; by a few seeds, as chance draws times everywhere. */
 function calmCluster(seed: number, nodes = 3): RaftSimulation {

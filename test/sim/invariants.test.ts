@@ -3,9 +3,9 @@ import { encodeConfiguration } from "../../src/raft/configuration-codec.ts";
 import type { RaftCore } from "../../src/raft/core.ts";
 import type { Entry, EntryKind, Index, Message, NodeId, Term } from "../../src/raft/types.ts";
 import { Invariants } from "./invariants.ts";
-import { applied, emptyState, encodeRequest } from "./simulated-machine.ts";
+import { applied, emptyState, encodeRequest } from "./environment/simulated-machine.ts";
 import { Violation } from "./violation.ts";
-import { Promised } from "./watched-journal.ts";
+import { Promised } from "./environment/watched-journal.ts";
 
 const nobody = { term: 0 as Term, vote: undefined };
 

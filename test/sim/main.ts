@@ -5,8 +5,8 @@
 import { constants } from "node:os";
 import { readCommandLine, refuse } from "../../scripts/command-line.ts";
 import { simulateRaft } from "./raft-simulation.ts";
-import { runSwarm } from "./swarm.ts";
-import { addReport, describeTotals, emptyTotals, type Totals } from "./totals.ts";
+import { runSwarm } from "./swarm/swarm.ts";
+import { addReport, describeTotals, emptyTotals, type Totals } from "./swarm/totals.ts";
 
 const usage = `Usage: npm run sim -- [--seed N] [--seeds K] [--steps M] [--jobs J]
   --seed N    the first seed (default: one by chance)

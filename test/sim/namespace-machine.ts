@@ -5,12 +5,12 @@
 import { indexOfPosition, rootInodeId, type SessionId, type WorkerId } from "../../src/lib/ids.ts";
 import { decodeConfiguration } from "../../src/raft/configuration-codec.ts";
 import type { Entry } from "../../src/raft/types.ts";
-import { decode, encode } from "../../src/lib/schema.ts";
-import type { CommandResult } from "../../src/rpc/command-result.ts";
-import { type Command, type EntryPayload, entryPayload } from "../../src/rpc/commands.ts";
-import { type AppliedEvent, MachineHost } from "../../src/master/services/machine-host.ts";
+import { decode, encode } from "../../src/lib/codec/schema.ts";
+import type { CommandResult } from "../../src/rpc/protocol/command-result.ts";
+import { type Command, type EntryPayload, entryPayload } from "../../src/rpc/protocol/commands.ts";
+import { type AppliedEvent, MachineHost } from "../../src/master/runtime/machine-host.ts";
 import { applyEntry } from "../../src/master/state/machine.ts";
-import { MemoryStateStore } from "../lib/memory-state-store.ts";
+import { MemoryStateStore } from "../support/fakes/memory-state-store.ts";
 import { sessionCount } from "./session-rows.ts";
 import type { ClientRequest, Image, Outcome, StateMachine } from "./state-machine.ts";
 import { require } from "./violation.ts";

@@ -15,14 +15,14 @@ import {
   type UfsOpId,
   type WriteId,
 } from "../../src/lib/ids.ts";
-import { decode } from "../../src/lib/schema.ts";
+import { decode } from "../../src/lib/codec/schema.ts";
 import { checkRows } from "../../src/master/fsck/run-check.ts";
-import { listDirectory } from "../../src/master/services/listings.ts";
-import { edgeOf } from "../../src/master/state/queries.ts";
-import { everything } from "../../src/master/store/types.ts";
+import { listDirectory } from "../../src/master/reads/listings.ts";
+import { edgeOf } from "../../src/master/state/core/queries.ts";
+import { everything } from "../../src/master/metastore/types.ts";
 import type { Entry } from "../../src/raft/types.ts";
-import type { CommandResult } from "../../src/rpc/command-result.ts";
-import { type Command, entryPayload, type Request } from "../../src/rpc/commands.ts";
+import type { CommandResult } from "../../src/rpc/protocol/command-result.ts";
+import { type Command, entryPayload, type Request } from "../../src/rpc/protocol/commands.ts";
 import { entryOf, NamespaceMachine, registered, workerId } from "./namespace-machine.ts";
 import { type Expected, PlainTree } from "./plain-tree.ts";
 import { sessionCount } from "./session-rows.ts";

@@ -5,7 +5,7 @@
 import { hasQuorum, membersOf } from "../../src/raft/configuration.ts";
 import type { MemberChange } from "../../src/raft/member-change.ts";
 import type { Configuration, Member, NodeId } from "../../src/raft/types.ts";
-import type { SimulatedNode } from "./simulated-node.ts";
+import type { SimulatedNode } from "./environment/simulated-node.ts";
 import type { World } from "./world.ts";
 
 const mostVoters = 7;

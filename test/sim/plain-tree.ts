@@ -4,8 +4,8 @@
  */
 import type { ErrorCode } from "../../src/lib/errors.ts";
 import { rootInodeId } from "../../src/lib/ids.ts";
-import type { CommandResult } from "../../src/rpc/command-result.ts";
-import type { Command } from "../../src/rpc/commands.ts";
+import type { CommandResult } from "../../src/rpc/protocol/command-result.ts";
+import type { Command } from "../../src/rpc/protocol/commands.ts";
 
 /** What a command must answer: a code, or that it is done; undefined where this model does not know. */
 export type Expected = ErrorCode | "done" | undefined;

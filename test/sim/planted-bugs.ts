@@ -2,9 +2,9 @@
  * Bugs that can be planted into the parts around a core, to show that the simulation finds them: a check that cannot fail
  * is none.
  */
-import { decode, encode } from "../../src/lib/schema.ts";
-import { decodeChunk } from "../../src/master/store/chunk-codec.ts";
-import { entryPayload, type Request } from "../../src/rpc/commands.ts";
+import { decode, encode } from "../../src/lib/codec/schema.ts";
+import { decodeChunk } from "../../src/master/metastore/snapshot/chunk-codec.ts";
+import { entryPayload, type Request } from "../../src/rpc/protocol/commands.ts";
 import type { Output, RaftCore } from "../../src/raft/core.ts";
 import type { Faults } from "./faults.ts";
 import type { Image } from "./state-machine.ts";

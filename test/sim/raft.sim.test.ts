@@ -3,8 +3,8 @@ import { execFile } from "node:child_process";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { simulateRaft } from "./raft-simulation.ts";
-import { runSwarm } from "./swarm.ts";
-import { describeTotals } from "./totals.ts";
+import { runSwarm } from "./swarm/swarm.ts";
+import { describeTotals } from "./swarm/totals.ts";
 
 const run = promisify(execFile);
 /** Twice as many show no more situations in the same time. */

@@ -4,12 +4,12 @@
  */
 import assert from "node:assert/strict";
 import type { Position, SessionId } from "../../src/lib/ids.ts";
-import type { Schema } from "../../src/lib/schema.ts";
-import { sessionKey } from "../../src/master/state/keys.ts";
-import { session } from "../../src/master/state/model.ts";
-import { admit, remember } from "../../src/master/state/session-table.ts";
-import type { StateWriter } from "../../src/master/store/types.ts";
-import type { Request } from "../../src/rpc/commands.ts";
+import type { Schema } from "../../src/lib/codec/schema.ts";
+import { sessionKey } from "../../src/master/state/core/keys.ts";
+import { session } from "../../src/master/state/core/model.ts";
+import { admit, remember } from "../../src/master/state/sessions/session-table.ts";
+import type { StateWriter } from "../../src/master/metastore/types.ts";
+import type { Request } from "../../src/rpc/protocol/commands.ts";
 
 export type Rows = ReadonlyMap<string, unknown>;
 

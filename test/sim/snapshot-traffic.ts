@@ -3,8 +3,8 @@
  * that are not those that were sent.
  */
 import type { NodeId } from "../../src/raft/types.ts";
-import type { Network } from "./network.ts";
-import type { SimulatedNode } from "./simulated-node.ts";
+import type { Network } from "./environment/network.ts";
+import type { SimulatedNode } from "./environment/simulated-node.ts";
 import type { Image } from "./state-machine.ts";
 import type { World } from "./world.ts";
 

@@ -9,9 +9,9 @@ import { GuardedStore } from "../../src/ufs/guarded.ts";
 import { openUfs } from "../../src/ufs/open.ts";
 import type { UnderFileSystem, WriteOptions } from "../../src/ufs/types.ts";
 import { chunksOf, describeUfsContract, put, readWhole } from "../contract/ufs.ts";
-import { ManualClock, turn } from "../master/services/manual-clock.ts";
-import { eventually } from "../lib/eventually.ts";
-import { StubbornStore } from "../lib/stubborn-store.ts";
+import { ManualClock, turn } from "../support/manual-clock.ts";
+import { eventually } from "../support/eventually.ts";
+import { StubbornStore } from "../support/stubborn-store.ts";
 
 const limits = { callMs: 10_000, stepMs: 30_000, watchMs: 30_000, inFlight: 4 };
 

@@ -5,12 +5,12 @@ import { join } from "node:path";
 import { systemClock } from "../../src/lib/clock.ts";
 import type { WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { RpcClient } from "../../src/rpc/client.ts";
-import { RpcServer } from "../../src/rpc/server.ts";
-import { workerApi } from "../../src/rpc/worker-api.ts";
-import { BlockLoader } from "../../src/worker/block-loader.ts";
-import type { BlockStore } from "../../src/worker/block-store.ts";
-import type { ContainerWriters } from "../../src/worker/container-sink.ts";
+import { RpcClient } from "../../src/rpc/transport/client.ts";
+import { RpcServer } from "../../src/rpc/transport/server.ts";
+import { workerApi } from "../../src/rpc/protocol/worker-api.ts";
+import { BlockLoader } from "../../src/worker/read/block-loader.ts";
+import type { BlockStore } from "../../src/worker/storage/block-store.ts";
+import type { ContainerWriters } from "../../src/worker/storage/sink.ts";
 import { serveControl } from "../../src/worker/control-server.ts";
 import { BlockLeases } from "../../src/worker/leases.ts";
 import {

@@ -3,16 +3,16 @@ import { sleep } from "../../src/lib/clock.ts";
 import type { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import type { Infer } from "../../src/lib/schema.ts";
-import { masterApi } from "../../src/rpc/master-api.ts";
-import { RpcServer } from "../../src/rpc/server.ts";
+import type { Infer } from "../../src/lib/codec/schema.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
+import { RpcServer } from "../../src/rpc/transport/server.ts";
 import type {
   ContainerReport,
   heartbeat,
   MountTarget,
   Task,
   TaskResult,
-} from "../../src/rpc/tasks.ts";
+} from "../../src/rpc/protocol/tasks.ts";
 
 type Heartbeat = Infer<typeof heartbeat>;
 

@@ -5,13 +5,13 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { BlockRead, ContainerId } from "../../src/blocks/types.ts";
 import { type Clock, sleep, systemClock } from "../../src/lib/clock.ts";
-import type { TierConfig } from "../../src/lib/config.ts";
+import type { TierConfig } from "../../src/lib/config/config.ts";
 import type { InodeId, MountId, WriteId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { BlockStore } from "../../src/worker/block-store.ts";
-import { ContainerWriters } from "../../src/worker/container-sink.ts";
-import type { DiskLimits } from "../../src/lib/disk-calls.ts";
-import { openTiers } from "../../src/worker/tiers.ts";
+import { BlockStore } from "../../src/worker/storage/block-store.ts";
+import { ContainerWriters } from "../../src/worker/storage/sink.ts";
+import type { DiskLimits } from "../../src/lib/os/disk-calls.ts";
+import { openTiers } from "../../src/worker/tiers/tiers.ts";
 
 export const blockSizeBytes = 1024 * 1024;
 export const never: AbortSignal = new AbortController().signal;

@@ -5,15 +5,15 @@ import { join } from "node:path";
 import { createBlockClient } from "../../src/blocks/client.ts";
 import { type BlockConnection, connectBlocks } from "../../src/blocks/connection.ts";
 import type { BlockClient, ContainerId } from "../../src/blocks/types.ts";
-import { type Config, loadConfig } from "../../src/lib/config.ts";
+import { type Config, loadConfig } from "../../src/lib/config/config.ts";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, LineageId, MountId, UfsOpId, WorkerId, WriteId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import type { Extent, FileLayout, Job, Segment } from "../../src/rpc/namespace.ts";
-import type { Task, TaskResult } from "../../src/rpc/tasks.ts";
+import type { Extent, FileLayout, Job, Segment } from "../../src/rpc/protocol/namespace.ts";
+import type { Task, TaskResult } from "../../src/rpc/protocol/tasks.ts";
 import { type RunningWorker, startWorker } from "../../src/worker/server.ts";
-import { eventually } from "../lib/eventually.ts";
-import { startNatsServer, type TestNatsServer } from "../lib/nats-server.ts";
+import { eventually } from "../support/eventually.ts";
+import { startNatsServer, type TestNatsServer } from "../support/servers/nats-server.ts";
 import { FakeMaster } from "./fake-master.ts";
 import {
   blockSizeBytes,

@@ -1,7 +1,7 @@
 /** Asks the supervisor of a mount to replace its serving process. */
 import { WeirError } from "../../lib/errors.ts";
-import { requestRestart } from "../../lib/mount-control.ts";
-import { mountAt } from "../../lib/mount-table.ts";
+import { requestRestart } from "../../lib/os/mount-control.ts";
+import { mountAt } from "../../lib/os/mount-table.ts";
 import { shellWord } from "../shell-word.ts";
 import { seenMounts } from "./seen-mount.ts";
 

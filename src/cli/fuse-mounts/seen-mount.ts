@@ -1,9 +1,9 @@
 /** The mounts of Weir on this machine, as the kernel's table and their processes tell: none is looked at itself. */
 import { realpath } from "node:fs/promises";
 import { basename, dirname, join, resolve } from "node:path";
-import { isDeadMount } from "../../lib/dead-mount.ts";
-import { askAboutMount, servedMounts } from "../../lib/mount-presence.ts";
-import { isOfWeir, type Mounted, mountTable } from "../../lib/mount-table.ts";
+import { isDeadMount } from "../../lib/os/dead-mount.ts";
+import { askAboutMount, servedMounts } from "../../lib/os/mount-presence.ts";
+import { isOfWeir, type Mounted, mountTable } from "../../lib/os/mount-table.ts";
 import { shellWord } from "../shell-word.ts";
 
 const patienceMs = 1000;

@@ -1,10 +1,10 @@
 /** Takes a mount of this machine away, and waits until its process has published what was written there. */
 import { execFile } from "node:child_process";
 import { sleep } from "../../lib/clock.ts";
-import { isDeadMount } from "../../lib/dead-mount.ts";
+import { isDeadMount } from "../../lib/os/dead-mount.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { isOfWeir, mountAt, mountTable } from "../../lib/mount-table.ts";
-import { identify, isAlive, signalProcess } from "../../lib/process-identity.ts";
+import { isOfWeir, mountAt, mountTable } from "../../lib/os/mount-table.ts";
+import { identify, isAlive, signalProcess } from "../../lib/os/process-identity.ts";
 import { shellWord } from "../shell-word.ts";
 import { abortConnection } from "../start/mounts.ts";
 import { usersOfMount } from "./mount-users.ts";

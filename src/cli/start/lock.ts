@@ -5,7 +5,7 @@
 import { linkSync, mkdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
-import { identify, isAlive, type ProcessIdentity } from "../../lib/process-identity.ts";
+import { identify, isAlive, type ProcessIdentity } from "../../lib/os/process-identity.ts";
 import { readPidFile } from "./pid-file.ts";
 
 export interface Lock {

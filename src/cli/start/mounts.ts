@@ -4,7 +4,7 @@ import { mkdtempSync, rmdirSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { sleep } from "../../lib/clock.ts";
-import { mountAt } from "../../lib/mount-table.ts";
+import { mountAt } from "../../lib/os/mount-table.ts";
 
 /**
  * Ends the connection of the kernel with a FUSE daemon that was killed: whoever waits for an answer gets an error. A

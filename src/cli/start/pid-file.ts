@@ -1,7 +1,7 @@
 /** Pid files: one JSON line with a process's identity, so that a later start knows its own processes from strangers. */
 import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { identify, type ProcessIdentity } from "../../lib/process-identity.ts";
+import { identify, type ProcessIdentity } from "../../lib/os/process-identity.ts";
 
 /** Writes `directory/name.pid` for a running process; false when it has ended already. */
 export function writePidFile(directory: string, name: string, pid: number): boolean {

@@ -1,9 +1,9 @@
 /** What must hold before a local cluster is started: each thing that does not is one line with its cure. */
 import { accessSync, constants, existsSync, mkdirSync, readdirSync, statfsSync } from "node:fs";
 import { delimiter, join } from "node:path";
-import type { Config } from "../../lib/config.ts";
+import type { Config } from "../../lib/config/config.ts";
 import { partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
-import { mountAt } from "../../lib/mount-table.ts";
+import { mountAt } from "../../lib/os/mount-table.ts";
 import type { Layout } from "./layout.ts";
 import type { Space } from "./local-config.ts";
 

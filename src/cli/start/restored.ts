@@ -4,11 +4,11 @@
  */
 import { existsSync } from "node:fs";
 import { dirname, join } from "node:path";
-import type { Config } from "../../lib/config.ts";
+import type { Config } from "../../lib/config/config.ts";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
-import { masterApi } from "../../rpc/master-api.ts";
-import { connectMasters } from "../cluster-view.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { connectMasters } from "../../client/admin/cluster-view.ts";
 import { type Layout, layoutOf } from "./layout.ts";
 
 const joinMs = 20_000;

@@ -2,9 +2,9 @@
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { hostname } from "node:os";
 import { dirname, join } from "node:path";
-import type { Config } from "../../lib/config.ts";
+import type { Config } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { stateDirOf } from "../../lib/worker-state-dir.ts";
+import { stateDirOf } from "../../lib/config/worker-state-dir.ts";
 import type { Layout } from "./layout.ts";
 import { localConfig, scratchDirOf, workerNames, workerTiers } from "./local-config.ts";
 import { removeTree } from "./remove-tree.ts";

@@ -2,7 +2,12 @@
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { stringify } from "yaml";
-import { type Config, loadConfig, parseConfigFile, type TierConfig } from "../../lib/config.ts";
+import {
+  type Config,
+  loadConfig,
+  parseConfigFile,
+  type TierConfig,
+} from "../../lib/config/config.ts";
 import type { Layout } from "./layout.ts";
 
 /** A tier of each worker. Workers use subdirectories of `directories`, or else the state's own. */

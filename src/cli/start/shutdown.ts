@@ -3,17 +3,17 @@
  * files, write-back runs, and the workers move the remaining dirty data to disk.
  */
 import { systemClock } from "../../lib/clock.ts";
-import { readClusterSecret } from "../../lib/cluster-secret.ts";
-import type { Config } from "../../lib/config.ts";
+import { readClusterSecret } from "../../lib/config/cluster-secret.ts";
+import type { Config } from "../../lib/config/config.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
-import { mountAt } from "../../lib/mount-table.ts";
-import type { DirtyFiles, FlushProgress } from "../../rpc/durability.ts";
+import { mountAt } from "../../lib/os/mount-table.ts";
+import type { DirtyFiles, FlushProgress } from "../../rpc/protocol/durability.ts";
 import { flush, type FlushResult } from "../../rpc/flush.ts";
-import { masterApi } from "../../rpc/master-api.ts";
-import { MasterConnection } from "../../rpc/master-connection.ts";
-import { proveWorker } from "../../rpc/worker-proof.ts";
-import { connectMasters } from "../cluster-view.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import { proveWorker } from "../../rpc/protocol/worker-auth.ts";
+import { connectMasters } from "../../client/admin/cluster-view.ts";
 import { bytesText, countOf } from "../output.ts";
 import { showMessage, showPath } from "../paths.ts";
 import type { SupervisedChild } from "./child.ts";

@@ -1,5 +1,5 @@
 /** Buffers that are used again and again: the kernel wants up to a megabyte at once, which is dear to make and to collect. */
-import { untilFree } from "../../lib/guarded-file.ts";
+import { untilFree } from "../../lib/os/guarded-file.ts";
 
 /** Sizes that there are, less room for headers. */
 const sizes = [4, 16, 64, 128, 256, 1024].map((kibibytes) => kibibytes * 1024);

@@ -5,9 +5,9 @@
  */
 import { readFileSync } from "node:fs";
 import type { Clock } from "../../lib/clock.ts";
-import { dropOldest } from "../../lib/drop-oldest.ts";
+import { dropOldest } from "../../lib/collections/drop-oldest.ts";
 import type { PosixOperations } from "../operations.ts";
-import type { Header } from "./requests.ts";
+import type { Header } from "./protocol/requests.ts";
 
 const groupsMs = 1000;
 const mostThreads = 4096;

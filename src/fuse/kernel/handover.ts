@@ -1,7 +1,7 @@
 /** The fate of requests that are in flight when the serving process of a mount changes. */
 import { constants } from "node:fs";
 import type { SavedState } from "../saved-state.ts";
-import type { Body } from "./requests.ts";
+import type { Body } from "./protocol/requests.ts";
 
 /** Work that a new serving process inherits. Requests are the kernel's messages in base64. */
 export interface Backlog {

@@ -7,12 +7,12 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { endless, type LockRange, type LockWanted } from "../../rpc/locks.ts";
-import type { FileStatus } from "../../rpc/namespace.ts";
+import { endless, type LockRange, type LockWanted } from "../../rpc/posix/locks.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 import { SavedState, type SavedTable } from "../saved-state.ts";
-import { emptyReply, lockReply } from "./replies.ts";
-import type { LockBody } from "./requests.ts";
+import { emptyReply, lockReply } from "./protocol/replies.ts";
+import type { LockBody } from "./protocol/requests.ts";
 import type { Answer } from "./service.ts";
 
 export class KernelLocks {

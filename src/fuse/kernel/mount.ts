@@ -10,7 +10,7 @@ import type { PosixOperations } from "../operations.ts";
 import type { SavedState } from "../saved-state.ts";
 import { backingCallsOf } from "./backing-calls.ts";
 import { Buffers } from "./buffers.ts";
-import { type CLibrary, loadCLibrary } from "./c-library.ts";
+import { type CLibrary, loadCLibrary } from "./libc.ts";
 import { Device, streamBinding } from "./device.ts";
 import type { Backlog } from "./handover.ts";
 import { PageDropper } from "./page-dropper.ts";

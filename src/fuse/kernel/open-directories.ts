@@ -4,7 +4,7 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { Caller, FileStatus } from "../../rpc/namespace.ts";
+import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 import type { SavedState, SavedTable } from "../saved-state.ts";
 import { type Cursor, DirectoryStream } from "./directory-stream.ts";

@@ -11,10 +11,10 @@
  * 4. An open by invariant 2 leaves the pages alone that somebody writes to, and the first one behind a filler drops none: see
  *    read-order.ts for what a drop does to a write.
  */
-import { dropOldest } from "../../lib/drop-oldest.ts";
+import { dropOldest } from "../../lib/collections/drop-oldest.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { FileStatus } from "../../rpc/namespace.ts";
-import { openFlag } from "./structures.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import { openFlag } from "./protocol/structures.ts";
 
 /** Files whose pages are remembered; those of others are dropped when they are opened. */
 const mostFiles = 100_000;

@@ -11,7 +11,7 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { mountTable } from "../../lib/mount-table.ts";
+import { mountTable } from "../../lib/os/mount-table.ts";
 
 const prefix = ".weir-pages-";
 const script = 'while read -r path; do if true <"$path"; then echo 1; else echo 0; fi; done';

@@ -12,11 +12,11 @@
  */
 import type { LocalFile } from "../../client/file-system.ts";
 import type { Clock } from "../../lib/clock.ts";
-import { dropOldest } from "../../lib/drop-oldest.ts";
+import { dropOldest } from "../../lib/collections/drop-oldest.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { FileStatus } from "../../rpc/namespace.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { SavedState, type SavedTable } from "../saved-state.ts";
 import type { BackingCalls } from "./backing-calls.ts";
 import { generations, type Node } from "./nodes.ts";

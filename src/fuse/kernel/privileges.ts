@@ -5,8 +5,8 @@
  */
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { withoutSetId } from "../../rpc/access.ts";
-import type { FileStatus } from "../../rpc/namespace.ts";
+import { withoutSetId } from "../../rpc/posix/access.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 
 export const capabilities = "security.capability";

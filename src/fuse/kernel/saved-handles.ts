@@ -8,11 +8,11 @@ import { constants } from "node:fs";
 import { isDeepStrictEqual } from "node:util";
 import type { HandleState } from "../../client/file-system.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { Caller } from "../../rpc/namespace.ts";
+import type { Caller } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 import type { SavedState, SavedTable } from "../saved-state.ts";
 import type { Node } from "./nodes.ts";
-import type { Body } from "./requests.ts";
+import type { Body } from "./protocol/requests.ts";
 
 const reopenConcurrency = 64;
 

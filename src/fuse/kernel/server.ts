@@ -11,17 +11,23 @@ import { errnoOf, hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Activity, Told } from "../activity.ts";
 import { errnoFor } from "../failures.ts";
-import { isOwnFile } from "../own-files.ts";
+import { isOwnFile } from "../control-files.ts";
 import { SavedState } from "../saved-state.ts";
 import { isDying } from "./callers.ts";
 import { type Device, type DeviceListener, mostBytes } from "./device.ts";
 import { isIdempotent, markRequests } from "./handover.ts";
-import { negotiate } from "./negotiation.ts";
-import { emptyReply, headerFor, initReply, seal } from "./replies.ts";
-import { type Body, decodeBody, decodeHeader, type Header, type ReadBody } from "./requests.ts";
+import { negotiate } from "./protocol/negotiation.ts";
+import { emptyReply, headerFor, initReply, seal } from "./protocol/replies.ts";
+import {
+  type Body,
+  decodeBody,
+  decodeHeader,
+  type Header,
+  type ReadBody,
+} from "./protocol/requests.ts";
 import type { Answer, Served, Service } from "./service.ts";
-import { initFlag2, outHeader, protocol } from "./structures.ts";
-import { Unanswered } from "./unanswered.ts";
+import { initFlag2, outHeader, protocol } from "./protocol/structures.ts";
+import { Unanswered } from "./in-flight.ts";
 
 /** ENOSYS: the kernel does without, and does not ask again. */
 const notServed = -38;

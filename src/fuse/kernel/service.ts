@@ -8,9 +8,9 @@ import type { AttributeChanges, BytesTaker } from "../../client/file-system.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { FileStatus } from "../../rpc/namespace.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
-import { isOwnFile } from "../own-files.ts";
+import { isOwnFile } from "../control-files.ts";
 import { ReadOrder } from "../read-order.ts";
 import { SavedState } from "../saved-state.ts";
 import type { Buffers } from "./buffers.ts";
@@ -34,7 +34,7 @@ import {
   openReply,
   sizeReply,
   statfsReply,
-} from "./replies.ts";
+} from "./protocol/replies.ts";
 import type {
   Body,
   CreateBody,
@@ -44,10 +44,10 @@ import type {
   ReadBody,
   SetattrBody,
   WriteBody,
-} from "./requests.ts";
+} from "./protocol/requests.ts";
 import { type SavedHandle, SavedHandles } from "./saved-handles.ts";
-import { SecondTries } from "./second-tries.ts";
-import { appends, openFlag, outHeader, syncsData } from "./structures.ts";
+import { SecondTries } from "./open-retries.ts";
+import { appends, openFlag, outHeader, syncsData } from "./protocol/structures.ts";
 
 /** open(2). */
 const accessMode = 0o3;

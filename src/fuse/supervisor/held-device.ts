@@ -6,8 +6,8 @@ import { closeSync, constants, openSync, readSync, writeSync } from "node:fs";
 import { errnoOf } from "../../lib/errors.ts";
 import { mostBytes } from "../kernel/device.ts";
 import { type Backlog, possiblyUnanswered } from "../kernel/handover.ts";
-import { emptyReply, seal } from "../kernel/replies.ts";
-import { decodeBody, decodeHeader } from "../kernel/requests.ts";
+import { emptyReply, seal } from "../kernel/protocol/replies.ts";
+import { decodeBody, decodeHeader } from "../kernel/protocol/requests.ts";
 import type { SavedState } from "../saved-state.ts";
 
 /** FUSE_NOTIFY_RESEND (Linux 6.9). Unlike the invalidation notices, it never blocks. */

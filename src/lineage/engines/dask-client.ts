@@ -4,7 +4,7 @@
  */
 import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
-import type { EngineConfig } from "../../lib/engine-config.ts";
+import type { EngineConfig } from "../../lib/config/engine-config.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { answerMs } from "./engine.ts";
 import { refusals } from "./node-script.ts";

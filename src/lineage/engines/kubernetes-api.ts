@@ -11,7 +11,7 @@ import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import type { TLSSocket } from "node:tls";
 import { timeoutSignal } from "../../lib/clock.ts";
-import type { EngineConfig } from "../../lib/engine-config.ts";
+import type { EngineConfig } from "../../lib/config/engine-config.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import { answerMs } from "./engine.ts";
 

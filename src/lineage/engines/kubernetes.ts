@@ -4,7 +4,7 @@
  * Source: batch/v1 Job and v1 Pod in the reference of its API; the "restricted" profile of its Pod Security Standards.
  */
 import { join, relative } from "node:path";
-import type { EngineConfig } from "../../lib/engine-config.ts";
+import type { EngineConfig } from "../../lib/config/engine-config.ts";
 import type { Engine, EngineJob, EngineOwner, EngineState } from "./engine.ts";
 import { type ApiCall, callApi } from "./kubernetes-api.ts";
 

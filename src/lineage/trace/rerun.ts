@@ -7,7 +7,7 @@ import { readFile, realpath } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { setImmediate } from "node:timers/promises";
 import { WeirError } from "../../lib/errors.ts";
-import type { Job } from "../../rpc/namespace.ts";
+import type { Job } from "../../rpc/protocol/namespace.ts";
 import { pathBelow } from "../mount-tree.ts";
 import { eventsOf, type FileEvent } from "./strace-log.ts";
 

@@ -6,7 +6,7 @@ import { mkdir, mkdtemp, readFile, realpath } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
-import type { Job } from "../../rpc/namespace.ts";
+import type { Job } from "../../rpc/protocol/namespace.ts";
 import { programOf, refuseIfAborted, startOf } from "../attempt-steps.ts";
 import { findProgram } from "../find-program.ts";
 import { runProcess } from "../job-process.ts";

@@ -7,7 +7,7 @@
  * Invariant: whatever is cut, flipped or appended is found, by the crc of a frame, or by the end, which counts and hashes
  * all that lies before it.
  */
-import { formatVersion } from "../../lib/format-version.ts";
+import { formatVersion } from "../../lib/codec/format-version.ts";
 
 /** Its last byte is the format version. */
 export const backupMagic = Buffer.from([...Buffer.from("WEIRBAK"), formatVersion]);

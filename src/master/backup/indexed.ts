@@ -1,8 +1,8 @@
 /** A backup whose rows can be read from any key on: it was gone through once, and where its parts begin is remembered. */
 import { open } from "node:fs/promises";
 import { toWeirError } from "../../lib/errors.ts";
-import type { BackupHeader } from "../../rpc/backup-items.ts";
-import type { KeyRange, KeyValue } from "../store/types.ts";
+import type { BackupHeader } from "../../rpc/protocol/backup-items.ts";
+import type { KeyRange, KeyValue } from "../metastore/types.ts";
 import { BackupReader } from "./read.ts";
 
 export interface IndexedBackup {

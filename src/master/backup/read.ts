@@ -4,21 +4,21 @@
 import { createHash, type Hash } from "node:crypto";
 import { type FileHandle, open, readdir, stat } from "node:fs/promises";
 import { join } from "node:path";
-import { crc32 } from "../../lib/crc32.ts";
+import { crc32 } from "../../lib/codec/crc32.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import { frameHeaderBytes } from "../../lib/framing.ts";
-import { decode } from "../../lib/schema.ts";
+import { frameHeaderBytes } from "../../lib/codec/framing.ts";
+import { decode } from "../../lib/codec/schema.ts";
 import {
   type BackupEnd,
   type BackupHeader,
   type BackupItem,
   backupItem,
-} from "../../rpc/backup-items.ts";
-import { decodeChunk } from "../store/chunk-codec.ts";
-import { StateHash } from "../store/state-hash.ts";
-import type { KeyValue } from "../store/types.ts";
+} from "../../rpc/protocol/backup-items.ts";
+import { decodeChunk } from "../metastore/snapshot/chunk-codec.ts";
+import { StateHash } from "../metastore/state-hash.ts";
+import type { KeyValue } from "../metastore/types.ts";
 import { backupMagic, backupSuffix, maxBackupFrameBytes } from "./format.ts";
-import { needFormatVersion } from "../../lib/format-version.ts";
+import { needFormatVersion } from "../../lib/codec/format-version.ts";
 
 /** A backup that was read to its end and found whole. */
 export interface VerifiedBackup {

@@ -6,17 +6,17 @@ import { createHash } from "node:crypto";
 import { open, rename, rm } from "node:fs/promises";
 import { dirname } from "node:path";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import { frameHeader } from "../../lib/framing.ts";
-import { encode } from "../../lib/schema.ts";
+import { frameHeader } from "../../lib/codec/framing.ts";
+import { encode } from "../../lib/codec/schema.ts";
 import { syncDirectory } from "../../journal/sync-directory.ts";
 import {
   type BackupEnd,
   type BackupHeader,
   type BackupItem,
   backupItem,
-} from "../../rpc/backup-items.ts";
-import { decodeChunk } from "../store/chunk-codec.ts";
-import { StateHash } from "../store/state-hash.ts";
+} from "../../rpc/protocol/backup-items.ts";
+import { decodeChunk } from "../metastore/snapshot/chunk-codec.ts";
+import { StateHash } from "../metastore/state-hash.ts";
 import { backupMagic } from "./format.ts";
 
 /** What was written. */

@@ -1,8 +1,8 @@
 /** What the parts of a check share. Pure. */
 import type { InodeId, MountId, SessionId, TreeOpId, WorkerId, WriteId } from "../../lib/ids.ts";
-import { decode, type Schema } from "../../lib/schema.ts";
-import type { Usage } from "../../rpc/namespace.ts";
-import type { Mount, Tree } from "../state/model.ts";
+import { decode, type Schema } from "../../lib/codec/schema.ts";
+import type { Usage } from "../../rpc/protocol/namespace.ts";
+import type { Mount, Tree } from "../state/core/model.ts";
 import type { FactSet } from "./fact-set.ts";
 import type { Found } from "./finding.ts";
 import type { Relation } from "./relation.ts";

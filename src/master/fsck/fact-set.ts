@@ -2,7 +2,7 @@
  * A set of facts by 64 bits of their hashes, 12 to 24 bytes each: what is in it is found, and what is not is taken for
  * something that is with a chance of about 2^-40 in a set of millions. Pure.
  */
-import { hashRow, type RowHash } from "../store/state-hash.ts";
+import { hashRow, type RowHash } from "../metastore/state-hash.ts";
 
 const fewestSlots = 1024;
 const noBytes = new Uint8Array();

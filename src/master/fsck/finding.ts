@@ -1,5 +1,5 @@
 /** Findings as a check reports them, and what to do about each kind. Pure. */
-import type { CheckName, Finding } from "../../rpc/fsck-items.ts";
+import type { CheckName, Finding } from "../../rpc/protocol/fsck-items.ts";
 
 /** As a check reports it: the path is looked for later, and the cure is that of its kind unless it has one. */
 export type Found = Omit<Finding, "path" | "cure"> & { readonly cure?: string };

@@ -10,8 +10,8 @@ import {
   type WriteId,
   type MountId,
 } from "../../lib/ids.ts";
-import { depthOfName } from "../state/depths.ts";
-import { decodeExtent } from "../state/extent-rows.ts";
+import { depthOfName } from "../state/namespace/depths.ts";
+import { decodeExtent } from "../state/content/extent-rows.ts";
 import {
   clearingOfKey,
   firstIdOf,
@@ -20,15 +20,15 @@ import {
   nameOfEdge,
   wholeInode,
   writeIdOfContainer,
-} from "../state/keys.ts";
-import * as model from "../state/model.ts";
-import { namedSource } from "../state/queries.ts";
+} from "../state/core/keys.ts";
+import * as model from "../state/core/model.ts";
+import { namedSource } from "../state/core/queries.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import { UsageRows } from "./usage-rows.ts";
 import { XattrRows } from "./xattr-rows.ts";
 import type { DirectoryTree } from "./directory-tree.ts";
-import type { CheckName } from "../../rpc/fsck-items.ts";
-import { isInodeUnused } from "../state/containers.ts";
+import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
+import { isInodeUnused } from "../state/content/block-files.ts";
 
 /** In the order in which the rows of one inode come. */
 export const inodeTables = [

@@ -4,9 +4,9 @@ import { join } from "node:path";
 import { systemClock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
-import type { FsckEnd } from "../../rpc/fsck-items.ts";
+import type { FsckEnd } from "../../rpc/protocol/fsck-items.ts";
 import { indexBackup } from "../backup/indexed.ts";
-import { openStateStore } from "../store/level-store.ts";
+import { openStateStore } from "../metastore/level-store.ts";
 import { type RowSource, runCheck } from "./run-check.ts";
 
 /**

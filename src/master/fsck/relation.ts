@@ -6,7 +6,7 @@
  * Invariant: one fact that differs leaves a bucket that is not zero, by however much; several do but for a chance of about
  * 2^-64, or 2^(n-64) where all their differences are multiples of 2^n.
  */
-import { hashRow, type RowHash } from "../store/state-hash.ts";
+import { hashRow, type RowHash } from "../metastore/state-hash.ts";
 
 const usualBuckets = 65_536;
 /** Facts that the second reading may hold at once, roughly. */

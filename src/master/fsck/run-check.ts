@@ -1,11 +1,11 @@
 /** Runs a check of the state over rows from anywhere, at a pace, and gives its findings paths. */
 import { hasCode } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
-import { decode } from "../../lib/schema.ts";
-import { inodeKey, parentKey } from "../state/keys.ts";
-import * as model from "../state/model.ts";
-import type { KeyRange, KeyValue } from "../store/types.ts";
-import type { Finding } from "../../rpc/fsck-items.ts";
+import { decode } from "../../lib/codec/schema.ts";
+import { inodeKey, parentKey } from "../state/core/keys.ts";
+import * as model from "../state/core/model.ts";
+import type { KeyRange, KeyValue } from "../metastore/types.ts";
+import type { Finding } from "../../rpc/protocol/fsck-items.ts";
 import { cureOfOwnDamage, cures, type Found } from "./finding.ts";
 import { groupOf, type Reading, StateCheck, type StateCheckOptions } from "./state-check.ts";
 

@@ -1,9 +1,9 @@
 /** Looks at one session after the other, with its answers, leases, holds and locks. Pure. */
 import type { SessionId } from "../../lib/ids.ts";
-import { firstIdOf, inodeAtEnd } from "../state/keys.ts";
-import * as model from "../state/model.ts";
+import { firstIdOf, inodeAtEnd } from "../state/core/keys.ts";
+import * as model from "../state/core/model.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
-import type { CheckName } from "../../rpc/fsck-items.ts";
+import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 
 /** In the order in which the rows of one session come. */
 export const sessionTables = [

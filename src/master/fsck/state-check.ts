@@ -9,7 +9,7 @@
  * Nothing is mended: state changes by committed commands alone, on all masters alike.
  */
 import type { InodeId } from "../../lib/ids.ts";
-import { everything, type KeyRange, prefixRange } from "../store/types.ts";
+import { everything, type KeyRange, prefixRange } from "../metastore/types.ts";
 import { type CheckContext, shownKey } from "./check-context.ts";
 import { DirectoryTree } from "./directory-tree.ts";
 import { FactSet } from "./fact-set.ts";

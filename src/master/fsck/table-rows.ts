@@ -1,6 +1,6 @@
 /** Looks at the small tables (mounts, workers, counters), and at what waits: side effects, garbage, lineages. Pure. */
 import type { DataPolicyId, InodeId, MountId, WorkerId } from "../../lib/ids.ts";
-import type { Schema } from "../../lib/schema.ts";
+import type { Schema } from "../../lib/codec/schema.ts";
 import {
   clockKey,
   clusterKey,
@@ -26,12 +26,12 @@ import {
   ufsOpKey,
   workerKey,
   workerUuidKey,
-} from "../state/keys.ts";
-import * as model from "../state/model.ts";
-import { baseVersion } from "../../rpc/conflicts.ts";
-import { isMove } from "../state/move-index.ts";
+} from "../state/core/keys.ts";
+import * as model from "../state/core/model.ts";
+import { baseVersion } from "../../rpc/protocol/conflicts.ts";
+import { isMove } from "../state/writeback/move-index.ts";
 import { type CheckContext, facts, recordOf, shownKey } from "./check-context.ts";
-import type { CheckName } from "../../rpc/fsck-items.ts";
+import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 
 const counterNames: readonly CounterName[] = [
   "Inode",

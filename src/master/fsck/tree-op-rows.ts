@@ -1,7 +1,7 @@
 /** Looks at one operation on a tree after the other, with the directories that it has before it. Pure. */
 import type { TreeOpId } from "../../lib/ids.ts";
-import { firstIdOf } from "../state/keys.ts";
-import * as model from "../state/model.ts";
+import { firstIdOf } from "../state/core/keys.ts";
+import * as model from "../state/core/model.ts";
 import { type CheckContext, recordOf } from "./check-context.ts";
 
 /** In the order in which the rows of one operation come. */

@@ -4,14 +4,14 @@
  * Pure.
  */
 import type { InodeId } from "../../lib/ids.ts";
-import { type Usage, usageCarryBytes } from "../../rpc/namespace.ts";
-import { type PathPolicy, pathPolicy } from "../../rpc/path-policy.ts";
-import { treeKey } from "../state/keys.ts";
-import * as model from "../state/model.ts";
-import { bitsOf, countsOf, type PolicyCounts } from "../state/path-policies.ts";
-import { weightOf } from "../state/usage.ts";
+import { type Usage, usageCarryBytes } from "../../rpc/protocol/namespace.ts";
+import { type PathPolicy, pathPolicy } from "../../rpc/protocol/path-policy.ts";
+import { treeKey } from "../state/core/keys.ts";
+import * as model from "../state/core/model.ts";
+import { bitsOf, countsOf, type PolicyCounts } from "../state/policies/path-policies.ts";
+import { weightOf } from "../state/quotas/usage.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
-import type { CheckName } from "../../rpc/fsck-items.ts";
+import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 
 /** What is and what was wanted. */
 type Problem = readonly [check: CheckName, is: string, wanted: string];

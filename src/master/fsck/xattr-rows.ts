@@ -5,10 +5,10 @@ import {
   defaultAclName,
   isEquivalentToMode,
   modeOfAcl,
-} from "../../rpc/acl.ts";
-import { xattrBytesOf } from "../../rpc/xattr.ts";
-import { nameOfXattr } from "../state/keys.ts";
-import * as model from "../state/model.ts";
+} from "../../rpc/posix/acl.ts";
+import { xattrBytesOf } from "../../rpc/posix/xattr.ts";
+import { nameOfXattr } from "../state/core/keys.ts";
+import * as model from "../state/core/model.ts";
 import { type CheckContext, recordOf, shownKey } from "./check-context.ts";
 
 /** What is and what was wanted. */

@@ -8,12 +8,12 @@
  * 4. `readers` of an inode is the number of lineages that have it as an input.
  */
 import type { InodeId, LineageId, WriteId } from "../../lib/ids.ts";
-import type { CommandResult } from "../../rpc/command-result.ts";
-import type { Command } from "../../rpc/commands.ts";
-import { flawOfJob } from "../../rpc/job-flaws.ts";
-import type { LineageAttempt, LineageInput } from "../../rpc/namespace.ts";
-import { retireInode, setKeepers } from "./containers.ts";
-import { setContent } from "./content.ts";
+import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import { flawOfJob } from "../../rpc/protocol/job-validation.ts";
+import type { LineageAttempt, LineageInput } from "../../rpc/protocol/namespace.ts";
+import { retireInode, setKeepers } from "./content/block-files.ts";
+import { setContent } from "./content/content.ts";
 import {
   type Context,
   makeInode,
@@ -25,17 +25,17 @@ import {
   patchUnseen,
   refuse,
   takeId,
-} from "./context.ts";
-import { flawOf, reachOf } from "./extents.ts";
-import { lineageKey } from "./keys.ts";
-import { needNoOtherLease } from "./leases.ts";
-import { addLink, dropFileLink, needFree } from "./links.ts";
-import { type Lineage, lineage as lineageSchema } from "./model.ts";
-import { needSuperuser } from "./permissions.ts";
-import { persistFile } from "./ufsops.ts";
-import { inodeOf, isReachable, lineageOf, linksOf, workerOf } from "./queries.ts";
-import { needStorableName } from "./ufs-limits.ts";
-import { finishStaging, stagingOf } from "./staging.ts";
+} from "./core/context.ts";
+import { flawOf, reachOf } from "./content/extents.ts";
+import { lineageKey } from "./core/keys.ts";
+import { needNoOtherLease } from "./content/leases.ts";
+import { addLink, dropFileLink, needFree } from "./namespace/links.ts";
+import { type Lineage, lineage as lineageSchema } from "./core/model.ts";
+import { needSuperuser } from "./access/permissions.ts";
+import { persistFile } from "./writeback/queue.ts";
+import { inodeOf, isReachable, lineageOf, linksOf, workerOf } from "./core/queries.ts";
+import { needStorableName } from "./writeback/ufs-limits.ts";
+import { finishStaging, stagingOf } from "./writeback/staging.ts";
 import { withoutLineage } from "./without-lineage.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;

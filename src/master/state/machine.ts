@@ -10,11 +10,11 @@
  * 3. Neither cluster time nor wall time ever goes back.
  */
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
-import type { CommandResult } from "../../rpc/command-result.ts";
-import type { Command, EntryPayload, Request } from "../../rpc/commands.ts";
-import { isLater } from "../../rpc/relatime.ts";
-import { ufsAttempt } from "./base-versions.ts";
-import { dismissConflicts, ufsConflict } from "./conflicts.ts";
+import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { Command, EntryPayload, Request } from "../../rpc/protocol/commands.ts";
+import { isLater } from "../../rpc/posix/relatime.ts";
+import { ufsAttempt } from "./writeback/base-versions.ts";
+import { dismissConflicts, ufsConflict } from "./writeback/conflicts.ts";
 import {
   commit,
   lease,
@@ -25,14 +25,14 @@ import {
   truncate,
   retain,
   revert,
-} from "./content-commands.ts";
-import { clearExtentsStep } from "./clearing.ts";
-import { compactContent, endCompaction, startCompaction } from "./compaction.ts";
-import { endEvacuation, moveExtents, startEvacuation } from "./evacuation.ts";
-import { lowerHeight } from "./heights.ts";
-import { endDraft } from "./drafts.ts";
-import { fenceLease } from "./leases.ts";
-import { endLockWait, lock, unlock } from "./locks.ts";
+} from "./content/commands.ts";
+import { clearExtentsStep } from "./content/truncation.ts";
+import { compactContent, endCompaction, startCompaction } from "./content/compaction.ts";
+import { endEvacuation, moveExtents, startEvacuation } from "./content/block-file-gc.ts";
+import { lowerHeight } from "./namespace/heights.ts";
+import { endDraft } from "./writeback/drafts.ts";
+import { fenceLease } from "./content/leases.ts";
+import { endLockWait, lock, unlock } from "./sessions/locks.ts";
 import {
   ChangeNotes,
   type Changes,
@@ -40,10 +40,10 @@ import {
   Refusal,
   type StateEvent,
   type TransactionalState,
-} from "./context.ts";
-import { deleteDataPolicy, runDataPolicy, setDataPolicy } from "./data-policies.ts";
-import { Depths } from "./depths.ts";
-import { clockKey } from "./keys.ts";
+} from "./core/context.ts";
+import { deleteDataPolicy, runDataPolicy, setDataPolicy } from "./policies/data-policies.ts";
+import { Depths } from "./namespace/depths.ts";
+import { clockKey } from "./core/keys.ts";
 import {
   commitAttempt,
   deleteLineage,
@@ -53,24 +53,30 @@ import {
   resetLineage,
   startAttempt,
 } from "./lineage-commands.ts";
-import { loadPage } from "./load-commands.ts";
-import { type StateClock, stateClock } from "./model.ts";
-import { bootstrap, mount, refuseCommand, unmount, updateMount } from "./mount-commands.ts";
-import { create, link, rename, rmdir, setAttributes, unlink } from "./namespace-commands.ts";
-import { NewNames } from "./new-names.ts";
-import { loadAttributes } from "./pending-attributes.ts";
-import { clockOf, clusterOf } from "./queries.ts";
-import { reapGarbage, reapTrash } from "./reap-commands.ts";
-import { closeSession, openSession, resumeSession, touchSessions } from "./session-commands.ts";
-import { admit, remember } from "./session-table.ts";
-import { cancelTreeOp, startDataJob, startTreeOp, stepTreeOp } from "./tree-op-commands.ts";
-import { deleteTree } from "./tree-removal.ts";
-import { discardEffect, filesRemoved, retryEffect, ufsDone, ufsFailed } from "./ufsop-ends.ts";
-import { clearPathPolicy, setPathPolicy } from "./policy-commands.ts";
-import { limitedCommands, needQuotas } from "./quotas.ts";
-import { expire, setTtlClock } from "./ttl-commands.ts";
-import { UsageLedger } from "./usage-ledger.ts";
-import { touchAtimes } from "./times.ts";
+import { loadPage } from "./mounts/load-commands.ts";
+import { type StateClock, stateClock } from "./core/model.ts";
+import { bootstrap, mount, refuseCommand, unmount, updateMount } from "./mounts/commands.ts";
+import { create, link, rename, rmdir, setAttributes, unlink } from "./namespace/commands.ts";
+import { NewNames } from "./namespace/new-names.ts";
+import { loadAttributes } from "./mounts/pending-attributes.ts";
+import { clockOf, clusterOf } from "./core/queries.ts";
+import { reapGarbage, reapTrash } from "./namespace/reap-commands.ts";
+import { closeSession, openSession, resumeSession, touchSessions } from "./sessions/commands.ts";
+import { admit, remember } from "./sessions/session-table.ts";
+import { cancelTreeOp, startDataJob, startTreeOp, stepTreeOp } from "./tree-ops/commands.ts";
+import { deleteTree } from "./tree-ops/removal.ts";
+import {
+  discardEffect,
+  filesRemoved,
+  retryEffect,
+  ufsDone,
+  ufsFailed,
+} from "./writeback/completion.ts";
+import { clearPathPolicy, setPathPolicy } from "./policies/commands.ts";
+import { limitedCommands, needQuotas } from "./quotas/quotas.ts";
+import { expire, setTtlClock } from "./policies/ttl-commands.ts";
+import { UsageLedger } from "./quotas/usage-ledger.ts";
+import { touchAtimes } from "./namespace/times.ts";
 import {
   addKeeper,
   drainWorker,
@@ -79,12 +85,12 @@ import {
   registerWorker,
   workerLost,
 } from "./worker-commands.ts";
-import { expireUfsMetadata } from "./sync-interval.ts";
-import { removeXattr, setXattr } from "./xattr-commands.ts";
+import { expireUfsMetadata } from "./mounts/sync-interval.ts";
+import { removeXattr, setXattr } from "./access/xattr-commands.ts";
 
-export type { StateEvent, TransactionalState } from "./context.ts";
+export type { StateEvent, TransactionalState } from "./core/context.ts";
 export { rangesOf } from "./ranges.ts";
-import { finishStaging, forgetStaging, startStaging } from "./staging.ts";
+import { finishStaging, forgetStaging, startStaging } from "./writeback/staging.ts";
 
 /** What an entry did. The lists of requests are in the order of the entry. */
 export interface AppliedEntry {

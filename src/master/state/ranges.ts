@@ -10,12 +10,12 @@
  *    the rest a master finds in its heap differs from one to the next.
  */
 import type { InodeId, SessionId } from "../../lib/ids.ts";
-import type { Command, EntryPayload } from "../../rpc/commands.ts";
-import type { PointReader, ScanRange } from "../store/types.ts";
-import { clearingStep } from "./clearing.ts";
-import { rangesOfCompaction } from "./compaction.ts";
-import { type ContentChange, isClearedAtOnce, rangesOfChange } from "./extent-rows.ts";
-import { holeIn, rangesOfHole } from "./holes.ts";
+import type { Command, EntryPayload } from "../../rpc/protocol/commands.ts";
+import type { PointReader, ScanRange } from "../metastore/types.ts";
+import { clearingStep } from "./content/truncation.ts";
+import { rangesOfCompaction } from "./content/compaction.ts";
+import { type ContentChange, isClearedAtOnce, rangesOfChange } from "./content/extent-rows.ts";
+import { holeIn, rangesOfHole } from "./content/holes.ts";
 import {
   allDraftsRange,
   allExtents,
@@ -32,11 +32,11 @@ import {
   retainedRange,
   xattrRange,
   wholeInode,
-} from "./keys.ts";
-import { clearing, type Inode } from "./model.ts";
-import { clusterOf, inodeOf, ufsOpOf } from "./queries.ts";
-import { containersToReap } from "./reap-commands.ts";
-import { closeStepLimit } from "./session-commands.ts";
+} from "./core/keys.ts";
+import { clearing, type Inode } from "./core/model.ts";
+import { clusterOf, inodeOf, ufsOpOf } from "./core/queries.ts";
+import { containersToReap } from "./namespace/reap-commands.ts";
+import { closeStepLimit } from "./sessions/commands.ts";
 
 /** Commands that scan. */
 const scanning: ReadonlySet<Command["kind"]> = new Set([

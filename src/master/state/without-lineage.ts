@@ -1,4 +1,4 @@
-import type { Inode } from "./model.ts";
+import type { Inode } from "./core/model.ts";
 
 /**
  * Returns the changes to a file that no job can recompute any more. A job's output is MUST_CACHE

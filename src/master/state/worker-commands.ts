@@ -7,15 +7,22 @@
  * may be stopped. One that was forgotten is lost for ever. It stays as a row, since ids are never used again.
  */
 import type { WorkerId } from "../../lib/ids.ts";
-import type { CommandResult } from "../../rpc/command-result.ts";
-import type { Command } from "../../rpc/commands.ts";
-import { maxKept } from "../../rpc/leader-commands.ts";
-import { setKeepers } from "./containers.ts";
-import { type Context, refuse, takeId } from "./context.ts";
-import { workerKey, workerUuidKey } from "./keys.ts";
-import { storedId, type Worker, worker } from "./model.ts";
-import { needSuperuser } from "./permissions.ts";
-import { containerOf, inodeOf, isStaying, workerByUuid, workerOf, workersOf } from "./queries.ts";
+import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import { maxKept } from "../../rpc/protocol/leader-commands.ts";
+import { setKeepers } from "./content/block-files.ts";
+import { type Context, refuse, takeId } from "./core/context.ts";
+import { workerKey, workerUuidKey } from "./core/keys.ts";
+import { storedId, type Worker, worker } from "./core/model.ts";
+import { needSuperuser } from "./access/permissions.ts";
+import {
+  containerOf,
+  inodeOf,
+  isStaying,
+  workerByUuid,
+  workerOf,
+  workersOf,
+} from "./core/queries.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 

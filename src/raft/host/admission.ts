@@ -1,7 +1,7 @@
 /** How a leader admits a new, empty master: it says which cluster it is, and gets the id that the master draws. */
 import { WeirError } from "../../lib/errors.ts";
-import { decode, encode } from "../../lib/schema.ts";
-import { Refusal, type Transport } from "../transport.ts";
+import { decode, encode } from "../../lib/codec/schema.ts";
+import { Refusal, type Transport } from "./transport.ts";
 import type { NodeId } from "../types.ts";
 import { admitted, formation, type Formation } from "./handshake.ts";
 import type { Peer } from "./link.ts";

@@ -18,7 +18,7 @@ import type { TransferStarted } from "../transfer.ts";
 import type { Entry, Index, Message, NodeId } from "../types.ts";
 import { Applier } from "./applier.ts";
 import type { LogOverflow } from "./log-overflow.ts";
-import { LogWeight } from "./log-weight.ts";
+import { LogWeight } from "./log-size.ts";
 import { Persister } from "./persister.ts";
 import { Ticker } from "./ticker.ts";
 

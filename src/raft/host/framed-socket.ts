@@ -7,7 +7,7 @@
  */
 import type { Socket } from "node:net";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import { FrameGatherer, FrameReader, maxFrameBytes } from "../../lib/framing.ts";
+import { FrameGatherer, FrameReader, maxFrameBytes } from "../../lib/codec/framing.ts";
 
 /** Frames that may wait to be pulled before the socket is paused. */
 const maxWaitingFrames = 4;

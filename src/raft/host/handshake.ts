@@ -19,10 +19,10 @@ import {
   union,
   unsigned,
   word,
-} from "../../lib/schema.ts";
+} from "../../lib/codec/schema.ts";
 import type { Place } from "../member-change.ts";
 import type { NodeId } from "../types.ts";
-import { formatVersion } from "../../lib/format-version.ts";
+import { formatVersion } from "../../lib/codec/format-version.ts";
 
 /** A node's way into its cluster: no data yet; members agreed on and written; taking part. */
 export type Stage = "empty" | "forming" | "member";

@@ -8,7 +8,7 @@ import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { membersOf } from "../configuration.ts";
 import type { MemberChange, Move, Place } from "../member-change.ts";
-import type { Transport } from "../transport.ts";
+import type { Transport } from "./transport.ts";
 import type { Configuration, Member, NodeId } from "../types.ts";
 import { admit } from "./admission.ts";
 import type { Driver } from "./driver.ts";

@@ -11,8 +11,8 @@ import {
   struct,
   text,
   unsigned,
-} from "../../lib/schema.ts";
-import type { StateMachineHost } from "../node-options.ts";
+} from "../../lib/codec/schema.ts";
+import type { StateMachineHost } from "./node-options.ts";
 
 /** Longest silence of the other side during a transfer. */
 export const stallTimeoutMs = 30_000;

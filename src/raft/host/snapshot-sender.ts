@@ -14,13 +14,13 @@
  * 7. A snapshot goes as files where it can. Who could not install those gets rows, which this node checks as it reads them.
  */
 import { randomUUID } from "node:crypto";
-import { crc32 } from "../../lib/crc32.ts";
+import { crc32 } from "../../lib/codec/crc32.ts";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { decode, encode } from "../../lib/schema.ts";
-import type { HeldSnapshot } from "../node-options.ts";
-import type { Transport } from "../transport.ts";
+import { decode, encode } from "../../lib/codec/schema.ts";
+import type { HeldSnapshot } from "./node-options.ts";
+import type { Transport } from "./transport.ts";
 import type { Index, NodeId, Term } from "../types.ts";
 import type { FramedSocket } from "./framed-socket.ts";
 import type { LogOverflow } from "./log-overflow.ts";

@@ -7,7 +7,7 @@
  */
 import { type FileHandle, mkdir, open, rm } from "node:fs/promises";
 import { dirname } from "node:path";
-import { crc32 } from "../../lib/crc32.ts";
+import { crc32 } from "../../lib/codec/crc32.ts";
 import { WeirError } from "../../lib/errors.ts";
 
 const headerBytes = 8;

@@ -1,8 +1,8 @@
 /** The codec by bytes of Linux 6.18: requests as it sent them on an x86-64 machine, answers as it took them. */
 import assert from "node:assert/strict";
 import type { InodeId, SessionId } from "../../../src/lib/ids.ts";
-import { endless } from "../../../src/rpc/locks.ts";
-import { negotiate } from "../../../src/fuse/kernel/negotiation.ts";
+import { endless } from "../../../src/rpc/posix/locks.ts";
+import { negotiate } from "../../../src/fuse/kernel/protocol/negotiation.ts";
 import {
   attrReply,
   createReply,
@@ -12,8 +12,8 @@ import {
   lockReply,
   seal,
   sizeReply,
-} from "../../../src/fuse/kernel/replies.ts";
-import { type Body, decodeBody, decodeHeader } from "../../../src/fuse/kernel/requests.ts";
+} from "../../../src/fuse/kernel/protocol/replies.ts";
+import { type Body, decodeBody, decodeHeader } from "../../../src/fuse/kernel/protocol/requests.ts";
 import { statusOfFile } from "../status.ts";
 
 const bytes = (hex: string) => Buffer.from(hex.replace(/\s/g, ""), "hex");

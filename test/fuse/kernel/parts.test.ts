@@ -2,11 +2,11 @@
 import assert from "node:assert/strict";
 import { DirectoryStream } from "../../../src/fuse/kernel/directory-stream.ts";
 import { PageCache, type Use } from "../../../src/fuse/kernel/page-cache.ts";
-import { openFlag } from "../../../src/fuse/kernel/structures.ts";
-import { Unanswered } from "../../../src/fuse/kernel/unanswered.ts";
-import { OwnVersions } from "../../../src/client/own-versions.ts";
+import { openFlag } from "../../../src/fuse/kernel/protocol/structures.ts";
+import { Unanswered } from "../../../src/fuse/kernel/in-flight.ts";
+import { OwnVersions } from "../../../src/client/files/own-versions.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
-import type { FileStatus } from "../../../src/rpc/namespace.ts";
+import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
 import { statusOfFile } from "../status.ts";
 
 const inode = 5 as InodeId;

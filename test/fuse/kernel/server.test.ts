@@ -7,15 +7,20 @@ import { type Node, readNode, writeNode } from "../../../src/fuse/kernel/nodes.t
 import { PageDropper } from "../../../src/fuse/kernel/page-dropper.ts";
 import { KernelServer } from "../../../src/fuse/kernel/server.ts";
 import { Service, type ServiceOptions } from "../../../src/fuse/kernel/service.ts";
-import { inHeader, opcode, openFlag, outHeader } from "../../../src/fuse/kernel/structures.ts";
+import {
+  inHeader,
+  opcode,
+  openFlag,
+  outHeader,
+} from "../../../src/fuse/kernel/protocol/structures.ts";
 import { PosixOperations } from "../../../src/fuse/operations.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { eventually } from "../../lib/eventually.ts";
-import { MemoryFileSystem } from "../../lib/memory-file-system.ts";
-import { withTempDir } from "../../lib/temp-dir.ts";
+import { eventually } from "../../support/eventually.ts";
+import { MemoryFileSystem } from "../../support/fakes/memory-file-system.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
 
 const firstNodeOf = (inode: number): Node => ({ inode: inode as InodeId, generation: 0 });
 

@@ -3,10 +3,10 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { closeSync, openSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { loadCLibrary } from "../../../src/fuse/kernel/c-library.ts";
+import { loadCLibrary } from "../../../src/fuse/kernel/libc.ts";
 import { Splicer } from "../../../src/fuse/kernel/splicer.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { withTempDir } from "../../lib/temp-dir.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
 
 const header = Buffer.from("sixteen bytes...");
 const content = randomBytes(3 * 1024 * 1024);

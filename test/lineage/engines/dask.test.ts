@@ -7,7 +7,7 @@ import {
   testEngine,
   withAttempt,
 } from "../../contract/engine.ts";
-import { type DaskCluster, python, startDask } from "../../lib/dask-cluster.ts";
+import { type DaskCluster, python, startDask } from "../../support/servers/dask-cluster.ts";
 
 describe("jobs on Dask [needs: dask] [needs: root]", function () {
   this.timeout(120_000);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { loadConfig } from "../../../src/lib/config.ts";
+import { loadConfig } from "../../../src/lib/config/config.ts";
 import type { Engine } from "../../../src/lineage/engines/engine.ts";
 import type { EngineRunnerOptions } from "../../../src/lineage/engines/engine-runner.ts";
 import { nodeCommand, refusals } from "../../../src/lineage/engines/node-script.ts";

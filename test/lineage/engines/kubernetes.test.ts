@@ -3,9 +3,9 @@ import { cp, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { rootCertificates } from "node:tls";
-import { engineSchema } from "../../../src/lib/engine-config.ts";
+import { engineSchema } from "../../../src/lib/config/engine-config.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { openEngine } from "../../../src/worker/job-engine.ts";
+import { openEngine } from "../../../src/worker/jobs/engine.ts";
 import {
   engineWith,
   runnerOn,
@@ -15,9 +15,9 @@ import {
   untilGone,
   withAttempt,
 } from "../../contract/engine.ts";
-import { eventually } from "../../lib/eventually.ts";
-import { KubernetesServer } from "../../lib/kubernetes-server.ts";
-import { withTempDir } from "../../lib/temp-dir.ts";
+import { eventually } from "../../support/eventually.ts";
+import { KubernetesServer } from "../../support/servers/kubernetes-server.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
 
 describe("jobs on Kubernetes [needs: root]", function () {
   this.timeout(120_000);

@@ -8,7 +8,7 @@ import {
   untilGone,
   withAttempt,
 } from "../../contract/engine.ts";
-import { SlurmCluster } from "../../lib/slurm-cluster.ts";
+import { SlurmCluster } from "../../support/servers/slurm-cluster.ts";
 
 describe("jobs on Slurm [needs: slurm] [needs: root]", function () {
   this.timeout(120_000);

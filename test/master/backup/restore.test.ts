@@ -3,13 +3,13 @@ import { cp, mkdir, mkdtemp, readdir, rename, rm, stat, writeFile } from "node:f
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { systemClock } from "../../../src/lib/clock.ts";
-import { loadConfig } from "../../../src/lib/config.ts";
+import { loadConfig } from "../../../src/lib/config/config.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { checkRestored, restoreBackup } from "../../../src/master/backup/restore.ts";
-import { clockOf, inodeOf } from "../../../src/master/state/queries.ts";
-import { freshSinceMs } from "../../../src/master/state/sync-interval.ts";
-import { openStateStore } from "../../../src/master/store/level-store.ts";
+import { clockOf, inodeOf } from "../../../src/master/state/core/queries.ts";
+import { freshSinceMs } from "../../../src/master/state/mounts/sync-interval.ts";
+import { openStateStore } from "../../../src/master/metastore/level-store.ts";
 
 const backup = new URL("../../compat/fixtures/small.weirbackup", import.meta.url).pathname;
 const text = "masters: [{name: master-1, rpcPort: 1, raftPort: 2}]\n";

@@ -4,13 +4,13 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { rowsOfBackup, verifyBackup } from "../../../src/master/backup/read.ts";
 import { writeBackup } from "../../../src/master/backup/write.ts";
-import { pieces } from "../../../src/master/services/serve-backup.ts";
-import { encodeChunk } from "../../../src/master/store/chunk-codec.ts";
-import { StateHash } from "../../../src/master/store/state-hash.ts";
-import type { KeyValue } from "../../../src/master/store/types.ts";
-import type { BackupItem } from "../../../src/rpc/backup-items.ts";
-import { encodeBody, maxMessageBytes } from "../../../src/rpc/wire.ts";
-import { backupItem } from "../../../src/rpc/backup-items.ts";
+import { pieces } from "../../../src/master/handlers/backup.ts";
+import { encodeChunk } from "../../../src/master/metastore/snapshot/chunk-codec.ts";
+import { StateHash } from "../../../src/master/metastore/state-hash.ts";
+import type { KeyValue } from "../../../src/master/metastore/types.ts";
+import type { BackupItem } from "../../../src/rpc/protocol/backup-items.ts";
+import { encodeBody, maxMessageBytes } from "../../../src/rpc/transport/wire.ts";
+import { backupItem } from "../../../src/rpc/protocol/backup-items.ts";
 
 const row = (key: string, bytes: number): KeyValue => [key, new Uint8Array(bytes).fill(7)];
 

@@ -4,10 +4,10 @@ import { Level } from "level";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { checkOffline } from "../../../src/master/fsck/offline.ts";
-import { inodeKey } from "../../../src/master/state/keys.ts";
-import { openStateStore } from "../../../src/master/store/level-store.ts";
-import { bytesOf, encodings, type Ldb } from "../../../src/master/store/stored-rows.ts";
-import { withTempDir } from "../../lib/temp-dir.ts";
+import { inodeKey } from "../../../src/master/state/core/keys.ts";
+import { openStateStore } from "../../../src/master/metastore/level-store.ts";
+import { bytesOf, encodings, type Ldb } from "../../../src/master/metastore/stored-rows.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
 import { Machine } from "../state/machine-fixture.ts";
 
 async function save(machine: Machine, dataDir: string): Promise<void> {

@@ -7,10 +7,10 @@ import { join } from "node:path";
 import fc from "fast-check";
 import { seededRandom, systemClock } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { openStateStore } from "../../../src/master/store/level-store.ts";
-import type { StateStore } from "../../../src/master/store/types.ts";
-import type { Command } from "../../../src/rpc/commands.ts";
-import { withTempDir } from "../../lib/temp-dir.ts";
+import { openStateStore } from "../../../src/master/metastore/level-store.ts";
+import type { StateStore } from "../../../src/master/metastore/types.ts";
+import type { Command } from "../../../src/rpc/protocol/commands.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
 import { follow, followInMemory } from "./history/another-master.ts";
 import { allKinds, History } from "./history/history.ts";
 

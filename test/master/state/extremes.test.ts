@@ -4,14 +4,18 @@ import fc from "fast-check";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { decode, encode, list } from "../../../src/lib/schema.ts";
+import { decode, encode, list } from "../../../src/lib/codec/schema.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../../../src/master/state/machine.ts";
-import { openStateStore } from "../../../src/master/store/level-store.ts";
-import { StateHash } from "../../../src/master/store/state-hash.ts";
-import type { StateStore } from "../../../src/master/store/types.ts";
-import { commandResult } from "../../../src/rpc/command-result.ts";
-import { type Command, type EntryPayload, entryPayload } from "../../../src/rpc/commands.ts";
-import { withTempDir } from "../../lib/temp-dir.ts";
+import { openStateStore } from "../../../src/master/metastore/level-store.ts";
+import { StateHash } from "../../../src/master/metastore/state-hash.ts";
+import type { StateStore } from "../../../src/master/metastore/types.ts";
+import { commandResult } from "../../../src/rpc/protocol/command-result.ts";
+import {
+  type Command,
+  type EntryPayload,
+  entryPayload,
+} from "../../../src/rpc/protocol/commands.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
 import { bootstrapCommand, pageOf, requestOf } from "./machine-fixture.ts";
 
 const largest = Number.MAX_SAFE_INTEGER;

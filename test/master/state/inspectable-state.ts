@@ -1,13 +1,13 @@
 /** The store in the heap, with a look at all keys that begin alike, and a count of the rows that are used. */
-import type { Schema } from "../../../src/lib/schema.ts";
+import type { Schema } from "../../../src/lib/codec/schema.ts";
 import {
   everything,
   type KeyRange,
   type KeyValue,
   prefixRange,
   type ScanRange,
-} from "../../../src/master/store/types.ts";
-import { MemoryStateStore } from "../../lib/memory-state-store.ts";
+} from "../../../src/master/metastore/types.ts";
+import { MemoryStateStore } from "../../support/fakes/memory-state-store.ts";
 
 export class InspectableState extends MemoryStateStore {
   /** Rows that were read, scanned, written or deleted. */

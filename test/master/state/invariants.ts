@@ -1,9 +1,9 @@
 /** What always holds in the state, whatever was applied: checked over all keys. */
 import assert from "node:assert/strict";
 import { type InodeId, rootInodeId, type WriteId } from "../../../src/lib/ids.ts";
-import { decode } from "../../../src/lib/schema.ts";
-import { depthOfName, maxMovedDepth } from "../../../src/master/state/depths.ts";
-import { decodeExtent } from "../../../src/master/state/extent-rows.ts";
+import { decode } from "../../../src/lib/codec/schema.ts";
+import { depthOfName, maxMovedDepth } from "../../../src/master/state/namespace/depths.ts";
+import { decodeExtent } from "../../../src/master/state/content/extent-rows.ts";
 import {
   allExtents,
   clearingKey,
@@ -33,9 +33,9 @@ import {
   wholeInode,
   writeIdOfContainer,
   xattrRange,
-} from "../../../src/master/state/keys.ts";
+} from "../../../src/master/state/core/keys.ts";
 import { checkRows } from "../../../src/master/fsck/run-check.ts";
-import * as model from "../../../src/master/state/model.ts";
+import * as model from "../../../src/master/state/core/model.ts";
 import {
   aclOf,
   defaultAclOf,
@@ -45,7 +45,7 @@ import {
   linksOf,
   mountsOf,
   namedSource,
-} from "../../../src/master/state/queries.ts";
+} from "../../../src/master/state/core/queries.ts";
 import {
   accessAclName,
   aclFault,
@@ -53,14 +53,18 @@ import {
   defaultAclName,
   isEquivalentToMode,
   modeOfAcl,
-} from "../../../src/rpc/acl.ts";
-import { isHeld, obstacleTo } from "../../../src/rpc/locks.ts";
-import { mostHeld } from "../../../src/master/state/locks.ts";
-import { maxXattrBytes, maxXattrs, xattrBytesOf } from "../../../src/rpc/xattr.ts";
-import { accumulate, noUsage, type Sum, weightOf } from "../../../src/master/state/usage.ts";
-import { bitsOf, countsOf, type PolicyCounts } from "../../../src/master/state/path-policies.ts";
-import { pathPolicy } from "../../../src/rpc/path-policy.ts";
-import { ownPolicy } from "../../../src/master/state/path-policies.ts";
+} from "../../../src/rpc/posix/acl.ts";
+import { isHeld, obstacleTo } from "../../../src/rpc/posix/locks.ts";
+import { mostHeld } from "../../../src/master/state/sessions/locks.ts";
+import { maxXattrBytes, maxXattrs, xattrBytesOf } from "../../../src/rpc/posix/xattr.ts";
+import { accumulate, noUsage, type Sum, weightOf } from "../../../src/master/state/quotas/usage.ts";
+import {
+  bitsOf,
+  countsOf,
+  type PolicyCounts,
+} from "../../../src/master/state/policies/path-policies.ts";
+import { pathPolicy } from "../../../src/rpc/protocol/path-policy.ts";
+import { ownPolicy } from "../../../src/master/state/policies/path-policies.ts";
 import type { InspectableState } from "./inspectable-state.ts";
 
 export function checkInvariants(state: InspectableState): void {

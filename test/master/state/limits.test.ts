@@ -1,13 +1,13 @@
 /** Values at the ends of what a command may carry: refused where they cannot be kept, and never a row that nobody can read. */
 import assert from "node:assert/strict";
 import { rootInodeId, rootMountId } from "../../../src/lib/ids.ts";
-import { encode, list } from "../../../src/lib/schema.ts";
+import { encode, list } from "../../../src/lib/codec/schema.ts";
 import type { AppliedEntry } from "../../../src/master/state/machine.ts";
-import { mountOf, sessionOf } from "../../../src/master/state/queries.ts";
-import { sequenceEnd } from "../../../src/master/state/session-table.ts";
-import { mostEffects } from "../../../src/master/state/ufsops.ts";
-import { commandResult } from "../../../src/rpc/command-result.ts";
-import type { Command, Request } from "../../../src/rpc/commands.ts";
+import { mountOf, sessionOf } from "../../../src/master/state/core/queries.ts";
+import { sequenceEnd } from "../../../src/master/state/sessions/session-table.ts";
+import { mostEffects } from "../../../src/master/state/writeback/queue.ts";
+import { commandResult } from "../../../src/rpc/protocol/command-result.ts";
+import type { Command, Request } from "../../../src/rpc/protocol/commands.ts";
 import {
   blockSizeBytes,
   commitCommand,

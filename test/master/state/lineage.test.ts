@@ -7,7 +7,7 @@ import {
   type WorkerId,
   type WriteId,
 } from "../../../src/lib/ids.ts";
-import { extentsOf, isLost, lineagesPage } from "../../../src/master/services/listings.ts";
+import { extentsOf, isLost, lineagesPage } from "../../../src/master/reads/listings.ts";
 import {
   containerOf,
   containerUse,
@@ -17,9 +17,9 @@ import {
   isUnmade,
   lineageInfoOf,
   lineageOf,
-} from "../../../src/master/state/queries.ts";
-import type { Command } from "../../../src/rpc/commands.ts";
-import type { Job } from "../../../src/rpc/namespace.ts";
+} from "../../../src/master/state/core/queries.ts";
+import type { Command } from "../../../src/rpc/protocol/commands.ts";
+import type { Job } from "../../../src/rpc/protocol/namespace.ts";
 import {
   commitCommand,
   createCommand,

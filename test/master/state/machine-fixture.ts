@@ -9,24 +9,29 @@ import {
   type WorkerId,
   type WriteId,
 } from "../../../src/lib/ids.ts";
-import { decode, encode } from "../../../src/lib/schema.ts";
+import { decode, encode } from "../../../src/lib/codec/schema.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../../../src/master/state/machine.ts";
-import { NewNames } from "../../../src/master/state/new-names.ts";
-import { edgeRange, inodeAtEnd, inodeKey, nameOfEdge } from "../../../src/master/state/keys.ts";
-import type { Inode, UfsOp } from "../../../src/master/state/model.ts";
-import { inode, treeDirectory, ufsOp } from "../../../src/master/state/model.ts";
-import { edgeOf, inodeOf } from "../../../src/master/state/queries.ts";
-import { resolvePath } from "../../../src/master/state/path-walk.ts";
-import { type CommandResult, commandResult } from "../../../src/rpc/command-result.ts";
+import { NewNames } from "../../../src/master/state/namespace/new-names.ts";
+import {
+  edgeRange,
+  inodeAtEnd,
+  inodeKey,
+  nameOfEdge,
+} from "../../../src/master/state/core/keys.ts";
+import type { Inode, UfsOp } from "../../../src/master/state/core/model.ts";
+import { inode, treeDirectory, ufsOp } from "../../../src/master/state/core/model.ts";
+import { edgeOf, inodeOf } from "../../../src/master/state/core/queries.ts";
+import { resolvePath } from "../../../src/master/state/namespace/path-walk.ts";
+import { type CommandResult, commandResult } from "../../../src/rpc/protocol/command-result.ts";
 import {
   type Command,
   type EntryPayload,
   entryPayload,
   type Request,
-} from "../../../src/rpc/commands.ts";
-import type { UfsEntry } from "../../../src/rpc/leader-commands.ts";
-import type { Caller, Extent, FileStatus } from "../../../src/rpc/namespace.ts";
-import { UsageLedger } from "../../../src/master/state/usage-ledger.ts";
+} from "../../../src/rpc/protocol/commands.ts";
+import type { UfsEntry } from "../../../src/rpc/protocol/leader-commands.ts";
+import type { Caller, Extent, FileStatus } from "../../../src/rpc/protocol/namespace.ts";
+import { UsageLedger } from "../../../src/master/state/quotas/usage-ledger.ts";
 import { checkInvariants } from "./invariants.ts";
 import { InspectableState } from "./inspectable-state.ts";
 

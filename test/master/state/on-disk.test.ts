@@ -4,8 +4,8 @@ import { systemClock } from "../../../src/lib/clock.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { applyEntry, rangesOf } from "../../../src/master/state/machine.ts";
-import { openStateStore } from "../../../src/master/store/level-store.ts";
-import { withTempDir } from "../../lib/temp-dir.ts";
+import { openStateStore } from "../../../src/master/metastore/level-store.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
 import { commitCommand, extentsOver, Machine } from "./machine-fixture.ts";
 
 /** Files written, overwritten, persisted, removed and reclaimed, and a session that ends. */

@@ -1,9 +1,9 @@
 /** A file whose containers are overwritten in part, for the tests of evacuation. */
 import type { InodeId, SessionId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
-import { extentsOf } from "../../../src/master/services/listings.ts";
-import { sparseKey } from "../../../src/master/state/keys.ts";
-import { containerOf } from "../../../src/master/state/queries.ts";
-import type { Extent } from "../../../src/rpc/namespace.ts";
+import { extentsOf } from "../../../src/master/reads/listings.ts";
+import { sparseKey } from "../../../src/master/state/core/keys.ts";
+import { containerOf } from "../../../src/master/state/core/queries.ts";
+import type { Extent } from "../../../src/rpc/protocol/namespace.ts";
 import { blockSizeBytes, commitCommand, type Machine } from "./machine-fixture.ts";
 
 interface Writing {

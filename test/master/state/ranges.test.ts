@@ -2,9 +2,9 @@
 import assert from "node:assert/strict";
 import { type InodeId, rootInodeId, type SessionId, type WorkerId } from "../../../src/lib/ids.ts";
 import { contentOf, rangesOf } from "../../../src/master/state/ranges.ts";
-import { closeStepLimit } from "../../../src/master/state/session-commands.ts";
-import type { Command } from "../../../src/rpc/commands.ts";
-import { endless } from "../../../src/rpc/locks.ts";
+import { closeStepLimit } from "../../../src/master/state/sessions/commands.ts";
+import type { Command } from "../../../src/rpc/protocol/commands.ts";
+import { endless } from "../../../src/rpc/posix/locks.ts";
 import { commitCommand, createCommand, extentsOver, leader, Machine } from "./machine-fixture.ts";
 
 describe("what is loaded for an entry", () => {

@@ -1,6 +1,6 @@
 /** A union mount with files of several ages in its layers. */
 import { rootInodeId } from "../../../src/lib/ids.ts";
-import type { Migration, MountLayer } from "../../../src/rpc/namespace.ts";
+import type { Migration, MountLayer } from "../../../src/rpc/protocol/namespace.ts";
 import { entryOf, Machine, pageOf } from "./machine-fixture.ts";
 
 const layer = (name: string, readOnly = false): MountLayer => ({

@@ -2,10 +2,10 @@
 import assert from "node:assert/strict";
 import { type Random, seededRandom } from "../../../../src/lib/clock.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../../../../src/master/state/machine.ts";
-import { NewNames } from "../../../../src/master/state/new-names.ts";
-import { RowsAhead } from "../../../../src/master/state/rows-ahead.ts";
-import type { StateStore } from "../../../../src/master/store/types.ts";
-import { MemoryStateStore } from "../../../lib/memory-state-store.ts";
+import { NewNames } from "../../../../src/master/state/namespace/new-names.ts";
+import { RowsAhead } from "../../../../src/master/state/prefetch.ts";
+import type { StateStore } from "../../../../src/master/metastore/types.ts";
+import { MemoryStateStore } from "../../../support/fakes/memory-state-store.ts";
 import { asSent, type Machine } from "../machine-fixture.ts";
 
 /** A store, and how it comes back after the death of its process or from the snapshot of another one. */

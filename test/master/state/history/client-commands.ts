@@ -1,14 +1,24 @@
 /** Commands of clients, about what there is. */
 import type { InodeId, WriteId } from "../../../../src/lib/ids.ts";
-import { firstIdOf, nameOfXattr } from "../../../../src/master/state/keys.ts";
-import { locksOf } from "../../../../src/master/state/locks.ts";
-import { conflictKey, conflictPrefix } from "../../../../src/master/state/keys.ts";
-import * as model from "../../../../src/master/state/model.ts";
-import { accessAclName, aclOfMode, defaultAclName, encodeAcl } from "../../../../src/rpc/acl.ts";
-import type { ClientCommand } from "../../../../src/rpc/client-commands.ts";
-import { endless } from "../../../../src/rpc/locks.ts";
-import type { Extent, FileKind, MountLayer, WriteType } from "../../../../src/rpc/namespace.ts";
-import { noPolicy, type PathPolicy, policyKeys } from "../../../../src/rpc/path-policy.ts";
+import { firstIdOf, nameOfXattr } from "../../../../src/master/state/core/keys.ts";
+import { locksOf } from "../../../../src/master/state/sessions/locks.ts";
+import { conflictKey, conflictPrefix } from "../../../../src/master/state/core/keys.ts";
+import * as model from "../../../../src/master/state/core/model.ts";
+import {
+  accessAclName,
+  aclOfMode,
+  defaultAclName,
+  encodeAcl,
+} from "../../../../src/rpc/posix/acl.ts";
+import type { ClientCommand } from "../../../../src/rpc/protocol/client-commands.ts";
+import { endless } from "../../../../src/rpc/posix/locks.ts";
+import type {
+  Extent,
+  FileKind,
+  MountLayer,
+  WriteType,
+} from "../../../../src/rpc/protocol/namespace.ts";
+import { noPolicy, type PathPolicy, policyKeys } from "../../../../src/rpc/protocol/path-policy.ts";
 import { blockSizeBytes, commitCommand, createCommand, extentsOver } from "../machine-fixture.ts";
 import { migrationOf } from "../union-fixture.ts";
 import { type Makers, names, type Present } from "./present.ts";

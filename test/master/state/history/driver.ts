@@ -1,7 +1,7 @@
 /** Drives a state machine beside a plain model of one domain: by retries of what is asked for, and a master that crashes in the end. */
 import type { SessionId } from "../../../../src/lib/ids.ts";
-import type { CommandResult } from "../../../../src/rpc/command-result.ts";
-import type { Command } from "../../../../src/rpc/commands.ts";
+import type { CommandResult } from "../../../../src/rpc/protocol/command-result.ts";
+import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { checkInvariants } from "../invariants.ts";
 import { leader, Machine } from "../machine-fixture.ts";
 import { followInMemory } from "./another-master.ts";

@@ -1,7 +1,7 @@
 /** Commands that the leader proposes, about what there is. */
 import type { InodeId, TreeOpId, WriteId } from "../../../../src/lib/ids.ts";
-import { decode } from "../../../../src/lib/schema.ts";
-import { decodeExtent } from "../../../../src/master/state/extent-rows.ts";
+import { decode } from "../../../../src/lib/codec/schema.ts";
+import { decodeExtent } from "../../../../src/master/state/content/extent-rows.ts";
 import {
   clearingOfKey,
   containerOfKept,
@@ -9,17 +9,17 @@ import {
   firstIdOf,
   inodeAtEnd,
   parseGarbageKey,
-} from "../../../../src/master/state/keys.ts";
-import { targetPathOf } from "../../../../src/master/state/base-versions.ts";
-import * as model from "../../../../src/master/state/model.ts";
-import { containerOf, inodeOf, treeOpOf } from "../../../../src/master/state/queries.ts";
-import type { ClientCommand } from "../../../../src/rpc/client-commands.ts";
-import type { Command } from "../../../../src/rpc/commands.ts";
-import type { FilesDone, UfsEntry } from "../../../../src/rpc/leader-commands.ts";
+} from "../../../../src/master/state/core/keys.ts";
+import { targetPathOf } from "../../../../src/master/state/writeback/base-versions.ts";
+import * as model from "../../../../src/master/state/core/model.ts";
+import { containerOf, inodeOf, treeOpOf } from "../../../../src/master/state/core/queries.ts";
+import type { ClientCommand } from "../../../../src/rpc/protocol/client-commands.ts";
+import type { Command } from "../../../../src/rpc/protocol/commands.ts";
+import type { FilesDone, UfsEntry } from "../../../../src/rpc/protocol/leader-commands.ts";
 import { bootstrapCommand, entryOf, extentsOver } from "../machine-fixture.ts";
 import { type Makers, names, type Present } from "./present.ts";
-import { stagingPath } from "../../../../src/lib/store-names.ts";
-import { stagingOf } from "../../../../src/master/state/staging.ts";
+import { stagingPath } from "../../../../src/lib/reserved-names.ts";
+import { stagingOf } from "../../../../src/master/state/writeback/staging.ts";
 
 /** What a store shows under a name: at times what is known of it, at times something else. */
 function listed(present: Present, name: string): UfsEntry {

@@ -8,16 +8,16 @@ import {
   type UfsOpId,
   type WorkerId,
 } from "../../../../src/lib/ids.ts";
-import { decode, type Schema } from "../../../../src/lib/schema.ts";
+import { decode, type Schema } from "../../../../src/lib/codec/schema.ts";
 import {
   firstIdOf,
   inodeAtEnd,
   lineageOfKey,
   nameOfEdge,
-} from "../../../../src/master/state/keys.ts";
-import * as model from "../../../../src/master/state/model.ts";
-import { inodeOf, isReachable } from "../../../../src/master/state/queries.ts";
-import type { Command } from "../../../../src/rpc/commands.ts";
+} from "../../../../src/master/state/core/keys.ts";
+import * as model from "../../../../src/master/state/core/model.ts";
+import { inodeOf, isReachable } from "../../../../src/master/state/core/queries.ts";
+import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Machine } from "../machine-fixture.ts";
 
 export type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;

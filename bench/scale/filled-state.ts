@@ -1,0 +1,81 @@
+/**
+ * Fills the state of a master that is stopped: the commands that make the files are applied by the state machine itself, without
+ * a client, consensus and fsync for each. The state is what it would be, row for row, and the journal begins right behind it.
+ */
+import { join } from "node:path";
+import { systemClock } from "../../src/lib/clock.ts";
+import { WeirError } from "../../src/lib/errors.ts";
+import { type InodeId, rootInodeId } from "../../src/lib/ids.ts";
+import { silentLogger } from "../../src/lib/logger.ts";
+import { openJournal } from "../../src/journal/journal.ts";
+import { applyEntry } from "../../src/master/state/machine.ts";
+import { NewNames } from "../../src/master/state/namespace/new-names.ts";
+import { clockOf } from "../../src/master/state/core/queries.ts";
+import { openStateStore } from "../../src/master/metastore/level-store.ts";
+import type { Index, Term } from "../../src/raft/types.ts";
+import type { Command } from "../../src/rpc/protocol/commands.ts";
+import { createCommand, requestOf } from "../../test/master/state/machine-fixture.ts";
+
+/** As many as clients get into one. */
+const commandsPerEntry = 128;
+
+export interface Filling {
+  /** Of the master; it has bootstrapped its cluster alone. */
+  readonly dataDir: string;
+  readonly files: number;
+  readonly filesPerDirectory: number;
+  readonly nameOf: (file: number) => string;
+}
+
+/** Makes the files below the root, so many to a directory; resolves with the directories in their order. */
+export async function fillState(filling: Filling): Promise<InodeId[]> {
+  const { dataDir, files, filesPerDirectory, nameOf } = filling;
+  const shared = { clock: systemClock, logger: silentLogger };
+  const store = await openStateStore({ ...shared, directory: join(dataDir, "state") });
+  const newNames = new NewNames();
+  const term = store.flushedTerm;
+  const apply = async (commands: readonly Command[]): Promise<(InodeId | undefined)[]> => {
+    if (store.full) await store.flush();
+    const index = store.appliedIndex + 1;
+    const entry = { ...clockOf(store), requests: [requestOf(commands)] };
+    const [results] = applyEntry(store, index, entry, newNames).results;
+    store.applied(index, term);
+    return results!.map((result) => {
+      if (!result.ok) throw new WeirError("Internal", `Cannot make a file: ${result.detail}`);
+      return result.status?.inode;
+    });
+  };
+  // What the leader does with its first turns: it may have been stopped before.
+  const listedAtIndex = store.appliedIndex;
+  await apply([
+    { kind: "loadPage", directory: rootInodeId, entries: [], listedAtIndex, last: true },
+  ]);
+  const make = (parent: InodeId, name: string, fileKind: "file" | "directory") =>
+    createCommand(parent, name, { fileKind, writeType: "MUST_CACHE" });
+  const directories: InodeId[] = [];
+  for (let made = 0; made < files; ) {
+    const name = `d${String(directories.length)}`;
+    const [directory] = await apply([make(rootInodeId, name, "directory")]);
+    directories.push(directory!);
+    const end = Math.min(files, made + filesPerDirectory);
+    while (made < end) {
+      const count = Math.min(commandsPerEntry, end - made);
+      const first = made;
+      await apply(
+        Array.from({ length: count }, (_, i) => make(directory!, nameOf(first + i), "file")),
+      );
+      made += count;
+      // The disk gets its turn.
+      if (made % (50 * commandsPerEntry) < commandsPerEntry) await new Promise(setImmediate);
+    }
+  }
+  const { index } = await store.flush();
+  await store.close();
+  const journal = await openJournal({
+    ...{ ...shared, directory: join(dataDir, "journal") },
+    ...{ segmentBytes: 64 * 1024 ** 2, reservedDiskBytes: 0 },
+  });
+  await journal.reset(index as Index, term as Term);
+  await journal.close();
+  return directories;
+}

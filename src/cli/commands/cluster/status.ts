@@ -1,0 +1,118 @@
+/** `weir status`: the cluster's problems, then its masters, its workers and the mount. */
+import type { Command } from "commander";
+import { listProblems } from "../../../client/admin/problems.ts";
+import { shortened } from "../../../lib/truncate-text.ts";
+import type { Problem } from "../../../rpc/protocol/problems.ts";
+import { mountAt } from "../../../lib/os/mount-table.ts";
+import {
+  type ClusterView,
+  connectLeader,
+  viewCluster,
+} from "../../../client/admin/cluster-view.ts";
+import type { MisplacedPins } from "../../../rpc/protocol/namespace.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  configOf,
+  outputOf,
+  withCommonOptions,
+} from "../../context.ts";
+import { disksText } from "../../disks-text.ts";
+import { answer, bytesText, countOf, countText, sheet, table } from "../../output.ts";
+import { showPath } from "../../paths.ts";
+import { stateOf } from "./workers.ts";
+
+interface Status extends ClusterView {
+  readonly problems: readonly Problem[];
+  /** Of this machine: the configured mount point, and whether something is mounted there. */
+  readonly mount: { readonly path: string; readonly mounted: boolean };
+}
+
+export function registerStatus(program: Command, context: CliContext): void {
+  withCommonOptions(program.command("status"))
+    .description(
+      "show problems, masters, workers and the mount; exit status 1 if there is a problem",
+    )
+    .addHelpText("after", "\nExamples:\n  $ weir status\n  $ weir status --json | jq .problems")
+    .action(async (options: CommonOptions) => {
+      const config = configOf(context, options);
+      const [view, masters] = await Promise.all([viewCluster(config), connectLeader(config)]);
+      // Do not wait for an election: the answer is about now.
+      const deadlineMs = view.leader === undefined ? 500 : undefined;
+      const problems = await listProblems(masters, config, deadlineMs).finally(() =>
+        masters.close(),
+      );
+      const path = config.fuse.mountPoint;
+      const mounts = view.mounts.map((each) => ({ ...each, path: showPath(each.path) }));
+      const status: Status = {
+        problems,
+        ...view,
+        mounts,
+        mount: { path, mounted: mountAt(path) !== undefined },
+      };
+      answer(outputOf(context, options), status, statusText);
+      context.setExitCode(problems.length > 0 || status.leader === undefined ? 1 : 0);
+    });
+}
+
+function problemsText(problems: readonly Problem[]): string {
+  if (problems.length === 0) return "";
+  const lines = problems.flatMap(({ message, hint, examples }) => [
+    `- ${message}`,
+    ...examples.map(({ path, detail }) => `    ${shortened(path, 100)}: ${shortened(detail, 300)}`),
+    `  Hint: ${hint}`,
+  ]);
+  return `${countOf(problems.length, "problem")}:\n${lines.join("\n")}\n\n`;
+}
+
+function misplacedText(worker: number, { medium, bytes, hasTier }: MisplacedPins): string {
+  const size = bytesText(bytes);
+  return hasTier
+    ? `Worker ${String(worker)} has no room for ${size} that are pinned in ${medium}: pin less, or give that tier more\n`
+    : `Worker ${String(worker)} has no ${medium} tier: ${size} that are pinned there lie in its others\n`;
+}
+
+function copiesText(short: number): string | undefined {
+  return short === 0
+    ? undefined
+    : `${countOf(short, "file has", "files have")} fewer than asked for: see weir path copies`;
+}
+
+/** The status as people read it. */
+export function statusText(status: Status): string {
+  const head = sheet([
+    ["cluster", status.clusterName],
+    ["leader", status.leader ?? "none"],
+    ["inodes", status.inodes === undefined ? "unknown" : countText(status.inodes)],
+    ["copies", copiesText(status.shortCopies ?? 0)],
+    ["mount", `${status.mount.path} (${status.mount.mounted ? "mounted" : "not mounted"})`],
+  ]);
+  const masters = table(
+    ["MASTER", "ADDRESS", "ROLE", "TERM", "APPLIED"],
+    status.masters.map((master) => [
+      master.name,
+      master.address,
+      master.role,
+      master.term ?? "-",
+      master.appliedIndex ?? "-",
+    ]),
+  );
+  const workerTable = table(
+    ["WORKER", "ADDRESS", "STATE", "TIERS"],
+    status.workers.map((worker) => [
+      String(worker.id),
+      worker.address,
+      stateOf(worker),
+      worker.tiers
+        .map(
+          (tier) => `${tier.medium} ${bytesText(tier.usedBytes)} of ${bytesText(tier.quotaBytes)}`,
+        )
+        .join(", "),
+    ]),
+  );
+  const misplaced = status.workers.flatMap((worker) =>
+    (worker.misplaced ?? []).map((pins) => misplacedText(worker.id, pins)),
+  );
+  const workers = `${workerTable}${misplaced.join("")}${disksText(status.workers)}`;
+  return `${problemsText(status.problems)}${head}\n${masters}\n${workers}`;
+}

@@ -1,0 +1,71 @@
+/** `weir stop`: asks this directory's supervisor to shut down, and shows its progress. */
+import type { Command } from "commander";
+import { sleep } from "../../../lib/clock.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import { isAlive, signalProcess } from "../../../lib/os/process-identity.ts";
+import { type CliContext, type CommonOptions, outputOf, withCommonOptions } from "../../context.ts";
+import { answer } from "../../output.ts";
+import { type Layout, layoutOf } from "../../start/layout.ts";
+import { lockHolder } from "../../start/lock.ts";
+import { readPidFiles } from "../../start/pid-file.ts";
+import type { ShutdownReport } from "../../start/shutdown.ts";
+import { StopChannel } from "../../start/stop-channel.ts";
+import { parseDuration } from "../../units.ts";
+
+const recoveryHint =
+  "Dirty data may be in memory only: run weir start, then weir stop, before you reboot";
+const longestTimeoutMs = 86_400_000;
+
+export function registerStop(program: Command, context: CliContext): void {
+  withCommonOptions(program.command("stop"))
+    .description("persist dirty data, then end the cluster that `weir start` runs here")
+    .option(
+      "--timeout <duration>",
+      "how long to wait for write-back; the rest moves to disk (default: 60s)",
+      (text) => Math.min(parseDuration(text), longestTimeoutMs),
+    )
+    .addHelpText(
+      "after",
+      "\nExamples:\n  $ weir stop\n  $ weir stop --timeout 30min\n\n" +
+        "The exit status is 0 if all data is in the UFS or on disk.",
+    )
+    .action(async (options: CommonOptions & { timeout?: number }) => {
+      const layout = layoutOf(context.cwd);
+      const supervisor = lockHolder(layout.lock);
+      if (supervisor === undefined) throw notRunning(layout);
+      const channel = new StopChannel(layout);
+      channel.send({ timeoutMs: options.timeout });
+      if (!signalProcess(supervisor, "SIGTERM") && isAlive(supervisor)) {
+        throw new WeirError("PermissionDenied", "Cannot stop: another user started this cluster");
+      }
+      // It may have been suspended with Ctrl-Z.
+      signalProcess(supervisor, "SIGCONT");
+      let report: ShutdownReport | undefined;
+      for (let isRunning = true; isRunning; ) {
+        await sleep(50);
+        isRunning = isAlive(supervisor);
+        for (const message of channel.receive()) {
+          if (message.progress !== undefined) context.stderr.write(`${message.progress}\n`);
+          report ??= message.report;
+        }
+      }
+      channel.close();
+      if (report === undefined) {
+        throw new WeirError(
+          "Unavailable",
+          `Cannot confirm that the cluster stopped cleanly. ${recoveryHint}`,
+        );
+      }
+      answer(outputOf(context, options), { stopped: supervisor.pid, ...report }, ({ messages }) =>
+        [...messages, "Stopped"].join("\n"),
+      );
+      context.setExitCode(report.isSafe ? 0 : 1);
+    });
+}
+
+function notRunning(layout: Layout): WeirError {
+  const why = readPidFiles(layout.run).some(({ identity }) => isAlive(identity))
+    ? `weir start was killed and its processes still run. ${recoveryHint}`
+    : `no cluster runs here ("${layout.lock}" names no live process)`;
+  return new WeirError("NotFound", `Cannot stop: ${why}`);
+}

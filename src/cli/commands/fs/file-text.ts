@@ -1,0 +1,232 @@
+/** Files as the CLI shows them: a line of `ls`, the sheet of `stat`, the table of `locations`. */
+import type { DirectoryEntry } from "../../../client/file-system.ts";
+import type { WeirClient } from "../../../client/client.ts";
+import type { FileLocations } from "../../../client/admin/replicas.ts";
+import { hasCode } from "../../../lib/errors.ts";
+import type { FileCopies, FileStatus, Timestamp } from "../../../rpc/protocol/namespace.ts";
+import { bytesText, type Output, sheet, table } from "../../output.ts";
+import { joinPath, lastPart, showPath } from "../../paths.ts";
+
+/** A status as JSON: names as text, times as ISO 8601. */
+export function statusValue(status: FileStatus): Record<string, unknown> {
+  return {
+    ...status,
+    target: status.target === undefined ? undefined : showPath(status.target),
+    atime: isoTime(status.atime),
+    mtime: isoTime(status.mtime),
+    ctime: isoTime(status.ctime),
+    ...(status.attributesPending === true ? { mode: null, uid: null, gid: null, mtime: null } : {}),
+  };
+}
+
+/** What is known of a file beside its status. */
+export interface StateOfFile {
+  readonly copies?: FileCopies | undefined;
+  /** Why its store does not take it. */
+  readonly refusal?: string | undefined;
+}
+
+export function statusSheet(
+  path: string,
+  status: FileStatus,
+  { copies, refusal }: StateOfFile,
+): string {
+  return sheet([
+    ["path", path],
+    ["inode", status.inode],
+    [
+      "kind",
+      status.target === undefined ? status.kind : `${status.kind} to ${showPath(status.target)}`,
+    ],
+    ["mode", `${modeText(status)} (${status.mode.toString(8).padStart(4, "0")})`],
+    ["device", status.rdev === undefined ? undefined : deviceText(status.rdev)],
+    ["access list", status.hasAcl === true ? "see getfacl" : undefined],
+    ["owner", `${String(status.uid)}:${String(status.gid)}`],
+    [
+      "size",
+      status.kind === "file" ? `${String(status.size)} (${bytesText(status.size)})` : status.size,
+    ],
+    ["links", status.nlink],
+    ["modified", isoTime(status.mtime)],
+    ["changed", isoTime(status.ctime)],
+    ["accessed", isoTime(status.atime)],
+    ["version", status.version],
+    ["persistence", status.kind === "file" ? status.persistence : undefined],
+    ["refused by the store", refusal],
+    ["copies", copies && copiesText(copies)],
+    ["write type", status.writeType],
+    ["made by", status.lineageId === undefined ? undefined : `lineage ${String(status.lineageId)}`],
+    ["mount", `${String(status.mountId)}${status.mountPoint ? " (its root)" : ""}`],
+  ]);
+}
+
+/** How many workers have a file, and how many are to: `1, wanted at least 2`. */
+export function copiesText({ present, least, most }: FileCopies): string {
+  if (least === most) return `${String(present)}, wanted ${String(least)}`;
+  const bounds = [
+    ...(least === 0 ? [] : [`at least ${String(least)}`]),
+    ...(most === undefined ? [] : [`at most ${String(most)}`]),
+  ];
+  return bounds.length === 0
+    ? String(present)
+    : `${String(present)}, wanted ${bounds.join(" and ")}`;
+}
+
+/** The major and the minor number of a device. */
+function deviceText(rdev: number): string {
+  return `${String(Math.floor(rdev / 2 ** 32))}:${String(rdev % 2 ** 32)}`;
+}
+
+export interface ListFlags {
+  readonly recursive?: boolean;
+  readonly long?: boolean;
+}
+
+/** Lists a directory, or shows one file, as it comes: nothing waits for a large directory to end. */
+export async function listTo(
+  output: Output,
+  client: WeirClient,
+  path: string,
+  flags: ListFlags,
+): Promise<void> {
+  const entries = entriesOf(client, path, flags);
+  // The first page is asked for before anything is written: a path that does not exist leaves no half of an array.
+  let next = await entries.next();
+  if (output.json) output.write("[");
+  for (let first = true; next.done !== true; first = false) {
+    const { name, status } = next.value;
+    if (output.json) {
+      const value = JSON.stringify({ name: showPath(name), ...statusValue(status) });
+      output.write(`${first ? "" : ","}\n${value}`);
+    } else output.write(`${listLine(name, status)}\n`);
+    next = await entries.next();
+    if (next.done === true && output.json) output.write("\n");
+  }
+  if (output.json) output.write("]\n");
+}
+
+/** False also for a link that leads nowhere. */
+async function leadsToDirectory(
+  client: WeirClient,
+  path: string,
+  { kind }: FileStatus,
+): Promise<boolean> {
+  if (kind !== "symlink") return false;
+  try {
+    return (await client.stat(path, { follow: true })).kind === "directory";
+  } catch (error) {
+    if (hasCode(error, "NotFound", "NotDirectory", "InvalidArgument")) return false;
+    throw error;
+  }
+}
+
+async function* entriesOf(
+  client: WeirClient,
+  path: string,
+  { recursive = false, long = false }: ListFlags,
+): AsyncGenerator<DirectoryEntry> {
+  const status = await client.stat(path);
+  const isDirectory = status.kind === "directory" || (await leadsToDirectory(client, path, status));
+  if (!isDirectory) {
+    yield { name: lastPart(path), status };
+    return;
+  }
+  if (!recursive) {
+    yield* client.list(path, { namesOnly: !long });
+    return;
+  }
+  const above = path === "/" ? 1 : path.length + 1;
+  for await (const each of client.walk(path, { follow: true, namesOnly: !long })) {
+    if (each.path !== path) yield { name: each.path.slice(above), status: each.status };
+  }
+}
+
+function listLine(name: string, status: FileStatus): string {
+  const size = status.kind === "file" ? bytesText(status.size) : "-";
+  const state = status.kind === "file" ? status.persistence : status.mountPoint ? "mount" : "";
+  const target = status.target === undefined ? "" : ` -> ${showPath(status.target)}`;
+  const [mode, owner, time] =
+    status.attributesPending === true
+      ? [kindLetters[status.kind].padEnd(10, "?"), "?", "?"]
+      : [modeText(status), `${String(status.uid)}:${String(status.gid)}`, isoTime(status.mtime)];
+  const more = status.hasAcl === true ? "+" : " ";
+  return `${mode}${more} ${owner.padEnd(9)}  ${size.padStart(8)}  ${time.slice(0, 19).padEnd(19)}  ${state.padEnd(9)}  ${showPath(name)}${target}`;
+}
+
+const kindLetters = {
+  file: "-",
+  directory: "d",
+  symlink: "l",
+  fifo: "p",
+  socket: "s",
+  charDevice: "c",
+  blockDevice: "b",
+} as const;
+
+/** `drwxr-xr-x`, as in ls(1). */
+export function modeText({ kind, mode }: Pick<FileStatus, "kind" | "mode">): string {
+  const bits = [6, 3, 0].map((shift, place) => {
+    const three = (mode >> shift) & 7;
+    const special = (mode >> (11 - place)) & 1;
+    const execute = (three & 1) === 1;
+    const letter = place === 2 ? "t" : "s";
+    const last = special === 1 ? (execute ? letter : letter.toUpperCase()) : execute ? "x" : "-";
+    return `${three & 4 ? "r" : "-"}${three & 2 ? "w" : "-"}${last}`;
+  });
+  return kindLetters[kind] + bits.join("");
+}
+
+function isoTime({ sec, nsec }: Timestamp): string {
+  const milliseconds = sec * 1000 + Math.floor(nsec / 1_000_000);
+  // Dates beyond what Date can show are valid times of files.
+  if (Math.abs(milliseconds) > 8.64e15) return `${String(sec)} s since 1970`;
+  return new Date(milliseconds).toISOString();
+}
+
+interface LocationsValue {
+  readonly size: number;
+  readonly persistence: FileStatus["persistence"];
+  readonly locations: readonly { worker: number; address: string; state: string; bytes: number }[];
+  readonly ufs: { readonly mount: number; readonly path: string } | undefined;
+}
+
+/** For each worker that has some of the file: how many of its bytes. */
+export function locationsOf({ status, segments, ufs, workers }: FileLocations): LocationsValue {
+  const bytesAt = new Map<number, number>();
+  for (const { length, locations } of segments) {
+    for (const worker of locations) bytesAt.set(worker, (bytesAt.get(worker) ?? 0) + length);
+  }
+  return {
+    size: status.size,
+    persistence: status.persistence,
+    locations: [...bytesAt]
+      .sort(([a], [b]) => a - b)
+      .map(([worker, bytes]) => {
+        const info = workers.find(({ id }) => id === worker);
+        return {
+          worker,
+          address: info?.address ?? "unknown",
+          state: info?.state ?? "unknown",
+          bytes,
+        };
+      }),
+    ufs:
+      ufs === undefined
+        ? undefined
+        : { mount: ufs.mountId, path: showPath(joinPath("/", ufs.path)) },
+  };
+}
+
+export function locationsText(value: LocationsValue): string {
+  const rows = value.locations.map(({ worker, address, state, bytes }) => [
+    String(worker),
+    address,
+    state,
+    `${bytesText(bytes)} of ${bytesText(value.size)}`,
+  ]);
+  const store =
+    value.ufs === undefined
+      ? `in the under storage: not yet (${value.persistence})`
+      : `in the under storage: mount ${String(value.ufs.mount)}, ${value.ufs.path}`;
+  return `${table(["WORKER", "ADDRESS", "STATE", "BYTES"], rows)}${store}\n`;
+}

@@ -1,0 +1,176 @@
+/** `weir fs head|tail|test|touch|cp|fetch`: single files, and copies within the namespace. */
+import { type Command, Option } from "commander";
+import type { WeirClient } from "../../../client/client.ts";
+import { hasCode, WeirError } from "../../../lib/errors.ts";
+import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
+import { attempt } from "../../attempt.ts";
+import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
+import { eachInTurn } from "../../each-path.ts";
+import { answer, bytesText, countOf } from "../../output.ts";
+import { parsePath } from "../../paths.ts";
+import { parseSize } from "../../units.ts";
+import { copyTree } from "./copy-tree.ts";
+import { type Move, placesOf } from "./names.ts";
+import type { WriteOptions } from "./transfer.ts";
+
+type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
+
+const shownBytes = 1024;
+
+export function registerFiles(command: FsCommand, context: CliContext): void {
+  registerEnds(command, context);
+  registerTest(command, context);
+  command("touch <path...>", "make empty files, or set the times of what is there to now", [
+    "touch /data/done",
+  ])
+    .option("--no-create", "what is not there stays so")
+    .action((paths: string[], options: CommonOptions & { create: boolean }) =>
+      withClient(context, options, async (client, output) => {
+        const touching = (path: string) => ({ verb: "touch", subjects: [path] });
+        await eachInTurn(context, paths, touching, (path) =>
+          touch(client, parsePath(path), options.create),
+        );
+        answer(output, { touched: paths }, () => "");
+      }),
+    );
+  command("cp <from> <to...>", "copy files, or whole trees, within the namespace", [
+    "cp /data/a.txt /data/b.txt",
+    "cp /data/a.txt /data/b.txt /directory",
+    "cp --recursive --preserve /data /copy",
+  ])
+    .usage("[options] <from...> <to>")
+    .option("-r, --recursive", "a directory with everything below it")
+    .option("-p, --preserve", "owners and times too")
+    .addOption(
+      new Option("-w, --write-type <type>", "how the copies become durable").choices([
+        "MUST_CACHE",
+        "ASYNC_THROUGH",
+        "CACHE_THROUGH",
+        "THROUGH",
+      ]),
+    )
+    .action(
+      (
+        first: string,
+        others: string[],
+        options: CommonOptions & WriteOptions & { recursive?: true; preserve?: true },
+      ) =>
+        withClient(context, options, async (client, output) => {
+          const places = await placesOf(client, [first, ...others], false);
+          const how = {
+            ...options,
+            recursive: options.recursive === true,
+            preserve: options.preserve === true,
+          };
+          const copying = ({ from, to }: Move) => ({
+            ...{ verb: "copy", subjects: [from, to], preposition: "to" },
+          });
+          const copied = await eachInTurn(context, places, copying, ({ from, to }) =>
+            copyTree(client, parsePath(from), parsePath(to), how),
+          );
+          const sum = (of: "files" | "bytes") =>
+            copied.reduce((total, each) => total + each[of], 0);
+          answer(
+            output,
+            { files: sum("files"), bytes: sum("bytes") },
+            ({ files, bytes }) => `${countOf(files, "file")}, ${bytesText(bytes)}`,
+          );
+        }),
+    );
+}
+
+function registerEnds(command: FsCommand, context: CliContext): void {
+  const ends = (name: "head" | "tail", which: string) =>
+    command(`${name} <path>`, `write the ${which} bytes of a file to standard output`, [
+      `${name} /logs/today.log`,
+      `${name} --bytes 4KiB /logs/today.log`,
+    ])
+      .option("-n, --bytes <size>", "how many", parseSize, shownBytes)
+      .action((path: string, options: CommonOptions & { bytes: number }) =>
+        withClient(context, options, (client, output) =>
+          attempt({ verb: "read", subjects: [path] }, async () => {
+            const at = parsePath(path);
+            const { size, kind } = await client.stat(at, { follow: true });
+            if (kind === "directory") {
+              throw new WeirError("IsDirectory", `Cannot read "${path}": it is a directory`);
+            }
+            const offset = name === "head" ? 0 : Math.max(0, size - options.bytes);
+            const chunks: Uint8Array[] = [];
+            for await (const chunk of client.readFile(at, { offset, length: options.bytes })) {
+              if (output.json) chunks.push(chunk);
+              else await written(context, chunk);
+            }
+            if (!output.json) return;
+            const base64 = Buffer.concat(chunks).toString("base64");
+            answer(output, { path, offset, size, base64 }, () => "");
+          }),
+        ),
+      );
+  ends("head", "first");
+  ends("tail", "last");
+}
+
+function written(context: CliContext, chunk: Uint8Array): Promise<void> {
+  return new Promise((resolve) => {
+    context.stdout.write(chunk, resolve);
+  });
+}
+
+const tests: Readonly<Record<string, (status: FileStatus) => boolean>> = {
+  exists: () => true,
+  directory: ({ kind }) => kind === "directory",
+  file: ({ kind }) => kind === "file",
+  link: ({ kind }) => kind === "symlink",
+  notEmpty: ({ size }) => size > 0,
+  empty: ({ size }) => size === 0,
+};
+
+function registerTest(command: FsCommand, context: CliContext): void {
+  command("test <path>", "exit with 0 if it is so, with 1 if not", [
+    "test --directory /data",
+    "test --exists --not-empty /data/done && echo yes",
+  ])
+    .option("-e, --exists", "there is such a path (what is asked when nothing else is)")
+    .option("-d, --directory", "it is a directory")
+    .option("-f, --file", "it is a file")
+    .option("-l, --link", "it is a symbolic link")
+    .option("-s, --not-empty", "it has bytes, or names")
+    .option("-z, --empty", "it has none")
+    .action((path: string, options: CommonOptions & Record<string, unknown>) =>
+      withClient(context, options, (client, output) =>
+        attempt({ verb: "look at", subjects: [path] }, async () => {
+          const status = await statusIfAny(client, parsePath(path), {
+            follow: options.link !== true,
+          });
+          const asked = Object.entries(tests).filter(([name]) => options[name] === true);
+          const result = status !== undefined && asked.every(([, is]) => is(status));
+          if (!result) context.setExitCode(1);
+          answer(output, { path, result }, () => "");
+        }),
+      ),
+    );
+}
+
+async function statusIfAny(
+  client: Pick<WeirClient, "stat">,
+  path: string,
+  options: { readonly follow: boolean },
+): Promise<FileStatus | undefined> {
+  try {
+    return await client.stat(path, options);
+  } catch (error) {
+    if (hasCode(error, "NotFound", "NotDirectory")) return undefined;
+    throw error;
+  }
+}
+
+/** Exported for its test: as touch(1), which who may write a file may do, though it is another one's. */
+export async function touch(
+  client: Pick<WeirClient, "stat" | "writeFile" | "setAttributes">,
+  path: string,
+  creates: boolean,
+): Promise<void> {
+  if ((await statusIfAny(client, path, { follow: true })) !== undefined) {
+    await client.setAttributes(path, { touch: true });
+  } else if (creates) await client.writeFile(path, new Uint8Array(0), { append: true });
+}

@@ -1,0 +1,244 @@
+/** `weir fs`: the namespace from the command line. Transfers of whole trees are in transfer.ts. */
+import { createHash } from "node:crypto";
+import { pipeline } from "node:stream/promises";
+import { type Command, Option } from "commander";
+import { WeirError } from "../../../lib/errors.ts";
+import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  withActingAs,
+  withClient,
+  commandsBelow,
+} from "../../context.ts";
+import { withPaths } from "../../attempt.ts";
+import { eachInTurn } from "../../each-path.ts";
+import { answer, bytesText, countOf } from "../../output.ts";
+import { parsePath } from "../../paths.ts";
+import { parseCopies } from "../../units.ts";
+import { registerAttributes } from "./attributes.ts";
+import { registerDataJobs } from "../policy/data-jobs.ts";
+import { registerEffects } from "../mounts/writeback.ts";
+import { registerFiles } from "./files.ts";
+import { registerUsage } from "./usage.ts";
+import {
+  type ListFlags,
+  listTo,
+  locationsOf,
+  locationsText,
+  type StateOfFile,
+  statusSheet,
+  statusValue,
+} from "./file-text.ts";
+import { registerMounts } from "../mounts/mounts.ts";
+import { registerNames } from "./names.ts";
+import { registerNodes } from "./nodes.ts";
+import { registerOwners } from "./owners.ts";
+import { registerSync } from "../mounts/sync.ts";
+import { writeTypes } from "./type-choices.ts";
+import {
+  getFile,
+  getTree,
+  putStream,
+  putTree,
+  type Transferred,
+  type WriteOptions,
+} from "./transfer.ts";
+
+type FsCommand = ReturnType<typeof commandsBelow>;
+
+export function registerFs(program: Command, context: CliContext): void {
+  const fs = program
+    .command("fs")
+    .helpCommand(false)
+    .description("files, directories and mounts of the namespace");
+  fs.addHelpText(
+    "after",
+    "\nExamples:\n  $ weir fs ls /\n  $ weir fs put report.csv /reports/today.csv",
+  );
+  const below = commandsBelow(fs, "weir fs");
+  const command: FsCommand = (...of) => withActingAs(below(...of));
+  fs.commandsGroup("Files and directories:");
+  registerReading(command, context);
+  registerWriting(command, context);
+  registerNames(command, context);
+  registerFiles(command, context);
+  registerNodes(command, context);
+  fs.commandsGroup("Owners, permissions and attributes:");
+  registerOwners(command, context);
+  registerAttributes(command, context);
+  fs.commandsGroup("Stores:");
+  registerMounts(command, context);
+  registerSync(command, context);
+  registerEffects(command, context);
+  fs.commandsGroup("Copies in the tiers:");
+  registerDataJobs(command, context);
+  registerPlacement(command, context);
+  fs.commandsGroup("Usage:");
+  registerUsage(command, context);
+}
+
+function registerReading(command: FsCommand, context: CliContext): void {
+  command("ls [path]", "list a directory, in byte order of the names", [
+    "ls /",
+    "ls --recursive /data",
+    "ls --json /data",
+  ])
+    .option("-r, --recursive", "with everything below")
+    .option("-l, --long", 'fetch mode, owner and time where a bucket listing leaves them as "?"')
+    .action((path: string | undefined, options: CommonOptions & ListFlags) =>
+      withPaths(context, options, { verb: "list", subjects: [path ?? "/"] }, (client, output) =>
+        listTo(output, client, parsePath(path ?? "/"), options),
+      ),
+    );
+  command("cat <path...>", "write the bytes of files to standard output", [
+    "cat /data/a.txt | head",
+  ]).action((paths: string[], options: CommonOptions) =>
+    withClient(context, options, async (client, output) => {
+      const reading = (path: string) => ({ verb: "read", subjects: [path] });
+      await eachInTurn(context, paths, reading, async (path) => {
+        const chunks = client.readFile(parsePath(path));
+        if (!output.json) return copyOut(chunks, context);
+        const kept: Uint8Array[] = [];
+        for await (const chunk of chunks) kept.push(chunk);
+        const content = Buffer.concat(kept);
+        const base64 = content.toString("base64");
+        answer(output, { path, size: content.length, base64 }, () => "");
+      });
+    }),
+  );
+  command(
+    "get <path> <local>",
+    "copy a file, or a whole tree, to the local disk (- is standard output)",
+    ["get /data/a.txt a.txt", "get --recursive /data ./data"],
+  )
+    .option("-r, --recursive", "a directory with everything below")
+    .action((path: string, local: string, options: CommonOptions & { recursive?: true }) =>
+      withPaths(
+        context,
+        options,
+        { verb: "get", subjects: [path, local], preposition: "as" },
+        async (client, output) => {
+          const from = parsePath(path);
+          if (local === "-") {
+            await copyOut(client.readFile(from), context);
+            return;
+          }
+          const status = await client.stat(from, { follow: true });
+          if (status.kind === "directory" && options.recursive !== true) {
+            throw new WeirError(
+              "IsDirectory",
+              `Cannot get "${path}" as "${local}": it is a directory, wanted --recursive`,
+            );
+          }
+          const done =
+            status.kind === "directory"
+              ? await getTree(client, from, local)
+              : await getFile(client, from, status, local);
+          answer(output, done, transferredText);
+        },
+      ),
+    );
+  command("stat <path>", "show what is known of one file or directory", [
+    "stat /data/a.txt",
+  ]).action((path: string, options: CommonOptions) =>
+    withPaths(context, options, { verb: "show", subjects: [path] }, async (client, output) => {
+      const at = parsePath(path);
+      const status = await client.stat(at);
+      const { copies, refusal }: StateOfFile =
+        status.kind === "file" ? await client.policies.get(at) : {};
+      answer(output, { path, ...statusValue(status), copies, refusal }, () =>
+        statusSheet(path, status, { copies, refusal }),
+      );
+    }),
+  );
+  command("checksum <path>", "sha256 of a file's bytes, read through Weir", [
+    "checksum /data/a.txt",
+  ]).action((path: string, options: CommonOptions) =>
+    withPaths(context, options, { verb: "read", subjects: [path] }, async (client, output) => {
+      const hash = createHash("sha256");
+      for await (const chunk of client.readFile(parsePath(path))) hash.update(chunk);
+      answer(
+        output,
+        { path, sha256: hash.digest("hex") },
+        (value) => `${value.sha256}  ${value.path}`,
+      );
+    }),
+  );
+}
+
+function registerWriting(command: FsCommand, context: CliContext): void {
+  const writing = (each: Command) =>
+    each
+      .addOption(
+        new Option(
+          "-w, --write-type <type>",
+          "how the file becomes durable (default: what weir path says, else client.writeType)",
+        ).choices(writeTypes),
+      )
+      .option(
+        "-k, --keepers <count>",
+        "copies until it is persisted (default: client.keepers)",
+        parseCopies,
+      );
+  writing(
+    command(
+      "put <local> <path>",
+      "copy a local file, or a whole tree, into the namespace (- is standard input)",
+      [
+        "put report.csv /reports/today.csv",
+        "put --recursive ./data /data",
+        "put --write-type CACHE_THROUGH report.csv /reports/today.csv",
+      ],
+    ),
+  )
+    .option("-r, --recursive", "a directory with everything below")
+    .action(
+      (local: string, path: string, options: CommonOptions & WriteOptions & { recursive?: true }) =>
+        withPaths(
+          context,
+          options,
+          { verb: "put", subjects: [local, path], preposition: "at" },
+          async (client, output) => {
+            const to = parsePath(path);
+            const done =
+              local === "-"
+                ? await putStream(client, context.stdin, to, options)
+                : await putTree(client, local, to, options.recursive === true, options);
+            answer(output, done, transferredText);
+          },
+        ),
+    );
+}
+
+function registerPlacement(command: FsCommand, context: CliContext): void {
+  command("locations <path>", "which workers have a file's bytes, and where it lies in its store", [
+    "locations /data/a.txt",
+  ]).action((path: string, options: CommonOptions) =>
+    withPaths(context, options, { verb: "locate", subjects: [path] }, async (client, output) => {
+      const at = parsePath(path);
+      const status: FileStatus = await client.stat(at, { follow: true });
+      if (status.kind !== "file") {
+        throw new WeirError(
+          "InvalidArgument",
+          `Cannot locate "${path}": it is a ${status.kind}, wanted a file`,
+        );
+      }
+      answer(output, { path, ...locationsOf(await client.copies.locations(at)) }, locationsText);
+    }),
+  );
+}
+
+async function copyOut(source: AsyncIterable<Uint8Array>, context: CliContext): Promise<void> {
+  await pipeline(source, async (chunks: AsyncIterable<Uint8Array>) => {
+    for await (const chunk of chunks) {
+      await new Promise<void>((resolve) => {
+        context.stdout.write(chunk, resolve);
+      });
+    }
+  });
+}
+
+function transferredText({ files, bytes }: Transferred): string {
+  return `${countOf(files, "file")}, ${bytesText(bytes)}`;
+}

@@ -1,0 +1,147 @@
+/** `weir fs ln`, `mkfifo`, `mknod`: names and inodes that are no plain files. */
+import { randomUUID } from "node:crypto";
+import { type Command, InvalidArgumentError } from "commander";
+import type { WeirClient } from "../../../client/client.ts";
+import { hasCode, WeirError } from "../../../lib/errors.ts";
+import type { FileKind, FileStatus } from "../../../rpc/protocol/namespace.ts";
+import { attempt } from "../../attempt.ts";
+import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
+import { eachInTurn } from "../../each-path.ts";
+import { parsePath } from "../../paths.ts";
+import { makeOf, type Move, placesOf, showMade } from "./names.ts";
+
+type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
+
+const kindOfType: Readonly<Record<string, FileKind>> = {
+  p: "fifo",
+  s: "socket",
+  c: "charDevice",
+  b: "blockDevice",
+};
+
+export function registerNodes(command: FsCommand, context: CliContext): void {
+  command("ln <target> <path...>", "give files one more name, or make symbolic links", [
+    "ln /data/a.txt /data/same.txt",
+    "ln /data/a.txt /data/b.txt /directory",
+    "ln --symbolic ../a.txt /data/links/a.txt",
+  ])
+    .usage("[options] <target...> <path>")
+    .option("-s, --symbolic", "a link to any text, whether there is such a path or not")
+    .option("-f, --force", "replace what has the name, but for a directory")
+    .action(
+      (
+        first: string,
+        others: string[],
+        options: CommonOptions & { symbolic?: true; force?: true },
+      ) =>
+        withClient(context, options, async (client, output) => {
+          const places = await placesOf(client, [first, ...others], false);
+          const linking = ({ from, to }: Move) => ({
+            ...{ verb: "link", subjects: [from, to], preposition: "as" },
+          });
+          const made = await eachInTurn(context, places, linking, async (place) => ({
+            ...{ path: place.to, status: await link(client, place, options) },
+          }));
+          showMade(output, made);
+        }),
+    );
+  command("mkfifo <path...>", "make named pipes", [
+    "mkfifo /run/pipe",
+    "mkfifo --mode 600 /run/one /run/two",
+  ])
+    .option("-m, --mode <mode>", "permissions in octal", parseMode, 0o644)
+    .action((paths: string[], options: CommonOptions & { mode: number }) =>
+      withClient(context, options, async (client, output) => {
+        const { mode } = options;
+        const made = await eachInTurn(context, paths, makeOf, async (path) => ({
+          ...{ path, status: await client.makeNode(parsePath(path), { kind: "fifo", mode }) },
+        }));
+        showMade(output, made);
+      }),
+    );
+  command(
+    "mknod <path> <type> [major] [minor]",
+    "make a device (c, b), a named pipe (p) or a socket (s)",
+    ["mknod /dev/null c 1 3", "mknod --mode 660 /dev/loop3 b 7 3", "mknod /run/socket s"],
+  )
+    .option("-m, --mode <mode>", "permissions in octal", parseMode, 0o644)
+    .action(
+      (
+        path: string,
+        type: string,
+        major: string | undefined,
+        minor: string | undefined,
+        options: CommonOptions & { mode: number },
+      ) =>
+        withClient(context, options, (client, output) =>
+          attempt(makeOf(path), async () => {
+            const kind =
+              kindOfType[type] ?? wrong(path, `"${type}" is no type, wanted c, b, p or s`);
+            const rdev = deviceOf(path, kind, [major, minor]);
+            const { mode } = options;
+            const status = await client.makeNode(parsePath(path), { kind, mode, rdev });
+            showMade(output, [{ path, status }]);
+          }),
+        ),
+    );
+}
+
+/** With `force` the new name is made beside the other one and takes its place, so that there is always one. */
+async function link(
+  client: WeirClient,
+  { from, to }: Move,
+  options: { readonly symbolic?: true; readonly force?: true },
+): Promise<FileStatus> {
+  const make = (at: string) =>
+    options.symbolic === true
+      ? client.symlink(Buffer.from(from, "utf8").toString("latin1"), at)
+      : client.link(parsePath(from), at);
+  const at = parsePath(to);
+  try {
+    return await make(at);
+  } catch (error) {
+    if (options.force !== true || !hasCode(error, "AlreadyExists")) throw error;
+    const { kind, inode } = await client.stat(at);
+    if (kind === "directory") throw error;
+    const beside = `${at.slice(0, at.lastIndexOf("/") + 1)}.weir-ln-${randomUUID()}`;
+    const made = await make(beside);
+    // rename(2) of two names of one file does nothing: there is nothing to do.
+    if (made.inode === inode) await client.remove(beside);
+    else await client.rename(beside, at);
+    return client.stat(at);
+  }
+}
+
+/** Of a device major · 2^32 + minor; anything else has no numbers. */
+function deviceOf(
+  path: string,
+  kind: FileKind,
+  numbers: readonly (string | undefined)[],
+): number | undefined {
+  if (kind !== "charDevice" && kind !== "blockDevice") {
+    if (numbers.every((each) => each === undefined)) return undefined;
+    return wrong(path, `a ${kind} has no device numbers`);
+  }
+  const [major, minor] = numbers.map((text, i) => {
+    const number = Number(text);
+    const limit = i === 0 ? maxMajor : maxMinor;
+    if (text !== undefined && /^\d+$/.test(text) && number <= limit) return number;
+    const which = i === 0 ? "major" : "minor";
+    return wrong(path, `a device has a ${which} number, wanted 0 to ${String(limit)}`);
+  }) as [number, number];
+  return major * 2 ** 32 + minor;
+}
+
+/** What Linux can have. */
+const maxMajor = 0xfff;
+const maxMinor = 0xf_ffff;
+
+function wrong(path: string, reason: string): never {
+  throw new WeirError("InvalidArgument", `Cannot make "${path}": ${reason}`);
+}
+
+function parseMode(text: string): number {
+  const mode = parseInt(text, 8);
+  if (/^[0-7]{1,4}$/.test(text)) return mode;
+  throw new InvalidArgumentError("wanted a mode in octal, such as 644");
+}

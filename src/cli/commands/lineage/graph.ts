@@ -1,0 +1,104 @@
+/** How recorded jobs hang together, and what would run to have a file again: for people, as JSON, and as DOT for Graphviz. */
+import { type Command, Option } from "commander";
+import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
+import { withPaths } from "../../attempt.ts";
+import type { CliContext, CommonOptions } from "../../context.ts";
+import { answer, countOf, durationText, table } from "../../output.ts";
+import { parsePath, showPath } from "../../paths.ts";
+
+interface GraphOptions extends CommonOptions {
+  readonly format: "table" | "json" | "dot";
+}
+
+export function registerLineageGraph(
+  command: (name: string, description: string, examples: readonly string[]) => Command,
+  context: CliContext,
+): void {
+  command("plan <path>", "show the jobs that would run now to have a file again", [
+    "plan /logs.sorted",
+  ]).action((path: string, options: CommonOptions) =>
+    withPaths(context, options, { verb: "plan", subjects: [path] }, async (client, output) => {
+      const steps = await client.lineages.plan(parsePath(path));
+      answer(output, { ...estimateOf(steps), steps: steps.map(nodeValue) }, () => planText(steps));
+    }),
+  );
+  command("graph <path>", "show the jobs that a file depends on, and those that depend on it", [
+    "graph /logs.sorted",
+    "graph /logs.sorted --format dot | dot -Tsvg > graph.svg",
+  ])
+    .addOption(
+      new Option("--format <format>", "how it is printed")
+        .choices(["table", "json", "dot"])
+        .default("table"),
+    )
+    .action((path: string, options: GraphOptions) => {
+      const doing = { verb: "show the graph of", subjects: [path] };
+      return withPaths(context, options, doing, async (client, output) => {
+        const nodes = await client.lineages.graph(parsePath(path));
+        const json = output.json || options.format === "json";
+        answer({ ...output, json }, nodes.map(nodeValue), () =>
+          options.format === "dot" ? dotOf(nodes) : nodeTable(nodes),
+        );
+      });
+    });
+}
+
+function nodeValue(node: LineageNode): Record<string, unknown> {
+  return { ...node, path: showPath(node.path) };
+}
+
+function labelOf({ path, outputs }: LineageNode): string {
+  return outputs === 1 ? showPath(path) : `${showPath(path)} and ${String(outputs - 1)} more`;
+}
+
+function nodeTable(nodes: readonly LineageNode[]): string {
+  return table(
+    ["LINEAGE", "STATE", "TOOK", "AFTER", "OUTPUTS"],
+    nodes.map((node) => [
+      node.id,
+      node.state,
+      node.durationMs === undefined ? "-" : durationText(node.durationMs),
+      node.parents.join(" ") || "-",
+      labelOf(node),
+    ]),
+  );
+}
+
+/**
+ * How long the steps take one after the other and, with a worker for each, side by side, by their last runs; `unknown` of them never
+ * ran.
+ */
+export function estimateOf(steps: readonly LineageNode[]): {
+  readonly totalMs: number;
+  readonly longestChainMs: number;
+  readonly unknown: number;
+} {
+  const endMs = new Map<number, number>();
+  let totalMs = 0;
+  for (const { id, parents, durationMs = 0 } of steps) {
+    const startMs = Math.max(0, ...parents.map((parent) => endMs.get(parent) ?? 0));
+    endMs.set(id, startMs + durationMs);
+    totalMs += durationMs;
+  }
+  const unknown = steps.filter(({ durationMs }) => durationMs === undefined).length;
+  return { totalMs, longestChainMs: Math.max(0, ...endMs.values()), unknown };
+}
+
+function planText(steps: readonly LineageNode[]): string {
+  if (steps.length === 0) return "Nothing is to be made: the file is whole";
+  const { totalMs, longestChainMs, unknown } = estimateOf(steps);
+  const never = unknown === 0 ? "" : `; ${countOf(unknown, "job")} never ran`;
+  return `${nodeTable(steps)}${countOf(steps.length, "job")}: ${durationText(longestChainMs)} side by side, ${durationText(totalMs)} one after the other${never}`;
+}
+
+/** A graph for Graphviz: an arrow leads from the job that makes an input to the one that reads it. */
+export function dotOf(nodes: readonly LineageNode[]): string {
+  const shown = new Set(nodes.map(({ id }) => id));
+  const lines = nodes.flatMap((node) => [
+    `  ${String(node.id)} [label=${JSON.stringify(`${String(node.id)}: ${labelOf(node)}`)}, tooltip="${node.state}"];`,
+    ...node.parents
+      .filter((parent) => shown.has(parent))
+      .map((parent) => `  ${String(parent)} -> ${String(node.id)};`),
+  ]);
+  return `digraph lineage {\n  rankdir=LR;\n  node [shape=box];\n${lines.join("\n")}\n}\n`;
+}

@@ -1,0 +1,140 @@
+/** `weir fs sync`, `sync-interval` and the names of `load`: the namespace and what lies below in the stores. */
+import type { Command } from "commander";
+import type { TreeSyncProgress } from "../../../client/admin/tree-sync.ts";
+import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
+import { attempt } from "../../attempt.ts";
+import { answer, countOf, countText, durationText, type Output } from "../../output.ts";
+import { parsePath, showPath } from "../../paths.ts";
+import { parseInterval } from "../../units.ts";
+
+type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
+
+/** A line of progress at most so often. */
+const progressMs = 500;
+
+export function registerSync(command: FsCommand, context: CliContext): void {
+  command(
+    "sync <path>",
+    "look again at what lies below in the store: new, changed and removed names are shown as they are",
+    ["sync /data/report.csv", "sync --recursive /data", "sync --recursive --json /data"],
+  )
+    .option("-r, --recursive", "a directory with everything below")
+    .action((path: string, options: CommonOptions & { recursive?: true }) =>
+      walk(context, path, options, { verb: "sync", known: "stale" }),
+    );
+  command(
+    "sync-interval <path>",
+    "show or set how old what is known of a directory and all below may get before its store is asked again",
+    [
+      "sync-interval /data",
+      "sync-interval /data 60s",
+      "sync-interval /data always",
+      "sync-interval /data never",
+      "sync-interval /data inherit",
+    ],
+  )
+    .argument("[interval]", "a time, always, never, or inherit", (text) =>
+      text === "inherit" ? text : parseInterval(text),
+    )
+    .action((path: string, interval: number | "inherit" | undefined, options: CommonOptions) =>
+      withClient(context, options, (client, output) =>
+        attempt({ verb: "set the sync interval of", subjects: [path] }, async () => {
+          const at = parsePath(path);
+          if (interval !== undefined) {
+            await client.policies.setSyncInterval(
+              at,
+              interval === "inherit" ? undefined : interval,
+            );
+          }
+          const { intervalMs, setOn, ageMs } = await client.policies.syncInterval(at);
+          const from = setOn === undefined ? undefined : showPath(setOn);
+          answer(output, { path, intervalMs, setOn: from, ageMs }, () =>
+            [
+              `${intervalText(intervalMs)} (${from === undefined ? "master.syncIntervalMs" : `set on ${from}`})`,
+              ageMs === undefined ? "" : `last listed ${durationText(ageMs)} ago`,
+            ]
+              .filter((line) => line !== "")
+              .join("\n"),
+          );
+        }),
+      ),
+    );
+}
+
+/** Loads the names of a whole tree from its store, as far as they are unknown. */
+export function loadNames(
+  context: CliContext,
+  path: string,
+  options: CommonOptions,
+): Promise<void> {
+  return walk(context, path, { ...options, recursive: true }, { verb: "load", known: "enough" });
+}
+
+async function walk(
+  context: CliContext,
+  path: string,
+  options: CommonOptions & { recursive?: true },
+  { verb, known }: { readonly verb: string; readonly known: "enough" | "stale" },
+): Promise<void> {
+  const signal = context.interruption();
+  await withClient(context, options, (client, output) =>
+    attempt({ verb, subjects: [path] }, async () => {
+      const { recursive } = options;
+      const onProgress = progressTo(context, output);
+      const done = await client.sync(parsePath(path), { recursive, known, signal, onProgress });
+      const failures = done.failures.map((each) => ({ ...each, path: showPath(each.path) }));
+      answer(output, { path, ...done, failures }, () =>
+        [
+          summaryOf(done),
+          ...failures.map((each) => `${each.path}: ${each.message}`),
+          ...(done.failed > failures.length
+            ? [`and ${countText(done.failed - failures.length)} more`]
+            : []),
+        ].join("\n"),
+      );
+      if (done.failed > 0) context.setExitCode(1);
+    }),
+  );
+}
+
+/** Lines on standard error, where somebody may read along. */
+function progressTo(
+  context: CliContext,
+  output: Output,
+): ((progress: TreeSyncProgress) => void) | undefined {
+  if (output.json || context.stdout.isTTY !== true) return undefined;
+  let lastMs = performance.now();
+  return (progress) => {
+    if (performance.now() - lastMs < progressMs) return;
+    lastMs = performance.now();
+    context.stderr.write(`${summaryOf(progress)} …\n`);
+  };
+}
+
+function summaryOf({
+  directories,
+  names,
+  added,
+  changed,
+  removed,
+  kept,
+  failed,
+}: TreeSyncProgress): string {
+  const parts = [
+    countOf(directories, "directory", "directories"),
+    countOf(names, "name"),
+    `${countText(added)} added`,
+    `${countText(changed)} changed`,
+    `${countText(removed)} removed`,
+  ];
+  if (kept > 0) parts.push(`${countText(kept)} kept that the store does not have`);
+  if (failed > 0) parts.push(`${countText(failed)} failed`);
+  return parts.join(", ");
+}
+
+function intervalText(intervalMs: number): string {
+  if (intervalMs < 0) return "never looked at again";
+  return intervalMs === 0
+    ? "looked at again every time"
+    : `looked at again after ${durationText(intervalMs)}`;
+}

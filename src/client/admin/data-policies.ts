@@ -1,0 +1,47 @@
+/** Data policies: what is moved or copied from one store to another, by age and name, when somebody asks or by itself. */
+import type { TreeOpId } from "../../lib/ids.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { DataPolicyInfo, Migration, TreeOpInfo } from "../../rpc/protocol/namespace.ts";
+import type { Paths } from "../paths.ts";
+import type { TreeOps } from "./tree-ops.ts";
+
+export class DataPolicies {
+  readonly #paths: Paths;
+  readonly #treeOps: TreeOps;
+
+  constructor(paths: Paths, treeOps: TreeOps) {
+    this.#paths = paths;
+    this.#treeOps = treeOps;
+  }
+
+  /** In the order of their making, each with its last runs. */
+  async all(): Promise<readonly DataPolicyInfo[]> {
+    return (await this.#paths.read(masterApi.dataPolicies, {})).policies;
+  }
+
+  /** Makes a data policy for what is below a directory, or changes the one of that name. */
+  async set(
+    name: string,
+    path: string,
+    of: { readonly migration: Migration; readonly everyMs: number | undefined },
+  ): Promise<void> {
+    const { inode } = await this.#paths.stat(path);
+    const doing = `Cannot set the data policy "${name}"`;
+    await this.#paths.execute({ kind: "setDataPolicy", name, inode, ...of }, doing);
+  }
+
+  async delete(name: string): Promise<void> {
+    const doing = `Cannot delete the data policy "${name}"`;
+    await this.#paths.execute({ kind: "deleteDataPolicy", name }, doing);
+  }
+
+  /** Starts a run, or a trial, that only says what would be done. Answers the operation as it has begun. */
+  async run(
+    name: string,
+    of: { readonly isTrial: boolean; readonly bytesPerSecond?: number | undefined },
+  ): Promise<TreeOpInfo> {
+    const doing = `Cannot run the data policy "${name}"`;
+    const { id } = await this.#paths.execute({ kind: "runDataPolicy", name, ...of }, doing);
+    return await this.#treeOps.get(id as TreeOpId);
+  }
+}

@@ -1,0 +1,58 @@
+/** Lists the cluster's problems: those that the leader finds, and those that only a client sees. */
+import type { Config } from "../../lib/config/config.ts";
+import { isAnsweringMount } from "../../lib/os/dead-mount.ts";
+import { hasCode } from "../../lib/errors.ts";
+import { askAboutMount, servedMounts } from "../../lib/os/mount-presence.ts";
+import { isOfWeir, mountAt } from "../../lib/os/mount-table.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";
+import { toText } from "../path-names.ts";
+
+const mountTimeoutMs = 3000;
+
+/**
+ * Returns all problems, with paths as text; none for a healthy cluster. A leader that does not
+ * answer within `deadlineMs` is reported as `noQuorum`, not thrown.
+ */
+export async function listProblems(
+  masters: MasterConnection,
+  config: Config,
+  deadlineMs = 5000,
+): Promise<Problem[]> {
+  const found = await Promise.all([askLeader(masters, deadlineMs), findDeadMount(config)]);
+  return found.flat();
+}
+
+async function askLeader(masters: MasterConnection, deadlineMs: number): Promise<Problem[]> {
+  try {
+    const options = { deadlineMs, idempotent: true };
+    const { problems } = await masters.call(masterApi.problems, {}, options);
+    return problems.map((problem) => ({
+      ...problem,
+      examples: problem.examples.map(({ path, detail }) => ({ path: toText(path), detail })),
+    }));
+  } catch (error) {
+    if (!hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader")) throw error;
+    const message = "No leader answers: a majority of the masters is down or unreachable";
+    const hint = "Start the missing masters (weir master), or the local cluster (weir start)";
+    return [newProblem({ kind: "noQuorum", message, hint })];
+  }
+}
+
+/** Checks the configured mount point alone: a dead mount elsewhere may be another cluster's. */
+async function findDeadMount({ fuse: { mountPoint } }: Config): Promise<Problem[]> {
+  const mounted = mountAt(mountPoint);
+  if (mounted === undefined || !isOfWeir(mounted)) return [];
+  const report = (state: string, hint: string) => [
+    newProblem({ kind: "deadMount", message: `The FUSE mount at "${mountPoint}" ${state}`, hint }),
+  ];
+  // Ask the process first, since a call on the mount would also wait for the masters.
+  const pid = (await servedMounts([mounted])).get(mounted.device);
+  if (pid !== undefined) {
+    if ((await askAboutMount(mounted.device, pid, mountTimeoutMs)) !== undefined) return [];
+    return report("does not answer", `End its process, which is then replaced: kill -9 ${pid}`);
+  }
+  if (await isAnsweringMount(mountPoint)) return [];
+  return report("is dead: no process serves it", "Run weir fuse umount, then weir fuse mount");
+}

@@ -1,0 +1,115 @@
+/** Where the bytes of files are: in the tiers of workers, and in their store. */
+import { systemClock } from "../../lib/clock.ts";
+import { hasCode } from "../../lib/errors.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import type { Infer } from "../../lib/codec/schema.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { FileStatus, Segment, UfsObject, WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import { inPages } from "../read/layouts.ts";
+import type { Paths } from "../paths.ts";
+import { untilFree } from "../retry-while-busy.ts";
+
+/** A mount learns of a last close shortly after close(2) has returned. */
+const lastCloseWaitMs = 2000;
+
+export interface FileLocations {
+  readonly status: FileStatus;
+  readonly blockSizeBytes: number;
+  readonly segments: readonly Segment[];
+  /** The store's object that holds the same bytes. */
+  readonly ufs: UfsObject | undefined;
+  readonly workers: readonly WorkerInfo[];
+}
+
+export type Duties = Infer<typeof masterApi.dutiesOf.response>;
+
+export class Copies {
+  readonly #paths: Paths;
+
+  constructor(paths: Paths) {
+    this.#paths = paths;
+  }
+
+  /**
+   * Queues the write of a file, or of all files below a directory, to the under storage; with `wait` answers when it is
+   * there. Answers the number of files.
+   * @throws WeirError `Busy` for a file that is being overwritten, after handling the others
+   */
+  async persist(path: string, options: { wait?: boolean } = {}): Promise<number> {
+    let files = 0;
+    const busy = new Map<InodeId, () => Promise<unknown>>();
+    for await (const { path: each, status } of this.#paths.walk(path, { namesOnly: true })) {
+      if (status.kind !== "file") continue;
+      files++;
+      if (status.persistence === "persisted") continue;
+      const doing = `Cannot persist "${each}"`;
+      const request = () => this.#paths.execute({ kind: "persist", inode: status.inode }, doing);
+      await request().catch((error: unknown) => {
+        if (!hasCode(error, "Busy")) throw error;
+        busy.set(status.inode, request);
+      });
+    }
+    if (options.wait === true) {
+      for await (const { status } of this.#paths.walk(path, { namesOnly: true })) {
+        if (status.kind !== "file" || status.attributesPending === true) continue;
+        if (busy.has(status.inode)) continue;
+        await this.#paths.inodes.waitPersisted(status.inode);
+      }
+    }
+    for (const [inode, request] of busy) {
+      await untilFree({ clock: systemClock, operationTimeoutMs: lastCloseWaitMs }, request);
+      if (options.wait === true) await this.#paths.inodes.waitPersisted(inode);
+    }
+    return files;
+  }
+
+  /** Drops the cached copies of a persisted file, or of all such below a directory; answers how many containers go. */
+  async free(path: string): Promise<number> {
+    let containers = 0;
+    for await (const { status } of this.#paths.walk(path, { namesOnly: true })) {
+      if (status.kind === "file" && status.persistence === "persisted") {
+        containers += await this.#paths.inodes.free(status.inode);
+      }
+    }
+    return containers;
+  }
+
+  async locations(path: string): Promise<FileLocations> {
+    const { inode, size } = await this.#paths.stat(path);
+    const { masters, config } = this.#paths;
+    const layout = await inPages({ offset: 0, length: size }, async (page) => {
+      const answer = await masters.call(
+        masterApi.layout,
+        { inode, consistency: "linearizable", ...page },
+        { deadlineMs: config.master.recoveryWaitMs, idempotent: true },
+      );
+      return answer.layout;
+    });
+    const { status, blockSizeBytes, segments, ufs } = layout;
+    return { status, blockSizeBytes, segments, ufs, workers: await this.workers() };
+  }
+
+  async workers(): Promise<readonly WorkerInfo[]> {
+    return (await this.#paths.read(masterApi.workers, { consistency: "linearizable" })).workers;
+  }
+
+  /** What a worker keeps that no store has. */
+  async dutiesOf(worker: WorkerId): Promise<Duties> {
+    return await this.#paths.read(masterApi.dutiesOf, { worker });
+  }
+
+  /** Has others keep what a worker keeps, and writes nothing new there; `end`: no more. For the superuser. */
+  async drain(
+    worker: WorkerId,
+    { end = false, bytesPerSecond }: { end?: boolean; bytesPerSecond?: number | undefined } = {},
+  ): Promise<void> {
+    const doing = `Cannot drain worker ${worker}`;
+    await this.#paths.execute({ kind: "drainWorker", worker, end, bytesPerSecond }, doing);
+  }
+
+  /** Waits no more for a lost worker: what it alone kept is lost. For the superuser. */
+  async forget(worker: WorkerId): Promise<void> {
+    const doing = `Cannot forget worker ${worker}`;
+    await this.#paths.execute({ kind: "forgetWorker", worker }, doing);
+  }
+}

@@ -1,0 +1,45 @@
+/** Finds what a traced job must see in the directories that it lists, when it runs on new inputs. */
+import { dirname, join } from "node:path";
+import { WeirError } from "../../lib/errors.ts";
+import type { LineageInfo } from "../../rpc/protocol/namespace.ts";
+import { fromText, toText } from "../path-names.ts";
+import type { Paths } from "../paths.ts";
+
+/** They are stored in the job's record. */
+const maxPlaceholders = 5000;
+
+/**
+ * Returns the job's `trace.placeholders` as of now; undefined for a job that was not traced.
+ * @throws WeirError `InvalidArgument` if the job could not be shown its directories as they are
+ */
+export async function placeholdersOf(
+  paths: Paths,
+  { id, job: { mount }, inputs, outputs }: LineageInfo,
+): Promise<string[] | undefined> {
+  if (mount?.trace === undefined) return undefined;
+  const { listed, made } = mount.trace;
+  const refusal = (why: string) =>
+    new WeirError(
+      "InvalidArgument",
+      `Cannot invalidate lineage ${String(id)}: ${why}; record it again with weir run --trace`,
+    );
+  const own = new Set([...made, ...[...inputs, ...outputs].map(({ path }) => toText(path))]);
+  const unseen = new Set(inputs.map(({ path }) => toText(path)));
+  const placeholders: string[] = [];
+  for (const directory of listed) {
+    const { inode } = await paths.stat(fromText(directory));
+    for await (const { name, status } of paths.inodes.list(inode)) {
+      const path = join(directory, toText(name));
+      unseen.delete(path);
+      if (own.has(path)) continue;
+      if (placeholders.push(status.kind === "directory" ? `${path}/` : path) > maxPlaceholders) {
+        throw refusal(
+          `it lists more than ${String(maxPlaceholders)} files that are not its inputs`,
+        );
+      }
+    }
+  }
+  const gone = [...unseen].find((path) => listed.includes(dirname(path)));
+  if (gone !== undefined) throw refusal(`its input "${gone}" has left a directory that it lists`);
+  return placeholders;
+}

@@ -1,0 +1,87 @@
+/** Side effects on stores: what the namespace has changed already, and the stores have yet to follow. */
+import { sleep } from "../../lib/clock.ts";
+import type { MountId, UfsOpId } from "../../lib/ids.ts";
+import { type Effect, masterApi } from "../../rpc/protocol/master-api.ts";
+import type { ConflictInfo } from "../../rpc/protocol/conflicts.ts";
+import type { Paths } from "../paths.ts";
+
+const pageLimit = 1000;
+
+export class Effects {
+  readonly #paths: Paths;
+
+  constructor(paths: Paths) {
+    this.#paths = paths;
+  }
+
+  /** How many are queued or under way, for one path or for all. */
+  async count(path?: string): Promise<number> {
+    const inode = path === undefined ? undefined : (await this.#paths.stat(path)).inode;
+    return (await this.#paths.read(masterApi.pendingUfsOps, { inode })).count;
+  }
+
+  /** The same, one by one; with `onlyFailed` those that were given up. */
+  async *all(of: { readonly onlyFailed: boolean }): AsyncGenerator<Effect, void> {
+    let after: { mountId: MountId; op: UfsOpId } | undefined;
+    do {
+      const request = { after, onlyFailed: of.onlyFailed, limit: pageLimit };
+      const page = await this.#paths.read(masterApi.effects, request);
+      yield* page.effects;
+      after = page.next;
+    } while (after !== undefined);
+  }
+
+  /** Lists conflicts with changes made directly in a UFS. @throws WeirError `NotPermitted` */
+  async conflicts(): Promise<ConflictInfo[]> {
+    const all: ConflictInfo[] = [];
+    let after: string | undefined;
+    do {
+      const page = await this.#paths.read(masterApi.conflicts, { after });
+      all.push(...page.conflicts);
+      after = page.next;
+    } while (after !== undefined);
+    return all;
+  }
+
+  /** Stops reporting these conflicts. Conflict copies stay as ordinary files. */
+  async dismiss(conflicts: readonly ConflictInfo[]): Promise<void> {
+    for (let from = 0; from < conflicts.length; from += pageLimit) {
+      const ids = conflicts.slice(from, from + pageLimit).map(({ id }) => id);
+      await this.#paths.execute({ kind: "dismissConflicts", ids }, "Cannot dismiss conflicts");
+    }
+  }
+
+  /**
+   * Returns a closed file to its version in the UFS, and keeps Weir's as `NAME.partial-N`. Resolves
+   * to false if that still waits for earlier write-back after 5 s; it then happens later.
+   * @throws WeirError `NotPermitted`; `InvalidArgument` if it is open or has no such version
+   */
+  async revert(path: string): Promise<boolean> {
+    const { inode } = await this.#paths.stat(path);
+    await this.#paths.execute({ kind: "revert", inode }, `Cannot revert "${path}"`);
+    for (let polls = 0; polls < 50; polls++) {
+      if ((await this.#paths.stat(path)).persistence === "persisted") return true;
+      await sleep(100);
+    }
+    return false;
+  }
+
+  /** Has those tried again that were given up. */
+  async retry(ops: readonly UfsOpId[]): Promise<void> {
+    for (const op of ops) {
+      const doing = `Cannot retry operation ${String(op)}`;
+      await this.#paths.execute({ kind: "retryEffect", op }, doing);
+    }
+  }
+
+  /**
+   * Forgets those that were given up: the store keeps what it has. A rename to a name that
+   * the UFS refuses goes to `weir-renamed-N` instead; other renames can only be retried.
+   */
+  async discard(ops: readonly UfsOpId[]): Promise<void> {
+    for (const op of ops) {
+      const doing = `Cannot discard operation ${String(op)}`;
+      await this.#paths.execute({ kind: "discardEffect", op }, doing);
+    }
+  }
+}

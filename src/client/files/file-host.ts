@@ -1,0 +1,139 @@
+/** What open files use of the client that they belong to: where they read, where they write, and whom they tell. */
+import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { chooseChain } from "../write/chain.ts";
+import { ContainerOpener } from "../write/block-file-opener.ts";
+import type { InodeMetadata } from "../metadata/inode-metadata.ts";
+import { moveToDisk, syncKept } from "../write/late-sync.ts";
+import type { Layouts } from "../read/layouts.ts";
+import type { FileHost } from "./open-file.ts";
+import type { Candidate } from "../write/placement.ts";
+import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
+import type { WriteTargets } from "../write/targets.ts";
+
+interface FileHostParts {
+  readonly options: InodeClientOptions;
+  readonly shared: SharedParts;
+  readonly metadata: InodeMetadata;
+  readonly layouts: Layouts;
+}
+
+export function makeFileHost(
+  parts: FileHostParts,
+  callbacks: Pick<FileHost, "truncate" | "waitPersisted" | "free" | "onClosed" | "onRead">,
+): FileHost {
+  const { options, shared, metadata, layouts } = parts;
+  const { blocks, config } = options;
+  const { operationTimeoutMs, writeType } = config.client;
+  const { local, workers, budget, copies, readBytes, awakeClock: clock } = shared;
+  const { recoveryWaitMs } = config.master;
+  /** fsync of a file that no disk tier took. Returns the version that the UFS holds. */
+  const syncToUfs = async (inode: InodeId, diskError: unknown): Promise<number> => {
+    const status = await metadata.freshStatus(inode);
+    if (isMemoryOnly(status)) throw diskError;
+    // A file without a name does not outlive a power loss anyway.
+    if (status.nlink === 0) return status.version;
+    const doing = `Cannot sync inode ${String(inode)}`;
+    try {
+      await options.session.execute({ kind: "persist", inode }, doing);
+      await callbacks.waitPersisted(inode, status.version);
+    } catch (cause) {
+      if (hasCode(cause, "NotFound")) return status.version;
+      const why = `neither a disk tier nor the UFS took it (${toWeirError(cause, doing).message})`;
+      throw new WeirError("Unavailable", `${doing}: ${why}`, { cause, outcome: "unknown" });
+    }
+    return status.version;
+  };
+  return {
+    reads: {
+      ...{ layouts, local, workers, blocks, budget, copies, clock },
+      ...{ operationTimeoutMs, recoveryWaitMs, readBytes },
+    },
+    writes: writeTargets(parts),
+    defaultWriteType: writeType,
+    freshStatus: (inode) => metadata.freshStatus(inode),
+    // In the name of all: who may write a file need not be able to ask where it lies.
+    syncKept: (inode) =>
+      syncKept(inode, { layouts: shared.layouts, workers, clock, operationTimeoutMs }).catch(
+        (error: unknown) => syncToUfs(inode, error),
+      ),
+    isSessionResumed: () => options.session.isResumed,
+    ...callbacks,
+  };
+}
+
+function writeTargets({ options, shared, metadata, layouts }: FileHostParts): WriteTargets {
+  const { session, blocks, clock, logger, config, cache, masters } = options;
+  const { operationTimeoutMs, keepers, strictKeepers, placement } = config.client;
+  const patienceMs = Math.max(config.master.recoveryWaitMs, operationTimeoutMs);
+  const { workers, files, background, spent, ownVersions, local } = shared;
+  const { sharing } = local;
+  let turn = 0;
+  return {
+    ...{ session, clock, logger, operationTimeoutMs, spent },
+    containers: new ContainerOpener({ blocks, sharing, clock, logger }),
+    budget: shared.writeBudget,
+    synced: shared.synced,
+    defaultKeepers: keepers,
+    strictKeepers,
+    chain: async (wanted) => {
+      if (wanted.attempt > 0) await workers.refresh();
+      const candidates = await candidatesOf(shared);
+      await shared.writeBudget.refresh();
+      return chooseChain(candidates, { ...wanted, placement, turn: turn++ });
+    },
+    examine: (chain) => workers.examine(chain),
+    avoid: (failed) => {
+      for (const each of failed) if (!workers.distrusts(each)) workers.distrust(each);
+    },
+    hasOthers: async (chain) => {
+      const candidates = await candidatesOf(shared);
+      return candidates.some((each) => !each.distrusted && !chain.includes(each.worker.id));
+    },
+    isAnyFull: async (ids) =>
+      (await Promise.all(ids.map((id) => workers.isFull(id)))).includes(true),
+    spaceOutlook: (inode) => {
+      const within = { deadlineMs: operationTimeoutMs, idempotent: true };
+      return masters.call(masterApi.spaceOutlook, { inode }, within);
+    },
+    moveToDisk: (container, end, holders) =>
+      moveToDisk(container, { end, holders: new Set(holders) }, { workers, operationTimeoutMs }),
+    blockSizeBytes: (inode) => layouts.blockSizeBytes(inode),
+    getStatus: (inode) => metadata.freshStatus(inode),
+    makeWhole: async (inode) => {
+      await masters.call(
+        masterApi.recover,
+        { inode },
+        { deadlineMs: patienceMs, idempotent: true },
+      );
+    },
+    hearsRecalls: () => shared.isTold,
+    onCommitted: (status, at, from) => {
+      ownVersions.made(status.inode, { from, to: status.version });
+      cache.putResult(status, at);
+      layouts.forget(status.inode, status.version);
+      files.get(status.inode)?.committed(status);
+    },
+    onLeased: (status) => files.get(status.inode)?.follow(status),
+    inBackground: (work) => {
+      background.add(work);
+      void work.finally(() => background.delete(work));
+    },
+    onFailure: (inode, error) => {
+      logger.warn({ inode, error: error.message }, "what was written is lost");
+      files.get(inode)?.failed(error);
+    },
+  };
+}
+
+async function candidatesOf({ workers, local }: SharedParts): Promise<Candidate[]> {
+  const live = (await workers.live()).filter(({ draining }) => draining !== true);
+  return await Promise.all(
+    live.map(async (worker) => {
+      const distrusted = workers.distrusts(worker.id);
+      return { worker, distrusted, shared: !distrusted && (await local.shares(worker.id)) };
+    }),
+  );
+}

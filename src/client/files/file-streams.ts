@@ -1,0 +1,48 @@
+/** Whole files as streams of bytes. */
+import { WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
+import { needsEmptying } from "../write/draft.ts";
+import type { FileHandle } from "../file-system.ts";
+
+const chunkBytes = 1024 * 1024;
+
+/** The bytes [offset, offset + length) of an open file in chunks of up to 1 MiB; closes it at the end. */
+export async function* bytesOf(
+  handle: FileHandle,
+  range: { readonly offset?: number; readonly length?: number },
+): AsyncGenerator<Uint8Array> {
+  try {
+    let offset = range.offset ?? 0;
+    const end = offset + (range.length ?? Number.MAX_SAFE_INTEGER - offset);
+    while (offset < end) {
+      const chunk = await handle.read(offset, Math.min(chunkBytes, end - offset));
+      if (chunk.length === 0) return;
+      offset += chunk.length;
+      yield chunk;
+    }
+  } finally {
+    await handle.close();
+  }
+}
+
+/**
+ * Writes all of a source into an open file and closes it, also when that fails. A failure is of unknown outcome: the file was
+ * made or emptied before. A file that the UFS holds gets that content back.
+ */
+export async function writeAll(
+  handle: FileHandle,
+  source: AsyncIterable<Uint8Array> | Iterable<Uint8Array> | Uint8Array,
+  options: { readonly append: boolean },
+): Promise<void> {
+  try {
+    if (!options.append && needsEmptying(handle.status)) await handle.truncate(0);
+    let offset = 0;
+    for await (const chunk of source instanceof Uint8Array ? [source] : source) {
+      await handle.write(offset, chunk);
+      offset += chunk.length;
+    }
+    await handle.close();
+  } catch (error) {
+    await handle.abandon({ discard: true }).catch(() => undefined);
+    throw error instanceof WeirError ? withOutcomeUnknown(error) : error;
+  }
+}

@@ -1,0 +1,264 @@
+/**
+ * The files that are open in this client, for one caller: makes, opens and cuts them, and tells them what others change.
+ *
+ * Invariants
+ * 1. Opening a file asks the masters, whatever is cached: what was closed elsewhere before is seen, and whether the caller
+ *    may have it.
+ * 2. What the handles of an inode share is one object, from the first call that needs it to the end of the last handle.
+ */
+import { hasCode, WeirError } from "../../lib/errors.ts";
+import type { InodeId, WriteId } from "../../lib/ids.ts";
+import { permission } from "../../rpc/posix/access.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import { needsEmptying } from "../write/draft.ts";
+import { makeFileHost } from "./file-host.ts";
+import type { CreateOptions, FileHandle, OpenOptions } from "../file-system.ts";
+import { HeldVersions } from "../read/held-versions.ts";
+import type { InodeCommands } from "../metadata/inode-commands.ts";
+import type { InodeMetadata } from "../metadata/inode-metadata.ts";
+import { InodeWriter, type TruncateOptions } from "../write/inode-writer.ts";
+import type { Layouts } from "../read/layouts.ts";
+import { type FileHost, OpenFile, SharedFile } from "./open-file.ts";
+import type { Session } from "../session.ts";
+import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
+import { untilFree } from "../retry-while-busy.ts";
+
+export class OpenFiles {
+  readonly #session: Session;
+  readonly #metadata: InodeMetadata;
+  readonly #commands: InodeCommands;
+  readonly #layouts: Layouts;
+  readonly #files: Map<InodeId, SharedFile>;
+  readonly #spent: ReadonlySet<WriteId>;
+  readonly #held: HeldVersions;
+  readonly #host: FileHost;
+
+  constructor(
+    options: InodeClientOptions,
+    parts: {
+      readonly shared: SharedParts;
+      readonly metadata: InodeMetadata;
+      readonly commands: InodeCommands;
+      readonly layouts: Layouts;
+    } & Pick<FileHost, "waitPersisted" | "free" | "onRead">,
+  ) {
+    const { session, clock, logger } = options;
+    const { shared, metadata, commands, layouts, ...callbacks } = parts;
+    const { files, spent } = shared;
+    this.#session = session;
+    this.#metadata = metadata;
+    this.#commands = commands;
+    this.#layouts = layouts;
+    this.#files = files;
+    this.#spent = spent;
+    const freshStatus = (inode: InodeId) => metadata.freshStatus(inode);
+    this.#held = new HeldVersions({ session, clock, logger, files, freshStatus });
+    this.#host = makeFileHost(
+      { options, shared, metadata, layouts },
+      {
+        ...callbacks,
+        // All but the superuser show by the lease that they have opened the file to write.
+        truncate: (inode, size, holder) =>
+          this.#cut(inode, size, { lease: metadata.caller !== undefined, holder }),
+        onClosed: (file) => this.#onClosed(file),
+      },
+    );
+  }
+
+  async create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle> {
+    const { keepers, append, followsCuts } = options;
+    const { status, writeId } = await untilFree(this.#host.writes, () =>
+      this.#commands.create(parent, name, { ...options, kind: "file", lease: true }),
+    );
+    const file = this.#file(status.inode);
+    const session = this.#session.current;
+    const usable = writeId !== undefined && !this.#spent.has(writeId);
+    if (usable && session !== undefined && file.writer === undefined) {
+      const lease = { session, writeId };
+      file.writer = new InodeWriter(this.#host.writes, status, { keepers, lease });
+    }
+    const draft = status.draft === "new" ? status.draft : undefined;
+    const how = { read: true, write: true, append, keepers, followsCuts, draft };
+    const handle = new OpenFile(this.#host, file, status, how);
+    if (append === true && status.lineageId !== undefined) await this.#letJobGo(handle);
+    return handle;
+  }
+
+  async open(inode: InodeId, wanted: OpenOptions): Promise<FileHandle> {
+    const options = { ...wanted };
+    const status = await this.#opened(inode, options).catch((error: unknown) => {
+      if (hasCode(error, "NotFound")) this.#metadata.forget(inode);
+      throw error;
+    });
+    if (options.named === true && status.nlink === 0) {
+      throw new WeirError("NotFound", `Cannot open inode ${String(inode)}: it has lost its name`);
+    }
+    if (status.kind === "directory") {
+      throw new WeirError("IsDirectory", `Cannot open inode ${String(inode)}: it is a directory`);
+    }
+    if (status.kind !== "file") {
+      throw new WeirError(
+        "InvalidArgument",
+        `Cannot open inode ${String(inode)}: it is a ${status.kind}, wanted a file`,
+      );
+    }
+    if (options.truncate === true) {
+      return this.#pinned(inode, async (file) => {
+        const { keepers } = options;
+        // An empty file has no content to protect: it only gets a new mtime.
+        const isDraft = options.write && needsEmptying(status);
+        const writer = (file.writer ??= new InodeWriter(this.#host.writes, status, { keepers }));
+        try {
+          await writer.truncate(0, { lease: isDraft, holder: isDraft ? options : undefined });
+        } catch (error) {
+          writer.draft.holders.delete(options);
+          throw error;
+        }
+        return new OpenFile(this.#host, file, writer.show(), options);
+      });
+    }
+    const file = this.#file(inode);
+    const handle = new OpenFile(this.#host, file, status, options);
+    // The feed has told of that before there was a handle.
+    if (status.nlink === 0) this.#held.changed(file);
+    return handle;
+  }
+
+  async truncate(inode: InodeId, size: number): Promise<FileStatus> {
+    // Who writes the file already has shown his right: that is not this caller's.
+    // Asking for write access also has the file revalidated against the UFS.
+    await this.#metadata.freshStatus(inode, permission.write);
+    return this.#cut(inode, size, { lease: false });
+  }
+
+  /** Others changed these inodes. */
+  changed(inodes: readonly InodeId[]): void {
+    if (this.#files.size === 0) return;
+    for (const inode of inodes) {
+      const file = this.#files.get(inode);
+      if (file !== undefined) this.#held.changed(file);
+    }
+  }
+
+  /** Others wait for the write lease on these inodes. */
+  recalled(inodes: readonly InodeId[]): void {
+    for (const inode of inodes) this.#files.get(inode)?.writer?.recall();
+  }
+
+  /** Changes were missed: any lease may have been recalled, any file changed. */
+  missed(): void {
+    for (const file of this.#files.values()) {
+      file.writer?.recall();
+      this.#held.changed(file);
+    }
+  }
+
+  /** Publishes what is written. */
+  async close(): Promise<void> {
+    this.#held.close();
+    const writers = [...this.#files.values()].flatMap((file) => file.writer ?? []);
+    await Promise.all(
+      writers.map(async (writer) => {
+        await writer.flush({ release: true, sync: false }).catch(() => undefined);
+        writer.abandon();
+      }),
+    );
+  }
+
+  /** The job of a file waits for whoever has the lease, and who appends waits for the job. */
+  async #letJobGo(handle: FileHandle): Promise<void> {
+    try {
+      await handle.flush();
+    } catch (error) {
+      await handle.close().catch(() => undefined);
+      throw error;
+    }
+  }
+
+  /** The status for who opens the file so, if the masters let him. */
+  async #opened(inode: InodeId, options: OpenOptions): Promise<FileStatus> {
+    const needed = options.access ?? accessOf(options);
+    const isSuperuser = this.#metadata.caller === undefined;
+    // Not even he may write on a mount that is read-only.
+    const asks = isSuperuser && (needed & permission.write) === 0 ? undefined : needed;
+    const writer = this.#files.get(inode)?.writer;
+    if (writer !== undefined && writer.busy) {
+      const fresh = await this.#metadata.freshStatus(inode, asks);
+      const own = writer.show();
+      // It may not have heard yet that its lease was taken from it, and that others have written.
+      return fresh.version > own.version ? fresh : { ...own, nlink: fresh.nlink };
+    }
+    if (!options.read || options.truncate === true) return this.#metadata.freshStatus(inode, asks);
+    try {
+      return await this.#locate(inode, asks);
+    } catch (error) {
+      if (!options.write || !hasCode(error, "Lost")) throw error;
+      // Who writes may put back what is lost, or go on behind it. A change would end that a job can make the file anew.
+      const status = await this.#metadata.freshStatus(inode, asks);
+      if (status.lineageId !== undefined) throw error;
+      return status;
+    }
+  }
+
+  /** The status for a reader, and in the same call where the first bytes are. */
+  async #locate(inode: InodeId, access: number | undefined): Promise<FileStatus> {
+    const reads = access === undefined || (access & permission.read) !== 0;
+    if (!reads || this.#isLocated(inode)) return this.#metadata.freshStatus(inode, access);
+    if (this.#metadata.caller === undefined) {
+      return (await this.#layouts.fetch(inode, 0, { access })).status;
+    }
+    // A layout is for who may read; other rights are asked for by themselves.
+    const asksMore = access !== undefined && access !== permission.read;
+    if (asksMore) await this.#metadata.freshStatus(inode, access);
+    return (await this.#layouts.fetch(inode, 0, { opening: !asksMore })).status;
+  }
+
+  #isLocated(inode: InodeId): boolean {
+    const cached = this.#metadata.cachedStatus(inode);
+    return cached !== undefined && this.#layouts.cached(cached, 0) !== undefined;
+  }
+
+  #cut(inode: InodeId, size: number, options: TruncateOptions): Promise<FileStatus> {
+    return this.#pinned(inode, async (file) => {
+      const known = await this.#metadata.knownStatus(inode);
+      // Even without data: the sizes and commits of one file are changed by its writer alone, one after the other.
+      const writer = (file.writer ??= new InodeWriter(this.#host.writes, known));
+      await writer.truncate(size, options);
+      return writer.show();
+    });
+  }
+
+  #file(inode: InodeId): SharedFile {
+    let file = this.#files.get(inode);
+    if (file === undefined) {
+      file = new SharedFile(inode);
+      this.#files.set(inode, file);
+    }
+    return file;
+  }
+
+  /** Keeps what the handles of a file share while `use` waits and has no handle yet. */
+  async #pinned<T>(inode: InodeId, use: (file: SharedFile) => Promise<T>): Promise<T> {
+    const file = this.#file(inode);
+    file.pins++;
+    try {
+      return await use(file);
+    } finally {
+      file.pins--;
+      this.#onClosed(file);
+    }
+  }
+
+  #onClosed(file: SharedFile): void {
+    if (file.handles.size > 0 || file.pins > 0 || this.#files.get(file.inode) !== file) return;
+    this.#files.delete(file.inode);
+    file.writer?.abandon();
+    this.#held.closed(file);
+  }
+}
+
+/** What opening a file like that asks for. */
+function accessOf({ read, write, truncate }: OpenOptions): number {
+  const writes = write || truncate === true;
+  return (read ? permission.read : 0) | (writes ? permission.write : 0);
+}

@@ -1,0 +1,79 @@
+/** A file of a tier that a client reads itself, through a descriptor that it opened under a block lease. */
+import { readSync } from "node:fs";
+import type { ReadableFile, TierFile } from "../../lib/os/guarded-file.ts";
+import type { BytesTaker } from "../file-system.ts";
+
+export type LocalFileHandle = ReadableFile & Pick<TierFile, "stat">;
+
+/** A container on this machine, or a block of one, open for reading. */
+export class LocalContainer {
+  /** Bytes [0, length) are there; of a block that is being loaded they become more. */
+  length: number;
+  /** `st_ino` of the file, where it is known. */
+  readonly fileId: number | undefined;
+  readonly #file: LocalFileHandle;
+  readonly #base: number;
+  readonly #inMemory: boolean;
+  #reads = 0;
+  #retired = false;
+
+  constructor(
+    file: LocalFileHandle,
+    options: {
+      base: number;
+      length: number;
+      fileId: number | undefined;
+      inMemory: boolean;
+    },
+  ) {
+    this.#file = file;
+    this.#base = options.base;
+    this.length = options.length;
+    this.fileId = options.fileId;
+    this.#inMemory = options.inMemory;
+  }
+
+  get descriptor(): number {
+    return this.#file.fd;
+  }
+
+  /** Whether its file has these bytes and no others. */
+  async endsAt(length: number): Promise<boolean> {
+    if (this.#retired || this.#base !== 0) return false;
+    return (await this.#file.stat()).size === length;
+  }
+
+  /** Fills `target` with the bytes from `position` on; false when the disk does not give all of them, or hangs. */
+  async read(target: Uint8Array, position: number): Promise<boolean> {
+    if (this.#retired) return false;
+    if (this.#inMemory) {
+      return (
+        readSync(this.#file.fd, target, 0, target.length, this.#base + position) === target.length
+      );
+    }
+    this.#reads++;
+    try {
+      const { bytesRead } = await this.#file.read(target, 0, target.length, this.#base + position);
+      return bytesRead === target.length;
+    } catch {
+      // The worker finds out what it is, and other copies may be good.
+      return false;
+    } finally {
+      this.#reads--;
+      if (this.#retired && this.#reads === 0) await this.#file.close();
+    }
+  }
+
+  /** Shows `take` where so many bytes from `position` on are, if they are in memory; answers whether it has got them. */
+  show(position: number, length: number, take: BytesTaker): boolean {
+    if (this.#retired || !this.#inMemory || position + length > this.length) return false;
+    return take({ descriptor: this.#file.fd, position: this.#base + position, length });
+  }
+
+  /** Closes the file as soon as nobody reads it. */
+  async retire(): Promise<void> {
+    if (this.#retired) return;
+    this.#retired = true;
+    if (this.#reads === 0) await this.#file.close();
+  }
+}

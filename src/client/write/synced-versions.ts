@@ -1,0 +1,24 @@
+/** Which versions of files are on disk as a whole, where their tiers are, as far as this client has seen to it lately. */
+import { dropOldest } from "../../lib/collections/drop-oldest.ts";
+import type { InodeId } from "../../lib/ids.ts";
+
+const mostFiles = 10_000;
+
+export class SyncedVersions {
+  readonly #versions = new Map<InodeId, number>();
+
+  has(inode: InodeId, version: number): boolean {
+    return this.#versions.get(inode) === version;
+  }
+
+  /** Whether any version of the file was synced. */
+  hasAny(inode: InodeId): boolean {
+    return this.#versions.has(inode);
+  }
+
+  note(inode: InodeId, version: number): void {
+    this.#versions.delete(inode);
+    this.#versions.set(inode, version);
+    dropOldest(this.#versions, mostFiles);
+  }
+}

@@ -1,0 +1,231 @@
+/**
+ * What a mount tells of itself, as files in its root: `.weir/stats` and `.weir/accesslog`. They are found by their names alone, no list
+ * of the root has them, and nobody changes them.
+ *
+ * Invariant: what the namespace has by the name `.weir` comes first. Then these files are not there.
+ */
+import type {
+  DirectoryEntry,
+  FileHandle,
+  FileSystem,
+  OpenOptions,
+  Room,
+} from "../client/file-system.ts";
+import { hasCode, WeirError } from "../lib/errors.ts";
+import { type InodeId, rootInodeId, rootMountId } from "../lib/ids.ts";
+import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
+import type { Activity } from "./activity.ts";
+import { DerivedFiles } from "./derived-files.ts";
+
+const directoryName = ".weir";
+/** The last numbers that there are: no inode of a namespace comes so far. */
+const directoryInode = (Number.MAX_SAFE_INTEGER - 2) as InodeId;
+const inodes = {
+  stats: (Number.MAX_SAFE_INTEGER - 1) as InodeId,
+  accesslog: Number.MAX_SAFE_INTEGER as InodeId,
+};
+/** More than there ever is to read: libfuse 2 has the kernel believe the size until it meets the end. */
+const statsBytes = 64 * 1024;
+
+/** Whether it is one of these files, whose bytes no cache is to keep. */
+export function isOwnFile(inode: InodeId): boolean {
+  return inode >= directoryInode;
+}
+
+export interface OwnFilesOptions {
+  readonly activity: Activity;
+  /** Whether files can be read that have no end: the kernel must pass on each read. */
+  readonly hasLog: boolean;
+  /** What the mount has to say beside the counters of its activity. */
+  readonly more: () => Readonly<Record<string, unknown>>;
+}
+
+export class OwnFiles extends DerivedFiles {
+  readonly #options: OwnFilesOptions;
+
+  constructor(below: FileSystem, options: OwnFilesOptions) {
+    super(below);
+    this.#options = options;
+  }
+
+  as(caller: Caller | undefined): OwnFiles {
+    return new OwnFiles(this.below.as(caller), this.#options);
+  }
+
+  override async lookup(parent: InodeId, name: string): Promise<FileStatus> {
+    if (parent === directoryInode) {
+      const inode = Object.hasOwn(inodes, name) ? inodes[name as keyof typeof inodes] : undefined;
+      if (inode !== undefined && this.#has(inode)) return statusOf(inode);
+      throw new WeirError(
+        "NotFound",
+        `Cannot find "${name}" in "${directoryName}": it is not there`,
+      );
+    }
+    if (parent !== rootInodeId || name !== directoryName) return this.below.lookup(parent, name);
+    try {
+      return await this.below.lookup(parent, name);
+    } catch (error) {
+      if (!hasCode(error, "NotFound")) throw error;
+      return statusOf(directoryInode);
+    }
+  }
+
+  override async walk(names: readonly string[]): Promise<FileStatus> {
+    if (names[0] !== directoryName) return this.below.walk(names);
+    let status = await this.below.getStatus(rootInodeId);
+    for (const name of names) status = await this.lookup(status.inode, name);
+    return status;
+  }
+
+  override async getStatus(inode: InodeId): Promise<FileStatus> {
+    return isOwnFile(inode) ? statusOf(inode) : this.below.getStatus(inode);
+  }
+
+  override list(directory: InodeId, after?: string): AsyncGenerator<DirectoryEntry> {
+    return directory === directoryInode ? this.#own(after) : super.list(directory, after);
+  }
+
+  async *#own(after = ""): AsyncGenerator<DirectoryEntry> {
+    for (const [name, inode] of Object.entries(inodes).sort()) {
+      if (name > after && this.#has(inode)) yield { name, status: statusOf(inode) };
+    }
+  }
+
+  override async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
+    if (!isOwnFile(inode)) return this.below.open(inode, options);
+    if (options.write || options.truncate === true) throw unchangeable();
+    const { activity, more } = this.#options;
+    if (inode === inodes.accesslog) {
+      const log = activity.openLog();
+      return new OwnFile(
+        inode,
+        (target) => log.read(target),
+        () => log.close(),
+      );
+    }
+    const text = Buffer.from(activity.stats(more()));
+    return new OwnFile(inode, async (target, offset) => {
+      const part = text.subarray(offset, offset + target.length);
+      target.set(part);
+      return part.length;
+    });
+  }
+
+  override async getXattr(inode: InodeId, name: string): Promise<Uint8Array> {
+    if (!isOwnFile(inode)) return this.below.getXattr(inode, name);
+    throw new WeirError("NoData", `Cannot read attribute "${name}": "${directoryName}" has none`);
+  }
+
+  override async listXattrs(inode: InodeId): Promise<readonly string[]> {
+    return isOwnFile(inode) ? [] : this.below.listXattrs(inode);
+  }
+
+  override async statFs(inode: InodeId = rootInodeId): Promise<Room> {
+    return this.below.statFs(isOwnFile(inode) ? rootInodeId : inode);
+  }
+
+  /** What comes here would change something, or lock it. */
+  protected override inward(inode: InodeId): InodeId {
+    if (isOwnFile(inode)) throw unchangeable();
+    return inode;
+  }
+
+  #has(inode: InodeId): boolean {
+    return inode !== inodes.accesslog || this.#options.hasLog;
+  }
+}
+
+function unchangeable(): WeirError {
+  return new WeirError(
+    "ReadOnly",
+    `Cannot change "${directoryName}": it is what the mount tells of itself`,
+  );
+}
+
+function statusOf(inode: InodeId): FileStatus {
+  const isDirectory = inode === directoryInode;
+  const now = { sec: Math.floor(Date.now() / 1000), nsec: (Date.now() % 1000) * 1_000_000 };
+  return {
+    inode,
+    parent: isDirectory ? rootInodeId : undefined,
+    kind: isDirectory ? "directory" : "file",
+    // Names and users of what others do are for who runs the mount.
+    mode: isDirectory ? 0o555 : inode === inodes.accesslog ? 0o400 : 0o444,
+    uid: process.getuid?.() ?? 0,
+    gid: process.getgid?.() ?? 0,
+    size: inode === inodes.stats ? statsBytes : 0,
+    ...{ nlink: 1, version: 1, mountId: rootMountId, persistence: "none", loaded: true },
+    ...{ atime: now, mtime: now, ctime: now, mountPoint: false },
+    ...{ target: undefined, lineageId: undefined, writeType: undefined },
+  };
+}
+
+/** One that is open. */
+class OwnFile implements FileHandle {
+  readonly status: FileStatus;
+  readonly readInto: FileHandle["readInto"];
+  readonly #onClose: () => void;
+
+  constructor(
+    inode: InodeId,
+    readInto: FileHandle["readInto"],
+    onClose: () => void = () => undefined,
+  ) {
+    this.status = statusOf(inode);
+    this.readInto = readInto;
+    this.#onClose = onClose;
+  }
+
+  get size(): number {
+    return this.status.size;
+  }
+
+  async read(offset: number, length: number): Promise<Uint8Array> {
+    const target = new Uint8Array(length);
+    return target.subarray(0, await this.readInto(target, offset));
+  }
+
+  readInPlace(): boolean {
+    return false;
+  }
+
+  async write(): Promise<void> {
+    throw unchangeable();
+  }
+
+  async truncate(): Promise<void> {
+    throw unchangeable();
+  }
+
+  async extend(): Promise<void> {
+    throw unchangeable();
+  }
+
+  async punch(): Promise<void> {
+    throw unchangeable();
+  }
+
+  async localFile(): Promise<undefined> {
+    return undefined;
+  }
+
+  async prepareRead(): Promise<void> {
+    // Its bytes are in this process.
+  }
+
+  async seek(): Promise<undefined> {
+    return undefined;
+  }
+
+  async flush(): Promise<void> {}
+
+  abandon(): Promise<void> {
+    return this.close();
+  }
+
+  async sync(): Promise<void> {}
+
+  async close(): Promise<void> {
+    this.#onClose();
+  }
+}

@@ -1,0 +1,46 @@
+/**
+ * The one version number of the journal, the state, backups and the network protocols. A build
+ * reads and speaks exactly this version and refuses any other.
+ */
+import { WeirError } from "../errors.ts";
+import { type Appended, type Schema, text } from "./schema.ts";
+
+/** Raise it with every incompatible change, then run `npm run fixtures`. At most 255. */
+export const formatVersion = 15;
+
+/**
+ * Checks the version of stored data. `subject` names the data in the error.
+ * @throws WeirError `NotSupported` for any version but `formatVersion`
+ */
+export function needFormatVersion(found: number, subject: string): void {
+  if (found === formatVersion) return;
+  throw new WeirError(
+    "NotSupported",
+    `Cannot read ${subject}: it has format version ${found}, and this build of Weir reads only version ${formatVersion}. ` +
+      "Use the build that wrote it to persist all files, then mount the UFS in a new cluster",
+  );
+}
+
+const mark = `weir-${formatVersion}`;
+
+function needMark(found: unknown): undefined {
+  if (found === mark) return undefined;
+  throw new WeirError(
+    "NotSupported",
+    `Cannot serve a caller of another format version than ${formatVersion}: run the same build of Weir on masters, workers and clients`,
+  );
+}
+
+const markSchema: Schema<undefined> = {
+  ...(text as Schema<never>),
+  toWire: () => mark,
+  write: (writer) => text.write(writer, mark),
+  fromWire: needMark,
+  read: (reader) => needMark(text.read(reader)),
+};
+
+/**
+ * The first field of requests by which clients and workers join a cluster. Callers omit it:
+ * encoding writes the version, and decoding throws `NotSupported` for any other.
+ */
+export const formatMark = markSchema as Appended<never>;

@@ -1,0 +1,54 @@
+/**
+ * Which configuration a command means: --config, $WEIR_CONFIG, that of a running `weir start`,
+ * ./weir.yaml, ./.weir/weir.yaml. A ./weir.yaml that lists no masters comes last: it holds
+ * settings for `weir start`, and the generated file includes them.
+ */
+import { existsSync, readFileSync } from "node:fs";
+import { join, resolve } from "node:path";
+import { type Config, loadConfig, parseConfigFile } from "./config.ts";
+import { toWeirError, WeirError } from "../errors.ts";
+import { layoutOf } from "../../cli/start/layout.ts";
+import { lockHolder } from "../../cli/start/lock.ts";
+
+export interface ConfigPlace {
+  readonly cwd: string;
+  readonly environment: Readonly<Record<string, string | undefined>>;
+}
+
+/**
+ * The path of the configuration file.
+ * @throws WeirError `ConfigInvalid` when there is none, with what to do
+ */
+export function findConfig(place: ConfigPlace, flag: string | undefined): string {
+  const named = flag ?? place.environment["WEIR_CONFIG"];
+  if (named !== undefined && named !== "") return resolve(place.cwd, named);
+  const own = join(place.cwd, "weir.yaml");
+  const { config: saved, lock } = layoutOf(place.cwd);
+  const running =
+    lockHolder(lock) === undefined ? [] : [layoutOf(place.cwd, { ephemeral: true }).config, saved];
+  const candidates = existsSync(saved) && !listsMasters(own) ? [saved] : [own, saved];
+  const found = [...running, ...candidates].find((file) => existsSync(file));
+  if (found !== undefined) return found;
+  throw new WeirError(
+    "ConfigInvalid",
+    `Cannot find a cluster: neither "${candidates.join('" nor "')}" exists. ` +
+      "Cure: start one here (weir start), or name its file: --config FILE",
+  );
+}
+
+function listsMasters(path: string): boolean {
+  return (
+    existsSync(path) && "masters" in parseConfigFile({ path, text: readFileSync(path, "utf8") })
+  );
+}
+
+/** The configuration in that file, with the environment's variables over it. */
+export function readConfig(place: ConfigPlace, path: string): Config {
+  let text: string;
+  try {
+    text = readFileSync(path, "utf8");
+  } catch (error) {
+    throw toWeirError(error, `Cannot read the configuration "${path}"`);
+  }
+  return loadConfig({ file: { path, text }, environment: place.environment });
+}

@@ -1,0 +1,90 @@
+/**
+ * Reclaims superseded and deleted content before its usual grace period ends, when it occupies a
+ * worker that is short of space, or a staging object. Content that a client holds, that write-back
+ * is reading or that a job needs is never reclaimed.
+ */
+import type { Clock } from "../../lib/clock.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import type { Logger } from "../../lib/logger.ts";
+import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import { isInodeUnused, isRead } from "../state/content/block-files.ts";
+import {
+  allStagingRange,
+  type GarbageId,
+  garbageRange,
+  inodeKey,
+  parseGarbageKey,
+  wholeInode,
+} from "../state/core/keys.ts";
+import type { Container } from "../state/core/model.ts";
+import { containerOf, inodeOf } from "../state/core/queries.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { repeatWhileLeading } from "../runtime/leader-loop.ts";
+import type { Reign } from "../runtime/leadership.ts";
+import { containersOf } from "../reads/listings.ts";
+import { RangeWalk } from "../reads/range-walk.ts";
+
+/** Time for a client to hear of a change and to retain the version that it has open. */
+export const earlyGraceMs = 3000;
+const everyMs = 250;
+const keysPerEntry = 64;
+
+export interface EarlyReclaimOptions {
+  readonly reader: StateReader;
+  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
+  readonly clusterTimeMs: () => number;
+  /** Workers that have refused a write, or are about to. */
+  readonly shortOfSpace: () => readonly WorkerId[];
+  /** Age of the file's oldest write-back in flight; 0 if there is none. */
+  readonly persistingMs: (inode: InodeId) => number;
+  /** Whether recorded jobs need the file's content. */
+  readonly isRetained: (inode: InodeId) => boolean;
+  readonly reign: Reign;
+  readonly clock: Clock;
+  readonly logger: Logger;
+}
+
+/** Resolves when the leader's term ends. */
+export function reclaimEarly(options: EarlyReclaimOptions): Promise<void> {
+  const { reader, propose, clusterTimeMs, reign } = options;
+  const walk = new RangeWalk(reader);
+  const electedMs = clusterTimeMs();
+  const step = async () => {
+    const beforeMs = clusterTimeMs() - earlyGraceMs;
+    // Clients could not retain anything while there was no leader.
+    if (beforeMs < electedMs) return;
+    const workers = options.shortOfSpace();
+    if (workers.length === 0 && (await reader.iterate(allStagingRange, 1)).length === 0) return;
+    const isCostly = ({ staged, keepers }: Container) =>
+      staged !== undefined || keepers.some((keeper) => workers.includes(keeper));
+    const page = await walk.next(garbageRange(beforeMs));
+    await reader.readAhead(page.map((key) => inodeKey(parseGarbageKey(key)!.inode)));
+    const keys: string[] = [];
+    for (const key of page) {
+      if ((await reclaimable(options, parseGarbageKey(key)!)).some(isCostly)) keys.push(key);
+    }
+    while (keys.length > 0) {
+      await propose([{ kind: "reapGarbage", keys: keys.splice(0, keysPerEntry) }], reign.signal);
+    }
+  };
+  const doing = "Cannot reclaim superseded content";
+  return repeatWhileLeading(options, { doing, pauseMs: everyMs, step });
+}
+
+/** Returns the containers that reaping this garbage would free; none while it is still needed. */
+async function reclaimable(
+  { reader, persistingMs, isRetained, clusterTimeMs }: EarlyReclaimOptions,
+  { inode, writeId, retiredAtMs }: GarbageId,
+): Promise<readonly Container[]> {
+  const file = inodeOf(reader, inode);
+  if (file?.kind !== "file" || isRetained(inode)) return [];
+  // A write-back that began well after the content was superseded does not read it.
+  if (persistingMs(inode) > clusterTimeMs() - retiredAtMs - earlyGraceMs) return [];
+  if (writeId === wholeInode) {
+    const isGarbage = isInodeUnused(file) && file.removeOp === undefined;
+    return isGarbage && file.form === "extents" ? containersOf(reader, inode) : [];
+  }
+  const container = containerOf(reader, inode, writeId);
+  return container === undefined || isRead(reader, file, container) ? [] : [container];
+}

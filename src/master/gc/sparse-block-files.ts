@@ -1,0 +1,66 @@
+/** Which containers of a file are worth to be evacuated, and what is left in them. */
+import type { InodeId, WriteId } from "../../lib/ids.ts";
+import type { Extent } from "../../rpc/protocol/namespace.ts";
+import { isOfSource, moveLimit } from "../state/content/block-file-gc.ts";
+import { endOf } from "../state/content/extents.ts";
+import type { Container } from "../state/core/model.ts";
+import { clusterOf, inodeOf } from "../state/core/queries.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { containersOf, extentsOf } from "../reads/listings.ts";
+
+const pageExtents = 1000;
+
+/**
+ * Containers that somebody keeps, and of which extents name half at most: so no more is copied than is given back. The file may be written meanwhile; then
+ * this is an estimate.
+ */
+export async function sparseContainers(
+  reader: StateReader,
+  inode: InodeId,
+): Promise<(Container & { readonly writeId: WriteId })[]> {
+  const named = new Map<WriteId, number>();
+  for await (const { writeId, length } of everyExtent(reader, inode)) {
+    named.set(writeId, (named.get(writeId) ?? 0) + length);
+  }
+  const containers = await containersOf(reader, inode);
+  const of = inodeOf(reader, inode);
+  if (of === undefined) return [];
+  return containers.filter(({ writeId, size, keepers }) => {
+    const bytes = named.get(writeId) ?? Number.POSITIVE_INFINITY;
+    return 2 * bytes <= size && keepers.length > 0 && !isOfSource(of, writeId);
+  });
+}
+
+/** The extents that name these containers, in the order of the file, as many at a time as one command moves. */
+export async function* extentsToMove(
+  reader: StateReader,
+  inode: InodeId,
+  containers: ReadonlySet<WriteId>,
+): AsyncGenerator<readonly Extent[], void> {
+  if (containers.size === 0) return;
+  const { blockSizeBytes } = clusterOf(reader)!;
+  let some: Extent[] = [];
+  let bytes = 0;
+  for await (const extent of everyExtent(reader, inode)) {
+    if (!containers.has(extent.writeId)) continue;
+    if (some.length === moveLimit || bytes + extent.length > blockSizeBytes) {
+      yield some;
+      some = [];
+      bytes = 0;
+    }
+    some.push(extent);
+    bytes += extent.length;
+  }
+  if (some.length > 0) yield some;
+}
+
+/** A page at a time, so that no cursor stays open. */
+async function* everyExtent(reader: StateReader, inode: InodeId): AsyncGenerator<Extent, void> {
+  for (let from = 0; ; ) {
+    const range = { from, to: Number.MAX_SAFE_INTEGER, limit: pageExtents };
+    const page = await extentsOf(reader, inode, range);
+    yield* page;
+    if (page.length < pageExtents) return;
+    from = endOf(page.at(-1)!);
+  }
+}

@@ -1,0 +1,170 @@
+/** RPC: the leader's part of a clean shutdown. The caller's part is in `rpc/flush.ts`. */
+import { sleep } from "../../lib/clock.ts";
+import type { InodeId, SessionId, WorkerId } from "../../lib/ids.ts";
+import {
+  type DirtyFiles,
+  type FlushProgress,
+  isMemoryOnly,
+} from "../../rpc/protocol/durability.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { Inode } from "../state/core/model.ts";
+import { inodeOf, mountsOf, nextId, pathOf, sessionOf, workersOf } from "../state/core/queries.ts";
+import type { StateReader } from "../metastore/types.ts";
+import type { LeaderServices } from "../runtime/leader-services.ts";
+import {
+  countObsoleteStaging,
+  filesKeptBy,
+  pendingUfsOpsPage,
+  sessionsPage,
+  stagedFiles,
+} from "../reads/listings.ts";
+import { type MasterParts, readPoint } from "./context.ts";
+import { partsOf } from "../replication/target-replicas.ts";
+
+const filesPerEntry = 64;
+/** Progress is polled, so each answer counts a bounded number of operations per mount. */
+const maxCounted = 2000;
+const maxExamples = 5;
+const sessionsPerPage = 1000;
+
+export function serveFlush(server: RpcServer, parts: MasterParts): void {
+  const { store, proofs, proposer, registry, locations } = parts;
+  const currentLeader = async (signal: AbortSignal) => {
+    await readPoint(parts, "linearizable", { signal });
+    return await parts.leader(signal);
+  };
+
+  server.handle(
+    masterApi.beginFlush,
+    proofs.only("beginFlush", async ({ worker }, { signal }) => {
+      const leader = await currentLeader(signal);
+      await untilSessionsClosed(store, signal);
+      const batch: { kind: "persist"; inode: InodeId }[] = [];
+      for await (const file of dirtyFilesOf(store, worker, signal)) {
+        // The end of a write has already queued the latest version.
+        const isQueued = file.persistence === "pending" && file.lease === undefined;
+        if (!isMemoryOnly(file) && !isQueued) batch.push({ kind: "persist", inode: file.id });
+        if (batch.length === filesPerEntry) await proposer.propose(batch.splice(0), signal);
+      }
+      // A file whose command is refused stays dirty, and is reported as such.
+      if (batch.length > 0) await proposer.propose(batch, signal);
+      // Ends the back-off of operations that failed earlier.
+      for (const { id } of mountsOf(store)) leader.effects.answers(id);
+      return { lastOp: nextId(store, "UfsOp") - 1 };
+    }),
+  );
+
+  server.handle(
+    masterApi.flushProgress,
+    proofs.only("flushProgress", async ({ lastOp = Infinity }, { signal }) => {
+      const leader = await currentLeader(signal);
+      leader.writeBackDelay.flush();
+      return await progressOf(store, leader, lastOp);
+    }),
+  );
+
+  server.handle(
+    masterApi.dirtyFiles,
+    proofs.only("dirtyFiles", async ({ worker }, { signal }) => {
+      await currentLeader(signal);
+      // Workers learn now which containers are persisted, and need not move those to disk.
+      registry.releasePolls();
+      return await summarize(store, dirtyFilesOf(store, worker, signal));
+    }),
+  );
+
+  server.handle(
+    masterApi.obsoleteStaging,
+    proofs.only("obsoleteStaging", async (_request, { signal }) => {
+      await currentLeader(signal);
+      return { count: await countObsoleteStaging(store) };
+    }),
+  );
+
+  server.handle(
+    masterApi.handOff,
+    proofs.only("handOff", async ({ worker }, { signal }) => {
+      const { copies } = await currentLeader(signal);
+      const result = { copied: 0, failed: 0 };
+      for await (const { id } of dirtyFilesOf(store, worker, signal)) {
+        for (const part of await partsOf(store, locations, id)) {
+          if (part.isStored || part.holders.some((holder) => holder !== worker)) continue;
+          await copies.keep(id, part, { bytesPerSecond: undefined, signal }).then(
+            () => result.copied++,
+            () => result.failed++,
+          );
+        }
+      }
+      return result;
+    }),
+  );
+}
+
+/** A session with many open files closes in steps, and each step may queue write-back. */
+async function untilSessionsClosed(reader: StateReader, signal: AbortSignal): Promise<void> {
+  for (let after: SessionId | undefined; ; ) {
+    const page = await sessionsPage(reader, { after, limit: sessionsPerPage });
+    for (const { id } of page)
+      while (sessionOf(reader, id)?.closing === true) await sleep(20, signal);
+    if (page.length < sessionsPerPage) return;
+    after = page.at(-1)!.id;
+  }
+}
+
+/** Yields each unpersisted file with data on `worker` (undefined: on any, or spilled) once. */
+async function* dirtyFilesOf(
+  reader: StateReader,
+  worker: WorkerId | undefined,
+  signal: AbortSignal,
+): AsyncGenerator<Inode, void> {
+  const seen = new Set<InodeId>();
+  const sources =
+    worker === undefined
+      ? [...workersOf(reader).map(({ id }) => filesKeptBy(reader, id)), stagedFiles(reader)]
+      : [filesKeptBy(reader, worker)];
+  for (const files of sources) {
+    for await (const inode of files) {
+      signal.throwIfAborted();
+      const file = inodeOf(reader, inode);
+      if (file === undefined || file.persistence === "persisted" || seen.has(inode)) continue;
+      seen.add(inode);
+      if (pathOf(reader, inode) !== undefined) yield file;
+    }
+  }
+}
+
+async function summarize(reader: StateReader, files: AsyncIterable<Inode>): Promise<DirtyFiles> {
+  const none = () => ({ files: 0, bytes: 0, examples: [] as string[] });
+  const summary = { unpersisted: none(), mustCache: none() };
+  for await (const file of files) {
+    const count = isMemoryOnly(file) ? summary.mustCache : summary.unpersisted;
+    count.files++;
+    count.bytes = Math.min(count.bytes + file.size, Number.MAX_SAFE_INTEGER);
+    if (count.examples.length < maxExamples) count.examples.push(pathOf(reader, file.id) ?? "");
+  }
+  return summary;
+}
+
+async function progressOf(
+  reader: StateReader,
+  { effects }: LeaderServices,
+  lastOp: number,
+): Promise<FlushProgress> {
+  const total = { operations: 0, bytes: 0, more: false, isActive: false };
+  let error: string | undefined;
+  for (const mount of mountsOf(reader)) {
+    if (mount.pendingOps === 0) continue;
+    const page = await pendingUfsOpsPage(reader, mount.id, { after: undefined, limit: maxCounted });
+    const ops = page.filter(({ id }) => id <= lastOp);
+    total.more ||= ops.length === maxCounted;
+    total.operations += ops.length === maxCounted ? mount.pendingOps : ops.length;
+    for (const { id, action, failed } of ops) {
+      const progress = effects.progressOf(mount.id, id);
+      if (action.kind === "persist") total.bytes += action.size;
+      total.isActive ||= progress?.isUnderWay === true;
+      error ??= failed?.error ?? progress?.error;
+    }
+  }
+  return { ...total, bytes: Math.min(total.bytes, Number.MAX_SAFE_INTEGER), error };
+}

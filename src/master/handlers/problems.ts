@@ -1,0 +1,161 @@
+/**
+ * Finds the cluster's problems on the leader. The list is derived on each request and never
+ * stored, so a problem disappears together with its cause.
+ */
+import type { InodeId } from "../../lib/ids.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
+import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { Mount } from "../state/core/model.ts";
+import { canBeMadeAgain, inodeOf, mountsOf, pathOf, workersOf } from "../state/core/queries.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { findConflicts, serveConflicts } from "../writeback/conflicts.ts";
+import { lostFiles } from "../reads/listings.ts";
+import { pathsOf } from "../writeback/mount-queue.ts";
+import { type MasterParts, readPoint } from "./context.ts";
+import type { UfsOpQueue } from "../writeback/queue.ts";
+import type { WorkerRegistry } from "../workers/registry.ts";
+import type { StagingObjects } from "../writeback/staging-objects.ts";
+
+/** Counting stops here, so that the answer stays quick after a large loss. */
+const maxLostFiles = 10_000;
+
+export interface ProblemSources {
+  readonly reader: StateReader;
+  readonly registry: WorkerRegistry;
+  readonly writeBack: UfsOpQueue;
+  readonly staging: Pick<StagingObjects, "errorOf">;
+  readonly workerTimeoutMs: number;
+}
+
+type Finder = (sources: ProblemSources) => Problem[] | Promise<Problem[]>;
+
+/** Causes come before their consequences. */
+const finders: readonly Finder[] = [
+  findMissingWorkers,
+  findLostFiles,
+  findUnreachableUfs,
+  findStuckWriteBack,
+  findConflicts,
+  findFailingSpills,
+];
+
+export function serveProblems(server: RpcServer, parts: MasterParts): void {
+  const { store: reader, registry, config } = parts;
+  const { workerTimeoutMs } = config.master;
+  serveConflicts(server, parts);
+  server.handle(masterApi.problems, async ({ caller }, { signal }) => {
+    await readPoint(parts, "linearizable", { signal });
+    const { effects: writeBack, staging } = await parts.leader(signal);
+    const problems = await findProblems({ reader, registry, writeBack, staging, workerTimeoutMs });
+    if (caller === undefined) return { problems };
+    return { problems: problems.map((problem) => ({ ...problem, examples: [] })) };
+  });
+}
+
+/** Returns every problem that the leader can see; none for a healthy cluster. */
+export async function findProblems(sources: ProblemSources): Promise<Problem[]> {
+  const problems: Problem[] = [];
+  for (const find of finders) problems.push(...(await find(sources)));
+  return problems;
+}
+
+function findMissingWorkers({ reader }: ProblemSources): Problem[] {
+  const workers = workersOf(reader);
+  const lost = workers
+    .filter(({ state }) => state === "lost")
+    .map(({ id, address }) =>
+      newProblem({
+        kind: "lostWorker",
+        worker: id,
+        message: `Worker ${id} at ${address} is lost`,
+        hint: `Start it again or, if it is gone for good, run: weir workers forget ${id}`,
+      }),
+    );
+  if (workers.some(({ state }) => state === "live")) return lost;
+  const message = "No worker is live, so no file can be read or written";
+  return [newProblem({ kind: "noWorkers", message, hint: "Start one: weir worker" }), ...lost];
+}
+
+async function findLostFiles({ reader }: ProblemSources): Promise<Problem[]> {
+  const examples = new Map<InodeId, { path: string; detail: string }>();
+  for await (const inode of lostFiles(reader)) {
+    const path = pathOf(reader, inode);
+    if (path === undefined) continue;
+    const detail = canBeMadeAgain(reader, inodeOf(reader, inode)!)
+      ? "a recorded job made it, try: weir lineage recover"
+      : "no live replica";
+    if (examples.set(inode, { path, detail }).size === maxLostFiles) break;
+  }
+  const count = examples.size;
+  if (count === 0) return [];
+  const files =
+    count === 1 ? "file has" : count < maxLostFiles ? "files have" : "or more files have";
+  return [
+    newProblem({
+      kind: "lostFiles",
+      count,
+      message: `${count} ${files} data that is neither on a live worker nor in the UFS`,
+      hint:
+        "Start the workers that hold the data; weir fsck lists the files. Otherwise return a " +
+        "file to its version in the UFS with weir fs revert PATH, then remove PATH.partial-N. " +
+        "Overwriting or removing PATH itself deletes that version",
+      examples: [...examples.values()].slice(0, maxExamples),
+    }),
+  ];
+}
+
+function findUnreachableUfs({ reader, registry, workerTimeoutMs }: ProblemSources): Problem[] {
+  return mountsOf(reader).flatMap((mount) => {
+    const reports = registry.unhealthyAt(mount.id, workerTimeoutMs);
+    const [longest] = reports.sort((a, b) => b.forMs - a.forMs);
+    if (longest === undefined) return [];
+    const ufs = longest.layer === undefined ? "The UFS" : `Layer "${longest.layer}"`;
+    const since = `worker ${longest.worker} for ${Math.round(longest.forMs / 1000)} s`;
+    return newProblem({
+      kind: "unreachableUfs",
+      mountId: mount.id,
+      message: `${ufs} of ${mountLabel(reader, mount)} has not answered ${since}: ${longest.reason}`,
+      hint: "Check the storage and the network, or correct the options: weir fs update-mount",
+    });
+  });
+}
+
+function findStuckWriteBack({ reader, writeBack }: ProblemSources): Problem[] {
+  return mountsOf(reader).flatMap((mount) => {
+    const { count, examples } = writeBack.stuck(mount.id);
+    if (count === 0) return [];
+    const root = (pathOf(reader, mount.root) ?? "").replace(/\/$/, "");
+    const failing = `${count} of ${mount.pendingOps} queued operations failed`;
+    return newProblem({
+      kind: "stuckWriteBack",
+      mountId: mount.id,
+      count,
+      message: `Write-back to ${mountLabel(reader, mount)} is stuck: ${failing}`,
+      hint:
+        "Fix the cause that weir fs effects shows. Retries follow within a minute; " +
+        'for operations in state "failed" run: weir fs effects-retry --all',
+      examples: examples.map(({ op, error }) => ({
+        path: `${root}/${pathsOf(op)[0]!}`,
+        detail: error,
+      })),
+    });
+  });
+}
+
+function findFailingSpills({ reader, staging }: ProblemSources): Problem[] {
+  return mountsOf(reader).flatMap((mount) => {
+    const error = staging.errorOf(mount.id);
+    if (error === undefined) return [];
+    return newProblem({
+      kind: "failingSpill",
+      mountId: mount.id,
+      message: `Tiers are filling up, and spilling to ${mountLabel(reader, mount)} fails: ${error}`,
+      hint: "Give the UFS free space, and let workers write to .weir-tmp-staging in its root",
+    });
+  });
+}
+
+function mountLabel(reader: StateReader, mount: Mount): string {
+  return `mount "${Buffer.from(pathOf(reader, mount.root) ?? "/", "latin1").toString()}"`;
+}

@@ -1,0 +1,93 @@
+/**
+ * Refuses a directory rename that would push a descendant past the longest S3 key. The state
+ * machine cannot walk a tree or list a bucket, so the leader checks before it proposes.
+ *
+ * The caller waits meanwhile, so the walk is bounded in time. A key that it misses makes the rename
+ * fail in write-back, before any source object is deleted, and that is reported as a problem.
+ */
+import { timeoutSignal } from "../../lib/clock.ts";
+import { WeirError } from "../../lib/errors.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import { maxKeyBytes } from "../../lib/s3-limits.ts";
+import { longestExchangeName } from "../../lib/reserved-names.ts";
+import { permission } from "../../rpc/posix/access.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import type { Caller } from "../../rpc/protocol/namespace.ts";
+import type { Link } from "../state/core/model.ts";
+import { edgeOf, inodeOf, may, mountOf } from "../state/core/queries.ts";
+import { extraKeyBytes, keyBytesOf, keyBytesOfName } from "../state/writeback/ufs-limits.ts";
+import type { StateReader } from "../metastore/types.ts";
+import type { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
+import { namesBelow } from "../reads/listings.ts";
+
+const walkTimeoutMs = 3000;
+const pageLength = 1000;
+
+interface MovedDirectory {
+  readonly directory: InodeId;
+  /** Length of its key after the rename. */
+  readonly keyBytes: number;
+  readonly isUnion: boolean;
+}
+
+/** Returns the directories whose S3 keys a command would lengthen. */
+export function lengthenedDirectories(
+  reader: StateReader,
+  command: Command,
+  caller: Caller | undefined,
+): MovedDirectory[] {
+  if (command.kind !== "rename") return [];
+  const move = (from: Link, to: Link): MovedDirectory[] => {
+    const edge = edgeOf(reader, from.parent, from.name);
+    if (edge?.kind !== "directory") return [];
+    const { mountId } = inodeOf(reader, edge.child)!;
+    const keyBytes = keyBytesOf(reader, mountId, to) ?? 0;
+    if (keyBytes <= (keyBytesOf(reader, mountId, from) ?? Infinity)) return [];
+    // The state machine refuses the others, with the right error and without listing anything.
+    const isAllowed = [from, to].every(({ parent }) => {
+      const inode = inodeOf(reader, parent);
+      return inode?.mountId === mountId && may(reader, caller, inode, permission.write);
+    });
+    const isUnion = mountOf(reader, mountId)?.layers !== undefined;
+    return isAllowed ? [{ directory: edge.child, keyBytes, isUnion }] : [];
+  };
+  const source = { parent: command.sourceParent, name: command.sourceName };
+  const target = { parent: command.targetParent, name: command.targetName };
+  if (command.exchange !== true) return move(source, target);
+  const temporary = { parent: source.parent, name: longestExchangeName };
+  return [...move(source, target), ...move(target, source), ...move(source, temporary)];
+}
+
+/** @throws WeirError `NameTooLong` if a key below one of the directories would be too long */
+export async function checkDescendantKeys(
+  { reader, loader }: { readonly reader: StateReader; readonly loader: DirectoryLoader },
+  moved: readonly MovedDirectory[],
+): Promise<void> {
+  if (moved.length === 0) return;
+  const timeout = timeoutSignal(walkTimeoutMs);
+  const stack = [...moved];
+  for (let next = stack.pop(); next !== undefined && !timeout.aborted; next = stack.pop()) {
+    const { directory, isUnion } = next;
+    // Renames go on while a UFS is unreachable: then only the known names are checked.
+    await loader.load(directory, timeout).catch(() => undefined);
+    let after: string | undefined;
+    do {
+      const page = await namesBelow(reader, directory, pageLength, after);
+      for (const { name, child, kind } of page) {
+        const keyBytes = next.keyBytes + 1 + keyBytesOfName(name);
+        needShortKey(keyBytes + extraKeyBytes(name, kind, isUnion));
+        if (kind !== "directory" || inodeOf(reader, child)?.mountPoint !== false) continue;
+        stack.push({ directory: child, keyBytes, isUnion });
+      }
+      after = page[pageLength - 1]?.name;
+    } while (after !== undefined && !timeout.aborted);
+  }
+}
+
+function needShortKey(bytes: number): void {
+  if (bytes <= maxKeyBytes) return;
+  throw new WeirError(
+    "NameTooLong",
+    `a path below it needs an S3 key of ${bytes} bytes, wanted at most ${maxKeyBytes}`,
+  );
+}

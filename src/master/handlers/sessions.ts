@@ -1,0 +1,241 @@
+/**
+ * RPC: sessions, and the commands that clients send under them.
+ *
+ * Invariant: what the table of sessions has decided is answered from there, and a refusal for what lies outside of the log
+ * (a store, a worker) is decided there too: that has no second say in any copy of a request.
+ */
+import { sleepOn } from "../../lib/clock.ts";
+import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import type { InodeId, SessionId } from "../../lib/ids.ts";
+import { unwrap } from "../../rpc/protocol/command-result.ts";
+import type { Command, Request } from "../../rpc/protocol/commands.ts";
+import { withSealedCredentials } from "../../rpc/protocol/credentials.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { RpcServer } from "../../rpc/transport/server.ts";
+import { pendingAttributesOf } from "../state/mounts/pending-attributes.ts";
+import { directoriesToLoad, unknownNames } from "../state/mounts/preload.ts";
+import { firstLinkOf, sessionOf, ufsOpOf } from "../state/core/queries.ts";
+import { isDecided, sequenceWindow } from "../state/sessions/session-table.ts";
+import { aftermathOf } from "../reads/post-op-attributes.ts";
+import { checkStore, storeToCheck } from "../ufs-sync/mount-check.ts";
+import { isFresh, type MasterParts, readPoint } from "./context.ts";
+import type { Outcome } from "../runtime/proposer.ts";
+import { checkDescendantKeys, lengthenedDirectories } from "./rename-check.ts";
+
+/** Rounds of loading before a request is proposed as it is: what it names keeps changing. */
+const loadRounds = 8;
+const uploadPollMs = 20;
+/** Sequences end here: the window beyond each is still of integers that a double holds. */
+const sequencesEnd = 2 ** 53 - 2 * sequenceWindow;
+
+export function serveSessions(server: RpcServer, parts: MasterParts): void {
+  const { proposer, config, store } = parts;
+
+  server.handle(masterApi.openSession, async ({ clientName }, { signal }) => {
+    const timeoutMs = config.master.sessionTimeoutMs;
+    const [result] = await proposer.propose(
+      [{ kind: "openSession", clientName, timeoutMs }],
+      signal,
+    );
+    return { session: unwrap(result!, "Cannot open a session").id as SessionId, timeoutMs };
+  });
+
+  server.handle(masterApi.keepSession, async ({ session }, { signal }) => {
+    const [result] = await proposer.propose(
+      [{ kind: "touchSessions", sessions: [session] }],
+      signal,
+    );
+    if (unwrap(result!, "Cannot keep a session").id === 0) throw expired(session);
+    return {};
+  });
+
+  server.handle(masterApi.closeSession, async ({ session, clientName }, { signal }) => {
+    if (clientName !== undefined) {
+      await readPoint(parts, "linearizable", { signal });
+      if (sessionOf(store, session)?.clientName !== clientName) return {};
+    }
+    for (;;) {
+      const [result] = await proposer.propose([{ kind: "closeSession", session }], signal);
+      if (unwrap(result!, "Cannot close a session").id === 0) return {};
+    }
+  });
+
+  server.handle(masterApi.mutate, (received, call) => {
+    const request = sealed(parts, received);
+    if (request.commands.length === 0) {
+      throw new WeirError("InvalidArgument", "Cannot take a request without commands");
+    }
+    if (request.session === 0) throw expired(request.session);
+    if (request.sequence >= sequencesEnd) {
+      throw new WeirError(
+        "InvalidArgument",
+        `Cannot take sequence ${String(request.sequence)}: wanted one below ${String(sequencesEnd)}`,
+      );
+    }
+    const isReady =
+      parts.leading()?.revalidation.namesFor(request.commands).length === 0 &&
+      !endsWriteBack(request) &&
+      directoriesOf(parts, request.commands).length === 0 &&
+      pendingAttributesOf(store, request.commands).length === 0 &&
+      !asksStores(parts, request);
+    const outcome = isReady
+      ? proposer.enqueue(request, call)
+      : mutateWhenReady(parts, request, call.signal);
+    return outcome.then(({ position, results }) => {
+      const aftermath = aftermathOf(store, request.commands, results);
+      // Clients cache these statuses, and would not ask for one that is due for a sync.
+      const isCacheable = aftermath?.statuses.every(({ inode }) => {
+        const link = firstLinkOf(store, inode);
+        return link === undefined || isFresh(parts, link.parent);
+      });
+      return { position, results, aftermath: isCacheable === true ? aftermath : undefined };
+    });
+  });
+}
+
+/** Whether the request needs a check against a UFS. Only the superuser's mounts are worth one. */
+function asksStores({ store }: MasterParts, { caller, commands }: Request): boolean {
+  if (caller === undefined && commands.some(changesStores)) return true;
+  return commands.some((command) => lengthenedDirectories(store, command, caller).length > 0);
+}
+
+/** The request without credentials in the clear, if there is a secret to seal them with. */
+function sealed({ secret }: MasterParts, request: Request): Request {
+  if (secret === undefined || !request.commands.some(changesStores)) return request;
+  const commands = request.commands.map((command) => withSealedCredentials(command, secret));
+  return { ...request, commands };
+}
+
+function changesStores({ kind }: Command): boolean {
+  return kind === "mount" || kind === "updateMount";
+}
+
+/** Whether the request needs a mount's write-back to be finished. */
+function endsWriteBack({ commands }: Request): boolean {
+  return commands.some(
+    (each) => each.kind === "unmount" || (each.kind === "updateMount" && each.readOnly === true),
+  );
+}
+
+/** Starts the uploads that coalescing holds back, and waits up to `syncWaitMs` for them. */
+async function finishDelayedUploads(parts: MasterParts, signal: AbortSignal): Promise<void> {
+  const { store, clock, config } = parts;
+  const untilMs = clock.monotonicMs() + config.master.syncWaitMs;
+  for (const { id } of (await parts.leader(signal)).writeBackDelay.flush()) {
+    while (ufsOpOf(store, id) !== undefined && clock.monotonicMs() < untilMs && !signal.aborted) {
+      await sleepOn(clock, uploadPollMs, signal);
+    }
+  }
+}
+
+/** For requests that have to wait for something before they can be proposed. */
+async function mutateWhenReady(
+  parts: MasterParts,
+  received: Request,
+  signal: AbortSignal,
+): Promise<Outcome> {
+  const { leadership, proposer, store } = parts;
+  const reign = await leadership.whenReigning(signal);
+  if (isDecided(store, received)) return await proposer.submit(received, signal);
+  const { revalidation } = await parts.leader(signal);
+  const names = revalidation.namesFor(received.commands);
+  await Promise.all(names.map((name) => revalidation.check(name, signal)));
+  if (endsWriteBack(received)) await finishDelayedUploads(parts, signal);
+  const absent = await loadForCommands(parts, received.commands, signal);
+  const request = absent.length === 0 ? received : { ...received, absent };
+  const refusal = asksStores(parts, request)
+    ? await checkAgainstUfs(parts, request, signal)
+    : undefined;
+  // Another leader may have moved, meanwhile, the directories that stores were asked about.
+  if (absent.length > 0 && leadership.reign !== reign) throw leadership.error();
+  if (refusal === undefined) return await proposer.submit(request, signal);
+  return await proposer.submit(refused(request, refusal), signal);
+}
+
+/** The request as the log takes it when one of its commands is refused: nothing of it is done, and its session knows so. */
+function refused(request: Request, { place, code, detail }: UfsRefusal): Request {
+  const commands = request.commands.with(place, { kind: "refuseCommand", code, detail });
+  return { ...request, atomic: true, commands };
+}
+
+/** The directories whose names in the store decide what the commands do, and that have not been loaded. */
+function directoriesOf(
+  parts: MasterParts,
+  commands: readonly Command[],
+  absent: Absent = [],
+): readonly InodeId[] {
+  let wanted: Set<InodeId> | undefined;
+  for (const command of commands) {
+    for (const directory of directoriesToLoad(parts.store, command, absent)) {
+      wanted ??= new Set();
+      wanted.add(directory);
+    }
+  }
+  return wanted === undefined ? none : [...wanted];
+}
+
+const none: readonly InodeId[] = [];
+
+type Absent = NonNullable<Request["absent"]>;
+
+/** Loads what `directoriesOf` names. Returns which names that decide something a store was found not to have: they need no more. */
+async function loadForCommands(
+  parts: MasterParts,
+  commands: readonly Command[],
+  signal: AbortSignal,
+): Promise<Absent> {
+  const { store } = parts;
+  const { loader, attributes } = await parts.leader(signal);
+  const unknown = commands.flatMap((command) => unknownNames(store, command));
+  const areLacking = await Promise.all(
+    unknown.map(({ directory, name }) => loader.lacks(directory, name, signal)),
+  );
+  const absent = unknown.filter((_, place) => areLacking[place]);
+  for (let round = 0; round < loadRounds; round++) {
+    const wanted = directoriesOf(parts, commands, absent);
+    if (wanted.length === 0) break;
+    await Promise.all(wanted.map((directory) => loader.load(directory, signal)));
+  }
+  await attributes.load(pendingAttributesOf(store, commands), signal);
+  return absent;
+}
+
+/** A command that failed its check against a UFS, by its place in the request. */
+interface UfsRefusal {
+  readonly place: number;
+  readonly code: ErrorCode;
+  readonly detail: string;
+}
+
+/**
+ * Finds a mount or a rename that its UFS cannot take. It is for the log to say, and no error of the call: a client would
+ * ask again for as long as a store is away.
+ */
+async function checkAgainstUfs(
+  parts: MasterParts,
+  { commands, caller }: Request,
+  signal: AbortSignal,
+): Promise<UfsRefusal | undefined> {
+  for (const [place, command] of commands.entries()) {
+    const wanted = caller === undefined ? storeToCheck(parts.store, command) : undefined;
+    const moved = lengthenedDirectories(parts.store, command, caller);
+    const { dispatcher, loader } = await parts.leader(signal);
+    try {
+      await checkDescendantKeys({ reader: parts.store, loader }, moved);
+      if (wanted === undefined) continue;
+      await checkStore({ reader: parts.store, dispatcher }, wanted, signal);
+    } catch (thrown) {
+      if (signal.aborted || hasCode(thrown, "NotLeader")) throw thrown;
+      const { code, message: detail } = toWeirError(thrown, "Cannot look at the store");
+      return { place, code, detail };
+    }
+  }
+  return undefined;
+}
+
+function expired(session: SessionId): WeirError {
+  return new WeirError(
+    "SessionExpired",
+    `Cannot use session ${String(session)}: it was closed or has expired`,
+  );
+}

@@ -1,0 +1,207 @@
+/** RPC: what workers say, and what they are asked to do. */
+import { WeirError } from "../../lib/errors.ts";
+import { type InodeId, indexOfPosition, type WorkerId, type WriteId } from "../../lib/ids.ts";
+import { unwrap } from "../../rpc/protocol/command-result.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { RpcServer } from "../../rpc/transport/server.ts";
+import { effectLeasePart } from "../../rpc/protocol/tasks.ts";
+import { containerKey, inodeKey } from "../state/core/keys.ts";
+import {
+  clusterOf,
+  containerOf,
+  containerUse,
+  inodeOf,
+  workerOf,
+  workersOf,
+} from "../state/core/queries.ts";
+import { dutiesOf } from "../reads/listings.ts";
+import { type MasterParts, readPoint } from "./context.ts";
+import { wholeCopies } from "../replication/target-replicas.ts";
+import type { Heartbeat } from "../workers/registry.ts";
+import { stagingOf } from "../state/writeback/staging.ts";
+
+/** Longest that a heartbeat is held back, whatever the worker asks for: silence must not look like death. */
+const longestWaitMs = 5000;
+
+interface ContainerName {
+  readonly inode: InodeId;
+  readonly writeId: WriteId;
+}
+
+export function serveWorkers(server: RpcServer, parts: MasterParts): void {
+  const { store, registry, leadership, proposer, raft, config, proofs } = parts;
+
+  server.handle(
+    masterApi.registerWorker,
+    proofs.only("registerWorker", async (request, { signal }) => {
+      const { blockSizeBytes: own, ...command } = request;
+      await leadership.whenReigning(signal);
+      const { clusterId, blockSizeBytes } = clusterOf(store)!;
+      if (own !== undefined && own !== blockSizeBytes) {
+        throw new WeirError(
+          "ConfigInvalid",
+          `Cannot register worker "${request.uuid}": "worker.blockSizeBytes" is ${own}, and the blocks of the cluster have ${blockSizeBytes} bytes for ever`,
+        );
+      }
+      const [result] = await proposer.propose([{ kind: "registerWorker", ...command }], signal);
+      const worker = unwrap(result!, `Cannot register worker "${request.uuid}"`).id as WorkerId;
+      // All that the worker was ever given to keep was committed by this term: a leader of before may not know of it.
+      const term = leadership.reign?.term;
+      if (term === undefined) {
+        const is = "this master leads no more";
+        throw new WeirError("NotLeader", `Cannot register worker "${request.uuid}": ${is}`);
+      }
+      return { worker, clusterId, blockSizeBytes, term };
+    }),
+  );
+
+  server.handle(
+    masterApi.heartbeat,
+    proofs.only("heartbeat", async (beat, { signal, connection }) => {
+      const resync = !registry.report(beat);
+      const reading = leadership.reign && store.readAhead(rowsOfKept(beat));
+      if (reading !== undefined) await reading;
+      // Only a reigning leader knows for sure who is registered.
+      const state = workerOf(store, beat.worker)?.state;
+      const register = leadership.reign !== undefined && state !== "live";
+      const { reign } = leadership;
+      const released = reign === undefined ? [] : releasedOf(parts, beat);
+      const waitMs = Math.min(beat.waitMs, longestWaitMs);
+      // What it does for the leader before, it ends when it hears of this one: side effects wait for that. Who follows a later
+      // one takes no tasks here.
+      const followsOther =
+        reign !== undefined && beat.term !== undefined && beat.term !== reign.term;
+      const hasSlot = registry.takeSlot(beat) === true;
+      const tasks =
+        hasSlot || resync || register || released.length > 0 || followsOther || waitMs === 0
+          ? []
+          : await registry.poll({ ...beat, waitMs }, connection.id, signal);
+      return {
+        term: leadership.status?.term ?? 0,
+        leader: leadership.reign !== undefined,
+        appliedIndex: store.appliedIndex,
+        tasks,
+        resync,
+        register,
+        released: [...released, ...newlyReleased(parts, beat.worker)],
+        // One may have come free meanwhile.
+        slot: hasSlot || registry.takeSlot(beat),
+        effectLeaseMs: Math.floor(config.master.workerTimeoutMs * effectLeasePart),
+        cancelled: parts.leading()?.dispatcher.cancelledOf(beat.worker) ?? [],
+        ...mastersOf(raft),
+      };
+    }),
+  );
+
+  server.handle(
+    masterApi.taskResults,
+    proofs.only("taskResults", async ({ worker, results }, { signal }) => {
+      const leader = await parts.leader(signal);
+      leader.dispatcher.results(worker, results);
+      return {};
+    }),
+  );
+
+  server.handle(
+    masterApi.stagedObject,
+    proofs.only("stagedObject", async ({ inode, writeId }, { signal }) => {
+      await readPoint(parts, "linearizable", { signal });
+      return { staged: containerOf(store, inode, writeId)?.staged };
+    }),
+  );
+
+  server.handle(
+    masterApi.stageOutput,
+    proofs.only("stageOutput", async (object, { signal }) => {
+      await leadership.whenReigning(signal);
+      const [result] = await proposer.propose([{ kind: "startStaging", ...object }], signal);
+      unwrap(result!, `Cannot spill inode ${object.inode}, which is larger than the tiers`);
+      return { mount: stagingOf(store, object)!.mount };
+    }),
+  );
+
+  server.handle(masterApi.spaceOutlook, async ({ inode }, { signal }) => {
+    const { spiller, writeBackDelay } = await parts.leader(signal);
+    writeBackDelay.flush();
+    return spiller.outlook(inode);
+  });
+
+  server.handle(masterApi.workers, async ({ consistency }, { signal }) => {
+    await readPoint(parts, consistency, { signal });
+    const known = workersOf(store).filter(({ state }) => state !== "gone");
+    const workers = known.map(({ id, uuid, host, address, state, tiers, ...drain }) => {
+      const used = registry.usedBytes(id);
+      return {
+        id,
+        uuid,
+        host,
+        address,
+        state,
+        tiers: tiers.map((tier, place) => ({ ...tier, usedBytes: used[place] ?? 0 })),
+        silentMs: registry.silentMs(id),
+        disks: registry.disks(id),
+        misplaced: registry.misplaced(id),
+        keptBytes: registry.keptBytes(id),
+        ...drain,
+      };
+    });
+    return { appliedIndex: store.appliedIndex, workers };
+  });
+
+  server.handle(masterApi.dutiesOf, async ({ worker }, { signal }) => {
+    await readPoint(parts, "linearizable", { signal });
+    return await dutiesOf(store, worker);
+  });
+}
+
+/** The masters as this one knows them, for workers to report to. */
+function mastersOf(raft: MasterParts["raft"]): {
+  masters: string[];
+  ownAddress: string | undefined;
+} {
+  const placed = raft.members().filter(({ rpcPort }) => rpcPort > 0);
+  const addressOf = ({ host, rpcPort }: (typeof placed)[number]) => `${host}:${String(rpcPort)}`;
+  const own = placed.find(({ nodeId }) => nodeId === raft.status.nodeId);
+  return { masters: placed.map(addressOf), ownAddress: own && addressOf(own) };
+}
+
+/** What is looked at of the copies that the worker says it keeps. */
+function rowsOfKept({ changed }: Heartbeat): string[] {
+  return changed
+    .filter(({ kept }) => kept === true)
+    .flatMap(({ inode, writeId }) => [containerKey(inode, writeId), inodeKey(inode)]);
+}
+
+/** What the worker says it keeps, and need not. */
+function releasedOf(parts: MasterParts, { worker, changed }: Heartbeat): ContainerName[] {
+  return changed
+    .filter((each) => each.kept === true && isReleased(parts, worker, each))
+    .map(({ inode, writeId }) => ({ inode, writeId }));
+}
+
+/** What the worker need not keep since its last heartbeat, as far as it is known. */
+function newlyReleased(parts: MasterParts, worker: WorkerId): ContainerName[] {
+  const released = parts.leading()?.releases.take(worker) ?? [];
+  return released.filter((each) => isReleased(parts, worker, each));
+}
+
+/** Whether a worker need not keep a container: the UFS has it, others keep it, or it was reclaimed. */
+function isReleased(
+  parts: MasterParts,
+  worker: WorkerId,
+  { inode, writeId }: ContainerName,
+): boolean {
+  const { store, locations } = parts;
+  if (indexOfPosition(writeId) > store.appliedIndex) return false;
+  const container = { inode, writeId };
+  const use = containerUse(store, container);
+  if (use !== "kept") return use !== "writing";
+  if (inodeOf(store, inode)?.lease?.writeId === writeId) return false;
+  const of = containerOf(store, inode, writeId);
+  if (of === undefined || of.keepers.includes(worker)) return false;
+  if (of.staged !== undefined) return true;
+  if (parts.leading()?.copies.isBeingCopied(worker, inode, writeId) === true) return false;
+  // A keeper that has lost its copy may not be known as such yet.
+  const others = wholeCopies(store, locations, { ...container, size: of.size });
+  return of.references === 0 || others.some((other) => of.keepers.includes(other));
+}

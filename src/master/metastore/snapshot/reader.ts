@@ -1,0 +1,56 @@
+/**
+ * The program of the thread that reads a snapshot's rows (thread.ts).
+ *
+ * Invariant: of each cursor one chunk is read ahead, and no more.
+ */
+import { parentPort, workerData } from "node:worker_threads";
+import { toWeirError, type WeirError } from "../../../lib/errors.ts";
+import { lowerThisThread } from "../../../lib/os/thread-priority.ts";
+import { assertRelease } from "../../../lib/os/threads.ts";
+import type { ThreadData, ThreadReply, ThreadRequest } from "./thread.ts";
+import { SnapshotRows } from "./state-snapshot.ts";
+import type { KeyRange } from "../types.ts";
+
+interface Reading {
+  readonly chunks: Generator<Uint8Array, void>;
+  readonly ahead: ThreadReply;
+}
+
+const port = parentPort!;
+const { source, release } = workerData as ThreadData;
+const doing = `Cannot read a snapshot of "${source.path}"`;
+const readings = new Map<number, Reading>();
+/** What was found to be other than it was written. */
+const damages = new WeakSet<WeirError>();
+const rows = new SnapshotRows(source, (error) => damages.add(error));
+
+function* chunksOf(range: KeyRange): Generator<Uint8Array, void> {
+  assertRelease(release, doing);
+  yield* rows.chunks(range);
+}
+
+function readAhead(cursor: number, chunks: Generator<Uint8Array, void>): Reading {
+  try {
+    const { done, value } = chunks.next();
+    return { chunks, ahead: { kind: "chunk", cursor, chunk: done === true ? undefined : value } };
+  } catch (thrown) {
+    const error = toWeirError(thrown, doing);
+    const { code, message } = error;
+    const isDamage = damages.has(error);
+    return { chunks, ahead: { kind: "problem", cursor, code, message, isDamage } };
+  }
+}
+
+function answer(cursor: number, range: KeyRange): void {
+  const { chunks, ahead } = readings.get(cursor) ?? readAhead(cursor, chunksOf(range));
+  const chunk = ahead.kind === "chunk" ? ahead.chunk : undefined;
+  port.postMessage(ahead, chunk && [chunk.buffer as ArrayBuffer]);
+  readings.set(cursor, readAhead(cursor, chunks));
+}
+
+lowerThisThread();
+port.on("message", (request: ThreadRequest) => {
+  if (request.kind === "next") answer(request.cursor, request.range);
+  else if (request.kind === "close") readings.delete(request.cursor);
+  else port.close();
+});

@@ -1,0 +1,29 @@
+/**
+ * Keeps fsynced data on disk when it is compacted or replicated. The masters do not record fsyncs,
+ * so any dirty replica on a worker with a disk tier is treated as fsynced.
+ */
+import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import { isMemoryOnly, type ToDisk } from "../../rpc/protocol/durability.ts";
+import { containerOf, inodeOf, workerOf } from "../state/core/queries.ts";
+import type { PointReader } from "../metastore/types.ts";
+
+export function hasDiskTier(reader: PointReader, worker: WorkerId): boolean {
+  return workerOf(reader, worker)?.tiers.some(({ medium }) => medium !== "MEM") === true;
+}
+
+/**
+ * Decides whether a new replica of the containers `writeIds` goes to disk. `remaining` are the
+ * workers whose replicas it does not replace.
+ */
+export function diskNeed(
+  reader: PointReader,
+  inode: InodeId,
+  writeIds: readonly WriteId[],
+  remaining: readonly WorkerId[] = [],
+): ToDisk | undefined {
+  const file = inodeOf(reader, inode);
+  if (file === undefined || isMemoryOnly(file)) return undefined;
+  const hasDisk = (worker: WorkerId) => hasDiskTier(reader, worker);
+  const mayBeOnDisk = writeIds.some((id) => containerOf(reader, inode, id)?.keepers.some(hasDisk));
+  return mayBeOnDisk && !remaining.some(hasDisk) ? "required" : "preferred";
+}

@@ -1,0 +1,79 @@
+/**
+ * Has others take over what drained workers keep, where that has a limit of bandwidth: a file after the other, each when those
+ * before it had their time. All that hurries goes its own way (replicator.ts). Lives as long as one reign.
+ */
+import { type Clock, sleepOn } from "../../lib/clock.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import type { Logger } from "../../lib/logger.ts";
+import type { Inode } from "../state/core/model.ts";
+import { workerOf, workersOf } from "../state/core/queries.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { repeatWhileLeading } from "../runtime/leader-loop.ts";
+import type { Reign } from "../runtime/leadership.ts";
+import { Pace } from "../runtime/rate-limit.ts";
+
+const pauseMs = 1000;
+
+export interface PacedDrainsOptions {
+  readonly reader: StateReader;
+  /** Files that the worker keeps something of, no faster than others are to be held up. */
+  readonly filesOf: (worker: WorkerId) => AsyncIterable<{ readonly of: Inode }>;
+  /** Has others take over what workers that leave keep of a file; answers how many bytes go. */
+  readonly take: (inode: InodeId) => Promise<number>;
+  readonly reign: Reign;
+  readonly clock: Clock;
+  readonly logger: Logger;
+}
+
+export class PacedDrains {
+  readonly #options: PacedDrainsOptions;
+  readonly #underWay = new Set<WorkerId>();
+
+  constructor(options: PacedDrainsOptions) {
+    this.#options = options;
+    void repeatWhileLeading(options, {
+      doing: "Cannot look for workers that are drained",
+      pauseMs,
+      step: () => {
+        this.#look();
+        return Promise.resolve();
+      },
+    });
+  }
+
+  #look(): void {
+    const { reader, reign } = this.#options;
+    for (const { id } of workersOf(reader)) {
+      if (this.#underWay.has(id) || this.#limitOf(id) === undefined) continue;
+      this.#underWay.add(id);
+      void repeatWhileLeading(this.#options, {
+        doing: `Cannot drain worker ${id}`,
+        pauseMs,
+        beginsAtOnce: true,
+        isDone: () => this.#limitOf(id) === undefined,
+        step: () => this.#drain(id, reign.signal),
+      }).then(() => this.#underWay.delete(id));
+    }
+  }
+
+  #limitOf(worker: WorkerId): number | undefined {
+    const of = workerOf(this.#options.reader, worker);
+    return of?.state === "live" && of.draining === true ? of.drainBytesPerSecond : undefined;
+  }
+
+  /** Once through all that the worker keeps, or until the limit is another one. */
+  async #drain(worker: WorkerId, signal: AbortSignal): Promise<void> {
+    const { clock, filesOf, take } = this.#options;
+    const limit = this.#limitOf(worker);
+    if (limit === undefined) return;
+    const pace = new Pace(clock);
+    for await (const { of } of filesOf(worker)) {
+      if (signal.aborted || this.#limitOf(worker) !== limit) return;
+      pace.take(await take(of.id), limit);
+      while (pace.restMs > 0) {
+        await sleepOn(clock, Math.min(pace.restMs, pauseMs), signal);
+        if (signal.aborted || this.#limitOf(worker) !== limit) return;
+      }
+    }
+  }
+}

@@ -1,0 +1,71 @@
+/**
+ * Which blocks of what a store has of a file are at too few workers, in ranges that a worker can be asked for. What is there
+ * already is in none of them: so whoever goes on with a job begins where the one before was.
+ */
+import { setImmediate as nextTurn } from "node:timers/promises";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import { clusterOf, isStaying } from "../state/core/queries.ts";
+import type { PointReader } from "../metastore/types.ts";
+import type { Locations } from "../workers/locations.ts";
+import type { Part } from "./target-replicas.ts";
+
+/** Most blocks that are asked for together, and their bytes, unless a single one has more. */
+const mostBlocks = 16;
+const mostBytes = 64 * 1024 * 1024;
+/** Looked at in one turn of the event loop. */
+const blocksPerTurn = 10_000;
+
+/** Blocks [from, to) of a part. */
+export interface BlockRange {
+  readonly from: number;
+  readonly to: number;
+  readonly bytes: number;
+  /** Live workers, none that is drained, that have all of these blocks. */
+  readonly holders: readonly WorkerId[];
+}
+
+export function blocksInRange(blockSizeBytes: number): number {
+  return Math.max(1, Math.min(mostBlocks, Math.floor(mostBytes / blockSizeBytes)));
+}
+
+/** Ranges of a part that fewer than `copies` workers have, in order. */
+export async function shortRanges(
+  reader: PointReader,
+  locations: Locations,
+  of: { readonly inode: InodeId; readonly part: Part; readonly copies: number },
+): Promise<BlockRange[]> {
+  const { inode, copies } = of;
+  const { writeId, size, holders: whole } = of.part;
+  if (whole.length >= copies) return [];
+  const { blockSizeBytes } = clusterOf(reader)!;
+  const length = blocksInRange(blockSizeBytes);
+  const count = Math.ceil(size / blockSizeBytes);
+  const some = new Set(
+    locations
+      .containersOf(inode)
+      .filter((each) => each.writeId === writeId && isStaying(reader, each.worker))
+      .map(({ worker }) => worker),
+  );
+  const endOf = (block: number) => Math.min(size, block * blockSizeBytes);
+  const holdersOf = (block: number): readonly WorkerId[] => {
+    if (some.size === 0) return whole;
+    const all = locations.workersWith(inode, writeId, block, endOf(block + 1));
+    return all.filter((worker) => some.has(worker));
+  };
+  const ranges: BlockRange[] = [];
+  for (let from = 0; from < count; ) {
+    const holders = holdersOf(from);
+    let to = from + 1;
+    while (to < count && to - from < length && isSame(holdersOf(to), holders)) to++;
+    if (holders.length < copies) {
+      ranges.push({ from, to, bytes: endOf(to) - endOf(from), holders });
+    }
+    if (Math.floor(to / blocksPerTurn) > Math.floor(from / blocksPerTurn)) await nextTurn();
+    from = to;
+  }
+  return ranges;
+}
+
+function isSame(some: readonly WorkerId[], others: readonly WorkerId[]): boolean {
+  return some.length === others.length && some.every((each) => others.includes(each));
+}

@@ -1,0 +1,347 @@
+/** What a master does only while it leads: made at the start of a reign, gone at its end. */
+import { type Clock, sleepOn, timeoutSignal } from "../../lib/clock.ts";
+import type { Config } from "../../lib/config/config.ts";
+import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
+import type { Logger } from "../../lib/logger.ts";
+import type { Worker } from "../state/core/model.ts";
+import { isStaying, workerOf, workersOf } from "../state/core/queries.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { AttributeLoader } from "../ufs-sync/attribute-loader.ts";
+import { prefetchBase } from "../writeback/base-prefetch.ts";
+import { type Copy, dropCopies } from "../replication/cached-replicas.ts";
+import { Checkpoints } from "../lineage/checkpoints.ts";
+import { Compactor } from "../gc/compactor.ts";
+import { resync } from "../writeback/conflicts.ts";
+import { Copies } from "../replication/replicator.ts";
+import { runDataJob } from "../tree-ops/data-job.ts";
+import { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
+import { reclaimEarly } from "../gc/early-reclaim.ts";
+import { endingElsewhere } from "../writeback/fence.ts";
+import { Evacuator } from "../gc/block-file-gc.ts";
+import { UfsFreeSpace } from "../handlers/free-space.ts";
+import { Housekeeping } from "./housekeeping.ts";
+import type { JobHost } from "../lineage/job-scheduler.ts";
+import { Layouts } from "../reads/layouts.ts";
+import type { Leadership, Reign } from "./leadership.ts";
+import type { Locations } from "../workers/locations.ts";
+import { persistLongWrites } from "../writeback/open-file-writeback.ts";
+import type { AppliedEvent } from "./machine-host.ts";
+import type { PendingMoves } from "../reads/pending-moves.ts";
+import { PolicySchedule } from "../tree-ops/policy-schedule.ts";
+import type { Proposer } from "./proposer.ts";
+import { graceMs, Reaper } from "../gc/reaper.ts";
+import { RecoveryService } from "../lineage/recovery.ts";
+import { Releases } from "../workers/releases.ts";
+import { Revalidation } from "../ufs-sync/revalidation.ts";
+import { Spiller } from "../writeback/spiller.ts";
+import { StagingObjects } from "../writeback/staging-objects.ts";
+import { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import { TimeToLive } from "../gc/ttl-expiry.ts";
+import { TreeOps } from "../tree-ops/runner.ts";
+import { UfsOpQueue } from "../writeback/queue.ts";
+import type { WorkerRegistry } from "../workers/registry.ts";
+import { WriteBackDelay } from "../writeback/coalescing.ts";
+
+/** How often it is looked whether a worker was heard of. */
+const hearingMs = 200;
+/** How long a worker that is silent is expected back, to hold jobs to limits. */
+const backMs = 30_000;
+/** How long workers have to drop copies. */
+const dropTimeoutMs = 30_000;
+/** Spilling starts when this part of a worker's tiers cannot be evicted. */
+const spillWatermark = 0.75;
+
+export interface LeaderServicesOptions {
+  readonly config: Config;
+  readonly reader: StateReader;
+  readonly appliedIndex: () => number;
+  readonly proposer: Proposer;
+  readonly leadership: Leadership;
+  readonly locations: Locations;
+  readonly registry: WorkerRegistry;
+  readonly moves: PendingMoves;
+  readonly reign: Reign;
+  readonly clock: Clock;
+  readonly logger: Logger;
+}
+
+export class LeaderServices {
+  readonly reign: Reign;
+  readonly dispatcher: TaskDispatcher;
+  readonly attributes: AttributeLoader;
+  readonly loader: DirectoryLoader;
+  readonly revalidation: Revalidation;
+  readonly layouts: Layouts;
+  readonly checkpoints: Checkpoints;
+  readonly recovery: RecoveryService;
+  readonly effects: UfsOpQueue;
+  readonly writeBackDelay: WriteBackDelay;
+  readonly copies: Copies;
+  readonly staging: StagingObjects;
+  readonly spiller: Spiller;
+  readonly ufsFreeSpace: UfsFreeSpace;
+  readonly releases = new Releases();
+  readonly #prefetchBase: (inode: InodeId) => void;
+  readonly #treeOps: TreeOps;
+
+  constructor(options: LeaderServicesOptions) {
+    const { config, reader, appliedIndex, reign, clock, logger } = options;
+    const { proposer, leadership, locations, registry, moves } = options;
+    const { workerTimeoutMs } = config.master;
+    const propose = proposer.propose.bind(proposer);
+    /** Whether half of some worker's room is taken by what it may not drop. */
+    const isCrowded = () =>
+      workersOf(reader).some(
+        ({ id, state, tiers }) => state === "live" && registry.keptBytes(id) > quotaOf(tiers) / 2,
+      );
+    this.reign = reign;
+    this.dispatcher = new TaskDispatcher({
+      clock,
+      registry,
+      isLive: (worker) => workerOf(reader, worker)?.state === "live",
+      reign,
+    });
+    const dispatcher = this.dispatcher;
+    this.loader = new DirectoryLoader({
+      reader,
+      appliedIndex,
+      dispatcher,
+      propose,
+      moveOf: (mount, path) => moves.moveOf(mount, path),
+      reign,
+      clock,
+      clusterTimeMs: () => leadership.clusterTimeMs(),
+      logger,
+      syncWaitMs: config.master.syncWaitMs,
+    });
+    this.attributes = new AttributeLoader({
+      ...{ reader, dispatcher, propose, reign },
+      renamesOf: (mount) => moves.renamesOf(mount),
+      syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
+    });
+    this.revalidation = new Revalidation({
+      ...{ reader, clock, logger },
+      loader: this.loader,
+      config: config.master,
+      clusterTimeMs: () => leadership.clusterTimeMs(),
+    });
+    this.layouts = new Layouts({
+      reader,
+      locations,
+      pendingRenames: (file) => moves.renamesOf(file.mountId),
+      silentMs: (worker) => registry.silentMs(worker),
+    });
+    const layouts = this.layouts;
+    this.checkpoints = new Checkpoints({
+      ...{ reader, propose, reign, clock, logger, ...config.master },
+      slots: () => {
+        const live = workersOf(reader).filter(({ state }) => state === "live");
+        if (live.some(({ id }) => registry.lastHeardMs(id) === undefined)) return undefined;
+        return jobHosts(reader, registry).reduce((sum, { slots }) => sum + slots, 0);
+      },
+      isCrowded,
+      lostJobs: (mount) => this.effects.lostJobs(mount),
+      clusterTimeMs: () => leadership.clusterTimeMs(),
+    });
+    this.recovery = new RecoveryService({
+      reader,
+      propose: (commands) => proposer.propose(commands, reign.signal),
+      runJob: ({ worker, ...assignment }, cancel) =>
+        dispatcher.run(
+          { kind: "runJob", ...assignment },
+          { only: worker, urgent: false, cancel },
+          reign.signal,
+        ),
+      mayResume: async (worker) => {
+        const isLive = () => workerOf(reader, worker)?.state === "live";
+        // A master that has just begun has yet to hear of it; who stays silent is lost soon.
+        while (isLive() && registry.lastHeardMs(worker) === undefined && !reign.signal.aborted) {
+          await sleepOn(clock, hearingMs, reign.signal);
+        }
+        return isLive();
+      },
+      hosts: () => jobHosts(reader, registry),
+      expectsLimits: () =>
+        workersOf(reader).some(
+          ({ id }) => registry.limitsJobs(id) && registry.silentMs(id) < backMs,
+        ),
+      untilMayRun: (lineage) => this.checkpoints.untilMayRun(lineage),
+      mayGetRoom: () => this.checkpoints.mayMakeRoom(),
+      keepersFor: (lineage, durationMs) => this.checkpoints.keepersFor(lineage, durationMs),
+      layoutOf: (inode, most) => layouts.layoutOf(inode, 0, undefined, most),
+      formerLayoutOf: (inode, input, most) => layouts.formerLayoutOf(inode, input, most),
+      isMissing: (inode, first) => layouts.isMissing(inode, first),
+      reign,
+      clock,
+      logger,
+      jobAttempts: config.master.jobAttempts,
+    });
+    void this.recovery.takeOver();
+    this.writeBackDelay = new WriteBackDelay({
+      ...{ reader, clock, isCrowded },
+      delayMs: config.master.writeBackDelayMs,
+      onDue: (op) => this.effects.wake(op),
+    });
+    reign.signal.addEventListener("abort", () => this.writeBackDelay.flush());
+    this.#prefetchBase = (inode) => {
+      prefetchBase({ reader, layouts, dispatcher }, inode, reign.signal).catch(() => undefined);
+    };
+    this.effects = new UfsOpQueue({
+      reader,
+      dispatcher,
+      propose,
+      resync: (mountId, path) =>
+        resync({ reader, loader: this.loader }, { mountId, path }, reign.signal),
+      layoutOf: (op) => layouts.layoutToPersist(op),
+      remake: (inode) => this.recovery.recover(inode, reign.signal),
+      isAwaited: (op) => this.writeBackDelay.isDelayed(op) || this.checkpoints.isAwaited(op),
+      isNeeded: (inode) => this.checkpoints.isNeeded(inode),
+      endingElsewhere: () => endingElsewhere({ reader, registry, reign, clock, workerTimeoutMs }),
+      clusterTimeMs: () => leadership.clusterTimeMs(),
+      clock,
+      logger,
+      reign,
+    });
+    const stopListening = registry.onAnswer((mount) => {
+      this.effects.answers(mount);
+      this.revalidation.resume(mount);
+    });
+    const load = (directory: InodeId, signal: AbortSignal) => this.loader.load(directory, signal);
+    new PolicySchedule({ reader, propose, reign, clock, logger });
+    const answering = () =>
+      workersOf(reader).filter(({ id, state }) => state === "live" && registry.silentMs(id) < 3000);
+    const staying = () => answering().filter(({ draining }) => draining !== true);
+    // What lies on a disk that hangs may never be told.
+    const hangs = (id: WorkerId) => registry.disks(id)?.failing.some((each) => each.hangs) === true;
+    const isInformed = () =>
+      answering().every(({ id }) => registry.hasToldAll(id, reign.term) || hangs(id));
+    const run = dispatcher.run.bind(dispatcher);
+    const copiers = () => staying().map(({ id }) => id);
+    const copying = { reader, propose, run, workers: copiers, reign, clock, logger };
+    new Compactor({ ...copying, layoutOf: layouts.layoutOf.bind(layouts) });
+    new Evacuator({ ...copying, packedLayoutOf: layouts.packedLayoutOf.bind(layouts) });
+    const drop = (copies: readonly Copy[], signal: AbortSignal) => {
+      const patience = timeoutSignal(dropTimeoutMs);
+      return dropCopies(dispatcher, locations, copies, AbortSignal.any([signal, patience]));
+    };
+    const now = () => {
+      const wallMs = clock.wallMs();
+      const wallTime = { sec: Math.floor(wallMs / 1000), nsec: 0 };
+      return { clusterTimeMs: leadership.clusterTimeMs(), wallTime };
+    };
+    const isBacklogStuck = (mount: MountId) => this.effects.isBacklogStuck(mount);
+    new TimeToLive({ reader, isBacklogStuck, locations, propose, drop, now, reign, clock, logger });
+    this.copies = new Copies({
+      reader,
+      locations,
+      propose,
+      objectOf: async (inode) => (await layouts.layoutOf(inode, 0, 0)).ufs,
+      run,
+      drop,
+      load,
+      wallTime: () => now().wallTime,
+      isInformed,
+      targets: () =>
+        staying().map(({ id, host, tiers }) => ({
+          id,
+          host,
+          freeBytes: quotaOf(tiers) - registry.keptBytes(id),
+          media: tiers.map(({ medium }) => medium),
+          arriving: registry.arriving(id),
+        })),
+      reign,
+      clock,
+      logger,
+    });
+    this.#treeOps = new TreeOps({
+      ...{ reader, isBacklogStuck, propose, reign, clock, logger },
+      load: (directory, signal) => this.loader.loadSinceMove(directory, signal),
+      loadAttributes: this.attributes.load,
+      runDataJob: (id, signal) =>
+        runDataJob(id, signal, {
+          ...{ reader, locations, propose, drop, load, isInformed, clock, logger },
+          loadAttributes: this.attributes.load,
+          copier: this.copies,
+          workers: () => staying().length,
+        }),
+    });
+    void persistLongWrites({ reader, propose, reign, clock, logger });
+    new Housekeeping({
+      reader,
+      appliedIndex,
+      locations,
+      registry,
+      dispatcher,
+      propose,
+      leadership,
+      reign,
+      clock,
+      logger,
+      workerTimeoutMs,
+      repair: (worker, container) => this.copies.repair(worker, container),
+    });
+    const isRetained = (inode: InodeId) =>
+      this.recovery.isInput(inode) || this.checkpoints.isNeeded(inode);
+    const isShortOfSpace = ({ id, tiers }: Worker) =>
+      registry.isFull(id) || registry.keptBytes(id) > spillWatermark * quotaOf(tiers);
+    const shortOfSpace = () =>
+      answering()
+        .filter(isShortOfSpace)
+        .map(({ id }) => id);
+    const spilling = { reader, propose, run, registry, shortOfSpace, reign, clock, logger };
+    this.staging = new StagingObjects({
+      ...spilling,
+      workerTimeoutMs,
+      packedLayoutOf: layouts.packedLayoutOf.bind(layouts),
+    });
+    this.spiller = new Spiller({ ...spilling, staging: this.staging, writeBack: this.effects });
+    this.ufsFreeSpace = new UfsFreeSpace({ run, reign, clock });
+    void reclaimEarly({
+      ...spilling,
+      isRetained,
+      clusterTimeMs: () => leadership.clusterTimeMs(),
+      persistingMs: (inode) => this.effects.persistingMsOf(inode),
+    });
+    new Reaper({
+      ...{ reader, propose, leadership, reign, clock, logger },
+      graceMs: () =>
+        graceMs(config.master, { isCrowded: isCrowded(), persistingMs: this.effects.persistingMs }),
+      isRetained,
+      busyMs: () => performance.eventLoopUtilization().active,
+      requestsTaken: () => proposer.requestsTaken,
+    });
+    reign.signal.addEventListener("abort", stopListening);
+  }
+
+  applied({ applied, index }: AppliedEvent): void {
+    const events = applied?.events ?? [];
+    if (events.length === 0) return;
+    this.loader.changedNames.applied(events, index);
+    this.writeBackDelay.applied(events);
+    this.effects.applied(events);
+    this.#treeOps.applied(events);
+    this.copies.applied(events);
+    this.releases.applied(events);
+    this.checkpoints.applied(events);
+    this.recovery.applied(events);
+    for (const event of events) {
+      if (event.kind === "workerLost") this.dispatcher.workerLost(event.worker);
+      else if (event.kind === "persistedFileChanged") this.#prefetchBase(event.inode);
+    }
+  }
+}
+
+function quotaOf(tiers: Worker["tiers"]): number {
+  return tiers.reduce((sum, { quotaBytes }) => sum + quotaBytes, 0);
+}
+
+/** The workers that run jobs: live, not drained, and heard of lately. */
+export function jobHosts(reader: StateReader, registry: WorkerRegistry): JobHost[] {
+  return workersOf(reader)
+    .filter(({ id }) => isStaying(reader, id) && registry.silentMs(id) < 3000)
+    .map(({ id }) => ({
+      ...{ id, slots: registry.jobSlots(id), limitsJobs: registry.limitsJobs(id) },
+      mountPoint: registry.jobMountPoint(id),
+    }))
+    .filter(({ slots }) => slots > 0);
+}

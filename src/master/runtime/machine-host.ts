@@ -1,0 +1,169 @@
+/**
+ * The state machine as the consensus host drives it: applies committed entries to the store, tells what they did, and
+ * hands out snapshots.
+ *
+ * Invariants
+ * 1. Entries are applied in order, each once; the store's applied index moves with each, whatever its kind.
+ * 2. State changes nowhere else.
+ */
+import { randomInt } from "node:crypto";
+import { decode } from "../../lib/codec/schema.ts";
+import { PacedCalls } from "../../lib/turns.ts";
+import type { Entry } from "../../raft/types.ts";
+import type { StateMachineHost } from "../../raft/host/node.ts";
+import type { HeldSnapshot, SnapshotMeta } from "../../raft/host/node-options.ts";
+import { type EntryPayload, entryPayload } from "../../rpc/protocol/commands.ts";
+import { type AppliedEntry, applyEntry, rangesOf } from "../state/machine.ts";
+import { NewNames } from "../state/namespace/new-names.ts";
+import { configurationKey } from "../state/core/keys.ts";
+import { storedConfiguration } from "../state/core/model.ts";
+import { RowsAhead } from "../state/prefetch.ts";
+import { rowsOf } from "../metastore/snapshot/state-snapshot.ts";
+import type { StateStore } from "../metastore/types.ts";
+import { abortError } from "./signals.ts";
+
+/** What is told of each entry, right after it was applied. `payload` and `applied` are of a command alone. */
+export interface AppliedEvent {
+  readonly index: number;
+  readonly term: number;
+  readonly payload: EntryPayload | undefined;
+  readonly applied: AppliedEntry | undefined;
+}
+
+export class MachineHost implements StateMachineHost {
+  readonly #store: StateStore;
+  readonly #onApplied: (event: AppliedEvent) => void;
+  readonly #onInstalled: (index: number) => void;
+  #newNames = new NewNames(randomInt(2 ** 32));
+  #appliedTerm: number;
+  /** Who waits for an index to be applied. */
+  #waiting: { readonly index: number; readonly resolve: () => void }[] = [];
+  readonly #reached = new PacedCalls();
+
+  constructor(options: {
+    store: StateStore;
+    onApplied: (event: AppliedEvent) => void;
+    /** The state was replaced by a snapshot at `index`. */
+    onInstalled: (index: number) => void;
+  }) {
+    this.#store = options.store;
+    this.#onApplied = options.onApplied;
+    this.#onInstalled = options.onInstalled;
+    this.#appliedTerm = options.store.flushedTerm;
+  }
+
+  get appliedIndex(): number {
+    return this.#store.appliedIndex;
+  }
+
+  get appliedTerm(): number {
+    return this.#appliedTerm;
+  }
+
+  /** The last committed configuration, and the index of its entry; its bytes are the caller's to read, not to change. */
+  configuration(): { readonly index: number; readonly payload: Uint8Array } | undefined {
+    return this.#store.read(storedConfiguration, configurationKey);
+  }
+
+  async apply(entries: readonly Entry[]): Promise<void> {
+    for (const entry of entries) {
+      if (entry.kind !== "command") {
+        this.#onApplied(this.#skip(entry));
+        continue;
+      }
+      const payload = decode(entryPayload, entry.payload, "entry");
+      // Most entries scan nothing, and find all rows in the heap: then the next one is applied in the same turn.
+      const ahead = new RowsAhead(payload);
+      const reading = this.#store.readAhead(ahead.named());
+      if (reading !== undefined) await reading;
+      const ranges = rangesOf(payload, this.#store);
+      if (ranges.length > 0) await this.#store.load(ranges);
+      for (const keys of ahead.following(this.#store)) {
+        const more = this.#store.readAhead(keys);
+        if (more !== undefined) await more;
+      }
+      this.#onApplied(this.#applyCommand(entry, payload));
+      if (ranges.length > 0) this.#store.release(ranges);
+    }
+    this.#wake();
+  }
+
+  /** Resolves when everything up to `index` is applied. Rejects with the signal's reason. */
+  waitApplied(index: number, signal: AbortSignal): Promise<void> {
+    if (this.appliedIndex >= index) return Promise.resolve();
+    return new Promise((resolve, reject) => {
+      const waiter = {
+        index,
+        resolve: () => {
+          signal.removeEventListener("abort", onAbort);
+          resolve();
+        },
+      };
+      const onAbort = () => {
+        this.#waiting = this.#waiting.filter((each) => each !== waiter);
+        reject(abortError(signal, "Cannot wait for the state"));
+      };
+      if (signal.aborted) {
+        onAbort();
+        return;
+      }
+      signal.addEventListener("abort", onAbort, { once: true });
+      this.#waiting.push(waiter);
+    });
+  }
+
+  /** What of the log is on disk as state. */
+  flushedIndex(): { index: number; term: number } {
+    return { index: this.#store.flushedIndex, term: this.#store.flushedTerm };
+  }
+
+  async snapshot(): Promise<HeldSnapshot> {
+    const snapshot = await this.#store.snapshot();
+    return {
+      meta: { index: snapshot.index, term: snapshot.term, hash: snapshot.hash },
+      chunks: () => snapshot.chunks(),
+      files: snapshot.files,
+      close: () => snapshot.close(),
+    };
+  }
+
+  async install(
+    { index, term, hash, isFiles }: SnapshotMeta,
+    chunks: AsyncIterable<Uint8Array>,
+  ): Promise<void> {
+    // What was learned is of the state that goes. Nothing is applied until the other one is there.
+    this.#newNames = new NewNames(randomInt(2 ** 32));
+    if (isFiles === true) await this.#store.installFiles(index, term, chunks, hash);
+    else await this.#store.install(index, term, rowsOf(chunks), hash);
+    this.#appliedTerm = term;
+    this.#onInstalled(index);
+    this.#wake();
+  }
+
+  #applyCommand({ index, term }: Entry, payload: EntryPayload): AppliedEvent {
+    const applied = applyEntry(this.#store, index, payload, this.#newNames);
+    this.#store.applied(index, term);
+    this.#appliedTerm = term;
+    return { index, term, payload, applied };
+  }
+
+  /** An entry without commands. What becomes of the members is kept, so that snapshots carry it. */
+  #skip({ index, term, kind, payload: configuration }: Entry): AppliedEvent {
+    if (kind === "configuration") {
+      const payload = new Uint8Array(configuration);
+      this.#store.write(storedConfiguration, configurationKey, { index, payload });
+    }
+    this.#store.applied(index, term);
+    this.#appliedTerm = term;
+    return { index, term, payload: undefined, applied: undefined };
+  }
+
+  #wake(): void {
+    const applied = this.appliedIndex;
+    if (this.#waiting.length === 0) return;
+    const ready = this.#waiting.filter((each) => each.index <= applied);
+    if (ready.length === 0) return;
+    this.#waiting = this.#waiting.filter((each) => each.index > applied);
+    this.#reached.add(ready.map(({ resolve }) => resolve));
+  }
+}

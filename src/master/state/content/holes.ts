@@ -1,0 +1,119 @@
+/**
+ * Holes in files: bytes that were there and read as zeros from now on. A hole is where no extent lies, so nothing is written for
+ * one. Where a store's object shows between extents there is none: before the first one is made, extents name all that shows
+ * of the object, as `source.shown` has it.
+ */
+import { compactionAfter } from "./compaction.ts";
+import { keepForJobs, withFewerHoles } from "./content.ts";
+import { type Context, patchInode, refuse } from "../core/context.ts";
+import { evacuationAfter } from "./block-file-gc.ts";
+import {
+  decodeExtent,
+  ExtentRows,
+  isClearedAtOnce,
+  overlapping,
+  replaceLimit,
+} from "./extent-rows.ts";
+import { type ByteRange, cut, dataIn, withSource } from "./extents.ts";
+import { extentRange } from "../core/keys.ts";
+import type { ScanRange } from "../../metastore/types.ts";
+import type { Inode } from "../core/model.ts";
+import { shownSource } from "../core/queries.ts";
+import { withoutLineage } from "../without-lineage.ts";
+
+/** Most blocks of a store's object that become extents by one command. */
+const mostBlocks = 1000;
+
+/**
+ * The next version of a file, without the bytes of `range`, which lies within its size; where these are a hole already it stays
+ * as it is. `isWhole` false: there are too many extents, and the first part is done.
+ */
+export function makeHole(
+  context: Context,
+  of: Inode,
+  range: ByteRange,
+): { readonly isWhole: boolean } {
+  const { state, blockSizeBytes } = context;
+  const source = shownSource(of);
+  const isShown = source !== undefined && range.from < source.end;
+  const rows = new ExtentRows(context, of);
+  let hole = range;
+  let extents =
+    of.extentCount === 0
+      ? []
+      : rangesOfHole(of, range, blockSizeBytes)
+          .flatMap((each) => state.scan(each))
+          .map(decodeExtent);
+  if (!isShown && extents.length > replaceLimit) {
+    hole = { from: range.from, to: extents[replaceLimit]!.fileOffset };
+    extents = extents.slice(0, replaceLimit);
+  }
+  const isWhole = hole === range;
+  const taken = dataIn([hole], extents, isShown ? source.end : 0);
+  if (taken === 0 && isWhole) return { isWhole };
+  if (isShown) {
+    const stored = new Set(extents);
+    extents = [...withSource(extents, source, { from: 0, to: of.size, blockSizeBytes })];
+    for (const extent of extents) if (!stored.has(extent)) rows.put(extent);
+  }
+  for (const { extent, pieces } of cut(extents, [hole])) {
+    const [first, ...others] = pieces;
+    if (first === extent) continue;
+    if (first?.fileOffset === extent.fileOffset) rows.put(first, extent);
+    else {
+      rows.delete(extent);
+      if (first !== undefined) rows.put(first);
+    }
+    for (const piece of others) rows.put(piece);
+  }
+  rows.settle();
+  const extentCount = rows.count;
+  patchInode(context, of.id, {
+    ...keepForJobs(context, of),
+    ...{ form: "extents", extentCount, holes: (of.holes ?? 0) + taken },
+    source: withFewerHoles(sourceBeside(of, { isNamed: isShown, extentCount }), taken),
+    compaction: compactionAfter(context, of, { removed: [hole], extentCount, size: of.size }),
+    evacuation: evacuationAfter(context, of, { deadBytes: taken, extentCount }),
+    version: of.version + 1,
+    persistence: of.persistOp === undefined ? "none" : "pending",
+    ...withoutLineage(of),
+    ...{ mtime: context.wallTime, ctime: context.wallTime },
+  });
+  return { isWhole };
+}
+
+/** The bytes that a command takes away: those that the file has, and none that are being taken away already. */
+export function holeIn(of: Inode, { from, to }: ByteRange): ByteRange {
+  return { from, to: Math.min(to, of.size, of.cleared?.tailFrom ?? of.size) };
+}
+
+/** What of the extents `makeHole` looks at. */
+export function rangesOfHole(of: Inode, range: ByteRange, blockSizeBytes: number): ScanRange[] {
+  const source = shownSource(of);
+  if (source === undefined || range.from >= source.end) {
+    return [overlapping(of, range, blockSizeBytes)];
+  }
+  return isClearedAtOnce(of) ? [extentRange(of)] : [];
+}
+
+/** Refuses where what shows of the store's object is too much to be named by extents at once. */
+export function needNameable(context: Context, of: Inode, { from }: ByteRange): void {
+  const source = shownSource(of);
+  if (source === undefined || from >= source.end) return;
+  const blocks = Math.ceil(source.end / context.blockSizeBytes);
+  if (isClearedAtOnce(of) && blocks <= mostBlocks) return;
+  refuse(
+    "NotSupported",
+    `the file has ${of.extentCount} extents and ${blocks} blocks in the store`,
+  );
+}
+
+/** The source when a hole was made: it stays as long as any of it shows, by itself or (`isNamed`: from now on) by extents. */
+function sourceBeside(
+  { source }: Inode,
+  { isNamed, extentCount }: { readonly isNamed: boolean; readonly extentCount: number },
+): Inode["source"] {
+  if (source === undefined || (source.shown !== undefined && !isNamed)) return source;
+  if (extentCount === 0) return undefined;
+  return { ...source, shown: undefined };
+}

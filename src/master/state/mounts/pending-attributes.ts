@@ -1,0 +1,67 @@
+/**
+ * A bucket listing shows no mode, owner or mtime, so its inodes start with `attributesPending` and
+ * get them at first use (master/ufs-sync/attribute-loader.ts).
+ *
+ * Invariants
+ * 1. Until then an inode is private to root, so a check that forgot to load denies access.
+ * 2. Attributes are loaded once; a late answer never undoes a chmod.
+ */
+import type { InodeId } from "../../../lib/ids.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import { laterOf } from "../../../rpc/posix/relatime.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { type Context, patchInode } from "../core/context.ts";
+import type { Inode } from "../core/model.ts";
+import { edgeOf, inodeOf } from "../core/queries.ts";
+
+/** Returns the fields that mark the inode of a listed entry as pending, if it is. */
+export function placeholdersFor({ attributesPending, mode }: UfsEntry): Partial<Inode> {
+  return attributesPending === true ? { attributesPending, mode: mode & 0o700 } : {};
+}
+
+export function hasPendingAttributes(reader: PointReader, inode: InodeId): boolean {
+  return inodeOf(reader, inode)?.attributesPending === true;
+}
+
+export function loadAttributes(
+  context: Context,
+  { inodes }: Extract<Command, { kind: "loadAttributes" }>,
+): CommandResult {
+  for (const { inode: id, mode, uid, gid, mtime } of inodes) {
+    const inode = inodeOf(context.state, id);
+    if (inode?.attributesPending !== true) continue;
+    const ctime = inode.kind === "directory" ? laterOf(inode.ctime, mtime) : inode.ctime;
+    patchInode(context, id, {
+      mode: mode & 0o7777,
+      uid,
+      gid,
+      mtime,
+      ctime,
+      attributesPending: undefined,
+    });
+  }
+  return { ok: true };
+}
+
+/** Returns the inodes whose attributes must be loaded before the commands are proposed. */
+export function pendingAttributesOf(reader: PointReader, commands: readonly Command[]): InodeId[] {
+  const pending: InodeId[] = [];
+  const add = (inode: InodeId | undefined) => {
+    if (inode !== undefined && hasPendingAttributes(reader, inode)) pending.push(inode);
+  };
+  const addName = ({ parent, name }: { readonly parent: InodeId; readonly name: string }) => {
+    add(parent);
+    add(edgeOf(reader, parent, name)?.child);
+  };
+  for (const command of commands) {
+    if ("inode" in command) add(command.inode);
+    if ("parent" in command && "name" in command) addName(command);
+    if (command.kind === "recordLineage") command.outputs.forEach(addName);
+    if (command.kind !== "rename") continue;
+    addName({ parent: command.sourceParent, name: command.sourceName });
+    addName({ parent: command.targetParent, name: command.targetName });
+  }
+  return pending;
+}

@@ -1,0 +1,445 @@
+/** Commands of names and attributes, with the results of POSIX. Whether the caller may do it, master/state/access/permissions.ts says. */
+import type { InodeId, WriteId } from "../../../lib/ids.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { Command } from "../../../rpc/protocol/commands.ts";
+import { setGroupId } from "../../../rpc/posix/access.ts";
+import type { FileKind, Timestamp, WriteType } from "../../../rpc/protocol/namespace.ts";
+import { noPolicy, type PathPolicy } from "../../../rpc/protocol/path-policy.ts";
+import { exchange } from "./exchange.ts";
+import { firstLease, grantLease, noteFirstLease } from "../content/leases.ts";
+import {
+  type Context,
+  makeInode,
+  needDirectory,
+  needInode,
+  needWritable,
+  patchInode,
+  patchKnown,
+  refuse,
+} from "../core/context.ts";
+import { holdInode } from "../content/block-files.ts";
+import { beginDraft, prepareReplacement } from "../writeback/drafts.ts";
+import {
+  addEdge,
+  addLink,
+  dropFileLink,
+  edgeIfAny,
+  forgetDirectory,
+  forgetFileLink,
+  maxLinks,
+  maxTargetBytes,
+  moveLink,
+  needEdge,
+  needFree,
+  needKnown,
+  needLoaded,
+  needUnreserved,
+  needValidName,
+} from "./links.ts";
+import { needRoomToMake, needRoomToMove } from "./heights.ts";
+import { ufsOpKey } from "../core/keys.ts";
+import { type Inode, type Link, ufsOp } from "../core/model.ts";
+import {
+  modeAfter,
+  needLinkable,
+  needMayChown,
+  needMovable,
+  needOwner,
+  needRemovable,
+  needSearch,
+  needWriteOrOwn,
+  needWrite,
+  needWriteIn,
+  ownMode,
+} from "../access/permissions.ts";
+import { needPrivate } from "../mounts/private-mounts.ts";
+import { defaultsBelow, leasedStatusOf } from "../policies/path-policies.ts";
+import { ancestorsOf, firstLinkOf, inodeOf, linksOf, statusOf } from "../core/queries.ts";
+import { needStorableName } from "../writeback/ufs-limits.ts";
+import {
+  persistByWriteType,
+  queueAttributes,
+  queueDelete,
+  queueMake,
+  queueRename,
+  storeMayHold,
+  takeOut,
+  writeFurtherName,
+} from "../writeback/queue.ts";
+import { countHardLink, unwrittenName } from "../writeback/hard-links.ts";
+import { timesOf } from "./times.ts";
+import { chmodList, putNewRights, rightsOfNew } from "../access/xattrs.ts";
+
+type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+
+/** The result that shows an inode as it is now. */
+export function shown(context: Context, id: InodeId, writeId?: WriteId): CommandResult {
+  const of = inodeOf(context.state, id)!;
+  const status = writeId === undefined ? statusOf(of) : leasedStatusOf(context.state, of);
+  return { ok: true, status, writeId };
+}
+
+/** A directory in which names can come and go, and in which the caller may look for one. */
+export function needWritableDirectory(context: Context, id: InodeId): Inode {
+  const directory = needDirectory(context, id);
+  needWritable(context, directory);
+  needSearch(context, directory);
+  return directory;
+}
+
+function needInTree(context: Context, directory: InodeId): void {
+  if (context.depths.of(directory) === undefined) {
+    refuse("NotFound", `directory ${directory} was removed`);
+  }
+}
+
+/** Result: the status; `writeId` of the lease, if it was asked for. */
+export function create(context: Context, command: Of<"create">): CommandResult {
+  needValidName(command.name);
+  const existing = edgeIfAny(context, command.parent, command.name);
+  if (existing !== undefined && !command.exclusive && command.fileKind === "file") {
+    needSearch(context, inodeOf(context.state, command.parent)!);
+    return openExisting(context, existing.child, existing.kind, command.lease);
+  }
+  const parent = needWritableDirectory(context, command.parent);
+  if (existing !== undefined) refuse("AlreadyExists", `"${command.name}" exists already`);
+  needUnreserved(command.name);
+  needWriteIn(context, parent);
+  needKnown(context, parent, command.name);
+  needInTree(context, parent.id);
+  const link: Link = { parent: parent.id, name: command.name };
+  if (command.fileKind === "directory") needRoomToMake(context, link);
+  if ((command.fileKind === "symlink") !== (command.target !== undefined)) {
+    refuse("InvalidArgument", "a symbolic link has a target, and nothing else has one");
+  }
+  needIds(command);
+  if (command.target === "" || command.target?.includes("\0") === true) {
+    refuse("InvalidArgument", "the target is empty or has a zero byte in it");
+  }
+  if (command.target !== undefined && command.target.length > maxTargetBytes) {
+    const detail = `the target has ${command.target.length} bytes, wanted at most ${maxTargetBytes}`;
+    refuse("NameTooLong", detail);
+  }
+  needStorableName(
+    context.state,
+    { mountId: parent.mountId, kind: command.fileKind, target: command.target },
+    link,
+  );
+  if (command.rdev !== undefined && !isDevice(command.fileKind)) {
+    refuse("InvalidArgument", `a ${command.fileKind} has no device numbers`);
+  }
+  if (command.lease && command.fileKind !== "file") {
+    refuse("InvalidArgument", `a ${command.fileKind} has no write lease`);
+  }
+  const inherits = (parent.mode & setGroupId) !== 0;
+  const setsGroup = inherits && command.fileKind === "directory" ? setGroupId : 0;
+  const lease = command.lease ? firstLease(context) : undefined;
+  const { fileKind: kind, umask = 0 } = command;
+  const gid = inherits ? parent.gid : command.gid;
+  const { writeType, owner } =
+    context.usage.tree.defaults > 0 ? defaultsBelow(context.state, parent.id) : noPolicy;
+  const rights = rightsOfNew(context, parent, {
+    kind,
+    mode: owner === undefined ? command.mode : modeBelow(command, owner),
+    umask: umask & ~(owner?.mode ?? 0),
+  });
+  const mode = ownMode(context, { kind, mode: rights.mode, uid: command.uid, gid }, inherits);
+  const createdAtMs = kind === "directory" ? context.clusterTimeMs : undefined;
+  let made = makeInode(
+    context,
+    {
+      kind,
+      mode: mode | setsGroup,
+      uid: owner?.uid ?? command.uid,
+      gid: owner?.gid ?? gid,
+      mountId: parent.mountId,
+      target: command.target,
+      rdev: command.rdev,
+    },
+    { writeType: writeTypeOfNew(command, writeType), link, lease, createdAtMs },
+  );
+  if (rights.access !== undefined || rights.defaults !== undefined) {
+    made = patchKnown(context, made, putNewRights(context, made.id, rights));
+  }
+  addEdge(context, made, link);
+  if (lease !== undefined) noteFirstLease(context, made.id, lease);
+  if (lease !== undefined && command.draft === true) made = beginDraft(context, made.id);
+  const writeId = lease?.writeId;
+  // A file with a lease is not whole yet: it is persisted when the lease ends.
+  if (made.writeType === "MUST_CACHE" || writeId !== undefined) {
+    const status = writeId === undefined ? statusOf(made) : leasedStatusOf(context.state, made);
+    return { ok: true, status, writeId, id: undefined };
+  }
+  if (made.kind === "directory" || made.kind === "symlink") queueMake(context, made);
+  else persistByWriteType(context, made.id);
+  return shown(context, made.id);
+}
+
+function writeTypeOfNew(
+  { writeType, byDefault }: Of<"create">,
+  ofPolicy: WriteType | undefined,
+): WriteType {
+  const isDefault = byDefault === true;
+  return (isDefault ? (ofPolicy ?? writeType) : (writeType ?? ofPolicy)) ?? "ASYNC_THROUGH";
+}
+
+function isDevice(kind: FileKind): boolean {
+  return kind === "charDevice" || kind === "blockDevice";
+}
+
+/** The mode of what a policy gives to somebody: it must not run as him because its maker said so. */
+function modeBelow(
+  { fileKind, mode }: Of<"create">,
+  owner: NonNullable<PathPolicy["owner"]>,
+): number {
+  if (fileKind === "symlink") return mode;
+  const isGiven = owner.uid !== undefined || owner.gid !== undefined;
+  const own = isGiven && fileKind !== "directory" ? mode & 0o1777 : mode;
+  return (own | (owner.mode ?? 0)) & ~(owner.umask ?? 0);
+}
+
+function openExisting(
+  context: Context,
+  id: InodeId,
+  kind: FileKind,
+  wantsLease: boolean,
+): CommandResult {
+  if (kind === "directory") refuse("IsDirectory", "a directory has this name");
+  if (kind !== "file") refuse("AlreadyExists", `a ${kind} has this name`);
+  if (!wantsLease) return shown(context, id);
+  needWrite(context, inodeOf(context.state, id)!);
+  return shown(context, id, grantLease(context, id));
+}
+
+/** Result: the status. */
+export function link(context: Context, command: Of<"link">): CommandResult {
+  const parent = needWritableDirectory(context, command.parent);
+  const child = needInode(context, command.inode);
+  if (child.kind === "directory") refuse("NotPermitted", "directories have one name");
+  if (child.nlink === 0) refuse("NotFound", `inode ${child.id} was removed`);
+  needFree(context, parent, command.name);
+  needInTree(context, parent.id);
+  if (child.mountId !== parent.mountId) refuse("CrossMount", "the directory is on another mount");
+  needInTree(context, firstLinkOf(context.state, child.id)!.parent);
+  needLinkable(context, child);
+  needWriteIn(context, parent);
+  if (child.nlink >= maxLinks) refuse("TooManyLinks", `the file has ${maxLinks} names`);
+  const name: Link = { parent: parent.id, name: command.name };
+  needStorableName(context.state, child, name);
+  addLink(context, child, name);
+  countHardLink(context, child.mountId, 1);
+  const linked = patchInode(context, child.id, {
+    nlink: child.nlink + 1,
+    ctime: context.wallTime,
+  });
+  if (storeMayHold(linked)) writeFurtherName(context, linked, name);
+  return shown(context, child.id);
+}
+
+/** Result: the status after it; `nlink` 0 says that it was the last name. */
+export function unlink(context: Context, command: Of<"unlink">): CommandResult {
+  const parent = needWritableDirectory(context, command.parent);
+  const { child: id, kind } = needEdge(context, parent, command.name);
+  needRemovable(context, parent, inodeOf(context.state, id)!);
+  if (kind === "directory") refuse("IsDirectory", `"${command.name}" is a directory`);
+  if (command.held && context.session !== 0) holdInode(context, id);
+  dropFileLink(context, inodeOf(context.state, id)!, { parent: parent.id, name: command.name });
+  return shown(context, id);
+}
+
+/** Refuses to remove a directory that is a mount point or not known to be empty. */
+function needEmpty(directory: Inode, name: string): void {
+  if (directory.mountPoint) refuse("Busy", `"${name}" is a mount point`);
+  if (directory.childCount > 0) refuse("NotEmpty", `"${name}" is not empty`);
+  needLoaded(directory);
+}
+
+export function rmdir(context: Context, command: Of<"rmdir">): CommandResult {
+  const parent = needWritableDirectory(context, command.parent);
+  const { child: id, kind } = needEdge(context, parent, command.name);
+  const child = inodeOf(context.state, id)!;
+  needRemovable(context, parent, child);
+  if (kind !== "directory") refuse("NotDirectory", `"${command.name}" is a ${kind}`);
+  needEmpty(child, command.name);
+  dropDirectory(context, child, { parent: parent.id, name: command.name });
+  return { ok: true };
+}
+
+/** Takes an empty directory away, from its store too. */
+export function dropDirectory(context: Context, child: Inode, name: Link): void {
+  if (storeMayHold(child)) queueDelete(context, child, name, "emptyDirectory");
+  forgetDirectory(context, child, name);
+}
+
+/** rename(2). Result: the status of what was moved. */
+export function rename(context: Context, command: Of<"rename">): CommandResult {
+  const sourceParent = needWritableDirectory(context, command.sourceParent);
+  const targetParent = needWritableDirectory(context, command.targetParent);
+  const exchanges = command.exchange === true;
+  if (exchanges && command.noReplace) {
+    refuse("InvalidArgument", "an exchange replaces nothing, wanted one or the other");
+  }
+  needValidName(command.sourceName);
+  needValidName(command.targetName);
+  needUnreserved(command.targetName);
+  needInTree(context, sourceParent.id);
+  needInTree(context, targetParent.id);
+  const from: Link = { parent: sourceParent.id, name: command.sourceName };
+  const to: Link = { parent: targetParent.id, name: command.targetName };
+  let source = inodeOf(context.state, needEdge(context, sourceParent, from.name).child)!;
+  const targetEdge = edgeIfAny(context, to.parent, to.name);
+  if (targetEdge === undefined) needKnown(context, targetParent, to.name);
+  if (targetEdge === undefined && exchanges) refuse("NotFound", `"${to.name}" does not exist`);
+  if (source.mountPoint) refuse("Busy", "the source is a mount point");
+  if (sourceParent.mountId !== targetParent.mountId) {
+    refuse("CrossMount", "the target is on another mount");
+  }
+  if (targetEdge !== undefined && command.noReplace) {
+    refuse("AlreadyExists", `"${to.name}" exists already`);
+  }
+  if (targetEdge?.child === source.id) return shown(context, source.id);
+  if (source.kind === "directory" && from.parent !== to.parent) {
+    for (const ancestor of ancestorsOf(context.state, targetParent.id)) {
+      if (ancestor === source.id) refuse("InvalidArgument", "the target is inside the source");
+    }
+  }
+  needRoomToMove(context, source, from, to);
+  needStorableName(context.state, source, to);
+  const target = targetEdge === undefined ? undefined : inodeOf(context.state, targetEdge.child)!;
+  if (exchanges) {
+    const first = { directory: sourceParent, inode: source, link: from };
+    exchange(context, first, { directory: targetParent, inode: target!, link: to });
+    return shown(context, source.id);
+  }
+  needMovable(context, { sourceParent, source, targetParent, target });
+  if (target !== undefined) needReplaceable(source, target, to.name);
+  if (target !== undefined && prepareReplacement(context, source, target)) {
+    forgetFileLink(context, target, to);
+    moveLink(context, source, { from, to, isShown: true });
+    return shown(context, source.id);
+  }
+  source = inodeOf(context.state, source.id)!;
+  if (target?.kind === "directory") dropDirectory(context, target, to);
+  const unwritten = isFirstName(context, source, from)
+    ? undefined
+    : unwrittenName(context, source, from);
+  const isMoved = storeMayHold(source) && unwritten === undefined;
+  const isReplaced =
+    isMoved && target !== undefined && linksOf(context.state, target.id).length === 1;
+  if (target !== undefined && target.kind !== "directory") {
+    // The store needs no delete where its own rename replaces.
+    if (isReplaced) forgetFileLink(context, target, to);
+    else dropFileLink(context, target, to);
+  }
+  if (isMoved) {
+    const replaces = isReplaced && target.kind === "file" ? { replaces: target } : {};
+    queueRename(context, source, { from, to, ...replaces });
+  }
+  if (unwritten !== undefined) {
+    takeOut(context, unwritten);
+    // An earlier version may be there, if it was not the name that the store refused.
+    queueDelete(context, source, from, "file");
+  }
+  moveLink(context, source, { from, to, isShown: true });
+  if (unwritten !== undefined) writeFurtherName(context, inodeOf(context.state, source.id)!, to);
+  return shown(context, source.id);
+}
+
+function isFirstName(context: Context, of: Inode, { parent, name }: Link): boolean {
+  const first = firstLinkOf(context.state, of.id);
+  return first?.parent === parent && first.name === name;
+}
+
+function needReplaceable(source: Inode, target: Inode, name: string): void {
+  if (target.kind !== "directory") {
+    if (source.kind === "directory") refuse("NotDirectory", `"${name}" is a ${target.kind}`);
+    return;
+  }
+  if (target.mountPoint) refuse("Busy", `"${name}" is a mount point`);
+  if (source.kind !== "directory") refuse("IsDirectory", `"${name}" is a directory`);
+  needEmpty(target, name);
+}
+
+/** The largest user or group: the one above says "leave it as it is" to chown(2). */
+const greatestId = 2 ** 32 - 2;
+
+function needIds({
+  uid,
+  gid,
+}: {
+  readonly uid?: number | undefined;
+  readonly gid?: number | undefined;
+}): void {
+  for (const id of [uid, gid]) {
+    if (id === undefined || id <= greatestId) continue;
+    refuse("InvalidArgument", `user or group ${id}, wanted at most ${greatestId}`);
+  }
+}
+
+/** chown(2) that leaves both as they are, for one: it is allowed to everybody, and no time moves by it. */
+function changesNothing(command: Of<"setAttributes">): boolean {
+  const { mode, uid, gid, atime, mtime, touch } = command;
+  return [mode, uid, gid, atime, mtime, touch].every((each) => each === undefined);
+}
+
+/** Result: the status. */
+export function setAttributes(context: Context, command: Of<"setAttributes">): CommandResult {
+  const of = needInode(context, command.inode);
+  needWritable(context, of);
+  const { uid, gid } = command;
+  needIds(command);
+  if (changesNothing(command)) return shown(context, of.id);
+  const { atime, mtime } = timesOf(context, command);
+  if (command.touch === true) needWriteOrOwn(context, of);
+  else if (atime !== undefined || mtime !== undefined) needOwner(context, of);
+  if (command.mode !== undefined) needOwner(context, of);
+  if (command.mode !== undefined && of.kind === "symlink") {
+    refuse("NotSupported", "a symbolic link has no mode of its own");
+  }
+  needMayChown(context, of, command);
+  const modeNow = modeAfter(context, of, command);
+  const mode = command.mode === undefined && modeNow === of.mode ? undefined : modeNow;
+  if (mode !== undefined) needPrivate(context, of, mode);
+  if (mode !== undefined) chmodList(context, of, mode);
+  const changed = patchInode(context, of.id, {
+    mode: modeNow,
+    uid: uid ?? of.uid,
+    gid: gid ?? of.gid,
+    atime: atime ?? of.atime,
+    mtime: mtime ?? of.mtime,
+    ctime: context.wallTime,
+  });
+  const isSetAnew = mayDifferInStore(context, of, { mode, uid, gid });
+  const news = {
+    mode: changed.mode === of.mode && !isSetAnew ? undefined : mode,
+    uid: changed.uid === of.uid && !isSetAnew ? undefined : uid,
+    gid: changed.gid === of.gid && !isSetAnew ? undefined : gid,
+    mtime: isSameTime(changed.mtime, of.mtime) ? undefined : changed.mtime,
+  };
+  if (Object.values(news).some((each) => each !== undefined)) {
+    queueAttributes(context, changed, news);
+  }
+  return shown(context, of.id);
+}
+
+/**
+ * Whether the store may have another mode or owner than `given`, though that is known here already: what others set there is not
+ * noticed. It gets what is given with what is queued, if that is a write, or the same once more.
+ */
+function mayDifferInStore(
+  { state }: Context,
+  { mountId, persistence, attributesOp }: Inode,
+  given: Pick<Of<"setAttributes">, "mode" | "uid" | "gid">,
+): boolean {
+  if (persistence !== "persisted") return false;
+  const queued = attributesOp && state.read(ufsOp, ufsOpKey(mountId, attributesOp));
+  if (queued?.action.kind !== "setAttributes") return true;
+  const { mode, uid, gid } = queued.action;
+  const isQueued = (wanted: number | undefined, is: number | undefined) =>
+    wanted === undefined || wanted === is;
+  return !isQueued(given.mode, mode) || !isQueued(given.uid, uid) || !isQueued(given.gid, gid);
+}
+
+function isSameTime(a: Timestamp, b: Timestamp): boolean {
+  return a.sec === b.sec && a.nsec === b.nsec;
+}

@@ -1,0 +1,50 @@
+/** rename(2) with RENAME_EXCHANGE: two names of one mount, of whatever kind, change their inodes at once. */
+import { longestExchangeName } from "../../../lib/reserved-names.ts";
+import { type Context, refuse } from "../core/context.ts";
+import { needRoomToMove } from "./heights.ts";
+import { exchangeLinks } from "./links.ts";
+import type { Inode, Link } from "../core/model.ts";
+import { needMovable } from "../access/permissions.ts";
+import { ancestorsOf } from "../core/queries.ts";
+import { needStorableName } from "../writeback/ufs-limits.ts";
+import { queueExchange, queueRename, storeMayHold } from "../writeback/queue.ts";
+
+/** A name, what it names, and where it is. */
+interface Named {
+  readonly directory: Inode;
+  readonly inode: Inode;
+  readonly link: Link;
+}
+
+/**
+ * `first` may be moved to the place of `second`, as `rename` has found: two inodes on one mount, `second` not inside
+ * `first`. Here the other half is looked at, and both are moved.
+ */
+export function exchange(context: Context, first: Named, second: Named): void {
+  if (second.inode.mountPoint) refuse("Busy", "the target is a mount point");
+  if (second.inode.kind === "directory" && first.link.parent !== second.link.parent) {
+    for (const ancestor of ancestorsOf(context.state, first.directory.id)) {
+      if (ancestor === second.inode.id)
+        refuse("InvalidArgument", "the source is inside the target");
+    }
+  }
+  needRoomToMove(context, second.inode, second.link, first.link);
+  needStorableName(context.state, second.inode, first.link);
+  needStorableName(context.state, first.inode, { ...first.link, name: longestExchangeName });
+  needMovable(context, moveOf(first, second));
+  needMovable(context, moveOf(second, first));
+  const [holdsFirst, holdsSecond] = [storeMayHold(first.inode), storeMayHold(second.inode)];
+  if (holdsFirst && holdsSecond) queueExchange(context, first, second);
+  else if (holdsFirst) queueRename(context, first.inode, { from: first.link, to: second.link });
+  else if (holdsSecond) queueRename(context, second.inode, { from: second.link, to: first.link });
+  exchangeLinks(context, first, second);
+}
+
+function moveOf(from: Named, to: Named): Parameters<typeof needMovable>[1] {
+  return {
+    sourceParent: from.directory,
+    source: from.inode,
+    targetParent: to.directory,
+    target: to.inode,
+  };
+}

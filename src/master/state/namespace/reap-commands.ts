@@ -1,0 +1,166 @@
+/**
+ * What left the namespace goes for good, in bounded steps. The leader says when (grace, in cluster time); each step looks
+ * again whether the thing is still unused.
+ */
+import type { InodeId } from "../../../lib/ids.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { ScanRange } from "../../metastore/types.ts";
+import { releaseName } from "../writeback/base-versions.ts";
+import { clearExtents } from "../content/truncation.ts";
+import { withoutRunning } from "../content/compaction.ts";
+import {
+  dropContainer,
+  isInodeUnused,
+  reapContainer,
+  retireInode,
+} from "../content/block-files.ts";
+import {
+  type Context,
+  deleteInode,
+  needDirectory,
+  patchInode,
+  patchUnseen,
+  refuse,
+} from "../core/context.ts";
+import { clearStepLimit, isClearedAtOnce } from "../content/extent-rows.ts";
+import {
+  compactKey,
+  containerRange,
+  extentRange,
+  parseGarbageKey,
+  sparseKey,
+  wholeInode,
+  writeIdOfContainer,
+} from "../core/keys.ts";
+import { forgetLocks } from "../sessions/locks.ts";
+import { forgetDirectory, forgetFileLink } from "./links.ts";
+import { type Inode, type Link, trashInodeId } from "../core/model.ts";
+import { ancestorsOf, edgeOf, inodeOf } from "../core/queries.ts";
+import { moveToTrash } from "../tree-ops/removal.ts";
+import { queueForgetAside } from "../writeback/queue.ts";
+import { dropXattrs } from "../access/xattrs.ts";
+
+/** Rows that one `reapGarbage` takes away, roughly; what is left is garbage still. */
+const reapedRows = 2000;
+
+/**
+ * Keys that are no garbage are passed over, and the last ones when the rows of those before are too many. Retained inodes are garbage
+ * anew.
+ */
+export function reapGarbage(
+  context: Context,
+  command: Extract<Command, { kind: "reapGarbage" }>,
+): CommandResult {
+  let left = reapedRows;
+  const retained = new Set(command.retained);
+  for (const key of command.keys) {
+    const garbage = parseGarbageKey(key);
+    if (garbage === undefined || context.state.get(key) === undefined) continue;
+    if (left <= 0) break;
+    left--;
+    if (garbage.writeId !== wholeInode) {
+      reapContainer(context, garbage.inode, garbage.writeId);
+    } else {
+      const of = inodeOf(context.state, garbage.inode);
+      if (retained.has(garbage.inode)) {
+        context.state.delete(key);
+        retireInode(context, garbage.inode);
+        continue;
+      }
+      if (of !== undefined && isInodeUnused(of)) {
+        const reaped = reapInode(context, of);
+        left -= reaped.rows;
+        if (!reaped.isGone) continue;
+      }
+    }
+    context.state.delete(key);
+  }
+  return { ok: true };
+}
+
+/** Takes an inode away with all that it has; of one that has too much a part of it, and then it is not gone. */
+function reapInode(context: Context, of: Inode): { rows: number; isGone: boolean } {
+  if (!isClearedAtOnce(of) || (of.cleared?.pending ?? 0) > 0) {
+    // The steps that take the extents away come first; the inode stays garbage.
+    if (of.extentCount > 0) {
+      const compaction = withoutRunning(of.compaction);
+      patchUnseen(context, of.id, {
+        cleared: clearExtents(context, of),
+        extentCount: 0,
+        compaction,
+      });
+    }
+    return { rows: 1, isGone: false };
+  }
+  const containers = context.state.scan(containersToReap(of.id, false));
+  const isGone = containers.length <= clearStepLimit;
+  if (!isGone) {
+    clearExtents(context, of);
+    patchUnseen(context, of.id, { extentCount: 0, compaction: withoutRunning(of.compaction) });
+  } else if (of.extentCount > 0) {
+    for (const [key] of context.state.scan(extentRange(of))) context.state.delete(key);
+  }
+  for (const [key] of isGone ? containers : containers.slice(0, clearStepLimit)) {
+    dropContainer(context, of.id, writeIdOfContainer(key));
+  }
+  if (isGone) {
+    dropXattrs(context, of);
+    if (of.compaction?.isWanted === true) context.state.delete(compactKey(of.id));
+    if (of.evacuation?.isWanted === true) context.state.delete(sparseKey(of.id));
+    if (of.aside === true) queueForgetAside(context, of.mountId, of.id);
+    forgetLocks(context, of.id);
+    if (of.readers === undefined) deleteInode(context, of.id);
+    else hollowOut(context, of);
+  }
+  return { rows: of.extentCount + 3 * containers.length, isGone };
+}
+
+/** Recorded jobs read the file: its row stays, so that its own lineage can make it again for them. */
+function hollowOut(context: Context, { id }: Inode): void {
+  patchInode(context, id, {
+    ...{ form: "extents", extentCount: 0, source: undefined, aside: undefined, isHollow: true },
+    ...{ persistence: "none", compaction: undefined, evacuation: undefined },
+    ...{ xattrCount: undefined, xattrBytes: undefined, acl: undefined },
+  });
+}
+
+/** The containers of an inode that is reclaimed, one more than go at once. */
+export function containersToReap(inode: InodeId, isWhole: boolean): ScanRange {
+  const range = containerRange(inode);
+  return isWhole ? range : { ...range, limit: clearStepLimit + 1 };
+}
+
+/**
+ * Takes names out of a directory in the trash (or out of the trash itself, once they are empty directories): files lose
+ * the name, directories with names below move to the trash themselves.
+ */
+export function reapTrash(
+  context: Context,
+  command: Extract<Command, { kind: "reapTrash" }>,
+): CommandResult {
+  const directory = needDirectory(context, command.directory);
+  if (!isInTrash(context, directory.id)) {
+    refuse("InvalidArgument", `directory ${directory.id} is not in the trash`);
+  }
+  for (const name of command.names) {
+    const link: Link = { parent: directory.id, name };
+    const found = edgeOf(context.state, link.parent, name);
+    if (found !== undefined) takeOut(context, inodeOf(context.state, found.child)!, link);
+    releaseName(context, link);
+  }
+  return { ok: true };
+}
+
+function isInTrash(context: Context, directory: InodeId): boolean {
+  for (const ancestor of ancestorsOf(context.state, directory)) {
+    if (ancestor === trashInodeId) return true;
+  }
+  return false;
+}
+
+function takeOut(context: Context, child: Inode, link: Link): void {
+  if (child.kind !== "directory") forgetFileLink(context, child, link);
+  else if (child.childCount === 0) forgetDirectory(context, child, link);
+  else if (link.parent !== trashInodeId) moveToTrash(context, child, link);
+}

@@ -1,0 +1,194 @@
+/**
+ * Which rows an entry will look at, as far as that can be told before it is applied: what has left the heap is read ahead by
+ * another thread then, many rows at once, and the event loop goes on. A hint, no more: apply reads what it does not find by
+ * itself, and comes to the same.
+ *
+ * Left out are rows that are nearly always at hand (directories above, mounts, counters), and those of what is new.
+ */
+import type { InodeId, WriteId } from "../../lib/ids.ts";
+import { mostLoweredDirectories } from "../../rpc/protocol/client-commands.ts";
+import type { Command, EntryPayload } from "../../rpc/protocol/commands.ts";
+import type { PointReader, StateWriter } from "../metastore/types.ts";
+import { clearingStep } from "./content/truncation.ts";
+import { decodeExtent } from "./content/extent-rows.ts";
+import {
+  allLeasesRange,
+  clearingKey,
+  containerKey,
+  draftRange,
+  edgeKey,
+  extentKey,
+  inodeAtEnd,
+  inodeKey,
+  keptKey,
+  leaseRange,
+  lockerRange,
+  lockKey,
+  parentKey,
+  parseGarbageKey,
+  policyRowKey,
+  retainedRange,
+  ufsOpKey,
+  wholeInode,
+  writeIdOfContainer,
+} from "./core/keys.ts";
+import { clearing, type Link } from "./core/model.ts";
+import { mostLeasesSeen } from "./mounts/commands.ts";
+import { containerOf, edgeOf, inodeOf } from "./core/queries.ts";
+import { containersToReap } from "./namespace/reap-commands.ts";
+import { closeStepLimit } from "./sessions/commands.ts";
+
+interface ContainerName {
+  readonly inode: InodeId;
+  readonly writeId: WriteId;
+}
+
+function keyOf({ inode, writeId }: ContainerName): string {
+  return containerKey(inode, writeId);
+}
+
+/** What the commands of one entry are about. */
+export class RowsAhead {
+  readonly #commands: readonly Command[];
+  readonly #names: Link[] = [];
+  readonly #inodes = new Set<InodeId>();
+  readonly #containers: ContainerName[] = [];
+  readonly #garbage: string[] = [];
+  /** Have locks that end. */
+  readonly #locked: InodeId[] = [];
+
+  constructor({ requests }: EntryPayload) {
+    // Of new files there is nothing to be read, and most commands make some.
+    this.#commands = requests.flatMap(({ commands }) =>
+      commands.filter(({ kind }) => kind !== "create"),
+    );
+    for (const command of this.#commands) this.#add(command);
+  }
+
+  #add(command: Command): void {
+    if ("inode" in command) this.#inodes.add(command.inode);
+    if ("parent" in command) this.#names.push(command);
+    if ("names" in command) {
+      for (const name of command.names) this.#names.push({ parent: command.directory, name });
+    }
+    if ("containers" in command) for (const each of command.containers) this.#addContainer(each);
+    if (command.kind === "rename") {
+      const { sourceParent, sourceName, targetParent, targetName } = command;
+      this.#names.push({ parent: sourceParent, name: sourceName });
+      this.#names.push({ parent: targetParent, name: targetName });
+    } else if (command.kind === "lowerHeight") {
+      const below = command.below.slice(0, mostLoweredDirectories);
+      for (const inode of [command.directory, ...below]) this.#inodes.add(inode);
+    } else if (command.kind === "moveExtents") {
+      const from = new Set(command.extents.map(({ writeId }) => writeId));
+      for (const writeId of from) this.#containers.push({ inode: command.inode, writeId });
+    } else if (command.kind === "touchAtimes") {
+      for (const { inode } of command.reads) this.#inodes.add(inode);
+    } else if (command.kind === "loadPage") {
+      const listed = [...command.entries, ...(command.missing ?? [])];
+      for (const { name } of listed) this.#names.push({ parent: command.directory, name });
+    } else if (command.kind === "reapGarbage") {
+      for (const key of command.keys) this.#addGarbage(key);
+    }
+  }
+
+  #addContainer(of: ContainerName): void {
+    this.#containers.push(of);
+    this.#inodes.add(of.inode);
+  }
+
+  #addGarbage(key: string): void {
+    const garbage = parseGarbageKey(key);
+    if (garbage === undefined) return;
+    this.#garbage.push(key);
+    if (garbage.writeId === wholeInode) this.#inodes.add(garbage.inode);
+    else this.#addContainer(garbage);
+  }
+
+  /** The rows that the commands name themselves; `rangesOf` looks at some of them. */
+  named(): string[] {
+    return [
+      ...this.#garbage,
+      ...this.#names.map(({ parent, name }) => edgeKey(parent, name)),
+      ...Array.from(this.#inodes, inodeKey),
+      ...this.#containers.map(keyOf),
+    ];
+  }
+
+  /**
+   * Those that follow from them, in steps: the rows of each are to be at hand when the next one is asked for. The ranges of
+   * `rangesOf` must be loaded, and the state stand just before the entry.
+   */
+  *following(state: StateWriter): Generator<readonly string[], void, undefined> {
+    if (this.#commands.length === 0) return;
+    const known = this.#containers.length;
+    for (const command of this.#commands) this.#addFound(command, state);
+    for (const { parent, name } of this.#names) {
+      const child = edgeOf(state, parent, name)?.child;
+      if (child !== undefined) this.#inodes.add(child);
+    }
+    yield [
+      ...Array.from(this.#inodes, inodeKey),
+      ...this.#containers.slice(known).map(keyOf),
+      ...this.#locked.map(lockKey),
+      ...this.#commands.flatMap((command) => movedBy(state, command)),
+    ];
+    yield [
+      ...Array.from(this.#inodes, (inode) => besides(state, inode)).flat(),
+      ...this.#containers.flatMap(({ inode, writeId }) => {
+        const keepers = containerOf(state, inode, writeId)?.keepers ?? [];
+        return keepers.map((worker) => keptKey(worker, inode, writeId));
+      }),
+    ];
+  }
+
+  /** What a command finds in its ranges. */
+  #addFound(command: Command, state: StateWriter): void {
+    if (command.kind === "closeSession") {
+      for (const range of [leaseRange, draftRange, retainedRange]) {
+        const held = state.scan({ ...range(command.session), limit: closeStepLimit });
+        for (const [key] of held) this.#inodes.add(inodeAtEnd(key));
+      }
+      const lockers = state.scan({ ...lockerRange(command.session), limit: closeStepLimit });
+      for (const [key] of lockers) this.#locked.push(inodeAtEnd(key));
+    } else if (command.kind === "updateMount" && command.readOnly === true) {
+      const leases = state.scan({ ...allLeasesRange, limit: mostLeasesSeen });
+      for (const [key] of leases) this.#inodes.add(inodeAtEnd(key));
+    } else if (command.kind === "reapGarbage") {
+      for (const key of command.keys) {
+        const garbage = parseGarbageKey(key);
+        if (garbage?.writeId !== wholeInode) continue;
+        const { inode } = garbage;
+        for (const [of] of state.scan(containersToReap(inode, false))) {
+          this.#containers.push({ inode, writeId: writeIdOfContainer(of) });
+        }
+      }
+    } else if (command.kind === "clearExtents") {
+      const { inode, generation } = command;
+      const from = state.read(clearing, clearingKey(inode, generation))?.from;
+      if (from === undefined || inodeOf(state, inode) === undefined) return;
+      const extents = state.scan(clearingStep({ inode, generation, from })).map(decodeExtent);
+      for (const writeId of new Set(extents.map((each) => each.writeId))) {
+        this.#containers.push({ inode, writeId });
+      }
+    }
+  }
+}
+
+/** The rows of the extents that a command moves. */
+function movedBy(reader: PointReader, command: Command): string[] {
+  if (command.kind !== "moveExtents") return [];
+  const of = inodeOf(reader, command.inode);
+  return of ? command.extents.map(({ fileOffset }) => extentKey(of, fileOffset)) : [];
+}
+
+/** Rows that an inode has beside its own. */
+function besides(reader: PointReader, id: InodeId): string[] {
+  const of = inodeOf(reader, id);
+  if (of === undefined) return [];
+  const keys: string[] = [];
+  if (of.link === undefined && of.nlink > 0) keys.push(parentKey(id));
+  if (of.policies !== undefined) keys.push(policyRowKey(id));
+  if (of.persistOp !== undefined) keys.push(ufsOpKey(of.mountId, of.persistOp));
+  return keys;
+}

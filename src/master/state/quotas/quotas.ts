@@ -1,0 +1,82 @@
+/**
+ * Quotas: what may lie below a directory, nested as directories are. A command is refused that leaves a total above a
+ * limit and has raised it; so what was above the limit before may shrink, and move within. What only takes names away is
+ * never refused, though a file may come to count in another directory by it: that of its next name.
+ */
+import type { Command } from "../../../rpc/protocol/commands.ts";
+import { type Quota, type Usage, wholeUsage } from "../../../rpc/protocol/namespace.ts";
+import { type Context, refuse } from "../core/context.ts";
+import type { InodeId } from "../../../lib/ids.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { bitOf, ownPolicy } from "../policies/path-policies.ts";
+import { firstLinkOf, inodeOf, pathOf } from "../core/queries.ts";
+import { noUsage } from "./usage.ts";
+import type { LedgerMark } from "./usage-ledger.ts";
+
+/** Commands that may fail for a quota. */
+export const limitedCommands: ReadonlySet<Command["kind"]> = new Set([
+  "create",
+  "link",
+  "rename",
+  "truncate",
+  "commit",
+  "mount",
+  "recordLineage",
+]);
+
+/** Refuses with `QuotaExceeded` what was done since the mark. */
+export function needQuotas(context: Context, since: LedgerMark): void {
+  for (const { directory, quota, total, change } of context.usage.grownSince(since)) {
+    const flaw = excess(quota, total, change);
+    if (flaw === undefined) continue;
+    const path = pathOf(context.state, directory) ?? "";
+    refuse("QuotaExceeded", `the quota of "${path}" is ${flaw}`);
+  }
+}
+
+function excess(limit: Quota, of: Usage, by: Usage): string | undefined {
+  const [total, change] = [wholeUsage(of), wholeUsage(by)];
+  if (limit.bytes !== undefined && change.bytes > 0 && total.bytes > limit.bytes) {
+    const before = total.bytes - change.bytes;
+    return `${limit.bytes} bytes, ${before} are used, ${change.bytes} more were wanted`;
+  }
+  const inodes = total.files + total.directories;
+  const more = change.files + change.directories;
+  if (limit.inodes !== undefined && more > 0 && inodes > limit.inodes) {
+    return `${limit.inodes} inodes, ${inodes - more} are used, ${more} more were wanted`;
+  }
+  return undefined;
+}
+
+/** What a quota allows, and what is used of it. */
+export interface Room {
+  readonly limit: number;
+  readonly used: number;
+}
+
+/** Of the quotas that hold for an inode those that leave the least room, for bytes and for inodes. */
+export function tightestQuotas(
+  reader: PointReader,
+  inode: InodeId,
+): { readonly bytes: Room | undefined; readonly inodes: Room | undefined } {
+  let bytes: Room | undefined;
+  let inodes: Room | undefined;
+  for (
+    let at: InodeId | undefined = inode;
+    at !== undefined;
+    at = firstLinkOf(reader, at)?.parent
+  ) {
+    const of = inodeOf(reader, at);
+    if (of === undefined || ((of.policies ?? 0) & bitOf("quota")) === 0) continue;
+    const { quota } = ownPolicy(reader, of)!;
+    const usage = wholeUsage(of.usage ?? noUsage);
+    bytes = tighter(bytes, quota?.bytes, usage.bytes);
+    inodes = tighter(inodes, quota?.inodes, usage.files + usage.directories);
+  }
+  return { bytes, inodes };
+}
+
+function tighter(known: Room | undefined, limit: number | undefined, used: number) {
+  if (limit === undefined) return known;
+  return known === undefined || limit - used < known.limit - known.used ? { limit, used } : known;
+}

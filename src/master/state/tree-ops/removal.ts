@@ -1,0 +1,182 @@
+/**
+ * Removal of a directory and everything below it. Normally a tree operation unlinks the names one
+ * by one, so that only objects known to Weir are deleted from the UFS. A tree that exists only in
+ * the cache goes to the trash in one command, if permissions and hard links allow that.
+ *
+ * Invariants
+ * 1. What is taken out is what the caller of the operation could take out by himself, by the rules for each of the directories:
+ *    to read, write and search it, and the sticky bit. What he may not stays, with all directories above it.
+ * 2. A step takes nothing out of directories that are not below the root of its operation any more.
+ */
+import type { InodeId } from "../../../lib/ids.ts";
+import { isKeptBySticky, permission } from "../../../rpc/posix/access.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { TreeWork } from "../../../rpc/protocol/namespace.ts";
+import { type Context, needWritable, Refusal, refuse } from "../core/context.ts";
+import { hasImmutablePaths } from "../policies/immutable.ts";
+import { treeDirectoryKey } from "../core/keys.ts";
+import { dropFileLink, moveLink, needEdge } from "../namespace/links.ts";
+import { type Inode, type Link, type TreeOp, trashInodeId } from "../core/model.ts";
+import { dropDirectory, needWritableDirectory } from "../namespace/commands.ts";
+import { needRemovable, needSearch } from "../access/permissions.ts";
+import { ancestorsOf, edgeOf, inodeOf, may, mountOf, mountsOf } from "../core/queries.ts";
+import { beginTreeOp, hasRoomForTreeOp, TreeProgress } from "./progress.ts";
+import { storeMayHold } from "../writeback/queue.ts";
+
+type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+type Removal = Extract<TreeWork, { kind: "remove" }>;
+
+/** Result: `id` is the operation that goes on with it; absent: it is gone. */
+export function deleteTree(context: Context, command: Of<"deleteTree">): CommandResult {
+  const parent = needWritableDirectory(context, command.parent);
+  const name: Link = { parent: parent.id, name: command.name };
+  const child = inodeOf(context.state, needEdge(context, parent, command.name).child)!;
+  needRemovable(context, parent, child);
+  if (child.kind !== "directory") {
+    dropFileLink(context, child, name);
+    return { ok: true };
+  }
+  needNoMountBelow(context, child);
+  const obstacle = obstacleOf(context, child);
+  if (obstacle === undefined) {
+    if (child.childCount === 0) dropDirectory(context, child, name);
+    else moveToTrash(context, child, name);
+    return { ok: true };
+  }
+  const isInSteps = command.inSteps === true;
+  if (!isInSteps || !hasRoomForTreeOp(context)) refuse("NotEmpty", obstacle);
+  const work = { kind: "remove", ...name } as const;
+  return { ok: true, id: beginTreeOp(context, { root: child.id, isTree: true, work }) };
+}
+
+function needNoMountBelow({ state }: Context, directory: Inode): void {
+  for (const mount of mountsOf(state)) {
+    for (const ancestor of ancestorsOf(state, mount.root)) {
+      if (ancestor === directory.id) refuse("Busy", `"${mount.uri}" is mounted there`);
+    }
+  }
+}
+
+/** Why the directory cannot go with all that is in it. */
+function obstacleOf(context: Context, directory: Inode): string | undefined {
+  if (directory.childCount === 0 && directory.loaded) return undefined;
+  if (hasImmutablePaths(context.state)) return "it may contain an immutable path";
+  if (context.caller !== undefined && !mayTakeAll(context, directory)) {
+    return "all but the superuser remove the names in it first";
+  }
+  if (storeMayHold(directory)) return "names in the UFS are removed one by one";
+  if ((mountOf(context.state, directory.mountId)?.hardLinks ?? 0) > 0) {
+    return "the mount has hard links, so names are removed one by one";
+  }
+  return undefined;
+}
+
+/** Whether it has names of files alone, and the caller may take out all of them, whosever they are. */
+function mayTakeAll(context: Context, directory: Inode): boolean {
+  const { state, caller } = context;
+  if (!directory.loaded || directory.nlink > 2) return false;
+  const everybodys = { uid: Number.NaN };
+  if (isKeptBySticky(caller, directory, everybodys)) return false;
+  return may(state, caller, directory, permission.read | permission.write | permission.execute);
+}
+
+/** Moves a directory out of the tree; it is reaped in the background. */
+export function moveToTrash(context: Context, child: Inode, name: Link): void {
+  const to: Link = { parent: trashInodeId, name: String(child.id) };
+  moveLink(context, child, { from: name, to, isShown: false });
+  context.notes.events.push({ kind: "trashAdded" });
+}
+
+/** A step of a removal that is under way; see `stepTreeOp`. */
+export function stepRemoval(
+  context: Context,
+  command: Of<"stepTreeOp">,
+  of: TreeOp,
+  work: Removal,
+): CommandResult {
+  const { treeOp: id, directory, names, error, last } = command;
+  const key = treeDirectoryKey(id, of.root);
+  if (context.state.get(key) === undefined) refuse("Stale", `operation ${id} is over`);
+  const isRunning = of.state === "running";
+  const progress = new TreeProgress(context, id, of);
+  if (names.length === 0 && error === undefined) progress.forgetFailures();
+  if (error !== undefined) progress.fail(directory, "Unavailable", error);
+  const isOfRoot = directory === work.parent;
+  const found = inodeOf(context.state, directory);
+  const asCaller = { ...context, caller: of.caller };
+  const isOfTree = isOfRoot || isBelow(context, directory, of.root);
+  if (isRunning && found !== undefined && isOfTree) {
+    for (const name of names) {
+      const child = edgeOf(context.state, directory, name)?.child;
+      if (child === undefined || (isOfRoot && child !== of.root)) continue;
+      const isTold = last && (isOfRoot || mayEmpty(asCaller, found));
+      takeOut(asCaller, { directory: found, name, child, last, isTold }, progress);
+    }
+  }
+  const isGone = edgeOf(context.state, work.parent, work.name)?.child !== of.root;
+  const isOver = !isRunning || isGone || (isOfRoot && last);
+  if (isOver && isRunning && !isGone && !progress.hasFailures) {
+    progress.fail(of.root, "NotEmpty", "names came to it while others were removed");
+  }
+  if (isOver) {
+    context.state.delete(key);
+    progress.openDirectories--;
+  }
+  progress.put();
+  return { ok: true, id: progress.openDirectories };
+}
+
+function isBelow(context: Context, directory: InodeId, root: InodeId): boolean {
+  for (const ancestor of ancestorsOf(context.state, directory)) if (ancestor === root) return true;
+  return false;
+}
+
+interface Named {
+  readonly directory: Inode;
+  readonly name: string;
+  readonly child: InodeId;
+  /** It is not tried again. */
+  readonly last: boolean;
+  /** If it stays, that is told; else the directory itself is told of. */
+  readonly isTold: boolean;
+}
+
+/** Takes out what can go now: of directories that have others in them these are first. */
+function takeOut(context: Context, of: Named, progress: TreeProgress): void {
+  const { directory, name, last, isTold } = of;
+  const child = inodeOf(context.state, of.child)!;
+  const isFull = child.kind === "directory" && (child.childCount > 0 || !child.loaded);
+  const link: Link = { parent: directory.id, name };
+  try {
+    if (child.mountPoint) refuse("Busy", "it is a mount point");
+    if (isFull && obstacleOf(context, child) !== undefined) {
+      if (last) needOpen(context, child);
+      return;
+    }
+    needWritable(context, directory);
+    needSearch(context, directory);
+    needRemovable(context, directory, child);
+    if (isFull && child.nlink > 2) needNoMountBelow(context, child);
+  } catch (thrown) {
+    if (!(thrown instanceof Refusal)) throw thrown;
+    if (isTold) progress.fail(child.id, thrown.code, thrown.detail);
+    return;
+  }
+  if (isFull) moveToTrash(context, child, link);
+  else if (child.kind === "directory") dropDirectory(context, child, link);
+  else dropFileLink(context, child, link);
+  progress.done += 1 + (isFull ? child.childCount : 0);
+}
+
+/** Refuses a directory that was left alone since the caller may not take names out of it; else these names were told. */
+function needOpen(context: Context, directory: Inode): void {
+  if (mayEmpty(context, directory)) return;
+  refuse("PermissionDenied", "it is not empty, and who asked may not take names out of it");
+}
+
+/** Whether the caller may take names out of the directory, as far as they are not kept by its sticky bit. */
+function mayEmpty({ state, caller }: Context, directory: Inode): boolean {
+  const all = permission.read | permission.write | permission.execute;
+  return may(state, caller, directory, all);
+}

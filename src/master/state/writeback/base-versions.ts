@@ -1,0 +1,128 @@
+/**
+ * Base versions: for each name, the object that Weir last saw or put there. Write-back replaces,
+ * moves and deletes only that object. Directories have no base version.
+ *
+ * Invariants
+ * 1. A row describes the UFS as of the operations that have ended, not the namespace. It changes
+ *    only when the namespace adopts a listed object, or when an operation on the name runs.
+ * 2. A row exists only while the namespace has the name or a queued operation takes it away.
+ */
+import type { InodeId } from "../../../lib/ids.ts";
+import { isExchangePath } from "../../../lib/reserved-names.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { Command } from "../../../rpc/protocol/commands.ts";
+import {
+  type BaseVersion,
+  baseVersion,
+  type ObjectVersion,
+} from "../../../rpc/protocol/conflicts.ts";
+import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { type Context, refuse } from "../core/context.ts";
+import { baseKey, conflictKey, tombKey } from "../core/keys.ts";
+import { conflict, type Link, type UfsOp } from "../core/model.ts";
+import { edgeOf, ufsOpOf } from "../core/queries.ts";
+
+const absent: BaseVersion = { object: undefined, target: undefined, uploads: [] };
+/** Temporary names of exchanges are unique, and belong to no directory of the namespace. */
+const noDirectory = 0 as InodeId;
+/** Unacknowledged uploads kept from each end of the list: the first may predate a long outage. */
+const keptUploads = 8;
+
+export function baseOf(reader: PointReader, { parent, name }: Link): BaseVersion {
+  return reader.read(baseVersion, baseKey(parent, name)) ?? absent;
+}
+
+/** The name that an operation reads or removes. Only a rename has another target. */
+export function sourceNameOf({ action, directories }: UfsOp): Link {
+  return linkAt(directories[0], action.kind === "rename" ? action.from : action.path);
+}
+
+/** The name that an operation writes. */
+export function targetNameOf(op: UfsOp): Link {
+  return linkAt(op.directories.at(-1), targetPathOf(op));
+}
+
+export function targetPathOf({ action }: UfsOp): string {
+  return action.kind === "rename" ? action.to : action.path;
+}
+
+function linkAt(directory: InodeId | undefined, path: string): Link {
+  const name = path.slice(path.lastIndexOf("/") + 1);
+  return { parent: isExchangePath(name) ? noDirectory : (directory ?? noDirectory), name };
+}
+
+function putBase({ state }: Context, { parent, name }: Link, base: Partial<BaseVersion>): void {
+  state.write(baseVersion, baseKey(parent, name), { ...absent, ...base });
+}
+
+export function dropBase({ state }: Context, { parent, name }: Link): void {
+  const key = baseKey(parent, name);
+  if (state.get(key) !== undefined) state.delete(key);
+}
+
+/** Records that the namespace now shows a listed object. */
+export function adoptBase(context: Context, link: Link, entry: UfsEntry): void {
+  const { kind, fingerprint, size, mtime, mode, target } = entry;
+  if (kind === "directory") return;
+  putBase(
+    context,
+    link,
+    kind === "symlink" ? { target } : { object: { fingerprint, size, mtime, mode } },
+  );
+}
+
+/** Drops the base version and the conflict record of a name that is no longer in use. */
+export function releaseName(context: Context, link: Link): void {
+  const { parent, name } = link;
+  if (parent === noDirectory || edgeOf(context.state, parent, name) !== undefined) return;
+  if (context.state.get(tombKey(parent, name)) !== undefined) return;
+  dropBase(context, link);
+  const key = conflictKey(parent, name);
+  // That record explains why the name disappears.
+  const kind = context.state.read(conflict, key)?.kind;
+  if (kind !== undefined && kind !== "notLinked") context.state.delete(key);
+}
+
+/** Records an upload before it starts, so that any later leader recognises its object. */
+export function ufsAttempt(
+  context: Context,
+  { op: id, size, mtime }: Extract<Command, { kind: "ufsAttempt" }>,
+): CommandResult {
+  const op = ufsOpOf(context.state, id);
+  if (op?.action.kind !== "persist") refuse("NotFound", `no upload ${id} is queued`);
+  const link = targetNameOf(op);
+  const base = baseOf(context.state, link);
+  const uploads = [...base.uploads, { size, mtime }];
+  if (uploads.length > 2 * keptUploads) uploads.splice(keptUploads, 1);
+  putBase(context, link, { ...base, uploads });
+  return { ok: true };
+}
+
+/** Updates the base versions for an operation that a worker has finished or skipped. */
+export function advanceBase(
+  context: Context,
+  op: UfsOp,
+  done: {
+    readonly fingerprint?: string | undefined;
+    readonly stored?: ObjectVersion | undefined;
+    readonly skipped?: boolean | undefined;
+  },
+): void {
+  const { action } = op;
+  const { fingerprint, stored, skipped = false } = done;
+  const link = sourceNameOf(op);
+  const base = baseOf(context.state, link);
+  if (action.kind === "delete" || action.kind === "rename") dropBase(context, link);
+  if (skipped || action.kind === "delete" || op.isOutdated === true) return;
+  const put = (now: Partial<BaseVersion>) => putBase(context, targetNameOf(op), now);
+  let { copyOf } = base;
+  if (action.kind === "persist") copyOf = action.primary ? undefined : action.version;
+  if (stored !== undefined)
+    put({ object: { ...stored, mode: stored.mode ?? base.object?.mode }, copyOf });
+  else if (action.kind === "symlink") put({ target: action.target });
+  else if (action.kind === "rename" && base !== absent) put(base);
+  else if (action.kind === "migrate" && fingerprint !== undefined && base.object !== undefined) {
+    put({ object: { ...base.object, fingerprint } });
+  }
+}

@@ -1,0 +1,260 @@
+/**
+ * Conflicts between write-back and changes made to a UFS from outside.
+ *
+ * The outside version keeps the name. Weir's use of that name becomes `NAME.conflict-N`, in the
+ * namespace and in every queued operation at once, and the operation runs again. The queue stays
+ * consistent whatever it holds, because one name is substituted for another throughout. The inode
+ * is the same, so open descriptors and other hard links follow Weir's version.
+ */
+import type { UfsOpId } from "../../../lib/ids.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { Command } from "../../../rpc/protocol/commands.ts";
+import { type ConflictKind, substitutePrefix } from "../../../rpc/protocol/conflicts.ts";
+import { maxNameBytes } from "../../../rpc/protocol/namespace.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { dropBase, sourceNameOf, targetNameOf, targetPathOf } from "./base-versions.ts";
+import { type Context, patchInode, refuse } from "../core/context.ts";
+import { conflictKey, conflictPrefix, ufsOpKey } from "../core/keys.ts";
+import { moveLink } from "../namespace/links.ts";
+import { type Conflict, conflict, type Link, type UfsOp, ufsOp } from "../core/model.ts";
+import { enterName, leaveName } from "./pending-names.ts";
+import {
+  edgeOf,
+  firstLinkOf,
+  inodeOf,
+  linksOf,
+  mountOf,
+  nextId,
+  ufsOpOf,
+} from "../core/queries.ts";
+import { queueMake, queuePersist, takeOut, writeFurtherName } from "./queue.ts";
+
+type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+
+/** Beyond this a path may be near the limit of its UFS, so a conflict name must not lengthen it. */
+const longPathBytes = 700;
+
+/** The name for a conflict copy of the last component of `path`; `serial` makes it unique. */
+export function conflictName(path: string, serial: number, label = "conflict"): string {
+  // Names that begin with "%" may be escaped keys, which cannot take a suffix.
+  const name = nameOf(path).replace(/^%/, "_");
+  const suffix = `.${label}-${serial}`;
+  const maxBytes = path.length > longPathBytes ? name.length : maxNameBytes;
+  let end = Math.max(1, maxBytes - suffix.length);
+  // Do not cut a UTF-8 sequence.
+  while (end > 0 && (name.charCodeAt(end) & 0xc0) === 0x80) end--;
+  return name.slice(0, end) + suffix;
+}
+
+export function conflictOf(reader: PointReader, { parent, name }: Link): Conflict | undefined {
+  return reader.read(conflict, conflictKey(parent, name));
+}
+
+/** Reports a conflict under a name, until that name is removed or the report is dismissed. */
+export function recordConflict(
+  context: Context,
+  { parent, name }: Link,
+  fields: Pick<Conflict, "kind" | "mountId" | "path">,
+): void {
+  const record = { ...fields, parent, name, at: context.wallTime };
+  context.state.write(conflict, conflictKey(parent, name), record);
+}
+
+export function dismissConflicts(context: Context, { ids }: Of<"dismissConflicts">): CommandResult {
+  if (context.caller !== undefined)
+    refuse("NotPermitted", "only the superuser dismisses conflicts");
+  for (const key of ids.map((id) => conflictPrefix + id)) {
+    if (context.state.get(key) !== undefined) context.state.delete(key);
+  }
+  return { ok: true };
+}
+
+/** Follows one name through queued operations, in their order, while its parents are renamed. */
+export class NameTracker {
+  /** Undefined once its directory is removed. */
+  path: string | undefined;
+
+  constructor(path: string) {
+    this.path = path;
+  }
+
+  /** Returns the path before this operation if the operation uses or changes that path. */
+  step({ action }: UfsOp): string | undefined {
+    const { path } = this;
+    if (path === undefined) return undefined;
+    if (action.kind === "rename") {
+      if (!path.startsWith(`${action.from}/`)) {
+        return isWithin(action.from, path) || isWithin(action.to, path) ? path : undefined;
+      }
+      this.path = action.to + path.slice(action.from.length);
+      return path;
+    }
+    if (action.kind === "delete" && path.startsWith(`${action.path}/`)) {
+      this.path = undefined;
+      return path;
+    }
+    const reads = action.kind === "persist" ? action.reads : undefined;
+    return isWithin(action.path, path) || isWithin(reads ?? "", path) ? path : undefined;
+  }
+}
+
+/** Resolves what a worker found in the way of an operation. `Stale`: it is resolved already. */
+export function ufsConflict(context: Context, command: Of<"ufsConflict">): CommandResult {
+  const op = ufsOpOf(context.state, command.op);
+  const { reason, path } = command.obstacle;
+  if (op === undefined || path === "" || !isWithin(targetPathOf(op), path)) {
+    refuse("Stale", `operation ${command.op} no longer writes "${path}"`);
+  }
+  if (reason !== "baseLost") divertName(context, op, { ...command, path });
+  else salvage(context, op, command);
+  return { ok: true };
+}
+
+/** Handles an upload that needs bytes of an object which was replaced or deleted from outside. */
+function salvage(context: Context, op: UfsOp, command: Of<"ufsConflict">): void {
+  const { action, mountId } = op;
+  const file = action.kind === "persist" ? inodeOf(context.state, action.inode) : undefined;
+  if (action.kind !== "persist" || file?.source === undefined) {
+    refuse("Stale", `operation ${op.id} no longer reads the UFS`);
+  }
+  if (file.form === "source") {
+    // No byte of it was written through Weir. The next listing shows what the UFS has instead.
+    takeOut(context, op);
+    if (file.persistOp === op.id) {
+      patchInode(context, file.id, { persistence: "persisted", persistOp: undefined });
+    }
+    if (!action.primary) recordSkipped(context, op, "notLinked");
+    return;
+  }
+  putOp(context, { ...op, action: { ...action, salvage: true } });
+  const known = conflictOf(context.state, targetNameOf(op));
+  const isCopy = known?.kind === "copy" || known?.kind === "partialCopy";
+  if (!isCopy) divertName(context, op, { ...command, path: action.path });
+  const link = firstLinkOf(context.state, file.id);
+  const path = isCopy ? known.path : action.path;
+  if (link !== undefined) recordConflict(context, link, { kind: "partialCopy", mountId, path });
+}
+
+/**
+ * Substitutes a conflict name for `path`, the target of `op` or a directory above it. `affected`
+ * lists the operations up to `scannedUpTo` that a `NameTracker` reports; later ones are read here.
+ */
+function divertName(
+  context: Context,
+  op: UfsOp,
+  scan: Pick<Of<"ufsConflict">, "obstacle" | "affected" | "scannedUpTo"> & {
+    readonly path: string;
+  },
+): void {
+  const { state } = context;
+  const { mountId } = op;
+  const ids = new Set([...scan.affected, op.id]);
+  for (let id = scan.scannedUpTo + 1; id < nextId(state, "UfsOp"); id++) ids.add(id as UfsOpId);
+  const tracker = new NameTracker(scan.path);
+  const uses = [...ids]
+    .sort((a, b) => a - b)
+    .flatMap((id) => {
+      const each = state.read(ufsOp, ufsOpKey(mountId, id));
+      const path = each && tracker.step(each);
+      return path === undefined ? [] : [{ id, path }];
+    });
+  const from = tracker.path === undefined ? undefined : linkAt(state, op, tracker.path);
+  const isRefused = scan.obstacle.reason === "refused";
+  let serial: number = op.id;
+  let name: string;
+  do name = isRefused ? `${substitutePrefix}${serial++}` : conflictName(scan.path, serial++);
+  while (name === nameOf(scan.path) || (from && edgeOf(state, from.parent, name)) !== undefined);
+
+  if (scan.path === targetPathOf(op)) dropBase(context, targetNameOf(op));
+  for (const { id, path } of uses) {
+    substitute(context, state.read(ufsOp, ufsOpKey(mountId, id))!, { path, name });
+  }
+  const edge = from && edgeOf(state, from.parent, from.name);
+  const ours = edge && inodeOf(state, edge.child);
+  if (from === undefined || ours?.mountId !== mountId) return;
+  const to = { parent: from.parent, name };
+  moveLink(context, ours, { from, to, isShown: true });
+  recordConflict(context, to, { kind: isRefused ? "refused" : "copy", mountId, path: scan.path });
+}
+
+/** Rewrites one operation so that the last component of `path` is `name`. */
+function substitute(
+  context: Context,
+  op: UfsOp,
+  { path, name }: { path: string; name: string },
+): void {
+  const instead = (each: string) =>
+    isWithin(each, path) ? siblingPath(path, name) + each.slice(path.length) : each;
+  const { action } = op;
+  let changed = op;
+  const paths = {
+    tomb: action.kind === "rename" ? action.from : action.path,
+    arrival: targetPathOf(op),
+  };
+  for (const role of ["tomb", "arrival"] as const) {
+    if (op[role] === undefined || paths[role] !== path) continue;
+    leaveName(context, op, role);
+    const named = { [role]: { ...op[role], name }, [`${role}Chain`]: undefined };
+    changed = enterName(context, { ...changed, ...named }, role);
+  }
+  if (action.kind === "rename") {
+    putOp(context, {
+      ...changed,
+      action: { ...action, from: instead(action.from), to: instead(action.to) },
+    });
+    return;
+  }
+  const reads = action.kind === "persist" ? { reads: action.reads && instead(action.reads) } : {};
+  putOp(context, { ...changed, action: { ...action, ...reads, path: instead(action.path) } });
+}
+
+/** Follows up a delete or rename that was skipped because its base version is gone. */
+export function afterSkipped(context: Context, op: UfsOp): void {
+  const { action } = op;
+  if (action.kind === "delete") recordSkipped(context, op, "notDeleted");
+  if (action.kind !== "rename") return;
+  recordSkipped(context, op, "notRenamed");
+  // Weir's version still belongs under the new name. A dirty file gets there by its own upload.
+  const moved = inodeOf(context.state, action.inode);
+  if (moved?.kind === "symlink") {
+    queueMake(context, moved);
+    for (const link of linksOf(context.state, moved.id).slice(1))
+      writeFurtherName(context, moved, link);
+  } else if (moved?.kind === "file" && moved.persistedVersion === moved.version) {
+    queuePersist(context, moved);
+  }
+}
+
+function recordSkipped(context: Context, op: UfsOp, kind: ConflictKind): void {
+  const { action, mountId } = op;
+  const path = action.kind === "rename" ? action.from : action.path;
+  recordConflict(context, sourceNameOf(op), { kind, mountId, path });
+}
+
+export function putOp(context: Context, op: UfsOp): void {
+  context.state.write(ufsOp, ufsOpKey(op.mountId, op.id), op);
+  context.notes.events.push({ kind: "ufsOpChanged", mount: op.mountId, op: op.id });
+}
+
+/** Resolves a path below a mount in the namespace; undefined if its directory does not exist. */
+export function linkAt(
+  reader: PointReader,
+  { mountId }: Pick<UfsOp, "mountId">,
+  path: string,
+): Link | undefined {
+  let parent = mountOf(reader, mountId)?.root;
+  for (const name of path.split("/").slice(0, -1)) parent &&= edgeOf(reader, parent, name)?.child;
+  return parent === undefined ? undefined : { parent, name: nameOf(path) };
+}
+
+export function nameOf(path: string): string {
+  return path.slice(path.lastIndexOf("/") + 1);
+}
+
+export function siblingPath(path: string, name: string): string {
+  return path.slice(0, path.lastIndexOf("/") + 1) + name;
+}
+
+function isWithin(path: string, other: string): boolean {
+  return path === other || path.startsWith(`${other}/`);
+}

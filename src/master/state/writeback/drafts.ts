@@ -1,0 +1,110 @@
+/**
+ * Drafts: files that a writer has created or emptied and has not finished. The write lease cannot
+ * express this, because it also ends at every FLUSH, when the writer idles, and on recall.
+ *
+ * A `new` draft has nothing in the UFS to destroy, and ends when it is flushed with data. An
+ * `overwrite` ends only by `endDraft` or with its session.
+ *
+ * Invariants
+ * 1. `draft/<session>/<inode>` exists exactly if the inode's draft names the session.
+ * 2. No version of an unfinished overwrite, and no empty draft, is written to the UFS.
+ */
+import type { InodeId } from "../../../lib/ids.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { Command } from "../../../rpc/protocol/commands.ts";
+import { retireInode } from "../content/block-files.ts";
+import { type Context, needInode, patchInode } from "../core/context.ts";
+import { draftKey, ufsOpKey } from "../core/keys.ts";
+import { endLease } from "../content/leases.ts";
+import { type Inode, presence, ufsOp } from "../core/model.ts";
+import { oldObjectOf, restoreFromUfs } from "./old-objects.ts";
+import { inodeOf, statusOf } from "../core/queries.ts";
+import { persistByWriteType, storeMayHold } from "./queue.ts";
+
+type EndDraft = Extract<Command, { kind: "endDraft" }>;
+
+/** Starts a draft of a file that was just created or emptied, or takes over another session's. */
+export function beginDraft(context: Context, id: InodeId): Inode {
+  const { state, session } = context;
+  const file = inodeOf(state, id)!;
+  if (session === 0) return file;
+  const earlier = file.draft;
+  if (earlier !== undefined) state.delete(draftKey(earlier.session, id));
+  state.put(draftKey(session, id), presence);
+  const kind = storeMayHold(file) ? "overwrite" : "new";
+  const isShared = earlier !== undefined && (earlier.isShared || earlier.session !== session);
+  return patchInode(context, id, { draft: { session, kind, version: file.version, isShared } });
+}
+
+/** Updates a file's draft after a commit; `release`: the commit also ends the lease. */
+export function noteCommit(context: Context, id: InodeId, release: boolean): void {
+  const { draft, size, pendingRestore } = inodeOf(context.state, id)!;
+  if (pendingRestore) patchInode(context, id, { pendingRestore: { keepsBytes: true } });
+  if (draft === undefined) return;
+  if (draft.kind === "new" && release && size > 0) removeDraft(context, id);
+  else if (draft.session !== context.session && !draft.isShared) {
+    patchInode(context, id, { draft: { ...draft, isShared: true } });
+  }
+}
+
+/** Result: the status. A draft of another session, or a later one, is left alone. */
+export function endDraft(context: Context, { inode, version, outcome }: EndDraft): CommandResult {
+  const { draft } = needInode(context, inode);
+  if (draft?.session === context.session && draft.version <= version) {
+    settleDraft(context, inode, outcome);
+  }
+  return { ok: true, status: statusOf(inodeOf(context.state, inode)!) };
+}
+
+/** Ends the draft of a writer that is gone. */
+export function abandonDraft(context: Context, id: InodeId): void {
+  settleDraft(context, id, "interrupted");
+}
+
+function settleDraft(context: Context, id: InodeId, outcome: EndDraft["outcome"]): void {
+  const file = inodeOf(context.state, id)!;
+  const { session, kind, isShared } = file.draft!;
+  const hasFailed = outcome !== "complete" && kind === "overwrite";
+  if (hasFailed && file.writeType !== "MUST_CACHE") {
+    if (file.lease?.session === session) endLease(context, id);
+    // Only a writer that was told of the failure may lose bytes that it had committed.
+    restoreFromUfs(context, id, { keepsBytes: outcome === "interrupted" || isShared });
+  }
+  const { lease } = removeDraft(context, id);
+  // A new file that is still being written goes to the UFS when its lease ends.
+  if (kind === "overwrite" || lease === undefined) persistByWriteType(context, id);
+  retireInode(context, id);
+}
+
+function removeDraft(context: Context, id: InodeId): Inode {
+  context.state.delete(draftKey(inodeOf(context.state, id)!.draft!.session, id));
+  return patchInode(context, id, { draft: undefined });
+}
+
+/**
+ * Prepares renaming `source` over `target`, so that the UFS has the old or the new content under
+ * that name at all times. Returns true if the target's object is to stay where it is: the source is
+ * unfinished, and has become an overwrite of that object.
+ */
+export function prepareReplacement(context: Context, source: Inode, target: Inode): boolean {
+  if (source.kind !== "file" || target.kind !== "file" || !storeMayHold(target)) return false;
+  if (source.writeType === "MUST_CACHE") return false;
+  const { id, draft, version } = source;
+  if (draft?.kind === "new") {
+    if (!storeMayHold(source) && source.nlink === 1 && target.nlink === 1) {
+      patchInode(context, id, {
+        draft: { ...draft, kind: "overwrite" },
+        oldObject: oldObjectOf(target),
+      });
+      return true;
+    }
+    if (source.size > 0) removeDraft(context, id);
+  }
+  persistByWriteType(context, id);
+  const { mountId, persistOp } = inodeOf(context.state, id)!;
+  const op = persistOp && context.state.read(ufsOp, ufsOpKey(mountId, persistOp));
+  if (op?.action.kind === "persist" && op.action.version === version) {
+    context.state.write(ufsOp, ufsOpKey(mountId, op.id), { ...op, precedesReplacement: true });
+  }
+  return false;
+}

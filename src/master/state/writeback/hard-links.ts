@@ -1,0 +1,84 @@
+/**
+ * Write-back of hard links. A UFS has no links, so each name of a file has its own object.
+ *
+ * Invariants
+ * 1. The object under the first name is the file's content. The others are copies, which Weir
+ *    reads only if that object is changed or deleted from outside.
+ * 2. When the first name is removed, its object is renamed onto the second (`dropFileLink`). So
+ *    the content survives whether or not a copy was ever written.
+ * 3. No name escapes rule 2: while a mount has hard links, its trees are removed name by name.
+ * 4. A name that is changed from outside becomes a separate file. The others keep their content.
+ */
+import type { MountId, UfsOpId } from "../../../lib/ids.ts";
+import type { ObjectVersion } from "../../../rpc/protocol/conflicts.ts";
+import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { baseOf } from "./base-versions.ts";
+import { type Context, patchMount, refuse } from "../core/context.ts";
+import { mayBeSameObject } from "../mounts/fingerprints.ts";
+import { arrivalKey, ufsOpKey } from "../core/keys.ts";
+import { type Inode, type Link, storedId, type UfsOp, ufsOp } from "../core/model.ts";
+import { edgeOf, inodeOf, linksOf, mountOf } from "../core/queries.ts";
+
+/** Counts a further name that was added or removed. The mount may be gone already. */
+export function countHardLink(context: Context, mountId: MountId, delta: 1 | -1): void {
+  const mount = mountOf(context.state, mountId);
+  if (mount !== undefined) patchMount(context, mountId, { hardLinks: mount.hardLinks + delta });
+}
+
+/** Returns the names of a file whose objects are copies of its last persisted version. */
+export function currentCopies(
+  reader: PointReader,
+  file: Inode,
+): { link: Link; object: ObjectVersion }[] {
+  if (file.hasFurtherObjects !== true) return [];
+  return linksOf(reader, file.id).flatMap((link) => {
+    const { object, copyOf } = baseOf(reader, link);
+    return object !== undefined && copyOf === file.persistedVersion ? [{ link, object }] : [];
+  });
+}
+
+/** Whether `entry`, listed in `parent`, is an outside version under one of a file's hard links. */
+export function hasDiverged(
+  reader: PointReader,
+  file: Inode,
+  parent: Link["parent"],
+  entry: UfsEntry,
+): boolean {
+  if (file.kind !== "file" || file.nlink < 2) return false;
+  const { object } = baseOf(reader, { parent, name: entry.name });
+  if (object === undefined) return true;
+  // A queued operation may have set the mtime already.
+  const hasNewTime = mountOf(reader, file.mountId)?.pendingOps !== 0;
+  if (mayBeSameObject(object.fingerprint, entry.fingerprint, { hasNewTime })) return false;
+  // Weir's own moves can change an ETag or a layer, but keep size and mtime (to a millisecond).
+  const isListedTime = ({ sec, nsec }: Inode["mtime"]) =>
+    Math.abs((sec - entry.mtime.sec) * 1e9 + nsec - entry.mtime.nsec) < 1e6;
+  return entry.size !== object.size || ![object.mtime, file.mtime].some(isListedTime);
+}
+
+/** Whether the operation writes a copy of a file or symbolic link under a further name. */
+export function isOfFurtherName({ action, arrival }: UfsOp): boolean {
+  return (action.kind === "persist" || action.kind === "symlink") && arrival !== undefined;
+}
+
+/** Returns the failed write of a further name, if it is the latest operation on that name. */
+export function unwrittenName({ state }: Context, of: Inode, link: Link): UfsOp | undefined {
+  if (of.nlink < 2) return undefined;
+  const id = state.read(storedId, arrivalKey(link.parent, link.name));
+  const op = id === undefined ? undefined : state.read(ufsOp, ufsOpKey(of.mountId, id as UfsOpId));
+  if (op?.failed === undefined || !isOfFurtherName(op)) return undefined;
+  return op.action.inode === of.id ? op : undefined;
+}
+
+/** Refuses to discard the write of a name that still exists: the next sync would remove it. */
+export function needOtherName(context: Context, { id, action, arrival }: UfsOp): void {
+  if (action.kind !== "persist" || arrival === undefined) return;
+  const { directory: parent, name } = arrival;
+  const of = inodeOf(context.state, action.inode);
+  if (of === undefined || of.nlink === 0 || of.persistedVersion !== of.version) return;
+  if (edgeOf(context.state, parent, name)?.child !== of.id) return;
+  if (unwrittenName(context, of, { parent, name })?.id !== id) return;
+  const detail = `the store has the file under another name only, wanted "${name}" moved or removed`;
+  refuse("InvalidArgument", detail);
+}

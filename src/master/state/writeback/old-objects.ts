@@ -1,0 +1,159 @@
+/** Remembers the UFS object of an emptied file, and shows it again if the overwrite fails. */
+import type { WriteId } from "../../../lib/ids.ts";
+import { baseOf, targetNameOf } from "./base-versions.ts";
+import { startClearing } from "../content/truncation.ts";
+import { withoutRunning } from "../content/compaction.ts";
+import { conflictName, putOp, recordConflict } from "./conflicts.ts";
+import { type Context, makeInode, patchInode, patchUnseen } from "../core/context.ts";
+import { tombKey } from "../core/keys.ts";
+import { addEdge, addLink, moveLink, removeLink } from "../namespace/links.ts";
+import type { Inode, Link, UfsOp } from "../core/model.ts";
+import { aclOf, edgeOf, inodeOf, linksOf, ufsOpOf, ufsPathOf } from "../core/queries.ts";
+import { writeFurtherName } from "./queue.ts";
+import { putNewRights } from "../access/xattrs.ts";
+
+/** Returns the object that the UFS is known to hold for a file. */
+export function oldObjectOf({ source, mtime, oldObject }: Inode): Inode["oldObject"] {
+  return source ? { fingerprint: source.fingerprint, size: source.size, mtime } : oldObject;
+}
+
+/** Records the fingerprint that a rename or a change of attributes gave to the old object. */
+export function noteOldFingerprint(context: Context, file: Inode, fingerprint: string): void {
+  if (file.oldObject === undefined) return;
+  patchUnseen(context, file.id, { oldObject: { ...file.oldObject, fingerprint } });
+}
+
+/**
+ * Returns the object to go back to. A file that was renamed over another and emptied before its
+ * first upload has none of its own, but the replaced file's is still under its name.
+ */
+export function objectToRestore(context: Context, file: Inode): Inode["oldObject"] {
+  const { state } = context;
+  const [link] = linksOf(state, file.id);
+  if (link === undefined || ufsPathOf(state, file) === undefined) return undefined;
+  return file.oldObject ?? objectStayingAt(context, link);
+}
+
+function objectStayingAt({ state }: Context, link: Link): Inode["oldObject"] {
+  const isLeaving = state.get(tombKey(link.parent, link.name)) !== undefined;
+  return isLeaving ? undefined : baseOf(state, link).object;
+}
+
+/**
+ * Handles an upload that was dropped because its file was emptied. The renames queued behind it
+ * would move an older object over their targets. Instead the file becomes an overwrite of those.
+ */
+export function keepRenameTargets(context: Context, upload: UfsOp, file: Inode): void {
+  // The renames may have overtaken a failed upload.
+  if (file.oldObject === undefined || file.nlink !== 1 || upload.failed !== undefined) return;
+  for (const id of upload.replacements ?? []) {
+    const rename = ufsOpOf(context.state, id);
+    if (rename === undefined) continue;
+    putOp(context, { ...rename, isOutdated: true });
+    patchUnseen(context, file.id, { oldObject: objectStayingAt(context, targetNameOf(rename)) });
+  }
+}
+
+/**
+ * Returns a file's names to the content in the UFS. A queued upload of an earlier version may
+ * still change that content, so the restore waits until the upload has ended or is dropped.
+ */
+export function restoreFromUfs(
+  context: Context,
+  id: Inode["id"],
+  how: NonNullable<Inode["pendingRestore"]>,
+): void {
+  const file = patchInode(context, id, { pendingRestore: undefined });
+  if (ufsPathOf(context.state, file) === undefined) return;
+  const upload = file.persistOp && ufsOpOf(context.state, file.persistOp);
+  if (upload !== undefined) {
+    patchInode(context, id, { pendingRestore: how });
+    context.notes.events.push({ kind: "restoreWaits", mount: file.mountId, op: upload.id });
+    return;
+  }
+  const now = patchInode(context, id, { oldObject: objectToRestore(context, file) });
+  const keepsBytes = (how.keepsBytes && now.size > 0) || now.lease !== undefined;
+  if (keepsBytes || now.oldObject === undefined) restoreBesidePartial(context, now);
+  else restoreInPlace(context, now);
+}
+
+/** Drops the file's content and makes the old object its next version. */
+function restoreInPlace(context: Context, file: Inode): void {
+  patchInode(context, file.id, {
+    ...oldContent(context, file, file.version + 1),
+    cleared: file.extentCount > 0 ? startClearing(context, file, 0) : file.cleared,
+    compaction: withoutRunning(file.compaction),
+    extentCount: 0,
+    holes: undefined,
+    persistOp: undefined,
+    former: undefined,
+    oldObject: undefined,
+    ctime: context.wallTime,
+  });
+  writeMissingLinks(context, file.id);
+}
+
+/**
+ * Renames the file to `NAME.partial-N` and gives its names to a new inode for the old object, if
+ * there is one. The partial content keeps the inode, because block files are named by it.
+ */
+function restoreBesidePartial(context: Context, file: Inode): void {
+  const { state } = context;
+  const { id, kind, mode, uid, gid, mountId, writeType, nlink } = file;
+  const [link, ...hardLinks] = linksOf(state, id) as [Link, ...Link[]];
+  for (const each of hardLinks) removeLink(context, file, each, inodeOf(state, id)!.nlink - 1);
+  const path = ufsPathOf(state, file)!;
+  const to = partialName(context, link.parent, path);
+  recordConflict(context, to, { kind: "interrupted", mountId, path });
+  moveLink(context, inodeOf(state, id)!, { from: link, to, isShown: true });
+  patchInode(context, id, {
+    persistence: "none",
+    persistedVersion: 0,
+    persistOp: undefined,
+    former: undefined,
+    oldObject: undefined,
+  });
+  if (file.oldObject === undefined) return;
+
+  const restored = makeInode(
+    context,
+    { kind, mode, uid, gid, mountId },
+    { ...oldContent(context, file, 1), writeType, link, nlink },
+  );
+  addEdge(context, restored, link);
+  for (const each of hardLinks) addLink(context, restored, each);
+  writeMissingLinks(context, restored.id);
+  // Without the ACL, its mask in the mode would become the group's permissions.
+  const acl = aclOf(state, file);
+  if (acl === undefined) return;
+  const rights = { mode, access: acl, defaults: undefined };
+  patchInode(context, restored.id, putNewRights(context, restored.id, rights));
+}
+
+function oldContent(context: Context, file: Inode, version: number): Partial<Inode> {
+  const { fingerprint, size, mtime } = file.oldObject!;
+  return {
+    form: "source",
+    source: { writeId: context.position as number as WriteId, fingerprint, size },
+    size,
+    mtime,
+    version,
+    persistedVersion: version,
+    persistence: "persisted",
+  };
+}
+
+function partialName({ state, index }: Context, parent: Link["parent"], path: string): Link {
+  for (let serial: number = index; ; serial++) {
+    const name = conflictName(path, serial, "partial");
+    if (edgeOf(state, parent, name) === undefined) return { parent, name };
+  }
+}
+
+/** A hard link that was made during the overwrite has no object yet. */
+function writeMissingLinks(context: Context, id: Inode["id"]): void {
+  for (const link of linksOf(context.state, id).slice(1)) {
+    if (baseOf(context.state, link).object !== undefined) continue;
+    writeFurtherName(context, inodeOf(context.state, id)!, link);
+  }
+}

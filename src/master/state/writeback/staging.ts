@@ -1,0 +1,80 @@
+/**
+ * Staging objects: hidden UFS objects that hold sealed containers of unpersisted files, so that
+ * workers can evict their replicas.
+ *
+ * Invariants
+ * 1. `staging/<inode>/<writeId>` exists from before an upload starts until its object is deleted.
+ *    It outlives the container, the file and the mount, so any leader can clean up.
+ * 2. A container with `staged` has that row, with the same path, and has no keepers.
+ * 3. Every upload has a path of its own, so a late upload or delete cannot affect another one.
+ */
+import type { InodeId, WriteId } from "../../../lib/ids.ts";
+import { isStagingPath } from "../../../lib/reserved-names.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { markStaged } from "../content/block-files.ts";
+import { type Context, needInode, needWritableMount, refuse } from "../core/context.ts";
+import { stagingKey } from "../core/keys.ts";
+import { type Staging, staging } from "../core/model.ts";
+import { containerOf, containerUse, mountOf, mountTargetOf } from "../core/queries.ts";
+
+type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+
+/** Returns the staging object that exists, or may exist, for a container. */
+export function stagingOf(
+  reader: PointReader,
+  { inode, writeId }: { readonly inode: InodeId; readonly writeId: WriteId },
+): Staging | undefined {
+  return reader.read(staging, stagingKey(inode, writeId));
+}
+
+/** Whether a container uses its staging object, or a running job is producing it. */
+export function isStagingInUse(
+  reader: PointReader,
+  id: { readonly inode: InodeId; readonly writeId: WriteId },
+): boolean {
+  const isStaged = containerOf(reader, id.inode, id.writeId)?.staged !== undefined;
+  return isStaged || containerUse(reader, id) === "writing";
+}
+
+/** Records that a sealed container, or a job's output, is about to be uploaded. Idempotent. */
+export function startStaging(context: Context, command: Of<"startStaging">): CommandResult {
+  const { state } = context;
+  const { inode, writeId, path } = command;
+  if (!isStagingPath(path)) refuse("InvalidArgument", "the path is not a staging path");
+  const file = needInode(context, inode);
+  needWritableMount(context, file);
+  if (containerUse(state, command) === "unknown") refuse("NotFound", "no such container");
+  if (file.lease?.writeId === writeId) refuse("Busy", "the container is still being written");
+  if ((stagingOf(state, command)?.path ?? path) !== path)
+    refuse("Busy", "it already has a staging object");
+  const mount = mountTargetOf(mountOf(state, file.mountId)!);
+  state.write(staging, stagingKey(inode, writeId), { path, mount });
+  return { ok: true };
+}
+
+/** Records a completed upload, and turns the container's replicas into cache. */
+export function finishStaging(
+  context: Context,
+  command: Omit<Of<"finishStaging">, "kind">,
+): CommandResult {
+  const { inode, writeId, path, fingerprint } = command;
+  const started = stagingOf(context.state, command);
+  if (started?.path !== path || containerOf(context.state, inode, writeId) === undefined) {
+    refuse("Stale", "the staging object is no longer needed");
+  }
+  markStaged(context, { inode, writeId }, { mountId: started.mount.id, path, fingerprint });
+  return { ok: true };
+}
+
+/** Forgets an unused staging object after it was deleted. */
+export function forgetStaging(context: Context, command: Of<"forgetStaging">): CommandResult {
+  const { inode, writeId, path } = command;
+  if (stagingOf(context.state, command)?.path !== path) refuse("NotFound", "no such object");
+  if (isStagingInUse(context.state, command)) {
+    refuse("Busy", "the staging object is in use");
+  }
+  context.state.delete(stagingKey(inode, writeId));
+  return { ok: true };
+}

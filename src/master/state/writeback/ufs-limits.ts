@@ -1,0 +1,82 @@
+/**
+ * Refuses at the call what a mount's UFS could never store, since write-back would fail only after
+ * the caller was told of success. A local directory takes every path that the namespace takes.
+ * Only new names and growth are checked: whatever the UFS holds can be shortened and removed.
+ */
+import { escapePrefix, isEscaped } from "../../../lib/escaped-names.ts";
+import type { MountId } from "../../../lib/ids.ts";
+import {
+  encodeTarget,
+  maxKeyBytes,
+  maxObjectBytes,
+  maxTargetBytes,
+  partOf,
+} from "../../../lib/s3-limits.ts";
+import { markNameBytes, markPrefix } from "../../../lib/reserved-names.ts";
+import type { FileKind } from "../../../rpc/protocol/namespace.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { refuse } from "../core/context.ts";
+import type { Inode, Link } from "../core/model.ts";
+import { edgeOf, mountOf, ufsPathOfLink } from "../core/queries.ts";
+
+/** Returns the bytes that a name takes in an S3 key. */
+export function keyBytesOfName(name: string): number {
+  return Buffer.byteLength(partOf(name));
+}
+
+/** Returns the length of the longest key prefix, with its slash; undefined if no bucket is written. */
+function prefixBytesOf(reader: PointReader, mountId: MountId): number | undefined {
+  const mount = mountOf(reader, mountId);
+  if (mount === undefined) return undefined;
+  let longest: number | undefined;
+  for (const { uri, readOnly } of mount.layers ?? [mount]) {
+    if (readOnly || !uri.startsWith("s3:")) continue;
+    const prefix = uri.replace(/^s3:\/\/[^/]*\/*|\/+$/g, "");
+    longest = Math.max(longest ?? 0, prefix === "" ? 0 : Buffer.byteLength(prefix) + 1);
+  }
+  return longest;
+}
+
+/** Returns the length of a link's S3 key; undefined if its mount writes to no bucket. */
+export function keyBytesOf(reader: PointReader, mountId: MountId, link: Link): number | undefined {
+  const prefixBytes = prefixBytesOf(reader, mountId);
+  if (prefixBytes === undefined) return undefined;
+  const names = ufsPathOfLink(reader, link)?.split("/");
+  return names?.reduce((sum, name) => sum + 1 + keyBytesOfName(name), prefixBytes - 1);
+}
+
+/** Returns the bytes needed beyond an entry's key: a directory's slash, a union's marks beside it. */
+export function extraKeyBytes(name: string, kind: FileKind, isUnion: boolean): number {
+  return Math.max(kind === "directory" ? 1 : 0, isUnion ? markNameBytes - keyBytesOfName(name) : 0);
+}
+
+/** Refuses to give an inode a name under which its UFS cannot store it. */
+export function needStorableName(
+  reader: PointReader,
+  { mountId, kind, target }: Pick<Inode, "mountId" | "kind" | "target">,
+  link: Link,
+): void {
+  const isUnion = mountOf(reader, mountId)?.layers !== undefined;
+  if (isUnion && link.name.startsWith(markPrefix)) {
+    refuse("InvalidArgument", `names that begin with "${markPrefix}" are reserved in a union`);
+  }
+  const keyBytes = keyBytesOf(reader, mountId, link);
+  if (keyBytes === undefined) return;
+  if (isEscaped(link.name) && edgeOf(reader, link.parent, link.name)?.kind !== kind) {
+    refuse("InvalidArgument", `names that begin with "${escapePrefix}" are reserved in a bucket`);
+  }
+  const bytes = keyBytes + extraKeyBytes(link.name, kind, isUnion);
+  if (bytes > maxKeyBytes) {
+    refuse("NameTooLong", `it needs an S3 key of ${bytes} bytes, wanted at most ${maxKeyBytes}`);
+  }
+  if (target !== undefined && encodeTarget(target).length > maxTargetBytes) {
+    refuse("NameTooLong", `S3 stores link targets of at most ${maxTargetBytes} bytes, URL-encoded`);
+  }
+}
+
+/** Refuses to grow a file beyond the largest object of its UFS. */
+export function needStorableSize(reader: PointReader, file: Inode, size: number): void {
+  if (size <= Math.max(file.size, maxObjectBytes)) return;
+  if (prefixBytesOf(reader, file.mountId) === undefined) return;
+  refuse("FileTooLarge", `it would have ${size} bytes, wanted at most 5 TiB in a bucket`);
+}

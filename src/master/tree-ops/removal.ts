@@ -1,0 +1,172 @@
+/**
+ * Removes a tree that cannot go to the trash as a whole: from below, with the steps that the state decides
+ * (master/state/tree-ops/removal.ts). Where it stands is in what is left of the tree, so the next leader begins at its root again.
+ *
+ * Invariants
+ * 1. A directory goes with all its files in one command, as soon as no directory is in it. Its files go one by one only where
+ *    that is refused.
+ * 2. One proposal is under way at a time, and it rests as long as that took: what clients ask for comes first.
+ */
+import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { toWeirError } from "../../lib/errors.ts";
+import type { InodeId, TreeOpId } from "../../lib/ids.ts";
+import type { Logger } from "../../lib/logger.ts";
+import { permission } from "../../rpc/posix/access.ts";
+import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import type { TreeOp } from "../state/core/model.ts";
+import { edgeOf, inodeOf, may, treeOpOf } from "../state/core/queries.ts";
+import type { StateReader } from "../metastore/types.ts";
+import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";
+import { directoriesBelow, namesBelow } from "../reads/listings.ts";
+import { type BacklogOptions, untilStoreKeepsUp } from "../writeback/backlog.ts";
+
+/** Names that one entry takes out, and that are read at once. */
+const namesPerStep = 64;
+const namesPerPage = 1000;
+const failurePauseMs = 1000;
+
+export interface TreeRemovalOptions extends BacklogOptions {
+  readonly reader: StateReader;
+  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
+  /** Loads the names of a directory from its store. */
+  readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
+  readonly loadAttributes: LoadAttributes;
+  readonly clock: Clock;
+  readonly logger: Logger;
+}
+
+/** Goes on with the removal until it is over, or `signal` is aborted. */
+export async function removeTree(
+  id: TreeOpId,
+  signal: AbortSignal,
+  options: TreeRemovalOptions,
+): Promise<void> {
+  while (!signal.aborted) {
+    const of = treeOpOf(options.reader, id);
+    if (of?.state !== "running" || of.work.kind !== "remove") return;
+    const { parent, name } = of.work;
+    try {
+      const removal = new TreeRemoval(id, of, signal, options);
+      await removal.step({ directory: parent, names: [], last: false });
+      await removal.takeOut(parent, [{ name, child: of.root }]);
+    } catch (thrown) {
+      if (signal.aborted) return;
+      const { message } = toWeirError(thrown, "Cannot go on with a removal");
+      options.logger.warn({ treeOp: id, error: message }, "the removal of a tree waits");
+      await sleepOn(options.clock, failurePauseMs, signal);
+    }
+  }
+}
+
+interface Step {
+  readonly directory: InodeId;
+  readonly names: readonly string[];
+  readonly last: boolean;
+  /** Why its names could not be read. */
+  readonly error?: string;
+}
+
+interface Directory {
+  readonly name: string;
+  readonly child: InodeId;
+}
+
+class TreeRemoval {
+  readonly #id: TreeOpId;
+  readonly #of: TreeOp;
+  readonly #signal: AbortSignal;
+  readonly #options: TreeRemovalOptions;
+
+  constructor(id: TreeOpId, of: TreeOp, signal: AbortSignal, options: TreeRemovalOptions) {
+    this.#id = id;
+    this.#of = of;
+    this.#signal = signal;
+    this.#options = options;
+  }
+
+  /** Takes directories out of `parent` with all that is below them, as far as the caller may. */
+  async takeOut(parent: InodeId, directories: readonly Directory[]): Promise<void> {
+    // Most directories of a tree have no other ones in them.
+    await this.#stepAll(parent, directories, false);
+    for (const each of directories) {
+      if (!this.#isThere(parent, each)) continue;
+      await this.#emptyOfDirectories(each.child);
+      await this.#stepAll(parent, [each], false);
+      if (!this.#isThere(parent, each)) continue;
+      await this.#emptyOfFiles(each.child);
+      await this.#stepAll(parent, [each], true);
+    }
+  }
+
+  async #emptyOfDirectories(directory: InodeId): Promise<void> {
+    const { reader, load } = this.#options;
+    if (!this.#may(directory, permission.read | permission.execute)) return;
+    if (inodeOf(reader, directory)?.loaded === false) {
+      try {
+        await load(directory, this.#signal);
+      } catch (thrown) {
+        if (this.#signal.aborted) throw thrown;
+        const { message: error } = toWeirError(thrown, "Cannot load a directory");
+        await this.step({ directory, names: [], last: false, error });
+      }
+    }
+    for (let after: string | undefined; ; ) {
+      const page = await directoriesBelow(reader, directory, namesPerPage, after);
+      await this.takeOut(directory, page.directories);
+      after = page.scanned;
+      if (after === undefined) return;
+    }
+  }
+
+  /** File by file: some may be kept by a sticky bit. */
+  async #emptyOfFiles(directory: InodeId): Promise<void> {
+    const all = permission.read | permission.write | permission.execute;
+    if (!this.#may(directory, all)) return;
+    for (let after: string | undefined; ; ) {
+      const page = await namesBelow(this.#options.reader, directory, namesPerPage, after);
+      const files = page.filter(({ kind }) => kind !== "directory");
+      await this.#stepAll(directory, files, true);
+      if (page.length < namesPerPage) return;
+      after = page.at(-1)!.name;
+    }
+  }
+
+  async #stepAll(directory: InodeId, all: readonly Directory[], last: boolean): Promise<void> {
+    for (let from = 0; from < all.length; from += namesPerStep) {
+      const part = all.slice(from, from + namesPerStep);
+      if (this.#of.caller !== undefined) {
+        await this.#options.loadAttributes(
+          part.map(({ child }) => child),
+          this.#signal,
+        );
+      }
+      const names = part.map(({ name }) => name);
+      await this.step({ directory, names, last });
+    }
+  }
+
+  async step(step: Step): Promise<void> {
+    const { propose, clock } = this.#options;
+    await untilStoreKeepsUp(this.#options, this.#of.root, this.#signal);
+    this.#signal.throwIfAborted();
+    const { directory, names, last, error } = step;
+    const beginMs = clock.monotonicMs();
+    const at = { treeOp: this.#id, directory, after: undefined, names, upTo: undefined };
+    const command = { kind: "stepTreeOp", ...at, scanned: names.length, last, error } as const;
+    await propose([command], this.#signal);
+    const tookMs = clock.monotonicMs() - beginMs;
+    if (tookMs > 0) await sleepOn(clock, tookMs, this.#signal);
+  }
+
+  #isThere(parent: InodeId, { name, child }: Directory): boolean {
+    return edgeOf(this.#options.reader, parent, name)?.child === child;
+  }
+
+  /** Whether the caller may do so with the names in it; what is mounted there is not looked at. */
+  #may(directory: InodeId, wanted: number): boolean {
+    const { reader } = this.#options;
+    const of = inodeOf(reader, directory);
+    return of?.mountPoint === false && may(reader, this.#of.caller, of, wanted);
+  }
+}

@@ -1,0 +1,204 @@
+/**
+ * Fetches mode, owner and mtime of inodes that a bucket listing left pending. Concurrent requests
+ * share worker tasks and log entries, and a scan such as `ls -l` gets read-ahead.
+ */
+import { timeoutSignal } from "../../lib/clock.ts";
+import { WeirError } from "../../lib/errors.ts";
+import type { InodeId, MountId } from "../../lib/ids.ts";
+import { RecentMap } from "../../lib/collections/recent-map.ts";
+import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import type { Inode, UfsOp } from "../state/core/model.ts";
+import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
+import {
+  ancestorsOf,
+  firstLinkOf,
+  inodeOf,
+  mountOf,
+  mountTargetOf,
+  pathInStore,
+  ufsPathOf,
+} from "../state/core/queries.ts";
+import type { StateReader } from "../metastore/types.ts";
+import type { Reign } from "../runtime/leadership.ts";
+import { namesBelow } from "../reads/listings.ts";
+import { abortable } from "../runtime/signals.ts";
+import { failureOf } from "./ufs-lister.ts";
+import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+
+const inodesPerTask = 64;
+const tasksPerMount = 4;
+const taskTimeoutMs = 60_000;
+const maxReadAhead = 128;
+/** A fetch is repeated when a rename moved the object meanwhile. */
+const maxAttempts = 5;
+const rememberedScans = 1000;
+const operation = "Cannot read attributes from the UFS";
+
+/** Resolves when none of the inodes has pending attributes. @throws WeirError the UFS's error */
+export type LoadAttributes = (inodes: readonly InodeId[], signal: AbortSignal) => Promise<void>;
+
+export interface AttributeLoaderOptions {
+  readonly reader: StateReader;
+  readonly dispatcher: Pick<TaskDispatcher, "run">;
+  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
+  /** Returns the renames that the mount's UFS has not seen yet, in order. */
+  readonly renamesOf: (mount: MountId) => readonly UfsOp[];
+  readonly syncName: (directory: InodeId, name: string, signal: AbortSignal) => Promise<unknown>;
+  readonly reign: Reign;
+}
+
+interface MountQueue {
+  readonly waiting: { readonly inode: InodeId; readonly settle: (end: Promise<void>) => void }[];
+  runningTasks: number;
+}
+
+export class AttributeLoader {
+  readonly #options: AttributeLoaderOptions;
+  readonly #inFlight = new Map<InodeId, Promise<void>>();
+  readonly #queues = new Map<MountId, MountQueue>();
+  /** By directory: the inode that a scan would ask for next, and how many to fetch then. */
+  readonly #scans = new RecentMap<InodeId, { next: InodeId; count: number }>(rememberedScans);
+
+  constructor(options: AttributeLoaderOptions) {
+    this.#options = options;
+  }
+
+  /** Also loads the directories above the inodes, whose modes decide who can reach them. */
+  readonly load: LoadAttributes = async (inodes, signal) => {
+    const { reader } = this.#options;
+    const isPending = (inode: InodeId) => hasPendingAttributes(reader, inode);
+    const wanted = new Set(inodes.filter(isPending).flatMap((id) => [...ancestorsOf(reader, id)]));
+    for (let attempt = 0; ; attempt++) {
+      const pending = [...wanted].filter(isPending);
+      if (pending.length === 0) return;
+      if (attempt === maxAttempts) {
+        throw new WeirError("Unavailable", `${operation}: the file is being moved, try again`);
+      }
+      await abortable(Promise.all(pending.map((id) => this.#enqueue(id))), signal, operation);
+    }
+  };
+
+  /** As `load`. Each request that continues a scan of the directory doubles the read-ahead. */
+  async loadWithReadAhead(inode: InodeId, signal: AbortSignal): Promise<void> {
+    const { reader } = this.#options;
+    const link = firstLinkOf(reader, inode);
+    if (link === undefined || this.#inFlight.has(inode)) return this.load([inode], signal);
+    const scan = this.#scans.get(link.parent);
+    const count = scan?.next === inode ? scan.count : 1;
+    const following = await namesBelow(reader, link.parent, count, link.name);
+    const ahead = following.map(({ child }) => child);
+    const next = ahead.length === count ? ahead.pop() : undefined;
+    if (next !== undefined)
+      this.#scans.set(link.parent, { next, count: Math.min(2 * count, maxReadAhead) });
+    const loading = this.load([inode], signal);
+    this.load(ahead, this.#options.reign.signal).catch(() => undefined);
+    await loading;
+  }
+
+  #enqueue(inode: InodeId): Promise<void> {
+    const known = this.#inFlight.get(inode);
+    if (known !== undefined) return known;
+    const { mountId } = inodeOf(this.#options.reader, inode)!;
+    const queue = this.#queues.get(mountId) ?? { waiting: [], runningTasks: 0 };
+    this.#queues.set(mountId, queue);
+    const fetched = new Promise<void>((settle) => queue.waiting.push({ inode, settle })).finally(
+      () => this.#inFlight.delete(inode),
+    );
+    this.#inFlight.set(inode, fetched);
+    queueMicrotask(() => void this.#drain(mountId, queue));
+    return fetched;
+  }
+
+  async #drain(mountId: MountId, queue: MountQueue): Promise<void> {
+    if (queue.runningTasks >= tasksPerMount) return;
+    queue.runningTasks++;
+    while (queue.waiting.length > 0) {
+      const batch = queue.waiting.splice(0, inodesPerTask);
+      const end = this.#fetch(
+        mountId,
+        batch.map(({ inode }) => inode),
+      );
+      for (const { settle } of batch) settle(end);
+      await end.catch(() => undefined);
+    }
+    queue.runningTasks--;
+  }
+
+  async #fetch(mountId: MountId, ids: readonly InodeId[]): Promise<void> {
+    const { reader, propose, renamesOf, reign } = this.#options;
+    const renames = renamesOf(mountId);
+    const asked = ids
+      .flatMap((id) => inodeOf(reader, id) ?? [])
+      .map((inode) => ({ inode, paths: this.#pathsOf(inode, renames) }));
+    const found = await this.#stat(
+      mountId,
+      asked.flatMap(({ paths }) => paths),
+    );
+    const renamesNow = renamesOf(mountId);
+    const loaded = asked
+      .filter(({ inode, paths }) => this.#pathsOf(inode, renamesNow)[0] === paths[0])
+      .map(async ({ inode, paths }) => {
+        const entry = bestEntry(
+          inode,
+          paths.flatMap((path) => found.get(path) ?? []),
+        );
+        if (paths.length === 1) await this.#syncIfChanged(inode, entry);
+        // What the UFS no longer has keeps the placeholders, which grant nothing.
+        const { mode, uid, gid, mtime } = entry ?? inode;
+        return { inode: inode.id, mode, uid, gid, mtime };
+      });
+    await propose([{ kind: "loadAttributes", inodes: await Promise.all(loaded) }], reign.signal);
+  }
+
+  /** Keeps the attributes of one version from being shown with the size of another. */
+  async #syncIfChanged(inode: Inode, entry: UfsEntry | undefined): Promise<void> {
+    const { reader, syncName, reign } = this.#options;
+    const isSame =
+      entry !== undefined &&
+      (inode.kind !== "file" || entry.fingerprint === inode.source?.fingerprint);
+    const link = firstLinkOf(reader, inode.id);
+    if (!isSame && link !== undefined) await syncName(link.parent, link.name, reign.signal);
+  }
+
+  /** Returns where the UFS has the inode, and where a running rename may have put it already. */
+  #pathsOf({ id }: Inode, renames: readonly UfsOp[]): string[] {
+    const { reader } = this.#options;
+    const inode = inodeOf(reader, id);
+    const path = inode && ufsPathOf(reader, inode);
+    if (path === undefined) return [];
+    let paths = [path];
+    for (const rename of renames.toReversed()) {
+      const before = pathInStore(paths[0]!, [rename]);
+      if (before !== paths[0]) paths = [before, paths[0]!];
+    }
+    return paths;
+  }
+
+  async #stat(mountId: MountId, paths: readonly string[]): Promise<Map<string, UfsEntry>> {
+    const { reader, dispatcher, reign } = this.#options;
+    const mount = mountOf(reader, mountId);
+    if (mount === undefined || paths.length === 0) return new Map();
+    const result = await dispatcher.run(
+      {
+        kind: "listDirectory",
+        mount: mountTargetOf(mount),
+        path: "",
+        after: undefined,
+        limit: 0,
+        paths,
+      },
+      { urgent: true },
+      AbortSignal.any([reign.signal, timeoutSignal(taskTimeoutMs)]),
+    );
+    if (result.kind !== "listed") throw failureOf(result, operation);
+    return new Map(result.entries.map((entry) => [entry.name, entry]));
+  }
+}
+
+/** A half-moved directory exists at both paths. The one without its marker has no mtime. */
+function bestEntry({ kind }: Inode, entries: readonly UfsEntry[]): UfsEntry | undefined {
+  const alike = entries.filter((entry) => entry.kind === kind);
+  return alike.find(({ mtime }) => mtime.sec !== 0) ?? alike[0];
+}

@@ -1,0 +1,69 @@
+/**
+ * The names that write-back has recently changed in a UFS. A listing that overlaps with write-back
+ * is outdated for those names only. Refusing all of it would starve the sync of a busy directory.
+ */
+import type { InodeId } from "../../lib/ids.ts";
+import type { StateEvent } from "../state/core/context.ts";
+import { arrivalKey, tombKey } from "../state/core/keys.ts";
+import { edgeOf, inodeOf } from "../state/core/queries.ts";
+import type { PointReader } from "../metastore/types.ts";
+
+const namesPerGeneration = 20_000;
+
+export class ChangedNames {
+  readonly #reader: PointReader;
+  /** Log index of the last change, by `directory/name`; the empty name stands for any. */
+  #young = new Map<string, number>();
+  #old = new Map<string, number>();
+  #oldUpToIndex = 0;
+  #forgottenUpToIndex = 0;
+
+  constructor(reader: PointReader) {
+    this.#reader = reader;
+  }
+
+  /** Takes the events of the entry at `index`. */
+  applied(events: readonly StateEvent[], index: number): void {
+    for (const event of events) {
+      if (event.kind !== "ufsChanged") continue;
+      for (const { parent, name } of event.names) {
+        this.#young.set(`${parent}/${name}`, index).set(`${parent}/`, index);
+      }
+    }
+    if (this.#young.size < namesPerGeneration) return;
+    this.#forgottenUpToIndex = this.#oldUpToIndex;
+    this.#oldUpToIndex = index;
+    this.#old = this.#young;
+    this.#young = new Map();
+  }
+
+  /** Whether write-back has changed a loaded directory after `index`, and all names are known. */
+  covers(directory: InodeId, index: number): boolean {
+    const found = inodeOf(this.#reader, directory);
+    if (found?.loaded !== true || index < this.#forgottenUpToIndex) return false;
+    return index < found.removedIndex && found.removedIndex <= this.#changedAt(directory, "");
+  }
+
+  /**
+   * Whether a listing taken at `index` holds for a name until a command that is proposed now is
+   * applied. An operation that is not queued yet cannot end before that command.
+   */
+  isUnchanged(directory: InodeId, name: string, index: number): boolean {
+    return (
+      this.#changedAt(directory, name) <= index && !hasQueuedChange(this.#reader, directory, name)
+    );
+  }
+
+  #changedAt(directory: InodeId, name: string): number {
+    const key = `${directory}/${name}`;
+    return this.#young.get(key) ?? this.#old.get(key) ?? 0;
+  }
+}
+
+function hasQueuedChange(reader: PointReader, directory: InodeId, name: string): boolean {
+  if (reader.get(tombKey(directory, name)) !== undefined) return true;
+  if (reader.get(arrivalKey(directory, name)) !== undefined) return true;
+  const edge = edgeOf(reader, directory, name);
+  const child = edge && inodeOf(reader, edge.child);
+  return child?.persistOp !== undefined || child?.attributesOp !== undefined;
+}

@@ -1,0 +1,140 @@
+/**
+ * Checks a name against the UFS right before it is created or its file is modified, so that an
+ * append continues an outside writer's content and O_EXCL sees an outside writer's file.
+ *
+ * This is best effort. If the UFS or all workers are unavailable the change goes ahead, and
+ * conditional write-back keeps it from destroying anything.
+ */
+import { type Clock, timeoutSignal } from "../../lib/clock.ts";
+import type { Config } from "../../lib/config/config.ts";
+import type { InodeId, MountId } from "../../lib/ids.ts";
+import type { Logger } from "../../lib/logger.ts";
+import { RecentMap } from "../../lib/collections/recent-map.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import { tombKey } from "../state/core/keys.ts";
+import { isValidName } from "../state/namespace/links.ts";
+import { isRefreshable } from "../state/mounts/load-commands.ts";
+import type { Link } from "../state/core/model.ts";
+import { edgeOf, firstLinkOf, inodeOf, linksOf, mountOf } from "../state/core/queries.ts";
+import { freshSinceMs } from "../state/mounts/sync-interval.ts";
+import type { PointReader } from "../metastore/types.ts";
+import type { DirectoryLoader } from "./directory-loader.ts";
+
+/** An append that follows its open within this time relies on the open's check. */
+const openIsRecentMs = 1000;
+/** After a failed check, its mount is not checked for this multiple of the time that it took. */
+const backOffFactor = 4;
+/** Hard links that one open checks. Conditional write-back protects the rest. */
+const maxCheckedLinks = 16;
+
+export interface NameToCheck extends Link {
+  /** The file is open, so it keeps its name and its next writes even if the UFS has lost it. */
+  readonly keepsMissing?: boolean;
+}
+
+export interface RevalidationOptions {
+  readonly reader: PointReader;
+  readonly loader: DirectoryLoader;
+  readonly config: Pick<Config["master"], "syncIntervalMs" | "syncWaitMs">;
+  readonly clusterTimeMs: () => number;
+  readonly clock: Clock;
+  readonly logger: Logger;
+}
+
+/** Returns the name to check before modifying a file; undefined unless the file is clean. */
+export function nameOfCleanFile(reader: PointReader, inode: InodeId): Link | undefined {
+  const file = inodeOf(reader, inode);
+  return file !== undefined && isRefreshable(file) ? firstLinkOf(reader, inode) : undefined;
+}
+
+export class Revalidation {
+  readonly #options: RevalidationOptions;
+  /** Monotonic times. */
+  readonly #openedMs = new RecentMap<InodeId, number>(10_000);
+  readonly #backOffUntilMs = new Map<MountId, number>();
+
+  constructor(options: RevalidationOptions) {
+    this.#options = options;
+  }
+
+  /** Returns the names to check before the commands are proposed. */
+  namesFor(commands: readonly Command[]): NameToCheck[] {
+    const names: NameToCheck[] = [];
+    for (const command of commands) {
+      if (command.kind === "create") {
+        this.#add(names, command, { opensExisting: !command.exclusive });
+      } else if (command.kind === "link") {
+        this.#add(names, command);
+      } else if (command.kind === "rename") {
+        this.#add(names, { parent: command.sourceParent, name: command.sourceName });
+        this.#add(names, { parent: command.targetParent, name: command.targetName });
+      } else if (command.kind === "recordLineage") {
+        for (const output of command.outputs) this.#add(names, output);
+      } else if (command.kind === "setAttributes") {
+        const { inode, mode, uid, gid, mtime, touch } = command;
+        if ((mode ?? uid ?? gid ?? mtime) !== undefined || touch === true)
+          this.#addFile(names, inode);
+      } else if (command.kind === "lease" && command.append === true) {
+        // Writes at offsets stay based on the version that was opened: a newer one is a conflict.
+        const { clock } = this.#options;
+        const ageMs = clock.monotonicMs() - (this.#openedMs.get(command.inode) ?? -Infinity);
+        if (ageMs >= openIsRecentMs) this.#addFile(names, command.inode);
+      }
+    }
+    return names;
+  }
+
+  /** Checks a file that is being opened for writing. Returns false if it lost a name. */
+  async checkOpened(inode: InodeId, signal: AbortSignal): Promise<boolean> {
+    const { reader, clock } = this.#options;
+    const links = linksOf(reader, inode);
+    await Promise.all(links.slice(0, maxCheckedLinks).map((link) => this.check(link, signal)));
+    this.#openedMs.set(inode, clock.monotonicMs());
+    return linksOf(reader, inode).length >= Math.max(1, links.length);
+  }
+
+  /** Syncs one name, for at most `syncWaitMs`. Rejects only if `signal` is aborted. */
+  async check(name: NameToCheck, signal: AbortSignal): Promise<void> {
+    const { reader, loader, config, clock, logger } = this.#options;
+    const mountId = inodeOf(reader, name.parent)?.mountId;
+    if (mountId === undefined || mountOf(reader, mountId)?.readOnly !== false) return;
+    const startMs = clock.monotonicMs();
+    if (startMs < (this.#backOffUntilMs.get(mountId) ?? 0)) return;
+    try {
+      await loader.revalidate(name, AbortSignal.any([signal, timeoutSignal(config.syncWaitMs)]));
+    } catch (error) {
+      if (signal.aborted) throw error;
+      const nowMs = clock.monotonicMs();
+      this.#backOffUntilMs.set(mountId, nowMs + backOffFactor * (nowMs - startMs));
+      logger.debug({ mountId, error: String(error) }, "cannot revalidate a name against the UFS");
+    }
+  }
+
+  /** Resumes the checks of a mount whose UFS answers again. */
+  resume(mount: MountId): void {
+    this.#backOffUntilMs.delete(mount);
+  }
+
+  #addFile(names: NameToCheck[], inode: InodeId): void {
+    const { reader } = this.#options;
+    const link = nameOfCleanFile(reader, inode);
+    if (link !== undefined)
+      names.push({ ...link, keepsMissing: inodeOf(reader, inode)?.nlink === 1 });
+  }
+
+  #add(names: NameToCheck[], { parent, name }: Link, { opensExisting = true } = {}): void {
+    const { reader, config, clusterTimeMs } = this.#options;
+    const directory = inodeOf(reader, parent);
+    if (directory?.kind !== "directory") return;
+    const sinceMs = freshSinceMs(reader, directory, config.syncIntervalMs, clusterTimeMs());
+    const isOwn = directory.createdAtMs !== undefined && directory.createdAtMs >= sinceMs;
+    if ((isOwn && !opensExisting) || !isValidName(name)) return;
+    const edge = edgeOf(reader, parent, name);
+    // Loading looks up an unknown name anyway, and a tombstone hides whatever the UFS has.
+    const isNeeded =
+      edge === undefined
+        ? !isOwn && directory.loaded && reader.get(tombKey(parent, name)) === undefined
+        : nameOfCleanFile(reader, edge.child) !== undefined;
+    if (isNeeded) names.push({ parent, name });
+  }
+}

@@ -1,0 +1,119 @@
+/**
+ * Coalesces write-back. A UFS takes a file as a whole, so a burst of appends would upload it once
+ * for each. The first change of a burst is uploaded at once. Later ones wait until the file has
+ * been quiet for `delayMs`; an upload that is superseded meanwhile is dropped by the queue.
+ *
+ * Only the leader's memory knows of delays, so a new leader uploads everything at once.
+ *
+ * Invariants
+ * 1. No change is held back for longer than `maxDelayFactor + 1` delays.
+ * 2. A delay ends when a client or another operation waits for the upload.
+ */
+import type { Clock } from "../../lib/clock.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import { RecentMap } from "../../lib/collections/recent-map.ts";
+import type { StateEvent } from "../state/core/context.ts";
+import { ufsOpKey } from "../state/core/keys.ts";
+import { type UfsOp, ufsOp } from "../state/core/model.ts";
+import { inodeOf, touchesPath } from "../state/core/queries.ts";
+import type { PointReader } from "../metastore/types.ts";
+
+const maxDelayFactor = 5;
+/** Delayed uploads occupy the queue's memory; further files are uploaded at once. */
+const maxDelayedFiles = 1024;
+const maxRememberedFiles = 20_000;
+
+/** Monotonic times. */
+interface Burst {
+  changedMs: number;
+  /** The version in the UFS, and the time of the first change that found it there. */
+  persistedVersion: number;
+  dirtyMs: number;
+}
+
+interface Delay {
+  readonly op: UfsOp;
+  readonly path: string;
+  readonly cancelTimer: () => void;
+}
+
+export interface WriteBackDelayOptions {
+  readonly reader: PointReader;
+  readonly clock: Clock;
+  /** 0 turns coalescing off. */
+  readonly delayMs: number;
+  /** Whether unpersisted data is filling the cache. */
+  readonly isCrowded: () => boolean;
+  /** Called when an operation is no longer delayed. */
+  readonly onDue: (op: UfsOp) => void;
+}
+
+export class WriteBackDelay {
+  readonly #options: WriteBackDelayOptions;
+  readonly #bursts = new RecentMap<InodeId, Burst>(maxRememberedFiles);
+  readonly #delays = new Map<InodeId, Delay>();
+
+  constructor(options: WriteBackDelayOptions) {
+    this.#options = options;
+  }
+
+  /** Takes the events of an applied entry. */
+  applied(events: readonly StateEvent[]): void {
+    for (const event of events) {
+      if (event.kind === "persistRequested") this.flush(event.inode);
+      if (event.kind !== "ufsOpQueued") continue;
+      const op = this.#options.reader.read(ufsOp, ufsOpKey(event.mount, event.op));
+      if (op !== undefined) this.#queued(op);
+    }
+  }
+
+  isDelayed({ id, action }: UfsOp): boolean {
+    if (action.kind !== "persist" || this.#delays.get(action.inode)?.op.id !== id) return false;
+    return !this.#options.isCrowded();
+  }
+
+  /** Ends the delay of one file, or of all files. Returns the operations that were delayed. */
+  flush(inode?: InodeId): UfsOp[] {
+    const inodes = inode === undefined ? [...this.#delays.keys()] : [inode];
+    return inodes.flatMap((each) => this.#end(each)?.op ?? []);
+  }
+
+  #queued(op: UfsOp): void {
+    const { action } = op;
+    if (action.kind === "persist") {
+      // Uploads of hard links queue behind that of the primary link.
+      if (action.primary) this.#changed(op, action);
+      return;
+    }
+    if (action.kind === "mkdir" || action.kind === "symlink") return;
+    for (const [inode, delay] of this.#delays) {
+      if (delay.op.mountId !== op.mountId) continue;
+      if (action.inode === inode || touchesPath(op, delay.path)) this.flush(inode);
+    }
+  }
+
+  #changed(op: UfsOp, { inode, path }: { inode: InodeId; path: string }): void {
+    const { reader, clock, delayMs } = this.#options;
+    const nowMs = clock.monotonicMs();
+    this.#end(inode);
+    const last = this.#bursts.get(inode);
+    const persistedVersion = inodeOf(reader, inode)?.persistedVersion ?? 0;
+    // Only a finished upload resets the age: one that was allowed to start may still be dropped.
+    const dirtyMs = last?.persistedVersion === persistedVersion ? last.dirtyMs : nowMs;
+    this.#bursts.set(inode, { changedMs: nowMs, persistedVersion, dirtyMs });
+    const isInBurst = last !== undefined && nowMs - last.changedMs < delayMs;
+    const isOverdue = nowMs - dirtyMs >= maxDelayFactor * delayMs;
+    if (!isInBurst || isOverdue || this.#delays.size >= maxDelayedFiles) return;
+    const cancelTimer = clock.after(delayMs, () => this.#end(inode));
+    this.#delays.set(inode, { op, path, cancelTimer });
+  }
+
+  #end(inode: InodeId): Delay | undefined {
+    const delay = this.#delays.get(inode);
+    if (delay === undefined) return undefined;
+    this.#delays.delete(inode);
+    delay.cancelTimer();
+    this.#options.onDue(delay.op);
+    return delay;
+  }
+}

@@ -1,0 +1,138 @@
+/** The leader's part in conflicts: preparing the command that resolves one, and listing them. */
+import { WeirError } from "../../lib/errors.ts";
+import type { MountId, UfsOpId } from "../../lib/ids.ts";
+import { decode } from "../../lib/codec/schema.ts";
+import { isExchangePath } from "../../lib/reserved-names.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import type { ConflictInfo, ConflictKind, UfsObstacle } from "../../rpc/protocol/conflicts.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
+import type { RpcServer } from "../../rpc/transport/server.ts";
+import { linkAt, NameTracker, nameOf } from "../state/writeback/conflicts.ts";
+import { conflictPrefix, treeOpIdsKey } from "../state/core/keys.ts";
+import { conflict, treeOpIds, type UfsOp } from "../state/core/model.ts";
+import { ancestorsOf, mountOf, nextId, pathOf, treeOpOf } from "../state/core/queries.ts";
+import { prefixRange, type StateReader } from "../metastore/types.ts";
+import type { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
+import { pendingUfsOps } from "../reads/listings.ts";
+import { type MasterParts, readPoint } from "../handlers/context.ts";
+
+const pageLength = 1000;
+
+/** Scans the queue, which may be long, so that applying the command does not have to. */
+export async function conflictCommand(
+  reader: StateReader,
+  op: UfsOp,
+  obstacle: UfsObstacle,
+): Promise<Command> {
+  const scannedUpTo = (nextId(reader, "UfsOp") - 1) as UfsOpId;
+  const tracker = new NameTracker(obstacle.path);
+  const affected: UfsOpId[] = [];
+  for await (const each of pendingUfsOps(reader, op.mountId)) {
+    if (each.id > scannedUpTo) break;
+    // Later operations may have overtaken a failed one, so its path may be out of date.
+    if (each.id < op.id && each.failed !== undefined) continue;
+    if (tracker.step(each) !== undefined) affected.push(each.id);
+  }
+  return { kind: "ufsConflict", op: op.id, obstacle, affected, scannedUpTo };
+}
+
+/**
+ * Loads the outside version at a path into the namespace. This is best effort: the next sync of the
+ * directory does the same.
+ */
+export function resync(
+  { reader, loader }: { readonly reader: StateReader; readonly loader: DirectoryLoader },
+  { mountId, path }: { readonly mountId: MountId; readonly path: string },
+  signal: AbortSignal,
+): void {
+  const link = linkAt(reader, { mountId }, path);
+  if (link === undefined || path === "" || isExchangePath(path)) return;
+  // A recursive removal must not meet the name again. Its root is loaded when the UFS keeps that.
+  const above = new Set(ancestorsOf(reader, link.parent));
+  const isBeingRemoved = (reader.read(treeOpIds, treeOpIdsKey) ?? []).some((id) => {
+    const op = treeOpOf(reader, id);
+    return op?.state === "running" && op.work.kind === "remove" && above.has(op.root);
+  });
+  if (!isBeingRemoved) loader.syncName(link.parent, link.name, signal).catch(() => undefined);
+}
+
+const details: Readonly<Record<ConflictKind, (name: string) => string>> = {
+  copy: (name) => `Weir's version of "${name}", which was also changed in the UFS`,
+  partialCopy: (name) =>
+    `Weir's changes to "${name}", which was replaced or deleted in the UFS; unchanged ranges that were not cached are zeros`,
+  interrupted: (name) =>
+    `an interrupted overwrite of "${name}", or a reverted change; that name is as in the UFS again`,
+  refused: (name) => `renamed by Weir, because the UFS does not accept the name "${name}"`,
+  notDeleted: () => "not deleted, because it was changed in the UFS",
+  notRenamed: () => "not renamed, because it was changed or deleted in the UFS",
+  notLinked: () => "not linked, because the file was changed or deleted in the UFS",
+};
+
+/** One page of conflicts; `next` is the `after` of the following page. */
+async function conflictsPage(
+  reader: StateReader,
+  after: string | undefined,
+): Promise<{ conflicts: ConflictInfo[]; next: string | undefined }> {
+  const range = prefixRange(conflictPrefix);
+  const from = after === undefined ? range.from : `${conflictPrefix}${after}\0`;
+  const rows = await reader.iterate({ ...range, from }, pageLength);
+  const idOf = (key: string) => key.slice(conflictPrefix.length);
+  const conflicts = rows.flatMap(([key, value]) => {
+    const { kind, mountId, parent, name, path: original, at } = decode(conflict, value, key);
+    const mount = mountOf(reader, mountId);
+    if (mount === undefined) return [];
+    const directory = pathOf(reader, parent);
+    const path =
+      directory === undefined
+        ? `${pathOf(reader, mount.root) ?? ""}/${original}`
+        : `${directory}/${name}`;
+    const detail = details[kind](Buffer.from(nameOf(original), "latin1").toString());
+    return [{ id: idOf(key), kind, path: path.replace(/^\/\//, "/"), detail, at }];
+  });
+  return { conflicts, next: rows.length < pageLength ? undefined : idOf(rows.at(-1)![0]) };
+}
+
+export async function findConflicts({
+  reader,
+}: {
+  readonly reader: StateReader;
+}): Promise<Problem[]> {
+  let page = await conflictsPage(reader, undefined);
+  while (page.conflicts.length === 0 && page.next !== undefined) {
+    page = await conflictsPage(reader, page.next);
+  }
+  const count = page.conflicts.length;
+  if (count === 0) return [];
+  const partials = page.conflicts.filter(({ kind }) => kind === "interrupted").length;
+  const more = page.next === undefined ? "" : " or more";
+  const part = (n: number, noun: string, rest: string) =>
+    n === 0 ? [] : [`${n}${more} ${noun}${n === 1 && more === "" ? "" : "s"} ${rest}`];
+  const message = [
+    ...part(partials, "partial file", "left by interrupted or reverted writes"),
+    ...part(
+      count - partials,
+      "conflict",
+      "with changes made directly in the UFS; the outside changes were kept",
+    ),
+  ].join(", and ");
+  return [
+    newProblem({
+      kind: "conflicts",
+      count,
+      message,
+      hint: "List them with weir fs conflicts. Rename or remove each copy, or run: weir fs conflicts --dismiss",
+      examples: page.conflicts.slice(0, maxExamples).map(({ path, detail }) => ({ path, detail })),
+    }),
+  ];
+}
+
+export function serveConflicts(server: RpcServer, parts: MasterParts): void {
+  server.handle(masterApi.conflicts, async ({ caller, after }, { signal }) => {
+    if (caller !== undefined) {
+      throw new WeirError("NotPermitted", "Cannot list conflicts: only the superuser may");
+    }
+    await readPoint(parts, "linearizable", { signal });
+    return conflictsPage(parts.store, after);
+  });
+}

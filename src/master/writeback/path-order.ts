@@ -1,0 +1,119 @@
+/**
+ * Orders operations on paths: each waits for all earlier ones on an equal, a higher or a lower path.
+ * Millions may wait behind one that fails, so no call visits them all. A waiting operation watches
+ * only the latest of its blockers, and is checked again when that one leaves.
+ *
+ * Invariant: every operation watches a blocker, is in `#unchecked`, or was found free.
+ */
+import { SortedIds } from "../../lib/collections/sorted-ids.ts";
+
+/** Bounds the time of one `takeFree` to a few milliseconds. */
+const defaultMaxChecks = 2000;
+
+interface Entry<Id extends number> {
+  readonly id: Id;
+  readonly nodes: readonly PathNode<Id>[];
+  blocker: Entry<Id> | undefined;
+  watchers: Set<Entry<Id>> | undefined;
+}
+
+/** A path that has operations on it or below it. */
+interface PathNode<Id extends number> {
+  readonly path: string;
+  readonly parent: PathNode<Id> | undefined;
+  here: SortedIds<Id> | undefined;
+  below: SortedIds<Id> | undefined;
+}
+
+export class PathOrder<Id extends number> {
+  readonly #entries = new Map<Id, Entry<Id>>();
+  readonly #nodes = new Map<string, PathNode<Id>>();
+  /** The watchers of operations that have left. */
+  readonly #unchecked: Iterator<Entry<Id>>[] = [];
+  #free: Id[] = [];
+
+  /** Adds an operation, or replaces its paths. */
+  put(id: Id, paths: readonly string[]): void {
+    this.delete(id);
+    const nodes = paths.map((path) => this.#nodeOf(path));
+    for (const node of nodes) {
+      (node.here ??= new SortedIds()).add(id);
+      for (let up = node.parent; up !== undefined; up = up.parent) {
+        (up.below ??= new SortedIds()).add(id);
+      }
+    }
+    this.#entries.set(id, { id, nodes, blocker: undefined, watchers: undefined });
+    if (this.isFree(id)) this.#free.push(id);
+  }
+
+  delete(id: Id): void {
+    const entry = this.#entries.get(id);
+    if (entry === undefined) return;
+    this.#entries.delete(id);
+    entry.blocker?.watchers?.delete(entry);
+    if (entry.watchers !== undefined) this.#unchecked.push(entry.watchers.values());
+    for (const node of entry.nodes) {
+      for (let at: PathNode<Id> | undefined = node; at !== undefined; at = at.parent) {
+        at.here?.delete(id);
+        at.below?.delete(id);
+        if ((at.here?.size ?? 0) + (at.below?.size ?? 0) === 0) this.#nodes.delete(at.path);
+      }
+    }
+  }
+
+  /** Tells whether an operation may start. If not, `takeFree` returns it once it may. */
+  isFree(id: Id): boolean {
+    const entry = this.#entries.get(id);
+    if (entry === undefined) return false;
+    const blocker = this.#entries.get(latestBlocker(entry));
+    if (blocker === undefined) return true;
+    entry.blocker?.watchers?.delete(entry);
+    entry.blocker = blocker;
+    (blocker.watchers ??= new Set()).add(entry);
+    return false;
+  }
+
+  /** Whether another `takeFree` may find more. */
+  get hasUnchecked(): boolean {
+    return this.#unchecked.length > 0;
+  }
+
+  /** Returns operations that became free, or were put and free; some may have left since. */
+  takeFree(maxChecks = defaultMaxChecks): Id[] {
+    const free = this.#free;
+    this.#free = [];
+    for (let checks = 0; checks < maxChecks && this.hasUnchecked; checks++) {
+      const next = this.#unchecked.at(-1)!.next();
+      if (next.done === true) this.#unchecked.pop();
+      else if (this.isFree(next.value.id)) free.push(next.value.id);
+    }
+    return free;
+  }
+
+  #nodeOf(path: string): PathNode<Id> {
+    const missing: string[] = [];
+    let node = this.#nodes.get(path);
+    for (let at: string | undefined = path; node === undefined && at !== undefined; ) {
+      missing.push(at);
+      at = at === "" ? undefined : at.slice(0, Math.max(0, at.lastIndexOf("/")));
+      node = at === undefined ? undefined : this.#nodes.get(at);
+    }
+    for (const each of missing.reverse()) {
+      node = { path: each, parent: node, here: undefined, below: undefined };
+      this.#nodes.set(each, node);
+    }
+    return node!;
+  }
+}
+
+/** Returns the latest earlier operation on an overlapping path, or -1. */
+function latestBlocker<Id extends number>({ id, nodes }: Entry<Id>): Id {
+  let latest = -1;
+  for (const node of nodes) {
+    latest = Math.max(latest, node.below?.before(id) ?? -1);
+    for (let at: PathNode<Id> | undefined = node; at !== undefined; at = at.parent) {
+      latest = Math.max(latest, at.here?.before(id) ?? -1);
+    }
+  }
+  return latest as Id;
+}

@@ -1,0 +1,175 @@
+/**
+ * Frees tier space for writers by spilling sealed containers to staging objects, and tells blocked
+ * writers whether waiting will help. Lives for one leader term.
+ *
+ * Spilled bytes cross the network three times, so nothing is spilled while workers have space, or
+ * when write-back or reclamation is about to free the container anyway.
+ */
+import type { Clock } from "../../lib/clock.ts";
+import { dropOldest } from "../../lib/collections/drop-oldest.ts";
+import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
+import type { Logger } from "../../lib/logger.ts";
+import type { SpaceOutlook } from "../../rpc/protocol/namespace.ts";
+import { type ContainerName, isInodeUnused } from "../state/content/block-files.ts";
+import { containerKey, containerOfKept, inodeKey, keptRange } from "../state/core/keys.ts";
+import type { Container, Inode } from "../state/core/model.ts";
+import { containerOf, inodeOf, mountOf } from "../state/core/queries.ts";
+import { stagingOf } from "../state/writeback/staging.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { earlyGraceMs } from "../gc/early-reclaim.ts";
+import { repeatWhileLeading } from "../runtime/leader-loop.ts";
+import type { Reign } from "../runtime/leadership.ts";
+import { isAnyUfsOpAlive } from "../reads/listings.ts";
+import { RangeWalk } from "../reads/range-walk.ts";
+import type { StagingObjects } from "./staging-objects.ts";
+import type { UfsOpQueue } from "./queue.ts";
+import type { WorkerRegistry } from "../workers/registry.ts";
+
+const everyMs = 200;
+/** For each mount, and each worker that is short of space. */
+const uploadsAtOnce = 4;
+/** How long reclamation, or a write-back queue that stands still, is given before spilling. */
+const deferMs = 2 * earlyGraceMs;
+const maxDeferred = 100_000;
+/** Less than this would let a trickle of small files keep a writer waiting forever. */
+const minProgressBytes = 1024 * 1024;
+const progressLifetimeMs = 2000;
+
+export interface SpillerOptions {
+  readonly reader: StateReader;
+  readonly staging: StagingObjects;
+  readonly writeBack: Pick<UfsOpQueue, "progressOf" | "quietMs">;
+  readonly registry: Pick<WorkerRegistry, "pollOf" | "isFull">;
+  /** Workers that have refused a write, or are about to. */
+  readonly shortOfSpace: () => readonly WorkerId[];
+  readonly reign: Reign;
+  readonly clock: Clock;
+  readonly logger: Logger;
+}
+
+export class Spiller {
+  readonly #options: SpillerOptions;
+  readonly #walks = new Map<WorkerId, RangeWalk>();
+  /** When containers were first expected to be freed without spilling, by name. */
+  readonly #deferredAtMs = new Map<string, number>();
+  /** Containers to spill, as of the latest step. */
+  readonly #queues = new Map<MountId, ContainerName[]>();
+  readonly #uploaderCounts = new Map<MountId, number>();
+  #progressUntilMs = 0;
+
+  constructor(options: SpillerOptions) {
+    this.#options = options;
+    void repeatWhileLeading(options, {
+      doing: "Cannot look for containers to spill",
+      pauseMs: everyMs,
+      step: () => this.#step(),
+    });
+  }
+
+  /** Tells the writer of a file, whose workers are full, whether space will become free. */
+  async outlook(inode: InodeId): Promise<SpaceOutlook> {
+    const { reader, staging, clock } = this.#options;
+    const file = inodeOf(reader, inode);
+    const isCacheOnly = file?.writeType === "MUST_CACHE";
+    const error = file && staging.errorOf(file.mountId);
+    const reason = isCacheOnly
+      ? "MUST_CACHE files never spill to the UFS; use another write type, or persist or delete files"
+      : error === undefined
+        ? "their content cannot be spilled; persist or delete MUST_CACHE files, and see `weir status`"
+        : `spilling to the UFS fails: ${error}`;
+    if (clock.monotonicMs() < this.#progressUntilMs) return { space: "coming", reason };
+    return { space: !isCacheOnly || (await isAnyUfsOpAlive(reader)) ? "possible" : "none", reason };
+  }
+
+  async #step(): Promise<void> {
+    const { reader, staging, registry, clock } = this.#options;
+    const workers = this.#options.shortOfSpace();
+    if (workers.length === 0) this.#deferredAtMs.clear();
+    const ids = await this.#nextContainers(workers);
+    this.#queues.clear();
+    let comingBytes = 0;
+    for (const id of ids) {
+      const file = inodeOf(reader, id.inode);
+      const container = containerOf(reader, id.inode, id.writeId);
+      if (file === undefined || container === undefined) continue;
+      const plan = this.#planFor(id, file, container);
+      if (plan === "keep") continue;
+      if (staging.errorOf(file.mountId) === undefined) comingBytes += container.size;
+      if (plan === "wait") continue;
+      if (!this.#queues.has(file.mountId)) this.#queues.set(file.mountId, []);
+      this.#queues.get(file.mountId)!.push(id);
+    }
+    if (comingBytes >= minProgressBytes) {
+      this.#progressUntilMs = clock.monotonicMs() + progressLifetimeMs;
+    }
+    for (const mount of this.#queues.keys()) {
+      const idle = uploadsAtOnce * workers.length - (this.#uploaderCounts.get(mount) ?? 0);
+      for (let i = 0; i < idle; i++) void this.#drain(mount);
+    }
+    // Heartbeat replies tell workers which replicas they may evict.
+    for (const worker of workers) if (registry.isFull(worker)) registry.pollOf(worker)?.answer([]);
+  }
+
+  async #nextContainers(workers: readonly WorkerId[]): Promise<Iterable<ContainerName>> {
+    const { reader } = this.#options;
+    const found = new Map<string, ContainerName>();
+    for (const worker of workers) {
+      if (!this.#walks.has(worker)) this.#walks.set(worker, new RangeWalk(reader));
+      const ids = (await this.#walks.get(worker)!.next(keptRange(worker))).map(containerOfKept);
+      await reader.readAhead(
+        ids.flatMap(({ inode, writeId }) => [inodeKey(inode), containerKey(inode, writeId)]),
+      );
+      for (const id of ids) found.set(containerKey(id.inode, id.writeId), id);
+    }
+    return found.values();
+  }
+
+  /** `wait`: its space is about to become free. `keep`: nothing can be done about it now. */
+  #planFor(id: ContainerName, file: Inode, container: Container): "spill" | "wait" | "keep" {
+    const { reader, staging } = this.#options;
+    if (file.lease?.writeId === id.writeId) return "keep";
+    if (staging.isUploading(id)) return "wait";
+    const isGarbage = container.references === 0 || isInodeUnused(file);
+    if (isGarbage ? this.#defers(id, "reclaim") : this.#awaitsWriteBack(id, file, container)) {
+      return "wait";
+    }
+    // Checkpoints persist the outputs of jobs when tiers are crowded.
+    if (file.writeType === "MUST_CACHE" || file.lineageId !== undefined) return "keep";
+    if (mountOf(reader, file.mountId)?.readOnly !== false) return "keep";
+    return stagingOf(reader, id) === undefined ? "spill" : "keep";
+  }
+
+  /** Whether write-back frees the container about as soon as spilling would. */
+  #awaitsWriteBack(id: ContainerName, file: Inode, { size }: Container): boolean {
+    const { writeBack } = this.#options;
+    const { mountId, persistOp } = file;
+    if (persistOp === undefined || file.persistence !== "pending") return false;
+    if (file.size > 2 * size) return false;
+    const progress = writeBack.progressOf(mountId, persistOp);
+    if (progress?.error !== undefined) return false;
+    if (progress?.isUnderWay === true || writeBack.quietMs(mountId) < deferMs) return true;
+    return this.#defers(id, "writeBack");
+  }
+
+  /** True for `deferMs` after the first call with the same arguments. */
+  #defers(id: ContainerName, reason: "reclaim" | "writeBack"): boolean {
+    const key = `${containerKey(id.inode, id.writeId)} ${reason}`;
+    const nowMs = this.#options.clock.monotonicMs();
+    const sinceMs = this.#deferredAtMs.get(key) ?? nowMs;
+    this.#deferredAtMs.set(key, sinceMs);
+    dropOldest(this.#deferredAtMs, maxDeferred);
+    return nowMs < sinceMs + deferMs;
+  }
+
+  async #drain(mount: MountId): Promise<void> {
+    const { staging, reign } = this.#options;
+    const counts = this.#uploaderCounts;
+    counts.set(mount, (counts.get(mount) ?? 0) + 1);
+    while (!reign.signal.aborted) {
+      const next = this.#queues.get(mount)?.shift();
+      if (next === undefined) break;
+      await staging.upload(next);
+    }
+    counts.set(mount, counts.get(mount)! - 1);
+  }
+}

@@ -1,0 +1,172 @@
+/**
+ * Uploads and deletes staging objects through workers (see master/state/writeback/staging.ts). Lives for one term.
+ *
+ * Invariant: an object is deleted only if no container uses it and none can come to use it. Only
+ * the leader that started an upload can finish it, and it tracks the upload until it knows the
+ * outcome.
+ */
+import { randomUUID } from "node:crypto";
+import { type Clock, sleepOn } from "../../lib/clock.ts";
+import type { InodeId, MountId } from "../../lib/ids.ts";
+import type { Logger } from "../../lib/logger.ts";
+import { stagingPath } from "../../lib/reserved-names.ts";
+import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import type { Extent, FileLayout } from "../../rpc/protocol/namespace.ts";
+import { effectLeasePart, type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
+import { wholeBlocks } from "../state/content/extents.ts";
+import { allStagingRange, containerKey, containerOfKept } from "../state/core/keys.ts";
+import { clusterOf, containerOf, mountOf, mountTargetOf } from "../state/core/queries.ts";
+import { isStagingInUse, stagingOf } from "../state/writeback/staging.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { repeatWhileLeading } from "../runtime/leader-loop.ts";
+import type { Reign } from "../runtime/leadership.ts";
+import { RangeWalk } from "../reads/range-walk.ts";
+import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import type { ContainerName } from "../state/content/block-files.ts";
+
+const sweepEveryMs = 500;
+const retryMs = 2000;
+const deletesAtOnce = 8;
+/** How long a failed upload counts against its mount, unless a later one succeeds. */
+const failureLifetimeMs = 60_000;
+
+export interface StagingObjectsOptions {
+  readonly reader: StateReader;
+  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
+  readonly run: TaskDispatcher["run"];
+  readonly packedLayoutOf: (inode: InodeId, extents: readonly Extent[]) => FileLayout;
+  readonly workerTimeoutMs: number;
+  readonly reign: Reign;
+  readonly clock: Clock;
+  readonly logger: Logger;
+}
+
+interface Unused extends ContainerName {
+  readonly path: string;
+  readonly mount: MountTarget;
+}
+
+export class StagingObjects {
+  readonly #options: StagingObjectsOptions;
+  readonly #walk: RangeWalk;
+  /** Names of the containers that are being uploaded. */
+  readonly #uploading = new Set<string>();
+  /** Each mount is cleaned separately, so that a dead UFS delays no other. */
+  readonly #cleaning = new Set<MountId>();
+  readonly #failures = new Map<MountId, { readonly message: string; readonly atMs: number }>();
+  /** Until then, workers may still complete uploads for the previous leader. */
+  readonly #sweepFromMs: number;
+
+  constructor(options: StagingObjectsOptions) {
+    this.#options = options;
+    this.#walk = new RangeWalk(options.reader);
+    this.#sweepFromMs = options.clock.monotonicMs() + options.workerTimeoutMs * effectLeasePart;
+    void repeatWhileLeading(options, {
+      doing: "Cannot look for unused staging objects",
+      pauseMs: sweepEveryMs,
+      step: () => this.#sweep(),
+    });
+  }
+
+  isUploading(id: ContainerName): boolean {
+    return this.#uploading.has(containerKey(id.inode, id.writeId));
+  }
+
+  /** Returns the error of the mount's latest upload, if that failed recently. */
+  errorOf(mount: MountId): string | undefined {
+    const failure = this.#failures.get(mount);
+    const sinceMs = this.#options.clock.monotonicMs() - failureLifetimeMs;
+    return failure !== undefined && failure.atMs > sinceMs ? failure.message : undefined;
+  }
+
+  /** Tries once to stage a container. Never rejects, and pauses after a failure. */
+  async upload(id: ContainerName): Promise<void> {
+    const { clock, reign, logger } = this.#options;
+    if (this.isUploading(id)) return;
+    this.#uploading.add(containerKey(id.inode, id.writeId));
+    const error = await this.#upload(id).catch(String);
+    this.#uploading.delete(containerKey(id.inode, id.writeId));
+    if (error === undefined || reign.signal.aborted) return;
+    logger.warn({ ...id, error }, "a container could not be spilled to the UFS");
+    await sleepOn(clock, retryMs, reign.signal);
+  }
+
+  /** Resolves with the worker's error, if any. */
+  async #upload({ inode, writeId }: ContainerName): Promise<string | undefined> {
+    const { reader, run, packedLayoutOf, reign, clock } = this.#options;
+    const object = { inode, writeId, path: stagingPath(randomUUID()) };
+    const started = await this.#decide({ kind: "startStaging", ...object });
+    const container = containerOf(reader, inode, writeId);
+    if (!started.ok || container === undefined) return undefined;
+    const { mount, path } = stagingOf(reader, object)!;
+    const { blockSizeBytes } = clusterOf(reader)!;
+    const extents = wholeBlocks({ writeId, size: container.size, blockSizeBytes });
+    const task = { kind: "stage", mount, path, layout: packedLayoutOf(inode, extents) } as const;
+    const result = await run(task, { prefer: container.keepers, urgent: false }, reign.signal);
+    if (result.kind === "staged") {
+      this.#failures.delete(mount.id);
+      await this.#decide({ kind: "finishStaging", ...object, fingerprint: result.fingerprint });
+      return undefined;
+    }
+    // A container that was reclaimed during its upload says nothing about the UFS.
+    if (containerOf(reader, inode, writeId) === undefined) return undefined;
+    const message = result.kind === "failed" ? result.message : `unexpected "${result.kind}"`;
+    this.#failures.set(mount.id, { message, atMs: clock.monotonicMs() });
+    return message;
+  }
+
+  /** Proposes a command until its outcome is known, or the term ends. */
+  async #decide(command: Command): Promise<CommandResult> {
+    const { propose, reign, clock } = this.#options;
+    for (;;) {
+      try {
+        return (await propose([command], reign.signal))[0]!;
+      } catch (error) {
+        if (reign.signal.aborted) throw error;
+        await sleepOn(clock, retryMs, reign.signal);
+      }
+    }
+  }
+
+  async #sweep(): Promise<void> {
+    const { reader, clock } = this.#options;
+    if (clock.monotonicMs() < this.#sweepFromMs) return;
+    const ids = (await this.#walk.next(allStagingRange)).map(containerOfKept);
+    await reader.readAhead(ids.map(({ inode, writeId }) => containerKey(inode, writeId)));
+    const unused = new Map<MountId, Unused[]>();
+    for (const id of ids) {
+      const isUsed = isStagingInUse(reader, id);
+      const row = isUsed || this.isUploading(id) ? undefined : stagingOf(reader, id);
+      if (row === undefined || this.#cleaning.has(row.mount.id)) continue;
+      if (!unused.has(row.mount.id)) unused.set(row.mount.id, []);
+      unused.get(row.mount.id)!.push({ ...id, ...row });
+    }
+    for (const [mount, objects] of unused) void this.#clean(mount, objects);
+  }
+
+  /** Stops at the first failure: a later sweep finds the rest again. Never rejects. */
+  async #clean(mount: MountId, objects: Unused[]): Promise<void> {
+    const { clock, reign } = this.#options;
+    this.#cleaning.add(mount);
+    while (objects.length > 0) {
+      const some = objects.splice(0, deletesAtOnce);
+      const deleted = await Promise.all(some.map((each) => this.#delete(each).catch(() => false)));
+      if (deleted.includes(true)) continue;
+      await sleepOn(clock, retryMs, reign.signal);
+      break;
+    }
+    this.#cleaning.delete(mount);
+  }
+
+  async #delete({ mount: recorded, ...object }: Unused): Promise<boolean> {
+    const { reader, run, reign } = this.#options;
+    const current = mountOf(reader, recorded.id);
+    const mount =
+      current?.readOnly === false ? mountTargetOf(current) : { ...recorded, id: unmountedId };
+    const task = { kind: "deleteStaging", mount, path: object.path } as const;
+    const result = await run(task, { urgent: false }, reign.signal);
+    if (result.kind !== "dropped") return false;
+    return (await this.#decide({ kind: "forgetStaging", ...object })).ok;
+  }
+}

@@ -1,0 +1,188 @@
+/** What a worker is asked to do for a queued side effect: the action as of now, and who has its data. */
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import { isExchangePath, isUnlinkedPath, unlinkedPath } from "../../lib/reserved-names.ts";
+import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { UfsAction } from "../../rpc/protocol/tasks.ts";
+import {
+  baseOf,
+  sourceNameOf,
+  targetNameOf,
+  targetPathOf,
+} from "../state/writeback/base-versions.ts";
+import { conflictOf, nameOf, siblingPath } from "../state/writeback/conflicts.ts";
+import { currentCopies } from "../state/writeback/hard-links.ts";
+import type { Inode, UfsOp } from "../state/core/model.ts";
+import { takesLaterVersion } from "../state/writeback/superseded.ts";
+import { inodeOf, ufsPathOfLink } from "../state/core/queries.ts";
+import type { StateReader } from "../metastore/types.ts";
+
+export interface EffectWork {
+  readonly action: UfsAction;
+  readonly prefer: WorkerId[];
+}
+
+/** What is known of files. */
+interface Files {
+  readonly reader: StateReader;
+  /** Whether recorded jobs need the bytes of a file without a name. */
+  readonly isNeeded: (inode: InodeId) => boolean;
+}
+
+/** Undefined when the file of a persist is gone, or has another version by now that it is not to write. */
+export async function workOf(
+  files: Files,
+  op: UfsOp,
+  layoutOf: () => Promise<FileLayout | undefined>,
+): Promise<EffectWork | undefined> {
+  const { action } = op;
+  const { reader } = files;
+  const base = baseOf(reader, sourceNameOf(op));
+  switch (action.kind) {
+    case "persist": {
+      const layout = await layoutOf();
+      const file = inodeOf(reader, action.inode);
+      if (layout === undefined || file === undefined) return undefined;
+      const isOther = layout.status.version !== action.version;
+      if (isOther && !takesLaterVersion(reader, op)) return undefined;
+      const { mode, uid, gid, mtime } = file;
+      return {
+        action: {
+          kind: "persist",
+          path: action.path,
+          layout: withOriginalPath(reader, op, layout),
+          mode,
+          uid,
+          gid,
+          mtime,
+          base,
+          salvage: action.salvage,
+          ...(action.primary && copiesOf(reader, file)),
+        },
+        prefer: holdersOf(layout),
+      };
+    }
+    case "delete": {
+      return anywhere({ kind: "delete", of: action.of, ...objectOf(files, op) });
+    }
+    case "rename": {
+      const { from, to, of, replaces, inode } = action;
+      if (op.isOutdated === true) return anywhere({ kind: "delete", of: "file", path: from, base });
+      const replaced = replaces === undefined ? undefined : inodeOf(reader, replaces);
+      const fingerprint = inodeOf(reader, inode)?.source?.fingerprint;
+      return anywhere({
+        kind: "rename",
+        from,
+        to,
+        of,
+        aside: asideOf(files, replaced),
+        fingerprint,
+        base,
+        maySubstitute: action.maySubstitute,
+        targetBase: isExchangePath(to) ? undefined : baseOf(reader, targetNameOf(op)),
+      });
+    }
+    case "mkdir": {
+      const { path, mode, uid, gid } = action;
+      return anywhere({ kind: "mkdir", path, mode, uid, gid });
+    }
+    case "symlink": {
+      const link = inodeOf(reader, action.inode);
+      const attributes = link && { uid: link.uid, gid: link.gid, mtime: link.mtime };
+      return anywhere({
+        kind: "symlink",
+        path: action.path,
+        target: action.target,
+        base,
+        attributes,
+      });
+    }
+    case "migrate": {
+      const { path, from, to, keep, inode } = action;
+      const fingerprint = inodeOf(reader, inode)?.source?.fingerprint;
+      return anywhere({ kind: "migrate", path, from, to, keep, fingerprint });
+    }
+    case "setAttributes": {
+      const { path, mode, uid, gid, mtime } = action;
+      const isDirectory = inodeOf(reader, action.inode)?.kind === "directory";
+      return anywhere({
+        kind: "setAttributes",
+        path,
+        mode,
+        uid,
+        gid,
+        mtime,
+        base: isDirectory ? undefined : base,
+      });
+    }
+  }
+}
+
+/** Keeps the task small for a file with a thousand names. */
+const maxCopies = 8;
+
+function copiesOf(reader: StateReader, file: Inode) {
+  const copies = currentCopies(reader, file)
+    .slice(0, maxCopies)
+    .flatMap(({ link, object: { fingerprint } }) => {
+      const path = ufsPathOfLink(reader, link);
+      return path === undefined ? [] : [{ path, fingerprint }];
+    });
+  return copies.length === 0 ? {} : { copies };
+}
+
+/** The base of a new conflict copy may survive under the contested name, in a lower layer. */
+function withOriginalPath(reader: StateReader, op: UfsOp, layout: FileLayout): FileLayout {
+  const link = targetNameOf(op);
+  const { ufs } = layout;
+  if (ufs?.path !== targetPathOf(op) || baseOf(reader, link).object !== undefined) return layout;
+  const original = conflictOf(reader, link)?.path ?? ufs.path;
+  return { ...layout, ufs: { ...ufs, path: siblingPath(ufs.path, nameOf(original)) } };
+}
+
+type DeleteFile = Extract<UfsAction, { kind: "deleteFiles" }>["files"][number];
+
+/** What a removal takes away, as of now. */
+export function objectOf(files: Files, op: UfsOp): Omit<DeleteFile, "op"> {
+  const { inode } = op.action;
+  const path = targetPathOf(op);
+  const file = inode === undefined ? undefined : inodeOf(files.reader, inode);
+  const base = isUnlinkedPath(path) ? undefined : baseOf(files.reader, sourceNameOf(op));
+  return { path, base, aside: asideOf(files, file) };
+}
+
+/** Whether somebody has the file open that a removal takes away. */
+export function isReadStill(files: Files, op: UfsOp): boolean {
+  return op.action.kind === "delete" && objectOf(files, op).aside?.must === true;
+}
+
+/** What a persist wrote, where that is not what it was queued for. */
+export function laterVersion(
+  op: UfsOp,
+  { action }: EffectWork,
+): { readonly written?: { readonly version: number; readonly size: number } } {
+  if (op.action.kind !== "persist" || action.kind !== "persist") return {};
+  const { version, size } = action.layout.status;
+  return version === op.action.version ? {} : { written: { version, size } };
+}
+
+function anywhere(action: UfsAction): EffectWork {
+  return { action, prefer: [] };
+}
+
+/**
+ * Who has a file open holds its inode; where it costs nothing, the bytes are kept for those too that did not say so yet. Recorded jobs
+ * read them until what they made is stored.
+ */
+function asideOf(
+  { isNeeded }: Files,
+  file: Inode | undefined,
+): { path: string; must: boolean } | undefined {
+  if (file === undefined) return undefined;
+  const isRead = file.readers !== undefined && isNeeded(file.id);
+  return { path: unlinkedPath(file.id), must: file.holds > 0 || isRead };
+}
+
+/** Workers that have bytes of the file, in the layout's order of preference. */
+function holdersOf(layout: FileLayout): WorkerId[] {
+  return [...new Set(layout.segments.flatMap((segment) => segment.locations))];
+}

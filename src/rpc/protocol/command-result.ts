@@ -1,0 +1,79 @@
+/** What commands answer, as it is sent and kept. */
+import { knownCode, WeirError } from "../../lib/errors.ts";
+import type { WriteId } from "../../lib/ids.ts";
+import { unfit } from "../../lib/codec/msgpack.ts";
+import { type Infer, optional, type Schema, struct, unsigned } from "../../lib/codec/schema.ts";
+import { writeId } from "./ids.ts";
+import { fileStatus } from "./namespace.ts";
+
+/** What a command did. The meaning of `id` and `writeId` is said at each command. */
+export type CommandResult =
+  | {
+      readonly ok: true;
+      readonly status?: Infer<typeof fileStatus> | undefined;
+      readonly writeId?: WriteId | undefined;
+      readonly id?: number | undefined;
+    }
+  | {
+      readonly ok: false;
+      /** An `ErrorCode` of some version: it stays as it was written, or states of two versions would come to differ. */
+      readonly code: string;
+      readonly detail: string;
+    };
+
+const optionalStatus = optional(fileStatus);
+const optionalCount = optional(unsigned());
+const doneFields = struct({
+  status: optionalStatus,
+  writeId: optional(writeId),
+  id: optionalCount,
+});
+
+export const commandResult: Schema<CommandResult> = {
+  toWire: (result) =>
+    result.ok ? doneFields.toWire({ ...noFields, ...result }) : [result.code, result.detail],
+  fromWire: (wire, at) => {
+    if (Array.isArray(wire) && typeof wire[0] === "string") {
+      return { ok: false, code: wire[0], detail: String(wire[1]) };
+    }
+    return { ok: true, ...doneFields.fromWire(wire, at) };
+  },
+  write: (writer, result) => {
+    if (result.ok) {
+      writer.list(3);
+      optionalStatus.write(writer, result.status);
+      optionalCount.write(writer, result.writeId);
+      optionalCount.write(writer, result.id);
+    } else {
+      writer.list(2);
+      writer.text(result.code);
+      writer.text(result.detail);
+    }
+  },
+  read: (reader) => {
+    const length = reader.list();
+    if (length === 2 && reader.isText) {
+      const code = reader.text();
+      return { ok: false, code, detail: reader.text() };
+    }
+    if (length !== 3) throw unfit;
+    const status = optionalStatus.read(reader);
+    const id = optionalCount.read(reader);
+    return {
+      ok: true,
+      status,
+      writeId: id as WriteId | undefined,
+      id: optionalCount.read(reader),
+    };
+  },
+  weigh: (result) =>
+    result.ok ? 100 + optionalStatus.weigh(result.status) : 100 + result.detail.length,
+};
+
+const noFields = { status: undefined, writeId: undefined, id: undefined };
+
+/** The result's value, or its error: `doing` opens the message, as in `Cannot rename "/a" to "/b"`. */
+export function unwrap(result: CommandResult, doing: string): Extract<CommandResult, { ok: true }> {
+  if (result.ok) return result;
+  throw new WeirError(knownCode(result.code), `${doing}: ${result.detail}`);
+}

@@ -1,0 +1,40 @@
+/** Terms that clients, masters and workers share for getting dirty data out of memory. */
+import {
+  boolean,
+  type Infer,
+  list,
+  name,
+  optional,
+  struct,
+  text,
+  unsigned,
+  word,
+} from "../../lib/codec/schema.ts";
+import type { FileStatus } from "./namespace.ts";
+
+/** Whether a new replica must be on a disk tier, or may stay in memory if no disk has space. */
+export const toDisk = word("preferred", "required");
+export type ToDisk = Infer<typeof toDisk>;
+
+/** Whether the user chose MUST_CACHE. Job outputs have that write type without being asked. */
+export function isMemoryOnly(file: Pick<FileStatus, "writeType" | "lineageId">): boolean {
+  return file.writeType === "MUST_CACHE" && file.lineageId === undefined;
+}
+
+export const flushProgress = struct({
+  /** Queued write-back operations, and the size of the files that they upload. */
+  operations: unsigned(),
+  bytes: unsigned(),
+  /** Whether counting stopped early, so that `bytes` is a lower bound. */
+  more: boolean,
+  /** Whether an operation is in flight. */
+  isActive: boolean,
+  error: optional(text),
+});
+export type FlushProgress = Infer<typeof flushProgress>;
+
+const fileCount = struct({ files: unsigned(), bytes: unsigned(), examples: list(name) });
+
+/** Files with data that only workers hold. */
+export const dirtyFiles = struct({ unpersisted: fileCount, mustCache: fileCount });
+export type DirtyFiles = Infer<typeof dirtyFiles>;

@@ -1,0 +1,94 @@
+/**
+ * Which names a directory of a web server has: from the page that the server makes of it (Apache, nginx, Python's http.server,
+ * and others that say `Index of` or `Directory listing for`), or from an index, a text with the path of a file on each line. All names
+ * are latin1, one character per byte.
+ */
+import { temporaryPrefix } from "../../lib/reserved-names.ts";
+
+/** Names with whether they are directories. */
+export type Names = ReadonlyMap<string, boolean>;
+
+const maxNameBytes = 255;
+const entities: Readonly<Record<string, string>> = {
+  amp: "&",
+  lt: "<",
+  gt: ">",
+  quot: '"',
+  apos: "'",
+};
+
+/** The names that the page of the directory `url` links to; undefined when it is no listing. `url` ends with "/". */
+export function namesInPage(page: Buffer, url: URL): Names | undefined {
+  const text = page.toString("latin1");
+  if (!/<(?:title|h1)>\s*(?:Index of|Directory listing for|Directory:)/i.test(text))
+    return undefined;
+  const names = new Map<string, boolean>();
+  for (const [, quoted, single] of text.matchAll(/<a\s[^>]*?href=(?:"([^"]*)"|'([^']*)')/gi)) {
+    const href = unescaped(quoted ?? single ?? "");
+    // Bytes that the server did not escape would be taken for characters.
+    const escaped = href.replace(/[\x80-\xff]/g, (byte) => `%${byte.charCodeAt(0).toString(16)}`);
+    if (!URL.canParse(escaped, url.href)) continue;
+    const { origin, pathname, search } = new URL(escaped, url);
+    if (origin !== url.origin || search !== "" || !pathname.startsWith(url.pathname)) continue;
+    const rest = pathname.slice(url.pathname.length);
+    const name = bytesOf(rest.replace(/\/$/, ""));
+    if (isName(name)) names.set(name, rest.endsWith("/"));
+  }
+  return names;
+}
+
+/** The directories of an index by their paths, "" for the root. A path that ends with "/" is an empty directory. */
+export function directoriesOf(index: Buffer): ReadonlyMap<string, Names> {
+  const directories = new Map<string, Map<string, boolean>>([["", new Map()]]);
+  for (const line of index.toString("latin1").split("\n")) {
+    const path = line.replace(/\r$/, "").replace(/^(?:\.?\/)+/, "");
+    const names = path.replace(/\/$/, "").split("/");
+    if (!names.every(isName)) continue;
+    let directory = "";
+    for (const [place, name] of names.entries()) {
+      const isDirectory = place < names.length - 1 || path.endsWith("/");
+      const known = directories.get(directory)!;
+      known.set(name, isDirectory || known.get(name) === true);
+      directory = directory === "" ? name : `${directory}/${name}`;
+      if (isDirectory && !directories.has(directory)) directories.set(directory, new Map());
+    }
+  }
+  return directories;
+}
+
+function isName(name: string): boolean {
+  return (
+    name !== "" &&
+    name !== "." &&
+    name !== ".." &&
+    name.length <= maxNameBytes &&
+    !/[/\0]/.test(name) &&
+    !name.startsWith(temporaryPrefix)
+  );
+}
+
+function unescaped(html: string): string {
+  return html.replace(
+    /&(?:#x([0-9a-f]{1,6})|#([0-9]{1,7})|([a-z]+));/gi,
+    (all, hex?: string, decimal?: string, name?: string) => {
+      if (name !== undefined) return entities[name.toLowerCase()] ?? all;
+      const code = hex === undefined ? Number(decimal) : Number.parseInt(hex, 16);
+      return code <= 0x10ffff ? Buffer.from(String.fromCodePoint(code)).toString("latin1") : "";
+    },
+  );
+}
+
+/** What percent escapes stand for. */
+function bytesOf(escaped: string): string {
+  return escaped.replace(/%([0-9a-f]{2})/gi, (_, hex: string) =>
+    String.fromCharCode(Number.parseInt(hex, 16)),
+  );
+}
+
+/** A name as a part of an address. */
+export function escapedName(name: string): string {
+  return name.replace(
+    /[^A-Za-z0-9._~-]/g,
+    (byte) => `%${byte.charCodeAt(0).toString(16).toUpperCase().padStart(2, "0")}`,
+  );
+}

@@ -1,0 +1,183 @@
+/** The bytes of local files: read while they are what they were listed as, and written whole or not at all. */
+import { randomBytes } from "node:crypto";
+import { constants } from "node:fs";
+import { type FileHandle, link, open, rename, unlink } from "node:fs/promises";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import type { Anchor } from "./anchor.ts";
+import { needExpected } from "../conditions.ts";
+import { needPermit, refuseIfAborted } from "../errors.ts";
+import { applyToHandle } from "./attributes.ts";
+import { syncDirectory } from "./directories.ts";
+import { keepReplaced } from "./replaced.ts";
+import { entryOf, fingerprintOf, isOf } from "./stat.ts";
+import { applyProperties, readProperties } from "./xattrs.ts";
+import { assertLength } from "../paths.ts";
+import type { Conditional, Expected, ReadOptions, UfsAttributes, WriteOptions } from "../types.ts";
+
+const readChunkBytes = 1024 ** 2;
+/** A block of common file systems: less saves nothing. */
+const smallestHoleBytes = 4096;
+/** Zeros that are left out in one turn of the event loop: a few milliseconds. */
+const skippedPerTurnBytes = 16 * 1024 ** 2;
+
+/** Opens a file to read it. O_NONBLOCK: opening a fifo must not wait for a writer. */
+export async function openRegular(host: Buffer, doing: string): Promise<FileHandle> {
+  try {
+    return await open(host, constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK);
+  } catch (thrown) {
+    const code = (thrown as NodeJS.ErrnoException).code;
+    if (code !== "ELOOP" && code !== "ENXIO") throw thrown;
+    throw new WeirError("InvalidArgument", `${doing}: it is no regular file`, { cause: thrown });
+  }
+}
+
+/** Every chunk was read before a check that the file still has its fingerprint. */
+export async function* readOpened(
+  handle: FileHandle,
+  options: ReadOptions,
+  doing: string,
+): AsyncIterable<Uint8Array> {
+  const stat = await handle.stat({ bigint: true });
+  if (!stat.isFile()) {
+    throw new WeirError(
+      stat.isDirectory() ? "IsDirectory" : "InvalidArgument",
+      `${doing}: it is no regular file`,
+    );
+  }
+  const wanted = options.fingerprint ?? fingerprintOf(stat);
+  let offset = options.offset;
+  const end = offset + options.length;
+  for (;;) {
+    refuseIfAborted(options.signal, doing);
+    // A buffer of its own per chunk: the consumer may keep it.
+    const buffer = Buffer.allocUnsafe(Math.min(readChunkBytes, end - offset));
+    const { bytesRead } = await handle.read(buffer, 0, buffer.length, offset);
+    const now = await handle.stat({ bigint: true });
+    if (!isOf(wanted, now)) {
+      const is = fingerprintOf(now);
+      throw new WeirError("Stale", `${doing}: the file is ${is}, wanted ${wanted}`);
+    }
+    if (bytesRead === 0) return;
+    offset += bytesRead;
+    yield buffer.subarray(0, bytesRead);
+    if (offset >= end) return;
+  }
+}
+
+/** A hidden name beside others, which listings leave out, and remove when it is old. */
+export function temporaryName(): string {
+  return `${temporaryPrefix}${randomBytes(8).toString("hex")}`;
+}
+
+/** Writes a file under a hidden name, and lets it take its place when it is whole and durable; its fingerprint. */
+export async function replaceFile(
+  anchor: Anchor,
+  name: string,
+  source: AsyncIterable<Uint8Array>,
+  options: WriteOptions & { readonly inPlace?: boolean },
+  doing: string,
+): Promise<string> {
+  // A staging object is hidden already, and what a crash leaves of it must have a known name.
+  const hidden = anchor.child(options.inPlace === true ? name : temporaryName());
+  const flags = constants.O_WRONLY | constants.O_CREAT | constants.O_EXCL | constants.O_NOFOLLOW;
+  const handle = await open(hidden, flags, 0o600);
+  let placed = false;
+  try {
+    // A size that the file system does not take shows at once.
+    await handle.truncate(options.size);
+    let offset = 0;
+    let skippedBytes = 0;
+    for await (const chunk of source) {
+      refuseIfAborted(options.signal, doing);
+      if (offset + chunk.length > options.size) {
+        assertLength(offset + chunk.length, options.size, doing);
+      }
+      if (!isHole(chunk)) {
+        offset += await writeFully(handle, chunk, offset);
+        continue;
+      }
+      offset += chunk.length;
+      skippedBytes += chunk.length;
+      if (skippedBytes < skippedPerTurnBytes) continue;
+      // Nothing else here waits for anything, and others have to get on.
+      await nextTurn();
+      skippedBytes = 0;
+    }
+    assertLength(offset, options.size, doing);
+    refuseIfAborted(options.signal, doing);
+    const properties = options.properties ?? (await readProperties(anchor.child(name)));
+    if (properties !== undefined) await applyProperties(handle, properties);
+    await applyToHandle(handle, { mode: 0o644, ...defined(options.attributes) });
+    await handle.sync();
+    const written = await handle.stat({ bigint: true });
+    needPermit(options, doing);
+    await keepReplaced(anchor, name, options.keeps);
+    await publish(hidden, { anchor, name }, options, doing);
+    placed = true;
+    await syncDirectory(anchor);
+    // Publishing changes ctime. An outside write since then must not become part of our version.
+    const now = await handle.stat({ bigint: true });
+    return fingerprintOf(isOf(fingerprintOf(written), now) ? now : written);
+  } catch (thrown) {
+    throw toWeirError(thrown, doing);
+  } finally {
+    await handle.close();
+    if (!placed) await unlink(hidden).catch(() => undefined);
+  }
+}
+
+/** Checks a precondition on a name in an opened directory. @throws WeirError `Conflict` */
+export async function needEntry(
+  anchor: Anchor,
+  name: string,
+  expected: Expected,
+  doing: string,
+): Promise<void> {
+  if (expected === undefined) return;
+  needExpected(expected, (await entryOf(anchor, name))?.fingerprint, doing);
+}
+
+/** Gives a temporary file or symbolic link its final name. @throws WeirError `Conflict` */
+export async function publish(
+  hidden: Buffer,
+  { anchor, name }: { readonly anchor: Anchor; readonly name: string },
+  how: Conditional,
+  doing: string,
+): Promise<void> {
+  if (how.expected === null) {
+    needPermit(how, doing);
+    // Unlike rename(2), link(2) never replaces. Not every file system supports it.
+    const isLinked = await link(hidden, anchor.child(name)).then(
+      () => true,
+      () => false,
+    );
+    if (isLinked) return unlink(hidden);
+  }
+  await needEntry(anchor, name, how.expected, doing);
+  needPermit(how, doing);
+  await rename(hidden, anchor.child(name));
+}
+
+/** Whether all is zeros: it is left out then, since a file may have a tebibyte of them that no disk has room for. */
+function isHole(chunk: Uint8Array): boolean {
+  if (chunk.length < smallestHoleBytes || chunk[0] !== 0) return false;
+  // Each byte is as the one before.
+  return Buffer.compare(chunk.subarray(1), chunk.subarray(0, -1)) === 0;
+}
+
+async function writeFully(handle: FileHandle, chunk: Uint8Array, offset: number): Promise<number> {
+  let written = 0;
+  while (written < chunk.length) {
+    const rest = chunk.length - written;
+    written += (await handle.write(chunk, written, rest, offset + written)).bytesWritten;
+  }
+  return written;
+}
+
+function defined(attributes: UfsAttributes | undefined): UfsAttributes {
+  return Object.fromEntries(
+    Object.entries(attributes ?? {}).filter(([, value]) => value !== undefined),
+  );
+}

@@ -1,0 +1,89 @@
+/**
+ * Extended attributes of local files, which include POSIX ACLs. A write replaces the file with a
+ * new one, so they must be copied. One attribute holds the properties of a file that came from a
+ * bucket, for its way back. Needs Linux and the optional package koffi; does nothing otherwise.
+ */
+import type { FileHandle } from "node:fs/promises";
+import { promisify } from "node:util";
+import { z } from "zod";
+import type { PortableProperties } from "../types.ts";
+
+/** XATTR_SIZE_MAX and XATTR_LIST_MAX. */
+const maxBytes = 65_536;
+const aclName = "system.posix_acl_access";
+const objectName = "user.weir.object";
+/** These vouch for the old content; the kernel drops or recomputes them on a write too. */
+const contentBound = new Set(["security.capability", "security.ima", "security.evm"]);
+
+const strings = z.record(z.string(), z.string().regex(/^\P{Cc}*$/u)).optional();
+const objectSchema = z.object({ headers: strings, metadata: strings, grants: strings });
+
+type Call = (...args: unknown[]) => Promise<number>;
+let calls: Promise<Record<"list" | "get" | "set" | "remove", Call> | undefined> | undefined;
+
+/** The calls run in the thread pool, since a network file system may hang. */
+function systemCalls(): NonNullable<typeof calls> {
+  calls ??= import("koffi")
+    .then(({ default: koffi }) => {
+      const library = koffi.load(null);
+      const declare = (declaration: string) => promisify(library.func(declaration).async) as Call;
+      return {
+        list: declare("long llistxattr(void *, void *, size_t)"),
+        get: declare("long lgetxattr(void *, void *, void *, size_t)"),
+        set: declare("int fsetxattr(int, void *, void *, size_t, int)"),
+        remove: declare("int fremovexattr(int, void *)"),
+      };
+    })
+    .catch(() => undefined);
+  return calls;
+}
+
+/** Reads a file's properties; undefined if it is missing or its file system has no attributes. */
+export async function readProperties(host: Buffer): Promise<PortableProperties | undefined> {
+  const system = await systemCalls();
+  if (system === undefined) return undefined;
+  const path = terminated(host.toString("latin1"));
+  const buffer = Buffer.allocUnsafe(maxBytes);
+  const length = await system.list(path, buffer, maxBytes);
+  if (length < 0) return undefined;
+  const xattrs = new Map<string, Buffer>();
+  for (const name of buffer.toString("latin1", 0, length).split("\0")) {
+    if (name === "" || contentBound.has(name)) continue;
+    const size = await system.get(path, terminated(name), buffer, maxBytes);
+    if (size >= 0) xattrs.set(name, Buffer.from(buffer.subarray(0, size)));
+  }
+  return { ...parseObject(xattrs.get(objectName)), xattrs };
+}
+
+/** Gives a new file the properties, as far as the process and the file system allow. */
+export async function applyProperties(
+  { fd }: FileHandle,
+  { xattrs, ...object }: PortableProperties,
+): Promise<void> {
+  const system = await systemCalls();
+  if (system === undefined) return;
+  const set = (name: string, value: Buffer) =>
+    system.set(fd, terminated(name), value, value.length, 0);
+  if (xattrs === undefined) {
+    await set(objectName, Buffer.from(JSON.stringify(object)));
+    return;
+  }
+  for (const [name, value] of xattrs) if (name !== aclName) await set(name, value);
+  // Last, because the ACL may take away the write permission that the others need.
+  const acl = xattrs.get(aclName);
+  // The new file may have inherited an ACL from its directory that the old one did not have.
+  await (acl === undefined ? system.remove(fd, terminated(aclName)) : set(aclName, acl));
+}
+
+function parseObject(value: Buffer | undefined): PortableProperties {
+  try {
+    return value === undefined ? {} : objectSchema.parse(JSON.parse(value.toString()));
+  } catch {
+    // Anyone who can write the file can set the attribute.
+    return {};
+  }
+}
+
+function terminated(latin1: string): Buffer {
+  return Buffer.from(`${latin1}\0`, "latin1");
+}

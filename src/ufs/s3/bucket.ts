@@ -1,0 +1,416 @@
+/**
+ * The requests that are made to one bucket, by key. What fails is a WeirError that begins with `doing`; what is no object is
+ * undefined.
+ */
+import type { Readable } from "node:stream";
+import { isDeepStrictEqual } from "node:util";
+import type { HeadObjectCommandOutput, S3Client } from "@aws-sdk/client-s3";
+import { sleep } from "../../lib/clock.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
+import { needExpected } from "../conditions.ts";
+import { httpStatusOf, isNoSuchObject, needPermit, s3Error } from "../errors.ts";
+import {
+  conditionOf,
+  fingerprintOf,
+  isOf,
+  isTelling,
+  type ListedObject,
+  type ListedPage,
+  printOf,
+  toPage,
+  untilToldApartMs,
+  withMtime,
+} from "./responses.ts";
+import { inParallel } from "../in-parallel.ts";
+import { QuickGet } from "./quick-get.ts";
+import type { Sdk } from "./client.ts";
+import { copyParts } from "./copy.ts";
+import { Fence, type Guard } from "./fence.ts";
+import { below, copySource } from "./keys.ts";
+import { PartedUploads, type PartedUploadsOptions } from "./multipart.ts";
+import type { BucketOptions } from "./options.ts";
+import {
+  BucketProperties,
+  copyDirectives,
+  type ObjectProperties,
+  type PropertiesOptions,
+} from "./properties.ts";
+import { partBytesOf, smallestPartBytes, upload } from "./upload.ts";
+import { UploadMemory } from "./upload-memory.ts";
+import type { Conditional, Going, ReadOptions, WriteOptions } from "../types.ts";
+
+/** The most that a store lists or deletes at once. */
+export const pageLimit = 1000;
+/** CopyObject takes no larger source. */
+const maxCopyBytes = 5 * 1024 ** 3;
+/** For all buckets. */
+const uploadMemory = new UploadMemory();
+
+export interface KeyRange {
+  readonly prefix: string;
+  readonly delimiter?: string;
+  readonly startAfter?: string | undefined;
+  readonly token?: string | undefined;
+  readonly limit: number;
+}
+
+export class Bucket {
+  /** The key of the mount's root. */
+  readonly root: string;
+  readonly options: BucketOptions;
+  readonly properties: BucketProperties;
+  readonly #sdk: Sdk;
+  readonly #client: S3Client;
+  readonly #name: string;
+  readonly #nowMs: () => number;
+  readonly #fence = new Fence();
+  /** A server may support conditions on uploads and refuse them on copies. */
+  readonly #copyFence = new Fence();
+  readonly #uploads: PartedUploads;
+  readonly #uploadMemory = uploadMemory.ofBucket();
+  #quick: QuickGet | undefined;
+
+  constructor(options: PartedUploadsOptions & PropertiesOptions, bucketOptions: BucketOptions) {
+    this.options = bucketOptions;
+    this.properties = new BucketProperties(options);
+    this.root = options.root;
+    this.#sdk = options.sdk;
+    this.#client = options.client;
+    this.#name = options.bucket;
+    this.#nowMs = options.nowMs;
+    this.#uploads = new PartedUploads(options);
+  }
+
+  async checkWritable(doing: string): Promise<void> {
+    const { storageClass, sse } = this.options;
+    try {
+      await this.#uploads.probe({ StorageClass: storageClass });
+    } catch (thrown) {
+      const error = s3Error(thrown, doing);
+      if (httpStatusOf(thrown) !== 400 || (storageClass ?? sse) === undefined) throw error;
+      const hint = "check that the server supports the given storageClass, sse and sseKmsKeyId";
+      throw new WeirError("InvalidArgument", `${error.message}; ${hint}`, { cause: thrown });
+    }
+  }
+
+  close(): void {
+    this.#client.destroy();
+  }
+
+  async head(
+    key: string,
+    doing: string,
+    signal?: AbortSignal,
+  ): Promise<HeadObjectCommandOutput | undefined> {
+    try {
+      return await this.#client.send(
+        new this.#sdk.HeadObjectCommand({ Bucket: this.#name, Key: key }),
+        signal === undefined ? {} : { abortSignal: signal },
+      );
+    } catch (thrown) {
+      if (isNoSuchObject(thrown)) return undefined;
+      throw s3Error(thrown, doing, signal);
+    }
+  }
+
+  /** Undefined: nothing lies in the range. `length` is what will come, at most what was asked. Fails as the client does. */
+  async get(
+    key: string,
+    { offset, length, fingerprint, signal }: ReadOptions,
+  ): Promise<
+    { chunks: AsyncIterable<Uint8Array>; length: number; fingerprint: string } | undefined
+  > {
+    const range = `bytes=${offset}-${offset + length - 1}`;
+    const etag = conditionOf(fingerprint);
+    const ifMatch = etag === undefined ? undefined : `"${etag}"`;
+    // Where the etag tells nothing, more of the answer is looked at.
+    const isQuick = fingerprint === undefined || etag !== undefined;
+    try {
+      const found = isQuick
+        ? await (this.#quick ??= new QuickGet(this.#client)).get({ key, range, ifMatch }, signal)
+        : undefined;
+      if (found !== undefined) {
+        return { chunks: found.body, length: found.length, fingerprint: fingerprintOf(found.etag) };
+      }
+      const answer = await this.#client.send(
+        new this.#sdk.GetObjectCommand({
+          Bucket: this.#name,
+          Key: key,
+          Range: range,
+          ...(ifMatch === undefined ? {} : { IfMatch: ifMatch }),
+        }),
+        signal === undefined ? {} : { abortSignal: signal },
+      );
+      const body = answer.Body as unknown as Readable;
+      const all = Number(answer.ContentRange?.split("/")[1] ?? answer.ContentLength);
+      const print = printOf({ ...answer, ContentLength: all });
+      if (!isQuick && !isOf(print, fingerprint)) {
+        body.destroy();
+        throw new WeirError("Stale", `Cannot read "${key}": it is ${print}, wanted ${fingerprint}`);
+      }
+      return { chunks: body, length: answer.ContentLength ?? 0, fingerprint: print };
+    } catch (thrown) {
+      const status = (thrown as { $metadata?: { httpStatusCode?: number } }).$metadata;
+      if (status?.httpStatusCode === 416) return undefined;
+      throw thrown;
+    }
+  }
+
+  /** Puts a stream into one object; resolves with its fingerprint. */
+  async put(
+    key: string,
+    source: AsyncIterable<Uint8Array>,
+    of: { readonly properties: ObjectProperties } & Pick<WriteOptions, "size" | "aside"> &
+      Conditional,
+    doing: string,
+  ): Promise<string> {
+    const { size, properties, signal, permit, aside } = of;
+    const [sdk, client, bucket] = [this.#sdk, this.#client, this.#name];
+    const look = () => this.#look(key, { signal }, doing);
+    const check = () => this.#look(key, of, doing);
+    const target = {
+      ...{ sdk, client, bucket, key, properties, size, signal, permit, aside, look, doing },
+      check,
+      memory: this.#uploadMemory,
+      ...{ fence: this.#fence, uploads: this.#uploads },
+    };
+    void this.#uploads.sweepIfDue();
+    const etag = await this.#run(doing, signal, () => upload(target, source));
+    if (size > smallestPartBytes) await this.properties.restoreTags(key, properties, doing);
+    if (isTelling(etag)) return fingerprintOf(etag!);
+    // Ceph's gateway does not say it at the end of an upload in parts.
+    return printOf(await this.head(key, doing));
+  }
+
+  /** The etag at a key, undefined if there is none. @throws WeirError `Conflict` */
+  async #look(
+    key: string,
+    { expected, signal }: Conditional,
+    doing: string,
+  ): Promise<string | undefined> {
+    const head = await this.head(key, doing, signal);
+    needExpected(expected, head && printOf(head), doing);
+    if (head === undefined) return undefined;
+    const waitMs = untilToldApartMs(head, this.#nowMs());
+    if (waitMs > 0) await sleep(waitMs, signal);
+    return fingerprintOf(head.ETag ?? "");
+  }
+
+  #copyGuard(
+    { source, target }: { readonly source: string; readonly target: string },
+    head: HeadObjectCommandOutput,
+    how: Conditional,
+    doing: string,
+  ): Guard {
+    if (how.expected === undefined) return (send) => send({});
+    // A refusal does not say whether the source or the target has changed.
+    const look = async () => {
+      const [now, etag] = await Promise.all([
+        this.head(source, doing),
+        this.#look(target, how, doing),
+      ]);
+      if (now !== undefined && printOf(now) === printOf(head)) return etag;
+      throw new WeirError("Stale", `${doing}: "${source}" has changed`);
+    };
+    return (send) => this.#copyFence.put({ ...how, look, doing }, send);
+  }
+
+  async putEmpty(key: string, metadata: Record<string, string>, doing: string): Promise<void> {
+    const object = { Bucket: this.#name, Key: key, Metadata: metadata, Body: Buffer.alloc(0) };
+    await this.#run(doing, undefined, () =>
+      this.#client.send(new this.#sdk.PutObjectCommand(object)),
+    );
+  }
+
+  /**
+   * Copies an object within the bucket; `head` is what it was when it was looked at. Resolves with the fingerprint of the copy,
+   * which is mostly the same where the object came from here; undefined where that is not said, and something else lies there
+   * already. `given`: properties to use instead of its own.
+   */
+  async copy(
+    source: string,
+    target: string,
+    head: HeadObjectCommandOutput,
+    doing: string,
+    given?: ObjectProperties,
+    how: Conditional = {},
+  ): Promise<string | undefined> {
+    const own = given ?? (await this.properties.of({ key: source, head }, doing));
+    const properties = this.options.attributes
+      ? { ...own, Metadata: withMtime(head, own.Metadata) }
+      : own;
+    const size = head.ContentLength ?? 0;
+    const etag = fingerprintOf(head.ETag ?? "");
+    const partBytes = partBytesOf(size);
+    // The etag of an upload in parts depends on their sizes: it is kept only by copying part by part.
+    const uploadedByParts =
+      size > smallestPartBytes && etag.endsWith(`-${Math.ceil(size / partBytes)}`);
+    const to = { Bucket: this.#name, Key: target };
+    const from = {
+      CopySource: copySource(this.#name, source),
+      CopySourceIfMatch: isTelling(etag) ? `"${etag}"` : undefined,
+    };
+    const guard = this.#copyGuard({ source, target }, head, how, doing);
+    const copied = await this.#run(doing, undefined, async () => {
+      if (uploadedByParts || size > maxCopyBytes) {
+        const of = { size, partBytes, uploads: this.#uploads, guard };
+        return copyParts(this.#sdk, this.#client, to, from, { ...of, properties });
+      }
+      const copy = { ...properties, ...to, ...from, ...copyDirectives(head, own) };
+      const answer = await guard((condition) =>
+        this.#client.send(new this.#sdk.CopyObjectCommand({ ...copy, ...condition })),
+      );
+      return answer.CopyObjectResult?.ETag;
+    }).catch((thrown: unknown) => {
+      // Ceph cannot copy encrypted objects, so their bytes have to pass through here.
+      if (!hasCode(thrown, "NotSupported")) throw thrown;
+      return this.put(target, this.#contentOf(source, head), { ...how, size, properties }, doing);
+    });
+    await this.properties.restoreTags(target, properties, doing);
+    if (conditionOf(fingerprintOf(copied ?? "")) !== undefined) return fingerprintOf(copied!);
+    const made = await this.head(target, doing);
+    return made?.ContentLength === size ? printOf(made) : undefined;
+  }
+
+  /** With a fingerprint, only an object that has it is deleted, where the store knows such a condition. */
+  async delete(key: string, doing: string, fingerprint?: string): Promise<void> {
+    const object = { Bucket: this.#name, Key: key, IfMatch: conditionOf(fingerprint) };
+    try {
+      await this.#client.send(new this.#sdk.DeleteObjectCommand(object));
+    } catch (thrown) {
+      const error = s3Error(thrown, doing);
+      if (fingerprint === undefined || !hasCode(error, "Stale", "NotFound", "NotSupported"))
+        throw error;
+      if (error.code === "NotSupported") await this.delete(key, doing);
+    }
+  }
+
+  /** As `delete`, but compares first: time has passed, and the server may ignore the condition. */
+  async deleteUnchanged(
+    key: string,
+    fingerprint: string,
+    going: Going,
+    doing: string,
+  ): Promise<void> {
+    const head = await this.head(key, doing);
+    needPermit(going, doing);
+    if (head !== undefined && printOf(head) === fingerprint)
+      await this.delete(key, doing, fingerprint);
+  }
+
+  /** Deletes all keys below one, a page at a time. */
+  async deleteBelow(key: string, going: Going, doing: string): Promise<void> {
+    for await (const page of this.pagesBelow(key, doing)) await this.deleteAll(page, going, doing);
+  }
+
+  /** Deletes as many as a page has at most, with one request. */
+  async deleteAll(objects: readonly ListedObject[], going: Going, doing: string): Promise<void> {
+    const [refusal] = await this.deleteMany(objects, going, doing);
+    if (refusal !== undefined) throw refusal.error;
+  }
+
+  /**
+   * As `deleteAll`; resolves with what the store refuses. With a fingerprint, only an object that has it is deleted, where the store
+   * knows such a condition.
+   */
+  async deleteMany(
+    objects: readonly { readonly key: string; readonly fingerprint?: string | undefined }[],
+    going: Going,
+    doing: string,
+  ): Promise<readonly { readonly key: string; readonly error: WeirError }[]> {
+    if (objects.length === 0) return [];
+    needPermit(going, doing);
+    const answer = await this.#run(doing, undefined, () =>
+      this.#client.send(
+        new this.#sdk.DeleteObjectsCommand({
+          Bucket: this.#name,
+          Delete: {
+            Objects: objects.map(({ key, fingerprint }) => {
+              return { Key: key, ETag: conditionOf(fingerprint) };
+            }),
+            Quiet: true,
+          },
+        }),
+      ),
+    ).catch((thrown: unknown) => {
+      if (hasCode(thrown, "PermissionDenied", "NotSupported")) return undefined;
+      throw thrown;
+    });
+    // Ceph refuses the batch to credentials that may delete only below a prefix.
+    if (answer === undefined) {
+      const refusals = await inParallel(objects, ({ key, fingerprint }) => {
+        needPermit(going, doing);
+        return this.delete(key, doing, fingerprint).then(
+          () => [],
+          (thrown: unknown) => [{ key, error: s3Error(thrown, doing) }],
+        );
+      });
+      return refusals.flat();
+    }
+    return (answer.Errors ?? []).map(({ Key: key = "", Code: name, Message: message = "" }) => {
+      return { key, error: s3Error({ name, message: `${key}: ${message}` }, doing) };
+    });
+  }
+
+  async list(range: KeyRange, doing: string, signal?: AbortSignal): Promise<ListedPage> {
+    return this.#run(doing, signal, async () =>
+      toPage(
+        await this.#client.send(
+          new this.#sdk.ListObjectsV2Command({
+            Bucket: this.#name,
+            Prefix: range.prefix,
+            Delimiter: range.delimiter,
+            StartAfter: range.startAfter,
+            ContinuationToken: range.token,
+            MaxKeys: Math.min(range.limit, pageLimit),
+            EncodingType: "url",
+          }),
+          signal === undefined ? {} : { abortSignal: signal },
+        ),
+      ),
+    );
+  }
+
+  async hasPrefix(prefix: string, doing: string, signal?: AbortSignal): Promise<boolean> {
+    const page = await this.list({ prefix, limit: 1 }, doing, signal);
+    return page.keys.length > 0;
+  }
+
+  /** Whether there is an object below the key. */
+  hasBelow(key: string, doing: string, signal?: AbortSignal): Promise<boolean> {
+    return this.hasPrefix(below(key), doing, signal);
+  }
+
+  /** All objects below a key, in pages. */
+  async *pagesBelow(key: string, doing: string): AsyncIterable<readonly ListedObject[]> {
+    let startAfter: string | undefined;
+    do {
+      const page = await this.list({ prefix: below(key), startAfter, limit: pageLimit }, doing);
+      if (page.keys.length > 0) yield page.keys;
+      startAfter = page.token === undefined ? undefined : page.lastKey;
+    } while (startAfter !== undefined);
+  }
+
+  async *#contentOf(key: string, head: HeadObjectCommandOutput): AsyncIterable<Uint8Array> {
+    const length = head.ContentLength ?? 0;
+    if (length === 0) return;
+    yield* (await this.get(key, { offset: 0, length, fingerprint: printOf(head) }))?.chunks ?? [];
+  }
+
+  /** Errors of the SDK become WeirErrors that begin with `doing`. */
+  async #run<T>(doing: string, signal: AbortSignal | undefined, use: () => Promise<T>): Promise<T> {
+    try {
+      return await use();
+    } catch (thrown) {
+      throw s3Error(thrown, doing, signal);
+    }
+  }
+}
+
+/** Whether one object is as good as a copy of the other: what a copy would make anew, bytes and attributes, is there. */
+export function isCopy(present: HeadObjectCommandOutput, of: HeadObjectCommandOutput): boolean {
+  const isSame = isTelling(of.ETag) && present.ETag === of.ETag;
+  return (
+    isSame && [of.Metadata, withMtime(of)].some((each) => isDeepStrictEqual(present.Metadata, each))
+  );
+}

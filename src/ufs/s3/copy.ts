@@ -1,0 +1,44 @@
+/** Copying a large object within the store, part by part: no byte passes through here. Resolves with the etag, if it is said. */
+import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
+import type { Guard } from "./fence.ts";
+import type { PartedUploads } from "./multipart.ts";
+import type { ObjectProperties } from "./properties.ts";
+
+export function copyParts(
+  sdk: typeof import("@aws-sdk/client-s3"),
+  client: S3Client,
+  target: { readonly Bucket: string; readonly Key: string },
+  source: { readonly CopySource: string; readonly CopySourceIfMatch: string | undefined },
+  of: {
+    readonly size: number;
+    readonly partBytes: number;
+    readonly properties: ObjectProperties;
+    readonly uploads: PartedUploads;
+    readonly guard: Guard;
+  },
+): Promise<string | undefined> {
+  return of.uploads.run(target, of, async (upload, onPart) => {
+    const parts: CompletedPart[] = [];
+    for (let offset = 0; offset < of.size; offset += of.partBytes) {
+      const last = Math.min(offset + of.partBytes, of.size) - 1;
+      const PartNumber = parts.length + 1;
+      const { CopyPartResult } = await client.send(
+        new sdk.UploadPartCopyCommand({
+          ...upload,
+          ...source,
+          PartNumber,
+          CopySourceRange: `bytes=${offset}-${last}`,
+        }),
+      );
+      parts.push({ ETag: CopyPartResult?.ETag, PartNumber });
+      onPart();
+    }
+    const MultipartUpload = { Parts: parts };
+    const { ETag } = await of.guard((condition) =>
+      client.send(
+        new sdk.CompleteMultipartUploadCommand({ ...upload, MultipartUpload, ...condition }),
+      ),
+    );
+    return ETag;
+  });
+}

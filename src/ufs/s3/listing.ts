@@ -1,0 +1,124 @@
+/**
+ * What a bucket has directly below a key, as names of a directory in their order. The bucket sorts keys, a directory `a` as `a/`
+ * behind `a-b`: so directories that a page has not shown yet may belong to it, and are asked for.
+ */
+import { inParallel } from "../in-parallel.ts";
+import { directory, fileEntry, isHidden, type ListedObject, statOf, textOf } from "./responses.ts";
+import type { Bucket } from "./bucket.ts";
+import { below, linkBytes, nameOfText, possiblyHidden } from "./keys.ts";
+import { nameOf, objectNameOf } from "./names.ts";
+import type { ListOptions, UfsListEntry, UfsPage } from "../types.ts";
+
+/** By part of a key, in latin1. */
+interface Parts {
+  readonly objects: Map<string, ListedObject>;
+  readonly directories: Set<string>;
+}
+
+/** A page as `UnderFileSystem.list` has it; undefined when nothing at all lies below the key. */
+export async function listBelow(
+  bucket: Bucket,
+  key: string,
+  options: ListOptions,
+  doing: string,
+): Promise<UfsPage | undefined> {
+  const { limit, signal } = options;
+  if (limit === 0) {
+    const isThere = await bucket.hasBelow(key, doing, signal);
+    return isThere ? { entries: [], last: false } : undefined;
+  }
+  const after = options.after ?? "";
+  const found = await partsBelow(bucket, below(key), { after, limit, signal }, doing);
+  if (found === undefined) return undefined;
+  const { objects, directories } = found;
+  const parts = [...new Set([...objects.keys(), ...directories])].sort();
+  const page = parts.slice(0, limit + (parts[0] === "" ? 1 : 0));
+  const entries = await inParallel(entriesOf(page, found), async ({ entry, object }) => {
+    const listed = bucket.options.attributes ? { ...entry, attributesPending: true } : entry;
+    return object === undefined ? listed : withTarget(bucket, listed, object, doing);
+  });
+  const isLast = found.last && page.length === parts.length;
+  return isLast ? { entries, last: true } : { entries, last: false, after: page.at(-1) };
+}
+
+/** At least `limit` parts behind `after`, and all up to the last of these; undefined: the bucket showed nothing. */
+async function partsBelow(
+  bucket: Bucket,
+  prefix: string,
+  { after, limit, signal }: ListOptions & { readonly after: string },
+  doing: string,
+): Promise<(Parts & { readonly last: boolean }) | undefined> {
+  const objects = new Map<string, ListedObject>();
+  const directories = new Set<string>();
+  /** An empty part comes with the first page, whatever its limit: there is no going on from it. */
+  const seen = () => new Set([...objects.keys(), ...directories, ""]).size - 1;
+  const startAfter = after === "" ? undefined : prefix + textOf(after);
+  let lastKey = "";
+  // A page that ends in a directory is gone on from by token: its key would bring the directory again.
+  let token: string | undefined;
+  let last = false;
+  let sawAnything = false;
+  while (!last && seen() < limit) {
+    const range = { prefix, delimiter: "/", startAfter, token, limit: limit - seen() + 1 };
+    const page = await bucket.list(range, doing, signal);
+    sawAnything ||= page.keys.length + page.prefixes.length > 0;
+    for (const object of page.keys) {
+      const part = nameOfText(object.key.slice(prefix.length));
+      // Without content it only says that the directory is there.
+      if (part === "" ? after !== "" || object.size === 0 : part <= after) continue;
+      if (!isHidden(part)) objects.set(part, object);
+    }
+    for (const each of page.prefixes) {
+      const part = nameOfText(each.slice(prefix.length, -1));
+      // As a name, an empty one sorts before all others.
+      if (part === "" ? after === "" : part > after && !isHidden(part)) directories.add(part);
+    }
+    last = page.token === undefined;
+    token = page.token;
+    lastKey = nameOfText(page.lastKey.slice(prefix.length));
+  }
+  if (!sawAnything) return undefined;
+  if (!last) {
+    const shown = { parts: [...objects.keys(), ...directories], directories, lastKey };
+    const hidden = possiblyHidden(shown, after);
+    if (after === "" && !directories.has("")) hidden.push("");
+    for (const part of hidden) {
+      const isThere = await bucket.hasPrefix(`${prefix}${textOf(part)}/`, doing, signal);
+      if (isThere) directories.add(part);
+    }
+  }
+  return { objects, directories, last };
+}
+
+/** The entries of some parts, with the objects behind those that are files. */
+function entriesOf(
+  parts: readonly string[],
+  { objects, directories }: Parts,
+): { entry: UfsListEntry; object: ListedObject | undefined }[] {
+  return parts.flatMap((part) => {
+    const object = objects.get(part);
+    const isDirectory = directories.has(part);
+    const text = textOf(part);
+    const shown: { entry: UfsListEntry; object: ListedObject | undefined }[] = [];
+    if (isDirectory) shown.push({ entry: { name: nameOf(text), ...directory }, object: undefined });
+    if (object !== undefined) {
+      const name = isDirectory || part === "" ? objectNameOf(text) : nameOf(text);
+      shown.push({ entry: fileEntry(name, object), object });
+    }
+    return shown;
+  });
+}
+
+/** Only an object with the size of a link costs a HEAD. */
+async function withTarget(
+  bucket: Bucket,
+  entry: UfsListEntry,
+  { key, size }: ListedObject,
+  doing: string,
+): Promise<UfsListEntry> {
+  if (size !== linkBytes) return entry;
+  const head = await bucket.head(key, doing);
+  return head === undefined
+    ? entry
+    : { name: entry.name, ...statOf(head, bucket.options.attributes) };
+}

@@ -1,0 +1,123 @@
+/**
+ * Rules for every request to a bucket. They are client middleware so that no call site can forget
+ * them. Reads that bypass the middleware (quick-get.ts) come back to it after any error.
+ */
+import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
+import { httpStatusOf } from "../errors.ts";
+import type { Sdk } from "./client.ts";
+import { decodeListed } from "./keys.ts";
+import type { BucketOptions } from "./options.ts";
+
+export const requestPayerHeader = "x-amz-request-payer";
+/** Reloading may run a program or call a token service. */
+const reloadIntervalMs = 1000;
+
+interface HttpRequest {
+  readonly headers: Record<string, string>;
+}
+
+/** Whether a command sets the headers of a new object. */
+export function createsObject(commandName: string | undefined): boolean {
+  return /^(PutObject|CopyObject|CreateMultipartUpload)Command$/.test(commandName ?? "");
+}
+
+/**
+ * Reloads credentials when the server rejects a request, and repeats it if they have changed. The
+ * SDK renews only credentials that state an expiry time, which those in ~/.aws/credentials do not.
+ */
+export function reloadRejectedCredentials(client: S3Client): void {
+  let reloadedMs = -Infinity;
+  let reloading: Promise<unknown> | undefined;
+  const current = async () => {
+    const { accessKeyId, secretAccessKey, sessionToken } = await client.config.credentials();
+    return [accessKeyId, secretAccessKey, sessionToken].join();
+  };
+  client.middlewareStack.add(
+    (next) => async (args) => {
+      const used = await current();
+      try {
+        return await next(args);
+      } catch (thrown) {
+        // An expired token gets 400, and the answer to a HEAD has no error code.
+        if (![400, 401, 403].includes(httpStatusOf(thrown) ?? 0)) throw thrown;
+        if (used === (await current()) && performance.now() - reloadedMs >= reloadIntervalMs) {
+          reloadedMs = performance.now();
+          reloading = client.config.credentials({ forceRefresh: true }).catch(() => undefined);
+        }
+        await reloading;
+        if (used === (await current())) throw thrown;
+        reloadedMs = -Infinity;
+        return next(args);
+      }
+    },
+    { step: "initialize", name: "reloadRejectedCredentials" },
+  );
+}
+
+/**
+ * Credentials that may list only a prefix get 403 for a missing key. A listing tells that apart
+ * from an object that exists and is forbidden, which must never be taken for missing.
+ */
+export function recognizeMissingKeys(sdk: Sdk, client: S3Client): void {
+  client.middlewareStack.add(
+    (next, context) => async (args) => {
+      try {
+        return await next(args);
+      } catch (thrown) {
+        const isRead = /^(Head|Get)ObjectCommand$/.test(context.commandName ?? "");
+        if (!isRead || httpStatusOf(thrown) !== 403) throw thrown;
+        const { Bucket, Key } = args.input as PutObjectCommandInput;
+        const { Contents } = await client.send(
+          new sdk.ListObjectsV2Command({ Bucket, Prefix: Key, MaxKeys: 1, EncodingType: "url" }),
+        );
+        // The object may have been created between the two requests.
+        if (decodeListed(Contents?.[0]?.Key ?? "") === Key) return next(args);
+        const $metadata = { httpStatusCode: 404 };
+        throw new sdk.NoSuchKey({ message: "there is no such object", $metadata });
+      }
+    },
+    { step: "initialize", name: "recognizeMissingKeys" },
+  );
+}
+
+/** Encrypts every object, hidden ones included: bucket policies often reject any other upload. */
+export function encryptObjects(client: S3Client, { sse, sseKmsKeyId }: BucketOptions): void {
+  client.middlewareStack.add(
+    (next, context) => (args) => {
+      const input = args.input as PutObjectCommandInput;
+      // An object's own key controls who can read it, so only another key replaces it.
+      const keepsKey = input.SSEKMSKeyId !== undefined && sseKmsKeyId === undefined;
+      if (!createsObject(context.commandName) || keepsKey) return next(args);
+      const encrypted = { ...input, ServerSideEncryption: sse, SSEKMSKeyId: sseKmsKeyId };
+      return next({ ...args, input: encrypted });
+    },
+    { step: "initialize", name: "encryptObjects" },
+  );
+}
+
+export function payForRequests(client: S3Client): void {
+  client.middlewareStack.add(
+    (next) => (args) => {
+      (args.request as HttpRequest).headers[requestPayerHeader] = "requester";
+      return next(args);
+    },
+    { step: "build", name: "payForRequests" },
+  );
+}
+
+/** The SDK signs header values as UTF-8, but Node sends one byte for each character. */
+export function sendMetadataAsUtf8(client: S3Client): void {
+  client.middlewareStack.add(
+    (next) => (args) => {
+      const { headers } = args.request as HttpRequest;
+      for (const [name, value] of Object.entries(headers)) {
+        if (!name.startsWith("x-amz-meta-") || !/[^ -~]/.test(value)) continue;
+        headers[name] = Buffer.from(value).toString("latin1");
+        // With this header, Node would encode the others a second time.
+        delete headers["Expect"];
+      }
+      return next(args);
+    },
+    { step: "deserialize", name: "sendMetadataAsUtf8" },
+  );
+}

@@ -1,0 +1,86 @@
+/** Validation of the S3 mount options that select credentials and say how objects are stored. */
+import type { ServerSideEncryption, StorageClass } from "@aws-sdk/client-s3";
+import { WeirError } from "../../lib/errors.ts";
+
+export interface BucketOptions {
+  /** Send requests unsigned. */
+  readonly anonymous: boolean;
+  readonly requesterPays: boolean;
+  /** False: show default modes and owners, and do not write changes of them back. */
+  readonly attributes: boolean;
+  readonly sse: ServerSideEncryption | undefined;
+  readonly sseKmsKeyId: string | undefined;
+  readonly storageClass: StorageClass | undefined;
+}
+
+const encryptions = ["AES256", "aws:kms", "aws:kms:dsse"] as const;
+/** Objects in these classes must be restored before they can be read. */
+export const archiveClasses: readonly (string | undefined)[] = ["GLACIER", "DEEP_ARCHIVE"];
+
+/**
+ * Parses the options of the mount of `uri`. `awsClasses` lists the storage classes of AWS.
+ * @throws WeirError `InvalidArgument` for an invalid value or contradictory options
+ */
+export function bucketOptionsOf(
+  options: Readonly<Record<string, string>>,
+  uri: string,
+  awsClasses?: readonly string[],
+): BucketOptions {
+  const refuse = (why: string) => new WeirError("InvalidArgument", `Cannot use ${uri}: ${why}`);
+  const flag = (name: string, fallback: boolean) => {
+    const value = options[name] ?? String(fallback);
+    if (value === "true" || value === "false") return value === "true";
+    throw refuse(`${name} is "${value}", wanted true or false`);
+  };
+  const [anonymous, requesterPays] = [flag("anonymous", false), flag("requesterPays", false)];
+  const { sseKmsKeyId, storageClass } = options;
+  const sse = options["sse"] ?? (sseKmsKeyId === undefined ? undefined : "aws:kms");
+  const error =
+    credentialsError(options) ??
+    encryptionError(sse, sseKmsKeyId) ??
+    // Other servers let their operators name classes, so only the server can check those.
+    storageClassError(storageClass, options["endpoint"] === undefined ? awsClasses : undefined);
+  if (error !== undefined) throw refuse(error);
+  return {
+    ...{ anonymous, requesterPays, attributes: flag("attributes", true), sseKmsKeyId },
+    sse: encryptions.find((each) => each === sse),
+    storageClass: storageClass as StorageClass | undefined,
+  };
+}
+
+function credentialsError(options: Readonly<Record<string, string>>): string | undefined {
+  const { anonymous, requesterPays, accessKey, sessionToken, profile } = options;
+  const sources = ["accessKey", "profile"].filter((name) => options[name] !== undefined);
+  if (anonymous === "true") sources.push("anonymous=true");
+  if (sources.length > 1) return `${sources.join(" and ")} are given, wanted only one of them`;
+  if (profile === "") return "profile is empty, wanted the name of a profile in ~/.aws";
+  if (sessionToken !== undefined && accessKey === undefined) {
+    return "sessionToken is given alone, wanted accessKey and secretKey with it";
+  }
+  return anonymous === "true" && requesterPays === "true"
+    ? "requesterPays=true needs an account to charge, wanted credentials instead of anonymous=true"
+    : undefined;
+}
+
+function encryptionError(sse: string | undefined, keyId: string | undefined): string | undefined {
+  if (sse !== undefined && !encryptions.some((each) => each === sse)) {
+    return `sse is "${sse}", wanted one of ${encryptions.join(", ")}`;
+  }
+  if (keyId === undefined) return undefined;
+  if (sse === "AES256") return "sseKmsKeyId is given with sse=AES256, wanted sse=aws:kms";
+  return /^[!-~]+$/.test(keyId)
+    ? undefined
+    : `sseKmsKeyId is "${keyId}", wanted the id, alias or ARN of a key`;
+}
+
+function storageClassError(
+  name: string | undefined,
+  known: readonly string[] | undefined,
+): string | undefined {
+  if (name === undefined) return undefined;
+  if (archiveClasses.includes(name)) {
+    return `storageClass is "${name}", whose objects cannot be read back, wanted GLACIER_IR or a lifecycle rule`;
+  }
+  if (known?.includes(name) ?? /^[\w.-]+$/.test(name)) return undefined;
+  return `storageClass is "${name}", wanted a class such as STANDARD, STANDARD_IA or INTELLIGENT_TIERING`;
+}

@@ -1,0 +1,335 @@
+/**
+ * The properties of an object: HTTP headers, user metadata, tags, ACL grants, encryption and
+ * storage class. S3 resets them with every upload and most of them with every copy, so they are
+ * read from the old object and sent with the request that creates the new one.
+ *
+ * Invariants
+ * 1. An object never exists without its headers and grants. Tags may follow in a second request,
+ *    on servers that ignore them in copies and multipart uploads.
+ * 2. Tags or grants that the credentials cannot read or write cause a warning, not a failed write.
+ */
+import { posix } from "node:path";
+import { isDeepStrictEqual } from "node:util";
+import type {
+  GetObjectAclCommandOutput,
+  HeadObjectCommandOutput,
+  PutObjectCommandInput,
+  S3Client,
+} from "@aws-sdk/client-s3";
+import { lookup } from "mime-types";
+import { httpStatusOf, isNoSuchObject, s3Error } from "../errors.ts";
+import type { Sdk } from "./client.ts";
+import { createsObject } from "./middleware.ts";
+import { archiveClasses } from "./options.ts";
+import type { PortableProperties, Warn } from "../types.ts";
+
+const headerFields = [
+  "CacheControl",
+  "ContentDisposition",
+  "ContentEncoding",
+  "ContentLanguage",
+  "ContentType",
+  "WebsiteRedirectLocation",
+] as const;
+const grantFieldOf = {
+  FULL_CONTROL: "GrantFullControl",
+  READ: "GrantRead",
+  READ_ACP: "GrantReadACP",
+  WRITE_ACP: "GrantWriteACP",
+} as const;
+const grantFields = Object.values(grantFieldOf);
+const storageFields = ["ServerSideEncryption", "SSEKMSKeyId", "BucketKeyEnabled"] as const;
+
+/** Named as in PutObject, CopyObject and CreateMultipartUpload. */
+export type ObjectProperties = Pick<
+  PutObjectCommandInput,
+  | (typeof headerFields | typeof grantFields | typeof storageFields)[number]
+  | "Expires"
+  | "Metadata"
+  | "StorageClass"
+  | "Tagging"
+> & {
+  /** The object may have tags that the credentials cannot read. */
+  readonly tagsUnknown?: boolean;
+};
+
+const unknownType = "application/octet-stream";
+
+/** Returns the Content-Type for the extension of a key. */
+export function contentTypeOf(key: string): string {
+  return lookup(posix.extname(key)) || unknownType;
+}
+
+/** Returns the metadata that Weir did not write. */
+export function userMetadataOf({ Metadata = {} }: ObjectProperties): Record<string, string> {
+  return Object.fromEntries(Object.entries(Metadata).filter(([name]) => !name.startsWith("weir-")));
+}
+
+/** Returns the encryption settings, which hidden copies must keep as well. */
+export function encryptionOf(head: HeadObjectCommandOutput): ObjectProperties {
+  return pick(head, storageFields);
+}
+
+/** Returns the properties that remain meaningful in another UFS. */
+export function toPortable(properties: ObjectProperties): PortableProperties {
+  return {
+    headers: {
+      ...pick(properties, [...headerFields, "Tagging"] as const),
+      Expires: properties.Expires?.toUTCString(),
+    },
+    metadata: userMetadataOf(properties),
+    grants: pick(properties, grantFields),
+  };
+}
+
+export function fromPortable(portable: PortableProperties): ObjectProperties {
+  const { headers = {}, metadata, grants = {} } = portable;
+  return {
+    ...pick(headers, [...headerFields, "Tagging"]),
+    ...pick(grants, grantFields),
+    Expires: expiryOf(headers["Expires"]),
+    Metadata: metadata,
+  };
+}
+
+/** Returns the directives for a CopyObject that is to have the properties. */
+export function copyDirectives(head: HeadObjectCommandOutput, properties: ObjectProperties) {
+  const isUnchanged = isDeepStrictEqual({ ...properties, ...headersOf(head) }, properties);
+  return {
+    // Ceph copies tags only along with the metadata, which is the one way to keep unreadable ones.
+    MetadataDirective: properties.tagsUnknown === true && isUnchanged ? "COPY" : "REPLACE",
+    TaggingDirective: properties.Tagging === undefined ? undefined : "REPLACE",
+  } as const;
+}
+
+/** Whether Weir created the object under this key and nobody has given it properties since. */
+function isPlain(key: string, properties: ObjectProperties): boolean {
+  const { ContentType, GrantFullControl, ...others } = pick(properties, [
+    ...headerFields,
+    ...grantFields,
+    "Tagging",
+    "Expires",
+  ]);
+  return (
+    ContentType === contentTypeOf(key) &&
+    GrantFullControl?.includes(",") !== true &&
+    Object.keys({ ...others, ...userMetadataOf(properties) }).length === 0
+  );
+}
+
+interface Described {
+  readonly key: string;
+  readonly head: HeadObjectCommandOutput;
+}
+
+export interface PropertiesOptions {
+  readonly sdk: Sdk;
+  readonly client: S3Client;
+  readonly bucket: string;
+  readonly warn: Warn;
+}
+
+/** Reads the properties of one bucket's objects. */
+export class BucketProperties {
+  readonly #options: PropertiesOptions;
+  readonly #warned = new Set<string>();
+  /** False once the bucket has said that ACLs are disabled, which is the default on AWS. */
+  #hasAcls = true;
+
+  constructor(options: PropertiesOptions) {
+    this.#options = options;
+    options.client.middlewareStack.add(
+      (next, context) => (args) =>
+        createsObject(context.commandName)
+          ? this.#create(args.input as PutObjectCommandInput, (input) => next({ ...args, input }))
+          : next(args),
+      { step: "initialize", name: "omitRejectedProperties", priority: "high" },
+    );
+  }
+
+  /** Returns all properties of an object, with up to two more requests. */
+  async of({ key, head }: Described, doing: string): Promise<ObjectProperties> {
+    const { sdk, client, bucket } = this.#options;
+    const object = { Bucket: bucket, Key: key };
+    const unlessDenied = (what: string) => (thrown: unknown) => {
+      if (isRejection(thrown)) this.#warn(`Cannot read the ${what}`, key, thrown);
+      else if (!isNoSuchObject(thrown)) throw s3Error(thrown, doing);
+      return undefined;
+    };
+    const [tags, acl] = await Promise.all([
+      client.send(new sdk.GetObjectTaggingCommand(object)).catch(unlessDenied("tags")),
+      this.#hasAcls
+        ? client.send(new sdk.GetObjectAclCommand(object)).catch(unlessDenied("ACL"))
+        : undefined,
+    ]);
+    const pairs = (tags?.TagSet ?? []).map(
+      ({ Key = "", Value = "" }) => `${encodeURIComponent(Key)}=${encodeURIComponent(Value)}`,
+    );
+    return {
+      ...headersOf(head),
+      ...grantsOf(acl?.Grants),
+      Tagging: pairs.length === 0 ? undefined : pairs.join("&"),
+      tagsUnknown: tags === undefined,
+    };
+  }
+
+  /** Sets the tags after a copy or a multipart upload, where Ceph ignores them. */
+  async restoreTags(key: string, { Tagging }: ObjectProperties, doing: string): Promise<void> {
+    if (Tagging === undefined) return;
+    const { sdk, client, bucket } = this.#options;
+    const TagSet = [...new URLSearchParams(Tagging)].map(([Key, Value]) => ({ Key, Value }));
+    try {
+      await client.send(
+        new sdk.PutObjectTaggingCommand({ Bucket: bucket, Key: key, Tagging: { TagSet } }),
+      );
+    } catch (thrown) {
+      if (isRejection(thrown)) this.#warn("Cannot write the tags", key, thrown);
+      else if (!isNoSuchObject(thrown)) throw s3Error(thrown, doing);
+    }
+  }
+
+  /** Whether two objects have the same headers, user metadata, tags and grants. */
+  async areEqual(one: Described, other: Described, doing: string): Promise<boolean> {
+    const [a, b] = await Promise.all([this.of(one, doing), this.of(other, doing)]);
+    return isDeepStrictEqual(toPortable(a), toPortable(b));
+  }
+
+  /**
+   * Returns the properties of `source` after a rename to `target`. Editors, `sed -i` and rsync save
+   * through a temporary file, so a source without properties of its own takes those of the object
+   * that it replaces, or the type of its new name.
+   */
+  async afterRename(
+    source: Described,
+    target: {
+      readonly key: string;
+      readonly head: HeadObjectCommandOutput | undefined;
+      readonly properties: PortableProperties | undefined;
+    },
+    doing: string,
+  ): Promise<ObjectProperties> {
+    const own = await this.of(source, doing);
+    if (!isPlain(source.key, own)) return own;
+    const { key, head, properties } = target;
+    const replaced = properties
+      ? fromPortable(properties)
+      : head && (await this.of({ key, head }, doing));
+    if (replaced === undefined) {
+      return own.ContentType === unknownType ? { ...own, ContentType: contentTypeOf(key) } : own;
+    }
+    return {
+      ...{ ...own, ...replaced },
+      ...(own.SSEKMSKeyId === undefined ? {} : encryptionOf(source.head)),
+      Metadata: { ...userMetadataOf(replaced), ...own.Metadata },
+    };
+  }
+
+  /** Sends a request that creates an object; if it is rejected, tries without grants or tags. */
+  async #create<T>(
+    input: PutObjectCommandInput,
+    send: (input: PutObjectCommandInput) => Promise<T>,
+  ): Promise<T> {
+    try {
+      return await send(input);
+    } catch (thrown) {
+      if (!isRejection(thrown)) throw thrown;
+      const { name } = thrown as Error;
+      if (name === "AccessControlListNotSupported") this.#hasAcls = false;
+      for (const [what, omitted] of omissionsOf(input, name)) {
+        try {
+          const answer = await send({ ...input, ...omitted });
+          if (this.#hasAcls || what !== "ACL") {
+            this.#warn(`Cannot write the ${what}`, input.Key!, thrown);
+          }
+          return answer;
+        } catch (again) {
+          if (!isRejection(again)) throw again;
+        }
+      }
+      throw thrown;
+    }
+  }
+
+  /** Warns once for each kind of failure: it is usually the same for every object. */
+  #warn(failure: string, key: string, thrown: unknown): void {
+    if (this.#warned.has(failure)) return;
+    this.#warned.add(failure);
+    const { bucket, warn } = this.#options;
+    const { message } = s3Error(thrown, `${failure} of s3://${bucket}/${key}`);
+    warn(`${message}; objects that are changed through Weir may lose theirs`);
+  }
+}
+
+/** Lists what a rejected request can do without, the smallest loss first. */
+function omissionsOf(input: ObjectProperties, errorName: string): [string, object][] {
+  if (errorName === "MetadataTooLarge") {
+    return [["mode, owner and mtime", { Metadata: userMetadataOf(input) }]];
+  }
+  const noGrants = Object.fromEntries(grantFields.map((field) => [field, undefined]));
+  const noTags = { Tagging: undefined, TaggingDirective: "REPLACE" };
+  const hasGrants = grantFields.some((field) => input[field] !== undefined);
+  // A copy takes the tags of its source unless it is told otherwise.
+  const hasTags = input.Tagging !== undefined || "CopySource" in input;
+  const omissions: [string, object][] = [];
+  if (hasGrants) omissions.push(["ACL", noGrants]);
+  if (hasTags) omissions.push(["tags", noTags]);
+  if (hasGrants && hasTags) omissions.push(["ACL and tags", { ...noGrants, ...noTags }]);
+  return omissions;
+}
+
+/** Whether the server forbids or does not support the request, as opposed to a passing failure. */
+function isRejection(thrown: unknown): boolean {
+  const isPassing = /Token|Timeout|AccessKey|Signature|Skewed/.test((thrown as Error).name);
+  return !isPassing && [400, 403, 405, 501].includes(httpStatusOf(thrown) ?? 0);
+}
+
+/** Returns the properties that a HEAD shows. Node gives header values as one character per byte. */
+function headersOf(head: HeadObjectCommandOutput): ObjectProperties {
+  const { StorageClass, Metadata = {} } = head;
+  const properties = { ...encryptionOf(head), Expires: expiryOf(head.ExpiresString) };
+  for (const field of headerFields) {
+    if (head[field] === undefined) continue;
+    // Node cannot send other bytes in Content-Disposition; browsers decode this form.
+    properties[field] = head[field].replace(
+      /[\x80-\xff]/g,
+      (byte) => `%${byte.charCodeAt(0).toString(16).toUpperCase()}`,
+    );
+  }
+  // Weir must be able to read back what it writes.
+  if (StorageClass !== undefined && !archiveClasses.includes(StorageClass)) {
+    properties.StorageClass = StorageClass;
+  }
+  properties.Metadata = Object.fromEntries(
+    Object.entries(Metadata).map(([name, value]) => [
+      name,
+      Buffer.from(value, "latin1").toString(),
+    ]),
+  );
+  return properties;
+}
+
+/** An invalid date means "already expired" (RFC 9111, 5.3). */
+function expiryOf(text: string | undefined): Date | undefined {
+  return text === undefined ? undefined : new Date(Date.parse(text) || 0);
+}
+
+/** Includes the owner's grant: the new object belongs to Weir's account, which may be another. */
+function grantsOf(grants: GetObjectAclCommandOutput["Grants"] = []): ObjectProperties {
+  const properties: ObjectProperties = {};
+  for (const [permission, field] of Object.entries(grantFieldOf)) {
+    const grantees = grants
+      .filter(({ Permission }) => Permission === permission)
+      .flatMap(({ Grantee: to }) => {
+        if (to?.URI) return [`uri="${to.URI}"`];
+        if (to?.ID) return [`id="${to.ID}"`];
+        return to?.EmailAddress ? [`emailAddress="${to.EmailAddress}"`] : [];
+      });
+    if (grantees.length > 0) properties[field] = grantees.join(",");
+  }
+  return properties;
+}
+
+function pick<T, K extends keyof T>(from: T, fields: readonly K[]): Pick<T, K> {
+  const present = fields.filter((field) => from[field] !== undefined);
+  return Object.fromEntries(present.map((field) => [field, from[field]])) as Pick<T, K>;
+}

@@ -1,0 +1,484 @@
+/**
+ * A directory of HDFS as an under file system, by WebHDFS. What needs no protocol of its own is as in a local store: a file is
+ * written beside its place and moved there.
+ *
+ * Invariants
+ * 1. A fingerprint is the id of the file, which is never used again, its time and its length. A file that is read is looked at before
+ *    and after it was opened, so bytes of two versions are never mixed.
+ * 2. A write that was cut off leaves its file hidden; listings remove it after a day.
+ *
+ * HDFS has no hard links: what a write or a rename replaces and keeps is moved out of the way first, so that for an instant the name
+ * has no file. Symbolic links are switched off in all of its releases, and refused.
+ */
+import { randomUUID } from "node:crypto";
+import { Readable } from "node:stream";
+import { userInfo } from "node:os";
+import { hasCode, WeirError } from "../../lib/errors.ts";
+import { isUnlinkedPath, temporaryPrefix, unlinkedDirectory } from "../../lib/reserved-names.ts";
+import { authoritiesOf } from "../http/ca-certificates.ts";
+import { needExpected } from "../conditions.ts";
+import { connectionError, needPermit, refuseIfAborted } from "../errors.ts";
+import { deleteEach } from "../batch-delete.ts";
+import { HostUsers } from "./host-users.ts";
+import { mostHoleBytes, needFewHoles } from "../holes.ts";
+import { discard, HttpClient } from "../http/client.ts";
+import {
+  assertLength,
+  cannot,
+  cannotRename,
+  componentsOf,
+  needBelowRoot,
+  needLasting,
+  needOutside,
+  placesOf,
+  replacedName,
+  shown,
+  splitPath,
+} from "../paths.ts";
+import type {
+  Conditional,
+  FileEnd,
+  FileToRemove,
+  Going,
+  ListOptions,
+  Move,
+  ReadOptions,
+  Removal,
+  UfsAttributes,
+  UfsListEntry,
+  UfsPage,
+  UfsStat,
+  UnderFileSystem,
+  WriteOptions,
+} from "../types.ts";
+import { type FileStatus, WebHdfs } from "./client.ts";
+import { nameOf, partOf } from "./names.ts";
+
+const writePrefix = `${temporaryPrefix}write-`;
+/** After which a file of a write is taken for one that was cut off. */
+const abandonedMs = 24 * 3_600_000;
+const readAttempts = 4;
+
+/** @throws WeirError `InvalidArgument` for options that make no sense; the namenode is not contacted */
+export async function openWebHdfs(
+  uri: string,
+  { origin, path }: { readonly origin: string; readonly path: string },
+  { options, readOnly }: { options: Readonly<Record<string, string>>; readOnly: boolean },
+): Promise<UnderFileSystem> {
+  const { user, delegation, caFile } = options;
+  const refuse = (why: string) => new WeirError("InvalidArgument", `Cannot use ${uri}: ${why}`);
+  if (user !== undefined && delegation !== undefined) {
+    throw refuse("it has user and delegation, wanted one of them: the token says who asks");
+  }
+  const http = new HttpClient({ ca: await authoritiesOf(caFile, refuse), headers: {} });
+  const caller =
+    delegation === undefined ? { "user.name": user ?? userInfo().username } : { delegation };
+  const hdfs = new WebHdfs(http, origin, caller);
+  return new WebHdfsFileSystem({
+    ...{ uri, root: path, hdfs, users: await HostUsers.read(), readOnly },
+    mostHoleBytes: mostHoleBytes(options, refuse),
+  });
+}
+
+class WebHdfsFileSystem implements UnderFileSystem {
+  readonly uri: string;
+  readonly readOnly = false;
+  readonly #hdfs: WebHdfs;
+  /** Of the mount, in HDFS: "" for all of it, else with a slash before it and none behind. */
+  readonly #root: string;
+  readonly #users: HostUsers;
+  readonly #sweeps: boolean;
+  readonly #mostHoleBytes: number;
+
+  constructor(of: {
+    readonly uri: string;
+    readonly root: string;
+    readonly hdfs: WebHdfs;
+    readonly users: HostUsers;
+    readonly readOnly: boolean;
+    readonly mostHoleBytes: number;
+  }) {
+    this.uri = of.uri;
+    this.#root = of.root;
+    this.#hdfs = of.hdfs;
+    this.#users = of.users;
+    this.#sweeps = !of.readOnly;
+    this.#mostHoleBytes = of.mostHoleBytes;
+  }
+
+  async list(
+    path: string,
+    { after = "", limit, signal, onProgress }: ListOptions,
+  ): Promise<UfsPage> {
+    const doing = cannot(this, "list", path);
+    const place = this.#placeOf(path, doing);
+    const missing = () => new WeirError("NotFound", `${doing}: there is no such directory`);
+    if (limit === 0) {
+      if ((await this.#hdfs.status(place, doing))?.type !== "DIRECTORY") throw missing();
+      return { entries: [], last: false };
+    }
+    const entries: UfsListEntry[] = [];
+    for (let from = after; ; onProgress?.()) {
+      const text = Buffer.from(from, "latin1").toString("utf8");
+      const { statuses, left } = await this.#hdfs.list(place, text, doing, signal);
+      for (const [index, status] of statuses.entries()) {
+        // What lists itself is a file.
+        if (status.pathSuffix === "") throw missing();
+        from = Buffer.from(status.pathSuffix, "utf8").toString("latin1");
+        if (from.startsWith(temporaryPrefix)) this.#sweep(place, status, doing);
+        else entries.push({ name: nameOf(status.pathSuffix), ...this.#statOf(status) });
+        const isLast = left === 0 && index === statuses.length - 1;
+        if (entries.length === limit && !isLast) return { entries, last: false, after: from };
+      }
+      if (left === 0 || statuses.length === 0) return { entries, last: true };
+    }
+  }
+
+  async stat(path: string): Promise<UfsStat | undefined> {
+    const doing = cannot(this, "stat", path);
+    const status = await this.#hdfs.status(this.#placeOf(path, doing), doing);
+    return status && this.#statOf(status);
+  }
+
+  async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
+    const doing = cannot(this, "read", path);
+    const { signal } = options;
+    let { offset, length, fingerprint } = options;
+    for (let failures = 0; length > 0; ) {
+      refuseIfAborted(signal, doing);
+      let received = 0;
+      try {
+        const { place, status } = await this.#versionOf(path, fingerprint, doing);
+        length = Math.min(length, status.length - offset);
+        if (length <= 0) return;
+        const answer = await this.#hdfs.open(place, { offset, length }, doing, signal);
+        const opened = await this.#hdfs.status(place, doing);
+        if (opened === undefined || fingerprintOf(opened) !== fingerprintOf(status)) {
+          discard(answer);
+          throw new WeirError("Unavailable", `${doing}: it is replaced again and again`);
+        }
+        for await (const piece of answer.body as AsyncIterable<Buffer>) {
+          fingerprint = fingerprintOf(status);
+          received += piece.length;
+          offset += piece.length;
+          length -= piece.length;
+          yield piece;
+        }
+        if (length > 0) {
+          throw new WeirError(
+            "Unavailable",
+            `${doing}: the datanode broke off ${length} bytes early`,
+          );
+        }
+      } catch (thrown) {
+        const error = connectionError(thrown, doing, signal);
+        failures = received > 0 ? 1 : failures + 1;
+        if (error.code !== "Unavailable" || failures >= readAttempts) throw error;
+      }
+    }
+  }
+
+  async write(
+    path: string,
+    source: AsyncIterable<Uint8Array>,
+    options: WriteOptions,
+  ): Promise<string> {
+    const doing = cannot(this, "write", path);
+    needLasting(path, doing);
+    const place = this.#targetOf(path, doing);
+    await needFewHoles(options, this.#mostHoleBytes, doing);
+    const hidden = `${parentOf(place)}/${writePrefix}${randomUUID()}`;
+    const { size, keeps, signal } = options;
+    needPermit(options, doing);
+    try {
+      await this.#hdfs.create(hidden, counted(source, options, doing), size, doing, signal);
+      const written = await this.#change(hidden, options.attributes ?? {}, doing);
+      const present = await this.#hdfs.status(place, doing);
+      needExpected(options.expected, printOf(present), doing);
+      if (present !== undefined && fingerprintOf(present) === keeps) {
+        needPermit(options, doing);
+        await this.#hdfs.rename(place, replacedPlace(place), doing);
+      }
+      needPermit(options, doing);
+      await this.#hdfs.rename(hidden, place, doing);
+      return fingerprintOf(written);
+    } catch (thrown) {
+      await this.#hdfs.remove(hidden, false, doing).catch(() => undefined);
+      throw connectionError(thrown, doing, signal);
+    }
+  }
+
+  async forgetReplaced(path: string, fingerprint: string): Promise<void> {
+    const doing = cannot(this, "forget what was replaced at", path);
+    const replaced = replacedPlace(this.#targetOf(path, doing));
+    const kept = await this.#hdfs.status(replaced, doing);
+    if (kept !== undefined && fingerprintOf(kept) === fingerprint) {
+      await this.#hdfs.remove(replaced, false, doing);
+    }
+  }
+
+  async delete(path: string, what: Removal & Going): Promise<FileEnd> {
+    const doing = cannot(this, "delete", path);
+    const place = isUnlinkedPath(path) ? this.#placeOf(path, doing) : this.#targetOf(path, doing);
+    const present = await this.#hdfs.status(place, doing);
+    const isDirectory = present?.type === "DIRECTORY";
+    if (what.of !== "file") {
+      if (!isDirectory) return { aside: false };
+      needPermit(what, doing);
+      await this.#removeEmpty(place, what, doing);
+      return { aside: false };
+    }
+    const isOther = what.fingerprint !== undefined && what.fingerprint !== printOf(present);
+    if (present !== undefined && !isDirectory && !isOther) {
+      needPermit(what, doing);
+      await this.#hdfs.remove(replacedPlace(place), false, doing);
+      if (what.aside === undefined) await this.#hdfs.remove(place, false, doing);
+      else await this.#putAside(place, what.aside.path, what, doing);
+    }
+    const end = await this.#asideOf(what.aside?.path, doing);
+    return present !== undefined && isOther ? { ...end, isChanged: true } : end;
+  }
+
+  deleteFiles(files: readonly FileToRemove[], going: Going): Promise<readonly FileEnd[]> {
+    return deleteEach(this, files, going);
+  }
+
+  async rename(from: string, to: string, how: Move & Going): Promise<{ aside: boolean }> {
+    const doing = cannotRename(this, from, to);
+    const [source, target] = [this.#targetOf(from, doing), this.#targetOf(to, doing)];
+    needOutside(from, to, doing);
+    if (from === to) return { aside: false };
+    const [moved, present] = await Promise.all([
+      this.#hdfs.status(source, doing),
+      this.#hdfs.status(target, doing),
+    ]);
+    needExpected(how.source, printOf(moved), doing);
+    if (how.of === "file") needExpected(how.expected, printOf(present), doing);
+    if (moved === undefined) {
+      if (present !== undefined) return this.#asideOf(how.aside?.path, doing);
+      throw new WeirError("NotFound", `${doing}: there is no ${shown(from)}`);
+    }
+    needPermit(how, doing);
+    if (present === undefined) await this.#hdfs.makeDirectory(parentOf(target) || "/", doing);
+    if (present?.type === "FILE" && how.aside !== undefined) {
+      await this.#putAside(target, how.aside.path, how, doing);
+    }
+    if (moved.type === "FILE") {
+      // What goes along goes first: once the name has moved, nobody would look for it here any more.
+      await this.#hdfs
+        .rename(replacedPlace(source), replacedPlace(target), doing)
+        .catch((thrown: unknown) => {
+          if (!hasCode(thrown, "NotFound")) throw thrown;
+        });
+    }
+    needPermit(how, doing);
+    await this.#hdfs.rename(source, target, doing);
+    return this.#asideOf(how.aside?.path, doing);
+  }
+
+  async mkdir(path: string, attributes?: UfsAttributes, going: Going = {}): Promise<void> {
+    const doing = cannot(this, "make directory", path);
+    needLasting(path, doing);
+    const place = this.#targetOf(path, doing);
+    const present = await this.#hdfs.status(place, doing);
+    if (present !== undefined && present.type !== "DIRECTORY") {
+      throw new WeirError("AlreadyExists", `${doing}: there is something that is no directory`);
+    }
+    needPermit(going, doing);
+    await this.#hdfs.makeDirectory(place, doing);
+    if (attributes !== undefined) await this.#change(place, attributes, doing);
+  }
+
+  async symlink(path: string, _target: string, going: Going = {}): Promise<void> {
+    const doing = cannot(this, "make symbolic link", path);
+    needLasting(path, doing);
+    this.#targetOf(path, doing);
+    needPermit(going, doing);
+    throw new WeirError("NotSupported", `${doing}: HDFS has no symbolic links`);
+  }
+
+  async setAttributes(
+    path: string,
+    attributes: UfsAttributes,
+    going: Conditional = {},
+  ): Promise<string | undefined> {
+    const doing = cannot(this, "change attributes of", path);
+    const place = this.#placeOf(path, doing);
+    if (going.expected !== undefined) {
+      needExpected(going.expected, printOf(await this.#hdfs.status(place, doing)), doing);
+    }
+    needPermit(going, doing);
+    return printOf(await this.#change(place, attributes, doing));
+  }
+
+  async checkWritable(): Promise<void> {
+    const doing = `Cannot write to ${this.uri}`;
+    const probe = `${parentOf(this.#targetOf("probe", doing))}/${writePrefix}${randomUUID()}`;
+    await this.#hdfs.create(probe, Readable.from([]), 0, doing, undefined);
+    await this.#hdfs.remove(probe, false, doing);
+  }
+
+  close(): Promise<void> {
+    this.#hdfs.close();
+    return Promise.resolve();
+  }
+
+  /** Owner before mode, which the change of it may clear. Resolves with what the file is then. */
+  async #change(place: string, attributes: UfsAttributes, doing: string): Promise<FileStatus> {
+    const status = await this.#needStatus(place, doing);
+    const { uid, gid, mode, mtime } = attributes;
+    const owner =
+      uid === undefined || uid === this.#users.uidOf(status.owner)
+        ? undefined
+        : this.#users.userOf(uid);
+    const group =
+      gid === undefined || gid === this.#users.gidOf(status.group)
+        ? undefined
+        : this.#users.groupOf(gid);
+    if (owner !== undefined || group !== undefined) {
+      const change = this.#hdfs.change(place, { op: "SETOWNER", owner, group }, doing);
+      await change.catch((thrown: unknown) => {
+        // Only the superuser of HDFS gives files away: the data matters more than its owner.
+        if (!hasCode(thrown, "PermissionDenied")) throw thrown;
+      });
+    }
+    if (mode !== undefined) {
+      const permission = (mode & 0o1777).toString(8);
+      await this.#hdfs.change(place, { op: "SETPERMISSION", permission }, doing);
+    }
+    if (mtime !== undefined) {
+      const modificationtime = mtime.sec * 1000 + Math.floor(mtime.nsec / 1_000_000);
+      await this.#hdfs.change(place, { op: "SETTIMES", modificationtime }, doing);
+    }
+    return this.#needStatus(place, doing);
+  }
+
+  async #needStatus(place: string, doing: string): Promise<FileStatus> {
+    const status = await this.#hdfs.status(place, doing);
+    if (status !== undefined) return status;
+    throw new WeirError("NotFound", `${doing}: there is no such file or directory`);
+  }
+
+  /** The file, or what it replaced if that is `wanted` and the file is not. */
+  async #versionOf(
+    path: string,
+    wanted: string | undefined,
+    doing: string,
+  ): Promise<{ readonly place: string; readonly status: FileStatus }> {
+    const place = this.#placeOf(path, doing);
+    const status = await this.#hdfs.status(place, doing);
+    if (status?.type === "DIRECTORY")
+      throw new WeirError("IsDirectory", `${doing}: it is a directory`);
+    if (status !== undefined && (wanted === undefined || fingerprintOf(status) === wanted)) {
+      return { place, status };
+    }
+    if (wanted !== undefined) {
+      const replaced = replacedPlace(place);
+      const kept = await this.#hdfs.status(replaced, doing);
+      if (kept !== undefined && fingerprintOf(kept) === wanted)
+        return { place: replaced, status: kept };
+    }
+    throw status === undefined
+      ? new WeirError("NotFound", `${doing}: there is no such file`)
+      : new WeirError("Stale", `${doing}: the file was replaced by another one`);
+  }
+
+  async #putAside(place: string, asidePath: string, going: Going, doing: string): Promise<void> {
+    await this.#hdfs.makeDirectory(`${this.#root}/${unlinkedDirectory}`, doing);
+    needPermit(going, doing);
+    await this.#hdfs.rename(place, this.#placeOf(asidePath, doing), doing);
+  }
+
+  async #asideOf(path: string | undefined, doing: string): Promise<{ aside: boolean }> {
+    if (path === undefined) return { aside: false };
+    return { aside: (await this.#hdfs.status(this.#placeOf(path, doing), doing)) !== undefined };
+  }
+
+  /** A directory in which there is nothing, or only what is hidden. */
+  async #removeEmpty(place: string, going: Going, doing: string): Promise<void> {
+    const { statuses, left } = await this.#hdfs.list(place, "", doing);
+    if (left > 0 || statuses.some(({ pathSuffix }) => !pathSuffix.startsWith(temporaryPrefix)))
+      return;
+    for (const { pathSuffix } of statuses) {
+      needPermit(going, doing);
+      await this.#hdfs.remove(`${place}/${pathSuffix}`, false, doing);
+    }
+    needPermit(going, doing);
+    await this.#hdfs.remove(place, false, doing).catch((thrown: unknown) => {
+      // Somebody was faster.
+      if (!hasCode(thrown, "NotEmpty")) throw thrown;
+    });
+  }
+
+  #sweep(directory: string, { pathSuffix, modificationTime }: FileStatus, doing: string): void {
+    const isOld = Date.now() - modificationTime > abandonedMs;
+    if (!this.#sweeps || !isOld || !pathSuffix.startsWith(writePrefix)) return;
+    this.#hdfs.remove(`${directory}/${pathSuffix}`, false, doing).catch(() => undefined);
+  }
+
+  #statOf(status: FileStatus): UfsStat {
+    const { type, length, permission, owner, group, modificationTime } = status;
+    const sec = Math.floor(modificationTime / 1000);
+    return {
+      kind: type === "FILE" ? "file" : type === "DIRECTORY" ? "directory" : "symlink",
+      size: length,
+      mode: Number.parseInt(permission, 8),
+      uid: this.#users.uidOf(owner),
+      gid: this.#users.gidOf(group),
+      mtime: { sec, nsec: (modificationTime - sec * 1000) * 1_000_000 },
+      fingerprint: fingerprintOf(status),
+      target: type === "SYMLINK" ? "" : undefined,
+    };
+  }
+
+  #placeOf(path: string, doing: string): string {
+    return (
+      this.#root +
+      placesOf(path, doing)
+        .map((name) => `/${partOf(name)}`)
+        .join("")
+    );
+  }
+
+  /** As `#placeOf`, of what can be changed. */
+  #targetOf(path: string, doing: string): string {
+    needBelowRoot(path, doing);
+    componentsOf(path, doing);
+    return this.#placeOf(path, doing);
+  }
+}
+
+function fingerprintOf({ type, fileId, modificationTime, length }: FileStatus): string {
+  if (type === "DIRECTORY") return "directory";
+  return `${String(fileId ?? "")}.${String(modificationTime)}.${String(length)}`;
+}
+
+function printOf(status: FileStatus | undefined): string | undefined {
+  return status && fingerprintOf(status);
+}
+
+function parentOf(place: string): string {
+  return splitPath(place).parent;
+}
+
+/** Where the file that a write replaced is kept, hidden beside it. */
+function replacedPlace(place: string): string {
+  const { parent, name } = splitPath(place);
+  return `${parent}/${replacedName(Buffer.from(name, "utf8").toString("latin1"))}`;
+}
+
+/** The source, which is to have the announced length. */
+async function* counted(
+  source: AsyncIterable<Uint8Array>,
+  { size, signal }: WriteOptions,
+  doing: string,
+): AsyncIterable<Uint8Array> {
+  let given = 0;
+  for await (const chunk of source) {
+    refuseIfAborted(signal, doing);
+    given += chunk.length;
+    if (given > size) assertLength(given, size, doing);
+    yield chunk;
+  }
+  assertLength(given, size, doing);
+}

@@ -1,0 +1,235 @@
+/**
+ * One attempt of a lineage job: inputs are staged as files of this machine, the job runs, and what it wrote becomes
+ * containers that this worker keeps. Nothing is visible to anybody before the leader commits the attempt.
+ */
+import { createHash, type Hash } from "node:crypto";
+import { constants } from "node:fs";
+import { type FileHandle, open, utimes } from "node:fs/promises";
+import { join } from "node:path";
+import type { ContainerId } from "../../blocks/types.ts";
+import { WeirError } from "../../lib/errors.ts";
+import type { WriteId } from "../../lib/ids.ts";
+import type { JobUser } from "../../lineage/confinement.ts";
+import type { JobFile } from "../../lineage/runner.ts";
+import type { Extent, FileLayout, Job } from "../../rpc/protocol/namespace.ts";
+import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { BlockStore } from "../storage/block-store.ts";
+import type { ContainerWriters } from "../storage/sink.ts";
+import { makePlaces } from "./staging-paths.ts";
+import { inputTime, type JobTreeOptions, runInTree } from "./traced-job.ts";
+import type { ScratchSweeper } from "./scratch-sweeper.ts";
+import type { StageOutput } from "../writeback/staging-tasks.ts";
+
+export type RunJobTask = Extract<Task, { kind: "runJob" }>;
+type Output = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"]>[number];
+
+export interface JobOptions extends JobTreeOptions {
+  readonly store: BlockStore;
+  readonly writers: ContainerWriters;
+  /** Whom jobs run as, if not as the worker. */
+  readonly jobUser?: JobUser | undefined;
+  /** Where jobs can be shown their files as on a mount, if anywhere. */
+  readonly jobMountPoint?: string | undefined;
+  /** Attempts get a directory each below it. */
+  readonly scratchDir: string;
+  readonly sweeper: ScratchSweeper;
+  /** For outputs that no tier can hold; without it they fail with `NoSpace`. */
+  readonly stageOutput?: StageOutput;
+  readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
+}
+
+/** Inputs that are fetched at once: of a small one most of the time is the way to its worker and back. */
+const stagedAtOnce = 4;
+
+/** @throws WeirError when the job could not be run, its inputs not be read or its outputs not be kept */
+export async function runJob(
+  task: RunJobTask,
+  options: JobOptions,
+  signal: AbortSignal,
+): Promise<TaskResult> {
+  const { job } = task;
+  needMountPoint(job, options);
+  const root = join(options.scratchDir, String(task.epoch));
+  const beganMs = performance.now();
+  try {
+    const places = await makePlaces(root, task);
+    const { inputs, outputs } = places;
+    await stageAll(task, inputs, options, signal);
+    const attempt = { job, ...places, signal };
+    const hasChecksums = task.outputs.every(({ hash }) => hash !== undefined);
+    const ran =
+      job.mount === undefined
+        ? await options.runner.run(attempt)
+        : await runInTree(attempt, { ...options, hasChecksums });
+    const kept: Output[] = [];
+    if (ran.exitCode === 0) {
+      // No output can be evicted before all are committed, so they must fit together.
+      let spaceBytes = Math.max(...options.store.tiers.map(({ limitBytes }) => limitBytes));
+      for (const [place, { inode }] of task.outputs.entries()) {
+        const id = { inode, writeId: task.epoch };
+        const output = await keepOutput(outputs[place]!.path, id, options, { spaceBytes, signal });
+        if (output.staged === undefined) spaceBytes -= output.size;
+        kept.push(output);
+      }
+    }
+    const { taskId, lineage, epoch } = task;
+    const answer = { kind: "jobDone", taskId, lineage, epoch, ...ran } as const;
+    return { ...answer, outputs: ran.exitCode === 0 ? kept : undefined };
+  } finally {
+    await options.sweeper.remove(root, performance.now() - beganMs);
+  }
+}
+
+/** The operator says where: over a directory of its own choice a job could lay programs that the worker then runs as root. */
+function needMountPoint({ mount }: Job, { jobMountPoint }: JobOptions): void {
+  if (mount === undefined || mount.point === jobMountPoint) return;
+  const why =
+    jobMountPoint === undefined
+      ? "the runner of this worker has no mount points"
+      : `this worker shows them at "${jobMountPoint}" alone (fuse.mountPoint)`;
+  throw new WeirError("NotSupported", `Cannot show the job its files at "${mount.point}": ${why}`);
+}
+
+/** However it ends, nothing is being written any more then. */
+async function stageAll(
+  task: RunJobTask,
+  places: readonly JobFile[],
+  options: JobOptions,
+  signal: AbortSignal,
+): Promise<void> {
+  // On a mount a file that is named twice has one place.
+  const left = new Map(places.map(({ path }, i) => [path, task.inputs[i]!.layout]));
+  const lanes = Array.from({ length: stagedAtOnce }, async () => {
+    for (const [path, layout] of left) {
+      left.delete(path);
+      await stage(path, layout, options, signal);
+      if (task.job.mount !== undefined) await utimes(path, inputTime, inputTime);
+    }
+  });
+  try {
+    await Promise.all(lanes);
+  } finally {
+    left.clear();
+    await Promise.allSettled(lanes);
+  }
+}
+
+async function stage(
+  path: string,
+  layout: FileLayout,
+  options: JobOptions,
+  signal: AbortSignal,
+): Promise<void> {
+  // It may be the program, whatever its mode has become since the job was recorded.
+  const file = await open(path, "wx", 0o700);
+  try {
+    let size = 0;
+    for await (const chunk of options.readFile(layout, signal)) {
+      await file.writeFile(chunk);
+      size += chunk.length;
+    }
+    if (size !== layout.status.size) {
+      throw new WeirError(
+        "Corrupt",
+        `Cannot stage inode ${layout.status.inode}: got ${size} bytes, wanted ${layout.status.size}`,
+      );
+    }
+  } finally {
+    await file.close();
+  }
+}
+
+async function keepOutput(
+  path: string,
+  id: ContainerId,
+  options: JobOptions,
+  { spaceBytes, signal }: { readonly spaceBytes: number; readonly signal: AbortSignal },
+): Promise<Output> {
+  const { inode, writeId: epoch } = id;
+  // Of the same attempt, asked for twice.
+  const leftover = await options.store.lookUp(id);
+  if (leftover !== undefined) options.store.drop(leftover);
+  const hash = createHash("sha256");
+  const file = await openOutput(path, options.jobUser);
+  try {
+    const { size } = await file.stat();
+    let staged: string | undefined;
+    if (size > spaceBytes && options.stageOutput !== undefined) {
+      staged = await options.stageOutput(id, hashed(chunksOf(file, size), hash), { size, signal });
+    } else if (size > 0) {
+      const sink = await options.writers.open(id, { resumeAt: 0 });
+      try {
+        for await (const chunk of chunksOf(file, size)) {
+          hash.update(chunk);
+          await sink.append(chunk);
+        }
+      } catch (error) {
+        await sink.abort();
+        throw error;
+      }
+      await sink.close({ keep: true });
+      if (sink.length !== size) {
+        throw new WeirError("JobFailed", `The output "${path}" changed after the job had ended`);
+      }
+    }
+    const extents = extentsOf(size, epoch, options.store.blockSizeBytes);
+    return { inode, size, hash: hash.digest("hex"), extents, staged };
+  } finally {
+    await file.close();
+  }
+}
+
+/** Adds chunks to a hash, and yields copies of them that an upload may keep. */
+async function* hashed(chunks: AsyncIterable<Uint8Array>, hash: Hash): AsyncGenerator<Uint8Array> {
+  for await (const chunk of chunks) {
+    hash.update(chunk);
+    yield Buffer.from(chunk);
+  }
+}
+
+/** The bytes of a file of about `size` bytes, all in one buffer: a chunk is good until the next is asked for. */
+async function* chunksOf(file: FileHandle, size: number): AsyncGenerator<Uint8Array> {
+  const buffer = Buffer.allocUnsafe(Math.min(size, 1024 * 1024));
+  for (;;) {
+    const { bytesRead } = await file.read(buffer, 0, buffer.length);
+    if (bytesRead === 0) return;
+    yield buffer.subarray(0, bytesRead);
+  }
+}
+
+/**
+ * Opens what a job has made. Where it had a user of its own, nothing that this one put there has the worker read more than that user
+ * could: what is open is looked at, not what the path leads to a moment later.
+ * @throws WeirError `JobFailed` for anything but a regular file of that user
+ */
+export async function openOutput(path: string, user: JobUser | undefined): Promise<FileHandle> {
+  const refusal = (what: string, cause?: unknown) =>
+    new WeirError("JobFailed", `Cannot use the output "${path}": ${what}`, { cause });
+  // A pipe would be waited for.
+  const flags = constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK;
+  const file = await open(path, flags).catch((cause: unknown) => {
+    const isLink = (cause as NodeJS.ErrnoException).code === "ELOOP";
+    throw refusal(isLink ? "it is a symbolic link" : "it cannot be opened", cause);
+  });
+  const stat = await file.stat();
+  const isOwn = user === undefined || stat.uid === user.uid;
+  if (stat.isFile() && isOwn) return file;
+  await file.close();
+  throw refusal(isOwn ? "it is no regular file" : `it belongs to uid ${stat.uid}, not to the job`);
+}
+
+/** The extents of a container of `size` bytes that holds a file from its start. */
+export function extentsOf(size: number, writeId: WriteId, blockSizeBytes: number): Extent[] {
+  const extents: Extent[] = [];
+  for (let fileOffset = 0; fileOffset < size; fileOffset += blockSizeBytes) {
+    const length = Math.min(blockSizeBytes, size - fileOffset);
+    extents.push({
+      fileOffset,
+      length,
+      writeId,
+      blockIndex: Math.floor(fileOffset / blockSizeBytes),
+      offset: 0,
+    });
+  }
+  return extents;
+}

@@ -1,0 +1,93 @@
+/**
+ * Runs a job that sees its files at a mount point, and checks that nothing it did there is dropped:
+ * only the recorded outputs are published, and half of a data set must not pass for all of it.
+ */
+import { lstat, readdir } from "node:fs/promises";
+import { join } from "node:path";
+import { hasCode } from "../../lib/errors.ts";
+import { startOf } from "../../lineage/attempt-steps.ts";
+import { mountTreeOf } from "../../lineage/mount-tree.ts";
+import type { JobAttempt, JobFile, JobOutcome, JobRunner } from "../../lineage/runner.ts";
+import { differsFromRecord, verifyRerun } from "../../lineage/trace/rerun.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import { needNoLinks } from "./staging-paths.ts";
+
+/** The mtime of inputs. Programs such as gzip and tar write it into outputs, which must not vary. */
+export const inputTime = new Date("2000-01-01T00:00:00Z");
+const resolveTimeoutMs = 30_000;
+
+export interface JobTreeOptions {
+  readonly runner: JobRunner;
+  /** Tells whether the namespace has something at a path, which is text. */
+  readonly existsInNamespace: (path: string) => Promise<boolean>;
+}
+
+/**
+ * `hasChecksums`: the outputs will be compared with those of an earlier run.
+ * @throws WeirError `JobFailed` if the job's files are not the recorded ones; as `JobRunner.run`
+ */
+export async function runInTree(
+  attempt: JobAttempt,
+  options: JobTreeOptions & { readonly hasChecksums: boolean },
+): Promise<JobOutcome> {
+  const { runner, hasChecksums } = options;
+  const mount = attempt.job.mount!;
+  const { tree } = mountTreeOf(attempt)!;
+  const pathsOf = (files: readonly JobFile[]) => files.map(({ path }) => path.slice(tree.length));
+  const staged = new Set(["/"]);
+  for await (const { path } of entriesOf(tree)) staged.add(path);
+  const isRerun = mount.trace?.placeholders !== undefined && !hasChecksums;
+  const log = join(attempt.root, "strace.log");
+  const outcome = await runner.run(isRerun ? { ...attempt, traceLog: log } : attempt);
+
+  const made = new Set([...pathsOf(attempt.outputs), ...(mount.trace?.made ?? [])]);
+  // Also after a failure, whose cause this may name better than the program does.
+  if (isRerun) {
+    const [inputs, startsIn] = [new Set(pathsOf(attempt.inputs)), startOf(attempt).directory];
+    await verifyRerun({ ...options, mount, log, startsIn, inputs, staged, made });
+  }
+  if (outcome.exitCode !== 0) return outcome;
+  await needNoLinks(attempt);
+  for await (const { path, isDirectory } of entriesOf(tree)) {
+    if (staged.has(path) || made.has(path) || (isDirectory && !isRerun)) continue;
+    throw differsFromRecord(`also made "${path}", which is not a recorded output`);
+  }
+  for (const path of isRerun ? pathsOf(attempt.inputs) : []) {
+    const stat = await lstat(tree + path).catch(() => undefined);
+    if (stat?.mtimeMs !== inputTime.getTime())
+      throw differsFromRecord(`changed its input "${path}"`);
+  }
+  return outcome;
+}
+
+/** Asks the leader for `JobTreeOptions.existsInNamespace`. */
+export async function existsInNamespace(masters: MasterConnection, text: string): Promise<boolean> {
+  const path = Buffer.from(text).toString("latin1");
+  const request = { path, consistency: "linearizable", follow: false } as const;
+  try {
+    await masters.call(masterApi.resolve, request, {
+      deadlineMs: resolveTimeoutMs,
+      idempotent: true,
+    });
+    return true;
+  } catch (error) {
+    if (hasCode(error, "NotFound", "NotDirectory", "NameTooLong")) return false;
+    throw error;
+  }
+}
+
+/** Yields all entries of a tree by their paths in the namespace. Links are not followed. */
+async function* entriesOf(
+  tree: string,
+  directory = "",
+): AsyncGenerator<{ path: string; isDirectory: boolean }> {
+  const entries = await readdir(tree + directory, { withFileTypes: true }).catch(() => {
+    throw differsFromRecord(`left "${directory}/", which cannot be listed`);
+  });
+  for (const entry of entries) {
+    const path = `${directory}/${entry.name}`;
+    yield { path, isDirectory: entry.isDirectory() };
+    if (entry.isDirectory()) yield* entriesOf(tree, path);
+  }
+}

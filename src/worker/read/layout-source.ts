@@ -1,0 +1,203 @@
+/** Reading files by their layout on a worker: its own copy first, then the store, then other workers. */
+import { hole, type Layout, readLayout, sourceOf } from "../../blocks/layout-reader.ts";
+import type { BlockClient, BlockRead } from "../../blocks/types.ts";
+import { dropOldest } from "../../lib/collections/drop-oldest.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
+import type { WorkerId, WriteId } from "../../lib/ids.ts";
+import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
+import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
+import { type AskForLayout, layoutPages } from "./layout-pages.ts";
+
+export interface LayoutSourceOptions {
+  /** This worker's own side. */
+  readonly read: (request: BlockRead, signal: AbortSignal) => AsyncIterable<Uint8Array>;
+  readonly client: BlockClient;
+  readonly worker: () => WorkerId | undefined;
+  /** For what a layout has not. */
+  readonly ask: AskForLayout;
+}
+
+/** What is handed on at once of a block that is here. */
+const pieceBytes = 4 * 1024 * 1024;
+/** Of what is read in small pieces: the last parts of blocks that they were in. Each has one sum, and is read whole anyway. */
+const unitsHeld = 64;
+/** Small pieces are handed on together. */
+const gatheredBytes = 256 * 1024;
+
+/**
+ * All bytes of the file at the version of its layout, which may be the first page of it.
+ * Bytes of the write `lost` that no worker can serve are read as zeros.
+ * @throws WeirError as `readLayout`, and `Stale` when the rest of the layout is of another version
+ */
+export function readWholeFile(
+  layout: FileLayout,
+  options: LayoutSourceOptions,
+  signal: AbortSignal,
+  lost?: WriteId,
+): AsyncIterable<Uint8Array> {
+  return gathered(readPages(layout, options, signal, lost));
+}
+
+async function* readPages(
+  layout: FileLayout,
+  options: LayoutSourceOptions,
+  signal: AbortSignal,
+  lost: WriteId | undefined,
+): AsyncIterable<Uint8Array> {
+  let offset = 0;
+  for await (const page of layoutPages(layout, options.ask, signal)) {
+    const end = page.end ?? page.status.size;
+    if (lost === undefined)
+      yield* readRangeOf(page, { offset, length: end - offset }, options, signal);
+    else yield* salvagePage(page, lost, options, signal);
+    offset = end;
+  }
+}
+
+async function* salvagePage(
+  page: FileLayout,
+  lost: WriteId,
+  options: LayoutSourceOptions,
+  signal: AbortSignal,
+): AsyncIterable<Uint8Array> {
+  for (const segment of page.segments) {
+    const range = { offset: segment.fileOffset, length: segment.length };
+    let leftBytes = segment.length;
+    try {
+      for await (const piece of readRangeOf(
+        { ...page, segments: [segment] },
+        range,
+        options,
+        signal,
+      )) {
+        leftBytes -= piece.length;
+        yield piece;
+      }
+    } catch (error) {
+      if (segment.block?.writeId !== lost || !hasCode(error, "Unavailable", "Corrupt")) throw error;
+      yield* hole(leftBytes);
+    }
+  }
+}
+
+/** The same bytes, in pieces that are no smaller than need be: a file of small extents has very many. */
+async function* gathered(source: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
+  let small: Uint8Array[] = [];
+  let smallBytes = 0;
+  for await (const piece of source) {
+    const isSmall = piece.length < unitBytes;
+    if (isSmall) {
+      small.push(piece);
+      smallBytes += piece.length;
+    }
+    if (small.length > 0 && (!isSmall || smallBytes >= gatheredBytes)) {
+      yield Buffer.concat(small);
+      small = [];
+      smallBytes = 0;
+    }
+    if (!isSmall) yield piece;
+  }
+  if (small.length > 0) yield Buffer.concat(small);
+}
+
+/** As `readWholeFile`, of a part of the file that the layout has. */
+export async function* readRangeOf(
+  layout: FileLayout,
+  range: { readonly offset: number; readonly length: number },
+  options: LayoutSourceOptions,
+  signal: AbortSignal,
+): AsyncIterable<Uint8Array> {
+  const own = options.worker();
+  const blocks = new Map<string, Segment["block"]>();
+  for (const { block } of layout.segments) {
+    if (block !== undefined) blocks.set(`${block.writeId}.${block.blockIndex}`, block);
+  }
+  const others: Layout = {
+    ...layout,
+    segments: layout.segments.map((segment) => ({
+      ...segment,
+      locations: segment.locations.filter((worker) => worker !== own),
+    })),
+  };
+  const units = new Map<string, Uint8Array>();
+  /** Why the last piece was not to be had here, of the own copy or from the store. */
+  let failure: unknown;
+  const here = (request: BlockRead) =>
+    readHere(request, options, signal, (error) => {
+      failure = error;
+    });
+  const bytes = readLayout(others, range, {
+    client: options.client,
+    anyWorker: () => [],
+    signal,
+    local: async (container, blockIndex, offset, length) => {
+      failure = undefined;
+      const block = `${container.writeId}.${blockIndex}`;
+      const found = blocks.get(block);
+      if (found === undefined) return undefined;
+      const blockLength = found.length;
+      const source = sourceOf(layout, found);
+      const of = { container, blockIndex, blockLength, ufs: source, cache: true };
+      if (length >= unitBytes) {
+        return here({ ...of, offset, length: Math.min(length, pieceBytes) });
+      }
+      const start = offset - (offset % unitBytes);
+      const name = `${block}.${start}`;
+      let unit = units.get(name);
+      if (unit === undefined) {
+        const wanted = { ...of, offset: start, length: Math.min(unitBytes, blockLength - start) };
+        unit = await here(wanted);
+        if (unit === undefined) return undefined;
+        units.set(name, unit);
+        dropOldest(units, unitsHeld);
+      }
+      const piece = unit.subarray(offset - start, offset - start + length);
+      return piece.length === 0 ? undefined : piece;
+    },
+  });
+  try {
+    yield* bytes;
+  } catch (error) {
+    if (!hasCode(error, "Unavailable") || !(failure instanceof Error)) throw error;
+    // Else a store that refuses would be told of as bytes that nobody has.
+    const text = `${error.message}; this worker tried first: ${failure.message}`;
+    throw new WeirError("Unavailable", text, { cause: failure });
+  }
+}
+
+/** What this worker can give of a stretch of a block, from its start on; undefined: nothing. */
+async function readHere(
+  request: BlockRead,
+  { read }: LayoutSourceOptions,
+  signal: AbortSignal,
+  onFailure: (error: unknown) => void,
+): Promise<Uint8Array | undefined> {
+  const parts: Uint8Array[] = [];
+  try {
+    for await (const part of read(request, signal)) parts.push(part);
+  } catch (error) {
+    signal.throwIfAborted();
+    if (hasCode(error, "Stale")) throw error;
+    onFailure(error);
+  }
+  // What came before an error is good; the rest is looked for elsewhere.
+  return parts.length === 0 ? undefined : Buffer.concat(parts);
+}
+
+/** All bytes of a block from other workers that have it, as far as they give them. */
+export function readCopies(
+  { container, blockIndex, blockLength: length }: Omit<BlockRead, "offset" | "length" | "cache">,
+  locations: readonly WorkerId[],
+  client: Pick<BlockClient, "read">,
+): (signal: AbortSignal) => AsyncIterable<Uint8Array> {
+  const { inode, writeId } = container;
+  const block = { writeId, blockIndex, offset: 0, length };
+  const layout: Layout = {
+    status: { inode, size: length },
+    blockSizeBytes: length,
+    segments: [{ fileOffset: 0, length, block, locations }],
+  };
+  const range = { offset: 0, length };
+  return (signal) =>
+    readLayout(layout, range, { client, anyWorker: () => [], signal, cache: false });
+}

@@ -1,0 +1,69 @@
+/**
+ * The blocks of a container, by index. Of a million containers nearly all have a first block alone, of less than 64 KiB: so that one
+ * takes no Map, and its only sum no array.
+ */
+import type { BlockInfo } from "../../blocks/block-checksums.ts";
+
+export class BlockTable implements Iterable<[number, BlockInfo]> {
+  #first: BlockInfo | undefined = undefined;
+  #others: Map<number, BlockInfo> | undefined = undefined;
+
+  constructor(blocks: Iterable<readonly [number, BlockInfo]> = []) {
+    for (const [index, block] of blocks) this.set(index, block);
+  }
+
+  get size(): number {
+    return (this.#first === undefined ? 0 : 1) + (this.#others?.size ?? 0);
+  }
+
+  has(index: number): boolean {
+    return this.get(index) !== undefined;
+  }
+
+  get(index: number): BlockInfo | undefined {
+    return index === 0 ? this.#first : this.#others?.get(index);
+  }
+
+  /** `get` gives what is equal to `block`, and the same until the next `set`. */
+  set(index: number, block: BlockInfo): void {
+    const known = compact(block);
+    if (index === 0) this.#first = known;
+    else (this.#others ??= new Map()).set(index, known);
+  }
+
+  delete(index: number): void {
+    if (index === 0) this.#first = undefined;
+    else this.#others?.delete(index);
+  }
+
+  *keys(): Generator<number> {
+    for (const [index] of this) yield index;
+  }
+
+  *[Symbol.iterator](): Generator<[number, BlockInfo]> {
+    if (this.#first !== undefined) yield [0, this.#first];
+    if (this.#others !== undefined) yield* this.#others;
+  }
+}
+
+function compact(block: BlockInfo): BlockInfo {
+  if (block instanceof ShortBlock) return block;
+  const { length, crcs } = block;
+  return crcs.length === 1 ? new ShortBlock(length, crcs[0]!) : block;
+}
+
+/** A block of at most 64 KiB, with its one sum. */
+class ShortBlock implements BlockInfo {
+  readonly length: number;
+  /** As a signed number, which V8 keeps in place. */
+  readonly #sum: number;
+
+  constructor(length: number, sum: number) {
+    this.length = length;
+    this.#sum = sum | 0;
+  }
+
+  get crcs(): Uint32Array {
+    return Uint32Array.of(this.#sum);
+  }
+}

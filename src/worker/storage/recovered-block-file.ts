@@ -1,0 +1,246 @@
+/**
+ * What the files of one container say at a start that there is of it: what was written, less what a power cut, a kill or a move that
+ * was cut short took away.
+ */
+import { readFile, stat, truncate } from "node:fs/promises";
+import type { BlockInfo } from "../../blocks/block-checksums.ts";
+import { WeirError } from "../../lib/errors.ts";
+import type { TierFile } from "../../lib/os/guarded-file.ts";
+import type { Logger } from "../../lib/logger.ts";
+import { checkBlock } from "./block-reader.ts";
+import { BlockTable } from "./block-table.ts";
+import { type Container, crcUnitBytes, decodeSidecar, type Described } from "./block-file.ts";
+import { isMissing, putAside, removeCopy, writeSidecar } from "./data-files.ts";
+import { isDiskError, isHang, isLack } from "../integrity/disk-errors.ts";
+import { type ReadFiles, sidecarsOf } from "./sidecar-files.ts";
+import type { TierDirectory } from "../tiers/directory.ts";
+import type { Tier } from "../tiers/tiers.ts";
+
+/** A directory of a tier. */
+export interface Home {
+  readonly tier: Tier;
+  readonly directory: TierDirectory;
+}
+
+export interface Named extends Home {
+  readonly key: string;
+  /** There is no sidecar beside the main one. */
+  readonly isSynced: boolean;
+  readonly logger: Logger;
+}
+
+export interface Found {
+  readonly container: Container;
+  /** Wall time at which its data was last written. */
+  readonly writtenMs: number;
+}
+
+/** The container if its files are as the latest sidecar has them; `undefined` where there is more to read, or something to mend. */
+export function asDescribed(home: Home, key: string, files: ReadFiles): Found | undefined {
+  const { sidecars, size, writtenMs } = files;
+  let known: readonly Described[];
+  try {
+    known = describedBy(sidecars, home, key);
+  } catch {
+    // Who looks at it by itself says so.
+    return undefined;
+  }
+  const { container, isVouchedFor } = latestOf(known, home.directory) ?? {};
+  if (container === undefined || size !== container.end) return undefined;
+  return container.kept && !isVouchedFor ? undefined : { container, writtenMs };
+}
+
+/**
+ * A container as its latest sidecar has it, if what that names is there; `undefined` when it is of no use. Data behind it
+ * was never flushed, and is cut.
+ * @throws WeirError when it cannot be told what it was
+ */
+export async function load(named: Named): Promise<Found | undefined> {
+  const { directory, key } = named;
+  const path = directory.dataPath(key);
+  const known = await sidecarsOn(named);
+  const latest = latestOf(known, directory);
+  if (latest === undefined) return undefined;
+  const { container, isVouchedFor } = latest;
+  const file = await directory
+    .call(() => stat(path))
+    .catch((error: unknown) => {
+      if (!isMissing(error)) throw error;
+    });
+  if (file === undefined) return undefined;
+  const { size, mtimeMs: writtenMs } = file;
+  const isWhole = size >= container.end;
+  if (!container.kept && !isWhole) return undefined;
+  if (container.kept && !(isWhole && isVouchedFor)) await keepIntact(named, known, size);
+  const { end } = container;
+  if (end === 0) throw new WeirError("Corrupt", `Nothing is left of container "${key}"`);
+  if (size > end) {
+    await trying(
+      directory,
+      directory.call(() => truncate(path, end)),
+    );
+  }
+  return { container, writtenMs };
+}
+
+/**
+ * The container by the latest of its descriptions; `isVouchedFor`: what that names was written since the machine was started, or
+ * synced.
+ */
+function latestOf(
+  known: readonly Described[],
+  { machineRun }: TierDirectory,
+): { readonly container: Container; readonly isVouchedFor: boolean } | undefined {
+  const [latest] = known;
+  if (latest === undefined) return undefined;
+  const { container, run } = latest;
+  const isVouchedFor = run === undefined || run === machineRun;
+  const synced = known.find((each) => each.run === undefined);
+  container.syncedRevision = synced?.container.revision ?? 0;
+  // To read all that is cached would take hours.
+  container.isUnsure = !container.kept && !isVouchedFor;
+  return { container, isVouchedFor };
+}
+
+/** What sidecars say of the container of this name, the latest first. @throws WeirError as `decodeSidecar` */
+function describedBy(sidecars: readonly Buffer[], home: Home, key: string): readonly Described[] {
+  return sidecars
+    .map((encoded) => decodeSidecar(encoded, home))
+    .filter(({ container }) => container.key === key && container.blocks.size > 0)
+    .sort(latestFirst);
+}
+
+function latestFirst(one: Described, other: Described): number {
+  return other.container.revision - one.container.revision;
+}
+
+/** The descriptions of a container that can be read, the latest first. */
+async function sidecarsOn({ directory, tier, key, isSynced }: Named): Promise<Described[]> {
+  const known: Described[] = [];
+  let failure: unknown;
+  const files = sidecarsOf(directory.dataPath(key));
+  for (const file of isSynced ? files.slice(0, 1) : files) {
+    try {
+      const encoded = await directory.call(() => readFile(file));
+      // It was not synced, and this is all that a power cut left.
+      if (encoded.length === 0) continue;
+      known.push(...describedBy([encoded], { directory, tier }, key));
+    } catch (error) {
+      if (isLack(error) || isHang(error)) throw error;
+      if (!isMissing(error)) failure = error;
+    }
+  }
+  if (known.length === 0 && failure !== undefined) throw failure as Error;
+  return known.sort(latestFirst);
+}
+
+/**
+ * Has the latest description say what a power cut left: what was synced, and of what came later all up to the first 64 KiB
+ * that are not what was written.
+ */
+async function keepIntact(
+  { directory, key, logger }: Named,
+  known: readonly Described[],
+  size: number,
+): Promise<void> {
+  const { container } = known[0]!;
+  const file = await directory.openFile(directory.dataPath(key), "r");
+  try {
+    const before = container.prefixLength;
+    let best = new BlockTable();
+    for (const { container: each, run } of known) {
+      const isPromised = run === undefined && size >= each.end;
+      const blocks = isPromised ? each.blocks : await intactBlocks(file, each);
+      if (lengthOf(blocks) > lengthOf(best)) best = blocks;
+    }
+    container.blocks = best;
+    container.bytes = lengthOf(best);
+    if (container.bytes < before) {
+      logger.warn({ key, before, now: container.bytes }, "the end of a container was never synced");
+    }
+    if (directory.persistent) await trying(directory, file.datasync());
+  } finally {
+    await file.close();
+  }
+  if (container.bytes > 0) await trying(directory, writeSidecar(container, { sync: true }));
+}
+
+/** What is intact of a written container, from its start up to the first damage. */
+async function intactBlocks(
+  file: TierFile,
+  { blocks, blockSizeBytes }: Container,
+): Promise<BlockTable> {
+  const intact = new BlockTable();
+  for (let index = 0; ; index++) {
+    const block = blocks.get(index);
+    if (block === undefined) return intact;
+    const units = await intactUnits(file, index * blockSizeBytes, block);
+    const length = Math.min(block.length, units * crcUnitBytes);
+    if (length > 0) intact.set(index, { length, crcs: block.crcs.slice(0, units) });
+    if (length < blockSizeBytes) return intact;
+  }
+}
+
+/** How many units of a block are intact before the first that is not. */
+async function intactUnits(file: TierFile, position: number, block: BlockInfo): Promise<number> {
+  for await (const { damaged } of checkBlock(file, position, block)) {
+    const [first] = damaged;
+    if (first !== undefined) return first;
+  }
+  return block.crcs.length;
+}
+
+function lengthOf(blocks: BlockTable): number {
+  let sum = 0;
+  for (const [, { length }] of blocks) sum += length;
+  return sum;
+}
+
+/**
+ * Of two copies, as a move leaves them that is cut short, the one that was written to last. Where bytes have to be kept and
+ * are damaged, the one that has more of them; the other one is put aside then.
+ */
+export async function oneOf(one: Found, other: Found, logger: Logger): Promise<Found> {
+  const [later, earlier] =
+    one.container.revision > other.container.revision ? [one, other] : [other, one];
+  let chosen = later;
+  let isWhole = true;
+  if (later.container.kept || earlier.container.kept) {
+    const has = await intactLength(later.container);
+    const had = await intactLength(earlier.container);
+    // What a writer took back may have been longer.
+    const isSure =
+      later.container.revision > earlier.container.revision && has === later.container.bytes;
+    if (!isSure && had > has) chosen = earlier;
+    isWhole = (chosen === later ? has : had) === chosen.container.bytes;
+  }
+  const { key, path } = chosen.container;
+  const spare = (chosen === later ? earlier : later).container;
+  logger.warn({ key, chosen: path, isWhole }, "a container was there twice");
+  const isGoing = isWhole ? removeCopy(spare.directory, key) : putAside(spare.directory, key);
+  await trying(spare.directory, isGoing);
+  return chosen;
+}
+
+async function intactLength(container: Container): Promise<number> {
+  let file: TierFile;
+  try {
+    file = await container.directory.openFile(container.path, "r");
+  } catch (error) {
+    if (isLack(error) || isHang(error)) throw error;
+    return 0;
+  }
+  try {
+    return lengthOf(await intactBlocks(file, container));
+  } finally {
+    await file.close();
+  }
+}
+
+/** Waits for a change of what lies in a directory. Where the disk takes none any more, what is there is still to be read. */
+export async function trying(directory: TierDirectory, change: Promise<void>): Promise<void> {
+  await change.catch((error: unknown) => {
+    if (!isDiskError(error)) throw error;
+    directory.noteError(error, "write");
+  });
+}

@@ -1,0 +1,45 @@
+/** A thread that reads the files which describe containers, for a worker that starts and has very many (sidecar-reader.ts). */
+import type { Worker } from "node:worker_threads";
+import { WeirError } from "../../lib/errors.ts";
+import { startThread } from "../../lib/os/threads.ts";
+import type { FilesReply, FilesRequest } from "./sidecar-files.ts";
+
+interface Waiting {
+  resolve(reply: FilesReply): void;
+  reject(error: Error): void;
+}
+
+export class SidecarThread {
+  readonly #worker: Worker;
+  /** Who waits for an answer; they come in the order of the requests. */
+  readonly #waiting: Waiting[] = [];
+  #failure: WeirError | undefined;
+
+  constructor() {
+    this.#worker = startThread("worker/storage/sidecar-reader", { name: "sidecars" });
+    // A disk that hangs holds it for ever.
+    this.#worker.unref();
+    this.#worker.on("message", (reply: FilesReply) => this.#waiting.shift()?.resolve(reply));
+    this.#worker.on("error", (cause: unknown) => this.#fail(String(cause), cause));
+    this.#worker.once("exit", () => this.#fail("its thread has ended"));
+  }
+
+  /** Rejects when the thread ends. */
+  async read(request: FilesRequest): Promise<FilesReply> {
+    if (this.#failure !== undefined) throw this.#failure;
+    return await new Promise((resolve, reject) => {
+      this.#waiting.push({ resolve, reject });
+      this.#worker.postMessage(request);
+    });
+  }
+
+  /** It ends as soon as the disk lets it. */
+  close(): void {
+    void this.#worker.terminate();
+  }
+
+  #fail(reason: string, cause?: unknown): void {
+    this.#failure ??= new WeirError("Internal", `Cannot read sidecars: ${reason}`, { cause });
+    for (const waiting of this.#waiting.splice(0)) waiting.reject(this.#failure);
+  }
+}

@@ -1,0 +1,162 @@
+/** Executes what a leader asks of this worker. Every task ends in a result; none throws. */
+import type { BlockClient } from "../../blocks/types.ts";
+import { partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
+import type { Logger } from "../../lib/logger.ts";
+import { type Task, type TaskResult, unmountedId } from "../../rpc/protocol/tasks.ts";
+import { freeBytesOf } from "../../ufs/free-space.ts";
+import { inParallel } from "../../ufs/in-parallel.ts";
+import type { UnderFileSystem } from "../../ufs/types.ts";
+import { UnionFileSystem } from "../../ufs/union/union.ts";
+import { compact, type CompactOptions } from "./rewrite-task.ts";
+import { copyContainer, type CopyOptions } from "./replicate-task.ts";
+import { type JobOptions, runJob, type RunJobTask } from "../jobs/attempt.ts";
+import { deleteStaging, stage } from "../writeback/staging-tasks.ts";
+import type { UfsMounts } from "./ufs-mounts.ts";
+import { type FileSources, WriteBack } from "../writeback/executor.ts";
+
+export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
+  readonly client: BlockClient;
+  readonly readFile: FileSources["readFile"];
+  readonly holeBytesOf: FileSources["holeBytesOf"];
+  readonly mounts: Pick<UfsMounts, "use" | "useOnce">;
+  /** Whether jobs may run here, and how many at once. */
+  readonly jobs: boolean;
+  readonly jobSlots: number;
+  readonly logger: Logger;
+}
+
+/** An attempt of a task: whether it may go on, and what goes on behind its end. */
+export interface Attempt {
+  readonly signal: AbortSignal;
+  /** Asked before each step on a store that others see; throws when the step must not be taken. */
+  readonly permit: () => void;
+  readonly outlives: (ended: Promise<unknown>) => void;
+}
+
+export class TaskExecutor {
+  readonly #options: TaskOptions;
+  readonly #waitingJobs: (() => void)[] = [];
+  #runningJobs = 0;
+  #jobsRun = 0;
+
+  constructor(options: TaskOptions) {
+    this.#options = options;
+  }
+
+  get jobsRun(): number {
+    return this.#jobsRun;
+  }
+
+  async execute(task: Task, attempt: Attempt): Promise<TaskResult> {
+    try {
+      return await this.#execute(task, attempt);
+    } catch (thrown) {
+      const error = toWeirError(thrown, `Cannot execute "${task.kind}"`);
+      this.#options.logger.warn(
+        { task: task.kind, taskId: task.taskId, err: error },
+        "task failed",
+      );
+      return { kind: "failed", taskId: task.taskId, code: error.code, message: error.message };
+    }
+  }
+
+  async #execute(task: Task, going: Attempt): Promise<TaskResult> {
+    const { taskId } = task;
+    const { signal } = going;
+    switch (task.kind) {
+      case "listDirectory": {
+        const { mounts } = this.#options;
+        const list = (ufs: UnderFileSystem) => listIn(ufs, task, signal);
+        const listed =
+          task.mount.id === unmountedId
+            ? await mounts.useOnce(task.mount, async (ufs) => {
+                const page = await list(ufs);
+                await needWritable(ufs);
+                return page;
+              })
+            : await list(mounts.use(task.mount));
+        return { kind: "listed", taskId, ...listed };
+      }
+      case "ufsOp": {
+        const ufs = this.#options.mounts.use(task.mount);
+        const done = await new WriteBack(ufs, this.#options, going).perform(task.action);
+        return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, ...done };
+      }
+      case "stage":
+        return stage(task, this.#options, going);
+      case "deleteStaging":
+        return deleteStaging(task, this.#options, going);
+      case "freeSpace":
+        return { kind: "freeSpace", taskId, bytes: await freeBytesOf(task.uri) };
+      case "runJob":
+        return this.#runJob(task, signal);
+      case "dropContainers": {
+        const { store } = this.#options;
+        for (const id of task.containers) {
+          const container = await store.lookUp(id);
+          if (container === undefined || (container.kept && !task.kept)) continue;
+          store.drop(container);
+        }
+        return { kind: "dropped", taskId };
+      }
+      case "compact":
+        return compact(task, this.#options, signal);
+      case "copyContainer":
+        await copyContainer(task, this.#options, signal);
+        return { kind: "copied", taskId };
+    }
+  }
+
+  async #runJob(task: RunJobTask, signal: AbortSignal): Promise<TaskResult> {
+    const { jobs, jobSlots } = this.#options;
+    if (!jobs) throw new WeirError("NotSupported", "This worker runs no jobs (worker.jobs)");
+    if (this.#runningJobs >= jobSlots) {
+      await new Promise<void>((resolve) => this.#waitingJobs.push(resolve));
+    } else {
+      this.#runningJobs += 1;
+    }
+    try {
+      signal.throwIfAborted();
+      this.#jobsRun += 1;
+      return await runJob(task, this.#options, signal);
+    } finally {
+      const next = this.#waitingJobs.shift();
+      if (next === undefined) this.#runningJobs -= 1;
+      else next();
+    }
+  }
+}
+
+/** Refuses a UFS that is about to be mounted read-write and cannot be written. */
+async function needWritable(ufs: UnderFileSystem): Promise<void> {
+  try {
+    await ufs.checkWritable?.();
+  } catch (cause) {
+    const { code, message } = toWeirError(cause, "Cannot write");
+    const flag = ufs instanceof UnionFileSystem ? "--read-only-layer NAME" : "--read-only";
+    const hint = `allow the workers to write there, or mount it with ${flag}`;
+    const reason = `a test write failed: ${partsOf(message).reason}`;
+    throw new WeirError(code, `Cannot write to ${ufs.uri}: ${reason}; ${hint}`, { cause });
+  }
+}
+
+/** A page of a directory, or what is known of one name in it. */
+async function listIn(
+  ufs: UnderFileSystem,
+  { path, after, limit, only, paths }: Extract<Task, { kind: "listDirectory" }>,
+  signal: AbortSignal,
+): Promise<Pick<Extract<TaskResult, { kind: "listed" }>, "entries" | "last" | "after">> {
+  if (paths !== undefined) {
+    const found = await inParallel(paths, async (name) => {
+      const stat = await ufs.stat(name);
+      return stat === undefined ? [] : [{ ...stat, name }];
+    });
+    return { entries: found.flat(), last: true };
+  }
+  if (only === undefined) return ufs.list(path, { after, limit, signal });
+  const stat = await ufs.stat(path === "" ? only : `${path}/${only}`);
+  return {
+    entries: stat === undefined ? [] : [{ name: only, ...stat }],
+    last: false,
+  };
+}

@@ -1,0 +1,107 @@
+/**
+ * Which containers of this worker are pinned: asks the masters page by page, over and over again, and has what is pinned in
+ * a medium lie there. What it knows is soft: after a restart it is asked
+ * for anew.
+ *
+ * A page costs a master about a millisecond; where nothing is pinned in the whole cluster no page is asked for.
+ */
+import { sleep } from "../../lib/clock.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import type { Logger } from "../../lib/logger.ts";
+import type { Medium, MisplacedPins } from "../../rpc/protocol/namespace.ts";
+import type { BlockStore } from "../storage/block-store.ts";
+
+/** Inodes of one question, and how long it rests between two, and between rounds. */
+const pageSize = 500;
+const pagePauseMs = 200;
+const roundPauseMs = 5000;
+
+export interface PinsOptions {
+  readonly store: BlockStore;
+  /** Which of the files are pinned, and in which medium; undefined: none is, in the whole cluster. */
+  readonly ask: (
+    inodes: readonly InodeId[],
+    signal: AbortSignal,
+  ) => Promise<ReadonlyMap<InodeId, Medium | undefined> | undefined>;
+  readonly logger: Logger;
+}
+
+export class Pins {
+  readonly #options: PinsOptions;
+  #misplaced: readonly MisplacedPins[] = [];
+
+  constructor(options: PinsOptions) {
+    this.#options = options;
+  }
+
+  /** What is pinned in a medium and could not be put there. */
+  get misplaced(): readonly MisplacedPins[] {
+    return this.#misplaced;
+  }
+
+  /** Runs until the signal ends it. */
+  async watch(signal: AbortSignal): Promise<void> {
+    const { logger } = this.#options;
+    while (!signal.aborted) {
+      try {
+        await this.#askRound(signal);
+        await this.#place(signal);
+      } catch (error) {
+        if (signal.aborted) return;
+        logger.debug({ error: String(error) }, "pins are not known; they are asked for again");
+      }
+      await sleep(roundPauseMs, signal).catch(() => undefined);
+    }
+  }
+
+  async #askRound(signal: AbortSignal): Promise<void> {
+    const { store, ask } = this.#options;
+    const { pinned } = store.room;
+    if ((await ask([], signal)) === undefined) {
+      pinned.clear();
+      return;
+    }
+    const asked = new Set<InodeId>();
+    let page: InodeId[] = [];
+    const askPage = async (): Promise<void> => {
+      const answer = await ask(page, signal);
+      for (const inode of page) {
+        if (answer?.has(inode) === true) pinned.set(inode, answer.get(inode));
+        else pinned.delete(inode);
+      }
+      page = [];
+      await sleep(pagePauseMs, signal);
+    };
+    for await (const { id } of store.inTurns(signal)) {
+      if (asked.has(id.inode)) continue;
+      asked.add(id.inode);
+      page.push(id.inode);
+      if (page.length === pageSize) await askPage();
+    }
+    if (page.length > 0) await askPage();
+    for (const inode of pinned.keys()) if (!asked.has(inode)) pinned.delete(inode);
+  }
+
+  /** Moves copies to where they are pinned, one after the other. */
+  async #place(signal: AbortSignal): Promise<void> {
+    const { store, logger } = this.#options;
+    const left = new Map<Medium, number>();
+    if (store.room.pinned.size === 0) {
+      this.#misplaced = [];
+      return;
+    }
+    for await (const container of store.inTurns(signal)) {
+      const medium = store.placement.mediumFor(container);
+      if (medium === undefined) continue;
+      const isPlaced = await store.placement.place(container, medium).catch((err: unknown) => {
+        logger.warn({ err, container: container.key, medium }, "a pinned copy stays where it is");
+        return false;
+      });
+      if (!isPlaced) left.set(medium, (left.get(medium) ?? 0) + container.bytes);
+    }
+    this.#misplaced = [...left].map(([medium, bytes]) => ({
+      ...{ medium, bytes },
+      hasTier: store.tiers.some((tier) => tier.medium === medium),
+    }));
+  }
+}

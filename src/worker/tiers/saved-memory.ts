@@ -1,0 +1,91 @@
+/**
+ * The parts of a worker's memory tiers that must outlive a reboot: its identity if it has no disk
+ * tier, and the dirty containers that fitted no disk tier when it stopped.
+ */
+import { existsSync } from "node:fs";
+import { copyFile, lstat, mkdir, readdir, rename, rm } from "node:fs/promises";
+import { basename, dirname, join } from "node:path";
+import { WeirError } from "../../lib/errors.ts";
+import type { Container } from "../storage/block-file.ts";
+import { sidecarsOf } from "../storage/sidecar-files.ts";
+import type { TierDirectory } from "./directory.ts";
+import type { Tier } from "./tiers.ts";
+import { syncPath } from "../sync-path.ts";
+
+/** Saves the identity of a worker without a disk tier. */
+export async function saveIdentity(tiers: readonly Tier[], stateDir: string): Promise<void> {
+  if (tiers.some(({ medium }) => medium !== "MEM")) return;
+  await makePrivate(stateDir);
+  await copyWhole(join(tiers[0]!.directories[0]!.path, "uuid"), stateDir);
+  await syncPath(stateDir);
+}
+
+/** Saves containers that are no longer written to. */
+export async function saveContainers(
+  containers: readonly Container[],
+  stateDir: string,
+): Promise<void> {
+  await makePrivate(stateDir);
+  const target = join(stateDir, "containers");
+  await mkdir(target, { recursive: true });
+  // Container names mean something only within one cluster.
+  const cluster = join(containers[0]!.directory.path, "cluster");
+  if (existsSync(cluster)) await copyWhole(cluster, stateDir);
+  for (const { path } of containers) {
+    for (const file of [path, sidecarsOf(path)[0]]) await copyWhole(file, target);
+  }
+  for (const directory of [target, stateDir]) await syncPath(directory);
+}
+
+/**
+ * Copies saved files back into the first tier, before the block store is opened. Returns whether
+ * there were containers; call `discardSavedContainers` once the worker can save them again.
+ */
+export async function restoreSaved(tiers: readonly Tier[], stateDir: string): Promise<boolean> {
+  const directories = tiers.flatMap((tier) => tier.directories);
+  const isFailing = ({ path, failure }: TierDirectory) =>
+    failure !== undefined && path === dirname(stateDir);
+  if (directories.some(isFailing) || !existsSync(stateDir)) return false;
+  await makePrivate(stateDir);
+  const [target] = directories as [TierDirectory];
+  for (const name of ["uuid", "cluster"]) {
+    const saved = join(stateDir, name);
+    if (existsSync(saved) && !existsSync(join(target.path, name)))
+      await copyWhole(saved, target.path);
+  }
+  const source = join(stateDir, "containers");
+  if (!existsSync(source)) return false;
+  // The sidecar is copied last in both directions, so it marks a complete copy.
+  for (const name of await readdir(source)) {
+    if (!name.endsWith(".meta") || existsSync(target.dataPath(name))) continue;
+    for (const file of [basename(name, ".meta"), name]) {
+      await copyWhole(join(source, file), target.containersPath);
+    }
+  }
+  await syncPath(target.containersPath);
+  return true;
+}
+
+export async function discardSavedContainers(stateDir: string): Promise<void> {
+  // Renamed first: a removal that is cut short must not leave sidecars without their data.
+  const discarded = join(stateDir, "discarded");
+  await rm(discarded, { recursive: true, force: true });
+  await rename(join(stateDir, "containers"), discarded);
+  await rm(discarded, { recursive: true });
+  await rm(join(stateDir, "cluster"), { force: true });
+}
+
+async function makePrivate(directory: string): Promise<void> {
+  await mkdir(dirname(directory), { recursive: true });
+  await mkdir(directory, { recursive: true, mode: 0o700 });
+  await syncPath(dirname(directory));
+  if ((await lstat(directory)).uid === process.geteuid?.()) return;
+  throw new WeirError("PermissionDenied", `Cannot use "${directory}": another user owns it`);
+}
+
+async function copyWhole(file: string, directory: string): Promise<void> {
+  const target = join(directory, basename(file));
+  await copyFile(file, `${target}.tmp`);
+  await syncPath(`${target}.tmp`);
+  await rename(`${target}.tmp`, target);
+}

@@ -1,0 +1,143 @@
+/** Tells Weir's own objects in a UFS from those that were written from outside. */
+import { buffer } from "node:stream/consumers";
+import { hasCode, WeirError } from "../../lib/errors.ts";
+import { type BaseVersion, substitutePrefix } from "../../rpc/protocol/conflicts.ts";
+import type { UfsObject } from "../../rpc/protocol/namespace.ts";
+import { areSameBytes } from "../../ufs/conditions.ts";
+import type { Going, UfsStat, UfsTimestamp, UnderFileSystem } from "../../ufs/types.ts";
+import { UnionFileSystem } from "../../ufs/union/union.ts";
+import { prefixesOf } from "../../ufs/union/layers.ts";
+import { isStill } from "../../ufs/union/whiteouts.ts";
+
+/** An object as a `stat` just found it. */
+export interface Seen extends UfsStat {
+  readonly path: string;
+}
+
+const pageLength = 1000;
+
+export class BaseChecks {
+  readonly #ufs: UnderFileSystem;
+  readonly #going: Going;
+
+  constructor(ufs: UnderFileSystem, going: Going) {
+    this.#ufs = ufs;
+    this.#going = going;
+  }
+
+  /** Undefined if the path is absent. @throws WeirError `Unavailable` if the whole UFS is */
+  async look(path: string): Promise<Seen | undefined> {
+    const stat = await this.#ufs.stat(path);
+    if (stat !== undefined) return { ...stat, path };
+    if ((await this.#ufs.stat("")) !== undefined) return undefined;
+    throw new WeirError("Unavailable", `Cannot use ${this.#ufs.uri}: there is no such directory`);
+  }
+
+  /** As `look`, for a path that is about to be written. */
+  async lookAtTarget(path: string): Promise<Seen | undefined> {
+    const ufs = this.#ufs;
+    const stat = await (ufs instanceof UnionFileSystem ? ufs.statToReplace(path) : ufs.stat(path));
+    return stat && { ...stat, path };
+  }
+
+  /** Whether the object is the base version, a copy that Weir made of it, or one of its uploads. */
+  async isOurs(seen: Seen, { object, target, uploads }: BaseVersion): Promise<boolean> {
+    if (seen.kind === "directory") return false;
+    if (seen.kind === "symlink" && seen.target === target) return true;
+    if (uploads.some(({ size, mtime }) => size === seen.size && isStoredAs(mtime, seen.mtime))) {
+      return true;
+    }
+    return object !== undefined && (await this.#isVersion(seen, object.fingerprint));
+  }
+
+  async #isVersion({ path, fingerprint: now }: Seen, known: string): Promise<boolean> {
+    const ufs = this.#ufs;
+    if (await isStill(ufs, path, { known, now })) return true;
+    return ufs instanceof UnionFileSystem && (await ufs.isCopy(path, { known, now }, this.#going));
+  }
+
+  /** Whether the object has exactly these bytes, so that replacing it destroys nothing. */
+  async hasBytes(
+    seen: Seen,
+    size: number,
+    bytes: () => AsyncIterable<Uint8Array>,
+  ): Promise<boolean> {
+    return (
+      seen.kind === "file" && seen.size === size && (await areSameBytes(bytes(), this.#read(seen)))
+    );
+  }
+
+  /** Whether `target` equals `source`, as after an interrupted rename in an object store. */
+  async isCopy(target: Seen, source: Seen): Promise<boolean> {
+    if (await this.#isVersion(target, source.fingerprint)) return true;
+    if (source.kind === "symlink") return source.target === target.target;
+    return source.kind === "file" && this.hasBytes(target, source.size, () => this.#read(source));
+  }
+
+  #read({ path, size: length, fingerprint }: Pick<Seen, "path" | "size" | "fingerprint">) {
+    return this.#ufs.read(path, { offset: 0, length, fingerprint, signal: this.#going.signal });
+  }
+
+  /** Whether moving `source` onto `target` would replace anything but copies of its own files. */
+  async wouldOverwrite(source: Seen, target: Seen): Promise<boolean> {
+    if ((source.kind === "directory") !== (target.kind === "directory")) return true;
+    if (source.kind !== "directory") return !(await this.isCopy(target, source));
+    const { signal } = this.#going;
+    for (let after: string | undefined; ; ) {
+      const page = await this.#ufs.list(target.path, { after, limit: pageLength, signal });
+      for (const entry of page.entries) {
+        const ours = await this.look(`${source.path}/${entry.name}`);
+        const theirs = { ...entry, path: `${target.path}/${entry.name}` };
+        if (ours !== undefined && (await this.wouldOverwrite(ours, theirs))) return true;
+      }
+      if (page.last) return false;
+      after = page.after ?? page.entries.at(-1)?.name;
+    }
+  }
+
+  /** Whether the UFS answers, and no longer has this version of the object. */
+  async isGone({ path, fingerprint }: UfsObject): Promise<boolean> {
+    try {
+      await buffer(this.#read({ path, fingerprint, size: 1 }));
+      return false;
+    } catch (thrown) {
+      if (!hasCode(thrown, "Stale", "NotFound", "NotDirectory", "IsDirectory", "InvalidArgument"))
+        return false;
+      await this.look(path);
+      return true;
+    }
+  }
+
+  /** The first path above `path` that exists and is not a directory. */
+  async blockedParent(path: string): Promise<string | undefined> {
+    for (const above of prefixesOf(path).slice(0, -1)) {
+      const stat = await this.#ufs.stat(above);
+      if (stat?.kind !== "directory") return stat && above;
+    }
+    return undefined;
+  }
+
+  /**
+   * The part of a refused path to rename: the first directory that the UFS lacks, else the path
+   * itself. Undefined if those all have substitute names already.
+   */
+  async refusedPath(path: string): Promise<string | undefined> {
+    for (const each of prefixesOf(path)) {
+      if (each.startsWith(substitutePrefix, each.lastIndexOf("/") + 1)) continue;
+      if (each === path) return each;
+      try {
+        if ((await this.look(each)) === undefined) return each;
+      } catch (thrown) {
+        if (hasCode(thrown, "NameTooLong")) return each;
+        throw thrown;
+      }
+    }
+    return undefined;
+  }
+}
+
+/** Local files get their times through a double and in microseconds; HDFS keeps milliseconds. */
+function isStoredAs(given: UfsTimestamp, stored: UfsTimestamp): boolean {
+  const lostNs = (given.sec - stored.sec) * 1e9 + given.nsec - stored.nsec;
+  return Math.abs(lostNs) <= 2000 || lostNs === given.nsec % 1e6;
+}

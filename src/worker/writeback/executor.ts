@@ -1,0 +1,370 @@
+/**
+ * Carries out write-back operations on a UFS. Each one compares what is there with the base version
+ * that the leader sent, and then acts on condition that this object is still there.
+ *
+ * Invariant: an object that is not Weir's is never moved, deleted or replaced with other bytes. An
+ * action without a base version is about one of Weir's hidden names, and is unconditional.
+ */
+import { hasCode, WeirError } from "../../lib/errors.ts";
+import type { WriteId } from "../../lib/ids.ts";
+import {
+  type BaseVersion,
+  type ObjectVersion,
+  refusedNameCodes,
+} from "../../rpc/protocol/conflicts.ts";
+import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
+import type { TaskResult, UfsAction } from "../../rpc/protocol/tasks.ts";
+import { contentPart } from "../../ufs/local/stat.ts";
+import type { Expected, FileEnd, Going, UfsAttributes, UnderFileSystem } from "../../ufs/types.ts";
+import { UnionFileSystem } from "../../ufs/union/union.ts";
+import { BaseChecks, type Seen } from "./base-checks.ts";
+
+type Of<K extends UfsAction["kind"]> = Extract<UfsAction, { kind: K }>;
+type Outcome = Partial<Omit<Extract<TaskResult, { kind: "ufsDone" }>, "kind" | "taskId" | "op">>;
+type Attempt = Going & { readonly signal: AbortSignal };
+
+export interface FileSources {
+  /** Reads a whole file. Unavailable bytes of the write `lost` are read as zeros. */
+  readonly readFile: (
+    layout: FileLayout,
+    signal: AbortSignal,
+    lost?: WriteId,
+  ) => AsyncIterable<Uint8Array>;
+  readonly holeBytesOf: (layout: FileLayout, signal: AbortSignal) => Promise<number>;
+}
+
+/** A failed condition may be the retry of our own request, so the UFS is examined again. */
+const maxRounds = 3;
+const skipped: Outcome = { skipped: true };
+
+export class WriteBack {
+  readonly #ufs: UnderFileSystem;
+  readonly #files: FileSources;
+  readonly #going: Attempt;
+  readonly #checks: BaseChecks;
+
+  constructor(ufs: UnderFileSystem, files: FileSources, going: Attempt) {
+    this.#ufs = ufs;
+    this.#files = files;
+    this.#going = going;
+    this.#checks = new BaseChecks(ufs, going);
+  }
+
+  /** @throws WeirError from the UFS or from reading the file; a conflict is a result */
+  async perform(action: UfsAction): Promise<Outcome> {
+    for (let round = 1; ; round++) {
+      this.#going.signal.throwIfAborted();
+      this.#going.permit?.();
+      try {
+        return await this.#perform(action);
+      } catch (thrown) {
+        if (hasCode(thrown, "Conflict") && round < maxRounds) continue;
+        if (
+          action.kind === "rename" &&
+          action.maySubstitute === true &&
+          hasCode(thrown, ...refusedNameCodes)
+        ) {
+          const refused = await this.#checks.refusedPath(action.to);
+          if (refused !== undefined) return { obstacle: { reason: "refused", path: refused } };
+        }
+        const path = await this.#blockedPath(action, thrown);
+        if (path === undefined) throw thrown;
+        return occupied(path);
+      }
+    }
+  }
+
+  /** The path at which a file and a directory clash, if that caused the error. */
+  async #blockedPath(action: UfsAction, thrown: unknown): Promise<string | undefined> {
+    const { kind } = action;
+    if (kind !== "persist" && kind !== "rename" && kind !== "mkdir" && kind !== "symlink") return;
+    const isTaken = hasCode(thrown, "AlreadyExists", "NotEmpty");
+    if (!isTaken && !hasCode(thrown, "NotDirectory")) return;
+    const path = kind === "rename" ? action.to : action.path;
+    return (await this.#checks.blockedParent(path)) ?? (isTaken ? path : undefined);
+  }
+
+  async #perform(action: UfsAction): Promise<Outcome> {
+    const [ufs, going] = [this.#ufs, this.#going];
+    switch (action.kind) {
+      case "persist":
+        return this.#persist(action);
+      case "forgetReplaced":
+        await ufs.forgetReplaced(action.path, action.fingerprint);
+        return {};
+      case "delete":
+        return this.#delete(action);
+      case "deleteFiles":
+        return this.#deleteFiles(action);
+      case "rename":
+        return action.of === "directory" ? this.#renameDirectory(action) : this.#renameFile(action);
+      case "mkdir": {
+        const { mode, uid, gid } = action;
+        await ufs.mkdir(action.path, { mode, uid, gid }, going);
+        return {};
+      }
+      case "symlink": {
+        const { path, target, base, attributes } = action;
+        const expected = await this.#replaceable(path, base, (seen) => seen.target === target);
+        if (expected === false) return occupied(path);
+        await ufs.symlink(path, target, { ...going, expected, attributes });
+        return {};
+      }
+      case "migrate": {
+        const { path, from, to, keep, fingerprint } = action;
+        if (!(ufs instanceof UnionFileSystem)) {
+          throw new WeirError(
+            "NotSupported",
+            `Cannot move "${path}" in ${ufs.uri}: it has no layers`,
+          );
+        }
+        return { fingerprint: await ufs.relocate(path, { from, to, keep, fingerprint, ...going }) };
+      }
+      case "setAttributes":
+        return this.#setAttributes(action);
+    }
+  }
+
+  /** The condition under which a path may be written; false if an outside version is there. */
+  async #replaceable(
+    path: string,
+    base: BaseVersion | undefined,
+    isIdentical: (seen: Seen) => boolean | Promise<boolean>,
+  ): Promise<Expected | false> {
+    if (base === undefined) return undefined;
+    const seen = await this.#checks.lookAtTarget(path);
+    if (seen === undefined) return null;
+    return (
+      ((await this.#checks.isOurs(seen, base)) || (await isIdentical(seen))) && seen.fingerprint
+    );
+  }
+
+  async #persist(action: Of<"persist">): Promise<Outcome> {
+    const { layout, path } = action;
+    const source = layout.ufs;
+    const direct = await this.#upload(action, layout);
+    if (!("readError" in direct)) return direct;
+    if (source === undefined || !(await this.#checks.isGone(source))) throw direct.readError;
+    for (const copy of action.copies ?? []) {
+      const ufs = { ...source, ...copy };
+      if (await this.#checks.isGone(ufs)) continue;
+      const copied = await this.#upload(action, { ...layout, ufs });
+      if ("readError" in copied) throw copied.readError;
+      return copied;
+    }
+    // The unchanged ranges were in an object that is gone. Other workers may have them cached.
+    const lost = action.salvage === true ? source.writeId : undefined;
+    const cached = await this.#upload(action, { ...layout, ufs: undefined }, lost);
+    if (!("readError" in cached)) return cached;
+    if (lost !== undefined || !hasCode(cached.readError, "Unavailable", "Corrupt"))
+      throw cached.readError;
+    return { obstacle: { reason: "baseLost", path } };
+  }
+
+  /** Returns a failure to read the file, and throws a failure to write it. */
+  async #upload(
+    { path, base, mode, uid, gid, mtime }: Of<"persist">,
+    layout: FileLayout,
+    lost?: WriteId,
+  ): Promise<Outcome | { readonly readError: unknown }> {
+    const { readFile, holeBytesOf } = this.#files;
+    const { signal } = this.#going;
+    const { size } = layout.status;
+    let readError: unknown;
+    async function* bytes(): AsyncIterable<Uint8Array> {
+      try {
+        yield* readFile(layout, signal, lost);
+      } catch (thrown) {
+        readError = thrown;
+        throw thrown;
+      }
+    }
+    try {
+      const expected = await this.#replaceable(path, base, (seen) =>
+        this.#checks.hasBytes(seen, size, bytes),
+      );
+      if (expected === false) return occupied(path);
+      const revoked = await this.#revokedBits(path, base, expected);
+      const fingerprint = await this.#ufs.write(path, bytes(), {
+        size,
+        expected,
+        attributes: { mode: mode & ~revoked, uid, gid, mtime },
+        keeps: replacedSource(layout, path),
+        holeBytes: () => holeBytesOf(layout, signal),
+        ...this.#going,
+      });
+      return { fingerprint, stored: { fingerprint, size, mtime, mode } };
+    } catch (thrown) {
+      if (readError === undefined || signal.aborted) throw thrown;
+      return { readError };
+    }
+  }
+
+  /** Permission bits that an outside chmod removed from the local file about to be replaced. */
+  async #revokedBits(
+    path: string,
+    base: BaseVersion | undefined,
+    found: Expected,
+  ): Promise<number> {
+    const known = base?.object?.mode;
+    const isLocal = typeof found === "string" && contentPart(found) !== found;
+    if (known === undefined || !isLocal) return 0;
+    const seen = await this.#checks.lookAtTarget(path);
+    return known & ~(seen?.mode ?? known) & 0o777;
+  }
+
+  /** The fingerprint to delete by; if there is none, whether an outside version is there. */
+  async #deletable(
+    path: string,
+    base: BaseVersion | undefined,
+  ): Promise<string | undefined | FileEnd> {
+    if (base === undefined) return undefined;
+    const known = base.object?.fingerprint;
+    if (base.target === undefined && base.uploads.length === 0) return known ?? { aside: false };
+    const seen = await this.#checks.look(path);
+    if (seen === undefined) return known ?? { aside: false };
+    if (await this.#checks.isOurs(seen, base)) return seen.fingerprint;
+    return known ?? { aside: false, isChanged: true };
+  }
+
+  async #delete({ path, of, base, aside }: Of<"delete">): Promise<Outcome> {
+    if (of !== "file") {
+      await this.#ufs.delete(path, { of, ...this.#going });
+      // Outside files keep their directory.
+      return (await this.#ufs.stat(path)) === undefined ? {} : skipped;
+    }
+    const fingerprint = await this.#deletable(path, base);
+    const end =
+      typeof fingerprint === "object"
+        ? fingerprint
+        : await this.#ufs.delete(path, { of, fingerprint, aside, ...this.#going });
+    return { aside: end.aside, ...(end.isChanged && skipped) };
+  }
+
+  async #deleteFiles({ files }: Of<"deleteFiles">): Promise<Outcome> {
+    const ends = new Map<number, FileEnd>();
+    const wanted = [];
+    for (const { op, path, base, aside } of files) {
+      const fingerprint = await this.#deletable(path, base);
+      if (typeof fingerprint === "object") ends.set(op, fingerprint);
+      else wanted.push({ op, path, fingerprint, aside });
+    }
+    const done = await this.#ufs.deleteFiles(wanted, this.#going);
+    for (const [i, { op }] of wanted.entries()) ends.set(op, done[i]!);
+    const ops = files.map(({ op }) => op);
+    const failed = ops.flatMap((op) => {
+      const { error } = ends.get(op)!;
+      return error === undefined ? [] : [{ op, code: error.code, message: error.message }];
+    });
+    const aside = ops.filter((op) => ends.get(op)!.aside);
+    return { files: { aside, failed, skipped: ops.filter((op) => ends.get(op)!.isChanged) } };
+  }
+
+  async #renameFile(action: Of<"rename">): Promise<Outcome> {
+    const { from, to, aside, base, targetBase } = action;
+    const [ufs, checks] = [this.#ufs, this.#checks];
+    const how = { of: "file", aside, ...this.#going } as const;
+    const isOurs = async (seen: Seen) => base === undefined || (await checks.isOurs(seen, base));
+    const source = await checks.look(from);
+    if (source !== undefined && (await isOurs(source))) {
+      const expected = await this.#replaceable(to, targetBase, (seen) =>
+        checks.isCopy(seen, source),
+      );
+      if (expected === false) return occupied(to);
+      const done = await ufs.rename(from, to, { ...how, expected, source: source.fingerprint });
+      return { ...done, ...(await this.#afterRename(action, source)) };
+    }
+    const target = await checks.look(to);
+    if (target === undefined || !(await isOurs(target))) return skipped;
+    // An earlier attempt has moved it, and may have left something to clean up.
+    const done =
+      source === undefined
+        ? await ufs.rename(from, to, { ...how, source: null })
+        : { aside: aside !== undefined && (await ufs.stat(aside.path)) !== undefined };
+    return { ...done, ...(await this.#afterRename(action, target)) };
+  }
+
+  /** A rename changes the ctime of a local file, and in a union perhaps its layer. */
+  async #afterRename({ to, fingerprint: known }: Of<"rename">, moved: Seen): Promise<Outcome> {
+    const ufs = this.#ufs;
+    const stored = versionOf(moved);
+    if (ufs instanceof UnionFileSystem) {
+      return { stored, fingerprint: known && (await ufs.presentOf(to, known)) };
+    }
+    const stat = ufs.uri.startsWith("file:") ? await ufs.stat(to) : undefined;
+    return { stored, fingerprint: stat?.kind === "file" ? stat.fingerprint : undefined };
+  }
+
+  /** Outside files in the directory move with it, as they do on a local disk. */
+  async #renameDirectory({ from, to }: Of<"rename">): Promise<Outcome> {
+    const checks = this.#checks;
+    const [source, target] = await Promise.all([checks.look(from), checks.look(to)]);
+    if ((source ?? target)?.kind !== "directory") return skipped;
+    if (source && target && (await checks.wouldOverwrite(source, target))) return occupied(to);
+    await this.#ufs.rename(from, to, { of: "directory", expected: null, ...this.#going });
+    return {};
+  }
+
+  /** Without a base version, the action is about a directory. */
+  async #setAttributes({
+    path,
+    base,
+    mode,
+    uid,
+    gid,
+    mtime,
+  }: Of<"setAttributes">): Promise<Outcome> {
+    const seen = await this.#checks.look(path);
+    if (seen === undefined) return skipped;
+    const isOurs =
+      base === undefined
+        ? seen.kind === "directory"
+        : await this.#checks.isOurs(seen, withTime(base, mtime));
+    if (!isOurs) return skipped;
+    const how = { ...this.#going, expected: base && seen.fingerprint };
+    const fingerprint =
+      seen.hasHardLinks && mtime !== undefined
+        ? await this.#separate(seen, { mode, uid, gid, mtime })
+        : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime }, how);
+    const now = { fingerprint: fingerprint ?? seen.fingerprint, mtime: mtime ?? seen.mtime };
+    const stored = versionOf({ ...seen, ...now });
+    // Without a fingerprint the mode may not have been set, as in a read-only layer.
+    return {
+      fingerprint,
+      stored: stored && fingerprint !== undefined ? { ...stored, mode } : stored,
+    };
+  }
+
+  /**
+   * Replaces a hard link in the UFS with a copy that has the attributes. Its other names are
+   * separate files in Weir, on which a new mtime would look like an outside write.
+   */
+  #separate(seen: Seen, attributes: UfsAttributes): Promise<string> {
+    const { path, size, fingerprint } = seen;
+    const { mode = seen.mode, uid = seen.uid, gid = seen.gid, mtime } = attributes;
+    // As with chown(2), a new owner does not inherit setuid and setgid.
+    const keepsMode = attributes.mode !== undefined || (uid === seen.uid && gid === seen.gid);
+    const range = { offset: 0, length: size, fingerprint, signal: this.#going.signal };
+    return this.#ufs.write(path, this.#ufs.read(path, range), {
+      size,
+      expected: fingerprint,
+      attributes: { mode: keepsMode ? mode : mode & 0o1777, uid, gid, mtime },
+      ...this.#going,
+    });
+  }
+}
+
+function occupied(path: string): Outcome {
+  return { obstacle: { reason: "occupied", path } };
+}
+
+function versionOf({ kind, fingerprint, size, mtime }: Seen): ObjectVersion | undefined {
+  return kind === "directory" || kind === "symlink" ? undefined : { fingerprint, size, mtime };
+}
+
+/** Also accepts the object after an earlier attempt has set its mtime. */
+function withTime(base: BaseVersion, mtime: ObjectVersion["mtime"] | undefined): BaseVersion {
+  if (mtime === undefined) return base;
+  const versions = base.object === undefined ? base.uploads : [base.object, ...base.uploads];
+  return { ...base, uploads: [...base.uploads, ...versions.map(({ size }) => ({ size, mtime }))] };
+}

@@ -1,0 +1,56 @@
+/** Writes and deletes staging objects, which hold unpersisted containers in the UFS. */
+import { randomUUID } from "node:crypto";
+import type { ContainerId } from "../../blocks/types.ts";
+import { stagingPath } from "../../lib/reserved-names.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import { type Task, type TaskResult, unmountedId } from "../../rpc/protocol/tasks.ts";
+import type { UnderFileSystem } from "../../ufs/types.ts";
+import type { Attempt, TaskOptions } from "../tasks/executor.ts";
+
+/** Only the worker's own user may read a staging object. */
+const attributes = { mode: 0o600 };
+const masterDeadlineMs = 30_000;
+
+/** Uploads the output of a running job, of `size` bytes, and resolves with its fingerprint. */
+export type StageOutput = (
+  output: ContainerId,
+  source: AsyncIterable<Uint8Array>,
+  options: { readonly size: number; readonly signal: AbortSignal },
+) => Promise<string>;
+
+export function outputStager(
+  masters: MasterConnection,
+  mounts: TaskOptions["mounts"],
+): StageOutput {
+  return async (output, source, { size, signal }) => {
+    const path = stagingPath(randomUUID());
+    const limits = { deadlineMs: masterDeadlineMs, idempotent: true, signal };
+    const { mount } = await masters.call(masterApi.stageOutput, { ...output, path }, limits);
+    return mounts.use(mount).write(path, source, { size, attributes, signal });
+  };
+}
+
+/** Uploads a container. Resolves when it is durable. */
+export async function stage(
+  { taskId, mount, path, layout }: Extract<Task, { kind: "stage" }>,
+  { mounts, readFile }: Pick<TaskOptions, "mounts" | "readFile">,
+  attempt: Attempt,
+): Promise<TaskResult> {
+  attempt.permit();
+  const options = { size: layout.status.size, attributes, ...attempt };
+  const source = readFile(layout, attempt.signal);
+  const fingerprint = await mounts.use(mount).write(path, source, options);
+  return { kind: "staged", taskId, fingerprint };
+}
+
+/** Deletes a staging object if it exists, also from a UFS that is no longer mounted. */
+export async function deleteStaging(
+  { taskId, mount, path }: Extract<Task, { kind: "deleteStaging" }>,
+  { mounts }: Pick<TaskOptions, "mounts">,
+  attempt: Attempt,
+): Promise<TaskResult> {
+  const remove = (ufs: UnderFileSystem) => ufs.delete(path, { of: "file", ...attempt });
+  await (mount.id === unmountedId ? mounts.useOnce(mount, remove) : remove(mounts.use(mount)));
+  return { kind: "dropped", taskId };
+}

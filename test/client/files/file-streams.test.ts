@@ -1,0 +1,22 @@
+import assert from "node:assert/strict";
+import { writeAll } from "../../../src/client/files/file-streams.ts";
+import type { FileHandle } from "../../../src/client/file-system.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
+
+describe("writing a whole file", () => {
+  it("is in doubt when it fails half-way: the file was emptied, or made, before", async () => {
+    const refused = new WeirError("NoSpace", "Cannot write: all is full", {
+      outcome: "notApplied",
+    });
+    const done: string[] = [];
+    const handle = {
+      status: { size: 9 },
+      truncate: async () => void done.push("truncate"),
+      write: () => Promise.reject(refused),
+      abandon: async () => void done.push("abandon"),
+    } as unknown as FileHandle;
+    const writing = writeAll(handle, Buffer.from("new"), { append: false });
+    await assert.rejects(writing, { code: "NoSpace", outcome: "unknown" });
+    assert.deepEqual(done, ["truncate", "abandon"]);
+  });
+});

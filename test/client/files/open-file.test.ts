@@ -1,0 +1,99 @@
+import assert from "node:assert/strict";
+import type { InodeWriter } from "../../../src/client/write/inode-writer.ts";
+import { type FileHost, OpenFile, SharedFile } from "../../../src/client/files/open-file.ts";
+import { SyncedVersions } from "../../../src/client/write/synced-versions.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
+import type { InodeId } from "../../../src/lib/ids.ts";
+import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
+
+const draft = { holders: new Set() };
+
+describe("an open file", () => {
+  it("says that what it has published may be there, when nobody can say whether its store has it", async () => {
+    const inode = 5 as InodeId;
+    const file = new SharedFile(inode);
+    const refused = new WeirError("Unavailable", "Cannot ask: no leader", {
+      outcome: "notApplied",
+    });
+    const host = {
+      reads: {},
+      waitPersisted: () => Promise.reject(refused),
+      onClosed: () => undefined,
+    } as unknown as FileHost;
+    const status = { inode, size: 0, version: 1, writeType: "CACHE_THROUGH" } as FileStatus;
+    const handle = new OpenFile(host, file, status, { read: true, write: true });
+    file.writer = { draft, flush: () => Promise.resolve() } as unknown as InodeWriter;
+    file.committed({ ...status, version: 2, persistence: "pending" });
+    await assert.rejects(handle.close(), { code: "Unavailable", outcome: "unknown" });
+  });
+
+  it("waits for the store once for each version, though that was committed long before", async () => {
+    const inode = 5 as InodeId;
+    const file = new SharedFile(inode);
+    let waits = 0;
+    const host = {
+      reads: {},
+      waitPersisted: () => Promise.resolve(waits++),
+      onClosed: () => undefined,
+    } as unknown as FileHost;
+    const status = { inode, size: 0, version: 1, writeType: "CACHE_THROUGH" } as FileStatus;
+    const handle = new OpenFile(host, file, status, { read: true, write: true });
+    // Its lease went by itself: nothing is left to commit when the file is closed.
+    file.writer = { draft, busy: false, flush: () => Promise.resolve() } as unknown as InodeWriter;
+    file.committed({ ...status, version: 2, persistence: "pending" });
+    await handle.flush();
+    await handle.close();
+    assert.equal(waits, 1);
+  });
+
+  it("syncs what other handles have written, though it only reads", async () => {
+    const inode = 5 as InodeId;
+    const file = new SharedFile(inode);
+    const host = { reads: {}, writes: {}, onClosed: () => undefined } as unknown as FileHost;
+    const status = { inode, size: 0, version: 1 } as FileStatus;
+    const handle = new OpenFile(host, file, status, { read: true, write: false });
+    const flushes: unknown[] = [];
+    const flush = async (how: unknown) => {
+      flushes.push(how);
+    };
+    file.writer = { draft, busy: true, isSynced: true, flush } as unknown as InodeWriter;
+    await handle.sync();
+    await handle.close();
+    assert.deepEqual(flushes, [{ release: false, sync: true, endDraft: "complete" }]);
+  });
+
+  it("has synced what its writer let go before, and asks no more for the same version", async () => {
+    const inode = 5 as InodeId;
+    const file = new SharedFile(inode);
+    const synced: number[] = [];
+    let status = { inode, size: 9, version: 3, persistence: "none" } as FileStatus;
+    const host = {
+      ...{ reads: {}, writes: { synced: new SyncedVersions() } },
+      freshStatus: async () => status,
+      syncKept: async () => {
+        synced.push(status.version);
+        return status.version;
+      },
+      onClosed: () => undefined,
+    } as unknown as FileHost;
+    const handle = new OpenFile(host, file, status, { read: true, write: false });
+    await handle.sync();
+    await handle.sync();
+    assert.deepEqual(synced, [3]);
+    // Somebody else has written, after our writer had let go of the file.
+    status = { ...status, version: 4 };
+    const flush = () => Promise.resolve();
+    file.writer = {
+      draft,
+      busy: false,
+      isSynced: true,
+      flush,
+      synced: () => undefined,
+    } as unknown as InodeWriter;
+    await handle.sync();
+    assert.deepEqual(synced, [3, 4]);
+    status = { ...status, version: 5, persistence: "persisted" };
+    await handle.sync();
+    assert.equal(synced.length, 2);
+  });
+});

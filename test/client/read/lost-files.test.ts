@@ -1,0 +1,50 @@
+/** A reader of a lost file, while it is made again. */
+import assert from "node:assert/strict";
+import { Layouts } from "../../../src/client/read/layouts.ts";
+import { MetadataCache } from "../../../src/client/metadata/cache.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
+import type { InodeId } from "../../../src/lib/ids.ts";
+import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
+import { layoutInStore } from "../reader-of.ts";
+
+const file = layoutInStore({ size: 10, blockSizeBytes: 100, fingerprint: "one" });
+
+/** Layouts of a master that answers after the reader's patience that the file is not there yet, `times` times. */
+function waitingFor(times: number) {
+  const clock = new ManualClock();
+  let asked = 0;
+  const call = async (_method: unknown, { patienceMs }: { patienceMs: number }) => {
+    const answer = { appliedIndex: 1, layout: file };
+    if (asked++ >= times) return answer;
+    clock.advance(patienceMs);
+    return { ...answer, waitsFor: "no live worker takes jobs" };
+  };
+  const layouts = new Layouts({
+    masters: { call } as unknown as MasterConnection,
+    clock,
+    cache: new MetadataCache(clock),
+    ...{ operationTimeoutMs: 3000, recoveryWaitMs: 10_000, readType: "CACHE" as const },
+  });
+  return { layouts, clock };
+}
+
+describe("A reader of a lost file", () => {
+  it("asks again while it is made, for longer than one operation may take", async () => {
+    const { layouts, clock } = waitingFor(9);
+    const startMs = clock.monotonicMs();
+    assert.equal((await layouts.fetch(1 as InodeId, 0)).segments.length, file.segments.length);
+    assert.equal(clock.monotonicMs() - startMs, 9000);
+  });
+
+  it("is told at his deadline what that waited for", async () => {
+    const { layouts, clock } = waitingFor(99);
+    const startMs = clock.monotonicMs();
+    await assert.rejects(layouts.fetch(1 as InodeId, 0), (error: unknown) => {
+      assert(error instanceof WeirError && error.code === "DeadlineExceeded");
+      assert.match(error.message, /no live worker takes jobs/);
+      return true;
+    });
+    assert.equal(clock.monotonicMs() - startMs, 10_000);
+  });
+});

@@ -1,0 +1,237 @@
+import assert from "node:assert/strict";
+import { mkdtemp, rename, rm, stat, symlink, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { LocalContainer } from "../../../src/client/short-circuit/local-block-file.ts";
+import { LocalStorage } from "../../../src/client/short-circuit/local-storage.ts";
+import { sleep, systemClock } from "../../../src/lib/clock.ts";
+import { openGuarded } from "../../../src/lib/os/guarded-file.ts";
+import type { InodeId, MountId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { RpcClient } from "../../../src/rpc/transport/client.ts";
+import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
+import { RpcServer } from "../../../src/rpc/transport/server.ts";
+import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
+import { eventually } from "../../support/eventually.ts";
+import { StuckDisk } from "../../support/stuck-disk.ts";
+
+const worker = 1 as WorkerId;
+const container = { inode: 7 as InodeId, writeId: 9 as WriteId };
+
+describe("short circuit", () => {
+  let directory: string;
+  let server: RpcServer;
+  let client: RpcClient;
+  let storage: LocalStorage;
+  let makeStorage: (connectionTo?: (id: WorkerId) => RpcClient) => LocalStorage;
+  /** What the worker wrote into the nonce file of its tier, whatever this process finds there. */
+  let nonce: string;
+  let length: number;
+  let offset: number;
+  const calls: string[] = [];
+
+  beforeEach(async () => {
+    directory = await mkdtemp(join(tmpdir(), "weir-tier-"));
+    nonce = "the worker's own";
+    length = 10;
+    offset = 2;
+    calls.length = 0;
+    await writeFile(join(directory, "nonce"), nonce);
+    await writeFile(join(directory, "7.9"), "--0123456789abc");
+    server = await RpcServer.listen({ host: "127.0.0.1", port: 0, logger: silentLogger });
+    server.handle(workerApi.tiers, async () => ({ directories: [directory] }));
+    server.handle(workerApi.proveLocal, async ({ nonces }) => ({
+      local: nonces.map((each) => each === nonce),
+    }));
+    server.handle(workerApi.leaseContainer, async () => {
+      calls.push("lease");
+      return { address: { path: join(directory, "7.9"), offset, length, leaseMs: 30_000 } };
+    });
+    server.handle(workerApi.leaseBlock, async ({ end }) => {
+      calls.push(`lease up to ${String(end)}`);
+      const path = join(directory, "7.9");
+      const { ino: fileId } = await stat(path);
+      return { address: { path, offset: 2, length, leaseMs: 30_000, fileId } };
+    });
+    server.handle(workerApi.renewLeases, async () => ({ leaseMs: 30_000 }));
+    server.handle(workerApi.releaseContainers, async () => {
+      calls.push("release");
+      return {};
+    });
+    client = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
+    makeStorage = (connectionTo = () => client) =>
+      new LocalStorage({
+        workers: {
+          get: (id) => ({ id, address: connectionTo(id).address }) as WorkerInfo,
+          refresh: async () => undefined,
+          connection: ({ id }) => connectionTo(id),
+        },
+        clock: systemClock,
+        logger: silentLogger,
+        ...{ enabled: true, diskPatienceMs: 30_000 },
+      });
+    storage = makeStorage();
+  });
+
+  afterEach(async () => {
+    await storage.close();
+    client.close();
+    await server.close();
+    await rm(directory, { recursive: true, force: true });
+  });
+
+  it("A21: reads the tier's file where the nonce proves that the storage is shared", async () => {
+    assert.equal(storage.sharesNow(worker), false);
+    assert.equal(await storage.shares(worker), true);
+    assert.equal(storage.sharesNow(worker), true);
+    const local = await storage.open(container, [worker], 10);
+    const target = Buffer.alloc(4);
+    assert.equal(await local!.read(target, 3), true);
+    assert.equal(target.toString(), "3456");
+  });
+
+  it("A21: does not where it finds another nonce, or none, though the host is the same", async () => {
+    nonce = "another storage, mounted at the same path";
+    assert.equal(await storage.shares(worker), false);
+    assert.equal(storage.sharesNow(worker), false);
+    assert.equal(await storage.open(container, [worker], 10), undefined);
+    await rm(join(directory, "nonce"));
+    const other = new LocalStorage({
+      workers: {
+        get: () => ({ id: worker, address: client.address }) as WorkerInfo,
+        refresh: async () => undefined,
+        connection: () => client,
+      },
+      clock: systemClock,
+      logger: silentLogger,
+      ...{ enabled: true, diskPatienceMs: 30_000 },
+    });
+    assert.equal(await other.shares(worker), false);
+    await other.close();
+    assert.deepEqual(calls, []);
+  });
+
+  it("leases a container once, however many readers ask at once, and keeps reading after its eviction", async () => {
+    const opened = await Promise.all(
+      Array.from({ length: 8 }, () => storage.open(container, [worker], 10)),
+    );
+    assert(opened.every((each) => each === opened[0]));
+    assert.deepEqual(calls, ["lease"]);
+    await rm(join(directory, "7.9"));
+    const target = Buffer.alloc(10);
+    assert.equal(await opened[0]!.read(target, 0), true);
+    assert.equal(target.toString(), "0123456789");
+  });
+
+  it("leaves to the worker what the disk does not give", async () => {
+    await rm(join(directory, "7.9"));
+    // Nothing is mapped at the lowest addresses of a process: reading there is an EIO.
+    await symlink("/proc/self/mem", join(directory, "7.9"));
+    const local = await storage.open(container, [worker], 10);
+    assert.equal(await local!.read(Buffer.alloc(4), 0), false);
+  });
+
+  it("leaves to others what a disk has that hangs, and waits for it in no way", async () => {
+    const disk = new StuckDisk(directory);
+    const file = await openGuarded(disk, join(directory, "7.9"), "r");
+    const place = { base: 2, length: 10, fileId: undefined, inMemory: false };
+    const local = new LocalContainer(file, place);
+    assert.equal(await local.read(Buffer.alloc(4), 0), true);
+    const answer = disk.hang();
+    assert.equal(await local.read(Buffer.alloc(4), 0), false);
+    await local.retire();
+    answer();
+  });
+
+  it("gives descriptors up where the worker and its leases are gone", async () => {
+    await storage.open(container, [worker], 10);
+    await server.close();
+    await eventually("the container to be given up", () => storage.opened(container) === undefined);
+  });
+
+  it("has a file stay where it is that is used in other ways, as soon as its worker is back, until it is let go", async () => {
+    assert.equal(await storage.hold(container, [worker], 10), undefined, "its file has more");
+    await storage.close();
+    storage = makeStorage();
+    [offset, length] = [0, 15];
+    const held = await storage.hold(container, [worker], 15);
+    assert.ok(held!.descriptor > 0);
+    calls.length = 0;
+    storage.sharing.forget(client);
+    await eventually("the lease is taken anew", async () => calls.includes("lease"));
+    held!.release();
+    calls.length = 0;
+    storage.sharing.forget(client);
+    await sleep(1100);
+    assert.deepEqual(calls, []);
+  });
+
+  it("gives back the lease of what nobody reads any more, and keeps that of what is read or held", async () => {
+    [offset, length] = [0, 15];
+    const [read, held] = [8, 9].map((inode) => ({ ...container, inode: inode as InodeId }));
+    await storage.open(read!, [worker], 15);
+    await storage.hold(held!, [worker], 15);
+    await storage.open(container, [worker], 15);
+    await eventually("a lease to come back", () => {
+      storage.opened(read!);
+      return calls.includes("release");
+    });
+    const areOpen = [container, read!, held!].map((each) => storage.opened(each) !== undefined);
+    assert.deepEqual(areOpen, [false, true, true]);
+  });
+
+  it("asks the next worker of this machine where the first has too little, which gets its lease back", async () => {
+    const lengths = [3, 10];
+    server.handle(workerApi.leaseContainer, async () => {
+      const address = { path: join(directory, "7.9"), offset, leaseMs: 30_000 };
+      return { address: { ...address, length: lengths.shift()! } };
+    });
+    const next = 2 as WorkerId;
+    // Workers are told apart by their addresses.
+    const toNext = new RpcClient({ host: "localhost", port: server.port, logger: silentLogger });
+    await storage.close();
+    storage = makeStorage((id) => (id === next ? toNext : client));
+    try {
+      assert.equal((await storage.open(container, [worker, next], 10))?.length, 10);
+      await eventually("the first lease to come back", () => {
+        assert.ok(storage.opened(container), "the second is in use");
+        return calls.includes("release");
+      });
+    } finally {
+      toNext.close();
+    }
+  });
+
+  it("does not serve bytes that are not there yet", async () => {
+    assert.equal(await storage.open(container, [worker], 11), undefined);
+  });
+
+  describe("of a block that is being loaded", () => {
+    const ufs = { mountId: 1 as MountId, path: "file", fingerprint: "f", blockOffset: 0 };
+    const block = { container, blockIndex: 0, blockLength: 13, ufs, locations: [] };
+    const textTo = async (end: number) => {
+      const local = await storage.openBlock(block, worker, end);
+      const target = Buffer.alloc(end);
+      return (await local?.read(target, 0)) === true ? target.toString() : undefined;
+    };
+
+    it("asks how far its file is there by now, once for all who wait", async () => {
+      length = 3;
+      assert.equal(await textTo(3), "012");
+      length = 9;
+      const texts = await Promise.all([5, 7, 9].map(textTo));
+      assert.deepEqual(texts, ["01234", "0123456", "012345678"]);
+      assert.deepEqual(calls, ["lease up to 3", "lease up to 4"]);
+    });
+
+    it("does not take another file of the same name for one that grew", async () => {
+      length = 3;
+      assert.equal(await textTo(3), "012");
+      await rename(join(directory, "7.9"), join(directory, "before"));
+      await writeFile(join(directory, "7.9"), "--ABCDEFGHIJKLM");
+      length = 13;
+      assert.equal(await textTo(5), undefined);
+      assert.equal(await textTo(5), "ABCDE");
+    });
+  });
+});

@@ -1,0 +1,343 @@
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { open, stat, symlink } from "node:fs/promises";
+import { join } from "node:path";
+import { containerName } from "../../../src/blocks/types.ts";
+import { ContainerOpener } from "../../../src/client/write/block-file-opener.ts";
+import { SharedWorkers } from "../../../src/client/short-circuit/colocated-workers.ts";
+import { systemClock } from "../../../src/lib/clock.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
+import type { WorkerId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { currentMachineRun } from "../../../src/lib/os/boot-id.ts";
+import { RpcClient } from "../../../src/rpc/transport/client.ts";
+import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
+import { RpcServer } from "../../../src/rpc/transport/server.ts";
+import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
+import { BlockLoader } from "../../../src/worker/read/block-loader.ts";
+import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
+import type { ContainerWriters } from "../../../src/worker/storage/sink.ts";
+import { serveControl } from "../../../src/worker/control-server.ts";
+import { BlockLeases } from "../../../src/worker/leases.ts";
+import { MemoryBlocks } from "../../support/fakes/memory-blocks.ts";
+import {
+  collect,
+  containerOf,
+  never,
+  openStore,
+  temporaryDirectory,
+  twoTiers,
+  until,
+} from "../../worker/tools.ts";
+
+const MiB = 1024 * 1024;
+const blockBytes = MiB + 1000;
+const [here, there] = [1 as WorkerId, 2 as WorkerId];
+const id = containerOf(7);
+
+describe("what is written to a worker that shares its storage", () => {
+  let root: { path: string; remove(): Promise<void> };
+  let store: BlockStore;
+  let writers: ContainerWriters;
+  let leases: BlockLeases;
+  let server: RpcServer;
+  let client: RpcClient;
+  let sharing: SharedWorkers;
+  let opener: ContainerOpener;
+  /** What goes over NATS. */
+  let streamed: MemoryBlocks;
+
+  const start = async (quotas: [number, number] = [8 * MiB, 8 * MiB], port = 0) => {
+    const tiers = twoTiers(root.path, quotas);
+    ({ store, writers } = await openStore(tiers, await currentMachineRun(), blockBytes));
+    leases = new BlockLeases({ store, clock: systemClock, leaseMs: 30_000 });
+    server = await RpcServer.listen({ host: "127.0.0.1", port, logger: silentLogger });
+    const mounts = { get: () => Promise.reject(new Error("there are no mounts")) };
+    serveControl(server, {
+      ...{ store, writers, leases, uuid: "u", worker: () => here, counters: () => [] },
+      logger: silentLogger,
+      loader: new BlockLoader({ store, mounts, logger: silentLogger }),
+      client: { read: () => assert.fail("no other worker is there") },
+    });
+  };
+  const stop = async () => {
+    await server.close();
+    leases.close();
+    await writers.close();
+    await store.close();
+  };
+  const share = (diskPatienceMs: number): void => {
+    sharing = new SharedWorkers({
+      ...{ clock: systemClock, logger: silentLogger },
+      workers: {
+        get: (worker) =>
+          worker === here ? ({ id: worker, address: client.address } as WorkerInfo) : undefined,
+        refresh: async () => undefined,
+        connection: () => client,
+      },
+      ...{ enabled: true, diskPatienceMs },
+      onLost: () => undefined,
+    });
+    opener = new ContainerOpener({
+      ...{ clock: systemClock, logger: silentLogger, blocks: streamed, sharing },
+    });
+  };
+  const begin = (chain = [here]) => opener.openContainer(chain, id, { resumeAt: 0, signal: never });
+  const read = async (length: number) => {
+    const parts: Buffer[] = [];
+    for (let at = 0; at < length; at += blockBytes) {
+      const range = { offset: 0, length: Math.min(blockBytes, length - at) };
+      parts.push(await collect(store.read(id, at / blockBytes, range)));
+    }
+    return Buffer.concat(parts);
+  };
+
+  beforeEach(async () => {
+    root = await temporaryDirectory();
+    await start();
+    client = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
+    streamed = new MemoryBlocks(blockBytes);
+    share(30_000);
+  });
+  afterEach(async () => {
+    sharing.close();
+    client.close();
+    await stop();
+    await root.remove();
+  });
+
+  it("lies in the worker's file, with the right sums, and none of it went over NATS", async () => {
+    const bytes = randomBytes(3 * MiB);
+    const writer = await begin();
+    for (const end of [100, MiB, MiB + 70_000, 3 * MiB]) {
+      await writer.write(bytes.subarray(writer.length, end));
+      await writer.flush({ sync: end === MiB });
+      assert.deepEqual(await read(end), bytes.subarray(0, end));
+    }
+    await writer.close({ keep: true });
+    const container = store.peek(id)!;
+    assert.equal(container.bytes, 3 * MiB);
+    assert.equal(container.writers, 0);
+    assert.deepEqual(streamed.containers.size, 0);
+    await store.checks.check(container);
+    assert.equal(container.damaged.size, 0);
+  });
+
+  it("takes several chunks at once, few bytes or many, also for the workers behind", async () => {
+    const bytes = randomBytes(3 * MiB);
+    const writer = await begin([here, there]);
+    const between = (...ends: number[]) =>
+      ends.slice(1).map((end, place) => bytes.subarray(ends[place], end));
+    await writer.writeAll!(between(0, 10, 5000));
+    await writer.writeAll!(between(5000, MiB - 16, MiB, 3 * MiB));
+    await writer.flush({ sync: false });
+    await writer.close({ keep: true });
+    assert.ok((await read(bytes.length)).equals(bytes));
+    assert.ok(streamed.containers.get("7.100")!.equals(bytes));
+  });
+
+  it("is one message where it is small and nothing more is to follow, over NATS where that is not to be had", async () => {
+    const content = randomBytes(5000);
+    const options = { resumeAt: 0, signal: never, whole: { content, sync: true } };
+    const writer = await opener.openContainer([here], id, options);
+    assert.deepEqual([writer.length, writer.workers], [content.length, [here]]);
+    await writer.close({ keep: true });
+    assert.ok((await read(content.length)).equals(content));
+    assert.equal((await store.lookUp(id))?.writers, 0);
+    // Its name is used up.
+    await assert.rejects(opener.openContainer([here], id, options), { code: "InvalidArgument" });
+    const other = await opener.openContainer([there], id, options);
+    assert.equal(other.length, 0);
+    const both = containerOf(9);
+    const chain = await opener.openContainer([here, there], both, options);
+    assert.deepEqual([chain.length, chain.workers], [content.length, [here, there]]);
+    assert.ok(streamed.containers.get(containerName(both))?.equals(content));
+    const damaged = { container: containerOf(8), content, crc: 1, sync: false };
+    await assert.rejects(client.call(workerApi.writeContainer, damaged, { deadlineMs: 5000 }), {
+      code: "Corrupt",
+    });
+  });
+
+  it("is refused to who did not prove that he shares the storage, and to all but who began it", async () => {
+    const stranger = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
+    const options = { deadlineMs: 5000 };
+    const request = { container: id, machineRun: await currentMachineRun() };
+    assert.deepEqual(await stranger.call(workerApi.beginContainer, request, options), {
+      begun: undefined,
+    });
+    await sharing.prove(here);
+    // Of another kernel: what it writes would not be seen here at once.
+    const foreign = { ...request, machineRun: request.machineRun + 1 };
+    assert.deepEqual(await client.call(workerApi.beginContainer, foreign, options), {
+      begun: undefined,
+    });
+    assert.equal(store.count, 0);
+    const { begun } = await client.call(workerApi.beginContainer, request, options);
+    const { writer } = begun!;
+    await assert.rejects(
+      stranger.call(workerApi.growContainer, { writer, least: 1, most: 1 }, options),
+      { code: "NotFound" },
+    );
+    stranger.close();
+  });
+
+  it("is gone as far as it was not flushed when the client is, and nobody's file gets its late bytes", async () => {
+    const bytes = randomBytes(2 * MiB);
+    const writer = await begin();
+    await writer.write(bytes.subarray(0, MiB));
+    await writer.flush({ sync: true });
+    await writer.write(randomBytes(MiB));
+    const container = store.peek(id)!;
+    const late = await open(container.path, "r+");
+    client.abandon("the process was killed");
+    await until(() => container.writers === 0 && container.bytes === MiB, "the writer to end");
+    assert.equal((await stat(container.path)).size, MiB);
+    // Another one goes on with the container, and what the first had under way comes to the disk only now.
+    await late.write(randomBytes(1000), 0, 1000, MiB);
+    const sink = await writers.open(id, { resumeAt: MiB });
+    await sink.append(bytes.subarray(MiB));
+    await sink.close({ keep: true });
+    await late.write(randomBytes(1000), 0, 1000, MiB);
+    await late.close();
+    assert.deepEqual(await read(2 * MiB), bytes);
+    assert.equal(container.bytes, 2 * MiB);
+    await assert.rejects(writer.write(bytes), { code: "NotFound" });
+    await writer.abort();
+  });
+
+  it("gives way to a later writer of the same container", async () => {
+    const [former, later] = [await begin(), await begin()];
+    const bytes = randomBytes(MiB);
+    await assert.rejects(former.write(randomBytes(MiB)), { code: "LeaseLost" });
+    await later.write(bytes);
+    await later.flush({ sync: false });
+    await former.close({ keep: false });
+    assert.deepEqual(await read(MiB), bytes);
+    await later.close({ keep: true });
+    assert.deepEqual(await read(MiB), bytes);
+  });
+
+  it("goes on in the next tier when the first is full, takes no room ahead of need there, and says NoSpace when all are", async () => {
+    await stop();
+    await start([4 * MiB, 6 * MiB], server.port);
+    const bytes = randomBytes(6 * MiB);
+    const writer = await begin();
+    for (let at = 0; at < bytes.length; at += MiB) {
+      await writer.write(bytes.subarray(at, at + MiB));
+      const [fast, slow] = store.tiers.map(({ usedBytes }) => usedBytes);
+      assert.ok(fast! <= 4 * MiB && slow! <= 6 * MiB);
+    }
+    await writer.flush({ sync: false });
+    assert.deepEqual(
+      store.tiers.map(({ usedBytes }) => usedBytes),
+      [0, 6 * MiB],
+    );
+    assert.deepEqual(await read(6 * MiB), bytes);
+    await assert.rejects(writer.write(bytes.subarray(0, MiB)), { code: "NoSpace" });
+    await writer.close({ keep: false });
+    await until(() => store.count === 0, "what was taken back to be gone");
+  });
+
+  it("gives back the room that it did not use at each flush", async () => {
+    const writer = await begin();
+    for (const length of [MiB, MiB, 10]) await writer.write(randomBytes(length));
+    const container = store.peek(id)!;
+    assert.ok(container.bytes > 2 * MiB + 10);
+    await writer.flush({ sync: false });
+    assert.equal(container.bytes, 2 * MiB + 10);
+    await writer.write(randomBytes(10));
+    await writer.abort();
+    await until(() => container.writers === 0, "the writer to end");
+    assert.equal(container.bytes, 2 * MiB + 10);
+  });
+
+  it("goes to the other workers of the chain over NATS, which may fail without it", async () => {
+    const bytes = randomBytes(2 * MiB);
+    const writer = await begin([here, there]);
+    await writer.write(bytes.subarray(0, MiB));
+    await writer.flush({ sync: false });
+    assert.deepEqual(writer.workers, [here, there]);
+    assert.deepEqual(streamed.containers.get("7.100"), bytes.subarray(0, MiB));
+    streamed.down.add(there);
+    await writer.write(bytes.subarray(MiB));
+    await writer.flush({ sync: false });
+    assert.deepEqual(writer.workers, [here]);
+    assert.deepEqual(await read(2 * MiB), bytes);
+    await writer.close({ keep: true });
+  });
+
+  it("goes over NATS where the worker is older, and where its file cannot be opened here", async () => {
+    const older = async () => {
+      throw new WeirError("NotSupported", "Cannot call: no such method");
+    };
+    const answers = [
+      older,
+      async () => ({ begun: { ...begun, path: join(root.path, "elsewhere") } }),
+      async () => ({ begun: { ...begun, path: `${begun.path}/../../../../elsewhere` } }),
+      async () => ({ begun: { ...begun, path: join(root.path, "fast", "link") } }),
+      async () => ({ begun: { ...begun, fileId: begun.fileId + 1 } }),
+    ];
+    const path = join(root.path, "fast", "file");
+    for (const each of [path, join(root.path, "elsewhere")]) await (await open(each, "w")).close();
+    await symlink(path, join(root.path, "fast", "link"));
+    const { ino: fileId } = await stat(path);
+    const begun = { writer: 1, path, fileId, leaseMs: 1000, blockSizeBytes: blockBytes };
+    for (const answer of answers) {
+      server.handle(workerApi.beginContainer, answer);
+      const writer = await begin();
+      await writer.write(Buffer.from("bytes"));
+      await writer.flush({ sync: false });
+      assert.equal(String(streamed.containers.get("7.100")), "bytes");
+      streamed.containers.clear();
+      (await sharing.prove(here))!.unfitUntilMs = 0;
+    }
+    for (const each of [path, join(root.path, "elsewhere")])
+      assert.equal((await stat(each)).size, 0);
+  });
+
+  it("waits for no disk that hangs", async () => {
+    const path = join(root.path, "fast", "pipe");
+    // To open it takes as long as nobody reads it.
+    execFileSync("mkfifo", [path]);
+    const begun = { writer: 1, path, fileId: 1, leaseMs: 1000, blockSizeBytes: blockBytes };
+    server.handle(workerApi.beginContainer, async () => ({ begun }));
+    sharing.close();
+    share(300);
+    const writer = await begin();
+    await (await open(path, "r")).close();
+    await writer.write(Buffer.from("bytes"));
+    await writer.flush({ sync: false });
+    assert.equal(String(streamed.containers.get("7.100")), "bytes");
+  });
+
+  it("goes over NATS for a while after a file could not be written to", async () => {
+    const writer = await begin();
+    await writer.write(randomBytes(MiB));
+    // It had to move to where this process cannot open it.
+    const path = join(root.path, "fast", "missing");
+    server.handle(workerApi.growContainer, async ({ least }) => ({ path, fileId: 1, end: least }));
+    await assert.rejects(writer.write(randomBytes(2 * MiB)), { code: "Unavailable" });
+    await writer.close({ keep: false });
+    assert.equal(store.count, 0);
+    const next = await begin();
+    await next.write(Buffer.from("bytes"));
+    await next.flush({ sync: false });
+    assert.equal(String(streamed.containers.get("7.100")), "bytes");
+  });
+
+  it("is proved anew where the worker was started anew at the same address", async () => {
+    const writer = await begin();
+    await writer.write(randomBytes(MiB));
+    await stop();
+    await start([8 * MiB, 8 * MiB], server.port);
+    await assert.rejects(writer.flush({ sync: false }), { code: "NotFound" });
+    await writer.close({ keep: false }).catch(() => undefined);
+    const bytes = randomBytes(MiB);
+    const next = await begin();
+    await next.write(bytes);
+    await next.close({ keep: true });
+    assert.equal(streamed.containers.size, 0);
+    assert.deepEqual(await read(MiB), bytes);
+  });
+});

@@ -1,0 +1,37 @@
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { type FileHandle, open, readFile, stat } from "node:fs/promises";
+import { join } from "node:path";
+import { OwnFile } from "../../../src/client/short-circuit/tier-file.ts";
+import { SharedWorker } from "../../../src/client/short-circuit/colocated-workers.ts";
+import { DiskCalls } from "../../../src/lib/os/disk-calls.ts";
+import type { RpcClient } from "../../../src/rpc/transport/client.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
+
+describe("a worker's file that a client writes itself", () => {
+  it("gets every byte in its place from a disk that takes a few at a time", () =>
+    withTempDir(async (directory) => {
+      const path = join(directory, "container");
+      const made = await open(path, "w");
+      const handles = Object.getPrototypeOf(made) as FileHandle;
+      await made.close();
+      const calls = new DiskCalls(directory, { callMs: 30_000, mostAtOnce: 1 });
+      const shared = new SharedWorker({} as RpcClient, [
+        { path: directory, inMemory: false, calls },
+      ]);
+      const file = await OwnFile.open(shared, { path, fileId: (await stat(path)).ino });
+      // They end before, with and behind what one call takes.
+      const chunks = [3, 4, 20, 1, 9].map((length) => randomBytes(length));
+      const writev = Reflect.get(handles, "writev");
+      handles.writev = function (this: FileHandle, pieces: Uint8Array[], position?: number) {
+        return writev.call(this, [Buffer.concat(pieces).subarray(0, 7)], position);
+      } as FileHandle["writev"];
+      try {
+        await file.write(chunks, 2);
+      } finally {
+        handles.writev = writev;
+        await file.close();
+      }
+      assert.deepEqual(await readFile(path), Buffer.concat([Buffer.alloc(2), ...chunks]));
+    }));
+});

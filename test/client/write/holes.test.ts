@@ -1,0 +1,69 @@
+/** Where a reader finds data and holes while others change the file. */
+import assert from "node:assert/strict";
+import { FileReader, type ReadSources } from "../../../src/client/read/file-reader.ts";
+import { Layouts } from "../../../src/client/read/layouts.ts";
+import { MetadataCache } from "../../../src/client/metadata/cache.ts";
+import { ReadBudget } from "../../../src/client/read/read-ahead.ts";
+import { systemClock } from "../../../src/lib/clock.ts";
+import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
+import { layoutInStore } from "../reader-of.ts";
+
+/** A version of a file of three blocks of 10 bytes, without those of `holes`. */
+function versionOf(version: number, holes: readonly number[]): FileLayout {
+  const layout = layoutInStore({ size: 30, blockSizeBytes: 10, fingerprint: "f" });
+  return {
+    ...layout,
+    status: { ...layout.status, version },
+    segments: layout.segments.map((segment, index) =>
+      holes.includes(index) ? { ...segment, block: undefined } : segment,
+    ),
+  };
+}
+
+describe("holes of a file that is open", () => {
+  let latest: FileLayout;
+  let layouts: Layouts;
+
+  beforeEach(() => {
+    latest = versionOf(1, [1]);
+    const call = () => Promise.resolve({ layout: latest, appliedIndex: latest.status.version });
+    layouts = new Layouts({
+      ...{ masters: { call } as unknown as MasterConnection, clock: systemClock },
+      ...{ cache: new MetadataCache(systemClock), readType: "CACHE" },
+      ...{ operationTimeoutMs: 1000, recoveryWaitMs: 1000 },
+    });
+  });
+
+  const reader = () => {
+    const sources = { layouts, budget: new ReadBudget() } as unknown as ReadSources;
+    return new FileReader(sources, latest.status);
+  };
+  const found = async (by: FileReader, offsets: readonly number[]) => {
+    const pairs = offsets.map((at) => Promise.all([by.seek(at, "data"), by.seek(at, "hole")]));
+    return await Promise.all(pairs);
+  };
+
+  it("are those of the version that is read, whatever others make of the file meanwhile", async () => {
+    const early = reader();
+    const expected = [
+      [0, 10],
+      [20, 15],
+      [25, 30],
+      [undefined, undefined],
+    ];
+    assert.deepEqual(await found(early, [0, 15, 25, 30]), expected);
+    latest = versionOf(2, [0, 2]);
+    assert.deepEqual(await found(reader(), [0, 15]), [
+      [10, 0],
+      [15, 20],
+    ]);
+    assert.deepEqual(await found(early, [0, 15, 25, 30]), expected);
+  });
+
+  it("are none where nobody knows the version any more", async () => {
+    const late = reader();
+    latest = versionOf(2, [0, 2]);
+    assert.deepEqual(await found(late, [5]), [[5, 30]]);
+  });
+});

@@ -1,0 +1,872 @@
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { readFile } from "node:fs/promises";
+import { join } from "node:path";
+import fc from "fast-check";
+import { InodeWriter } from "../../../src/client/write/inode-writer.ts";
+import { SyncedVersions } from "../../../src/client/write/synced-versions.ts";
+import { WriteBudget } from "../../../src/client/write/budget.ts";
+import type { WriteTargets } from "../../../src/client/write/targets.ts";
+import { systemClock } from "../../../src/lib/clock.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
+import type {
+  InodeId,
+  LineageId,
+  Position,
+  SessionId,
+  WorkerId,
+  WriteId,
+} from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";
+import { type CommandResult, unwrap } from "../../../src/rpc/protocol/command-result.ts";
+import type { Extent, FileStatus, Timestamp } from "../../../src/rpc/protocol/namespace.ts";
+import { eventually } from "../../support/eventually.ts";
+import { MemoryBlocks } from "../../support/fakes/memory-blocks.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
+import { openStuckDisk } from "../stuck-disk.ts";
+
+const inode = 5 as InodeId;
+const blockSizeBytes = 1000;
+
+/** One file of a master in the heap: leases, versions, extents. */
+class FakeFile {
+  readonly blocks = new MemoryBlocks(blockSizeBytes);
+  readonly commands: string[] = [];
+  readonly failures: WeirError[] = [];
+  /** Versions that the writer told of as made here, with those before them. */
+  readonly made: [number, number][] = [];
+  status = {
+    ...{ inode, size: 0, version: 1, kind: "file" },
+    ...{ mtime: { sec: 1, nsec: 0 }, ctime: { sec: 1, nsec: 0 } },
+  } as FileStatus;
+  extents: Extent[] = [];
+  lease: WriteId | undefined;
+  session = 1 as SessionId;
+  conflicts = 0;
+  commits = 0;
+  keepers = [1, 2];
+  /** The time of the last write, where the last commit says that it was seen. */
+  seenAt: Timestamp | undefined;
+  /** How many the last commit wanted. */
+  wanted: number | undefined;
+  /** Workers that the masters take as keepers no more, and nobody else knows it yet. */
+  readonly refused = new Set<WorkerId>();
+  /** Live ones, those first that are chosen first. */
+  workers = [1, 2] as WorkerId[];
+  /** Keepers that a policy of the path asks for: told to who gets the lease, and to nobody else. */
+  policyKeepers: number | undefined;
+  /** Whether it wants no fewer. */
+  isStrict: boolean | undefined;
+  /** How many workers each chain was to have. */
+  readonly chains: number[] = [];
+  readonly spent = new Set<WriteId>();
+  readonly synced = new SyncedVersions();
+  /** What the next commit meets: no answer, while its entry is applied late or never. */
+  doubt: "late" | "never" | undefined;
+  /** A commit whose entry is in the log, to be applied before what comes later. */
+  late: ClientCommand | undefined;
+  /** No leader answers. */
+  silent = false;
+  hearsRecalls = true;
+  /** How often it is asked for room until stores have taken what was in the way; there will be none when it is 0. */
+  persists = 0;
+  /** Commits that meet a part of the file that is being taken away. */
+  busy = 0;
+  /** The next commit is done in part, and before the rest of it another session gets the lease. */
+  isCutShort = false;
+  #index = 10;
+
+  get targets(): WriteTargets {
+    return {
+      session: {
+        current: this.session,
+        ensure: async () => this.session,
+        execute: async (command, doing, options) => {
+          const { results, ...at } = await this.#mutate([command], options?.session);
+          return { ...unwrap(results[0]!, doing), ...at };
+        },
+        mutate: (commands, options) => this.#mutate(commands, options?.session),
+      },
+      containers: this.blocks,
+      clock: systemClock,
+      logger: silentLogger,
+      operationTimeoutMs: 2000,
+      budget: new WriteBudget(),
+      synced: this.synced,
+      defaultKeepers: 2,
+      strictKeepers: false,
+      chain: async ({ keepers: wanted }) => {
+        this.chains.push(wanted);
+        return this.workers.slice(0, wanted);
+      },
+      examine: async () => {
+        this.workers = this.workers.filter((each) => !this.refused.has(each));
+      },
+      avoid: (failed) => {
+        this.workers = this.workers.filter((each) => !failed.includes(each));
+      },
+      hasOthers: async (chain) => this.workers.some((each) => !chain.includes(each)),
+      moveToDisk: async (_container, _length, workers) => [...workers],
+      isAnyFull: async () => false,
+      spaceOutlook: async () => {
+        this.persists -= 1;
+        if (this.persists === 0) this.blocks.down.clear();
+        return { space: this.persists >= 0 ? "coming" : "none", reason: "nothing can be spilled" };
+      },
+      blockSizeBytes: async () => blockSizeBytes,
+      getStatus: async () => this.status,
+      makeWhole: async () => {
+        this.commands.push("makeWhole");
+      },
+      onCommitted: ({ version }, _, from) => this.made.push([from, version]),
+      onLeased: () => undefined,
+      spent: this.spent,
+      hearsRecalls: () => this.hearsRecalls,
+      inBackground: () => undefined,
+      onFailure: (_, error) => this.failures.push(error),
+    };
+  }
+
+  /** What a reader of the committed version sees. */
+  content(): Buffer {
+    const bytes = Buffer.alloc(this.status.size);
+    for (const { fileOffset, length, writeId, blockIndex, offset } of this.extents) {
+      const container = this.blocks.containers.get(`${inode}.${writeId}`)!;
+      const start = blockIndex * blockSizeBytes + offset;
+      assert(offset + length <= blockSizeBytes && start + length <= container.length);
+      container.copy(bytes, fileOffset, start, start + length);
+    }
+    return bytes;
+  }
+
+  async #mutate(commands: readonly ClientCommand[], session: SessionId | undefined) {
+    await new Promise((resolve) => setImmediate(resolve));
+    if (session !== undefined && session !== this.session)
+      throw new WeirError("SessionExpired", "Cannot: expired");
+    if (this.silent) throw noAnswer();
+    this.applyLate();
+    const [first] = commands;
+    if (first?.kind === "commit" && this.doubt !== undefined) {
+      if (this.doubt === "late") this.late = first;
+      this.doubt = undefined;
+      throw noAnswer();
+    }
+    const index = ++this.#index;
+    return {
+      index,
+      askedMs: systemClock.monotonicMs(),
+      position: (index * 1024) as Position,
+      results: commands.map((command, place) => this.#apply(command, index * 1024 + place)),
+    };
+  }
+
+  applyLate(): void {
+    const { late } = this;
+    this.late = undefined;
+    if (late !== undefined) this.#apply(late, 0);
+  }
+
+  #apply(command: ClientCommand, position: number): CommandResult {
+    this.commands.push(command.kind);
+    if (command.kind === "lease") {
+      if (this.conflicts-- > 0) return { ok: false, code: "LeaseConflict", detail: "held" };
+      this.lease ??= position as WriteId;
+      const { policyKeepers: keepers, isStrict: strictKeepers } = this;
+      const status = { ...this.status, keepers, strictKeepers };
+      return { ok: true, writeId: this.lease, status };
+    }
+    if (command.kind === "releaseLease") {
+      assert.equal(command.writeId, this.lease);
+      this.lease = undefined;
+      return { ok: true };
+    }
+    if (command.kind === "truncate") {
+      const { size } = command;
+      this.extents = this.extents
+        .filter((each) => each.fileOffset < size)
+        .map((each) => ({ ...each, length: Math.min(each.length, size - each.fileOffset) }));
+      return this.#next({ size });
+    }
+    if (command.kind !== "commit") throw new Error(`unexpected ${command.kind}`);
+    if (this.busy-- > 0) return { ok: false, code: "Busy", detail: "being taken away" };
+    if (command.writeId !== this.lease) return { ok: false, code: "LeaseLost", detail: "fenced" };
+    if (command.baseVersion !== this.status.version) {
+      return { ok: false, code: "VersionConflict", detail: "moved" };
+    }
+    if (command.keepers.some((each) => this.refused.has(each))) {
+      return { ok: false, code: "Stale", detail: "it is to keep nothing new" };
+    }
+    this.commits++;
+    if (this.isCutShort) {
+      this.lease = undefined;
+      this.extents = [...this.extents, ...command.extents];
+      this.#next({ size: command.size });
+      return { ok: false, code: "Busy", detail: "done in part" };
+    }
+    // Later extents win when they are laid over the earlier ones in order.
+    this.extents = [...this.extents, ...command.extents];
+    if (command.extents.length > 0) assert.deepEqual(command.keepers, this.keepers);
+    this.wanted = command.wanted;
+    if (command.release) this.lease = undefined;
+    this.seenAt = command.seenAt;
+    return this.#next({ size: command.size, mtime: command.mtime ?? { sec: 99, nsec: 0 } });
+  }
+
+  #next(changes: Partial<FileStatus>): CommandResult {
+    this.status = { ...this.status, ...changes, version: this.status.version + 1 };
+    return { ok: true, status: this.status };
+  }
+}
+
+function noAnswer(): WeirError {
+  return new WeirError("DeadlineExceeded", "Cannot: no answer", { outcome: "unknown" });
+}
+
+/** Lets go on what has only the fakes to wait for. */
+async function turns(): Promise<void> {
+  for (let i = 0; i < 10; i++) await new Promise((resolve) => setImmediate(resolve));
+}
+
+async function read(writer: InodeWriter, file: FakeFile): Promise<Buffer> {
+  const target = Buffer.alloc(writer.size);
+  const base = file.content();
+  for (const { offset, length } of writer.overlay(target, 0)) {
+    target.set(base.subarray(offset, offset + length), offset);
+  }
+  return target;
+}
+
+describe("the writer of a file", () => {
+  let file: FakeFile;
+  let writer: InodeWriter;
+
+  beforeEach(() => {
+    file = new FakeFile();
+    writer = new InodeWriter(file.targets, file.status);
+  });
+
+  afterEach(() => {
+    writer.abandon();
+  });
+
+  it("tells which versions it has made, and counts none that a truncation came upon", async () => {
+    await writer.write(0, Buffer.from("hello"));
+    await writer.flush({ release: true, sync: false });
+    assert.deepEqual(file.made, [[1, 2]]);
+    file.status = { ...file.status, version: 3 };
+    await writer.truncate(5);
+    const [from, to] = file.made.at(-1)!;
+    assert.equal(from, to, "version 3 was made by somebody else");
+  });
+
+  it("publishes nothing before a flush, and everything by one commit at it", async () => {
+    await writer.write(0, Buffer.from("hello "));
+    await writer.write(6, Buffer.from("world"));
+    assert.equal(file.content().toString(), "");
+    assert.equal((await read(writer, file)).toString(), "hello world");
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.content().toString(), "hello world");
+    assert.deepEqual(file.commands, ["lease", "commit"]);
+    assert.equal(file.lease, undefined);
+  });
+
+  it("goes on elsewhere with a large file when the disk hangs for good that it writes to itself", async () => {
+    await withTempDir(async (directory) => {
+      const { containers, disk } = await openStuckDisk(directory, 1 as WorkerId, file.blocks);
+      writer = new InodeWriter({ ...file.targets, containers }, file.status);
+      const bytes = randomBytes(3_000_000);
+      await writer.write(0, bytes.subarray(0, 5000));
+      await writer.flush({ release: false, sync: false });
+      assert.ok((await readFile(join(directory, "container"))).equals(bytes.subarray(0, 5000)));
+      const answer = disk.hang();
+      file.keepers = [2];
+      await writer.write(5000, bytes.subarray(5000));
+      await writer.flush({ release: true, sync: false });
+      assert.ok(file.content().equals(bytes));
+      assert.deepEqual(file.failures, []);
+      answer();
+    });
+  });
+
+  it("publishes what is written all the time and never flushed after five seconds, and keeps the lease", async () => {
+    const clock = new ManualClock();
+    writer = new InodeWriter({ ...file.targets, clock }, file.status);
+    for (let second = 0; second <= 7; second++) {
+      assert.equal(file.commits, second < 5 ? 0 : 1, `after ${String(second)} s`);
+      await writer.write(undefined, Buffer.from("line\n"));
+      clock.advance(1000);
+      await turns();
+    }
+    assert.ok(file.content().toString().startsWith("line\nline\n"));
+    assert.notEqual(file.lease, undefined);
+  });
+
+  it("costs a new file one commit: its lease came with the name", async () => {
+    file.lease = 77 as WriteId;
+    const created = new InodeWriter(file.targets, file.status, {
+      lease: { session: file.session, writeId: 77 as WriteId },
+    });
+    await created.write(0, Buffer.from("x"));
+    await created.flush({ release: true, sync: false });
+    assert.deepEqual(file.commands, ["commit"]);
+    created.abandon();
+  });
+
+  it("keeps the modification time that was set after the last write, and drops it at the next", async () => {
+    await writer.write(0, Buffer.from("x"));
+    writer.setModified({ sec: 42, nsec: 0 });
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.status.mtime.sec, 42);
+    await writer.write(0, Buffer.from("y"));
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.status.mtime.sec, 99);
+  });
+
+  it("publishes the time of a write that it has shown, and none that nobody saw", async () => {
+    await writer.write(0, Buffer.from("x"));
+    const { mtime, ctime } = writer.show();
+    assert.deepEqual(mtime, ctime);
+    await writer.flush({ release: false, sync: false });
+    assert.deepEqual(file.seenAt, mtime);
+    writer.show();
+    await writer.write(0, Buffer.from("y"));
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.seenAt, undefined);
+  });
+
+  it("has as many keepers as the answer says that gave it the lease", async () => {
+    file.workers = [1, 2, 3] as WorkerId[];
+    file.policyKeepers = 3;
+    file.keepers = [1, 2, 3];
+    await writer.write(0, Buffer.from("x"));
+    await writer.flush({ release: true, sync: false });
+    await writer.truncate(0, { lease: true });
+    await writer.write(0, Buffer.from("y"));
+    await writer.flush({ release: true, sync: false });
+    file.policyKeepers = undefined;
+    file.keepers = [1, 2];
+    await writer.write(0, Buffer.from("z"));
+    await writer.flush({ release: true, sync: false });
+    assert.deepEqual(file.chains, [3, 3, file.targets.defaultKeepers]);
+  });
+
+  it("has another worker take the place of one that fell out of the chain, before the commit", async () => {
+    file.workers = [1, 2, 3] as WorkerId[];
+    file.blocks.unreliable.add(2 as WorkerId);
+    file.keepers = [1, 3];
+    await writer.write(0, Buffer.from("x"));
+    await writer.flush({ release: false, sync: false });
+    await writer.write(1, Buffer.from("y"));
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.content().toString(), "xy");
+    assert.equal(file.wanted, 2);
+  });
+
+  it("writes the same to others when the masters refuse one of its keepers", async () => {
+    file.workers = [1, 2, 3] as WorkerId[];
+    await writer.write(0, Buffer.from("published "));
+    await writer.flush({ release: false, sync: false });
+    file.refused.add(1 as WorkerId);
+    file.keepers = [2, 3];
+    await writer.write(10, Buffer.from("once"));
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.content().toString(), "published once");
+    assert.equal(file.commits, 2);
+    assert.deepEqual(file.failures, []);
+  });
+
+  it("says how many keepers it wanted where there are fewer, and is not held up by that", async () => {
+    file.blocks.unreliable.add(2 as WorkerId);
+    file.keepers = [1];
+    await writer.write(0, Buffer.from("x"));
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.content().toString(), "x");
+    assert.equal(file.wanted, 2);
+    assert.deepEqual(file.commands, ["lease", "commit"]);
+  });
+
+  it("commits nothing with fewer keepers than a strict policy asks for, and waits for further workers until its deadline", async () => {
+    file.isStrict = true;
+    file.keepers = [1];
+    file.workers = [1 as WorkerId];
+    await writer.write(0, Buffer.from("x"));
+    const flushed = writer.flush({ release: false, sync: true });
+    setTimeout(() => {
+      file.keepers = [1, 2];
+      file.workers = [1, 2] as WorkerId[];
+    }, 50);
+    await flushed;
+    assert.equal(file.content().toString(), "x");
+    assert.equal(file.commits, 1);
+
+    file.workers = [1 as WorkerId];
+    await writer.flush({ release: true, sync: false });
+    const hurried = new InodeWriter({ ...file.targets, operationTimeoutMs: 300 }, file.status);
+    await hurried.write(0, Buffer.from("y"));
+    const late = hurried.flush({ release: true, sync: true });
+    await assert.rejects(late, /1 workers have it, wanted 2, no fewer/);
+    assert.equal(file.content().toString(), "x");
+  });
+
+  it("has what a job makes whole before it changes a part of it, and asks for nothing where it replaces all", async () => {
+    const commandsOf = async (change: (writer: InodeWriter) => Promise<void>) => {
+      const derived = new FakeFile();
+      derived.status = { ...derived.status, size: 5, lineageId: 3 as LineageId };
+      const changing = new InodeWriter(derived.targets, derived.status);
+      await change(changing);
+      changing.abandon();
+      return derived.commands;
+    };
+    const x = Buffer.from("x");
+    assert.deepEqual(await commandsOf((of) => of.write(undefined, x)), ["makeWhole", "lease"]);
+    assert.deepEqual(await commandsOf((of) => of.truncate(3)), ["makeWhole", "truncate"]);
+    const replaced = await commandsOf(async (of) => {
+      await of.truncate(0);
+      await of.write(0, x);
+    });
+    assert.deepEqual(replaced, ["truncate", "lease"]);
+  });
+
+  it("waits for a lease that another session holds", async () => {
+    file.conflicts = 3;
+    await writer.write(0, Buffer.from("x"));
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.content().toString(), "x");
+  });
+
+  it("publishes and lets the lease go when another session waits, and takes it anew for what follows", async () => {
+    await writer.write(0, Buffer.from("mine"));
+    writer.recall();
+    await writer.flush({ release: false, sync: false });
+    assert.equal(file.content().toString(), "mine");
+    assert.equal(file.lease, undefined);
+    file.conflicts = 1;
+    await writer.write(4, Buffer.from(" again"));
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.content().toString(), "mine again");
+    writer.recall();
+    assert.deepEqual(file.failures, []);
+  });
+
+  it("tells everybody for good that what it wrote is lost when its lease was taken from it", async () => {
+    await writer.write(0, Buffer.from("mine"));
+    file.lease = undefined;
+    await assert.rejects(writer.flush({ release: true, sync: false }), { code: "LeaseLost" });
+    await assert.rejects(writer.write(4, Buffer.from("x")), { code: "LeaseLost" });
+    assert.equal(file.failures.length, 1);
+    assert.equal(file.content().toString(), "");
+  });
+
+  it("keeps no lease while it would not hear that another session waits", async () => {
+    file.hearsRecalls = false;
+    await writer.write(0, Buffer.from("mine"));
+    await eventually("the lease to be let go", async () => file.lease === undefined || undefined);
+    assert.equal(file.content().toString(), "mine");
+  });
+
+  it("tries a commit again while what was cut off before is being taken away", async () => {
+    await writer.write(0, Buffer.from("x"));
+    file.busy = 2;
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.content().toString(), "x");
+  });
+
+  it("leaves what a commit has named that was done in part and then refused", async () => {
+    await writer.write(0, Buffer.from("named"));
+    file.isCutShort = true;
+    await assert.rejects(writer.flush({ release: true, sync: false }), { code: "LeaseLost" });
+    assert.equal(file.content().toString(), "named");
+  });
+
+  it("gives up at its deadline, and can be used again then", async () => {
+    file.conflicts = Number.POSITIVE_INFINITY;
+    writer = new InodeWriter({ ...file.targets, operationTimeoutMs: 30 }, file.status);
+    await assert.rejects(writer.write(0, Buffer.from("x")), { code: "LeaseConflict" });
+    file.conflicts = 0;
+    await writer.write(0, Buffer.from("x"));
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.content().toString(), "x");
+  });
+
+  it("loses nothing when a chain fails at any step: the file is whole under another write id", async () => {
+    for (let step = 1; step <= 5; step++) {
+      file = new FakeFile();
+      writer = new InodeWriter(file.targets, file.status);
+      const data = Buffer.alloc(3_000_000, `${step}abcdefg`);
+      file.blocks.failAfter = step;
+      await writer.write(0, data.subarray(0, 2_500_000));
+      await writer.write(2_500_000, data.subarray(2_500_000));
+      await writer.flush({ release: true, sync: true });
+      assert(file.content().equals(data), `failed at step ${step}`);
+      assert.equal(file.blocks.failAfter, 0, "it did fail");
+      assert.deepEqual(file.failures, []);
+    }
+  });
+
+  it("knows whether something that it let go may not be on disk", async () => {
+    const file = new FakeFile();
+    file.status = { ...file.status, writeType: "MUST_CACHE" };
+    const writer = new InodeWriter(file.targets, file.status);
+    await writer.write(0, Buffer.from("one"));
+    await writer.flush({ release: false, sync: false });
+    await writer.flush({ release: false, sync: true });
+    assert(writer.isSynced);
+    await writer.write(3, Buffer.from("two"));
+    // As when it rested for a while.
+    await writer.flush({ release: true, sync: false });
+    await writer.write(6, Buffer.from("three"));
+    await writer.flush({ release: false, sync: true });
+    assert(!writer.isSynced);
+    writer.synced(file.status.version);
+    assert(writer.isSynced);
+    await writer.truncate(0);
+    await writer.write(0, Buffer.from("four"));
+    await writer.flush({ release: true, sync: true });
+    assert(writer.isSynced);
+  });
+
+  it("knows that a file is on disk that it has synced and closed before", async () => {
+    const file = new FakeFile();
+    file.status = { ...file.status, writeType: "MUST_CACHE" };
+    for (const [at, text] of ["one", "two"].entries()) {
+      const writer = new InodeWriter(file.targets, file.status);
+      await writer.write(3 * at, Buffer.from(text));
+      await writer.flush({ release: false, sync: true });
+      assert(writer.isSynced, text);
+      await writer.flush({ release: true, sync: false });
+    }
+    const writer = new InodeWriter(file.targets, file.status);
+    await writer.write(6, Buffer.from("three"));
+    await writer.flush({ release: true, sync: false });
+    assert(!new InodeWriter(file.targets, file.status).isSynced);
+  });
+
+  it("moves data to disk before every commit from the first fsync on", async () => {
+    const file = new FakeFile();
+    const commitsBeforeMove: number[] = [];
+    const moveToDisk: WriteTargets["moveToDisk"] = async (_container, _length, workers) => {
+      commitsBeforeMove.push(file.commits);
+      return [...workers];
+    };
+    const writer = new InodeWriter({ ...file.targets, moveToDisk }, file.status);
+    for (const sync of [true, false]) {
+      await writer.write(0, Buffer.from("one"));
+      await writer.flush({ release: true, sync });
+    }
+    assert.deepEqual(commitsBeforeMove, [0, 1]);
+    assert(writer.isSynced);
+  });
+
+  it("commits earlier where many files are written, so that a mount holds no more than it has", async () => {
+    const budget = new WriteBudget();
+    const alone = budget.shareBytes;
+    const writers = Array.from({ length: 64 }, () => ({}));
+    for (const each of writers) budget.hold(each);
+    assert(writers.length * budget.shareBytes <= 8 * alone);
+    for (const each of writers) budget.letGo(each);
+    assert.equal(budget.shareBytes, alone);
+    const file = new FakeFile();
+    const targets = {
+      ...file.targets,
+      budget: Object.defineProperty(budget, "shareBytes", { value: 5 }),
+    };
+    const writer = new InodeWriter(targets, file.status);
+    await writer.write(0, Buffer.from("abc"));
+    assert.equal(file.commits, 0);
+    await writer.write(3, Buffer.from("def"));
+    assert.equal(file.commits, 1);
+  });
+
+  it("takes another write id when a worker may have a small file whole and did not say so", async () => {
+    const file = new FakeFile();
+    const openContainer = file.blocks.openContainer.bind(file.blocks);
+    const tried: WriteId[] = [];
+    file.blocks.openContainer = async (chain, container, options) => {
+      const { whole } = options as { whole?: { content: Uint8Array } };
+      tried.push(container.writeId);
+      assert.equal(whole?.content.length, 3);
+      if (tried.length === 1) throw new WeirError("Unavailable", "Cannot hear the answer");
+      return openContainer(chain, container, options);
+    };
+    const writer = new InodeWriter(file.targets, file.status);
+    await writer.write(0, Buffer.from("abc"));
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.content().toString(), "abc");
+    assert.equal(new Set(tried).size, 2);
+  });
+
+  it("keeps what is committed when a later chain fails in the same container", async () => {
+    await writer.write(0, Buffer.from("first"));
+    await writer.flush({ release: false, sync: true });
+    file.blocks.failAfter = 2;
+    await writer.write(5, Buffer.from(" second"));
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.content().toString(), "first second");
+  });
+
+  it("leaves the file as it was when no chain takes the bytes, and tells every handle", async () => {
+    await writer.write(0, Buffer.from("old"));
+    await writer.flush({ release: true, sync: false });
+    const clock = new ManualClock();
+    const containers: WriteTargets["containers"] = {
+      openContainer: async () => {
+        // Three attempts are refused, and the end of the time cuts the fourth short.
+        clock.advance(0.3 * file.targets.operationTimeoutMs);
+        throw new WeirError("Unavailable", "Cannot write: the worker died");
+      },
+    };
+    writer = new InodeWriter({ ...file.targets, clock, containers }, file.status);
+    await writer.write(0, Buffer.from("new and longer"));
+    const why = { code: "Unavailable", message: /the worker died/ };
+    await assert.rejects(writer.flush({ release: true, sync: false }), why);
+    await assert.rejects(writer.write(0, Buffer.from("x")), why);
+    assert.equal(file.failures.length, 1);
+    assert.equal(file.content().toString(), "old");
+  });
+
+  for (const release of [true, false]) {
+    it(`keeps the bytes of a commit in doubt, which may be applied later (release: ${release})`, async () => {
+      await writer.write(0, Buffer.from("acknowledged"));
+      await writer.flush({ release: true, sync: false });
+      await writer.write(0, Buffer.from("overwritten!"));
+      file.doubt = "late";
+      await assert.rejects(writer.flush({ release, sync: false }), { code: "DeadlineExceeded" });
+      assert.equal(file.failures.length, 1);
+      await turns();
+      file.applyLate();
+      assert.equal(file.content().toString(), "overwritten!");
+      assert.equal(file.lease, undefined);
+    });
+  }
+
+  it("makes a file longer where it is too short, and cuts off nothing that others have appended by then", async () => {
+    file.status = { ...file.status, size: 200, version: 7 };
+    await writer.extend(150);
+    assert.equal(file.status.size, 200);
+    await writer.extend(250);
+    await writer.write(undefined, Buffer.from("x"));
+    await writer.extend(251);
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.status.size, 251);
+  });
+
+  it("goes on with other workers when the first one keeps silent until the deadline", async () => {
+    const clock = new ManualClock();
+    const containers: WriteTargets["containers"] = {
+      openContainer: async (chain, container, options) => {
+        if (chain[0] !== 1) return file.blocks.openContainer(chain, container, options);
+        clock.advance(file.targets.operationTimeoutMs);
+        assert(options.signal.aborted);
+        throw new WeirError("Cancelled", "Cannot: it was cancelled", { outcome: "unknown" });
+      },
+    };
+    file.keepers = [2];
+    writer = new InodeWriter({ ...file.targets, clock, containers }, file.status);
+    await writer.write(0, Buffer.from("kept"));
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.content().toString(), "kept");
+  });
+
+  it("takes back the bytes of a commit that is certain not to be applied", async () => {
+    await writer.write(0, Buffer.from("x"));
+    const moved = { ...file.status, version: file.status.version + 1 };
+    file.status = moved;
+    await writer.write(1, Buffer.from("y"));
+    file.lease = undefined;
+    await assert.rejects(writer.flush({ release: true, sync: false }), { code: "LeaseLost" });
+    assert.equal(file.blocks.containers.size, 0);
+  });
+
+  it("never writes again under the write id of a commit in doubt, whose lease may still be held", async () => {
+    await writer.write(0, Buffer.from("old"));
+    file.doubt = "never";
+    await assert.rejects(writer.flush({ release: true, sync: false }), {
+      code: "DeadlineExceeded",
+    });
+    const inDoubt = file.lease!;
+    // The release of the lease gets no answer either.
+    file.silent = true;
+    await turns();
+    file.silent = false;
+    assert.equal(file.lease, inDoubt);
+    const next = new InodeWriter(file.targets, file.status);
+    await next.write(0, Buffer.from("new"));
+    assert.notEqual(file.lease, inDoubt);
+    await next.flush({ release: true, sync: false });
+    assert.equal(file.content().toString(), "new");
+    next.abandon();
+  });
+
+  it("syncs what is committed on the holders that are left when the first worker of the chain died", async () => {
+    await writer.write(0, Buffer.from("first"));
+    await writer.flush({ release: false, sync: false });
+    file.blocks.down.add(1 as WorkerId);
+    await writer.flush({ release: false, sync: true });
+    assert.deepEqual(file.failures, []);
+    file.keepers = [2];
+    await writer.write(5, Buffer.from(" second"));
+    await writer.flush({ release: true, sync: true });
+    assert.equal(file.content().toString(), "first second");
+  });
+
+  it("refuses a sync when no holder is left, unless the store has the file", async () => {
+    await writer.write(0, Buffer.from("first"));
+    await writer.flush({ release: false, sync: false });
+    file.blocks.down.add(1 as WorkerId);
+    file.blocks.down.add(2 as WorkerId);
+    file.status = { ...file.status, persistence: "persisted" };
+    await writer.flush({ release: false, sync: true });
+    file.status = { ...file.status, persistence: "pending" };
+    await assert.rejects(writer.flush({ release: false, sync: true }), { code: "Unavailable" });
+  });
+
+  it("says NoSpace when one chain after the other is full", async () => {
+    writer = new InodeWriter({ ...file.targets, operationTimeoutMs: 300 }, file.status);
+    file.blocks.down.add(1 as WorkerId);
+    file.blocks.failWith = new WeirError("NoSpace", "Cannot write: the tiers are full");
+    await writer.write(0, Buffer.from("x"));
+    await assert.rejects(writer.flush({ release: true, sync: false }), { code: "NoSpace" });
+  });
+
+  it("waits for room while stores take what is in its way", async () => {
+    file.blocks.down.add(1 as WorkerId);
+    file.blocks.failWith = new WeirError("NoSpace", "Cannot write: the tiers are full");
+    file.persists = 1;
+    await writer.write(0, Buffer.from("x"));
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.content().toString(), "x");
+  });
+
+  it("ends with its session", async () => {
+    await writer.write(0, Buffer.from("x"));
+    file.session = 2 as SessionId;
+    await assert.rejects(writer.flush({ release: true, sync: false }), { code: "SessionExpired" });
+    assert.equal(file.content().length, 0);
+  });
+
+  it("commits by itself while it is written on, and waits for that before it holds more than its bound", async () => {
+    const chunk = Buffer.alloc(8 * 1024 * 1024, 1);
+    // 64 MiB.
+    const mostChunks = 8;
+    const write = async (chunks: number) => {
+      for (let i = 0; i < chunks; i++) await writer.write(undefined, chunk);
+    };
+    await write(mostChunks);
+    assert.equal(file.commits, 0, "no write has waited for the masters");
+    await eventually("a commit that nobody asked for", async () => file.commits === 1);
+    assert.notEqual(file.seenAt, undefined, "its times may have been shown meanwhile");
+    await write(mostChunks + 1);
+    assert.equal(file.commits, 2);
+    await writer.flush({ release: true, sync: false });
+    assert.equal(file.status.size, (2 * mostChunks + 1) * chunk.length);
+  });
+
+  it("A3, A4: any writes, appends, truncations and flushes read back as from a local file, failures included", async () => {
+    const step = fc.oneof(
+      fc.record({
+        kind: fc.constant("write" as const),
+        offset: fc.nat(5000),
+        length: fc.integer({ min: 1, max: 3000 }),
+      }),
+      fc.record({
+        kind: fc.constant("append" as const),
+        length: fc.integer({ min: 1, max: 3000 }),
+      }),
+      fc.record({ kind: fc.constant("truncate" as const), size: fc.nat(6000) }),
+      fc.record({ kind: fc.constant("flush" as const), release: fc.boolean() }),
+      fc.record({ kind: fc.constant("fail" as const), after: fc.integer({ min: 1, max: 4 }) }),
+    );
+    await fc.assert(
+      fc.asyncProperty(fc.array(step, { maxLength: 14 }), async (steps) => {
+        file = new FakeFile();
+        writer = new InodeWriter(file.targets, file.status);
+        let model = Buffer.alloc(0);
+        let fill = 0;
+        const put = (offset: number, data: Buffer) => {
+          const longer = Buffer.alloc(Math.max(model.length, offset + data.length));
+          model.copy(longer);
+          data.copy(longer, offset);
+          model = longer;
+        };
+        for (const each of steps) {
+          switch (each.kind) {
+            case "write":
+            case "append": {
+              const data = Buffer.alloc(each.length, ++fill);
+              const offset = each.kind === "write" ? each.offset : undefined;
+              await writer.write(offset, data);
+              put(offset ?? model.length, data);
+              break;
+            }
+            case "truncate": {
+              await writer.truncate(each.size);
+              const cut = Buffer.alloc(each.size);
+              model.copy(cut);
+              model = cut;
+              break;
+            }
+            case "flush":
+              await writer.flush({ release: each.release, sync: false });
+              break;
+            case "fail":
+              file.blocks.failAfter = each.after;
+              break;
+          }
+          assert.equal(writer.size, model.length);
+          assert((await read(writer, file)).equals(model));
+        }
+        file.blocks.failAfter = 0;
+        await writer.flush({ release: true, sync: false });
+        assert(file.content().equals(model));
+        writer.abandon();
+      }),
+      { numRuns: 60 },
+    );
+  }).timeout(30_000);
+});
+
+describe("the writer of a large file, whose workers stop taking it", () => {
+  const chunk = Buffer.alloc(1024 * 1024);
+
+  /** Answers how many mebibytes it takes then, when they took `before` of them until `agoMs` earlier. */
+  async function takenAfter(before: number, agoMs: number): Promise<number> {
+    const { targets, status } = new FakeFile();
+    const clock = new ManualClock();
+    let isStopped = false;
+    const openContainer: WriteTargets["containers"]["openContainer"] = async (...how) => {
+      const container = await targets.containers.openContainer(...how);
+      const write = container.write.bind(container);
+      container.write = (bytes) => (isStopped ? new Promise(() => undefined) : write(bytes));
+      return container;
+    };
+    const writer = new InodeWriter({ ...targets, clock, containers: { openContainer } }, status);
+    const isTaken = async () => {
+      const writing = writer.write(undefined, chunk).then(() => true);
+      const [answer] = await Promise.all([Promise.race([writing, turns()]), turns()]);
+      return answer === true;
+    };
+    for (let i = 0; i < before; i++) assert(await isTaken());
+    clock.advance(agoMs);
+    isStopped = true;
+    let count = 0;
+    while (await isTaken()) count++;
+    writer.abandon();
+    return count;
+  }
+
+  it("takes little more, which it could not publish in time when others want the file", async () => {
+    assert.equal(await takenAfter(0, 0), 8);
+    assert.equal(await takenAfter(15, 200), 8);
+  });
+
+  it("takes as much as they did just now: it is not to stand still for a short pause", async () => {
+    assert.equal(await takenAfter(15, 100), 15);
+  });
+
+  it("takes 32 MiB at most, however fast they were, and though a commit begins meanwhile", async () => {
+    assert.equal(await takenAfter(30, 0), 32);
+    assert.equal(await takenAfter(48, 0), 32);
+  });
+});

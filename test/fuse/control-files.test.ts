@@ -1,0 +1,103 @@
+/** What a mount tells of itself, without a mount. */
+import assert from "node:assert/strict";
+import { Activity } from "../../src/fuse/activity.ts";
+import { OwnFiles } from "../../src/fuse/control-files.ts";
+import { systemClock } from "../../src/lib/clock.ts";
+import { rootInodeId } from "../../src/lib/ids.ts";
+import { MemoryFileSystem } from "../support/fakes/memory-file-system.ts";
+
+const readOnly = { read: true, write: false };
+
+describe("the files of a mount itself", () => {
+  let below: MemoryFileSystem;
+  let activity: Activity;
+  let files: OwnFiles;
+  const make = (hasLog: boolean) =>
+    new OwnFiles(below, { activity, hasLog, more: () => ({ openFiles: 3 }) });
+  const done = (operation: string, errno = 0, size = 0, name = "n") => {
+    const startedMs = activity.nowMs();
+    activity.done(operation, { startedMs, errno, size }, () => ({ uid: 7, name }));
+  };
+  const linesOf = (text: Uint8Array) =>
+    Buffer.from(text)
+      .toString()
+      .trimEnd()
+      .split("\n")
+      .map((line) => JSON.parse(line) as Record<string, unknown>);
+
+  beforeEach(() => {
+    below = new MemoryFileSystem();
+    activity = new Activity(systemClock);
+    files = make(true);
+  });
+
+  it("are found by name, and in no list of the root", async () => {
+    const { inode } = await files.walk([".weir", "stats"]);
+    assert.equal((await files.getStatus(inode)).mode, 0o444);
+    for await (const { name } of files.list(rootInodeId)) assert.fail(name);
+    const names = [];
+    for await (const { name } of files.list((await files.walk([".weir"])).inode)) names.push(name);
+    assert.deepEqual(names, ["accesslog", "stats"]);
+    await assert.rejects(make(false).walk([".weir", "accesslog"]), { code: "NotFound" });
+  });
+
+  it("give way to what the namespace has by that name", async () => {
+    await below.mkdir(rootInodeId, ".weir", { mode: 0o700, uid: 1, gid: 1 });
+    assert.equal((await files.lookup(rootInodeId, ".weir")).mode, 0o700);
+    await assert.rejects(files.walk([".weir", "stats"]), { code: "NotFound" });
+  });
+
+  it("are changed by nobody", async () => {
+    const { inode } = await files.walk([".weir", "stats"]);
+    const parent = (await files.walk([".weir"])).inode;
+    for (const change of [
+      () => files.open(inode, { read: true, write: true }),
+      () => files.truncate(inode, 0),
+      () => files.unlink(parent, "stats"),
+      () => files.mkdir(parent, "new", { mode: 0, uid: 0, gid: 0 }),
+      () => files.rename({ parent, name: "stats" }, { parent: rootInodeId, name: "s" }),
+    ]) {
+      await assert.rejects(change(), { code: "ReadOnly" });
+    }
+  });
+
+  it("count operations, their errors and bytes", async () => {
+    done("read", 0, 100);
+    done("read", -5, 100);
+    done("write", 0, 7);
+    const handle = await files.open((await files.walk([".weir", "stats"])).inode, readOnly);
+    const [mount, ...operations] = linesOf(await handle.read(0, 65_536));
+    const { readBytes, writtenBytes, openFiles } = mount!;
+    assert.deepEqual([readBytes, writtenBytes, openFiles], [100, 7, 3]);
+    assert.deepEqual(
+      operations.map(({ operation, count, errors }) => [operation, count, errors]),
+      [
+        ["read", 2, 1],
+        ["write", 1, 0],
+      ],
+    );
+  });
+
+  it("log what is done from the opening on, bounded, with the number of lines that were lost", async () => {
+    done("open");
+    const log = await files.open((await files.walk([".weir", "accesslog"])).inode, readOnly);
+    const waiting = log.read(0, 65_536);
+    done("unlink", -2);
+    const [line] = linesOf(await waiting);
+    const { operation, result, uid, name } = line!;
+    assert.deepEqual([operation, result, uid, name], ["unlink", "ENOENT", 7, "n"]);
+
+    const long = "n".repeat(10_000);
+    for (let i = 0; i < 200; i++) done("lookup", 0, 0, long);
+    const kept = linesOf(await log.read(0, 2 ** 21));
+    done("read");
+    const [lost, next] = linesOf(await log.read(0, 2 ** 21));
+    assert.ok(kept.length < 200);
+    assert.equal(lost!["lostLines"], 200 - kept.length);
+    assert.equal(next!["operation"], "read");
+
+    const last = log.read(0, 100);
+    await log.close();
+    assert.equal((await last).length, 0);
+  });
+});

@@ -1,0 +1,64 @@
+/** What goes on without NATS, which carries the bytes of other machines alone. */
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { WeirClient } from "../../../src/client/client.ts";
+import { hasCode } from "../../../src/lib/errors.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+
+const readTimeoutMs = 1500;
+
+describe("NATS that is down", function () {
+  this.timeout(60_000);
+
+  it("holds up no metadata and no local reads; remote ones fail within their deadline, and recover by themselves", async () => {
+    const directory = await mkdtemp(join(tmpdir(), "weir-nats-down-"));
+    const cluster = await LocalCluster.start({ directory, masters: 1, workers: 1 });
+    const clients: WeirClient[] = [];
+    /** Who is far shares no storage with the worker. */
+    const connect = async (of: {
+      readonly isFar: boolean;
+      readonly operationTimeoutMs: number;
+    }) => {
+      const { operationTimeoutMs } = of;
+      const own = { ...cluster.config.client, operationTimeoutMs, shortCircuit: !of.isFar };
+      const config = { ...cluster.config, client: own };
+      const client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
+      clients.push(client);
+      return client;
+    };
+    const read = async (client: WeirClient) => {
+      const parts: Uint8Array[] = [];
+      for await (const part of client.readFile("/file")) parts.push(part);
+      return Buffer.concat(parts);
+    };
+    try {
+      const near = await connect({ isFar: false, operationTimeoutMs: 30_000 });
+      const hurried = await connect({ isFar: true, operationTimeoutMs: readTimeoutMs });
+      const patient = await connect({ isFar: true, operationTimeoutMs: 30_000 });
+      const bytes = randomBytes(300_000);
+      await near.writeFile("/file", [bytes], { writeType: "MUST_CACHE", keepers: 1 });
+      assert.ok((await read(hurried)).equals(bytes));
+
+      await cluster.nats.kill();
+      await near.mkdir("/made");
+      assert.equal((await patient.stat("/made")).kind, "directory");
+      assert.ok((await read(near)).equals(bytes), "the storage is shared");
+      const waiting = read(patient);
+      await assert.rejects(read(hurried), (error) =>
+        hasCode(error, "Unavailable", "DeadlineExceeded"),
+      );
+
+      cluster.nats.start();
+      assert.ok((await waiting).equals(bytes), "who still waits gets it");
+      assert.ok((await read(hurried)).equals(bytes));
+    } finally {
+      for (const client of clients) await client.close();
+      await cluster.close();
+      await rm(directory, { recursive: true, force: true });
+    }
+  });
+});

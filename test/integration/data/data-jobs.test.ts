@@ -1,0 +1,122 @@
+/** Jobs on the bytes of a tree: real processes, the leader killed in the middle. */
+import assert from "node:assert/strict";
+import { mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { WeirClient } from "../../../src/client/client.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { RpcClient } from "../../../src/rpc/transport/client.ts";
+import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
+import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
+import { eventually } from "../../support/eventually.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+import { weir, weirJson } from "../support/weir-command.ts";
+
+const files = 320;
+const bytes = 10_000;
+const blockSizeBytes = 65_536;
+/** In ranges of 16 blocks. */
+const largeBytes = 8 * 1024 * 1024 + 5;
+
+interface Job {
+  readonly id: number;
+  readonly state: string;
+  readonly done: number;
+  readonly failed: number;
+  readonly movedBytes: number;
+  readonly openDirectories: number;
+}
+
+describe("Jobs on the bytes of a tree", function () {
+  this.timeout(120_000);
+  let directory: string;
+  let cluster: LocalCluster;
+  let client: WeirClient;
+
+  before(async () => {
+    directory = await mkdtemp(join(tmpdir(), "weir-jobs-"));
+    for (let i = 0; i < files; i++) {
+      const below = join(directory, "store", `d${i % 8}`);
+      await mkdir(below, { recursive: true });
+      await writeFile(join(below, i % 4 === 0 ? `${i}.log` : `${i}.bin`), Buffer.alloc(bytes, i));
+    }
+    await writeFile(join(directory, "store/large"), Buffer.alloc(largeBytes, "large"));
+    cluster = await LocalCluster.start({
+      ...{ directory, masters: 3, workers: 2 },
+      overrides: { worker: { blockSizeBytes } },
+    });
+    const { config } = cluster;
+    client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
+    await client.mounts.add("/s", `file://${join(directory, "store")}`);
+  });
+  after(async () => {
+    await client?.close();
+    await cluster?.close();
+    await rm(directory, { recursive: true, force: true });
+  });
+
+  const on = (...args: string[]) => weirJson<Job>(cluster.configPath, ...args);
+  const jobOf = async (id: number) => (await client.treeOps.all()).find((each) => each.id === id)!;
+
+  /** Bytes that the workers have read from the store. */
+  async function storeBytes(): Promise<number> {
+    let sum = 0;
+    for (const { address } of await client.copies.workers()) {
+      const { hostname: host, port } = new URL(`rpc://${address}`);
+      const rpc = new RpcClient({ host, port: Number(port), logger: silentLogger });
+      const { counters } = await rpc.call(workerApi.status, {}, { deadlineMs: 10_000 });
+      sum += counters.find(({ name }) => name === "bytesReadFromStores")!.value;
+      rpc.close();
+    }
+    return sum;
+  }
+
+  it("go on when the leader is killed, load nothing twice, and end when they are cancelled", async () => {
+    const all = files * bytes + largeBytes;
+    const args = ["--limit", `${Math.round(all / 3)}B`, "--background"];
+    const { id } = await on("fs", "load", "/s", ...args);
+    await eventually("a part of the large file to count", async () => {
+      const { matchedBytes, matched } = await jobOf(id);
+      return matchedBytes > largeBytes / 4 + matched * bytes;
+    });
+    const options = { deadlineMs: 10_000, idempotent: true };
+    const { leader } = await client.masters.call(masterApi.status, { exact: undefined }, options);
+    await cluster.masters.find(({ name }) => name === leader)!.kill();
+    const { state, done, failed } = await on("tree", "wait", String(id));
+    assert.deepEqual({ state, done, failed }, { state: "done", done: files + 1, failed: 0 });
+    // A worker that was silent when the next one began may have had a few blocks more than was known.
+    const twiceBytes = (await storeBytes()) - all;
+    assert.ok(twiceBytes >= 0 && twiceBytes < 8 * blockSizeBytes, `${twiceBytes} bytes twice`);
+    const { segments: ranges } = await client.copies.locations("/s/large");
+    assert.equal(new Set(ranges.flatMap(({ locations }) => locations)).size, 2);
+    assert.ok(ranges.every(({ locations }) => locations.length > 0));
+    for (let i = 0; i < files; i += 37) {
+      const path = `/s/d${i % 8}/${i}.${i % 4 === 0 ? "log" : "bin"}`;
+      const { segments } = await client.copies.locations(path);
+      assert.equal(segments[0]!.locations.length, 1, path);
+    }
+
+    const freed = await on("fs", "free", "/s/**/*.log");
+    assert.deepEqual([freed.done, freed.movedBytes], [files / 4, (files / 4) * bytes]);
+    const slow = await on("fs", "load", "/s", "--limit", "20kB", "--background");
+    await eventually("it to begin", async () => (await jobOf(slow.id)).done > 0);
+    await on("tree", "cancel", String(slow.id));
+    await eventually("its end", async () => (await jobOf(slow.id)).openDirectories === 0);
+    const cancelled = await jobOf(slow.id);
+    assert.equal(cancelled.state, "cancelled");
+    assert.ok(cancelled.done < files);
+  });
+
+  it("write what no store has, and say of a pattern that it is none", async () => {
+    await client.mkdir("/s/new", { mode: 0o755 });
+    for (const name of ["a", "b"]) {
+      await client.writeFile(`/s/new/${name}`, Buffer.from(name), { writeType: "MUST_CACHE" });
+    }
+    const { done, movedBytes } = await on("fs", "persist", "--wait", "/s/new");
+    assert.deepEqual([done, movedBytes], [2, 2]);
+    assert.equal(await readFile(join(directory, "store/new/b"), "utf8"), "b");
+    const { status, stderr } = await weir(cluster.configPath, "fs", "load", "/s/[a");
+    assert.notEqual(status, 0);
+    assert.match(stderr, /Cannot load "\/s\/\[a": .*a "\[" has no "\]"/);
+  });
+});

@@ -1,0 +1,112 @@
+/** Bytes that go bad on the disks of real workers. */
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { mkdtemp, readdir, readFile, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { WeirClient } from "../../../src/client/client.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { eventually } from "../../support/eventually.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+import { flipByte } from "../../worker/tools.ts";
+import { weir } from "../support/weir-command.ts";
+
+const MiB = 1024 * 1024;
+
+describe("damage on the disks of workers", function () {
+  this.timeout(120_000);
+  const content = randomBytes(3 * MiB + 5000);
+  let directory: string;
+  let cluster: LocalCluster;
+  let client: WeirClient;
+
+  const read = async (path: string) => {
+    const parts: Uint8Array[] = [];
+    for await (const part of client.readFile(path)) parts.push(part);
+    return Buffer.concat(parts);
+  };
+
+  /** The data files that a worker has of a file, where it was written. */
+  async function copyAt(worker: string, inode: number): Promise<string> {
+    const containers = join(directory, worker, "mem", "containers");
+    const names = (await readdir(containers)).filter((name) => /^\d+\.\d+$/.test(name));
+    return join(containers, names.find((name) => name.startsWith(`${String(inode)}.`))!);
+  }
+
+  before(async () => {
+    directory = await mkdtemp(join(tmpdir(), "weir-damage-"));
+    cluster = await LocalCluster.start({
+      directory,
+      masters: 1,
+      workers: 2,
+      overrides: {
+        worker: { heartbeatMs: 200, blockSizeBytes: MiB },
+        // Who reads the files of the tiers himself compares nothing.
+        client: { shortCircuit: false },
+      },
+      startTimeoutMs: 60_000,
+    });
+    client = await WeirClient.connect({
+      config: cluster.config,
+      logger: silentLogger,
+      name: "test",
+    });
+  });
+  after(async () => {
+    await client?.close();
+    await cluster?.close();
+    await rm(directory, { recursive: true, force: true });
+  });
+
+  it("is read past, repaired from the other copy, and told", async () => {
+    const options = { writeType: "MUST_CACHE", keepers: 2 } as const;
+    const { inode } = await client.writeFile("/kept", content, options);
+    const copies = await Promise.all(["worker-1", "worker-2"].map((name) => copyAt(name, inode)));
+    const [first, second] = copies as [string, string];
+    await flipByte(first, 100);
+    await flipByte(first, 2 * MiB + 700_000);
+    await flipByte(second, 300_000);
+    await flipByte(second, content.length - 1);
+    assert.ok((await read("/kept")).equals(content));
+    const isWhole = async (path: string) => (await readFile(path)).equals(content);
+
+    // What nobody has read is found when the worker starts and looks through all that it has.
+    const [worker] = cluster.workers;
+    await worker!.kill();
+    await flipByte(first, MiB + 5);
+    worker!.start();
+    await worker!.ready();
+    await eventually("the first copy to be whole again", () => isWhole(first));
+    await eventually("the damage to be told", async () => {
+      const { stdout } = await weir(cluster.configPath, "status");
+      return /^Worker \d has found \d damaged blocks?, and repaired \d since/m.test(stdout);
+    });
+  });
+
+  it("has a job run again that made the file, where there is no other copy", async () => {
+    const argv = ["sh", "-c", 'seq 1 300000 > "$WEIR_OUT_0"'];
+    const job = { argv, environment: {}, timeoutMs: 30_000, captureStdout: false };
+    const lineage = await client.lineages.record({ inputs: [], outputs: ["/made"], job });
+    await client.lineages.run(lineage);
+    const made = await read("/made");
+    const { inode } = await client.stat("/made");
+    const copies = await Promise.allSettled(cluster.workers.map(({ name }) => copyAt(name, inode)));
+    const [copy] = copies.flatMap((each) => (each.status === "fulfilled" ? [each.value] : []));
+    await flipByte(copy!, MiB + 5);
+    assert.ok((await read("/made")).equals(made));
+    assert.equal((await client.lineages.get(lineage)).attempts.length, 2);
+  });
+
+  it("of a cached copy costs a look into the store", async () => {
+    const { inode } = await client.writeFile("/stored", content, { writeType: "CACHE_THROUGH" });
+    let copies = 0;
+    for (const { name } of cluster.workers) {
+      const copy = await copyAt(name, inode).catch(() => undefined);
+      if (copy === undefined) continue;
+      await flipByte(copy, MiB + 5);
+      copies++;
+    }
+    assert.ok(copies > 0);
+    assert.ok((await read("/stored")).equals(content));
+  });
+});

@@ -1,0 +1,192 @@
+/** What survives the loss of all memory tiers, after an fsync or after a clean shutdown. */
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { mkdir, mkdtemp, readFile, rename, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { buffer } from "node:stream/consumers";
+import { WeirClient } from "../../../src/client/client.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { eventually } from "../../support/eventually.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+import { weir } from "../support/weir-command.ts";
+
+describe("dirty data", function () {
+  this.timeout(120_000);
+  let directory: string;
+  let cluster: LocalCluster;
+  let client: WeirClient;
+  const content = randomBytes(300_000);
+
+  /** The UFS of /down refuses every write, so that its files stay dirty. */
+  function useCluster(media: readonly string[]): void {
+    before(async () => {
+      directory = await mkdtemp(join(tmpdir(), "weir-durability-"));
+      const tiersOf = (name: string) =>
+        media.map((medium) => ({ medium, directories: [join(directory, name, medium)] }));
+      cluster = await LocalCluster.start({
+        directory,
+        masters: 1,
+        overrides: { worker: { heartbeatMs: 100 } },
+        environmentOf: (name) => ({ WEIR_WORKER_TIERS: JSON.stringify(tiersOf(name)) }),
+      });
+      client = await connect();
+      const ufs = join(directory, "down");
+      await mkdir(ufs);
+      await client.mounts.add("/down", `file://${ufs}`, {});
+      await client.mkdir("/down/d");
+      await eventually("the directory", async () => (await client.effects.count()) === 0);
+      await rename(ufs, `${ufs}.away`);
+      await writeFile(ufs, "");
+    });
+    after(async () => {
+      await client?.close();
+      await cluster?.close();
+      await rm(directory, { recursive: true, force: true });
+    });
+  }
+
+  function connect(settings: object = {}): Promise<WeirClient> {
+    const config = { ...cluster.config, client: { ...cluster.config.client, ...settings } };
+    return WeirClient.connect({ config, logger: silentLogger, name: "test" });
+  }
+
+  async function create(by: WeirClient, path: string, options: object = {}) {
+    await by.writeFile(path, Buffer.alloc(0), options);
+    return await by.open(path, "r+");
+  }
+
+  const workerIds = () =>
+    Promise.all(cluster.workers.map(async (each) => (await each.ready())["worker"]));
+
+  /** Ends all workers, clears their memory tiers and starts them again. Returns their logs. */
+  async function reboot(how: "kill" | "stop"): Promise<string> {
+    const ids = await workerIds();
+    const statuses = await Promise.all(cluster.workers.map(async (each) => await each[how]()));
+    const logs = (await Promise.all(cluster.workers.map((each) => each.log()))).join("");
+    if (how === "stop") assert.deepEqual(statuses, [0, 0], logs);
+    for (const each of cluster.workers) {
+      await rm(join(directory, each.name, "MEM"), { recursive: true });
+      each.start();
+    }
+    assert.deepEqual(await workerIds(), ids);
+    // The old client could still read the deleted files through its descriptors.
+    await client.close();
+    client = await connect();
+    return logs;
+  }
+
+  async function assertContent(path: string, expected = content): Promise<void> {
+    assert.ok((await buffer(client.readFile(path))).equals(expected), path);
+  }
+
+  const holderOf = async (path: string) =>
+    (await client.copies.locations(path)).segments[0]!.locations[0]!;
+
+  describe("on workers with a disk tier", () => {
+    useCluster(["MEM", "SSD"]);
+
+    it("survives a power loss after fsync, however it was written or moved since", async () => {
+      const remote = await connect({ shortCircuit: false });
+      for (const [name, writer] of Object.entries({ local: client, remote })) {
+        const file = await create(writer, `/down/d/${name}`);
+        for (let offset = 0; offset < content.length; offset += 100_000) {
+          await file.write(offset, content.subarray(offset, offset + 100_000));
+          await file.sync();
+        }
+        await file.close();
+      }
+
+      await remote.writeFile("/down/d/earlier", content.subarray(0, 1000));
+      await remote.close();
+      const earlier = await client.open("/down/d/earlier", "r+");
+      await earlier.write(1000, content.subarray(1000));
+      await earlier.sync();
+      await earlier.close();
+      // A later write without fsync must not take the synced bytes with it.
+      const later = await client.open("/down/d/earlier", "r+");
+      await later.write(5, content.subarray(5, 10));
+      await later.close();
+
+      await client.writeFile("/down/d/drained", content, { keepers: 1 });
+      const reader = await client.open("/down/d/drained", "r");
+      await reader.sync();
+      await reader.close();
+      const holder = await holderOf("/down/d/drained");
+      await client.copies.drain(holder);
+      await eventually(
+        "the drain",
+        async () => (await client.copies.dutiesOf(holder)).containers === 0,
+      );
+      const drained = cluster.workers[(await workerIds()).indexOf(holder)]!;
+      await rm(join(directory, drained.name, "SSD", "containers"), { recursive: true });
+
+      await reboot("kill");
+      await client.copies.drain(holder, { end: true });
+      for (const name of ["local", "remote", "earlier", "drained"])
+        await assertContent(`/down/d/${name}`);
+    });
+
+    it("is persisted on SIGTERM, or else moved to disk and reported", async () => {
+      await client.writeFile("/in", content);
+      const job = [
+        "--config",
+        cluster.configPath,
+        "--in",
+        "/in",
+        "--out",
+        "/out",
+        "--",
+        "sh",
+        "-c",
+        'cp "$0" "$1"',
+        "{in}",
+        "{out}",
+      ];
+      const ran = await weir(cluster.configPath, "run", ...job);
+      assert.equal(ran.status, 0, ran.stderr);
+      await client.writeFile("/cached", content, { writeType: "MUST_CACHE" });
+      await client.writeFile("/down/d/refused", content);
+
+      assert.match(await reboot("stop"), /\/down\/d\/refused.*"\/cached".*not persisted/);
+      assert.ok(content.equals(await readFile(join(directory, "root", "out"))));
+      await assert.rejects(readFile(join(directory, "root", "cached")), { code: "ENOENT" });
+      await assertContent("/cached");
+      await assertContent("/down/d/refused");
+    });
+
+    it("is written back when it replaces the output of a job", async () => {
+      await client.writeFile("/out", Buffer.from("by hand"));
+      const stored = () => readFile(join(directory, "root", "out"), "utf8");
+      await eventually("write-back", async () => (await stored()) === "by hand", 30_000);
+    });
+  });
+
+  describe("on workers with memory only", () => {
+    useCluster(["MEM"]);
+
+    it("is copied to another worker on SIGTERM, and survives a reboot of all", async () => {
+      await client.writeFile("/cached", content, { writeType: "MUST_CACHE", keepers: 1 });
+      const holder = cluster.workers[(await workerIds()).indexOf(await holderOf("/cached"))]!;
+      assert.equal(await holder.stop(), 0);
+      await assertContent("/cached");
+      holder.start();
+      await reboot("stop");
+      await assertContent("/cached");
+    });
+
+    it("is in the UFS after fsync, unless it is MUST_CACHE, and fsync fails without the UFS", async () => {
+      const impatient = await connect({ operationTimeoutMs: 2000 });
+      const sync = async (by: WeirClient, path: string, options: object = {}) => {
+        const file = await create(by, path, options);
+        await file.write(0, content);
+        await file.sync();
+      };
+      await sync(client, "/synced");
+      assert.ok(content.equals(await readFile(join(directory, "root", "synced"))));
+      await sync(client, "/down/d/cached", { writeType: "MUST_CACHE" });
+      await assert.rejects(sync(impatient, "/down/d/refused"), /neither a disk tier nor the UFS/);
+      await impatient.close();
+    });
+  });
+});

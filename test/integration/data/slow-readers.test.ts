@@ -1,0 +1,115 @@
+/** What readers that are slow, or stand still, cost a worker; each in the end has every byte. */
+import assert from "node:assert/strict";
+import { createHash, randomBytes } from "node:crypto";
+import { setMaxListeners } from "node:events";
+import { mkdtemp, readFile, rm, stat } from "node:fs/promises";
+import { join } from "node:path";
+import { memoryOf } from "../../../bench/process-figures.ts";
+import { createBlockClient } from "../../../src/blocks/client.ts";
+import { connectBlocks } from "../../../src/blocks/connection.ts";
+import { WeirClient } from "../../../src/client/client.ts";
+import { sleep } from "../../../src/lib/clock.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
+import { ControlledProcess, LocalCluster, programOf } from "../../support/local-cluster.ts";
+
+const MiB = 1024 * 1024;
+const readers = 256;
+/**
+ * NATS gives up who takes nothing for ten seconds. More of them by `WEIR_TEST_STALL_SECONDS`: after 30 the worker and the
+ * masters give up who says nothing, too.
+ */
+const stallSeconds = Number(process.env["WEIR_TEST_STALL_SECONDS"] ?? 11);
+/** Beyond what lies in the tiers: the whole process. */
+const mostResidentMiB = 256;
+/** To one connection, for all of its streams. */
+const mostUnderWayMiB = 24;
+
+describe("Slow readers", function () {
+  this.timeout((60 + stallSeconds) * 1000);
+
+  it("are served by a worker in 256 MiB, 256 at once, and one that stands still gets the rest later", async () => {
+    const directory = await mkdtemp("/dev/shm/weir-slow-");
+    const cluster = await LocalCluster.start({
+      ...{ directory, masters: 1, workers: 1 },
+      // As `weir start` runs workers.
+      environmentOf: () => ({ MALLOC_MMAP_THRESHOLD_: "131072" }),
+    });
+    const { config } = cluster;
+    const client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
+    const connection = await connectBlocks({
+      ...{ ...config.nats, name: "readers", logger: silentLogger },
+    });
+    try {
+      const bytes = randomBytes(64 * MiB);
+      const options = { writeType: "MUST_CACHE", keepers: 1 } as const;
+      const { inode } = await client.writeFile("/large", [bytes], options);
+      const { layout } = await client.masters.call(
+        masterApi.layout,
+        { inode, offset: 0, length: bytes.length, consistency: "linearizable" },
+        { deadlineMs: 10_000, idempotent: true },
+      );
+      const { block, locations } = layout.segments[0]!;
+      const [worker] = locations;
+
+      const printed = join(directory, "stalled.log");
+      const stalled = new ControlledProcess({
+        name: "stalled",
+        command: process.execPath,
+        args: [...programOf("cli"), "fs", "cat", "/large", "--config", cluster.configPath],
+        logPath: printed,
+        environment: { WEIR_CLIENT_SHORT_CIRCUIT: "false" },
+      });
+      stalled.start();
+      const began = async () => (await stat(printed)).size > 0;
+      while (!(await began())) await sleep(5);
+      stalled.pause();
+      let stalledPeak = 0;
+      const resumed = sleep(stallSeconds * 1000).then(async () => {
+        stalled.resume();
+        while (stalled.pid !== undefined) {
+          const { peak } = await memoryOf(stalled.pid).catch(() => ({ peak: 0 }));
+          stalledPeak = Math.max(stalledPeak, peak || 0);
+          await sleep(20);
+        }
+      });
+
+      const { signal } = new AbortController();
+      setMaxListeners(0, signal);
+      const blocks = createBlockClient(connection, {
+        ...{ clusterName: config.clusterName, logger: silentLogger },
+      });
+      const length = MiB;
+      let mostHeld = 0;
+      const read = async (place: number): Promise<void> => {
+        const offset = (place % 32) * length;
+        const request = {
+          ...{ container: { inode, writeId: block!.writeId }, blockIndex: 0 },
+          ...{ blockLength: block!.length, offset, length, cache: false },
+        };
+        let at = offset;
+        for await (const chunk of blocks.read(worker!, request, { signal })) {
+          assert.ok(bytes.subarray(at, at + chunk.length).equals(chunk));
+          at += chunk.length;
+          mostHeld = Math.max(mostHeld, connection.credit.heldBytes);
+          await sleep(200);
+        }
+        assert.equal(at, offset + length);
+      };
+      await Promise.all(Array.from({ length: readers }, (_, place) => read(place)));
+      await resumed;
+      assert.equal(await stalled.gone(), 0);
+      const hash = (of: Uint8Array) => createHash("sha256").update(of).digest("hex");
+      assert.equal(hash(await readFile(printed)), hash(bytes));
+      const { peak } = await memoryOf(cluster.workers[0]!.pid!);
+      assert.ok(peak <= mostResidentMiB, `the worker had ${peak} MiB`);
+      assert.ok(stalledPeak <= mostResidentMiB, `the stalled reader had ${stalledPeak} MiB`);
+      assert.ok(mostHeld <= mostUnderWayMiB * MiB, `${mostHeld} bytes were on their way`);
+    } finally {
+      await connection.close();
+      await client.close();
+      await cluster.close();
+      await rm(directory, { recursive: true, force: true });
+    }
+  });
+});

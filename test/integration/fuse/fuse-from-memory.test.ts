@@ -1,0 +1,121 @@
+/** Reads through a mount without passthrough, of a tier on tmpfs: these are answered at once, from the container's own pages. */
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { constants } from "node:fs";
+import {
+  type FileHandle,
+  mkdtemp,
+  open,
+  readdir,
+  readFile,
+  rm,
+  truncate,
+  writeFile,
+} from "node:fs/promises";
+import { join } from "node:path";
+import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+
+const mebibyte = 1024 * 1024;
+
+describe("a mount beside a tier in memory [needs: fuse] [needs: root]", function () {
+  this.timeout(60_000);
+  let directory: string;
+  let cluster: LocalCluster;
+  let mount: ControlledProcess;
+  const opened: FileHandle[] = [];
+
+  before(async () => {
+    directory = await mkdtemp("/dev/shm/weir-fuse-memory-");
+    cluster = await LocalCluster.start({
+      ...{ directory, masters: 1, workers: 1, startTimeoutMs: 60_000 },
+      overrides: {
+        worker: { blockSizeBytes: mebibyte },
+        client: { writeType: "MUST_CACHE", keepers: 1, operationTimeoutMs: 3000 },
+      },
+    });
+    const way = { WEIR_FUSE_TRANSPORT: "kernel", WEIR_FUSE_PASSTHROUGH: "off" };
+    mount = cluster.process("fuse", "fuse", [], way);
+    mount.start();
+    await mount.ready(60_000);
+  });
+
+  afterEach(async () => {
+    for (const each of opened.splice(0)) await each.close();
+  });
+
+  after(async () => {
+    await mount?.stop();
+    await cluster?.close();
+    await rm(directory, { recursive: true, force: true });
+  });
+
+  const pathOf = (name: string) => join(cluster.config.fuse.mountPoint, name);
+
+  /** Past the kernel's pages: each read comes to the mount as it is made. */
+  async function openDirect(name: string): Promise<FileHandle> {
+    opened.push(await open(pathOf(name), constants.O_RDWR | constants.O_DIRECT));
+    return opened.at(-1)!;
+  }
+
+  async function bytesAt(file: FileHandle, offset: number, length: number): Promise<Buffer> {
+    const { buffer, bytesRead } = await file.read(Buffer.alloc(length), 0, length, offset);
+    return buffer.subarray(0, bytesRead);
+  }
+
+  /** What the mount's process has copied into its memory, by read(2) and its like. */
+  async function copiedBytes(): Promise<number> {
+    const counts = await readFile(`/proc/${String(mount.servers[0]!.pid)}/io`, "utf8");
+    return Number(/^rchar: (\d+)/.exec(counts)![1]);
+  }
+
+  it("hands the kernel a large file without copying it", async () => {
+    const content = randomBytes(8 * mebibyte + 77);
+    await writeFile(pathOf("large"), content);
+    const file = await openDirect("large");
+    const before = await copiedBytes();
+    const step = mebibyte / 8;
+    for (let at = 0; at < content.length; at += step) {
+      assert((await bytesAt(file, at, step)).equals(content.subarray(at, at + step)));
+    }
+    assert((await copiedBytes()) - before < content.length / 4);
+  });
+
+  it("gives the right bytes across blocks, overwrites, holes and the end, committed or not", async () => {
+    const model = Buffer.alloc(4 * mebibyte + 5);
+    await writeFile(pathOf("patched"), "");
+    const file = await openDirect("patched");
+    const check = async () => {
+      for (let at = 0; at < model.length; at += 99_991) {
+        const wanted = model.subarray(at, at + 120_001);
+        assert((await bytesAt(file, at, 120_001)).equals(wanted), `at ${String(at)}`);
+      }
+    };
+    const patch = async (offset: number, length: number) => {
+      const bytes = randomBytes(length);
+      model.set(bytes, offset);
+      await file.write(bytes, 0, length, offset);
+    };
+    await patch(3 * mebibyte, mebibyte + 5);
+    await patch(13, 2 * mebibyte + 500);
+    await file.sync();
+    await check();
+    await patch(mebibyte - 300_001, 700_000);
+    await check();
+    await file.sync();
+    await check();
+  });
+
+  it("fails a read of a container that was cut short, and gives other files as they are", async () => {
+    const containers = join(directory, "worker-1", "mem", "containers");
+    const content = randomBytes(mebibyte);
+    await writeFile(pathOf("whole"), content);
+    const others = new Set(await readdir(containers));
+    await writeFile(pathOf("cut"), content);
+    const [whole, cut] = [await openDirect("whole"), await openDirect("cut")];
+    for (const each of [whole, cut]) await bytesAt(each, 0, 4096);
+    const made = (await readdir(containers)).filter((each) => !others.has(each));
+    for (const each of made) await truncate(join(containers, each), 200_000);
+    await assert.rejects(bytesAt(cut, 150_000, 100_000));
+    assert.deepEqual(await bytesAt(whole, 5, 100), content.subarray(5, 105));
+  });
+});

@@ -1,0 +1,56 @@
+/** Real programs, shortly, on a mount by each transport: `npm run programs` gives them more to do. */
+import { mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { mountBy, Trial } from "../../programs/mounts.ts";
+import { programs } from "../../programs/programs.ts";
+import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+
+const transports = ["kernel", "native"] as const;
+/** By the kernel transport alone: what takes long, and random calls, which soon meet a limit of libfuse 2. */
+const onKernelAlone = ["git", "fio", "lanes", "calls"];
+/** Seconds of those that find what they do by chance. Who waits for the tests at a terminal gets one of each. */
+const longer: Readonly<Record<string, number>> =
+  process.env.CI === "true" ? { calls: 120, appends: 30 } : {};
+
+describe("a mount does as a local disk [needs: fuse] [needs: root] [needs: programs]", function () {
+  this.timeout(180_000 + 1000 * (longer.calls ?? 0));
+  let directory: string;
+  let cluster: LocalCluster;
+  let mounts: readonly ControlledProcess[];
+
+  before(async () => {
+    directory = await mkdtemp(join(tmpdir(), "weir-programs-"));
+    cluster = await LocalCluster.start({
+      ...{ directory, masters: 1, workers: 1, startTimeoutMs: 60_000 },
+      // The locks of a mount that is killed are in the way for so long.
+      overrides: { master: { sessionTimeoutMs: 3000 } },
+      beside: (of) => (mounts = transports.map((transport) => mountBy(transport, of))),
+    });
+  });
+
+  after(async () => {
+    await Promise.all((mounts ?? []).map((each) => each.kill()));
+    for (const transport of transports) {
+      const mountPoint = join(directory, transport);
+      while ((await mountedAt(mountPoint)) !== undefined) await unmount(mountPoint, { lazy: true });
+    }
+    await cluster?.close();
+    await rm(directory, { recursive: true, force: true });
+  });
+
+  for (const [name, program] of Object.entries(programs)) {
+    // It installs some ten thousand files.
+    if (name === "npm") continue;
+    it(`to ${name}: ${program.does}`, async () => {
+      const seconds = longer[name] ?? 1;
+      const trial = new Trial(directory, { seconds, seed: 1, isShort: true });
+      const running = transports.map(async (transport, i) => {
+        if (transport === "native" && onKernelAlone.includes(name)) return;
+        await trial.run(name, program, { transport, process: mounts[i]! });
+      });
+      await Promise.all(running);
+    });
+  }
+});

@@ -1,0 +1,62 @@
+/** A cluster of real processes whose jobs run on a real Slurm. */
+import assert from "node:assert/strict";
+import { chmod, mkdir, rm } from "node:fs/promises";
+import { join } from "node:path";
+import { text } from "node:stream/consumers";
+import { WeirClient } from "../../../src/client/client.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { type LocalCluster, withCluster } from "../../support/local-cluster.ts";
+import { SlurmCluster } from "../../support/servers/slurm-cluster.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
+
+const job = { argv: ["sort", "{in}"], environment: {}, timeoutMs: 60_000, captureStdout: true };
+
+async function withClient(
+  { config }: LocalCluster,
+  use: (client: WeirClient) => Promise<void>,
+): Promise<void> {
+  const client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
+  await use(client).finally(() => client.close());
+}
+
+describe("A cluster with an engine [needs: slurm] [needs: root]", function () {
+  this.timeout(120_000);
+  let slurm: SlurmCluster;
+  before(async () => {
+    slurm = await SlurmCluster.start();
+  });
+  after(() => slurm.stop());
+
+  it("makes a lost output again there", () =>
+    withTempDir(async (directory) => {
+      const own = join(directory, "worker-1");
+      await mkdir(own);
+      for (const path of [directory, own]) await chmod(path, 0o711);
+      const engine = { kind: "slurm", configFile: slurm.configFile };
+      const overrides = {
+        worker: { engine, jobUser: "nobody", jobNetwork: true },
+      };
+      await withCluster({ directory, masters: 1, workers: 1, overrides }, async (cluster) => {
+        await withClient(cluster, async (client) => {
+          await client.writeFile("/in", Buffer.from("b\na\n"), { writeType: "CACHE_THROUGH" });
+          await client.lineages.record({ inputs: ["/in"], outputs: ["/sorted"], job });
+          // What another job reads does not go to the store by itself.
+          await client.lineages.record({ inputs: ["/sorted"], outputs: ["/later"], job });
+          assert.equal(await text(client.readFile("/sorted")), "a\nb\n");
+        });
+
+        const worker = cluster.workers[0]!;
+        await worker.kill();
+        await rm(join(own, "mem"), { recursive: true });
+        worker.start();
+        await worker.ready();
+
+        // Another client, which holds nothing of the file.
+        await withClient(cluster, async (client) => {
+          assert.equal(await text(client.readFile("/sorted")), "a\nb\n");
+        });
+        const jobs = await slurm.ask("squeue", "--noheader", "--states=all", "--format=%u %T");
+        assert.equal(jobs, "nobody COMPLETED\nnobody COMPLETED");
+      });
+    }));
+});

@@ -1,0 +1,111 @@
+/** Commands around stores, on real processes: mounts in layers, looking again, policies, and changes that were given up. */
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { mkdir, mkdtemp, readdir, rm, stat, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { pathToFileURL } from "node:url";
+import { eventually } from "../../support/eventually.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+import { weir, weirJson } from "../support/weir-command.ts";
+
+interface Named {
+  readonly name: string;
+}
+
+interface EffectLine {
+  readonly op: number;
+  readonly path: string;
+}
+
+describe("The commands around stores", function () {
+  this.timeout(120_000);
+  let directory: string;
+  let cluster: LocalCluster;
+  let isBound = false;
+  const stores = ["hot", "cold", "new", "single"] as const;
+  const at = (store: string, ...names: string[]) => join(directory, store, ...names);
+  const uri = (store: string) => `${store}=${pathToFileURL(at(store)).href}`;
+  const ok = async (...args: string[]) => {
+    const { status, stdout, stderr } = await weir(cluster.configPath, ...args);
+    assert.equal(status, 0, `weir ${args.join(" ")}: ${stderr}`);
+    return stdout;
+  };
+  const json = <T>(...args: string[]) => weirJson<T>(cluster.configPath, ...args);
+  const shown = async () => (await json<Named[]>("fs", "ls", "/m")).map(({ name }) => name);
+
+  before(async () => {
+    directory = await mkdtemp(join(tmpdir(), "weir-store-commands-"));
+    for (const store of stores) await mkdir(at(store));
+    await writeFile(at("hot", "first"), "1");
+    cluster = await LocalCluster.start({ directory, masters: 1, workers: 1 });
+    const layers = ["--layer", uri("hot"), "--layer", uri("cold"), "--write", "hot"];
+    await ok("fs", "mount", "/m", ...layers);
+  });
+  after(async () => {
+    await cluster?.close();
+    if (isBound) execFileSync("umount", ["--lazy", at("single")]);
+    await rm(directory, { recursive: true, force: true });
+  });
+
+  it("change a mount in use: its layers, their order, and what it takes", async () => {
+    assert.deepEqual(await shown(), ["first"]);
+    await writeFile(at("new", "first"), "another one");
+    await ok("fs", "update-mount", "/m", "--add-layer", uri("new"), "--order", "new,hot,cold");
+    assert.match(await ok("fs", "mounts"), /union:\/\/new\+hot\+cold/);
+    await ok("fs", "update-mount", "/m", "--remove-layer", "new", "--read-only");
+    assert.deepEqual(await readdir(at("new")), ["first"]);
+    const refused = await weir(cluster.configPath, "fs", "mkdir", "/m/d");
+    assert.deepEqual([refused.status, /is read-only/.test(refused.stderr)], [7, true]);
+    await ok("fs", "update-mount", "/m", "--read-write");
+    await ok("fs", "mkdir", "/m/d");
+  });
+
+  it("look again at a store when they are told to, where it is never asked by itself", async () => {
+    await ok("fs", "sync-interval", "/m", "never");
+    assert.match(await ok("fs", "sync-interval", "/m"), /never .*set on \/m/);
+    await shown();
+    await writeFile(at("hot", "second"), "22");
+    assert.equal((await shown()).includes("second"), false);
+    assert.match(await ok("fs", "sync", "--recursive", "/m"), /1 added, 0 changed, 0 removed/);
+    assert.equal((await shown()).includes("second"), true);
+  });
+
+  it("set, list and forget policies of paths and of data", async () => {
+    await ok("path", "set", "/m", "--pin", "MEM", "--bytes", "1MiB", "--inodes", "100");
+    await ok("path", "owner", "/m", "--uid", "7", "--umask", "007");
+    for (const args of [["get", "/m"], ["ls"]]) {
+      assert.match(await ok("path", "quota", ...args), /\/m +1\.05 MB .* 100 /);
+    }
+    const rule = ["--from", "hot", "--to", "cold", "--older-than", "30d", "--every", "1d"];
+    await ok("policy", "set", "cool", "/m", ...rule);
+    assert.match(await ok("policy", "ls"), /cool +\/m +move hot → cold, older than 30 d +1 d/);
+    await ok("policy", "delete", "cool");
+    assert.deepEqual(await json("policy", "ls"), []);
+    assert.deepEqual(await json("tree", "ls"), []);
+    assert.match(await ok("fs", "df"), /^tiers .*\n(.*\n)*not persisted/);
+  });
+
+  it("try again, or forget, what a store refused for good [needs: root]", async () => {
+    const givenUp = () => json<EffectLine[]>("fs", "effects", "--failed");
+    const names = ["kept", "dropped"];
+    for (const name of names) await writeFile(at("single", name), name);
+    const mode = async (name: string) => (await stat(at("single", name))).mode & 0o777;
+    const unseen = await mode("dropped");
+    execFileSync("mount", ["--bind", at("single"), at("single")]);
+    isBound = true;
+    await ok("fs", "mount", "/s", pathToFileURL(at("single")).href);
+    await ok("fs", "sync-interval", "/s", "never");
+    await ok("fs", "ls", "/s");
+    execFileSync("mount", ["-o", "remount,bind,ro", at("single")]);
+    for (const name of names) await ok("fs", "chmod", "600", `/s/${name}`);
+    const isGivenUp = async () => (await givenUp()).length === 2;
+    await eventually("both to be given up, after growing pauses", isGivenUp, 60_000);
+    const dropped = (await givenUp()).find(({ path }) => path.endsWith("dropped"))!;
+    await ok("fs", "effects-discard", String(dropped.op));
+    execFileSync("mount", ["-o", "remount,bind,rw", at("single")]);
+    await ok("fs", "effects-retry", "--all");
+    await eventually("the other one to get its mode", async () => (await mode("kept")) === 0o600);
+    assert.deepEqual([await givenUp(), await mode("dropped")], [[], unseen]);
+  });
+});

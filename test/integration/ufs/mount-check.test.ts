@@ -1,0 +1,95 @@
+/** Mounting stores that are there and stores that are not, on real processes. */
+import assert from "node:assert/strict";
+import { mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { WeirClient } from "../../../src/client/client.ts";
+import { type ErrorCode, WeirError } from "../../../src/lib/errors.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { eventually } from "../../support/eventually.ts";
+import { freePorts } from "../../support/free-ports.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+import { serveDirectory } from "../../support/servers/static-server.ts";
+import { WebHdfsServer } from "../../support/servers/webhdfs-server.ts";
+
+describe("Mounting a store", function () {
+  this.timeout(120_000);
+  let directory: string;
+  let cluster: LocalCluster;
+  let client: WeirClient;
+
+  before(async () => {
+    directory = await mkdtemp(join(tmpdir(), "weir-mount-"));
+    cluster = await LocalCluster.start({
+      directory,
+      masters: 1,
+      workers: 1,
+      startTimeoutMs: 60_000,
+    });
+    const { config } = cluster;
+    client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
+  });
+  after(async () => {
+    await client?.close();
+    await cluster?.close();
+    await rm(directory, { recursive: true, force: true });
+  });
+
+  it("is refused with the store's own error when it could not be read, and leaves nothing", async () => {
+    const [port] = await freePorts(1);
+    const keys = { accessKey: "a", secretKey: "b" };
+    const refused = async (
+      uri: string,
+      code: ErrorCode,
+      message: RegExp,
+      options: Record<string, string> = {},
+    ) =>
+      assert.rejects(client.mounts.add("/m", uri, { options }), (thrown) => {
+        assert(thrown instanceof WeirError);
+        assert.equal(thrown.code, code, thrown.message);
+        assert.match(thrown.message, message);
+        return true;
+      });
+    await refused("ftp://x", "InvalidArgument", /^Cannot mount "ftp:.* wanted file:/);
+    await refused("file:///no/such", "NotFound", /there is nothing at "\/no\/such"/);
+    await refused("s3://bucket/x", "Unavailable", /s3:\/\/bucket\/x.*ECONNREFUSED/, {
+      endpoint: `http://127.0.0.1:${port}`,
+      ...keys,
+    });
+    await refused("s3://bucket", "InvalidArgument", /"colour" is no option/, { colour: "red" });
+    await assert.rejects(client.stat("/m"), /no such|not/i);
+    await mkdir(join(directory, "store"));
+    await client.mounts.add("/m", `file://${join(directory, "store")}`);
+    assert.equal((await client.stat("/m")).mountPoint, true);
+  });
+
+  it("brings what a web server has, to read only, and what lies in HDFS, to be written too", async () => {
+    const [pages, hdfs] = [join(directory, "pages"), join(directory, "hdfs")];
+    await Promise.all([mkdir(pages), mkdir(join(hdfs, "data"), { recursive: true })]);
+    await writeFile(join(pages, "a b.txt"), "from the web");
+    const [server, namenode] = [await serveDirectory(pages), await WebHdfsServer.start(hdfs)];
+    try {
+      await assert.rejects(client.mounts.add("/web", server.url), /only be read.*--read-only/);
+      await client.mounts.add("/web", server.url, { readOnly: true });
+      const { uri } = (await client.mounts.all()).find(({ path }) => path === "/web")!;
+      assert.equal(uri, server.url);
+      await assert.rejects(client.mounts.update("/web", { readOnly: false }), /only be read/);
+      await client.mounts.add("/hdfs", `webhdfs://${namenode.host}/data`, {
+        options: { user: "hdfs" },
+      });
+      const found = client.readFile("/web/a b.txt");
+      await client.writeFile("/hdfs/copy", found, { writeType: "CACHE_THROUGH" });
+      assert.equal(await readFile(join(hdfs, "data/copy"), "utf8"), "from the web");
+      await client.mkdir("/hdfs/d");
+      await client.rename("/hdfs/copy", "/hdfs/d/moved");
+      await client.copies.persist("/hdfs");
+      await eventually("the store to have it moved", async () => {
+        const [mount] = (await client.mounts.all()).filter(({ path }) => path === "/hdfs");
+        return mount?.pendingOps === 0;
+      });
+      assert.equal(await readFile(join(hdfs, "data/d/moved"), "utf8"), "from the web");
+    } finally {
+      await Promise.all([server.close(), namenode.close()]);
+    }
+  });
+});

@@ -1,0 +1,300 @@
+/** When the UFS gets a file, and when Weir looks at the UFS first; through both FUSE transports. */
+import assert from "node:assert/strict";
+import { execFile, spawn } from "node:child_process";
+import { once } from "node:events";
+import * as fs from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { text as readText } from "node:stream/consumers";
+import { promisify } from "node:util";
+import { WeirClient } from "../../../src/client/client.ts";
+import type { SessionTicket } from "../../../src/client/session.ts";
+import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { eventually } from "../../support/eventually.ts";
+import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+import { weir } from "../support/weir-command.ts";
+
+const transports = ["kernel", "native"] as const;
+
+describe("write-back timing and revalidation [needs: fuse]", function () {
+  this.timeout(120_000);
+  let directory: string;
+  let cluster: LocalCluster;
+  let mounts: ControlledProcess[] = [];
+  let client: WeirClient;
+  let testCount = 0;
+
+  const connect = () =>
+    WeirClient.connect({ config: cluster.config, logger: silentLogger, name: "test" });
+  /** Each test has a directory that was created in the UFS, with the file `f` in it. */
+  const inWeir = (name = "") => join(`/${testCount}`, name);
+  const inUfs = (name = "") => join(directory, "root", inWeir(name));
+  const read = (name: string) => readText(client.readFile(inWeir(name)));
+
+  /** Returns the files of the UFS once nothing is queued. */
+  async function stored(): Promise<Record<string, string>> {
+    await eventually("write-back", async () => (await client.effects.count()) === 0 || undefined);
+    const files: Record<string, string> = {};
+    for (const name of await fs.readdir(inUfs())) {
+      if (name.startsWith(".weir-tmp-")) continue;
+      files[name.replace(/-\d+$/, "")] = await fs.readFile(inUfs(name), "utf8").catch(() => "?");
+    }
+    return files;
+  }
+  /** For content that depends on RELEASE, which follows close(2). */
+  const untilStored = (name: string, text: string) =>
+    eventually(`"${text}" in ${name}`, async () => (await stored())[name] === text || undefined);
+
+  before(async () => {
+    directory = await fs.mkdtemp(join(tmpdir(), "weir-timing-"));
+    const overrides = { master: { writeBackDelayMs: 600_000 } };
+    cluster = await LocalCluster.start({ directory, masters: 1, workers: 1, overrides });
+    mounts = transports.map((transport) =>
+      cluster.process(`fuse-${transport}`, "fuse", [], {
+        WEIR_FUSE_TRANSPORT: transport,
+        WEIR_FUSE_MOUNT_POINT: join(directory, transport),
+      }),
+    );
+    for (const mount of mounts) mount.start();
+    for (const mount of mounts) await mount.ready(60_000);
+    client = await connect();
+  });
+  beforeEach(async () => {
+    testCount++;
+    await fs.mkdir(inUfs());
+    await fs.writeFile(inUfs("f"), "old");
+    await client.sync(inWeir());
+  });
+  after(async () => {
+    await client?.close();
+    for (const mount of mounts) await mount.stop();
+    for (const path of transports.map((each) => join(directory, each))) {
+      if ((await mountedAt(path)) !== undefined) await unmount(path, { lazy: true });
+    }
+    await cluster?.close();
+    await fs.rm(directory, { recursive: true, force: true });
+  });
+
+  for (const [place, transport] of transports.entries()) {
+    describe(transport, () => {
+      const mounted = (name = "") => join(directory, transport, inWeir(name));
+      const run = (script: string) =>
+        promisify(execFile)("bash", ["-ec", script], { cwd: mounted() });
+
+      /** Runs a script, and calls `check` where it says `pause`. */
+      async function pausing(script: string, check: () => Promise<void>): Promise<void> {
+        const text = `exec 9>&1; pause() { echo >&9; read || :; }; ${script}`;
+        const shell = spawn("bash", ["-ec", text], { cwd: mounted() });
+        const exited = once(shell, "exit");
+        await once(shell.stdout, "data");
+        await check().finally(() => shell.stdin.end());
+        assert.deepEqual(await exited, [0, null]);
+      }
+      const holdsOld = async () => assert.deepEqual(await stored(), { f: "old" });
+
+      it("stores nothing at the FLUSH of dup2, and stores empty files at the last close", async () => {
+        await pausing("pause >f 2>g", holdsOld);
+        await untilStored("f", "");
+        await untilStored("g", "");
+      });
+
+      it("gives an empty file a new mtime at O_TRUNC", async () => {
+        await fs.writeFile(inUfs("stamp"), "");
+        await fs.utimes(inUfs("stamp"), 5, 5);
+        await client.sync(inWeir());
+        await run(": >stamp");
+        await stored();
+        for (const path of [mounted("stamp"), inUfs("stamp")]) {
+          assert.notEqual((await fs.stat(path)).mtimeMs, 5000, path);
+        }
+      });
+
+      it("keeps the old object while children close the descriptor", async () => {
+        await pausing("{ env printf a; pause; env printf b; } >f", async () => {
+          assert.equal(await read("f"), "a");
+          await holdsOld();
+        });
+        await untilStored("f", "ab");
+      });
+
+      it("replaces the object at fsync after ftruncate", async () => {
+        const file = await fs.open(mounted("f"), "r+");
+        await file.truncate(0);
+        await file.write("new");
+        await holdsOld();
+        await file.sync();
+        assert.deepEqual(await stored(), { f: "new" });
+        await file.close();
+      });
+
+      it("follows rename, link and chmod during an overwrite", async () => {
+        await pausing(
+          "{ printf a; mv f g; ln g h; chmod 600 g; pause; printf b; } >f",
+          async () => {
+            assert.deepEqual(await stored(), { g: "old" });
+          },
+        );
+        await untilStored("g", "ab");
+        assert.deepEqual(await stored(), { g: "ab", h: "ab" });
+      });
+
+      it("keeps the target of a rename until the open source is closed", async () => {
+        await pausing("{ mv tmp f; env printf a; pause; printf b; } >tmp", holdsOld);
+        await untilStored("f", "ab");
+        assert.deepEqual(await stored(), { f: "ab" });
+      });
+
+      it("replaces the target of a rename by a source that is synced and still open", async () => {
+        const file = await fs.open(mounted("tmp"), "w");
+        await file.write("new");
+        await file.sync();
+        await fs.rename(mounted("tmp"), mounted("f"));
+        assert.deepEqual(await stored(), { f: "new" });
+        await file.close();
+      });
+
+      it("has a write-through overwrite in the UFS when close returns", async () => {
+        await client.writeFile(inWeir("f2"), Buffer.from("old"), { writeType: "CACHE_THROUGH" });
+        // Only the kernel transport can tell a child's close from the last one.
+        const [early, late] = transport === "kernel" ? ["a", "b"] : ["", "ab"];
+        await pausing(`{ env printf '${early}'; pause; printf ${late}; } >f2`, async () => {
+          assert.equal((await stored())["f2"], "old");
+        });
+        assert.equal(await fs.readFile(inUfs("f2"), "utf8"), "ab");
+      });
+
+      it("restores the old content after a failed write", async () => {
+        await client.policies.set(inWeir(), { quota: { bytes: 1000, inodes: undefined } });
+        await assert.rejects(run("{ env printf a; head -c 5000 /dev/zero; } >f"));
+        await holdsOld();
+        assert.equal(await fs.readFile(mounted("f"), "utf8"), "old");
+        await run("printf +new >>f");
+        assert.deepEqual(await stored(), { f: "old+new" });
+      });
+
+      it("sees outside changes before it appends", async () => {
+        await run("printf x >gone; cat f; ! test -e added");
+        await stored();
+        await fs.rm(inUfs("gone"));
+        for (const name of ["f", "added"]) await fs.writeFile(inUfs(name), "theirs");
+        await run("for name in f added gone; do printf +mine >>$name; done");
+        assert.deepEqual(await stored(), { f: "theirs+mine", added: "theirs+mine", gone: "+mine" });
+      });
+
+      it("sees an outside name before it creates one", async () => {
+        const makers = {
+          file: (path: string) => fs.writeFile(path, "mine", { flag: "wx" }),
+          directory: (path: string) => fs.mkdir(path),
+          link: (path: string) => fs.link(mounted("f"), path),
+          symlink: (path: string) => fs.symlink("f", path),
+        };
+        for (const [name, make] of Object.entries(makers)) {
+          await fs.writeFile(inUfs(name), "theirs");
+          await assert.rejects(make(mounted(name)), { code: "EEXIST" });
+        }
+        await fs.mkdir(inUfs("outside"));
+        await run("mkdir -p outside");
+      });
+
+      it("keeps both versions when the mount stops during an overwrite", async () => {
+        await pausing("exec 3>f; printf part >&3; pause", async () => {
+          await mounts[place]!.stop();
+        });
+        assert.deepEqual(await stored(), { f: "old", "f.partial": "part" });
+        assert.equal(await read("f"), "old");
+      });
+    });
+  }
+
+  it("restores the old content when the source of writeFile fails", async () => {
+    function* failing() {
+      yield Buffer.from("part");
+      throw new Error("source failed");
+    }
+    await assert.rejects(client.writeFile(inWeir("f"), failing()), /source failed/);
+    assert.equal(await read("f"), "old");
+    assert.deepEqual(await stored(), { f: "old" });
+  });
+
+  it("refuses to persist an unfinished overwrite, and keeps both versions when its session ends", async () => {
+    const writer = await connect();
+    const file = await writer.open(inWeir("f"), "r+");
+    await file.truncate(0);
+    await file.write(0, Buffer.from("part"));
+    // Recalls the lease.
+    await client.writeFile(inWeir("f"), Buffer.from("+other"), { append: true });
+    await client.rename(inWeir("f"), inWeir("g"));
+    await client.setAttributes(inWeir("g"), { mode: 0o600 });
+    await assert.rejects(client.copies.persist(inWeir(), { wait: true }), { code: "Busy" });
+    assert.deepEqual(await stored(), { g: "old" });
+    await writer.close();
+    assert.deepEqual(await stored(), { g: "old", "g.partial": "part+other" });
+    await client.writeFile(inWeir("g"), Buffer.from("+new"), { append: true });
+    assert.deepEqual(await stored(), { g: "old+new", "g.partial": "part+other" });
+  });
+
+  it("fails the writes of an overwrite whose session has expired", async () => {
+    const tickets: SessionTicket[] = [];
+    const writer = await WeirClient.connect({
+      ...{ config: cluster.config, logger: silentLogger, name: "test" },
+      onSession: (ticket) => tickets.push(ticket),
+    });
+    const file = await writer.open(inWeir("f"), "r+");
+    await file.truncate(0);
+    await file.flush();
+    await client.endSession({ session: tickets[0]!.session, clientName: "test" });
+    await assert.rejects(file.write(0, Buffer.from("X")), { code: "SessionExpired" });
+    await assert.rejects(file.close(), { code: "SessionExpired" });
+    await writer.close();
+    assert.equal(await read("f"), "old");
+    assert.deepEqual(await stored(), { f: "old" });
+  });
+
+  it("holds a burst of appends back until persist or unmount", async () => {
+    const ufs = join(directory, "other");
+    await fs.mkdir(ufs);
+    await client.mounts.add("/other", `file://${ufs}`);
+    const append = () => client.writeFile("/other/log", Buffer.from("x"), { append: true });
+    const size = async () => (await fs.stat(join(ufs, "log"))).size;
+    await append();
+    await eventually("the first upload", () => size().catch(() => undefined));
+    for (let i = 0; i < 20; i++) await append();
+    assert.equal(await size(), 1);
+    await client.copies.persist("/other/log");
+    await eventually("the second upload", async () => (await size()) === 21 || undefined);
+    await append();
+    await client.mounts.remove("/other");
+    assert.equal(await size(), 22);
+  });
+
+  it("revalidates the target of a rename, but no new name in a directory of its own", async () => {
+    await fs.writeFile(inUfs("g"), "theirs");
+    const renamed = client.rename(inWeir("f"), inWeir("g"), { noReplace: true });
+    await assert.rejects(renamed, { code: "AlreadyExists" });
+    await client.mkdir(inWeir("own"));
+    await stored();
+    await fs.mkdir(inUfs("own/unseen"));
+    await client.mkdir(inWeir("own/unseen"));
+  });
+
+  it("reverts a lost overwrite to the version in the UFS", async () => {
+    await client.writeFile(inWeir("f"), Buffer.from("stored"));
+    await stored();
+    // The second change of a burst is held back.
+    await client.writeFile(inWeir("f"), Buffer.from("lost"));
+    await cluster.replaceWorkers();
+    assert.equal((await weir(cluster.configPath, "fs", "revert", inWeir("f"))).status, 0);
+    assert.equal(await read("f"), "stored");
+    const conflicts = await client.effects.conflicts();
+    await client.remove(conflicts.find(({ path }) => path.startsWith(inWeir("f.partial-")))!.path);
+    assert.deepEqual(await stored(), { f: "stored" });
+  });
+
+  describe("without a worker", () => {
+    it("still creates names", async () => {
+      await cluster.workers[0]!.kill();
+      for (let i = 0; i < 30; i++) await client.mkdir(inWeir(`d${i}`));
+    });
+  });
+});

@@ -1,0 +1,205 @@
+/**
+ * Stores, while those who change them are killed and stopped at each step of their work: they end up as clients were told, byte
+ * for byte. A failure says its seed: `EFFECTS_SEED=N` gives the same faults, and changes that begin alike.
+ */
+import assert from "node:assert/strict";
+import { mkdir, mkdtemp, readdir, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { pathToFileURL } from "node:url";
+import { CreateBucketCommand, S3Client } from "@aws-sdk/client-s3";
+import { WeirClient } from "../../../src/client/client.ts";
+import { seededRandom } from "../../../src/lib/clock.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { temporaryPrefix, unlinkedDirectory } from "../../../src/lib/reserved-names.ts";
+import { openUfs } from "../../../src/ufs/open.ts";
+import { eventually } from "../../support/eventually.ts";
+import { damageIn } from "../../support/fsck.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+import { s3Server } from "../../support/servers/s3-server.ts";
+import { isChange, S3Tap } from "../../support/servers/s3-tap.ts";
+import { gatedEnvironment, GateServer, StoreGate } from "../../support/store-gate.ts";
+import { namespaceTree, storeTree, toldTree } from "../support/shown-tree.ts";
+import {
+  type Fault,
+  faultsOf,
+  impatience,
+  type Moments,
+  StoreFaults,
+  steps,
+  victims,
+} from "../support/ufs-faults.ts";
+import { TreeWorkload } from "../support/tree-workload.ts";
+
+const seed = Number(process.env["EFFECTS_SEED"] ?? Date.now() % 1_000_000);
+/** Changes of each client before a fault, and again while that is healed. */
+const changesAtOnce = 6;
+
+interface Told {
+  readonly gate: StoreGate;
+  readonly moments: Moments;
+  readonly stopWorker?: (place: number) => void;
+  readonly faults: readonly Fault[];
+  /** Where the store is mounted: "" for the root. */
+  readonly at: string;
+  readonly store: Parameters<typeof openUfs>[0];
+  readonly hasModes: boolean;
+}
+
+/** Two clients change a store, each a tree of its own, while the faults come; then all of them must be told the truth. */
+async function keepsItsWord(cluster: LocalCluster, client: WeirClient, told: Told): Promise<void> {
+  const { gate, moments, stopWorker, at, hasModes } = told;
+  const faults = new StoreFaults({ cluster, client, gate, moments, stopWorker });
+  const workloads = ["x", "y"].map(
+    (name, i) => new TreeWorkload(client, seededRandom(2 * seed + i), `${at}/${name}`),
+  );
+  const act = (isOver: () => boolean) =>
+    Promise.all(
+      workloads.map(async (each) => {
+        for (let i = 0; i < changesAtOnce || !isOver(); i++) await each.act();
+      }),
+    );
+  let fault: Fault | undefined;
+  try {
+    for (const { root } of workloads) await client.mkdir(root);
+    for (fault of told.faults) {
+      // Whatever touches a quiet store next is the beginning of an effect.
+      if (fault.step === "handed over") await faults.quiet();
+      let isReached = false;
+      const reached = faults.reach(fault.step).finally(() => (isReached = true));
+      await act(() => isReached);
+      const call = await reached;
+      for (const each of workloads) await each.disturb(`${at}/${call.paths.at(-1)!}`);
+      await Promise.all([faults.inflict(fault, call), act(() => true)]);
+    }
+    fault = undefined;
+    await faults.quiet();
+    const store = await openUfs(told.store);
+    for (const { root, tree } of workloads) {
+      const wanted = toldTree(tree, hasModes);
+      assert.deepEqual(toldTree(await namespaceTree(client, root), hasModes), wanted);
+      const stored = await storeTree(store, root.slice(at.length + 1), at);
+      assert.deepEqual(toldTree(stored, hasModes), wanted);
+    }
+    await store.close();
+    const { added, changed, removed, kept, failed } = await client.sync(at === "" ? "/" : at, {
+      recursive: true,
+    });
+    assert.deepEqual([added, changed, removed, kept, failed], [0, 0, 0, 0, 0], "a sync");
+    for (const master of client.masters.each) assert.deepEqual(await damageIn(master), []);
+  } catch (cause) {
+    const during = fault === undefined ? "afterwards" : `during ${JSON.stringify(fault)}`;
+    const last = workloads.map(({ done }) => done.slice(-15).join("\n")).join("\n\n");
+    const message = `with EFFECTS_SEED=${String(seed)}, ${during}: ${String(cause)}\n\n${last}`;
+    throw new Error(message, { cause });
+  }
+}
+
+describe("Whoever dies at whatever step of a change of a store", function () {
+  this.timeout(300_000);
+  let directory: string;
+  let gate: StoreGate;
+  let cluster: LocalCluster | undefined;
+  let client: WeirClient | undefined;
+  let closing: (() => Promise<void>)[];
+
+  beforeEach(async () => {
+    directory = await mkdtemp(join(tmpdir(), "weir-effects-"));
+    gate = new StoreGate();
+    closing = [];
+  });
+  afterEach(async () => {
+    gate.open();
+    await client?.close();
+    await cluster?.close();
+    for (const close of closing) await close();
+    await rm(directory, { recursive: true, force: true });
+    cluster = client = undefined;
+  });
+
+  const start = async (workerEnvironment: (worker: number) => Record<string, string>) => {
+    const environmentOf = (name: string) => {
+      const place = ["worker-1", "worker-2"].indexOf(name);
+      return place < 0 ? {} : workerEnvironment(place);
+    };
+    cluster = await LocalCluster.start({ directory, overrides: impatience, environmentOf });
+    const { config } = cluster;
+    client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
+    return { cluster, client };
+  };
+
+  it("a local directory has what clients were told, and nothing that they deleted", async () => {
+    const root = join(directory, "root");
+    const server = await GateServer.start(gate);
+    closing.push(() => server.close());
+    const { cluster, client } = await start(await gatedEnvironment(directory, server, root));
+    const isOurs = (path: string) => path.includes(temporaryPrefix);
+    await keepsItsWord(cluster, client, {
+      gate,
+      stopWorker: (place) => server.stop(place),
+      moments: {
+        "handed over": ({ call }) => call === "open",
+        executing: ({ call }) => call === "create" || call === "link",
+        executed: ({ call, paths }) => call !== "open" && !paths.every(isOurs) && call !== "link",
+      },
+      faults: faultsOf(
+        seededRandom(seed),
+        steps.flatMap((step) => victims.map((each) => ({ step, victims: each }))),
+      ),
+      at: "",
+      store: { uri: pathToFileURL(root).href, readOnly: true, options: {} },
+      hasModes: true,
+    });
+    await eventually("what was unlinked to go", async () => {
+      const aside = await readdir(join(root, unlinkedDirectory)).catch(() => []);
+      return aside.length === 0;
+    });
+  });
+
+  it("so has a bucket [needs: s3]", async () => {
+    const { endpoint, accessKey, secretKey } = await s3Server();
+    const bucket = "weir-effects";
+    const direct = new S3Client({
+      endpoint,
+      region: "us-east-1",
+      forcePathStyle: true,
+      credentials: { accessKeyId: accessKey, secretAccessKey: secretKey },
+    });
+    await direct.send(new CreateBucketCommand({ Bucket: bucket }));
+    direct.destroy();
+    // Each worker has an address of its own for the server, so that one knows who calls.
+    const taps = await Promise.all([0, 1].map(() => S3Tap.start(endpoint)));
+    for (const [worker, tap] of taps.entries()) {
+      closing.push(() => tap.close());
+      const meet = async (isDone: boolean, of: Parameters<typeof tap.afterCall>[0]) => {
+        const call = of.copiedFrom === undefined ? of.method : "COPY";
+        const paths = [of.path.slice(bucket.length + 2)];
+        if (isChange(of)) await gate.meet({ worker, isDone, call, paths });
+      };
+      tap.beforeCall = (of) => meet(false, of).then(() => true);
+      tap.afterCall = (of) => meet(true, of);
+    }
+    const { cluster, client } = await start((worker) => ({
+      AWS_ENDPOINT_URL_S3: taps[worker]!.endpoint,
+    }));
+    const options = { accessKey, secretKey, pathStyle: "true" };
+    await mkdir(join(directory, "root"), { recursive: true });
+    await client.mounts.add("/s", `s3://${bucket}`, { options });
+    const random = seededRandom(seed + 1);
+    await keepsItsWord(cluster, client, {
+      gate,
+      moments: {
+        "handed over": ({ isDone }) => !isDone,
+        executing: ({ isDone, call }) => isDone && call === "COPY",
+        executed: ({ isDone, call }) => isDone && call !== "COPY",
+      },
+      faults: faultsOf(
+        random,
+        steps.map((step) => ({ step, victims: victims[random.below(victims.length)]! })),
+      ),
+      at: "/s",
+      store: { uri: `s3://${bucket}`, readOnly: true, options: { ...options, endpoint } },
+      hasModes: false,
+    });
+  });
+});

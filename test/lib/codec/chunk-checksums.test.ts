@@ -1,0 +1,35 @@
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { crc32 } from "node:zlib";
+import {
+  rememberUnitSums,
+  sumOf,
+  unitBytes,
+  unitSumsOf,
+} from "../../../src/lib/codec/chunk-checksums.ts";
+
+describe("sums of units", () => {
+  it("make up the crc32 of all bytes, of any length", () => {
+    for (const length of [0, 1, unitBytes - 1, unitBytes, unitBytes + 1, 7 * unitBytes, 500_000]) {
+      const bytes = randomBytes(length);
+      const sums = unitSumsOf(bytes);
+      assert.equal(sums.length, Math.ceil(length / unitBytes));
+      rememberUnitSums(bytes, sums);
+      assert.equal(sumOf(bytes), crc32(bytes), `${String(length)} bytes`);
+    }
+  });
+
+  it("are taken from who knows them", () => {
+    const [bytes, others] = [randomBytes(3 * unitBytes), randomBytes(3 * unitBytes)];
+    rememberUnitSums(bytes, unitSumsOf(others));
+    assert.equal(sumOf(bytes), crc32(others));
+  });
+
+  it("are not taken for those of other bytes that come in the same buffer", () => {
+    const buffer = randomBytes(2 * unitBytes);
+    const before = [sumOf(buffer), ...unitSumsOf(buffer)];
+    buffer.fill(7);
+    assert.notDeepEqual([sumOf(buffer), ...unitSumsOf(buffer)], before);
+    assert.equal(sumOf(buffer), crc32(buffer));
+  });
+});

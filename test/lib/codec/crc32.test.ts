@@ -1,0 +1,32 @@
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { crc32 as zlibs } from "node:zlib";
+import { crc32, crc32c, portableCrc32c } from "../../../src/lib/codec/crc32.ts";
+
+describe("sums of bytes", () => {
+  it("are those of the specifications", () => {
+    const digits = Buffer.from("123456789");
+    assert.equal(crc32(digits), 0xcbf43926);
+    for (const sum of [crc32c, portableCrc32c]) {
+      assert.equal(sum(digits), 0xe3069283);
+      assert.equal(sum(new Uint8Array(32)), 0x8a9136aa);
+      assert.equal(sum(digits.subarray(4), sum(digits.subarray(0, 4))), 0xe3069283);
+    }
+  });
+
+  it("are zlib's for any length and place in memory, also of bytes in pieces", () => {
+    const memory = randomBytes(70_000);
+    for (const length of [0, 1, 511, 512, 513, 4096, 65_537]) {
+      for (const start of [0, 1, 7]) {
+        const bytes = new Uint8Array(memory.buffer, memory.byteOffset + start, length);
+        assert.equal(
+          crc32(bytes),
+          zlibs(bytes),
+          `${String(length)} bytes from ${String(start)} on`,
+        );
+        const cut = Math.floor(length / 3);
+        assert.equal(crc32(bytes.subarray(cut), crc32(bytes.subarray(0, cut))), crc32(bytes));
+      }
+    }
+  });
+});

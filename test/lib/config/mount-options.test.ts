@@ -1,0 +1,65 @@
+import assert from "node:assert/strict";
+import { loadConfig } from "../../../src/lib/config/config.ts";
+import { settingsOfMasters, settingsOfOptions } from "../../../src/lib/config/mount-options.ts";
+
+const configOf = (options: string) => loadConfig({ flags: settingsOfOptions(options) });
+
+describe("options of a mount", () => {
+  it("are values of the configuration, the later ones before the earlier", () => {
+    const { fuse, client } = configOf(
+      'rw,ro,allow_other,subdir="/a,b",uid=1000,gid=0,cache=0.5,passthrough=off,locks=mount,write_type=THROUGH,read_type=NO_CACHE,noexec',
+    );
+    assert.deepEqual(
+      [fuse.readOnly, fuse.allowOther, fuse.subdirectory, fuse.uid, fuse.gid, fuse.kernelCacheMs],
+      [true, true, "/a,b", 1000, 0, 500],
+    );
+    assert.deepEqual([fuse.passthrough, fuse.locks, fuse.noExec], ["off", "mount", true]);
+    assert.deepEqual([client.writeType, client.readType], ["THROUGH", "NO_CACHE"]);
+  });
+
+  it("give the sizes of caches, that of bytes in MiB", () => {
+    const { client } = configOf("cache_entries=5000,read_ahead=0.5");
+    assert.deepEqual([client.cacheEntries, client.readAheadBytes], [5000, 512 * 1024]);
+    assert.throws(() => configOf("cache_entries=many"), /client\.cacheEntries/);
+  });
+
+  it("may be those that /etc/fstab has for others, which mean nothing here", () => {
+    const others =
+      "defaults,_netdev,nofail,noauto,x-systemd.automount,comment=ours,nosuid,user=ann";
+    assert.deepEqual(settingsOfOptions(others), {});
+  });
+
+  it("are refused by name with those that there are, unless one is to be sloppy", () => {
+    for (const wrong of ["sync", "ro=1", "uid", "constructor", "subdirs=/a"]) {
+      assert.throws(
+        () => settingsOfOptions(`rw,${wrong}`),
+        new RegExp(
+          `^WeirError: Cannot mount with the option "${wrong}": .*allow_other, .*subdir=…`,
+        ),
+      );
+      assert.deepEqual(settingsOfOptions(`ro,${wrong}`, true), { "fuse.readOnly": true });
+    }
+    assert.throws(() => configOf("nats=nats://me:secret@host"), /put nats.urls in the config/);
+    assert.throws(() => configOf("uid=ann"), /"fuse.uid" is "ann"/);
+    assert.throws(() => configOf("write_type=FAST"), /"client.writeType" is "FAST".*MUST_CACHE/);
+  });
+});
+
+describe("masters as the source of a mount", () => {
+  it("are all that is said of a cluster, with a nats-server beside each", () => {
+    const { masters, nats } = loadConfig({ flags: settingsOfMasters("a:7,b,[::1]:8") });
+    assert.deepEqual(
+      masters.map(({ host, rpcPort }) => [host, rpcPort]),
+      [
+        ["a", 7],
+        ["b", 19998],
+        ["::1", 8],
+      ],
+    );
+    assert.deepEqual(nats.urls, ["nats://a:4222", "nats://b:4222", "nats://[::1]:4222"]);
+  });
+
+  it("are told from a mistyped path", () => {
+    assert.throws(() => settingsOfMasters("a/b"), /wanted a configuration file or masters/);
+  });
+});

@@ -1,0 +1,99 @@
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { writeSync } from "node:fs";
+import { join } from "node:path";
+import { Buffers } from "../../../src/fuse/kernel/buffers.ts";
+import { hasCode } from "../../../src/lib/errors.ts";
+import { fill } from "../../../src/worker/storage/block-reader.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
+import { DiskCalls } from "../../../src/lib/os/disk-calls.ts";
+import { openGuarded, type TierFile, untilFree } from "../../../src/lib/os/guarded-file.ts";
+
+/** A call whose end is up to the test. */
+function gate() {
+  let open: (value: number) => void = () => undefined;
+  const opened = new Promise<number>((resolve) => {
+    open = resolve;
+  });
+  return { open, call: () => opened };
+}
+
+const hangs = (call: Promise<unknown>) =>
+  assert.rejects(call, (error) => hasCode(error, "Unavailable"));
+
+describe("calls to a disk", () => {
+  it("are few at once, also those that wait for each other", async () => {
+    const calls = new DiskCalls("/d", { callMs: 60_000, mostAtOnce: 2 });
+    let [now, most] = [0, 0];
+    const call = async () => {
+      most = Math.max(most, ++now);
+      await new Promise(setImmediate);
+      now--;
+    };
+    await Promise.all(Array.from({ length: 20 }, () => calls.run(call)));
+    assert.equal(most, 2);
+  });
+
+  it("all end when one hangs, and none begins until all of them came back", async () => {
+    const calls = new DiskCalls("/d", { callMs: 30, mostAtOnce: 2 });
+    const [first, second] = [gate(), gate()];
+    let begun = 0;
+    const late: number[] = [];
+    const next = () => calls.run(() => Promise.resolve(++begun));
+    await Promise.all([
+      hangs(calls.run(first.call, { discard: (value) => late.push(value) })),
+      hangs(calls.run(second.call)),
+      hangs(next()),
+    ]);
+    assert.equal(calls.hangs, true);
+    first.open(7);
+    await hangs(next());
+    let isAnswering = false;
+    calls.whenAnswering(() => {
+      isAnswering = true;
+    });
+    assert.deepEqual([begun, isAnswering, late], [0, false, [7]]);
+    second.open(8);
+    await new Promise(setImmediate);
+    assert.deepEqual([calls.hangs, isAnswering], [false, true]);
+    assert.equal(await next(), 1);
+  });
+
+  it("have their memory until they come back: nothing else is put into it", async () => {
+    await withTempDir(async (directory) => {
+      // Who reads a pipe waits for what somebody writes.
+      const path = join(directory, "pipe");
+      execFileSync("mkfifo", [path]);
+      const calls = new DiskCalls(directory, { callMs: 100, mostAtOnce: 3 });
+      const file = await openGuarded(calls, path, "r+");
+      const buffers = new Buffers();
+      const buffer = buffers.take(4096);
+      await hangs(file.read(buffer, 0, 4, -1));
+      buffers.give(buffer);
+      const other = buffers.take(4096);
+      assert.ok(other !== buffer);
+      writeSync(file.fd, "late");
+      await untilFree(buffer);
+      assert.equal(buffer.toString("latin1", 0, 4), "late");
+      buffers.give(buffer);
+      assert.ok(buffers.take(4096) === buffer);
+      await file.close();
+    });
+  });
+
+  it("that hangs are no sign of damage", async () => {
+    const calls = new DiskCalls("/d", { callMs: 20, mostAtOnce: 3 });
+    const { open, call } = gate();
+    const read = () => calls.run(() => call().then((bytesRead) => ({ bytesRead })));
+    await hangs(fill({ read } as unknown as TierFile, Buffer.alloc(200_000), 0));
+    open(0);
+  });
+
+  it("may take longer where they sync", async () => {
+    const calls = new DiskCalls("/d", { callMs: 20, mostAtOnce: 3 });
+    const { open, call } = gate();
+    const syncing = calls.run(call, { syncs: true });
+    setTimeout(() => open(1), 60);
+    assert.equal(await syncing, 1);
+  });
+});

@@ -1,0 +1,168 @@
+import assert from "node:assert/strict";
+import { rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { Evacuator } from "../../../src/master/gc/block-file-gc.ts";
+import { Layouts } from "../../../src/master/reads/layouts.ts";
+import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import { blockSizeBytes } from "../state/machine-fixture.ts";
+import { OverwrittenFile } from "../state/overwritten-file.ts";
+import { LeaderFixture, ObservedMachine, obey } from "../support/leader-fixture.ts";
+import { turn } from "../../support/manual-clock.ts";
+
+type CompactTask = Extract<Task, { kind: "compact" }>;
+/** More than any file of these tests has to lose before it is looked at. */
+const unnamed = 100_000;
+
+describe("Evacuator", () => {
+  let fixture: LeaderFixture;
+  let able: WorkerId[];
+  let file: OverwrittenFile;
+  /** What workers were asked to copy. */
+  let tasks: CompactTask[];
+  let answer: (task: CompactTask) => TaskResult;
+  const succeed: typeof answer = ({ taskId, chain }) => {
+    return { kind: "compacted", taskId, keepers: chain };
+  };
+
+  beforeEach(() => {
+    fixture = new LeaderFixture(ObservedMachine.start());
+    tasks = [];
+    answer = succeed;
+    able = ["a", "b", "c"].map((uuid) =>
+      fixture.worker(uuid, (task) => {
+        if (task.kind !== "compact") return obey(task);
+        tasks.push(task);
+        return answer(task);
+      }),
+    );
+    const { machine, locations, propose, dispatcher, reign, clock } = fixture;
+    const reader = machine.state;
+    const layouts = new Layouts({ reader, locations, pendingRenames: () => [], silentMs: () => 0 });
+    file = new OverwrittenFile(machine, "/a", able.slice(1));
+    new Evacuator({
+      ...{ reader, propose, reign, clock, logger: silentLogger },
+      packedLayoutOf: (inode, extents) => layouts.packedLayoutOf(inode, extents),
+      run: (task, placement, signal) => dispatcher.run(task, placement, signal),
+      workers: () => able,
+    });
+  });
+  afterEach(() => fixture.end());
+
+  async function pass(seconds: number): Promise<void> {
+    for (let i = 0; i < seconds; i++) {
+      fixture.clock.advance(1000);
+      await turn();
+    }
+  }
+
+  async function until(condition: () => boolean): Promise<void> {
+    for (let seconds = 0; !condition(); seconds++) {
+      assert.ok(seconds < 300, "it does not come");
+      await pass(1);
+    }
+  }
+
+  it("empties what is half overwritten, a block at a time, to as many workers as keep it, and leaves the rest", async () => {
+    const dense = file.write(0, 100);
+    const half = file.write(100, 200);
+    file.write(51, 150);
+    const sparse = file.write(200, 400, { unnamed });
+    await until(() => !file.isWanted);
+    const references = [dense, half, sparse].map((each) => file.container(each)!.references);
+    assert.deepEqual(references, [1, 0, 0]);
+    assert.deepEqual(
+      tasks.map(({ from, to, chain }) => [from, to, chain]),
+      [50, 100, 100].map((bytes) => [0, bytes, able.slice(1)]),
+    );
+    const [{ fileOffset, length, block }] = tasks[0]!.layout.segments as [
+      CompactTask["layout"]["segments"][number],
+    ];
+    assert.deepEqual([fileOffset, length, block?.writeId, block?.offset], [0, 50, half, 50]);
+  });
+
+  it("gets on with a file that is written whenever something is copied", async () => {
+    const sparse = file.write(0, 5 * blockSizeBytes, { unnamed });
+    answer = (task) => {
+      file.write(0, 1);
+      file.write(450, 451, { release: false });
+      return succeed(task);
+    };
+    await until(() => file.container(sparse)!.references === 0);
+  });
+
+  it("moves what is left behind a write in an extent that it copied, though nothing is written after that", async () => {
+    const sparse = file.write(0, 90, { unnamed });
+    answer = (task) => {
+      if (tasks.length === 1) file.write(10, 11);
+      return succeed(task);
+    };
+    await until(() => !file.isWanted);
+    assert.equal(file.container(sparse)!.references, 0);
+  });
+
+  it("copies nothing of a file that nobody has any more, and nothing that no worker keeps", async () => {
+    const { machine } = fixture;
+    const removed = new OverwrittenFile(machine, "/b", able);
+    removed.write(0, 10, { unnamed });
+    machine.done({ kind: "unlink", parent: rootInodeId, name: "b", held: false });
+    const worker = able[0]!;
+    const writeId = file.write(0, 10, { unnamed, keepers: [worker] });
+    machine.done({ kind: "workerLost", worker });
+    machine.done({ kind: "keeperGone", worker, containers: [{ inode: file.inode, writeId }] });
+    await until(() => !file.isWanted && !removed.isWanted);
+    assert.equal(tasks.length, 0);
+  });
+
+  it("waits while the file is persisted as it is, but not for ever", async () => {
+    const sparse = file.write(0, 10, { unnamed });
+    fixture.machine.done({ kind: "persist", inode: file.inode });
+    await pass(500);
+    assert.equal(tasks.length, 0);
+    await until(() => file.container(sparse)!.references === 0);
+  });
+
+  it("does not wait for the end of a container with what else the file loses meanwhile", async () => {
+    const cut = file.write(100, 20_000);
+    file.write(0, 10, { unnamed: 10 * unnamed, release: false });
+    await pass(10);
+    file.truncate(110);
+    await until(() => file.container(cut)!.references === 0);
+  });
+
+  it("waits for the end of a container that is still written to", async () => {
+    const written = file.write(0, 10, { unnamed, release: false });
+    await pass(100);
+    assert.deepEqual([tasks.length, file.isWanted], [0, true]);
+    file.write(10, 20);
+    await until(() => !file.isWanted);
+    assert.equal(file.container(written)!.references, 0);
+  });
+
+  it("tries again, later each time, what has failed or what fewer workers keep", async () => {
+    const sparse = file.write(0, 10, { unnamed });
+    answer = ({ taskId, chain }) =>
+      tasks.length % 2 === 0
+        ? { kind: "failed", taskId, code: "NoSpace", message: "full" }
+        : { kind: "compacted", taskId, keepers: chain.slice(1) };
+    await pass(100);
+    assert.ok(tasks.length > 2 && tasks.length < 10, `${tasks.length} attempts`);
+    assert.equal(file.container(sparse)!.references, 1);
+    assert.equal(file.of.evacuation?.running, undefined);
+    answer = succeed;
+    await until(() => !file.isWanted);
+    assert.equal(file.container(sparse)!.references, 0);
+  });
+
+  it("is not held up by a container whose keeper is away, and comes back to it", async () => {
+    const all = able;
+    const away = file.write(0, 10, { unnamed, keepers: all.slice(0, 1) });
+    const here = file.write(10, 20, { unnamed });
+    able = all.slice(1);
+    await until(() => file.container(here)!.references === 0);
+    await pass(100);
+    assert.deepEqual([file.container(away)!.references, file.isWanted], [1, true]);
+    able = all;
+    await until(() => !file.isWanted);
+    assert.equal(file.container(away)!.references, 0);
+  });
+});

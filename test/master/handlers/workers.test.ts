@@ -1,0 +1,94 @@
+import assert from "node:assert/strict";
+import { loadConfig } from "../../../src/lib/config/config.ts";
+import type { WorkerId } from "../../../src/lib/ids.ts";
+import { Locations } from "../../../src/master/workers/locations.ts";
+import type { MasterParts } from "../../../src/master/handlers/context.ts";
+import { Releases } from "../../../src/master/workers/releases.ts";
+import { serveWorkers } from "../../../src/master/handlers/workers.ts";
+import { WorkerProofs } from "../../../src/master/auth/worker-auth.ts";
+import { type Heartbeat, WorkerRegistry } from "../../../src/master/workers/registry.ts";
+import type { RpcServer } from "../../../src/rpc/transport/server.ts";
+import type { HeartbeatReply } from "../../../src/rpc/protocol/tasks.ts";
+import { ObservedMachine } from "../support/leader-fixture.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
+
+type Handler = (request: unknown, call: unknown) => Promise<unknown>;
+
+/** What a leader of term 2 answers to heartbeats. */
+function answering(machine: ObservedMachine, locations: Locations) {
+  const handlers = new Map<string, Handler>();
+  const server = {
+    handle: ({ name }: { name: string }, handler: Handler) => handlers.set(name, handler),
+  };
+  const registry = new WorkerRegistry({ clock: new ManualClock(), locations });
+  const releases = new Releases();
+  machine.onApplied = ({ events }) => releases.applied(events);
+  serveWorkers(
+    server as unknown as RpcServer,
+    {
+      ...{ store: machine.state, locations, registry, config: loadConfig({}) },
+      proofs: new WorkerProofs(undefined),
+      leadership: { reign: { term: 2 }, status: { term: 2 } },
+      raft: { members: () => [], status: {} },
+      leading: () => ({
+        releases,
+        copies: { isBeingCopied: () => false },
+        dispatcher: { cancelledOf: () => [] },
+      }),
+    } as unknown as MasterParts,
+  );
+  const call = { signal: new AbortController().signal, connection: { id: 1 } };
+  const answer = async (beat: Partial<Heartbeat>) => {
+    const rest = { changed: [], removed: [], usedBytes: [], freeSlots: 1, waitMs: 0 };
+    const asked = { ...rest, complete: true, ...beat };
+    return (await handlers.get("heartbeat")!(asked, call)) as HeartbeatReply;
+  };
+  return { registry, answer };
+}
+
+describe("what a heartbeat is answered", () => {
+  it("releases a copy only when a keeper is known to have the bytes", async () => {
+    const machine = ObservedMachine.start();
+    const [keeper, other] = ["a", "b"].map((uuid) => machine.worker(uuid)) as [WorkerId, WorkerId];
+    const session = machine.openSession();
+    const of = { session, keepers: [keeper], writeType: "MUST_CACHE" } as const;
+    const { inode, writeId } = machine.write("/x", 50, of);
+    const locations = new Locations();
+    const { answer } = answering(machine, locations);
+    const released = async (sequence: number) => {
+      const changed = [{ inode, writeId, blocks: [0], kept: true, length: 50 }];
+      const beat = { worker: other, incarnation: "b", sequence, full: sequence === 0, changed };
+      return (await answer(beat)).released;
+    };
+    assert.deepEqual(await released(0), [], "the keeper has not told of its copy, or has lost it");
+    locations.put(keeper, inode, writeId, [0], 50);
+    assert.deepEqual(await released(1), [{ inode, writeId }]);
+  });
+
+  it("releases a copy as soon as a store has it, though the worker does not tell of it then", async () => {
+    const machine = ObservedMachine.start();
+    const worker = machine.worker("a");
+    const { answer } = answering(machine, new Locations());
+    const beat = { worker, incarnation: "a", full: false };
+    const session = machine.openSession();
+    const written = machine.write("/x", 50, { session, keepers: [worker] });
+    const released = async (sequence: number) =>
+      (await answer({ ...beat, sequence, full: sequence === 0 })).released;
+    assert.deepEqual(await released(0), []);
+    machine.settle("print");
+    assert.deepEqual(await released(1), [written]);
+    assert.deepEqual(await released(2), []);
+  });
+
+  it("gives tasks only to who follows this leader: others end what they do first, or take none", async () => {
+    const machine = ObservedMachine.start();
+    const worker = machine.worker("a");
+    const { registry, answer } = answering(machine, new Locations());
+    const beat = { worker, incarnation: "a", full: true, sequence: 0, waitMs: 1000 };
+    for (const term of [1, 3]) assert.deepEqual((await answer({ ...beat, term })).tasks, []);
+    const waiting = answer({ ...beat, term: 2 });
+    assert.equal(registry.openPolls().length, 1);
+    registry.releasePolls();
+    await waiting;
+  });
+});

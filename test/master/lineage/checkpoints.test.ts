@@ -1,0 +1,409 @@
+/** What recorded jobs made, as a leader has it go to its store. */
+import assert from "node:assert/strict";
+import type { Clock } from "../../../src/lib/clock.ts";
+import type { InodeId, LineageId, WorkerId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { Checkpoints } from "../../../src/master/lineage/checkpoints.ts";
+import { isReadStill } from "../../../src/master/writeback/task-builder.ts";
+import { Layouts } from "../../../src/master/reads/layouts.ts";
+import type { UfsOp } from "../../../src/master/state/core/model.ts";
+import type { StateReader } from "../../../src/master/metastore/types.ts";
+import type { Job } from "../../../src/rpc/protocol/namespace.ts";
+import { commitCommand, extentsOver, nameOf, pageOf, parentOf } from "../state/machine-fixture.ts";
+import { LeaderFixture } from "../support/leader-fixture.ts";
+import { turn } from "../../support/manual-clock.ts";
+
+const job: Job = { argv: ["make"], environment: {}, timeoutMs: 1000, captureStdout: false };
+
+describe("checkpoints", () => {
+  let fixture: LeaderFixture;
+  let worker: WorkerId;
+
+  beforeEach(() => {
+    fixture = new LeaderFixture();
+    worker = fixture.machine.worker("w");
+    lostJobs = 0;
+  });
+  afterEach(() => fixture.end());
+
+  /** How often the state was asked for a row. With `isSlow` each time takes a millisecond. */
+  let reads = 0;
+  let lostJobs = 0;
+
+  function lead({
+    bytesPerSecond = 1000,
+    isSlow = false,
+    isCrowded = (): boolean => false,
+  } = {}): Checkpoints {
+    const { machine, propose, reign, clock } = fixture;
+    const { state } = machine;
+    reads = 0;
+    const read: typeof state.read = (kind, key) => {
+      reads++;
+      return state.read(kind, key);
+    };
+    const reader: StateReader = {
+      read,
+      get: (key) => state.get(key),
+      iterate: (range, limit) => state.iterate(range, limit),
+      readAhead: () => undefined,
+      leaveBehind: () => undefined,
+    };
+    const ownClock: Clock = {
+      monotonicMs: () => clock.monotonicMs() + (isSlow ? reads : 0),
+      wallMs: () => clock.wallMs(),
+      after: (delayMs, callback) => clock.after(delayMs, callback),
+    };
+    const made = new Checkpoints({
+      ...{ reader, propose, reign, clock: ownClock, logger: silentLogger },
+      ...{ slots: () => 1, clusterTimeMs: () => machine.clusterTimeMs },
+      lostJobs: () => lostJobs,
+      isCrowded,
+      ...{ recoveryTimeMaxMs: 10_000, checkpointBytesPerSecond: bytesPerSecond },
+    });
+    machine.onApplied = ({ events }) => made.applied(events);
+    return made;
+  }
+
+  function record(path: string, ...inputs: string[]): LineageId {
+    const { machine } = fixture;
+    const outputs = [{ path, parent: machine.at(parentOf(path)).id, name: nameOf(path) }];
+    const from = inputs.map((input) => {
+      const { id: inode, version } = machine.at(input);
+      return { path: input, inode, version };
+    });
+    const command = { kind: "recordLineage", inputs: from, outputs, job, uid: 0, gid: 0 } as const;
+    return machine.done(command).id as LineageId;
+  }
+
+  /** No other run makes the same. */
+  function recordDrawing(path: string): LineageId {
+    const { machine } = fixture;
+    const outputs = [{ path, parent: machine.at("/").id, name: nameOf(path) }];
+    const drawing = { ...job, deterministic: false };
+    const command = { kind: "recordLineage", inputs: [], outputs, job: drawing } as const;
+    return machine.done({ ...command, uid: 0, gid: 0 }).id as LineageId;
+  }
+
+  function run(lineage: LineageId, path: string, durationMs = 3000): void {
+    const { machine } = fixture;
+    const epoch = machine.done({ kind: "startAttempt", lineage, worker }).writeId!;
+    const inode: InodeId = machine.at(path).id;
+    const outputs = [{ inode, size: 100, hash: "h", extents: extentsOver(epoch, 0, 100) }];
+    machine.done({ kind: "commitAttempt", lineage, epoch, worker, outputs, durationMs });
+  }
+
+  function make(path: string, ...inputs: string[]): LineageId {
+    const lineage = record(path, ...inputs);
+    run(lineage, path);
+    return lineage;
+  }
+
+  async function pass(ms: number): Promise<void> {
+    for (let passedMs = 0; passedMs < ms; passedMs += 500) {
+      fixture.clock.advance(500);
+      await turn();
+    }
+  }
+
+  const persistence = (...paths: string[]) =>
+    paths.map((path) => fixture.machine.at(path).persistence);
+
+  it("has jobs wait for what no run could make again, until its store has it", async () => {
+    const { machine } = fixture;
+    const checkpoints = lead();
+    run(recordDrawing("/drawn"), "/drawn", 10);
+    const reader = record("/read", "/drawn");
+    let mayRun = false;
+    void checkpoints.untilMayRun(reader).then(() => (mayRun = true));
+    await pass(2000);
+    assert.deepEqual([mayRun, ...persistence("/drawn")], [false, "pending"]);
+    machine.settle();
+    await pass(2000);
+    assert.equal(mayRun, true);
+  });
+
+  it("stores leaves once they have settled, and forgets what is stored", async () => {
+    const checkpoints = lead();
+    make("/a");
+    const last = make("/b", "/a");
+    await pass(2000);
+    assert.deepEqual(persistence("/a", "/b"), ["none", "none"]);
+    assert.equal(checkpoints.bound.longestMs, 6200);
+    assert.equal(checkpoints.bound.lineage, last);
+    fixture.machine.clusterTimeMs += 40_000;
+    await pass(2000);
+    assert.deepEqual(persistence("/a", "/b"), ["none", "pending"]);
+    fixture.machine.settle();
+    await pass(2000);
+    const { longestMs, unstoredJobs, onTheirWay } = checkpoints.bound;
+    assert.deepEqual(
+      { longestMs, unstoredJobs, onTheirWay },
+      { longestMs: 3100, unstoredJobs: 1, onTheirWay: 0 },
+    );
+  });
+
+  it("stores what lies between as well, whatever the bandwidth, once its room is needed", async () => {
+    let isCrowded = false;
+    lead({ bytesPerSecond: 1, isCrowded: () => isCrowded });
+    make("/a");
+    make("/b", "/a");
+    await pass(2000);
+    assert.deepEqual(persistence("/a", "/b"), ["none", "none"]);
+    isCrowded = true;
+    await pass(2000);
+    assert.deepEqual(persistence("/a", "/b"), ["pending", "pending"]);
+  });
+
+  it("store what a new job reads before it runs, where it would take too long to make again", async () => {
+    const checkpoints = lead();
+    make("/a");
+    make("/b", "/a");
+    const third = record("/c", "/b");
+    let mayRun = false;
+    void checkpoints.untilMayRun(third).then(() => (mayRun = true));
+    await pass(2000);
+    assert.deepEqual([mayRun, ...persistence("/a", "/b")], [false, "pending", "none"]);
+    fixture.machine.settle();
+    await pass(2000);
+    assert.equal(mayRun, true);
+  });
+
+  it("let a job run in the end though the store takes nothing", async () => {
+    const checkpoints = lead();
+    make("/a");
+    make("/b", "/a");
+    let mayRun = false;
+    void checkpoints.untilMayRun(record("/c", "/b")).then(() => (mayRun = true));
+    await pass(90_000);
+    assert.equal(mayRun, false);
+    await pass(20_000);
+    assert.equal(mayRun, true);
+  });
+
+  it("let a job run at once where nothing behind it can be stored", async () => {
+    const checkpoints = lead();
+    make("/a");
+    make("/b", "/a");
+    const third = record("/c", "/b");
+    const { machine } = fixture;
+    const parent = machine.at("/").id;
+    for (const name of ["a", "b"]) machine.done({ kind: "unlink", parent, name, held: false });
+    await pass(1000);
+    let mayRun = false;
+    void checkpoints.untilMayRun(third).then(() => (mayRun = true));
+    await turn();
+    assert.equal(mayRun, true);
+  });
+
+  it("are chosen by a new leader, who was told of none of the jobs", async () => {
+    make("/a");
+    make("/b", "/a");
+    record("/c", "/b");
+    const checkpoints = lead();
+    await pass(2000);
+    assert.deepEqual(persistence("/a", "/b"), ["pending", "none"]);
+    assert.equal(checkpoints.bound.isComplete, true);
+  });
+
+  it("go no faster than they may", async () => {
+    for (const path of ["/a", "/b", "/c"]) make(path);
+    fixture.machine.clusterTimeMs += 40_000;
+    lead({ bytesPerSecond: 10 });
+    const pending = () => persistence("/a", "/b", "/c").filter((each) => each === "pending").length;
+    await pass(5000);
+    assert.equal(pending() > 0 && pending() < 3, true);
+    await pass(30_000);
+    assert.equal(pending(), 3);
+  });
+
+  it("go at once where a recovery would take too long, whatever else is on its way", async () => {
+    make("/a");
+    fixture.machine.clusterTimeMs += 40_000;
+    lead({ bytesPerSecond: 1 });
+    await pass(1000);
+    assert.deepEqual(persistence("/a"), ["pending"]);
+    run(record("/b"), "/b", 20_000);
+    await pass(1000);
+    assert.deepEqual(persistence("/b"), ["pending"]);
+  });
+
+  it("go to a store though that of another mount takes nothing", async () => {
+    const { machine } = fixture;
+    machine.isChecked = false;
+    for (let i = 0; i < 65; i++) make(`/dead${i}`);
+    const parent = machine.at("/").id;
+    const uri = "file:///other";
+    machine.done({ kind: "mount", parent, name: "m", uri, readOnly: false, options: {} });
+    machine.done(pageOf(machine.at("/m").id, []));
+    make("/m/a");
+    machine.clusterTimeMs += 40_000;
+    lead({ bytesPerSecond: 1e9 });
+    await pass(2000);
+    assert.deepEqual(persistence("/dead63", "/dead64", "/m/a"), ["pending", "none", "pending"]);
+  });
+
+  it("go on though as many as may wait for a store were lost on their way there", async () => {
+    const { machine } = fixture;
+    machine.isChecked = false;
+    for (let i = 0; i < 66; i++) make(`/a${i}`);
+    machine.clusterTimeMs += 40_000;
+    lead({ bytesPerSecond: 1e9 });
+    await pass(2000);
+    assert.deepEqual(persistence("/a63", "/a64", "/a65"), ["pending", "none", "none"]);
+    lostJobs = 1;
+    await pass(2000);
+    assert.deepEqual(persistence("/a64", "/a65"), ["pending", "none"]);
+  });
+
+  it("are kept twice until then, where they take too long to make again", () => {
+    const checkpoints = lead();
+    const first = make("/a");
+    assert.equal(checkpoints.keepersFor(first, 3000), 1);
+    const second = record("/b", "/a");
+    assert.equal(checkpoints.keepersFor(second, 3000), 1);
+    assert.equal(checkpoints.keepersFor(second, 9000), 2);
+  });
+
+  it("come first to what was made of a file that was changed, and its store keeps that until then", async () => {
+    const checkpoints = lead();
+    const { machine, locations } = fixture;
+    const session = machine.openSession();
+    const of = { keepers: [worker], session, writeType: "CACHE_THROUGH" } as const;
+    const { inode } = machine.write("/in", 50, of);
+    machine.settle("former");
+    const input = { version: machine.at("/in").version };
+    make("/a", "/in");
+    const { writeId } = machine.done({ kind: "lease", inode }, session);
+    const extents = extentsOver(writeId!, 0, 50);
+    const commit = {
+      inode,
+      writeId: writeId!,
+      size: 50,
+      extents,
+      keepers: [worker],
+      release: true,
+    };
+    machine.done({ ...commitCommand(commit), baseVersion: input.version }, session);
+
+    const replacing = machine.pending()[0]!;
+    assert.equal(checkpoints.isAwaited(replacing), true);
+    const reader = machine.state;
+    const layouts = new Layouts({
+      ...{ reader, locations, pendingRenames: () => [], silentMs: () => 0 },
+    });
+    const former = layouts.formerLayoutOf(inode, input, 100);
+    assert.deepEqual([former?.ufs?.path, former?.ufs?.fingerprint], ["in", "former"]);
+    assert.equal(former?.status.version, input.version);
+
+    await pass(2000);
+    const storing = machine.pending().find(({ id }) => id !== replacing.id)!;
+    assert.deepEqual([storing.action.kind, persistence("/a")], ["persist", ["pending"]]);
+    machine.ufsDone(storing.id, { fingerprint: "a" });
+    await pass(1000);
+    assert.equal(checkpoints.isAwaited(replacing), false);
+    machine.ufsDone(replacing.id, { fingerprint: "new" });
+    assert.equal(layouts.formerLayoutOf(inode, input, 100), undefined);
+  });
+
+  /** A file in its store; answers how to change it, and what is queued for that. */
+  function stored(path: string): (size: number) => UfsOp {
+    const { machine } = fixture;
+    const session = machine.openSession();
+    const of = { keepers: [worker], session, writeType: "CACHE_THROUGH" } as const;
+    const { inode } = machine.write(path, 100, of);
+    machine.settle();
+    return (size) => {
+      machine.done({ kind: "truncate", inode, size }, session);
+      return machine.pending().at(-1)!;
+    };
+  }
+
+  it("hold up new content of their inputs no longer than a minute, however often that is written", () => {
+    const change = stored("/in");
+    const checkpoints = lead();
+    make("/a", "/in");
+    assert.equal(checkpoints.isAwaited(change(50)), true);
+    fixture.machine.clusterTimeMs += 40_000;
+    const later = change(40);
+    assert.equal(checkpoints.isAwaited(later), true);
+    fixture.machine.clusterTimeMs += 30_000;
+    assert.equal(checkpoints.isAwaited(later), false);
+    assert.equal(checkpoints.isAwaited(change(30)), false);
+  });
+
+  it("hold up no content that replaces what no job was recorded with", async () => {
+    const change = stored("/in");
+    const checkpoints = lead();
+    make("/a", "/in");
+    change(50);
+    fixture.machine.settle();
+    await pass(1000);
+    assert.equal(checkpoints.isAwaited(change(40)), false);
+  });
+
+  it("need inputs until what was made of them is stored, also by way of deleted files", async () => {
+    const change = stored("/in");
+    const checkpoints = lead();
+    make("/a", "/in");
+    make("/b", "/a");
+    const { machine } = fixture;
+    const unlink = (name: string) =>
+      machine.done({ kind: "unlink", parent: machine.at("/").id, name, held: false });
+    unlink("a");
+    await pass(1000);
+    const isNeeded = (inode: InodeId) => checkpoints.isNeeded(inode);
+    const { id } = machine.at("/in");
+    assert.deepEqual([isNeeded(id), persistence("/b")], [true, ["none"]]);
+    change(50);
+    await pass(1000);
+    assert.deepEqual(persistence("/b"), ["pending"]);
+    machine.settle();
+    await pass(1000);
+    assert.equal(isNeeded(id), false);
+    unlink("in");
+    const removal = machine.pending().at(-1)!;
+    assert.equal(isReadStill({ reader: machine.state, isNeeded }, removal), false);
+    assert.equal(isReadStill({ reader: machine.state, isNeeded: () => true }, removal), true);
+  });
+
+  it("need what no run could make again, as if no job had made it", async () => {
+    const { machine, locations } = fixture;
+    const checkpoints = lead();
+    const drawing = recordDrawing("/drawn");
+    const { id: inode, version } = machine.at("/drawn");
+    const reader = record("/read", "/drawn");
+    run(drawing, "/drawn");
+    machine.settle();
+    run(reader, "/read");
+    await pass(1000);
+    assert.equal(checkpoints.isNeeded(inode), true);
+    machine.done({ kind: "truncate", inode, size: 50 }, machine.openSession());
+    machine.done({ kind: "persist", inode });
+    assert.equal(checkpoints.isAwaited(machine.pending().at(-1)!), true);
+    const layouts = new Layouts({
+      ...{ reader: machine.state, locations, pendingRenames: () => [], silentMs: () => 0 },
+    });
+    assert.equal(layouts.formerLayoutOf(inode, { version }, 100)?.status.size, 100);
+  });
+
+  it("look up nothing of deleted files that no job reads", async () => {
+    const checkpoints = lead();
+    await pass(1000);
+    reads = 0;
+    assert.equal(checkpoints.isNeeded(fixture.machine.at("/").id), false);
+    assert.equal(reads, 0);
+  });
+
+  it("look at few jobs in one turn, however many there are", async () => {
+    for (let i = 0; i < 12; i++) make(`/a${i}`);
+    const checkpoints = lead({ isSlow: true });
+    let most = 0;
+    for (let turns = 0; turns < 200 && !checkpoints.bound.isComplete; turns++) {
+      const before = reads;
+      await pass(500);
+      most = Math.max(most, reads - before);
+    }
+    assert.deepEqual([checkpoints.bound.isComplete, most < 20], [true, true], `${most} reads`);
+  });
+});

@@ -1,0 +1,169 @@
+import assert from "node:assert/strict";
+import { WeirError } from "../../../src/lib/errors.ts";
+import type { WorkerId } from "../../../src/lib/ids.ts";
+import {
+  type JobHost,
+  JobScheduler,
+  type JobSlot,
+  type JobWish,
+} from "../../../src/master/lineage/job-scheduler.ts";
+import type { Job } from "../../../src/rpc/protocol/namespace.ts";
+import { ManualClock, turn } from "../../support/manual-clock.ts";
+
+const [one, two, three] = [1, 2, 3] as WorkerId[] as [WorkerId, WorkerId, WorkerId];
+
+const job: Job = { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false };
+const able = { limitsJobs: false };
+
+describe("The scheduler of jobs", () => {
+  let clock: ManualClock;
+  let reign: AbortController;
+  let hosts: JobHost[];
+  let expectsLimits: boolean;
+  let scheduler: JobScheduler;
+  /** Slots in the order in which they were given. */
+  let given: { name: string; slot: JobSlot | undefined }[];
+
+  beforeEach(() => {
+    clock = new ManualClock();
+    reign = new AbortController();
+    hosts = [one, two].map((id) => ({ id, slots: 2, ...able }));
+    expectsLimits = false;
+    scheduler = new JobScheduler({
+      hosts: () => hosts,
+      expectsLimits: () => expectsLimits,
+      ...{ clock, reign },
+    });
+    given = [];
+  });
+  afterEach(() => reign.abort(new WeirError("NotLeader", "Another leads")));
+
+  function take(name: string, of: Partial<JobWish> = {}): void {
+    const plain = { prefer: [], avoid: undefined, isRead: () => false };
+    const wish = { ...plain, job, ...of };
+    scheduler.take(wish).then(
+      (slot) => given.push({ name, slot }),
+      () => undefined,
+    );
+  }
+  const workers = () => given.map(({ slot }) => slot?.worker);
+  const names = () => given.map(({ name }) => name);
+
+  it("fills the holder of the inputs, and gives the others the rest when that does not get free in time", async () => {
+    for (let i = 0; i < 6; i++) take(String(i), { prefer: [one] });
+    await turn();
+    assert.deepEqual(workers(), [one, one]);
+    given[0]!.slot!.free();
+    await turn();
+    assert.deepEqual(workers(), [one, one, one]);
+    clock.advance(1000);
+    await turn();
+    assert.deepEqual(workers(), [one, one, one, two, two]);
+    given[3]!.slot!.free();
+    // Given back twice, it is free once.
+    given[3]!.slot!.free();
+    take("last", { prefer: [one] });
+    await turn();
+    assert.deepEqual(workers(), [one, one, one, two, two, two]);
+  });
+
+  it("has those go first that somebody waits to read, then who came first", async () => {
+    hosts = [{ id: one, slots: 1, ...able }];
+    let isRead = false;
+    take("running");
+    await turn();
+    for (const name of ["first", "second"]) take(name);
+    take("read", { isRead: () => isRead });
+    await turn();
+    isRead = true;
+    while (given.length < 4) {
+      given.at(-1)!.slot!.free();
+      await turn();
+    }
+    assert.deepEqual(names(), ["running", "read", "first", "second"]);
+  });
+
+  it("counts jobs that run there already", async () => {
+    hosts = [{ id: one, slots: 1, ...able }];
+    const slot = scheduler.occupy(one);
+    take("next");
+    await turn();
+    assert.deepEqual(given, []);
+    slot.free();
+    await turn();
+    assert.deepEqual(workers(), [one]);
+  });
+
+  it("gives a job to another worker than the one where it went wrong, if there is one", async () => {
+    hosts.unshift({ id: three, slots: 9, ...able });
+    take("a", { avoid: three });
+    await turn();
+    hosts = hosts.slice(0, 1);
+    take("b", { avoid: three });
+    await turn();
+    assert.deepEqual(workers(), [one, three]);
+  });
+
+  it("gives a job for a mount point to who has that, else to one who says so", async () => {
+    const at = (point: string) => ({ ...job, mount: { point, directories: undefined } });
+    hosts[1] = { id: two, slots: 9, ...able, mountPoint: "/other" };
+    hosts.push({ id: three, slots: 1, ...able, mountPoint: "/mnt" });
+    take("a", { prefer: [one, two], job: at("/mnt") });
+    take("b", { prefer: [one], job: at("/nowhere") });
+    await turn();
+    assert.deepEqual(workers(), [three, one]);
+  });
+
+  it("gives a job with limits to who can hold it to them, and where nobody can to one who says so", async () => {
+    const limited = { ...job, memoryBytes: 2 ** 30 };
+    hosts.push({ id: three, slots: 1, ...able, limitsJobs: true });
+    take("a", { prefer: [one], job: limited });
+    await turn();
+    hosts.pop();
+    take("b", { prefer: [one], job: limited });
+    await turn();
+    assert.deepEqual(workers(), [three, one]);
+  });
+
+  it("has a job with limits wait for who can hold it to them and is away, for half a minute", async () => {
+    const limited = { ...job, cpuMillis: 500 };
+    expectsLimits = true;
+    take("a", { job: limited });
+    take("b", { job: limited });
+    take("c");
+    await turn();
+    assert.deepEqual(names(), ["c"]);
+    hosts.push({ id: three, slots: 1, ...able, limitsJobs: true });
+    clock.advance(1000);
+    await turn();
+    assert.deepEqual(workers(), [one, three]);
+    hosts.pop();
+    clock.advance(28_000);
+    await turn();
+    assert.deepEqual(names(), ["c", "a"]);
+    clock.advance(1000);
+    await turn();
+    assert.deepEqual(names(), ["c", "a", "b"]);
+  });
+
+  it("gives up after half a minute without workers, and not for as long as all are busy", async () => {
+    hosts = [{ id: one, slots: 0, ...able }];
+    take("a");
+    for (let i = 0; i < 60; i++) {
+      clock.advance(1000);
+      await turn();
+    }
+    assert.deepEqual(given, []);
+    hosts = [];
+    take("b");
+    for (let i = 0; i < 30; i++) {
+      assert.deepEqual(names(), []);
+      clock.advance(1000);
+      await turn();
+    }
+    assert.deepEqual(given, [
+      { name: "a", slot: undefined },
+      { name: "b", slot: undefined },
+    ]);
+  });
+});

@@ -1,0 +1,63 @@
+/** LevelDB 1.20 answers with an older value of a key whose values lie in two tables of one level (google/leveldb 320). */
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { systemClock } from "../../../src/lib/clock.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { Database } from "../../../src/master/metastore/database.ts";
+import { openStateStore } from "../../../src/master/metastore/level-store.ts";
+import { everything } from "../../../src/master/metastore/types.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
+
+/** Without a cache: each row is read from LevelDB. */
+const common = { clock: systemClock, logger: silentLogger, cacheBytes: 1 };
+
+describe("rows that are overwritten again and again", function () {
+  this.timeout(120_000);
+
+  it("keep their last values while a snapshot is open", () =>
+    withTempDir(async (directory) => {
+      const store = await openStateStore({ ...common, directory });
+      const snapshot = await store.snapshot();
+      const filler = randomBytes(256 * 1024);
+      const last = new Map<string, number>();
+      try {
+        // Each row is written 30 times and then no more, so that its values come to lie in several tables and sink.
+        for (let index = 1; index <= 1200; index++) {
+          const key = `inode/${String((Math.floor(index / 30) * 7) % 41)}`;
+          filler.writeUInt32BE(index);
+          store.put(key, Buffer.from(filler));
+          store.applied(index, 1);
+          await store.flush();
+          last.set(key, index);
+          if (index % 10 !== 0) continue;
+          for (const [each, wanted] of last) {
+            assert.equal(Buffer.from(store.get(each)!).readUInt32BE(), wanted, each);
+          }
+        }
+      } finally {
+        await snapshot.close();
+        await store.close();
+      }
+    }));
+
+  it("are not written twice behind a cursor that is open", () =>
+    withTempDir(async (directory) => {
+      const database = await Database.open(directory, { ...common, clock: undefined });
+      const write = (index: number) => database.batch().write({ ...database.place, index });
+      const ended: string[] = [];
+      const cursor = database.open(everything, 1);
+      await write(1);
+      const second = write(2).then(() => ended.push("write"));
+      // As long as many writes take.
+      await withTempDir(async (beside) => {
+        const other = await Database.open(beside, { ...common, clock: undefined });
+        for (let i = 0; i < 20; i++) await other.batch().write(other.place);
+        await other.close();
+      });
+      ended.push("cursor");
+      await cursor.close();
+      await second;
+      await database.close();
+      assert.deepEqual(ended, ["cursor", "write"]);
+    }));
+});

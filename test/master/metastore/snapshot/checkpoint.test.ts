@@ -1,0 +1,329 @@
+/** A state as the files in which it lies: read without LevelDB, and installed elsewhere. */
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { promises, readdirSync, readlinkSync } from "node:fs";
+import { cp, mkdir, readdir, readFile, rm, truncate, writeFile } from "node:fs/promises";
+import { syncBuiltinESMExports } from "node:module";
+import { join } from "node:path";
+import { mock } from "node:test";
+import fc from "fast-check";
+import { Level } from "level";
+import { seededRandom, systemClock } from "../../../../src/lib/clock.ts";
+import { hasCode } from "../../../../src/lib/errors.ts";
+import { silentLogger } from "../../../../src/lib/logger.ts";
+import { Checkpoint } from "../../../../src/master/metastore/snapshot/checkpoint.ts";
+import { latestIn, runsOf } from "../../../../src/master/metastore/snapshot/checkpoint-entries.ts";
+import { openStateStore } from "../../../../src/master/metastore/level-store.ts";
+import { encodings, type Ldb } from "../../../../src/master/metastore/stored-rows.ts";
+import {
+  everything,
+  type KeyRange,
+  type StateStore,
+  type StoreSnapshot,
+} from "../../../../src/master/metastore/types.ts";
+import { withTempDir } from "../../../support/temp-dir.ts";
+
+const common = { clock: systemClock, logger: silentLogger };
+
+async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
+  const found: T[] = [];
+  for await (const item of items) found.push(item);
+  return found;
+}
+
+async function* each<T>(items: readonly T[]): AsyncGenerator<T> {
+  yield* items;
+}
+
+function nameOf(chunk: Uint8Array): string {
+  return Buffer.from(chunk.subarray(1, 1 + chunk[0]!)).toString();
+}
+
+/** The files in a directory, or that were in it, which this process has open. */
+function openIn(directory: string): string[] {
+  return readdirSync("/proc/self/fd").flatMap((fd) => {
+    try {
+      return [readlinkSync(`/proc/self/fd/${fd}`)].filter((path) => path.startsWith(directory));
+    } catch {
+      return [];
+    }
+  });
+}
+
+describe("the entries of a checkpoint", function () {
+  this.timeout(120_000);
+
+  const bytesOf = (key: string) => Buffer.from(key, "latin1");
+  const key = fc
+    .array(fc.constantFrom("\x01", "a", "b", "\x80", "\xfe", "x".repeat(700)), { maxLength: 4 })
+    .map((parts) => `k${parts.join("")}`);
+  /** Snappy makes one part smaller and leaves the other as it is. */
+  const value = fc
+    .tuple(fc.constantFrom(0, 3, 70, 300, 70_000), fc.constantFrom(0, 9, 5000))
+    .map(([random, same]) => Buffer.concat([randomBytes(random), Buffer.alloc(same, "weir")]));
+  const batch = fc.array(fc.tuple(key, fc.option(value, { freq: 4 })), { maxLength: 30 });
+
+  function rowsIn({ files }: Checkpoint, range: KeyRange): [string, Uint8Array][] {
+    const runs = runsOf(files, (reason) => new Error(reason));
+    return [...latestIn(runs, range)].flatMap(({ key, value }) => (value ? [[key, value]] : []));
+  }
+
+  it("are what LevelDB had at its moment, in any range, however that compacts before and afterwards", () =>
+    fc.assert(
+      fc.asyncProperty(
+        fc.array(batch, { minLength: 5, maxLength: 40, size: "max" }),
+        key,
+        key,
+        (batches, from, to) =>
+          withTempDir(async (directory) => {
+            const level: Ldb = new Level(directory, { ...encodings, writeBufferSize: 65_536 });
+            const model = new Map<string, Uint8Array>();
+            const taken: [Checkpoint, [string, Uint8Array][]][] = [];
+            await level.open();
+            for (const [i, changes] of batches.entries()) {
+              const writing = level.batch();
+              for (const [key, value] of changes) {
+                if (value === null) writing.del(bytesOf(key));
+                else writing.put(bytesOf(key), value);
+                if (value === null) model.delete(key);
+                else model.set(key, value);
+              }
+              await writing.write();
+              if (i % 4 !== 0) continue;
+              const rows = [...model].sort(([a], [b]) => (a < b ? -1 : 1));
+              taken.push([await Checkpoint.take(directory, (work) => work()), rows]);
+            }
+            await level.close();
+            for (const name of await readdir(directory)) await rm(join(directory, name));
+            for (const [checkpoint, rows] of taken) {
+              assert.deepEqual(rowsIn(checkpoint, everything), rows);
+              const within = rows.filter(([key]) => key >= from && key < to);
+              assert.deepEqual(rowsIn(checkpoint, { from, to }), within);
+              await checkpoint.close();
+            }
+            assert.deepEqual(openIn(directory), []);
+          }),
+      ),
+      { numRuns: 25, endOnFailure: true },
+    ));
+
+  it("are all there when a compaction ends while its files are opened", () =>
+    withTempDir(async (directory) => {
+      const level = new Level(directory) as Level & {
+        compactRange(from: string, to: string): Promise<void>;
+      };
+      await level.put("key", "value");
+      const list = promises.readdir;
+      let compactions = 0;
+      const listAndCompact = async (path: string) => {
+        const names = await list(path);
+        if (compactions++ < 2) await level.compactRange("a", "z");
+        return names;
+      };
+      const checkpoint = await Checkpoint.take(directory, async (work) => {
+        const listing = mock.method(promises, "readdir", listAndCompact);
+        syncBuiltinESMExports();
+        await work().finally(() => {
+          listing.mock.restore();
+          syncBuiltinESMExports();
+        });
+      });
+      assert.deepEqual(rowsIn(checkpoint, everything), [["key", Buffer.from("value")]]);
+      assert.ok(compactions > 0);
+      await checkpoint.close();
+      await level.close();
+    }));
+});
+
+describe("a state that is shipped as files", function () {
+  this.timeout(120_000);
+
+  /** With rows in a table, and others in a log. */
+  async function filled(directory: string): Promise<StateStore> {
+    let store = await openStateStore({ ...common, directory });
+    for (let i = 0; i < 3000; i++) store.put(`inode/${String(i)}`, randomBytes(200));
+    store.applied(1, 1);
+    await store.close();
+    store = await openStateStore({ ...common, directory });
+    store.put("inode/1", Buffer.from("newer"));
+    store.delete("inode/2");
+    store.applied(7, 2);
+    return store;
+  }
+
+  interface Pair {
+    readonly sender: StateStore;
+    readonly snapshot: StoreSnapshot;
+    /** It has one row, of index 3. */
+    readonly receiver: StateStore;
+    readonly directory: string;
+  }
+
+  function withPair(use: (pair: Pair) => Promise<void>, before?: (path: string) => Promise<void>) {
+    return withTempDir(async (directory) => {
+      const sender = await filled(join(directory, "sender"));
+      await before?.(join(directory, "sender/state-1"));
+      const receiver = await openStateStore({ ...common, directory: join(directory, "receiver") });
+      receiver.put("inode/old", Buffer.from("old"));
+      receiver.applied(3, 1);
+      const snapshot = await sender.snapshot();
+      try {
+        await use({ sender, snapshot, receiver, directory });
+      } finally {
+        await snapshot.close();
+        await Promise.all([sender.close(), receiver.close()]);
+      }
+      assert.deepEqual(openIn(directory), []);
+    });
+  }
+
+  async function assertRefused({ receiver, snapshot, directory }: Pair, chunks: Uint8Array[]) {
+    await assert.rejects(receiver.installFiles(7, 2, each(chunks), snapshot.hash), (thrown) =>
+      hasCode(thrown, "Corrupt"),
+    );
+    assert.deepEqual([receiver.appliedIndex, receiver.get("inode/old")?.length], [3, 3]);
+    assert.deepEqual(await readdir(join(directory, "receiver")), ["CURRENT", "state-1"]);
+  }
+
+  it("comes in the same chunks whatever is written meanwhile, and is the state of its moment after a restart", () =>
+    withPair(async ({ sender, snapshot, receiver, directory }) => {
+      const chunks = await all(snapshot.files!());
+      sender.put("inode/3", Buffer.from("later"));
+      sender.applied(8, 2);
+      await sender.flush();
+      assert.deepEqual(await all(snapshot.files!()), chunks);
+      await receiver.installFiles(7, 2, snapshot.files!(), snapshot.hash);
+      assert.deepEqual([receiver.appliedIndex, receiver.hash()], [7, snapshot.hash]);
+      await receiver.close();
+      const again = await openStateStore({ ...common, directory: join(directory, "receiver") });
+      const rows = await again.iterate(everything, 10_000);
+      await again.close();
+      const texts = (of: typeof rows) => of.map(([key, value]) => `${key} ${value.join()}`);
+      assert.deepEqual(texts(rows), texts((await all(snapshot.rows())).flat()));
+      assert.deepEqual([again.flushedIndex, again.flushedTerm, rows.length], [7, 2, 2999]);
+    }));
+
+  it("R17: leaves the old state to a master that is killed behind any chunk, and is installed then", () =>
+    withPair(async ({ snapshot, receiver, directory }) => {
+      await receiver.flush();
+      const images: string[] = [];
+      async function* copied(): AsyncGenerator<Uint8Array> {
+        for await (const chunk of snapshot.files!()) {
+          yield chunk;
+          images.push(join(directory, `killed-${images.length}`));
+          await cp(join(directory, "receiver"), images.at(-1)!, { recursive: true });
+        }
+      }
+      await receiver.installFiles(7, 2, copied(), snapshot.hash);
+      for (const image of images) {
+        const again = await openStateStore({ ...common, directory: image });
+        assert.deepEqual([again.appliedIndex, again.get("inode/old")?.length], [3, 3]);
+        await again.installFiles(7, 2, snapshot.files!(), snapshot.hash);
+        assert.equal(again.hash(), snapshot.hash);
+        await again.close();
+      }
+    }));
+
+  it("is refused, with nothing changed, where a bit of any file has flipped, or a file or a chunk is missing", () =>
+    withPair(async (pair) => {
+      const chunks = await all(pair.snapshot.files!());
+      const random = seededRandom(1);
+      for (const name of new Set(chunks.map(nameOf))) {
+        const first = chunks.find((chunk) => nameOf(chunk) === name)!;
+        const flipped = Uint8Array.from(first);
+        flipped[1 + name.length + random.below(first.length - 1 - name.length)]! ^= 4;
+        await assertRefused(pair, chunks.with(chunks.indexOf(first), flipped));
+        await assertRefused(pair, chunks.toSpliced(chunks.indexOf(first), 1));
+      }
+      await assertRefused(pair, []);
+    }));
+
+  it("is refused where the sender's LevelDB has lost a row", () =>
+    withTempDir(async (directory) => {
+      await (await filled(join(directory, "sender"))).close();
+      const level = new Level(join(directory, "sender/state-1"));
+      await level.del("inode/77");
+      await level.close();
+      const open = (name: string) =>
+        openStateStore({ ...common, directory: join(directory, name) });
+      const [sender, receiver] = [await open("sender"), await open("receiver")];
+      const snapshot = await sender.snapshot();
+      await assert.rejects(
+        receiver.installFiles(7, 2, snapshot.files!(), snapshot.hash),
+        (thrown) => hasCode(thrown, "Corrupt"),
+      );
+      await snapshot.close();
+      await Promise.all([sender.close(), receiver.close()]);
+    }));
+
+  it("writes no file that a database has not", () =>
+    withPair(async (pair) => {
+      for (const name of [
+        "../CURRENT",
+        "../../sender/x.log",
+        "/tmp/1.log",
+        "1.log\n",
+        "VERIFIED",
+        "",
+      ]) {
+        await assertRefused(pair, [Buffer.from(`${String.fromCharCode(name.length)}${name}text`)]);
+      }
+    }));
+
+  it("ends its store where a file has become shorter", () =>
+    withPair(async ({ sender, snapshot, directory }) => {
+      const path = join(directory, "sender/state-1");
+      await truncate(join(path, (await readdir(path)).find((name) => name.endsWith(".ldb"))!), 9);
+      await assert.rejects(
+        all(snapshot.files!()),
+        /"\d+\.ldb" is damaged at byte 9\. Two ways back/,
+      );
+      await assert.rejects(sender.flush(), (thrown) => hasCode(thrown, "Corrupt"));
+    }));
+
+  it("is refused, with nothing changed, where it cannot be checked", () =>
+    withPair(async ({ snapshot, receiver, directory }) => {
+      async function* spoiled() {
+        yield* snapshot.files!();
+        await mkdir(join(directory, "receiver/state-2/LOCK"));
+      }
+      await assert.rejects(receiver.installFiles(7, 2, spoiled(), snapshot.hash), (thrown) =>
+        hasCode(thrown, "Unavailable"),
+      );
+      assert.equal(receiver.appliedIndex, 3);
+      await receiver.install(7, 2, snapshot.rows(), snapshot.hash);
+    }));
+
+  it("sums up to what it says whenever it is taken, beside writes that fill one log after the other", () =>
+    withTempDir(async (directory) => {
+      const store = await openStateStore({ ...common, directory });
+      const writing = (async () => {
+        for (let index = 1; index <= 200; index++) {
+          store.put(`inode/${String(index % 20)}`, Buffer.alloc(400 * 1024, index));
+          store.applied(index, 1);
+          await store.flush();
+        }
+      })();
+      for (let index = 0; index < 200; ) {
+        const snapshot = await store.snapshot();
+        ({ index } = snapshot);
+        const values = (await all(snapshot.rows())).flat().map(([, value]) => value[0]!);
+        assert.equal(Math.max(0, ...values), index);
+        await snapshot.close();
+      }
+      await writing;
+      await store.close();
+    }));
+
+  it("gives no rows of a block that has rotted, and names the table", async () => {
+    const rot = async (path: string) => {
+      const name = (await readdir(path)).find((each) => each.endsWith(".ldb"))!;
+      const table = await readFile(join(path, name));
+      table[table.length >> 1]! ^= 4;
+      await writeFile(join(path, name), table, { flag: "r+" });
+    };
+    await withPair(async ({ snapshot }) => {
+      await assert.rejects(all(snapshot.rows()), /"\d+\.ldb" is damaged at byte \d+/);
+    }, rot);
+  });
+});

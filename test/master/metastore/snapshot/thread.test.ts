@@ -1,0 +1,172 @@
+/** Snapshots of a store whose reading a thread of its own does, as a master's is. */
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { join } from "node:path";
+import { Level } from "level";
+import { systemClock } from "../../../../src/lib/clock.ts";
+import { hasCode } from "../../../../src/lib/errors.ts";
+import { silentLogger } from "../../../../src/lib/logger.ts";
+import { packageRoot } from "../../../../src/lib/package.ts";
+import { decodeChunk } from "../../../../src/master/metastore/snapshot/chunk-codec.ts";
+import { openStateStore } from "../../../../src/master/metastore/level-store.ts";
+import type { KeyValue, StateStore } from "../../../../src/master/metastore/types.ts";
+import { withTempDir } from "../../../support/temp-dir.ts";
+
+const common = { clock: systemClock, logger: silentLogger, scrubs: true };
+
+function write(store: StateStore, index: number, value: string): void {
+  for (let i = 1000; i < 3000; i++) store.put(`inode/${String(i)}`, Buffer.from(value));
+  store.applied(index, 1);
+}
+
+async function all(pages: AsyncIterable<readonly KeyValue[]>): Promise<KeyValue[]> {
+  const rows: KeyValue[] = [];
+  for await (const page of pages) rows.push(...page);
+  return rows;
+}
+
+function texts(rows: readonly KeyValue[]): Set<string> {
+  return new Set(rows.map(([, value]) => Buffer.from(value).toString()));
+}
+
+/** Runs a program that has a `store` with some rows, and may open 256 files. */
+async function runWithStore(directory: string, program: string) {
+  const store = await openStateStore({ ...common, directory });
+  write(store, 1, "row");
+  await store.close();
+  const moduleOf = (path: string) => JSON.stringify(join(packageRoot, "src", path));
+  const opening = `
+    const { openStateStore } = await import(${moduleOf("master/metastore/level-store.ts")});
+    const { silentLogger: logger } = await import(${moduleOf("lib/logger.ts")});
+    const { systemClock: clock } = await import(${moduleOf("lib/clock.ts")});
+    const store = await openStateStore({ directory: process.argv[1], clock, logger, scrubs: true });
+  `;
+  const node = [process.execPath, "--import", "tsx", "--input-type=module", "--eval"];
+  const run = ["-c", 'ulimit -n 256 && exec "$@"', "sh", ...node, opening + program, directory];
+  return spawnSync("sh", run, { cwd: packageRoot, encoding: "utf8" });
+}
+
+describe("a snapshot that a thread reads", function () {
+  this.timeout(30_000);
+
+  it("is of one index whatever is written meanwhile, whole and in ranges that are read at once", () =>
+    withTempDir(async (directory) => {
+      const store = await openStateStore({ ...common, directory });
+      write(store, 5, "old");
+      const hash = store.hash();
+      const snapshot = await store.snapshot();
+      assert.deepEqual([snapshot.index, snapshot.term, snapshot.hash], [5, 1, hash]);
+      const reading = Promise.all([
+        all(snapshot.rows()),
+        all(snapshot.rows({ from: "inode/1500", to: "inode/1600" })),
+        all(snapshot.rows({ from: "x", to: "y" })),
+      ]);
+      write(store, 6, "new");
+      await store.flush();
+      const [whole, part, none] = await reading;
+      assert.deepEqual([whole.length, part.length, none.length], [2000, 100, 0]);
+      assert.deepEqual(texts(whole), new Set(["old"]));
+      assert.equal(part[0]?.[0], "inode/1500");
+      // What is given up in its middle is let go of.
+      for await (const chunk of snapshot.chunks()) {
+        assert.equal(decodeChunk(chunk)[0]?.[0], "inode/1000");
+        break;
+      }
+      let isClosed = false;
+      const closing = store.close().then(() => {
+        isClosed = true;
+      });
+      assert.equal((await all(snapshot.rows())).length, 2000);
+      assert.equal(isClosed, false);
+      await snapshot.close();
+      await closing;
+    }));
+
+  it("is shipped in few chunks, each of which costs a master some turns", () =>
+    withTempDir(async (directory) => {
+      const store = await openStateStore({ ...common, directory });
+      write(store, 5, "x".repeat(500));
+      const snapshot = await store.snapshot();
+      const lengths: number[] = [];
+      for await (const chunk of snapshot.chunks()) lengths.push(chunk.length);
+      assert.equal(lengths.length, 4);
+      assert.ok(lengths.slice(0, -1).every((length) => length >= 256 * 1024));
+      await snapshot.close();
+      await store.close();
+    }));
+
+  it("ends the store where the disk has another value, and says the ways back", () =>
+    withTempDir(async (directory) => {
+      let store = await openStateStore({ ...common, directory });
+      write(store, 1, "sound");
+      await store.close();
+      const level = new Level(join(directory, "state-1"));
+      await level.put("inode/2500", "rotten");
+      await level.close();
+      const failures: Error[] = [];
+      const onFailure = (error: Error) => failures.push(error);
+      store = await openStateStore({ ...common, directory, onFailure });
+      const snapshot = await store.snapshot();
+      const isNamed = (thrown: unknown) =>
+        hasCode(thrown, "Corrupt") && /"inode\/2500" .* cluster replace /.test(thrown.message);
+      await assert.rejects(all(snapshot.rows()), isNamed);
+      assert.equal(failures.length, 1);
+      assert(isNamed(failures[0]));
+      await snapshot.close();
+      await store.close();
+    }));
+
+  it("keeps nobody waiting who reads it when it is closed", () =>
+    withTempDir(async (directory) => {
+      const store = await openStateStore({ ...common, directory });
+      write(store, 1, "row");
+      const snapshot = await store.snapshot();
+      const refused = assert.rejects(all(snapshot.rows()), (thrown) =>
+        hasCode(thrown, "Unavailable"),
+      );
+      await snapshot.close();
+      await refused;
+      await store.close();
+    }));
+
+  it("says the cure where the process may not open its files, and can be taken when it may", () =>
+    withTempDir(async (directory) => {
+      const program = `
+        const { closeSync, openSync } = await import("node:fs");
+        const held = [];
+        try { for (;;) held.push(openSync("/dev/null")); } catch {}
+        closeSync(held.pop());
+        await store.snapshot().catch((error) => console.log(error.message));
+        held.forEach((fd) => closeSync(fd));
+        await (await store.snapshot()).close();
+        await store.close();
+      `;
+      const { status, stdout } = await runWithStore(directory, program);
+      assert.equal(status, 0);
+      assert.match(stdout, /^Cannot take a snapshot of .* raise the limit of open files/);
+    }));
+
+  it("leaves half of the files that the process may open to others, and counts those that were closed no more", () =>
+    withTempDir(async (directory) => {
+      const program = `
+        const { closeSync, openSync } = await import("node:fs");
+        const held = [];
+        try { for (;;) held.push(await store.snapshot()); } catch (error) { console.log(error.message); }
+        Array.from({ length: 64 }, () => openSync("/dev/null")).forEach((fd) => closeSync(fd));
+        for (const snapshot of held) await snapshot.close();
+        await (await store.snapshot()).close();
+        await store.close();
+      `;
+      const { status, stdout } = await runWithStore(directory, program);
+      assert.equal(status, 0);
+      assert.match(stdout, /raise the limit of open files/);
+    }));
+
+  it("holds up no process that ends while it is read", () =>
+    withTempDir(async (directory) => {
+      const program =
+        "for await (const chunk of (await store.snapshot()).chunks()) process.exit(7);";
+      const ended = await runWithStore(directory, program);
+      assert.deepEqual([ended.status, ended.stderr], [7, ""]);
+    }));
+});

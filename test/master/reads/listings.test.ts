@@ -1,0 +1,103 @@
+import assert from "node:assert/strict";
+import { mock } from "node:test";
+import { rootInodeId } from "../../../src/lib/ids.ts";
+import {
+  countUfsOpsAt,
+  isAnyUfsOpAlive,
+  listDirectory,
+  turnToList,
+} from "../../../src/master/reads/listings.ts";
+import { TreeWalk } from "../../../src/master/reads/tree-walk.ts";
+import { inodeKey } from "../../../src/master/state/core/keys.ts";
+import { inode, type UfsOp } from "../../../src/master/state/core/model.ts";
+import { entryOf, Machine, pageOf } from "../state/machine-fixture.ts";
+import { ObservedMachine } from "../support/leader-fixture.ts";
+
+describe("long lists", () => {
+  it("that are asked for at once are answered one in a turn, so that others get theirs", async () => {
+    const machine = ObservedMachine.start({ rootLoaded: false });
+    const names = Array.from({ length: 500 }, (_, i) => entryOf(`f${String(i).padStart(3, "0")}`));
+    machine.done(pageOf(rootInodeId, names, { listedAtIndex: 1 }));
+    let turn = 0;
+    let isOver = false;
+    const count = () => {
+      turn++;
+      if (!isOver) setImmediate(count);
+    };
+    count();
+    const turns = await Promise.all(
+      Array.from({ length: 8 }, async () => {
+        const page = { after: undefined, limit: 1000 };
+        await turnToList(machine.state, rootInodeId, page.limit);
+        const { entries } = await listDirectory(machine.state, rootInodeId, page);
+        assert.equal(entries.length, names.length);
+        return turn;
+      }),
+    );
+    isOver = true;
+    assert.equal(new Set(turns).size, 8, `in turns ${turns.join(" ")}`);
+  });
+});
+
+describe("the rows of inodes that were gone through", () => {
+  /** A directory with one name, which says that it has so many; `left` tells the keys that were left behind. */
+  function directoryOf(childCount: number) {
+    const machine = Machine.make();
+    machine.mkdir("/d");
+    const key = inodeKey(machine.mkdir("/d/e").inode);
+    const { state } = machine;
+    const directory = machine.at("/d");
+    state.write(inode, inodeKey(directory.id), inode.with(directory, { childCount }));
+    const { mock: leaving } = mock.method(state, "leaveBehind");
+    const left = () => leaving.calls.flatMap((call) => call.arguments).flat();
+    return { state, id: directory.id, key, left };
+  }
+  afterEach(() => mock.restoreAll());
+
+  it("are left behind by the list of a huge directory, and of no other", async () => {
+    const [large, huge] = [directoryOf(100_000), directoryOf(100_001)];
+    for (const { state, id } of [large, huge]) {
+      await listDirectory(state, id, { after: undefined, limit: 10 });
+    }
+    assert.deepEqual([large.left(), huge.left()], [[], [huge.key]]);
+  });
+
+  it("are left behind by a walk", async () => {
+    const { state, id, key, left } = directoryOf(1);
+    await new TreeWalk(state, id, () => false).next(10);
+    assert.deepEqual(left(), [key]);
+  });
+});
+
+describe("changes of stores", () => {
+  it("count for a path as long as a directory above it is on its way, and in mounts below it", async () => {
+    const machine = Machine.make();
+    const of = { session: machine.openSession(), keepers: [machine.worker("w")] };
+    const count = (path: string) => countUfsOpsAt(machine.state, machine.at(path));
+    const parent = machine.mkdir("/top").inode;
+    const store = { uri: "file:///other", readOnly: false, options: {} };
+    machine.done({ kind: "mount", parent, name: "m", ...store });
+    machine.done(pageOf(machine.at("/top/m").id, [], { listedAtIndex: machine.index }));
+    machine.mkdir("/d");
+    machine.settle();
+    machine.write("/d/f", 10, of);
+    const from = { sourceParent: rootInodeId, sourceName: "d" };
+    const to = { targetParent: rootInodeId, targetName: "e", noReplace: false };
+    machine.done({ kind: "rename", ...from, ...to }, of.session);
+    assert.deepEqual([await count("/e/f"), await count("/top")], [1, 0]);
+    machine.write("/top/m/g", 10, of);
+    assert.deepEqual([await count("/top"), await count("/top/m"), await count("/")], [1, 1, 3]);
+  });
+
+  it("that were given up make no room for anybody", async () => {
+    const machine = Machine.make();
+    const of = { session: machine.openSession(), keepers: [machine.worker("w")] };
+    machine.write("/f", 10, of);
+    assert.equal(await isAnyUfsOpAlive(machine.state), true);
+    const [{ id: op }] = machine.pending() as [UfsOp];
+    machine.done({ kind: "ufsFailed", op, error: "no", attempts: 5 });
+    assert.equal(await isAnyUfsOpAlive(machine.state), false);
+    machine.write("/g", 10, of);
+    assert.equal(await isAnyUfsOpAlive(machine.state), true);
+  });
+});

@@ -1,0 +1,319 @@
+import assert from "node:assert/strict";
+import type { InodeId, LineageId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { KeeperCheck } from "../../../src/master/replication/holder-check.ts";
+import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { isLost } from "../../../src/master/reads/listings.ts";
+import type { Heartbeat } from "../../../src/master/workers/registry.ts";
+import { containerOf } from "../../../src/master/state/core/queries.ts";
+import { commitCommand, extentsOver } from "../state/machine-fixture.ts";
+import { LeaderFixture } from "../support/leader-fixture.ts";
+import { turn } from "../../support/manual-clock.ts";
+
+interface Copy {
+  readonly inode: InodeId;
+  readonly writeId: WriteId;
+}
+
+/** What a worker tells, report by report. */
+class Reports {
+  readonly #fixture: LeaderFixture;
+  readonly #worker: WorkerId;
+  #incarnation = 0;
+  #sequence = 0;
+
+  constructor(fixture: LeaderFixture, worker: WorkerId) {
+    this.#fixture = fixture;
+    this.#worker = worker;
+  }
+
+  /** The process starts anew. */
+  restart(): void {
+    this.#incarnation++;
+    this.#sequence = 0;
+  }
+
+  tell(of: Partial<Heartbeat> = {}): void {
+    const sequence = this.#sequence++;
+    const taken = this.#fixture.registry.report({
+      worker: this.#worker,
+      incarnation: String(this.#incarnation),
+      sequence,
+      full: sequence === 0,
+      changed: [],
+      removed: [],
+      usedBytes: [],
+      freeSlots: 0,
+      waitMs: 0,
+      complete: true,
+      jobs: undefined,
+      ...of,
+    });
+    assert.ok(taken);
+  }
+}
+
+const copy = (of: Copy, blocks: number[], length?: number) => ({
+  inode: of.inode,
+  writeId: of.writeId,
+  blocks,
+  kept: true,
+  length,
+});
+
+describe("KeeperCheck", () => {
+  let fixture: LeaderFixture;
+  let check: KeeperCheck;
+  let worker: WorkerId;
+  let reports: Reports;
+  let isRepairable: boolean;
+  /** What it takes to decide on a copy. */
+  let decisionMs: number;
+  let repairs: (Copy & { readonly worker: WorkerId })[];
+  let session: ReturnType<LeaderFixture["machine"]["openSession"]>;
+
+  const newCheck = (of: LeaderFixture) => {
+    const { machine, locations, registry, propose, clock, reign } = of;
+    const reader = machine.state;
+    return new KeeperCheck({
+      reader,
+      locations,
+      registry,
+      propose,
+      clock,
+      reign,
+      logger: silentLogger,
+      repair: (of, { inode, writeId }) => {
+        clock.advance(decisionMs);
+        repairs.push({ worker: of, inode, writeId });
+        return isRepairable;
+      },
+    });
+  };
+  const write = (path: string, size = 150, at = [worker]): Copy =>
+    fixture.machine.write(path, size, { keepers: at, session, writeType: "MUST_CACHE" });
+  const layouts = () =>
+    new Layouts({
+      reader: fixture.machine.state,
+      locations: fixture.locations,
+      pendingRenames: () => [],
+      silentMs: () => 0,
+    });
+  const keepers = ({ inode, writeId }: Copy) =>
+    containerOf(fixture.machine.state, inode, writeId)!.keepers;
+  /** Some reports, and steps after each. */
+  const beats = async (count = 4) => {
+    for (let i = 0; i < count; i++) {
+      reports.tell();
+      await check.step();
+    }
+  };
+
+  beforeEach(() => {
+    fixture = new LeaderFixture();
+    isRepairable = false;
+    decisionMs = 0;
+    repairs = [];
+    check = newCheck(fixture);
+    worker = fixture.machine.worker("w");
+    session = fixture.machine.openSession(10_000_000);
+    reports = new Reports(fixture, worker);
+  });
+
+  afterEach(() => fixture.end());
+
+  it("takes the duty from a worker whose full report lacks what it kept, and from nothing else", async () => {
+    const [there, gone] = [write("/there"), write("/gone")];
+    reports.tell({ changed: [copy(there, [0, 1], 150), copy(gone, [0, 1], 150)] });
+    await check.step();
+    await beats();
+    assert.deepEqual(fixture.proposed, []);
+    reports.restart();
+    reports.tell({ changed: [copy(there, [0, 1], 150)] });
+    await check.step();
+    await beats();
+    assert.deepEqual(fixture.proposed, [{ kind: "keeperGone", worker, containers: [gone] }]);
+    assert.deepEqual([keepers(there), keepers(gone)], [[worker], []]);
+    assert.equal(await isLost(fixture.machine.state, gone.inode), true);
+    assert.equal(await isLost(fixture.machine.state, there.inode), false);
+  });
+
+  it("waits for the last page of a full report", async () => {
+    const [first, second] = [write("/1"), write("/2")];
+    reports.tell({ changed: [copy(first, [0, 1])], complete: false });
+    for (let i = 0; i < 5; i++) {
+      reports.tell({ complete: false });
+      await check.step();
+    }
+    assert.deepEqual(fixture.proposed, []);
+    reports.tell({ changed: [copy(second, [0, 1])] });
+    await check.step();
+    await beats();
+    assert.deepEqual(fixture.proposed, []);
+  });
+
+  it("never decides by a report that may be older than the commit", async () => {
+    reports.tell();
+    await check.step();
+    // The report that comes next was made before the bytes came to the worker, the one after it too.
+    const late = write("/late");
+    fixture.clock.advance(60_000);
+    await check.step();
+    reports.tell();
+    await check.step();
+    assert.deepEqual(fixture.proposed, []);
+    reports.tell({ changed: [copy(late, [0, 1])] });
+    await check.step();
+    await beats();
+    assert.deepEqual(fixture.proposed, []);
+    assert.deepEqual(keepers(late), [worker]);
+  });
+
+  it("believes a worker that says a copy is gone, or shorter than what was committed", async () => {
+    const other = fixture.machine.worker("other");
+    const removed = write("/removed");
+    const [cut, short] = ["/cut", "/short"].map((path) => write(path, 150, [worker, other]));
+    const all = [removed, cut!, short!];
+    const whole = [cut!, short!].map((each) => copy(each, [0, 1], 150));
+    new Reports(fixture, other).tell({ changed: whole });
+    reports.tell({ changed: all.map((each) => copy(each, [0, 1], 150)) });
+    await check.step();
+    await beats();
+    assert.deepEqual(fixture.proposed, []);
+    reports.tell({ removed: [removed], changed: [copy(cut!, [0]), copy(short!, [0, 1], 149)] });
+    await beats();
+    assert.deepEqual(all.map(keepers), [[], [other], [other]]);
+    assert.equal(await layouts().isMissing(removed.inode), true);
+  });
+
+  it("leaves to its keeper what is whole of the only copy, unless a job makes the file anew", async () => {
+    const { machine } = fixture;
+    const damaged = write("/damaged");
+    const [parent, job] = [
+      machine.at("/").id,
+      { argv: ["x"], environment: {}, timeoutMs: 1, captureStdout: false },
+    ];
+    const outputs = [{ path: "/made", parent, name: "made" }];
+    const recorded = { kind: "recordLineage", inputs: [], outputs, job, uid: 0, gid: 0 } as const;
+    const lineage = machine.done(recorded).id as LineageId;
+    const epoch = machine.done({ kind: "startAttempt", lineage, worker }).writeId!;
+    const { id: inode } = machine.at("/made");
+    const output = { inode, size: 150, hash: "h", extents: extentsOver(epoch, 0, 150) };
+    const end = { lineage, epoch, worker, outputs: [output], durationMs: 1 };
+    machine.done({ kind: "commitAttempt", ...end });
+    const made = { inode, writeId: epoch };
+    reports.tell({ changed: [copy(damaged, [0, 1], 150), copy(made, [0, 1], 150)] });
+    await check.step();
+    reports.tell({ changed: [copy(damaged, [1]), copy(made, [1])] });
+    await beats();
+    assert.deepEqual([keepers(damaged), keepers(made)], [[worker], []]);
+    assert.equal(await layouts().isMissing(damaged.inode), false);
+    assert.equal(await layouts().isMissing(made.inode), true);
+    reports.tell({ changed: [copy(damaged, [])] });
+    await beats();
+    assert.deepEqual(keepers(damaged), [], "nothing of it is whole");
+  });
+
+  it("leaves a damaged copy to its keeper while the only other one is silent, or damaged as well", async () => {
+    const other = fixture.machine.worker("other");
+    const file = write("/file", 150, [worker, other]);
+    const others = new Reports(fixture, other);
+    others.tell({ changed: [copy(file, [0, 1], 150)] });
+    reports.tell({ changed: [copy(file, [0, 1], 150)] });
+    await check.step();
+    fixture.clock.advance(5000);
+    reports.tell({ changed: [copy(file, [1])] });
+    await beats();
+    assert.deepEqual(keepers(file), [worker, other]);
+    others.tell({ changed: [copy(file, [0])] });
+    reports.tell({ changed: [copy(file, [1])] });
+    await beats();
+    assert.deepEqual(keepers(file), [worker, other]);
+    others.tell({ changed: [copy(file, [0, 1], 150)] });
+    reports.tell({ changed: [copy(file, [1])] });
+    await beats();
+    assert.deepEqual(keepers(file), [other]);
+  });
+
+  it("has a damaged copy repaired, and takes the duty only where that does not come about", async () => {
+    const damaged = write("/damaged");
+    isRepairable = true;
+    reports.tell({ changed: [copy(damaged, [0, 1], 150)] });
+    await check.step();
+    reports.tell({ changed: [copy(damaged, [1])] });
+    await beats();
+    assert.deepEqual(repairs, [{ worker, ...damaged }]);
+    // The worker tells of what it keeps over and over.
+    reports.tell({ changed: [copy(damaged, [1])] });
+    await beats();
+    assert.equal(repairs.length, 2);
+    assert.deepEqual(keepers(damaged), [worker]);
+    reports.tell({ changed: [copy(damaged, [0, 1], 150)] });
+    await beats();
+    assert.equal(repairs.length, 2);
+    isRepairable = false;
+    reports.tell({ changed: [copy(damaged, [])] });
+    await beats();
+    assert.deepEqual(keepers(damaged), []);
+  });
+
+  it("leaves alone what is being written, until the write is over", async () => {
+    const { machine } = fixture;
+    const { inode } = machine.create("/open", {}, session);
+    const { writeId } = machine.done({ kind: "lease", inode }, session);
+    const extents = extentsOver(writeId!, 0, 50);
+    const open = { inode, writeId: writeId!, size: 50, extents, keepers: [worker] };
+    machine.done(commitCommand({ ...open, baseVersion: machine.inode(inode).version }), session);
+    reports.tell();
+    await check.step();
+    await beats();
+    assert.deepEqual(fixture.proposed, []);
+    machine.done({ kind: "releaseLease", inode, writeId: writeId! }, session);
+    fixture.clock.advance(60_000);
+    await beats();
+    assert.deepEqual(keepers({ inode, writeId: writeId! }), []);
+  });
+
+  it("starts over with a leader that knows the reports from before its reign", async () => {
+    const [there, gone] = [write("/there"), write("/gone")];
+    reports.tell({ changed: [copy(there, [0, 1])] });
+    check = newCheck(fixture);
+    await check.step();
+    await beats();
+    assert.deepEqual([keepers(there), keepers(gone)], [[worker], []]);
+  });
+
+  it("compares all of very many, in bounded commands", async () => {
+    fixture.machine.isChecked = false;
+    for (let i = 0; i < 1200; i++) write(`/${i}`, 10);
+    const left = write("/left", 10);
+    reports.tell({ changed: [copy(left, [0])] });
+    await check.step();
+    await beats();
+    const sizes = fixture.proposed.map((each) =>
+      each.kind === "keeperGone" ? each.containers.length : -1,
+    );
+    assert.deepEqual(sizes, [500, 500, 200]);
+    assert.deepEqual(keepers(left), [worker]);
+  });
+
+  it("decides on a few milliseconds' worth of them in a turn of the event loop", async () => {
+    isRepairable = true;
+    decisionMs = 1;
+    for (let i = 0; i < 12; i++) write(`/${i}`, 10);
+    reports.tell();
+    await check.step();
+    reports.tell();
+    reports.tell();
+    const step = check.step();
+    const decided = [repairs.length];
+    while (repairs.length < 12) {
+      await turn();
+      fixture.clock.advance(10);
+      await turn();
+      decided.push(repairs.length);
+    }
+    await step;
+    assert.deepEqual(decided, [5, 10, 12]);
+  });
+});

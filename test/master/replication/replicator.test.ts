@@ -1,0 +1,507 @@
+import assert from "node:assert/strict";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import type { InodeId, MountId, WorkerId } from "../../../src/lib/ids.ts";
+import { dropCopies } from "../../../src/master/replication/cached-replicas.ts";
+import { Copies } from "../../../src/master/replication/replicator.ts";
+import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { pinOf } from "../../../src/master/replication/target-replicas.ts";
+import { containerOf, isStaying } from "../../../src/master/state/core/queries.ts";
+import type { Medium } from "../../../src/rpc/protocol/namespace.ts";
+import { noPolicy, type PathPolicy } from "../../../src/rpc/protocol/path-policy.ts";
+import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import { createCommand, entryOf, pageOf } from "../state/machine-fixture.ts";
+import { LeaderFixture, obey } from "../support/leader-fixture.ts";
+import { turn } from "../../support/manual-clock.ts";
+
+type CopyTask = Extract<Task, { kind: "copyContainer" }>;
+
+describe("policies of copies", () => {
+  let fixture: LeaderFixture;
+  beforeEach(() => {
+    fixture = new LeaderFixture();
+    fixture.machine.mkdir("/a");
+    tasks = [];
+    loaded = [];
+    answer = ({ taskId }) => ({ kind: "copied", taskId });
+  });
+  afterEach(() => fixture.end());
+
+  function set(policy: Partial<PathPolicy>): void {
+    const { machine } = fixture;
+    const inode = machine.at("/a").id;
+    machine.done({ kind: "setPathPolicy", inode, policy: { ...noPolicy, ...policy } });
+  }
+
+  /** What workers were asked to copy, and what they answer. */
+  let tasks: CopyTask[];
+  let answer: (task: CopyTask) => TaskResult;
+  let loaded: InodeId[];
+  let isInformed = true;
+
+  function workers(...names: string[]): WorkerId[] {
+    return names.map((name) =>
+      fixture.worker(name, (task) => {
+        if (task.kind !== "copyContainer") return obey(task);
+        tasks.push(task);
+        return answer(task);
+      }),
+    );
+  }
+
+  function start(all: readonly WorkerId[]): Copies {
+    const { machine, locations, dispatcher, reign, clock, propose } = fixture;
+    const copies = new Copies({
+      ...{ reader: machine.state, locations, propose, reign, clock, logger: silentLogger },
+      objectOf: (inode) => {
+        const { source } = machine.inode(inode);
+        return Promise.resolve(source && { mountId: 1 as MountId, path: "x", ...source });
+      },
+      run: (task, placement, signal) => dispatcher.run(task, placement, signal),
+      drop: (some, signal) => dropCopies(dispatcher, locations, some, signal),
+      load: (directory) => {
+        loaded.push(directory);
+        machine.done(pageOf(directory, [entryOf("below")], { listedAtIndex: machine.index }));
+        return Promise.resolve();
+      },
+      isInformed: () => isInformed,
+      wallTime: () => ({ sec: machine.wallSeconds, nsec: 0 }),
+      targets: () =>
+        all
+          .filter((id) => isStaying(machine.state, id))
+          .map((id) => ({
+            id,
+            host: `host ${String(id)}`,
+            freeBytes: 1000 - id,
+            arriving: [],
+            media: mediaOf(id),
+          })),
+    });
+    machine.onApplied = ({ events }) => copies.applied(events);
+    return copies;
+  }
+
+  /** The second worker has disks alone. */
+  const mediaOf = (id: WorkerId): Medium[] => (id === 2 ? ["HDD"] : ["MEM", "SSD"]);
+
+  async function pass(rounds = 4): Promise<void> {
+    for (let i = 0; i < rounds * 10; i++) {
+      fixture.clock.advance(200);
+      await turn();
+    }
+  }
+
+  /** A file that its store has, with cached copies at these workers. */
+  function stored(path: string, at: readonly WorkerId[], size = 10) {
+    const { machine, locations } = fixture;
+    const session = machine.openSession();
+    const written = machine.write(path, size, { session, keepers: at });
+    machine.settle();
+    for (const worker of at) locations.put(worker, written.inode, written.writeId, [0], size);
+    return written;
+  }
+
+  /** One that no store has. */
+  function unstored(path: string, keepers: readonly WorkerId[], wanted?: number) {
+    const { machine, locations } = fixture;
+    const session = machine.openSession();
+    const of = { session, keepers, writeType: "MUST_CACHE" } as const;
+    const written = machine.write(path, 10, wanted === undefined ? of : { ...of, wanted });
+    for (const worker of keepers) locations.put(worker, written.inode, written.writeId, [0], 10);
+    return written;
+  }
+
+  const holdersOf = (inode: InodeId) =>
+    fixture.locations.containersOf(inode).map(({ worker }) => worker);
+
+  it("drop cached copies beyond the most, never those that have to be kept", async () => {
+    const all = workers("u", "v", "w");
+    const cached = stored("/a/stored", all);
+    const kept = unstored("/a/kept", all);
+    start(all);
+    await pass();
+    assert.equal(holdersOf(cached.inode).length, 3);
+    set({ replication: { min: 0, max: 1 } });
+    await pass();
+    assert.equal(holdersOf(cached.inode).length, 1);
+    assert.equal(holdersOf(kept.inode).length, 3);
+    assert.equal(tasks.length, 0);
+  });
+
+  it("have copies made of what a store has, until there are as many as wanted, and no more", async () => {
+    const all = workers("u", "v", "w");
+    const { inode } = stored("/a/x", [all[2]!]);
+    const nowhere = stored("/a/y", all.slice(0, 1));
+    fixture.locations.remove(all[0]!, nowhere.inode, nowhere.writeId);
+    start(all);
+    await pass();
+    assert.equal(tasks.length, 0);
+    set({ replication: { min: 2, max: undefined } });
+    await pass();
+    assert.deepEqual(holdersOf(inode), [all[2], all[0]]);
+    assert.deepEqual(holdersOf(nowhere.inode), [all[0], all[1]]);
+    assert.deepEqual(tasks.find((task) => task.inode === inode)!.from, [all[2]]);
+    assert.equal(tasks.length, 3);
+    set({ replication: { min: 3, max: undefined } });
+    await pass();
+    assert.deepEqual([holdersOf(inode).length, holdersOf(nowhere.inode).length], [3, 3]);
+  });
+
+  it("are not made while a worker has not told yet what it holds", async () => {
+    const all = workers("u", "v", "w");
+    const { inode } = stored("/a/x", [all[0]!]);
+    set({ replication: { min: 2, max: undefined } });
+    isInformed = false;
+    start(all);
+    await pass();
+    assert.equal(tasks.length, 0);
+    isInformed = true;
+    await pass();
+    assert.equal(holdersOf(inode).length, 2);
+  });
+
+  it("have others keep what a lost worker kept, which counts only when the copy is there", async () => {
+    const all = workers("u", "v", "w");
+    const { inode, writeId } = unstored("/a/x", all.slice(0, 2));
+    const elsewhere = fixture.machine.mkdir("/b").inode;
+    const free = unstored("/b/x", all.slice(0, 2));
+    set({ keepers: 2 });
+    const copies = start(all);
+    const keepers = (of = inode, at = writeId) =>
+      containerOf(fixture.machine.state, of, at)!.keepers;
+    answer = ({ taskId }) => {
+      assert.deepEqual(keepers(), all.slice(0, 2));
+      assert.equal(copies.isBeingCopied(all[2]!, inode, writeId), true);
+      return { kind: "copied", taskId };
+    };
+    await pass();
+    fixture.machine.done({ kind: "workerLost", worker: all[0]! });
+    await pass(1);
+    assert.deepEqual(keepers(), [all[1], all[2]]);
+    assert.equal(copies.isBeingCopied(all[2]!, inode, writeId), false);
+    assert.deepEqual(
+      keepers(free.inode, free.writeId),
+      all.slice(0, 2),
+      `no policy in ${elsewhere}`,
+    );
+    assert.deepEqual(tasks[0]!.ufs, undefined);
+  });
+
+  it("are made where a keeper is gone, without a policy too, until there are as many as the writer wanted", async () => {
+    const { machine, locations } = fixture;
+    const all = workers("u", "v", "w", "x");
+    const [u, v, w, x] = all as [WorkerId, WorkerId, WorkerId, WorkerId];
+    const file = unstored("/a/two", [u, v], 2);
+    const plain = unstored("/a/plain", [u, v]);
+    const keepers = ({ inode, writeId } = file) =>
+      containerOf(machine.state, inode, writeId)!.keepers;
+    const told = () => {
+      for (const keeper of keepers()) locations.put(keeper, file.inode, file.writeId, [0], 10);
+    };
+    // Before this leader came.
+    machine.done({ kind: "workerLost", worker: u });
+    start(all);
+    await pass();
+    assert.deepEqual(keepers(), [v, w]);
+    told();
+    machine.done({ kind: "workerLost", worker: v });
+    await pass(1);
+    assert.deepEqual(keepers(), [w, x]);
+    told();
+    locations.remove(w, file.inode, file.writeId);
+    machine.done({ kind: "keeperGone", worker: w, containers: [file] });
+    assert.deepEqual(keepers(), [x]);
+    await pass();
+    assert.deepEqual(keepers(), [x, w]);
+    assert.deepEqual(keepers(plain), [u, v], "nobody wanted more");
+  });
+
+  it("are made of what was written with fewer keepers than wanted, as soon as there is a further worker", async () => {
+    const all = workers("u");
+    const file = unstored("/a/x", all, 2);
+    const copies = start(all);
+    await pass();
+    assert.deepEqual([tasks.length, copies.short], [0, []]);
+    all.push(...workers("v"));
+    await pass(1);
+    const { inode, writeId } = file;
+    assert.deepEqual(containerOf(fixture.machine.state, inode, writeId)!.keepers, all);
+  });
+
+  it("A23: are taken over from a worker that is drained, as far as there are others, and only when they have them", async () => {
+    const { machine, locations } = fixture;
+    const all = workers("u", "v", "w");
+    const [u, v, w] = all as [WorkerId, WorkerId, WorkerId];
+    const [one, two, three] = [
+      unstored("/a/one", [u]),
+      unstored("/a/two", [u, v], 2),
+      unstored("/a/three", all, 3),
+    ];
+    const keepers = ({ inode, writeId }: typeof one) =>
+      containerOf(machine.state, inode, writeId)!.keepers;
+    start(all);
+    locations.remove(w, three.inode, three.writeId);
+    machine.done({ kind: "drainWorker", worker: u, end: false });
+    await pass();
+    assert.equal(keepers(one).includes(u), false);
+    assert.deepEqual(keepers(two), [v, w]);
+    assert.deepEqual(keepers(three), all, "one of the others has not told of its copy");
+    locations.put(w, three.inode, three.writeId, [0], 10);
+    await pass();
+    assert.deepEqual(keepers(three), [v, w], "there is no third one");
+    machine.done({ kind: "drainWorker", worker: u, end: true });
+    await pass();
+    assert.deepEqual(keepers(three), [v, w, u]);
+  });
+
+  it("are kept by others where the disk of a keeper fails, which keeps its own until they have them", async () => {
+    const { machine, locations } = fixture;
+    const all = workers("u", "v");
+    const [u, v] = all as [WorkerId, WorkerId];
+    const files = [unstored("/a/alone", [u]), unstored("/a/both", [u, v], 2)];
+    const keepers = () =>
+      files.map(({ inode, writeId }) => containerOf(machine.state, inode, writeId)!.keepers);
+    for (const file of files) locations.endangered.note(u, file, true);
+    const copies = start(all);
+    await pass();
+    assert.deepEqual(keepers(), [
+      [u, v],
+      [u, v],
+    ]);
+    assert.deepEqual(
+      copies.short.map(({ inode }) => inode),
+      [files[1]!.inode],
+      "there is no third worker",
+    );
+    const [w] = workers("w") as [WorkerId];
+    all.push(w);
+    for (const file of files) locations.put(v, file.inode, file.writeId, [0], 10);
+    await pass();
+    assert.deepEqual(keepers(), [[v], [u, v, w]], "the last one has not told of its copy");
+    locations.put(w, files[1]!.inode, files[1]!.writeId, [0], 10);
+    await pass();
+    assert.deepEqual(keepers(), [[v], [v, w]]);
+    assert.ok(tasks.every(({ kind }) => kind === "copyContainer") && tasks.length === 2);
+  });
+
+  it("are kept by others where a keeper cannot tell what it has, since a disk hangs from its start on", async () => {
+    const { machine, locations } = fixture;
+    const all = workers("u", "v", "w");
+    const [u, v, w] = all as [WorkerId, WorkerId, WorkerId];
+    const told = unstored("/a/told", [u, v], 2);
+    const untold = unstored("/a/untold", [u, v], 2);
+    locations.remove(u, untold.inode, untold.writeId);
+    locations.endangered.untold.add(u);
+    start(all);
+    await pass();
+    const keepers = ({ inode, writeId }: typeof told) =>
+      containerOf(machine.state, inode, writeId)!.keepers;
+    assert.deepEqual(keepers(told), [u, v]);
+    assert.ok(keepers(untold).includes(w));
+  });
+
+  it("are taken over at once from a disk that fails, though its worker leaves slowly", async () => {
+    const { machine, locations } = fixture;
+    const all = workers("u", "v");
+    const [u, v] = all as [WorkerId, WorkerId];
+    unstored("/a/before", [u]);
+    const file = unstored("/a/only", [u]);
+    locations.endangered.note(u, file, true);
+    // 10 bytes take 10 s: the first file has its time, and this one would wait for it.
+    machine.done({ kind: "drainWorker", worker: u, end: false, bytesPerSecond: 1 });
+    start(all);
+    await pass();
+    assert.ok(containerOf(machine.state, file.inode, file.writeId)!.keepers.includes(v));
+  });
+
+  it("are taken over one by one where a drain has a limit, and at once what a lost worker kept", async () => {
+    const { machine, clock } = fixture;
+    const all = workers("u", "v", "w");
+    const [u, v, w] = all as [WorkerId, WorkerId, WorkerId];
+    const slow = ["/a/1", "/a/2", "/a/3"].map((path) => unstored(path, [u]));
+    const urgent = unstored("/a/urgent", [u, v], 2);
+    start(all);
+    const keepers = ({ inode, writeId }: typeof urgent) =>
+      containerOf(machine.state, inode, writeId)!.keepers;
+    const left = () => slow.filter((each) => keepers(each).includes(u)).length;
+    const seconds = async (count: number) => {
+      for (let i = 0; i < count * 10; i++) {
+        clock.advance(100);
+        await turn();
+      }
+    };
+    // 10 bytes take 10 s.
+    machine.done({ kind: "drainWorker", worker: u, end: false, bytesPerSecond: 1 });
+    await seconds(8);
+    assert.equal(left(), 2);
+    machine.done({ kind: "workerLost", worker: v });
+    await seconds(2);
+    assert.deepEqual([keepers(urgent).includes(w), left()], [true, 2]);
+    machine.done({ kind: "drainWorker", worker: u, end: false, bytesPerSecond: 1000 });
+    await seconds(5);
+    assert.equal(left(), 0);
+  });
+
+  it("say which files have too few copies, and why, and try again", async () => {
+    const all = workers("u", "v");
+    const { inode } = stored("/a/x", [all[0]!]);
+    set({ replication: { min: 2, max: undefined } });
+    const copies = start(all);
+    const succeed = answer;
+    answer = ({ taskId }) => ({ kind: "failed", taskId, code: "NoSpace", message: "it is full" });
+    await pass();
+    assert.equal(copies.short.length, 1);
+    assert.equal(copies.short[0]!.inode, inode);
+    assert.match(copies.short[0]!.reason, /to worker 2: it is full/);
+    const { length } = tasks;
+    assert.ok(length >= 2 && length < 5, `${String(length)} attempts`);
+    answer = succeed;
+    await pass(10);
+    assert.equal(holdersOf(inode).length, 2);
+    assert.deepEqual(copies.short, []);
+    set({ replication: { min: 3, max: undefined } });
+    await pass();
+    assert.deepEqual(copies.short, [{ inode, reason: "no further worker answers" }]);
+  });
+
+  it("are repaired from all that others have, and given up where nobody has any of it or it fails again and again", async () => {
+    const all = workers("u", "v", "w");
+    const [damaged, other, without] = all as [WorkerId, WorkerId, WorkerId];
+    const { inode, writeId } = unstored("/a/x", all.slice(0, 2));
+    const of = { inode, writeId, size: 10 };
+    const copies = start(all);
+    const { machine, locations } = fixture;
+    locations.put(damaged, inode, writeId, []);
+    assert.equal(copies.repair(damaged, of), true);
+    assert.equal(copies.isBeingCopied(damaged, inode, writeId), true);
+    assert.equal(copies.repair(damaged, of), true);
+    assert.equal(copies.repair(without, of), false, "there is nothing to be repaired");
+    await pass(1);
+    assert.deepEqual(
+      tasks.map(({ from, ufs }) => ({ from, ufs })),
+      [{ from: [other], ufs: undefined }],
+    );
+    assert.deepEqual(containerOf(machine.state, inode, writeId)!.keepers, [damaged, other]);
+
+    answer = ({ taskId }) => ({ kind: "failed", taskId, code: "Unavailable", message: "no" });
+    let asked = 0;
+    for (; copies.repair(damaged, of) && asked < 100; asked++) await pass(1);
+    assert.ok(tasks.length > 2 && asked < 100, `${String(tasks.length)} attempts`);
+    locations.remove(other, inode, writeId);
+    assert.equal(copies.repair(damaged, of), false, "nobody else has it");
+  });
+
+  it("are met elsewhere when a worker does not come to an end with its copies, the later the larger they are", async () => {
+    const hung = fixture.worker("h", () => new Promise(() => undefined));
+    const all = [hung, ...workers("u", "v")];
+    const large = stored("/a/large", [all[1]!], 10_000);
+    const small = [...Array(20).keys()].map((each) => stored(`/a/x${each}`, [all[1]!]));
+    set({ replication: { min: 2, max: undefined } });
+    const copies = start(all);
+    const waitedFor = () =>
+      [large, ...small].filter(({ inode, writeId }) => copies.isBeingCopied(hung, inode, writeId));
+    // All begin at one time.
+    for (let i = 0; i < 100 && waitedFor().length < 8; i++) {
+      if (waitedFor().length === 0) fixture.clock.advance(100);
+      await turn();
+    }
+    assert.equal(waitedFor().length, 8);
+    fixture.clock.advance(120_005);
+    await turn();
+    assert.deepEqual(waitedFor(), [large]);
+    fixture.clock.advance(5);
+    await turn();
+    assert.deepEqual(waitedFor(), []);
+    // The rest after a long round.
+    fixture.clock.advance(60_000);
+    await pass();
+    for (const { inode } of [large, ...small]) assert.deepEqual(holdersOf(inode), all.slice(1));
+  });
+
+  it("keep a pinned file in the tiers, also one that only its store knew of", async () => {
+    const all = workers("u", "v");
+    const { machine } = fixture;
+    const { inode: below } = machine.mkdir("/a/below");
+    machine.unload(below);
+    start(all);
+    set({ replication: { min: 1, max: undefined } });
+    await pass();
+    assert.deepEqual(loaded, []);
+    set({ pin: {} });
+    await pass();
+    assert.deepEqual(loaded, [below]);
+    const { id } = machine.at("/a/below/below");
+    assert.equal(holdersOf(id).length, 1);
+    fixture.locations.removeWorker(holdersOf(id)[0]!);
+    await pass();
+    assert.equal(holdersOf(id).length, 1);
+  });
+
+  it("are made where there is the medium that a file is pinned in", async () => {
+    const all = workers("u", "v", "w");
+    const { inode, writeId } = stored("/a/x", [all[0]!]);
+    fixture.locations.remove(all[0]!, inode, writeId);
+    set({ pin: { medium: "HDD" } });
+    start(all);
+    await pass();
+    assert.deepEqual(holdersOf(inode), [all[1]]);
+    assert.equal(tasks[0]!.medium, "HDD");
+  });
+
+  it("are not to be evicted where they are pinned, or no more than wanted", () => {
+    const { machine, locations } = fixture;
+    const all = workers("u", "v", "w");
+    const { inode, writeId } = stored("/a/x", all.slice(0, 2));
+    const pin = () => pinOf(machine.state, locations, inode);
+    assert.equal(pin(), undefined);
+    set({ replication: { min: 2, max: undefined } });
+    assert.deepEqual(pin(), { medium: undefined });
+    locations.put(all[2]!, inode, writeId, [0], 10);
+    assert.equal(pin(), undefined);
+    set({ pin: { medium: "SSD" } });
+    assert.equal(pin()?.medium, "SSD");
+  });
+
+  it("leave what a time to live has freed, unless it is pinned", async () => {
+    const all = workers("u", "v");
+    const { inode, writeId } = stored("/a/x", [all[0]!]);
+    fixture.locations.remove(all[0]!, inode, writeId);
+    set({ replication: { min: 2, max: undefined }, ttl: { seconds: 1, action: "free" } });
+    fixture.machine.wallSeconds += 10;
+    start(all);
+    await pass();
+    assert.deepEqual(holdersOf(inode), []);
+    set({ pin: {} });
+    await pass();
+    assert.equal(holdersOf(inode).length, 1);
+  });
+
+  it("tell who gets a lease how many workers are to keep the bytes", () => {
+    const { machine } = fixture;
+    const session = machine.openSession();
+    const make = (name: string) =>
+      machine.done(createCommand(machine.at("/a").id, name, { lease: true }), session).status!;
+    assert.equal(make("x").keepers, undefined);
+    set({ keepers: 2, replication: { min: 3, max: undefined } });
+    const { keepers, inode } = make("y");
+    assert.equal(keepers, 3);
+    assert.equal(machine.done({ kind: "lease", inode }, session).status!.keepers, 3);
+    machine.done({ kind: "clearPathPolicy", inode: machine.at("/a").id, keys: ["replication"] });
+    assert.equal(make("z").keepers, 2);
+  });
+
+  it("tell readers with the layout whether they leave copies", async () => {
+    const { machine, locations, registry } = fixture;
+    const layouts = new Layouts({
+      reader: machine.state,
+      locations,
+      pendingRenames: () => [],
+      silentMs: (worker) => registry.silentMs(worker),
+    });
+    const { inode } = machine.create("/a/x");
+    assert.equal((await layouts.layoutOf(inode)).cache, undefined);
+    set({ readType: "NO_CACHE" });
+    assert.equal((await layouts.layoutOf(inode)).cache, false);
+    set({ readType: "CACHE" });
+    assert.equal((await layouts.layoutOf(inode)).cache, true);
+  });
+});

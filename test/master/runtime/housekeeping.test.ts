@@ -1,0 +1,306 @@
+import assert from "node:assert/strict";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { type InodeId, rootInodeId, type SessionId } from "../../../src/lib/ids.ts";
+import { Housekeeping } from "../../../src/master/runtime/housekeeping.ts";
+import { graceMs, Reaper } from "../../../src/master/gc/reaper.ts";
+import { inodeOf, sessionOf, workerOf } from "../../../src/master/state/core/queries.ts";
+import { eventually } from "../../support/eventually.ts";
+import { cacheOnly, createCommand } from "../state/machine-fixture.ts";
+import { LeaderFixture, obey } from "../support/leader-fixture.ts";
+import { turn } from "../../support/manual-clock.ts";
+
+describe("what is reclaimed", () => {
+  it("has less grace where tiers are crowded, but outlasts the persists that may read it", () => {
+    const config = { retiredGraceMs: 600_000, sessionTimeoutMs: 30_000 };
+    const crowded = (persistingMs: number) => graceMs(config, { isCrowded: true, persistingMs });
+    assert.equal(graceMs(config, { isCrowded: false, persistingMs: 0 }), 600_000);
+    assert.deepEqual([0, 100_000, 900_000].map(crowded), [60_000, 160_000, 600_000]);
+  });
+
+  it("takes a quarter of the time beside clients, and half of it where nobody proposes", async () => {
+    for (const [asked, restMs] of [
+      [0, 10],
+      [1, 30],
+    ] as const) {
+      const fixture = new LeaderFixture();
+      const { machine, clock, reign } = fixture;
+      machine.isChecked = false;
+      const { inode } = machine.mkdir("/many", cacheOnly);
+      const names = Array.from({ length: 200 }, (_, i) => `f${String(i)}`);
+      for (const name of names) machine.done(createCommand(inode, name, cacheOnly));
+      machine.done({ kind: "deleteTree", parent: rootInodeId, name: "many" });
+      let [busyMs, taken] = [0, 0];
+      new Reaper({
+        ...{ reader: machine.state, reign, clock, logger: silentLogger, graceMs: () => 60_000 },
+        leadership: { clusterTimeMs: () => machine.clusterTimeMs },
+        isRetained: () => false,
+        propose: (commands) => {
+          busyMs += 10;
+          taken += asked;
+          return fixture.propose(commands);
+        },
+        ...{ busyMs: () => busyMs, requestsTaken: () => taken },
+      });
+      clock.advance(500);
+      await turn();
+      for (let proposals = 1; proposals < 4; proposals++) {
+        assert.equal(fixture.proposed.length, proposals);
+        clock.advance(restMs - 1);
+        await turn();
+        assert.equal(fixture.proposed.length, proposals);
+        clock.advance(1);
+        await turn();
+      }
+      fixture.end();
+    }
+  });
+});
+
+describe("Housekeeping", () => {
+  let fixture: LeaderFixture;
+  let retained: Set<InodeId>;
+
+  beforeEach(() => {
+    retained = new Set();
+    fixture = new LeaderFixture();
+    const { machine, locations, registry, dispatcher, propose, reign, clock } = fixture;
+    const leadership = { clusterTimeMs: () => machine.clusterTimeMs };
+    const { state: reader } = machine;
+    new Reaper({
+      ...{ reader, propose, leadership, reign, clock, logger: silentLogger },
+      graceMs: () => 60_000,
+      isRetained: (inode) => retained.has(inode),
+      busyMs: () => 0,
+      requestsTaken: () => 0,
+    });
+    new Housekeeping({
+      repair: () => false,
+      reader,
+      appliedIndex: () => machine.index,
+      locations,
+      registry,
+      dispatcher,
+      propose,
+      leadership,
+      reign,
+      clock,
+      logger: silentLogger,
+      workerTimeoutMs: 10_000,
+    });
+  });
+
+  afterEach(() => fixture.end());
+
+  /** Lets steps pass until `probe` holds. */
+  const steps = (what: string, probe: () => boolean) =>
+    eventually(what, async () => {
+      fixture.clock.advance(500);
+      await turn();
+      return probe();
+    });
+
+  it("closes a session when cluster time has passed its end, not before", async () => {
+    const { machine } = fixture;
+    const [early, late] = [machine.openSession(1000), machine.openSession(5000)];
+    machine.clusterTimeMs += 999;
+    for (let i = 0; i < 5; i++) await steps("a step", () => true);
+    assert(sessionOf(machine.state, early) !== undefined);
+    machine.clusterTimeMs += 1;
+    await steps("the session to be closed", () => sessionOf(machine.state, early) === undefined);
+    assert(sessionOf(machine.state, late) !== undefined);
+  });
+
+  it("closes few sessions with one entry", async () => {
+    const { machine } = fixture;
+    const sessions = Array.from({ length: 40 }, () => machine.openSession(1000));
+    machine.clusterTimeMs += 1000;
+    const isOpen = (id: SessionId) => sessionOf(machine.state, id) !== undefined;
+    await steps("all to be closed", () => !sessions.some(isOpen));
+    const closed = machine.entries.map(({ requests }) => {
+      const commands = requests.flatMap((each) => each.commands);
+      return commands.filter(({ kind }) => kind === "closeSession").length;
+    });
+    assert.deepEqual(
+      closed.filter((count) => count > 0),
+      [16, 16, 8],
+    );
+  });
+
+  it("gives a worker that registers late in a reign, or anew, as much time as others to be heard of", async () => {
+    const { machine, clock } = fixture;
+    const state = () => workerOf(machine.state, late)?.state;
+    clock.advance(60_000);
+    await turn();
+    const late = machine.worker("late");
+    for (const registered of ["new", "again"]) {
+      for (let ms = 0; ms < 10_000; ms += 500) {
+        await steps("a step", () => true);
+        assert.equal(state(), "live", `${registered}, after ${String(ms)} ms`);
+      }
+      await steps("it to be lost", () => state() === "lost");
+      machine.worker("late");
+    }
+  });
+
+  it("declares a worker lost after its silence during this reign, not before", async () => {
+    const { machine, clock, registry } = fixture;
+    const [silent, heard] = [machine.worker("silent"), machine.worker("heard")];
+    const beat = {
+      worker: heard,
+      incarnation: "x",
+      sequence: 0,
+      full: true,
+      changed: [],
+      removed: [],
+      usedBytes: [],
+      freeSlots: 0,
+      waitMs: 0,
+      complete: undefined,
+      jobs: undefined,
+    };
+    const state = (worker: typeof silent) => workerOf(machine.state, worker)?.state;
+    for (let i = 0; i < 20; i++) {
+      assert.equal(state(silent), "live");
+      registry.report(beat);
+      clock.advance(500);
+      await turn();
+    }
+    for (let i = 0; i < 2; i++) {
+      registry.report(beat);
+      clock.advance(500);
+      await turn();
+    }
+    assert.equal(state(silent), "lost");
+    assert.equal(state(heard), "live");
+  });
+
+  it("empties the trash, however deep what lies in it", async () => {
+    const { machine } = fixture;
+    machine.mkdir("/a", cacheOnly);
+    machine.mkdir("/a/b", cacheOnly);
+    machine.mkdir("/a/b/c", cacheOnly);
+    for (const path of ["/a/1", "/a/b/2", "/a/b/c/3"]) machine.create(path, cacheOnly);
+    const inodes = machine.state.entries("inode/").length;
+    machine.done({ kind: "deleteTree", parent: rootInodeId, name: "a" });
+    await steps("the trash to be empty", () => machine.state.entries("edge/").length === 0);
+    machine.clusterTimeMs += 60_001;
+    await steps(
+      "the inodes to be gone",
+      () => machine.state.entries("inode/").length === inodes - 6,
+    );
+  });
+
+  it("goes on with the trash as long as there is something in it, in small entries", async () => {
+    const { machine, proposed, clock } = fixture;
+    machine.isChecked = false;
+    const { inode } = machine.mkdir("/many", cacheOnly);
+    const names = Array.from({ length: 1800 }, (_, i) => `f${String(i)}`);
+    for (const name of names) machine.done(createCommand(inode, name, cacheOnly));
+    machine.done({ kind: "deleteTree", parent: rootInodeId, name: "many" });
+    clock.advance(500);
+    await eventually("the trash to be empty", () => machine.state.entries("edge/").length === 0);
+    const reaped = proposed.flatMap((each) =>
+      each.kind === "reapTrash" ? [each.names.length] : [],
+    );
+    assert.ok(Math.max(...reaped) <= 64, reaped.join());
+  });
+
+  it("reclaims replaced content after its grace, and has its holders drop it", async () => {
+    const { machine, locations } = fixture;
+    const dropped: string[] = [];
+    const worker = fixture.worker("w", (task) => {
+      assert(task.kind === "dropContainers" && task.kept);
+      dropped.push(...task.containers.map(({ inode, writeId }) => `${inode}.${writeId}`));
+      for (const { inode, writeId } of task.containers) locations.remove(worker, inode, writeId);
+      return obey(task);
+    });
+    const session = machine.openSession(10_000_000);
+    const { inode, writeId } = machine.write("/f", 100, {
+      keepers: [worker],
+      session,
+      writeType: "MUST_CACHE",
+    });
+    const kept = machine.write("/g", 100, {
+      keepers: [worker],
+      session,
+      writeType: "MUST_CACHE",
+    });
+    locations.put(worker, inode, writeId, [0]);
+    locations.put(worker, kept.inode, kept.writeId, [0]);
+    machine.done({ kind: "unlink", parent: rootInodeId, name: "f", held: false }, session);
+    machine.clusterTimeMs += 59_000;
+    for (let i = 0; i < 5; i++) await steps("a step", () => true);
+    assert.deepEqual(dropped, []);
+    machine.clusterTimeMs += 1001;
+    await steps("the container to be dropped", () => dropped.length > 0);
+    for (let i = 0; i < 5; i++) await steps("a step", () => true);
+    assert.deepEqual(dropped, [`${String(inode)}.${String(writeId)}`]);
+    assert.equal(machine.inode(kept.inode).size, 100);
+  });
+
+  it("leaves alone what is being written, and what is newer than the applied state", async () => {
+    const { machine, locations } = fixture;
+    const dropped: unknown[] = [];
+    const worker = fixture.worker("w", (task) => {
+      dropped.push(task);
+      return obey(task);
+    });
+    const session = machine.openSession(10_000_000);
+    const made = machine.create("/f", { lease: true }, session);
+    const { writeId } = machine.inode(made.inode).lease!;
+    locations.put(worker, made.inode, writeId, [0]);
+    locations.put(worker, 12_345 as never, ((machine.index + 1000) * 1024) as never, [0]);
+    for (let i = 0; i < 10; i++) {
+      fixture.registry.report({
+        worker,
+        incarnation: "w",
+        sequence: 0,
+        full: false,
+        changed: [],
+        removed: [],
+        usedBytes: [],
+        freeSlots: 0,
+        waitMs: 0,
+        complete: undefined,
+        jobs: undefined,
+      });
+      await steps("a step", () => true);
+    }
+    assert.deepEqual(dropped, []);
+  });
+
+  it("keeps the bytes of a removed file as long as they are needed, however long that is", async () => {
+    const { machine } = fixture;
+    const worker = machine.worker("w");
+    const session = machine.openSession(10_000_000);
+    const of = { keepers: [worker], session, writeType: "MUST_CACHE" } as const;
+    const { inode } = machine.write("/f", 100, of);
+    retained.add(inode);
+    machine.done({ kind: "unlink", parent: rootInodeId, name: "f", held: false }, session);
+    for (let graces = 0; graces < 3; graces++) {
+      machine.clusterTimeMs += 61_000;
+      const before = fixture.proposed.length;
+      await steps("it is looked at", () => fixture.proposed.length > before);
+      assert.equal(inodeOf(machine.state, inode)?.size, 100);
+    }
+    retained.clear();
+    machine.clusterTimeMs += 61_000;
+    await steps("it is gone", () => inodeOf(machine.state, inode) === undefined);
+  });
+
+  it("keeps a removed file until its store has followed: it alone knows which object is to go", async () => {
+    const { machine } = fixture;
+    const session = machine.openSession();
+    const { inode } = machine.write("/f", 100, { keepers: [machine.worker("w")], session });
+    machine.settle();
+    machine.done({ kind: "unlink", parent: rootInodeId, name: "f", held: false }, session);
+    machine.clusterTimeMs += 61_000;
+    await steps("it is looked at", () =>
+      fixture.proposed.some(({ kind }) => kind === "reapGarbage"),
+    );
+    assert.equal(inodeOf(machine.state, inode)?.source?.fingerprint, "print");
+    machine.settle();
+    machine.clusterTimeMs += 61_000;
+    await steps("it is gone", () => inodeOf(machine.state, inode) === undefined);
+  });
+});

@@ -1,0 +1,102 @@
+import assert from "node:assert/strict";
+import { type ErrorCode, WeirError } from "../../../src/lib/errors.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { type LeaderLoop, repeatWhileLeading } from "../../../src/master/runtime/leader-loop.ts";
+import { ManualClock, turn } from "../../support/manual-clock.ts";
+
+describe("what a leader does again and again", () => {
+  let clock: ManualClock;
+  let reign: AbortController;
+  let told: string[];
+  let steps: number;
+
+  beforeEach(() => {
+    clock = new ManualClock();
+    reign = new AbortController();
+    told = [];
+    steps = 0;
+  });
+
+  afterEach(() => reign.abort());
+
+  async function countStep(): Promise<void> {
+    steps++;
+  }
+
+  function repeat(loop: Partial<LeaderLoop>): Promise<void> {
+    const logger = {
+      ...silentLogger,
+      warn: (fields: object, message: string) => {
+        told.push(`${message}: ${(fields as { error: string }).error}`);
+      },
+    };
+    return repeatWhileLeading(
+      { reign: { signal: reign.signal }, clock, logger },
+      { doing: "Cannot tidy up", pauseMs: 1000, step: countStep, ...loop },
+    );
+  }
+
+  async function pass(ms: number, times = 1): Promise<void> {
+    for (let i = 0; i < times; i++) {
+      clock.advance(ms);
+      await turn();
+    }
+  }
+
+  it("rests from the end of a step to the next, however long one takes", async () => {
+    let end: (() => void) | undefined;
+    const step = () =>
+      new Promise<void>((resolve) => {
+        steps++;
+        end = resolve;
+      });
+    void repeat({ step });
+    await pass(999);
+    assert.equal(steps, 0);
+    await pass(1);
+    await pass(1000, 10);
+    assert.equal(steps, 1);
+    end?.();
+    await turn();
+    await pass(999);
+    assert.equal(steps, 1);
+    await pass(1);
+    assert.equal(steps, 2);
+  });
+
+  it("ends with the reign, also in a step that fails for that, and says nothing of it", async () => {
+    const step = async () => {
+      reign.abort();
+      throw new Error("gone");
+    };
+    const resting = repeat({ pauseMs: 5000 });
+    const stepping = repeat({ step });
+    await pass(1000);
+    await Promise.all([resting, stepping]);
+    await pass(1000, 10);
+    assert.deepEqual([steps, told, clock.waiting], [0, [], 0]);
+  });
+
+  it("ends when all is done, and may begin at once", async () => {
+    const done = repeat({ beginsAtOnce: true, isDone: () => steps === 3 });
+    await turn();
+    assert.equal(steps, 1);
+    await pass(1000, 5);
+    await done;
+    assert.equal(steps, 3);
+  });
+
+  it("goes on after failures, and tells those of one code once a minute", async () => {
+    const codes: (ErrorCode | undefined)[] = ["Corrupt", "Busy", undefined, "Corrupt", "NotLeader"];
+    const step = async () => {
+      const code = codes[steps++ % codes.length];
+      if (code !== undefined) throw new WeirError(code, `Cannot read row ${steps}`);
+    };
+    void repeat({ step });
+    await pass(1000, 50);
+    assert.equal(steps, 50);
+    assert.deepEqual(told, ["Cannot tidy up; it is tried again: Cannot read row 1"]);
+    await pass(1000, 20);
+    assert.equal(told.length, 2);
+  });
+});

@@ -1,0 +1,92 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { availableParallelism } from "node:os";
+import { Worker } from "node:worker_threads";
+import { systemClock } from "../../../src/lib/clock.ts";
+import { Pauses } from "../../../src/master/runtime/pause-monitor.ts";
+import { processorWaits } from "../../../src/master/runtime/cpu-waits.ts";
+import { eventually } from "../../support/eventually.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
+
+describe("Pauses", () => {
+  let pauses: Pauses;
+
+  beforeEach(() => {
+    pauses = new Pauses(systemClock);
+  });
+
+  afterEach(() => pauses.close());
+
+  /** Holds up the event loop for 200 ms, and again until `isSeen`: what passes before the first look is not. */
+  function busyUntil(what: string, isSeen: () => boolean): Promise<unknown> {
+    return eventually(what, () => {
+      for (const end = performance.now() + 200; performance.now() < end; );
+      return isSeen();
+    });
+  }
+
+  it("know the longest time without a turn, and forget it after some seconds", async function () {
+    this.timeout(30_000);
+    await busyUntil("a pause to be seen", () => pauses.longestMs >= 150);
+    await eventually("the pause to be forgotten", () => pauses.longestMs < 150);
+  });
+
+  it("tell what of it was work, and what was waiting for a processor", async function () {
+    if (process.platform !== "linux") this.skip();
+    this.timeout(30_000);
+    // Three threads for each processor: this one gets a third of one.
+    const others = Array.from(
+      { length: 3 * availableParallelism() },
+      () =>
+        new Worker("require('worker_threads').parentPort.postMessage(0); for (;;);", {
+          eval: true,
+        }),
+    );
+    try {
+      await Promise.all(others.map((each) => once(each, "message")));
+      await busyUntil("a pause that is mostly waiting", () => {
+        const { longestMs, longestTurnMs } = pauses;
+        return longestMs >= 150 && longestTurnMs > 0 && longestTurnMs < 0.7 * longestMs;
+      });
+    } finally {
+      await Promise.all(others.map((each) => each.terminate()));
+    }
+  });
+});
+
+describe("Pauses on a virtual machine", () => {
+  /** What is told of a pause of 120 ms, when the host has taken so much of two processors so long after it. */
+  function toldOf(takenMs: readonly number[], { lateMs }: { lateMs: number }) {
+    const clock = new ManualClock();
+    let stolenMs = [500, 700];
+    const waits = { queuedMs: () => 0, stolenMs: () => stolenMs, close: () => undefined };
+    const pauses = new Pauses(clock, waits);
+    const run = (ms: number) => {
+      for (let at = 0; at < ms; at += 5) clock.advance(5);
+    };
+    assert.equal(pauses.longestMs, 0);
+    run(300);
+    clock.advance(125);
+    run(lateMs);
+    stolenMs = stolenMs.map((ms, each) => ms + takenMs[each]!);
+    run(500);
+    return { pauseMs: pauses.longestMs, turnMs: pauses.longestTurnMs };
+  }
+
+  it("leave out of a turn what the host took of one processor, though that is told late", () => {
+    assert.deepEqual(toldOf([100, 90], { lateMs: 20 }), { pauseMs: 120, turnMs: 20 });
+  });
+
+  it("count a turn in full when the host took nothing, or took it at another time", () => {
+    assert.deepEqual(toldOf([0, 0], { lateMs: 0 }), { pauseMs: 120, turnMs: 120 });
+    assert.deepEqual(toldOf([100, 90], { lateMs: 150 }), { pauseMs: 120, turnMs: 120 });
+  });
+
+  it("are told of each processor by Linux, and of none elsewhere", () => {
+    const waits = processorWaits();
+    const stolenMs = waits.stolenMs();
+    waits.close();
+    assert.equal(stolenMs.length >= availableParallelism(), process.platform === "linux");
+    assert.ok(stolenMs.every(Number.isInteger));
+  });
+});

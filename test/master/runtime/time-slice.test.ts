@@ -1,0 +1,25 @@
+import assert from "node:assert/strict";
+import { TurnTime } from "../../../src/master/runtime/time-slice.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
+
+describe("the time of a turn", () => {
+  it("is waited for no longer when its work has ended, and by nobody who asks on and on", async () => {
+    const clock = new ManualClock();
+    let asked = 0;
+    const counting = {
+      monotonicMs: () => {
+        assert(++asked < 100, "it asks without a pause");
+        return clock.monotonicMs();
+      },
+      wallMs: () => clock.wallMs(),
+      after: (delayMs: number, callback: () => void) => clock.after(delayMs, callback),
+    };
+    const time = new TurnTime(counting, 5);
+    const reign = new AbortController();
+    assert(!time.isSpent);
+    clock.advance(5);
+    const resting = time.rest(reign.signal);
+    reign.abort(new Error("it is over"));
+    await assert.rejects(resting, /it is over/);
+  });
+});

@@ -1,0 +1,217 @@
+/** Workers and what they keep against a plain model: who is to have a file's bytes, and which files are lost. */
+import assert from "node:assert/strict";
+import fc from "fast-check";
+import { type InodeId, rootInodeId, type WorkerId, type WriteId } from "../../../../src/lib/ids.ts";
+import { checkRows } from "../../../../src/master/fsck/run-check.ts";
+import { containerOf, workerOf } from "../../../../src/master/state/core/queries.ts";
+import { followsModel } from "../../../support/follows-model.ts";
+import { Driver } from "../history/driver.ts";
+import { commitCommand, createCommand, extentsOver } from "../machine-fixture.ts";
+
+const workers = ["one", "two", "three"] as const;
+const worker = fc.nat(2);
+
+const step = fc.oneof(
+  fc.record({ kind: fc.constantFrom("register" as const, "lose" as const), worker }),
+  fc.record({ kind: fc.constant("register" as const), worker }),
+  fc.record({
+    kind: fc.constantFrom("drain" as const, "stay" as const, "forget" as const),
+    worker,
+  }),
+  fc.record({
+    kind: fc.constant("write" as const),
+    keepers: fc.uniqueArray(worker, { minLength: 1, maxLength: 3 }),
+    isOpen: fc.boolean(),
+  }),
+  fc.record({
+    kind: fc.constant("write" as const),
+    keepers: fc.uniqueArray(worker, { minLength: 1, maxLength: 3 }),
+    isOpen: fc.constant(true),
+  }),
+  fc.record({ kind: fc.constant("close" as const), file: fc.nat(6) }),
+  fc.record({ kind: fc.constant("remove" as const), file: fc.nat(6) }),
+  fc.record({
+    kind: fc.constant("add" as const),
+    ...{ worker, size: fc.constantFrom(150, 150, 150, 149) },
+    files: fc.uniqueArray(fc.nat(6), { maxLength: 4 }),
+  }),
+  fc.record({
+    kind: fc.constant("gone" as const),
+    worker,
+    files: fc.uniqueArray(fc.nat(6), { maxLength: 4 }),
+  }),
+);
+type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
+
+interface File {
+  readonly inode: InodeId;
+  readonly writeId: WriteId;
+  keepers: readonly WorkerId[];
+  readonly hasContent: boolean;
+  isOpen: boolean;
+  hasName: boolean;
+}
+
+describe("workers and what they keep", () => {
+  it("are those of a plain model, as they come, are lost, come back, leave and lose copies", async () => {
+    await followsModel(step, () => {
+      const driver = new Driver();
+      const { machine } = driver;
+      const session = machine.openSession();
+      const live = new Set<WorkerId>();
+      const ids = new Map<number, WorkerId>();
+      const drained = new Set<WorkerId>();
+      /** What has the name of one that was forgotten is another worker. */
+      const forgotten = new Set<WorkerId>();
+      const files: File[] = [];
+      const idOf = (place: number) => ids.get(place) ?? (99 as WorkerId);
+      const isStaying = (id: WorkerId) => live.has(id) && !drained.has(id);
+
+      const apply = (of: Step): void => {
+        switch (of.kind) {
+          case "register": {
+            const uuid = workers[of.worker]!;
+            const command = { kind: "registerWorker", uuid, host: "h", address: "a:1" } as const;
+            const result = driver.run({ ...command, tiers: [] });
+            assert.ok(result.ok);
+            const id = result.id as WorkerId;
+            assert.equal(ids.get(of.worker) ?? id, id, "it was another one before");
+            assert.ok(!forgotten.has(id), "it is one that was forgotten");
+            ids.set(of.worker, id);
+            live.add(id);
+            return;
+          }
+          case "lose": {
+            const answer = driver.answer({ kind: "workerLost", worker: idOf(of.worker) });
+            assert.equal(answer, ids.has(of.worker) ? "done" : "NotFound");
+            live.delete(idOf(of.worker));
+            return;
+          }
+          case "drain":
+          case "stay": {
+            const [id, end] = [idOf(of.worker), of.kind === "stay"];
+            const isLast = ![...live].some((each) => each !== id && isStaying(each));
+            const code = !end && !drained.has(id) && isLast ? "Unavailable" : "done";
+            const answer = driver.answer({ kind: "drainWorker", worker: id, end });
+            assert.equal(answer, ids.has(of.worker) ? code : "NotFound");
+            if (end) drained.delete(id);
+            else if (answer === "done") drained.add(id);
+            return;
+          }
+          case "forget": {
+            const id = idOf(of.worker);
+            const answer = driver.answer({ kind: "forgetWorker", worker: id });
+            assert.equal(answer, live.has(id) ? "Busy" : ids.has(of.worker) ? "done" : "NotFound");
+            if (answer !== "done") return;
+            ids.delete(of.worker);
+            forgotten.add(id);
+            return;
+          }
+          case "write": {
+            const name = String(files.length);
+            const wanted = createCommand(rootInodeId, name, {
+              ...{ lease: true, writeType: "MUST_CACHE" },
+            });
+            const made = driver.run(wanted, session);
+            assert.ok(made.ok);
+            const [inode, writeId] = [made.status!.inode, made.writeId!];
+            const commit = commitCommand({
+              ...{ inode, writeId, size: 150, release: !of.isOpen },
+              extents: extentsOver(writeId, 0, 150),
+              keepers: of.keepers.map(idOf),
+            });
+            const areKnown = of.keepers.every((each) => ids.has(each));
+            // Nothing is acknowledged that no live worker has.
+            const named = of.keepers.map(idOf);
+            const areWilling = areKnown && !named.some((each) => drained.has(each));
+            const isKept = areWilling && named.some((each) => live.has(each));
+            const refusal = areKnown ? "Stale" : "InvalidArgument";
+            assert.equal(driver.answer(commit, session), isKept ? "done" : refusal);
+            const keepers = isKept ? named : [];
+            files.push({
+              ...{ inode, writeId, keepers, hasContent: isKept, hasName: true },
+              isOpen: of.isOpen || !isKept,
+            });
+            return;
+          }
+          case "close": {
+            const file = files[of.file];
+            if (file === undefined) return;
+            const { inode, writeId } = file;
+            const answer = driver.answer({ kind: "releaseLease", inode, writeId }, session);
+            assert.equal(answer, file.isOpen ? "done" : "LeaseLost");
+            file.isOpen = false;
+            return;
+          }
+          case "remove": {
+            const file = files[of.file];
+            if (file === undefined) return;
+            const unlink = {
+              kind: "unlink",
+              parent: rootInodeId,
+              name: String(of.file),
+            } as const;
+            const answer = driver.answer({ ...unlink, held: false });
+            assert.equal(answer, file.hasName ? "done" : "NotFound");
+            file.hasName = false;
+            return;
+          }
+          case "add": {
+            const [{ size }, id] = [of, idOf(of.worker)];
+            const copied = of.files.flatMap((place) => files[place] ?? []);
+            const containers = copied.map(({ inode, writeId }) => ({ inode, writeId, size }));
+            const result = driver.run({
+              ...{ kind: "addKeeper", worker: id, containers },
+            });
+            if (!isStaying(id)) {
+              assert.equal(result.ok || result.code, ids.has(of.worker) ? "Stale" : "NotFound");
+              return;
+            }
+            const kept = copied.filter((file) => file.hasContent && !file.isOpen && size === 150);
+            assert.equal(result.ok && result.id, kept.length);
+            for (const file of kept) {
+              if (file.keepers.includes(id)) continue;
+              // In the place of one that is lost, or else drained, if there is any.
+              const leaving =
+                file.keepers.find((each) => !live.has(each)) ??
+                file.keepers.find((each) => drained.has(each));
+              file.keepers = [...file.keepers.filter((each) => each !== leaving), id];
+            }
+            return;
+          }
+          case "gone": {
+            const lacking = of.files.flatMap((place) => files[place] ?? []);
+            const containers = lacking.map(({ inode, writeId }) => ({ inode, writeId }));
+            const gone = { kind: "keeperGone", worker: idOf(of.worker), containers } as const;
+            assert.equal(driver.answer(gone), ids.has(of.worker) ? "done" : "NotFound");
+            // What is being written may be there again.
+            for (const file of lacking) {
+              if (!file.isOpen) file.keepers = file.keepers.filter((each) => each !== gone.worker);
+            }
+          }
+        }
+      };
+
+      const check = () => {
+        for (const id of [...ids.values(), ...forgotten]) {
+          const { state, draining = false } = workerOf(machine.state, id)!;
+          const wanted = forgotten.has(id) ? "gone" : live.has(id) ? "live" : "lost";
+          assert.deepEqual([state, draining], [wanted, drained.has(id)]);
+        }
+        for (const { inode, writeId, keepers } of files) {
+          const found = containerOf(machine.state, inode, writeId)?.keepers ?? [];
+          assert.deepEqual([...found].sort(), [...keepers].sort());
+        }
+        const found = checkRows(machine.state.all(), { index: machine.index, buckets: 16 });
+        const lost = found.filter((each) => each.check === "lost").map(({ inode }) => inode);
+        const isLost = ({ hasContent, keepers }: File) =>
+          hasContent && keepers.every((each) => !live.has(each));
+        assert.deepEqual(
+          lost,
+          files.filter(isLost).map(({ inode }) => inode),
+        );
+      };
+      return { driver, apply, check };
+    });
+  });
+});

@@ -1,0 +1,242 @@
+/** Who keeps bytes that are in no store, while workers come, go and lose them, and others take their place. */
+import assert from "node:assert/strict";
+import fc from "fast-check";
+import type { InodeId, WorkerId, WriteId } from "../../../../src/lib/ids.ts";
+import { firstIdOf } from "../../../../src/master/state/core/keys.ts";
+import {
+  containerOf,
+  isContainerLost,
+  isStaying,
+  liveKeepersOf,
+  workerOf,
+} from "../../../../src/master/state/core/queries.ts";
+import { commitCommand, extentsOver, Machine } from "../machine-fixture.ts";
+
+const size = 50;
+
+describe("workers that become keepers", () => {
+  function prepared() {
+    const machine = Machine.make();
+    const [a, b, c] = ["a", "b", "c"].map((uuid) => machine.worker(uuid)) as [
+      ...[WorkerId, WorkerId, WorkerId],
+    ];
+    const session = machine.openSession();
+    const written = machine.write("/x", size, { keepers: [a, b], session });
+    const add = (worker: WorkerId, of: { writeId?: WriteId; size?: number } = {}) =>
+      machine.done({
+        ...{ kind: "addKeeper", worker },
+        containers: [{ ...written, size, ...of }],
+      }).id;
+    const keepers = () => containerOf(machine.state, written.inode, written.writeId)!.keepers;
+    return { machine, session, a, b, c, add, keepers, ...written };
+  }
+
+  it("take the place of one that is lost, which comes back to a copy that it need not keep", () => {
+    const { machine, a, b, c, add, keepers } = prepared();
+    assert.equal(add(c), 1);
+    assert.deepEqual(keepers(), [a, b, c]);
+    const d = machine.worker("d");
+    machine.done({ kind: "workerLost", worker: a });
+    machine.done({ kind: "workerLost", worker: c });
+    assert.equal(add(d), 1);
+    assert.deepEqual(keepers(), [b, c, d], "one for one");
+    assert.equal(add(d), 1, "asked twice");
+    assert.deepEqual(keepers(), [b, c, d]);
+    machine.worker("a");
+    assert.deepEqual(keepers(), [b, c, d]);
+  });
+
+  it("are none of what was written, replaced or persisted since, nor while they are lost", () => {
+    const { machine, session, b, c, add, keepers, inode, writeId } = prepared();
+    assert.equal(add(c, { size: size - 1 }), 0);
+    assert.equal(add(c, { writeId: (writeId + 1) as WriteId }), 0);
+    machine.done({ kind: "workerLost", worker: c });
+    const containers = [{ inode, writeId, size }];
+    machine.refused("Stale", { kind: "addKeeper", worker: c, containers });
+    machine.refused("NotFound", { kind: "addKeeper", worker: 99 as WorkerId, containers });
+    machine.refused("NotPermitted", { kind: "addKeeper", worker: c, containers }, session);
+    machine.worker("c");
+    const many = Array.from({ length: 501 }, () => containers[0]!);
+    machine.refused("InvalidArgument", { kind: "addKeeper", worker: c, containers: many });
+    const next = machine.done({ kind: "lease", inode }, session).writeId!;
+    const extents = extentsOver(next, 0, size);
+    const commit = { inode, writeId: next, baseVersion: 2, size, extents, keepers: [b] };
+    machine.done(commitCommand(commit), session);
+    assert.equal(add(c), 0, "nothing names it any more");
+    assert.equal(add(c, { writeId: next }), 0, "it is being written");
+    machine.done({ kind: "releaseLease", inode, writeId: next }, session);
+    assert.equal(add(c, { writeId: next }), 1);
+    assert.equal(keepers().includes(c), false);
+  });
+
+  it("are looked for as long as there are fewer than the writer wanted", () => {
+    const { machine, session, a, b, c } = prepared();
+    const short = () => machine.state.entries("short/").map(([key]) => firstIdOf(key));
+    const written = machine.write("/y", size, { keepers: [a], wanted: 2, session });
+    const containers = [written];
+    assert.deepEqual(short(), [1]);
+    const add = (worker: WorkerId) =>
+      machine.done({ kind: "addKeeper", worker, containers: [{ ...written, size }] });
+    add(b);
+    assert.deepEqual(short(), []);
+    machine.done({ kind: "keeperGone", worker: a, containers });
+    machine.done({ kind: "keeperGone", worker: b, containers });
+    assert.deepEqual(short(), [0]);
+    add(c);
+    assert.deepEqual(short(), [1]);
+    machine.settle();
+    assert.deepEqual(short(), [], "a store has it");
+  });
+
+  it("take the place of one that is drained, which stays so when it comes back", () => {
+    const { machine, a, b, c, add, keepers } = prepared();
+    machine.done({ kind: "drainWorker", worker: a, end: false });
+    machine.done({ kind: "workerLost", worker: a });
+    machine.worker("a");
+    assert.deepEqual([isStaying(machine.state, a), isStaying(machine.state, b)], [false, true]);
+    assert.equal(add(c), 1);
+    assert.deepEqual(keepers(), [b, c]);
+    machine.done({ kind: "drainWorker", worker: a, end: true });
+    assert.equal(isStaying(machine.state, a), true);
+    machine.refused("NotFound", { kind: "drainWorker", worker: 99 as WorkerId, end: false });
+  });
+
+  it("are no more drained than leaves one that takes what is written", () => {
+    const { machine, a, b, c } = prepared();
+    machine.done({ kind: "drainWorker", worker: a, end: false });
+    machine.done({ kind: "workerLost", worker: b });
+    machine.refused("Unavailable", { kind: "drainWorker", worker: c, end: false });
+    machine.done({ kind: "drainWorker", worker: a, end: false });
+    machine.done({ kind: "drainWorker", worker: a, end: true });
+    machine.done({ kind: "drainWorker", worker: c, end: false });
+  });
+
+  it("are not those that leave or are all lost: who wrote there is told so, and writes elsewhere", () => {
+    const { machine, session, a, b, c } = prepared();
+    const write = (path: string, keepers: readonly WorkerId[]) => () =>
+      machine.write(path, size, { keepers, session });
+    machine.done({ kind: "workerLost", worker: b });
+    write("/one-lost", [b, c])();
+    assert.throws(write("/all-lost", [b]), /Stale.*is lost/s);
+    machine.done({ kind: "drainWorker", worker: a, end: false });
+    assert.throws(write("/drained", [a, c]), /Stale.*is to keep nothing new/s);
+  });
+
+  it("are none once they were forgotten, and others when they come back", () => {
+    const { machine, session, a, b } = prepared();
+    machine.refused("Busy", { kind: "forgetWorker", worker: a });
+    machine.done({ kind: "workerLost", worker: a });
+    machine.done({ kind: "forgetWorker", worker: a });
+    machine.refused("NotFound", { kind: "forgetWorker", worker: a });
+    machine.refused("NotFound", { kind: "workerLost", worker: a });
+    assert.throws(
+      () => machine.write("/y", size, { keepers: [a, b], session }),
+      /to keep nothing new/,
+    );
+    const again = machine.worker("a");
+    assert.notEqual(again, a);
+    assert.deepEqual(
+      [a, again].map((id) => workerOf(machine.state, id)!.state),
+      ["gone", "live"],
+    );
+  });
+
+  it("are never a reason to drop the last copy", () => {
+    const worker = fc.nat(3);
+    const step = fc.oneof(
+      fc.record({ kind: fc.constantFrom("lose", "return", "wipe"), worker }),
+      fc.record({ kind: fc.constantFrom("copy", "keep"), worker }),
+      fc.record({ kind: fc.constant("report"), worker }),
+    );
+    fc.assert(
+      fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
+        const world = new World();
+        for (const { kind, worker: of } of steps) world[kind](of);
+      }),
+      { numRuns: 300 },
+    );
+  });
+});
+
+/** Four workers, one of which may have lost what it had, and what the leader asks of them. */
+class World {
+  readonly machine = Machine.make();
+  readonly workers: readonly WorkerId[];
+  readonly inode: InodeId;
+  readonly writeId: WriteId;
+  /** Who has the bytes, reachable or not. */
+  readonly holders: Set<WorkerId>;
+  /** Who made a copy that the state does not know of yet. */
+  readonly copied = new Set<WorkerId>();
+
+  constructor() {
+    this.machine.isChecked = false;
+    this.workers = ["a", "b", "c", "d"].map((uuid) => this.machine.worker(uuid));
+    const session = this.machine.openSession();
+    const keepers = this.workers.slice(0, 2);
+    const { inode, writeId } = this.machine.write("/x", size, { keepers, session });
+    this.inode = inode;
+    this.writeId = writeId;
+    this.holders = new Set(keepers);
+  }
+
+  get #container() {
+    return containerOf(this.machine.state, this.inode, this.writeId)!;
+  }
+
+  #isLive(worker: WorkerId): boolean {
+    const { state } = this.machine;
+    return liveKeepersOf(state, { ...this.#container, keepers: [worker] }).length > 0;
+  }
+
+  lose(of: number): void {
+    this.machine.done({ kind: "workerLost", worker: this.workers[of]! });
+  }
+
+  return(of: number): void {
+    this.machine.worker("abcd"[of]!);
+  }
+
+  /** It loses its copy, which the leader notices before anything is dropped for its sake; never the last one. */
+  wipe(of: number): void {
+    const worker = this.workers[of]!;
+    if (!this.#isLive(worker) || !this.holders.has(worker) || this.holders.size === 1) return;
+    this.holders.delete(worker);
+    this.copied.delete(worker);
+    const containers = [{ inode: this.inode, writeId: this.writeId }];
+    this.machine.done({ kind: "keeperGone", worker, containers });
+  }
+
+  /** It gets the bytes from one that has them. */
+  copy(of: number): void {
+    const worker = this.workers[of]!;
+    const isThere = [...this.holders].some((holder) => this.#isLive(holder));
+    if (!this.#isLive(worker) || !isThere) return;
+    this.holders.add(worker);
+    this.copied.add(worker);
+  }
+
+  /** The leader has the state say so. */
+  keep(of: number): void {
+    const worker = this.workers[of]!;
+    if (!this.copied.delete(worker)) return;
+    const { inode, writeId } = this;
+    const before = liveKeepersOf(this.machine.state, this.#container).length;
+    this.machine.run({ kind: "addKeeper", worker, containers: [{ inode, writeId, size }] });
+    assert.ok(liveKeepersOf(this.machine.state, this.#container).length >= before);
+  }
+
+  /** It drops what it is told that it need not keep. */
+  report(of: number): void {
+    const worker = this.workers[of]!;
+    const { keepers } = this.#container;
+    if (!this.#isLive(worker) || this.copied.has(worker) || keepers.includes(worker)) return;
+    if (isContainerLost(this.machine.state, this.#container)) return;
+    this.holders.delete(worker);
+    const left = liveKeepersOf(this.machine.state, this.#container);
+    assert.ok(
+      left.some((keeper) => this.holders.has(keeper)),
+      "the last copy is gone",
+    );
+  }
+}

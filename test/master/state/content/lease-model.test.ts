@@ -1,0 +1,173 @@
+/** Sessions, write leases and holds against a plain model: who may write, who is asked to let go, and when a file is gone. */
+import assert from "node:assert/strict";
+import fc from "fast-check";
+import {
+  type InodeId,
+  rootInodeId,
+  type SessionId,
+  type WriteId,
+} from "../../../../src/lib/ids.ts";
+import { inodeOf } from "../../../../src/master/state/core/queries.ts";
+import { followsModel } from "../../../support/follows-model.ts";
+import { Driver } from "../history/driver.ts";
+
+interface File {
+  readonly inode: InodeId;
+  readonly name: string;
+  hasName: boolean;
+  isGone: boolean;
+  version: number;
+  lease: { readonly client: number; isRecalled: boolean } | undefined;
+  readonly holders: Set<number>;
+}
+
+const client = fc.nat(2);
+const file = fc.nat(2);
+const step = fc.oneof(
+  fc.record({
+    kind: fc.constantFrom(
+      ...(["lease", "lease", "releaseLease", "truncate", "retain", "release", "unlink"] as const),
+    ),
+    client,
+    file,
+  }),
+  fc.record({ kind: fc.constantFrom("fence" as const, "reap" as const), client, file }),
+  fc.record({ kind: fc.constant("reconnect" as const), client, file }),
+);
+type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
+
+class Model {
+  readonly files: File[];
+
+  constructor(inodes: readonly InodeId[]) {
+    this.files = inodes.map((inode, i) => ({
+      ...{ inode, name: String(i), hasName: true, isGone: false, version: 1 },
+      ...{ lease: undefined, holders: new Set<number>() },
+    }));
+  }
+
+  /** What the step should answer. */
+  apply({ kind, client: by, file: place }: Step): string {
+    const of = this.files[place]!;
+    if (kind === "reap") {
+      for (const each of this.files) {
+        each.isGone ||= !each.hasName && each.lease === undefined && each.holders.size === 0;
+      }
+      return "done";
+    }
+    if (kind === "reconnect") {
+      for (const each of this.files) {
+        if (each.lease?.client === by) each.lease = undefined;
+        each.holders.delete(by);
+      }
+      return "done";
+    }
+    if (kind === "fence") {
+      if (of.lease?.isRecalled === true) of.lease = undefined;
+      return "done";
+    }
+    if (kind === "release") {
+      of.holders.delete(by);
+      return "done";
+    }
+    if (kind === "unlink") {
+      if (!of.hasName) return "NotFound";
+      of.hasName = false;
+      of.holders.add(by);
+      return "done";
+    }
+    if (of.isGone) return "NotFound";
+    if (kind === "retain") {
+      of.holders.add(by);
+      return "done";
+    }
+    if (kind === "releaseLease") {
+      if (of.lease?.client !== by) return "LeaseLost";
+      of.lease = undefined;
+      return "done";
+    }
+    if (of.lease !== undefined && of.lease.client !== by) {
+      of.lease.isRecalled = true;
+      return "LeaseConflict";
+    }
+    if (kind === "lease") of.lease ??= { client: by, isRecalled: false };
+    else of.version++;
+    return "done";
+  }
+}
+
+class Clients {
+  readonly driver = new Driver();
+  readonly sessions: SessionId[];
+  readonly inodes: readonly InodeId[];
+
+  constructor() {
+    const { machine } = this.driver;
+    this.sessions = [0, 1, 2].map(() => machine.openSession());
+    this.inodes = [0, 1, 2].map((name) => machine.create(`/${String(name)}`).inode);
+  }
+
+  act({ kind, client: by, file: place }: Step): string {
+    const { driver, sessions } = this;
+    const { machine } = driver;
+    const [session, inode] = [sessions[by]!, this.inodes[place]!];
+    const of = inodeOf(machine.state, inode);
+    const writeId = of?.lease?.writeId ?? (1 as WriteId);
+    switch (kind) {
+      case "reap": {
+        const keys = machine.state.entries("garbage/").map(([key]) => key);
+        return driver.answer({ kind: "reapGarbage", keys });
+      }
+      case "reconnect":
+        sessions[by] = machine.openSession();
+        return driver.answer({ kind: "closeSession", session });
+      case "fence":
+        return driver.answer({ kind: "fenceLease", inode, writeId });
+      case "unlink": {
+        const name = String(place);
+        return driver.answer({ kind, parent: rootInodeId, name, held: true }, session);
+      }
+      case "truncate":
+        return driver.answer({ kind, inode, size: (of?.size ?? 0) + 1 }, session);
+      case "retain":
+        return driver.answer({ kind, inode, version: of?.version ?? 1 }, session);
+      case "releaseLease":
+        return driver.answer({ kind, inode, writeId }, session);
+      case "lease":
+      case "release":
+        return driver.answer({ kind, inode }, session);
+    }
+  }
+
+  /** What the state says of a file, in the model's terms. */
+  shown(place: number) {
+    const of = inodeOf(this.driver.machine.state, this.inodes[place]!);
+    if (of === undefined) return undefined;
+    const { nlink, version, lease, holds } = of;
+    const holder = lease && this.sessions.indexOf(lease.session);
+    return [nlink === 1, version, holder, lease?.recalledAtMs !== undefined, holds];
+  }
+}
+
+describe("leases and holds", () => {
+  it("are those of a plain model, for clients that ask twice, come back and go", async () => {
+    await followsModel(step, () => {
+      const clients = new Clients();
+      const model = new Model(clients.inodes);
+      return {
+        driver: clients.driver,
+        apply: (of) => {
+          assert.equal(clients.act(of), model.apply(of), JSON.stringify(of));
+        },
+        check: () => {
+          for (const [place, { isGone, ...wanted }] of model.files.entries()) {
+            const { hasName, version, lease, holders } = wanted;
+            const isRecalled = lease?.isRecalled ?? false;
+            const shown = [hasName, version, lease?.client, isRecalled, holders.size];
+            assert.deepEqual(clients.shown(place), isGone ? undefined : shown);
+          }
+        },
+      };
+    });
+  });
+});

@@ -1,0 +1,300 @@
+/** What a listing changes in the state, and what it must not. */
+import assert from "node:assert/strict";
+import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
+import type { Command } from "../../../../src/rpc/protocol/commands.ts";
+import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
+import { syncIntervalOf } from "../../../../src/master/state/mounts/sync-interval.ts";
+import { createCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
+
+/** A page of one that was loaded before: what the store has no more, and when the listing began. */
+function refreshOf(
+  machine: Machine,
+  directory: InodeId,
+  missing: readonly string[],
+  of: Partial<Parameters<typeof pageOf>[2]> & { entries?: ReturnType<typeof entryOf>[] } = {},
+): Extract<Command, { kind: "loadPage" }> {
+  const { entries = [], ...rest } = of;
+  return pageOf(directory, entries, {
+    missing: missing.map((name) => ({
+      name,
+      inode: machine.child(directory, name) ?? (9999 as InodeId),
+    })),
+    startedAtMs: 7,
+    ...rest,
+  });
+}
+
+function mountAt(machine: Machine, uri = "file:///store"): InodeId {
+  return machine.done({
+    kind: "mount",
+    parent: rootInodeId,
+    name: "m",
+    uri,
+    readOnly: false,
+    options: {},
+  }).status!.inode;
+}
+
+const renameIn = (
+  parent: InodeId,
+  sourceName: string,
+  targetName: string,
+): Extract<Command, { kind: "rename" }> => ({
+  kind: "rename",
+  sourceParent: parent,
+  sourceName,
+  targetParent: parent,
+  targetName,
+  noReplace: false,
+});
+
+describe("a listing of what is known already", () => {
+  let machine: Machine;
+  let root: InodeId;
+
+  beforeEach(() => {
+    machine = Machine.make();
+    root = mountAt(machine);
+    machine.done(pageOf(root, [entryOf("a"), entryOf("b"), entryOf("d", { kind: "directory" })]));
+  });
+
+  it("takes away what the store has no more, and says since when that is so", () => {
+    const before = machine.at("/m/a").id;
+    machine.done(refreshOf(machine, root, ["a", "d"]));
+    assert.ok(!machine.exists("/m/a") && !machine.exists("/m/d") && machine.exists("/m/b"));
+    assert.equal(machine.inode(before).nlink, 0, "who reads it still has it");
+    assert.equal(machine.inode(root).syncedAtMs, 7);
+    assert.equal(machine.pending().length, 0, "nothing is to be done in the store");
+  });
+
+  it("leaves modes, owners and times as they were set here, which a bucket does not hear of", () => {
+    machine = Machine.make();
+    root = mountAt(machine, "s3://bucket");
+    machine.done(pageOf(root, [entryOf("a")]));
+    const inode = machine.at("/m/a").id;
+    const mtime = { sec: 5, nsec: 0 };
+    const set = { mode: 0o640, uid: 7, gid: 8, mtime };
+    machine.done({ kind: "setAttributes", inode, ...set, atime: undefined });
+    const shown = () => {
+      const { mode, uid, gid, mtime: modified } = machine.at("/m/a");
+      return { mode, uid, gid, mtime: modified };
+    };
+    const reload = (fingerprint?: string) => {
+      const entry = entryOf("a", fingerprint === undefined ? {} : { fingerprint });
+      machine.done(refreshOf(machine, root, [], { entries: [entry] }));
+    };
+    reload();
+    for (const { id } of machine.pending()) machine.ufsDone(id);
+    reload();
+    assert.deepEqual(shown(), set);
+    reload("of another object");
+    assert.deepEqual(shown(), { ...set, mtime: entryOf("a").mtime });
+  });
+
+  it("leaves alone what became another inode since it was compared", () => {
+    const command = refreshOf(machine, root, ["a"]);
+    machine.done(command);
+    // Another listing found it again.
+    machine.done(refreshOf(machine, root, [], { entries: [entryOf("a")] }));
+    machine.done(command);
+    assert.ok(machine.exists("/m/a"));
+  });
+
+  it("leaves alone what is nowhere else: not persisted, written, with names below, mounts", () => {
+    const session = machine.openSession();
+    machine.done(createCommand(root, "new", { writeType: "MUST_CACHE" }), session);
+    machine.done({ kind: "lease", inode: machine.at("/m/a").id }, session);
+    machine.done({ kind: "truncate", inode: machine.at("/m/b").id, size: 1 }, session);
+    machine.done(createCommand(root, "made", { fileKind: "directory" }));
+    machine.done(pageOf(machine.at("/m/d").id, [entryOf("x")]));
+    machine.done({
+      kind: "mount",
+      parent: root,
+      name: "other",
+      uri: "file:///other",
+      readOnly: false,
+      options: {},
+    });
+    const names = ["new", "a", "b", "made", "d", "other"];
+    machine.done(refreshOf(machine, root, names));
+    for (const name of names) assert.ok(machine.exists(`/m/${name}`), name);
+  });
+
+  it("takes nothing for gone or changed that is on its way in the store", () => {
+    const { id, version } = machine.at("/m/a");
+    machine.done(renameIn(root, "a", "c"));
+    machine.done(refreshOf(machine, root, ["c"]));
+    assert.ok(machine.exists("/m/c"), "the store does not have it there yet");
+    machine.done(renameIn(root, "c", "b"));
+    const old = entryOf("b", { fingerprint: "of the file that b was" });
+    machine.done(refreshOf(machine, root, [], { entries: [old, entryOf("a")] }));
+    assert.deepEqual([machine.at("/m/b").id, machine.at("/m/b").version], [id, version]);
+    assert.ok(!machine.exists("/m/a"));
+    machine.settle();
+    machine.refused("Stale", refreshOf(machine, root, ["b"], { listedAtIndex: 1 }));
+    machine.done(refreshOf(machine, root, ["b"]));
+    assert.ok(!machine.exists("/m/b"), "now it is said by who knows");
+  });
+
+  it("knows a further name only when the store has its copy", () => {
+    const { id, source } = machine.at("/m/a");
+    machine.done({ kind: "link", inode: id, parent: root, name: "l" });
+    machine.done(refreshOf(machine, root, ["l"]));
+    assert.ok(machine.exists("/m/l"));
+    machine.settle();
+    machine.done(
+      refreshOf(machine, root, [], { entries: [entryOf("l", { fingerprint: "copy" })] }),
+    );
+    assert.deepEqual(machine.inode(id).source, source, "the copy is not the object");
+    machine.done(refreshOf(machine, root, ["l"]));
+    assert.ok(!machine.exists("/m/l") && machine.exists("/m/a"));
+    assert.equal(machine.inode(id).nlink, 1);
+  });
+
+  it("replaces what changed its kind or its target, and no directory with names", () => {
+    const link = (target: string) => entryOf("b", { kind: "symlink", target });
+    machine.done(refreshOf(machine, root, [], { entries: [link("x")] }));
+    machine.done(refreshOf(machine, root, [], { entries: [link("y")] }));
+    assert.equal(machine.at("/m/b").target, "y");
+    machine.done(pageOf(machine.at("/m/d").id, [entryOf("x")]));
+    machine.done(refreshOf(machine, root, [], { entries: [entryOf("d")] }));
+    assert.equal(machine.at("/m/d").kind, "directory");
+    machine.done(refreshOf(machine, machine.at("/m/d").id, ["x"]));
+    machine.done(refreshOf(machine, root, [], { entries: [entryOf("d")] }));
+    assert.equal(machine.at("/m/d").kind, "file");
+  });
+
+  it("keeps a directory that is nothing but its objects, when they were removed from here", () => {
+    const bucket = Machine.make();
+    const top = mountAt(bucket, "s3://bucket");
+    const directories = ["d", "e"].map((name) => entryOf(name, { kind: "directory" }));
+    bucket.done(pageOf(top, directories));
+    const d = bucket.at("/m/d").id;
+    bucket.done(pageOf(d, [entryOf("x")]));
+    bucket.done(pageOf(bucket.at("/m/e").id, []));
+    bucket.done({ kind: "unlink", parent: d, name: "x", held: false });
+    bucket.settle();
+    bucket.done(refreshOf(bucket, top, ["d", "e"]));
+    assert.ok(bucket.exists("/m/d") && !bucket.exists("/m/e"));
+    bucket.done(refreshOf(bucket, top, [], { entries: [entryOf("d")] }));
+    assert.equal(bucket.at("/m/d").kind, "file", "something else has its name");
+  });
+
+  it("takes a directory away that others removed, though something was written or removed in it from here", () => {
+    for (const [uri, isRemoved] of [
+      ["webhdfs://host:9870/data", true],
+      ["s3://bucket", false],
+    ] as const) {
+      machine = Machine.make();
+      root = mountAt(machine, uri);
+      machine.done(pageOf(root, [entryOf("day", { kind: "directory" })]));
+      const day = machine.at("/m/day").id;
+      machine.done(pageOf(day, []));
+      machine.create("/m/day/x");
+      machine.settle();
+      if (isRemoved) machine.done({ kind: "unlink", parent: day, name: "x", held: false });
+      machine.settle();
+      machine.done(refreshOf(machine, day, ["x"]));
+      machine.done(refreshOf(machine, root, ["day"]));
+      assert.equal(machine.exists("/m/day"), false, uri);
+    }
+  });
+
+  it("has the store move and remove a directory of the cache alone, once it shows that or names in it", () => {
+    const cached = { writeType: "MUST_CACHE" } as const;
+    machine.mkdir("/m/shown", cached);
+    machine.mkdir("/m/above", cached);
+    const filled = machine.mkdir("/m/above/filled", cached).inode;
+    const empty = machine.mkdir("/m/empty", cached).inode;
+    machine.done(pageOf(root, [entryOf("shown", { kind: "directory" })]));
+    machine.done(pageOf(filled, [entryOf("x")]));
+    machine.done(pageOf(empty, []));
+    machine.done(renameIn(root, "above", "moved"));
+    machine.removeTree(machine.at("/m/moved").id, "filled");
+    for (const name of ["shown", "empty"]) machine.done({ kind: "rmdir", parent: root, name });
+    assert.deepEqual(
+      machine.pending().map(({ action, tomb }) => `${action.kind} ${tomb!.name}`),
+      ["rename above", "delete x", "delete filled", "delete shown"],
+    );
+  });
+
+  it("keeps a directory of a bucket whose last file has left it, before that is told", () => {
+    machine = Machine.make();
+    root = mountAt(machine, "s3://bucket");
+    machine.done(pageOf(root, [entryOf("d", { kind: "directory" })]));
+    const d = machine.at("/m/d").id;
+    machine.done(pageOf(d, [entryOf("f")]));
+    machine.done({ kind: "unlink", parent: d, name: "f", held: false });
+    machine.done(refreshOf(machine, root, ["d"]));
+    assert.ok(machine.exists("/m/d"));
+  });
+
+  it("keeps a directory of a bucket whose last directory has left it, before that is told", () => {
+    machine = Machine.make();
+    root = mountAt(machine, "s3://bucket");
+    machine.done(pageOf(root, [entryOf("d", { kind: "directory" })]));
+    const d = machine.at("/m/d").id;
+    machine.done(pageOf(d, [entryOf("e", { kind: "directory" })]));
+    machine.removeTree(d, "e");
+    machine.done(refreshOf(machine, root, ["d"]));
+    assert.ok(machine.exists("/m/d"));
+  });
+
+  it("is taken though directories elsewhere were moved and removed since it began", () => {
+    const other = machine.mkdir("/m/other").inode;
+    machine.mkdir("/m/other/e");
+    machine.settle();
+    const listedAtIndex = machine.index;
+    machine.done(renameIn(other, "e", "f"));
+    machine.done({ kind: "rmdir", parent: other, name: "f" });
+    machine.done(renameIn(root, "other", "another"));
+    machine.settle();
+    machine.done(pageOf(machine.at("/m/d").id, [entryOf("x")], { listedAtIndex }));
+  });
+
+  it("is refused when a directory above was moved since it began, whether the store is to see that or not", () => {
+    for (const writeType of ["ASYNC_THROUGH", "MUST_CACHE"] as const) {
+      for (const exchange of [undefined, true]) {
+        machine = Machine.make();
+        for (const path of ["/p", "/p/q"]) machine.mkdir(path, { writeType });
+        const { inode } = machine.mkdir("/p/q/r", { writeType });
+        if (exchange) machine.create("/o");
+        machine.settle();
+        const listedAtIndex = machine.index;
+        const move = exchange ? renameIn(rootInodeId, "o", "p") : renameIn(rootInodeId, "p", "o");
+        machine.done({ ...move, exchange });
+        machine.settle();
+        machine.refused("Stale", pageOf(inode, [entryOf("x")], { listedAtIndex }));
+        machine.done(pageOf(inode, [entryOf("x")], { listedAtIndex: machine.index }));
+      }
+    }
+  });
+});
+
+describe("the sync interval of a directory", () => {
+  it("is that of the nearest directory, mount or cluster", () => {
+    const machine = Machine.make();
+    const root = mountAt(machine);
+    machine.done(pageOf(root, [entryOf("d", { kind: "directory" })]));
+    const d = machine.at("/m/d").id;
+    const intervalOf = (of: InodeId) => syncIntervalOf(machine.state, of, 50);
+    assert.deepEqual(intervalOf(d), { intervalMs: 50, from: undefined });
+    const set = (inode: InodeId, syncIntervalMs: number) =>
+      machine.done({ kind: "setPathPolicy", inode, policy: { ...noPolicy, syncIntervalMs } });
+    set(rootInodeId, 0);
+    assert.deepEqual(intervalOf(d), { intervalMs: 0, from: rootInodeId });
+    set(root, -1);
+    assert.deepEqual(intervalOf(d), { intervalMs: -1, from: root });
+    machine.done({ kind: "clearPathPolicy", inode: root, keys: ["syncIntervalMs"] });
+    assert.equal(intervalOf(d).from, rootInodeId);
+    const other = machine.done({
+      kind: "mount",
+      parent: root,
+      name: "o",
+      uri: "file:///o",
+      readOnly: false,
+      options: { syncIntervalMs: "9" },
+    }).status!.inode;
+    assert.deepEqual(intervalOf(other), { intervalMs: 9, from: other });
+  });
+});

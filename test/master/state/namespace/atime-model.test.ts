@@ -1,0 +1,125 @@
+/** Access times against a plain model of `-o relatime`: reads that are told of late, several at once, or of files that are gone. */
+import assert from "node:assert/strict";
+import fc from "fast-check";
+import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
+import type { Timestamp } from "../../../../src/rpc/protocol/namespace.ts";
+import { followsModel } from "../../../support/follows-model.ts";
+import { Driver } from "../history/driver.ts";
+
+const day = 86_400;
+const file = fc.nat(2);
+const read = fc.record({ file, agoMs: fc.constantFrom(0, 1, 999, 1500, 60_000, day * 1000) });
+const step = fc.oneof(
+  fc.record({ kind: fc.constant("read" as const), reads: fc.array(read, { maxLength: 4 }) }),
+  fc.record({ kind: fc.constant("read" as const), reads: fc.tuple(read) }),
+  fc.record({ kind: fc.constant("change" as const), file }),
+  fc.record({
+    kind: fc.constant("set" as const),
+    ...{ file, aheadSeconds: fc.constantFrom(-2 * day, -5, 0, 100) },
+  }),
+  fc.record({ kind: fc.constant("pass" as const), seconds: fc.constantFrom(1, 60, day - 1, day) }),
+  fc.record({ kind: fc.constant("remove" as const), file }),
+);
+type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
+
+/** In milliseconds. */
+interface Times {
+  readonly inode: InodeId;
+  atime: number;
+  mtime: number;
+  ctime: number;
+}
+
+function msOf({ sec, nsec }: Timestamp): number {
+  return sec * 1000 + nsec / 1_000_000;
+}
+
+class Model {
+  readonly driver = new Driver();
+  readonly session = this.driver.machine.openSession(2 ** 40);
+  readonly files: (Times | undefined)[] = [0, 1, 2].map((name) => {
+    const { inode, atime, mtime, ctime } = this.driver.machine.create(`/${String(name)}`);
+    return { inode, atime: msOf(atime), mtime: msOf(mtime), ctime: msOf(ctime) };
+  });
+
+  apply(of: Step): void {
+    const { driver, files } = this;
+    const { machine } = driver;
+    const nothing = { mode: undefined, uid: undefined, gid: undefined, mtime: undefined };
+    switch (of.kind) {
+      case "read": {
+        const reads = of.reads.map((each) => ({
+          ...{ inode: files[each.file]?.inode ?? (999 as InodeId), agoMs: each.agoMs },
+        }));
+        const result = driver.run({ kind: "touchAtimes", reads });
+        const moved = of.reads.filter((each) => this.#isMoved(each));
+        assert.equal(result.ok && result.id, moved.length);
+        return;
+      }
+      case "change": {
+        const known = files[of.file];
+        if (known === undefined) return;
+        const { inode } = known;
+        const { size } = machine.inode(inode);
+        const longer = { kind: "truncate", inode, size: size + 1 } as const;
+        // Asked a second time, it is answered later and done no more.
+        const doneMs = this.#now + 1000;
+        assert.equal(driver.answer(longer, this.session), "done");
+        known.mtime = known.ctime = doneMs;
+        return;
+      }
+      case "set": {
+        const known = files[of.file];
+        if (known === undefined) return;
+        const atime = { sec: machine.wallSeconds + of.aheadSeconds, nsec: 500_000_000 };
+        const { inode } = known;
+        assert.equal(driver.answer({ kind: "setAttributes", inode, ...nothing, atime }), "done");
+        Object.assign(known, { atime: msOf(atime), ctime: this.#now });
+        return;
+      }
+      case "pass":
+        machine.wallSeconds += of.seconds;
+        return;
+      case "remove": {
+        const unlink = { kind: "unlink", parent: rootInodeId, name: String(of.file) } as const;
+        driver.answer({ ...unlink, held: false });
+        machine.done({
+          kind: "reapGarbage",
+          keys: machine.state.entries("garbage/").map(([key]) => key),
+        });
+        files[of.file] = undefined;
+      }
+    }
+  }
+
+  get #now(): number {
+    return this.driver.machine.wallSeconds * 1000;
+  }
+
+  /** A read moves the time forward, if it was not after the last change or a day has passed. */
+  #isMoved(of: { readonly file: number; readonly agoMs: number }): boolean {
+    const known = this.files[of.file];
+    if (known === undefined) return false;
+    const at = this.#now - of.agoMs;
+    const isDue =
+      known.atime <= Math.max(known.mtime, known.ctime) || at - known.atime >= day * 1000;
+    if (at <= known.atime || !isDue) return false;
+    known.atime = at;
+    return true;
+  }
+
+  check(): void {
+    for (const known of this.files) {
+      if (known === undefined) continue;
+      const { atime, mtime, ctime } = this.driver.machine.inode(known.inode);
+      const wanted = [known.atime, known.mtime, known.ctime];
+      assert.deepEqual([atime, mtime, ctime].map(msOf), wanted);
+    }
+  }
+}
+
+describe("access times", () => {
+  it("move as those of a plain model, whenever reads are told of", async () => {
+    await followsModel(step, () => new Model());
+  });
+});

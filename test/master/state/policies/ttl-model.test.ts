@@ -1,0 +1,146 @@
+/** Times to live against a plain model: what is over, what is used, what was said last, and clocks that jump. */
+import assert from "node:assert/strict";
+import fc from "fast-check";
+import type { InodeId } from "../../../../src/lib/ids.ts";
+import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
+import { followsModel } from "../../../support/follows-model.ts";
+import { Driver } from "../history/driver.ts";
+import { createCommand } from "../machine-fixture.ts";
+
+const day = 86_400;
+/** "sub" is a directory without names. */
+const names = ["a", "b", "sub"] as const;
+const name = fc.constantFrom(...names);
+const seconds = fc.constantFrom(20, 3600, day);
+
+const step = fc.oneof(
+  fc.record({ kind: fc.constantFrom("make" as const, "lease" as const), name }),
+  fc.record({
+    kind: fc.constant("say" as const),
+    name: fc.constantFrom(".", ".", "a", "b"),
+    ttl: fc.option(fc.record({ seconds, action: fc.constantFrom("delete", "delete", "free") }), {
+      nil: undefined,
+    }),
+  }),
+  fc.record({ kind: fc.constant("pass" as const), seconds }),
+  fc.record({ kind: fc.constant("jump" as const) }),
+  fc.record({ kind: fc.constant("trust" as const), accept: fc.boolean() }),
+  fc.record({ kind: fc.constant("expire" as const) }),
+  fc.record({ kind: fc.constant("expire" as const) }),
+);
+type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
+type Ttl = Extract<Step, { kind: "say" }>["ttl"];
+
+interface Node {
+  readonly inode: InodeId;
+  changedAt: number;
+  ttl: Ttl;
+  isWritten: boolean;
+}
+
+class Model {
+  readonly driver = new Driver();
+  readonly above = this.driver.machine.mkdir("/d").inode;
+  readonly directory = this.driver.machine.mkdir("/d/in").inode;
+  readonly session = this.driver.machine.openSession(2 ** 40);
+  readonly nodes = new Map<string, Node>();
+  ttl: Ttl;
+  /** By how many seconds wall time went ahead since somebody trusted the clock; undefined: nobody did. */
+  ahead: number | undefined;
+
+  apply(of: Step): void {
+    const { driver, nodes, directory: parent } = this;
+    const { machine } = driver;
+    switch (of.kind) {
+      case "make": {
+        const known = nodes.get(of.name);
+        const fileKind = of.name === "sub" ? "directory" : "file";
+        if (known === undefined) {
+          const result = driver.run(createCommand(parent, of.name, { fileKind }));
+          assert.ok(result.ok);
+          const { inode } = result.status!;
+          const changedAt = machine.wallSeconds;
+          nodes.set(of.name, { inode, changedAt, ttl: undefined, isWritten: false });
+        } else if (fileKind === "file") {
+          const size = machine.inode(known.inode).size + 1;
+          driver.answer({ kind: "truncate", inode: known.inode, size }, this.session);
+          known.changedAt = machine.inode(known.inode).mtime.sec;
+        }
+        return;
+      }
+      case "lease": {
+        const known = nodes.get(of.name);
+        if (known === undefined || of.name === "sub") return;
+        const { inode, isWritten } = known;
+        const writeId = machine.inode(inode).lease?.writeId;
+        if (isWritten)
+          driver.answer({ kind: "releaseLease", inode, writeId: writeId! }, this.session);
+        else driver.answer({ kind: "lease", inode }, this.session);
+        known.isWritten = !isWritten;
+        return;
+      }
+      case "say": {
+        const target = of.name === "." ? this : nodes.get(of.name);
+        if (target === undefined) return;
+        const inode = of.name === "." ? this.above : nodes.get(of.name)!.inode;
+        const action = of.ttl?.action === "free" ? ("free" as const) : ("delete" as const);
+        const policy = { ...noPolicy, ttl: of.ttl && { ...of.ttl, action } };
+        const answer =
+          of.ttl === undefined
+            ? driver.answer({ kind: "clearPathPolicy", inode, keys: ["ttl"] })
+            : driver.answer({ kind: "setPathPolicy", inode, policy });
+        assert.equal(answer, "done");
+        target.ttl = of.ttl;
+        return;
+      }
+      case "pass":
+        machine.wallSeconds += of.seconds;
+        machine.clusterTimeMs += of.seconds * 1000;
+        return;
+      case "jump":
+        machine.wallSeconds += 2 * day;
+        if (this.ahead !== undefined) this.ahead += 2 * day;
+        return;
+      case "trust": {
+        const isFine = of.accept || this.ahead === undefined || this.ahead === 0;
+        const answer = driver.answer({ kind: "setTtlClock", accept: of.accept });
+        assert.equal(answer, isFine ? "done" : "Unavailable");
+        if (isFine) this.ahead = 0;
+        return;
+      }
+      case "expire":
+        this.#expire();
+    }
+  }
+
+  #expire(): void {
+    const { driver, directory, nodes } = this;
+    const result = driver.run({ kind: "expire", directory, names: ["none", ...names] });
+    if (this.ahead !== 0) {
+      assert.equal(result.ok ? "done" : result.code, "Unavailable");
+      return;
+    }
+    const now = driver.machine.wallSeconds;
+    const over = [...nodes].filter(([, { ttl, changedAt, isWritten }]) => {
+      const { seconds: most, action } = ttl ?? this.ttl ?? { seconds: Infinity, action: "free" };
+      return action === "delete" && changedAt + most <= now && !isWritten;
+    });
+    assert.equal(result.ok && result.id, over.length);
+    for (const [each] of over) nodes.delete(each);
+  }
+
+  check(): void {
+    const { machine } = this.driver;
+    const there = names.filter((each) => machine.child(this.directory, each) !== undefined);
+    assert.deepEqual(
+      there,
+      names.filter((each) => this.nodes.has(each)),
+    );
+  }
+}
+
+describe("times to live", () => {
+  it("end what a plain model says, and nothing while the clock is not trusted", async () => {
+    await followsModel(step, () => new Model());
+  });
+});

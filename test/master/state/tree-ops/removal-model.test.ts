@@ -1,0 +1,85 @@
+/** Removals of files from a store against a plain set, when their ends are told together, twice, or of what is none. */
+import assert from "node:assert/strict";
+import fc from "fast-check";
+import { rootInodeId, type UfsOpId } from "../../../../src/lib/ids.ts";
+import { followsModel } from "../../../support/follows-model.ts";
+import { Driver } from "../history/driver.ts";
+import { createCommand, entryOf, pageOf } from "../machine-fixture.ts";
+
+const names = ["a", "b", "c", "d", "e", "f"];
+const step = fc.oneof(
+  fc.record({ kind: fc.constant("unlink" as const), name: fc.constantFrom(...names) }),
+  fc.record({ kind: fc.constant("mkdir" as const) }),
+  /** Places among all side effects that there ever were. */
+  fc.record({ kind: fc.constant("tell" as const), places: fc.array(fc.nat(), { maxLength: 4 }) }),
+);
+type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
+
+class Model {
+  readonly driver = new Driver();
+  readonly #session = this.driver.machine.openSession();
+  readonly #directory = this.#mount();
+  readonly #named = new Set(names);
+  readonly #ever: UfsOpId[] = [];
+  /** What the store has yet to do. */
+  readonly #queued = new Map<UfsOpId, "removal" | "other">();
+
+  #mount() {
+    const { machine } = this.driver;
+    const store = { uri: "file:///m", readOnly: false, options: {} };
+    const { inode } = machine.done({ kind: "mount", parent: rootInodeId, name: "m", ...store })
+      .status!;
+    machine.done(
+      pageOf(
+        inode,
+        names.map((name) => entryOf(name)),
+      ),
+    );
+    return inode;
+  }
+
+  apply(of: Step): void {
+    const { driver } = this;
+    const parent = this.#directory;
+    if (of.kind === "unlink") {
+      const unlink = { kind: "unlink", parent, name: of.name, held: false } as const;
+      const isThere = this.#named.delete(of.name);
+      assert.equal(driver.answer(unlink, this.#session), isThere ? "done" : "NotFound");
+      if (isThere) this.#queue("removal");
+    } else if (of.kind === "mkdir") {
+      const mkdir = createCommand(parent, `dir${this.#ever.length}`, { fileKind: "directory" });
+      assert.equal(driver.answer(mkdir, this.#session), "done");
+      this.#queue("other");
+    } else if (this.#ever.length > 0) {
+      const ops = of.places.map((place) => this.#ever[place % this.#ever.length]!);
+      const ended = ops.filter((op) => this.#queued.get(op) === "removal");
+      const files = ops.map((op) => ({ op, aside: false }));
+      const answer = driver.answer({ kind: "filesRemoved", files });
+      assert.equal(answer, ended.length > 0 ? "done" : "NotFound");
+      for (const op of ended) this.#queued.delete(op);
+    }
+  }
+
+  #queue(what: "removal" | "other"): void {
+    const { id } = this.driver.machine.pending().at(-1)!;
+    this.#ever.push(id);
+    this.#queued.set(id, what);
+  }
+
+  check(): void {
+    const { machine } = this.driver;
+    assert.deepEqual(
+      machine.pending().map(({ id }) => id),
+      [...this.#queued.keys()],
+    );
+    const removals = [...this.#queued.values()].filter((what) => what === "removal");
+    // Each keeps a listing from bringing its name back.
+    assert.equal(machine.state.entries("tomb/").length, removals.length);
+  }
+}
+
+describe("removals of files from a store", () => {
+  it("end as those of a plain set, in whatever groups and how often they are told of", async () => {
+    await followsModel(step, () => new Model());
+  });
+});

@@ -1,0 +1,1020 @@
+import assert from "node:assert/strict";
+import {
+  type InodeId,
+  rootInodeId,
+  rootMountId,
+  type TreeOpId,
+  type UfsOpId,
+} from "../../../../src/lib/ids.ts";
+import type { UfsOp } from "../../../../src/master/state/core/model.ts";
+import { directoriesToLoad } from "../../../../src/master/state/mounts/preload.ts";
+import { rangesOf } from "../../../../src/master/state/ranges.ts";
+import { isMoot } from "../../../../src/master/state/writeback/superseded.ts";
+import {
+  mountInfoOf,
+  mountOf,
+  mountsOf,
+  pathInStore,
+  pathOf,
+  shownSource,
+  touchesPath,
+  ufsPathOf,
+  refusalOf,
+} from "../../../../src/master/state/core/queries.ts";
+import { resolvePath } from "../../../../src/master/state/namespace/path-walk.ts";
+import { containersOf, extentsOf, garbageBefore } from "../../../../src/master/reads/listings.ts";
+import { withSource } from "../../../../src/master/state/content/extents.ts";
+import type { Command } from "../../../../src/rpc/protocol/commands.ts";
+import { parseModeChange } from "../../../../src/rpc/posix/mode-change.ts";
+import {
+  blockSizeBytes,
+  commitCommand,
+  createCommand,
+  entryOf,
+  extentsOver,
+  Machine,
+  pageOf,
+  requestOf,
+} from "../machine-fixture.ts";
+
+/** An operation in short. */
+function shown({ action }: UfsOp): string {
+  if (action.kind === "rename") return `rename ${action.from} ${action.to}`;
+  const more = action.kind === "persist" ? ` v${String(action.version)}` : "";
+  return `${action.kind} ${action.path}${more}`;
+}
+
+function effects(machine: Machine): string[] {
+  return machine.pending().map(shown);
+}
+
+function unlinkCommand(parent: InodeId, name: string) {
+  return { kind: "unlink" as const, parent, name, held: false };
+}
+
+function renameIn(parent: InodeId, sourceName: string, targetName: string) {
+  return {
+    kind: "rename" as const,
+    sourceParent: parent,
+    sourceName,
+    targetParent: parent,
+    targetName,
+    noReplace: false,
+  };
+}
+
+function mountAt(machine: Machine, name: string, of: { readOnly?: boolean } = {}): InodeId {
+  return machine.done({
+    kind: "mount",
+    parent: rootInodeId,
+    name,
+    uri: `s3://bucket/${name}`,
+    readOnly: of.readOnly ?? false,
+    options: { region: "eu", accessKey: "key", secretKey: "secret" },
+  }).status!.inode;
+}
+
+describe("what is written", () => {
+  it("is queued for the store when its lease ends, by its write type", () => {
+    const machine = Machine.make();
+    const keepers = [machine.worker("w")];
+    const session = machine.openSession();
+    for (const writeType of ["ASYNC_THROUGH", "CACHE_THROUGH", "THROUGH"] as const) {
+      machine.write(`/${writeType}`, 10, { keepers, session, writeType });
+    }
+    machine.write("/MUST_CACHE", 10, { keepers, session, writeType: "MUST_CACHE" });
+    assert.deepEqual(effects(machine), [
+      "persist ASYNC_THROUGH v2",
+      "persist CACHE_THROUGH v2",
+      "persist THROUGH v2",
+    ]);
+    assert.equal(machine.at("/THROUGH").persistence, "pending");
+    assert.equal(machine.at("/MUST_CACHE").persistence, "none");
+  });
+
+  it("goes on in the store under its own write id, when it was written at once", async () => {
+    const machine = Machine.make();
+    const keepers = [machine.worker("w")];
+    const session = machine.openSession();
+    const { inode, writeId } = machine.write("/a", 250, { keepers, session });
+    machine.settle("etag");
+    const file = machine.inode(inode);
+    assert.deepEqual(file.source, {
+      ...{ writeId, fingerprint: "etag", size: 250, shown: undefined, named: undefined },
+      since: undefined,
+      holes: undefined,
+    });
+    assert.deepEqual([file.persistence, file.persistedVersion, file.version], ["persisted", 2, 2]);
+    assert.deepEqual(await containersOf(machine.state, inode), [], "nobody must keep it any more");
+    assert.deepEqual(await garbageBefore(machine.state, 9999, 9), [], "cached copies are valid");
+  });
+
+  it("gets a new write id in the store when it was written in pieces, and the pieces become garbage", async () => {
+    const machine = Machine.make();
+    const keepers = [machine.worker("w")];
+    const session = machine.openSession();
+    const { inode, writeId } = machine.write("/a", 250, { keepers, session });
+    machine.done({ kind: "truncate", inode, size: 300 });
+    machine.settle("etag");
+    const file = machine.inode(inode);
+    assert.ok(file.source !== undefined && file.source.writeId !== writeId);
+    assert.equal(file.source.size, 300);
+    assert.equal((await garbageBefore(machine.state, 9999, 9)).length, 1);
+    const cut = machine.write("/b", 250, { keepers, session });
+    machine.done({ kind: "truncate", inode: cut.inode, size: 230 });
+    machine.settle("etag");
+    const { source } = machine.inode(cut.inode);
+    assert.ok(source!.writeId !== cut.writeId, "its last block is longer where it is cached");
+  });
+
+  it("never goes on under a write id that is still written", () => {
+    const machine = Machine.make();
+    const keepers = [machine.worker("w")];
+    const session = machine.openSession();
+    const made = machine.done(createCommand(rootInodeId, "a", { lease: true }), session);
+    const [inode, writeId] = [made.status!.inode, made.writeId!];
+    const extents = extentsOver(writeId, 0, 50);
+    machine.done(commitCommand({ inode, writeId, size: 50, extents, keepers }), session);
+    machine.done({ kind: "persist", inode });
+    machine.settle();
+    assert.notEqual(machine.inode(inode).source!.writeId, writeId);
+    const more = { ...commitCommand({ inode, writeId }), baseVersion: 2, size: 80, keepers };
+    machine.done({ ...more, extents: extentsOver(writeId, 50, 80), release: true }, session);
+    assert.deepEqual(effects(machine), ["persist a v3"]);
+  });
+
+  it("A7: of a version that moved on stays where it is, and what it still shares with the store is found there", async () => {
+    const machine = Machine.make();
+    const keepers = [machine.worker("w")];
+    const session = machine.openSession();
+    const root = mountAt(machine, "m");
+    machine.done(pageOf(root, [entryOf("x", { size: 300 })]));
+    const inode = machine.at("/m/x").id;
+    const original = machine.at("/m/x").source!.writeId;
+    const overwrite = (at: number, baseVersion: number) => {
+      const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
+      const extents = [{ fileOffset: at, length: 10, writeId, blockIndex: 0, offset: 0 }];
+      const command = commitCommand({ inode, writeId, baseVersion, size: 300, extents, keepers });
+      machine.done({ ...command, release: true }, session);
+      return writeId;
+    };
+    const second = overwrite(0, 1);
+    const [persist] = machine.pending();
+    const third = overwrite(200, 2);
+    assert.deepEqual(effects(machine), ["persist x v2", "persist x v3"]);
+    assert.ok(isMoot(machine.state, persist!), "not worth starting any more");
+    machine.ufsDone(persist!.id, { fingerprint: "second" });
+    const file = machine.inode(inode);
+    assert.equal(file.persistedVersion, 2);
+    assert.equal(file.persistence, "pending");
+    assert.equal(file.source!.fingerprint, "second");
+    const stored = await extentsOf(machine.state, inode, { from: 0, to: 300 });
+    const range = { from: 0, to: 300, blockSizeBytes };
+    const extents = withSource(stored, shownSource(file), range);
+    const names = extents.map((each) => each.writeId);
+    const source = file.source!.writeId;
+    assert.notEqual(source, original, "blocks of the new object are other blocks");
+    assert.deepEqual(names, [second, source, source, third, source]);
+    machine.settle("third");
+    assert.deepEqual(
+      [machine.inode(inode).form, machine.inode(inode).persistedVersion],
+      ["source", 3],
+    );
+  });
+
+  it("is in the store by an entry that looks at no extent, however many name the object before", async () => {
+    const machine = Machine.make();
+    const keepers = [machine.worker("w")];
+    const session = machine.openSession();
+    const root = mountAt(machine, "m");
+    machine.done(pageOf(root, [entryOf("x", { size: 3000 })]));
+    const inode = machine.at("/m/x").id;
+    // With a hole in it the object shows only where extents name it.
+    machine.done({ kind: "punch", inode, from: 0, to: 5 });
+    const { writeId } = machine.done({ kind: "lease", inode }, session);
+    const extents = Array.from({ length: 290 }, (_, i) => {
+      const place = { blockIndex: Math.floor(i / 10), offset: (i % 10) * 10 };
+      return { fileOffset: 10 * i + 5, length: 1, writeId: writeId!, ...place };
+    });
+    const write = { ...commitCommand({ inode, writeId: writeId!, extents, keepers }), size: 3000 };
+    machine.done({ ...write, baseVersion: 2, release: true }, session);
+    const pending = machine.pending().at(-1)!;
+    machine.done({ kind: "punch", inode, from: 2990, to: 3000 });
+    const done = {
+      kind: "ufsDone",
+      op: pending.id,
+      fingerprint: "next",
+      error: undefined,
+    } as const;
+    const entry = {
+      clusterTimeMs: 0,
+      wallTime: { sec: 0, nsec: 0 },
+      requests: [requestOf([done])],
+    };
+    assert.deepEqual(rangesOf(entry, machine.state), []);
+    machine.done(done);
+    const { source, extentCount } = machine.inode(inode);
+    assert.ok(extentCount > 500 && source?.fingerprint === "next");
+    const found = await extentsOf(machine.state, inode, { from: 0, to: 3000 });
+    const ids = new Set(found.map((extent) => extent.writeId));
+    assert.deepEqual(ids, new Set([writeId, source.writeId]), "a former object is read");
+  });
+
+  it("A7: and deleted before it was persisted is never brought back", () => {
+    const machine = Machine.make();
+    const keepers = [machine.worker("w")];
+    const session = machine.openSession();
+    const { inode } = machine.write("/a", 10, { keepers, session });
+    const [persist] = machine.pending();
+    machine.done(unlinkCommand(rootInodeId, "a"));
+    assert.deepEqual(effects(machine), ["persist a v2", "delete a"]);
+    assert.ok(isMoot(machine.state, persist!));
+    machine.ufsDone(persist!.id, { fingerprint: "late" });
+    assert.equal(machine.inode(inode).persistence, "pending");
+    machine.settle();
+    assert.ok(!machine.exists("/a"));
+  });
+
+  it("is queued again after the store gave up, when it is written again", () => {
+    const machine = Machine.make();
+    const keepers = [machine.worker("w")];
+    const session = machine.openSession();
+    const { inode } = machine.write("/a", 10, { keepers, session });
+    machine.ufsDone(machine.pending()[0]!.id, { error: "no space" });
+    assert.equal(machine.inode(inode).persistence, "none");
+    assert.equal(mountOf(machine.state, rootMountId)!.pendingOps, 0);
+    machine.done({ kind: "persist", inode });
+    machine.done({ kind: "persist", inode });
+    assert.deepEqual(effects(machine), ["persist a v2"]);
+  });
+
+  it("makes the directories above it that the store does not have", () => {
+    const machine = Machine.make();
+    machine.mkdir("/d", { writeType: "MUST_CACHE" });
+    machine.mkdir("/d/e", { writeType: "MUST_CACHE" });
+    assert.deepEqual(effects(machine), []);
+    machine.create("/d/e/a");
+    machine.create("/d/e/b");
+    assert.deepEqual(effects(machine), [
+      "mkdir d",
+      "mkdir d/e",
+      "persist d/e/a v1",
+      "persist d/e/b v1",
+    ]);
+  });
+});
+
+describe("side effects", () => {
+  it("follow names: directories, links, attributes, renames, removals", () => {
+    const machine = Machine.make();
+    machine.mkdir("/d");
+    machine.create("/d/s", { fileKind: "symlink", target: "t" });
+    const { inode } = machine.create("/d/a");
+    machine.done({
+      kind: "setAttributes",
+      inode,
+      mode: 0o600,
+      uid: undefined,
+      gid: undefined,
+      atime: undefined,
+      mtime: undefined,
+    });
+    machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
+    machine.done(renameIn(rootInodeId, "d", "e"));
+    machine.done(unlinkCommand(machine.at("/e").id, "s"));
+    assert.deepEqual(effects(machine), [
+      "mkdir d",
+      "symlink d/s",
+      "persist d/a v1",
+      "setAttributes d/a",
+      "persist b v1",
+      "rename d e",
+      "delete e/s",
+    ]);
+    machine.settle();
+    assert.equal(machine.at("/e").persistence, "persisted");
+    assert.deepEqual(effects(machine), []);
+  });
+
+  it("leave what the store never had alone", () => {
+    const machine = Machine.make();
+    const { inode } = machine.create("/a", { writeType: "MUST_CACHE" });
+    machine.create("/p", { fileKind: "fifo" });
+    machine.mkdir("/d", { writeType: "MUST_CACHE" });
+    machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
+    machine.done(renameIn(rootInodeId, "a", "c"));
+    machine.done(unlinkCommand(rootInodeId, "c"));
+    machine.done({ kind: "rmdir", parent: rootInodeId, name: "d" });
+    assert.deepEqual(effects(machine), []);
+  });
+
+  it("delete what a rename replaced, if the store has nothing to move there", () => {
+    const machine = Machine.make();
+    machine.create("/old");
+    machine.settle();
+    machine.create("/new", { writeType: "MUST_CACHE" });
+    machine.done(renameIn(rootInodeId, "new", "old"));
+    assert.deepEqual(effects(machine), ["delete old"]);
+    machine.settle();
+    machine.create("/b");
+    machine.create("/c");
+    machine.settle();
+    machine.done(renameIn(rootInodeId, "b", "c"));
+    assert.deepEqual(effects(machine), ["rename b c"]);
+  });
+
+  it("move the object to the next name when the first of several goes", () => {
+    const machine = Machine.make();
+    const { inode } = machine.create("/a");
+    machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
+    machine.settle();
+    machine.done(unlinkCommand(rootInodeId, "b"));
+    machine.done({ kind: "link", inode, parent: rootInodeId, name: "c" });
+    machine.settle();
+    machine.done(unlinkCommand(rootInodeId, "a"));
+    assert.deepEqual(effects(machine), ["rename a c"]);
+    assert.equal(ufsPathOf(machine.state, machine.inode(inode)), "c");
+  });
+
+  it("give new attributes to what the store has under every name", () => {
+    const machine = Machine.make();
+    const { inode } = machine.create("/a");
+    machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
+    machine.settle("one");
+    const nothing = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+    machine.done({ kind: "setAttributes", inode, mode: 0o600, ...nothing });
+    assert.deepEqual(effects(machine), ["setAttributes a", "setAttributes b"]);
+    const [first, further] = machine.pending();
+    machine.ufsDone(first!.id, { fingerprint: "one" });
+    machine.ufsDone(further!.id, { fingerprint: "that of a copy" });
+    assert.equal(machine.inode(inode).source!.fingerprint, "one");
+  });
+
+  it("are queued for what differs alone, and for a bounded number of names in an entry", () => {
+    const machine = Machine.make();
+    machine.isChecked = false;
+    const directory = machine.mkdir("/d").inode;
+    const { inode } = machine.create("/d/a");
+    const links = Array.from({ length: 199 }, (_, i) => `b${String(i)}`);
+    machine.allDone(links.map((name) => ({ kind: "link", inode, parent: directory, name })));
+    machine.settle();
+    const chmod = (mode: number): Command => {
+      const rest = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+      return { kind: "setAttributes", inode, mode, ...rest };
+    };
+    machine.done(chmod(0o600));
+    assert.equal(machine.pending().length, 200);
+    machine.done(chmod(0o600));
+    assert.equal(machine.pending().length, 200);
+    machine.settle();
+    const session = machine.openSession();
+    const modes = Array.from({ length: 100 }, (_, i) => chmod(i));
+    const [results] = machine.apply(requestOf(modes, { session, sequence: 1 })).results;
+    assert.deepEqual(
+      new Set(results!.map((each) => each.ok || each.code)),
+      new Set([true, "Busy"]),
+    );
+    assert.ok(machine.pending().length <= 10_000);
+    machine.settle();
+    const change = { mode: parseModeChange("u+w"), uid: undefined, gid: undefined };
+    const { id: treeOp } = machine.done({ kind: "startTreeOp", inode: directory, change });
+    const names = ["a", ...links].sort();
+    const step = { directory, after: undefined, names, upTo: names.at(-1), scanned: names.length };
+    const last = { last: true, error: undefined };
+    machine.done({ kind: "stepTreeOp", treeOp: treeOp as TreeOpId, ...step, ...last });
+    assert.ok(machine.pending().length <= 201, "a file is changed once, whatever its names");
+  });
+
+  it("are queued for a mode and an owner that are known already, which others may have changed there", () => {
+    const machine = Machine.make();
+    const { inode, mode, uid } = machine.create("/a");
+    const set = (of: { mode?: number; uid?: number }) => {
+      const nothing = { mode: undefined, uid: undefined, gid: undefined };
+      const times = { atime: undefined, mtime: undefined };
+      machine.done({ kind: "setAttributes", inode, ...nothing, ...times, ...of });
+    };
+    const queued = () =>
+      machine.pending().map(({ action }) => {
+        if (action.kind !== "setAttributes") return action.kind;
+        return [action.mode, action.uid];
+      });
+    set({ mode });
+    assert.deepEqual(queued(), ["persist"], "the write brings the mode with it");
+    machine.settle();
+    set({ mode });
+    set({ mode });
+    assert.deepEqual(queued(), [[mode, undefined]]);
+    set({ uid });
+    assert.deepEqual(queued().at(-1), [undefined, uid]);
+    machine.settle();
+    set({});
+    assert.deepEqual(queued(), []);
+  });
+
+  it("tell where the store has what was moved here and not there yet", () => {
+    const machine = Machine.make();
+    machine.mkdir("/d");
+    machine.create("/d/a");
+    machine.done(renameIn(rootInodeId, "d", "e"));
+    machine.done(renameIn(rootInodeId, "e", "f"));
+    assert.equal(pathInStore("f/a", machine.pending()), "d/a");
+    assert.equal(pathInStore("ff", machine.pending()), "ff");
+    const moves = machine.pending().filter((op) => op.moves);
+    assert.deepEqual(
+      ["e", "e/x", "ff"].map((path) => moves.some((op) => touchesPath(op, path))),
+      [true, true, false],
+    );
+  });
+
+  it("A7: write what is left of a file's names when the tree of its first one was deleted, and know it afterwards", () => {
+    const machine = Machine.make();
+    const keepers = [machine.worker("w")];
+    machine.mkdir("/d");
+    const session = machine.openSession();
+    const { inode } = machine.write("/d/a", 50, { keepers, session });
+    machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
+    machine.settle();
+    machine.removeTree(rootInodeId, "d");
+    machine.done({ kind: "truncate", inode, size: 40 });
+    assert.deepEqual(effects(machine), ["rename d/a b", "delete d", "persist b v3"]);
+    machine.settle("known");
+    const file = machine.at("/b");
+    assert.deepEqual([file.persistence, file.source!.fingerprint], ["persisted", "known"]);
+  });
+
+  it("write a further name of a symbolic link", () => {
+    const machine = Machine.make();
+    const { inode } = machine.create("/s", { fileKind: "symlink", target: "t" });
+    machine.settle();
+    machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
+    assert.deepEqual(effects(machine), ["symlink b"]);
+    const listed = pageOf(rootInodeId, [], { missing: [{ name: "b", inode }], startedAtMs: 1 });
+    machine.done(listed);
+    assert.ok(machine.exists("/b"), "a listing from before it was written took it away");
+    machine.settle();
+    assert.equal(machine.at("/s").persistence, "persisted");
+  });
+
+  it("tell why a store does not take a file, until it is written again", () => {
+    const machine = Machine.make();
+    const session = machine.openSession();
+    const keepers = [machine.worker("w")];
+    const { inode } = machine.write("/f", 10, { keepers, session });
+    const refusal = () => refusalOf(machine.state, machine.inode(inode));
+    assert.equal(refusal(), undefined);
+    const [{ id }] = machine.pending() as [UfsOp];
+    machine.done({ kind: "ufsFailed", op: id, error: "too many holes", attempts: 5 });
+    assert.equal(machine.inode(inode).persistence, "none");
+    assert.equal(refusal(), "too many holes");
+    machine.done({ kind: "truncate", inode, size: 5 }, session);
+    assert.equal(refusal(), undefined);
+  });
+
+  describe("where the store refuses a further name", () => {
+    const refuse = (machine: Machine, path: string) => {
+      const op = machine.pending().find(({ action }) => "path" in action && action.path === path)!;
+      const why = { error: "too long", attempts: 5, code: "NameTooLong" } as const;
+      machine.done({ kind: "ufsFailed", op: op.id, ...why });
+      return op.id;
+    };
+
+    /** `/d/a` is in its store, and `/b`, the same file, could not be written there. */
+    function make() {
+      const machine = Machine.make();
+      machine.mkdir("/d");
+      const { inode } = machine.create("/d/a");
+      machine.settle();
+      machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
+      return { machine, inode, op: refuse(machine, "b") };
+    }
+    const deletion = { kind: "deleteTree", parent: rootInodeId, name: "d" } as const;
+
+    it("remove no tree as a whole, so that the object goes to the name that is left", () => {
+      const { machine } = make();
+      machine.refused("NotEmpty", deletion);
+      machine.done(unlinkCommand(machine.at("/d").id, "a"));
+      machine.done(deletion);
+      assert.deepEqual(effects(machine), ["rename d/a b", "delete d"]);
+    });
+
+    it("take no store along that was mounted in a tree while it was removed in steps", () => {
+      const { machine } = make();
+      machine.mkdir("/d/sub");
+      machine.mkdir("/d/sub/deep");
+      const treeOp = machine.done({ ...deletion, inSteps: true }).id as TreeOpId;
+      machine.done(unlinkCommand(rootInodeId, "b"));
+      const deep = machine.at("/d/sub/deep").id;
+      const store = { uri: "file:///other", readOnly: false, options: {} };
+      machine.done({ kind: "mount", parent: deep, name: "m", ...store });
+      const directory = machine.at("/d").id;
+      machine.done({
+        ...{ kind: "stepTreeOp", treeOp, directory, names: ["sub"], last: false, scanned: 1 },
+        ...{ after: undefined, upTo: undefined, error: undefined },
+      });
+      assert.ok(machine.exists("/d/sub/deep/m"));
+    });
+
+    it("write the file under the next name that it gets instead, and look for nothing to move", () => {
+      const { machine } = make();
+      machine.done(renameIn(rootInodeId, "b", "c"));
+      assert.deepEqual(effects(machine), ["delete b", "persist c v1"]);
+      machine.settle();
+    });
+
+    it("forget the name when it is removed, and not before", () => {
+      const { machine, op } = make();
+      machine.refused("InvalidArgument", { kind: "discardEffect", op });
+      machine.done(unlinkCommand(rootInodeId, "b"));
+      assert.deepEqual(effects(machine), ["delete b"]);
+    });
+  });
+
+  it("move an object to no name in a tree that was deleted: it goes with its last other name", () => {
+    const machine = Machine.make();
+    machine.mkdir("/d");
+    const { inode } = machine.create("/a");
+    machine.done({ kind: "link", inode, parent: machine.at("/d").id, name: "b" });
+    machine.settle();
+    machine.removeTree(rootInodeId, "d");
+    machine.done(unlinkCommand(rootInodeId, "a"));
+    assert.deepEqual(effects(machine), ["delete d/b", "delete d", "delete a"]);
+  });
+
+  it("take over what tells an object apart after a rename or new times", () => {
+    const machine = Machine.make();
+    const root = mountAt(machine, "m");
+    machine.done(pageOf(root, [entryOf("x", { fingerprint: "250-5-9-1-7" })]));
+    machine.done(renameIn(root, "x", "y"));
+    machine.settle("250-5-9-1-8");
+    assert.equal(machine.at("/m/y").source!.fingerprint, "250-5-9-1-8");
+    assert.equal(machine.at("/m/y").version, 1);
+    machine.done(renameIn(root, "y", "z"));
+    machine.settle("250-6-9-1-9");
+    assert.equal(machine.at("/m/z").source!.fingerprint, "250-5-9-1-8", "somebody else wrote it");
+  });
+
+  it("say with setuid and setgid of a file whose rights these give", () => {
+    const machine = Machine.make();
+    machine.done(pageOf(mountAt(machine, "m"), [entryOf("x", { uid: 5, gid: 6 })]));
+    const none = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+    for (const mode of [0o4755, 0o2755, 0o755]) {
+      machine.done({ kind: "setAttributes", inode: machine.at("/m/x").id, mode, ...none });
+    }
+    const owners = machine
+      .pending()
+      .map(({ action }) => action.kind === "setAttributes" && [action.uid, action.gid]);
+    assert.deepEqual(owners, [
+      [5, undefined],
+      [undefined, 6],
+      [undefined, undefined],
+    ]);
+  });
+
+  it("A14: never take the object of somebody else for the known one when attributes change", () => {
+    const machine = Machine.make();
+    const root = mountAt(machine, "m");
+    machine.done(pageOf(root, [entryOf("x", { fingerprint: "250-5-9-1-7" })]));
+    const inode = machine.at("/m/x").id;
+    const change = (of: { mode?: number; mtime?: { sec: number; nsec: number } }, now: string) => {
+      const none = { mode: undefined, uid: undefined, gid: undefined, atime: undefined };
+      machine.done({ kind: "setAttributes", inode, ...none, mtime: undefined, ...of });
+      machine.settle(now);
+      return machine.at("/m/x").source!.fingerprint;
+    };
+    assert.equal(change({ mode: 0o600 }, "250-5-9-1-8"), "250-5-9-1-8");
+    assert.equal(change({ mtime: { sec: 6, nsec: 0 } }, "250-6-9-1-9"), "250-6-9-1-9");
+    assert.equal(change({ mode: 0o644 }, "250-7-9-1-10"), "250-6-9-1-9", "written in place");
+    assert.equal(
+      change({ mtime: { sec: 8, nsec: 0 } }, "250-8-10-2-11"),
+      "250-6-9-1-9",
+      "replaced",
+    );
+    machine.done(pageOf(root, [entryOf("x", { fingerprint: "250-8-10-2-11" })]));
+    assert.equal(machine.at("/m/x").version, 2, "the next listing finds it");
+  });
+
+  it("that change attributes make no new version of a file which a listing meets before their end", () => {
+    const machine = Machine.make();
+    const root = mountAt(machine, "m");
+    const shows = (fingerprint: string) =>
+      machine.done(pageOf(root, [entryOf("x", { fingerprint })]));
+    const none = { mode: undefined, uid: undefined, gid: undefined, atime: undefined };
+    shows("250-5-9-1-7");
+    const inode = machine.at("/m/x").id;
+    machine.done({ kind: "setAttributes", inode, ...none, mtime: { sec: 6, nsec: 0 } });
+    machine.done({ kind: "setAttributes", inode, ...none, mode: 0o600, mtime: undefined });
+    shows("250-6-9-1-8");
+    const [first, second] = machine.pending();
+    machine.ufsDone(first!.id, { fingerprint: "250-6-9-1-8" });
+    shows("250-6-9-1-9");
+    machine.ufsDone(second!.id, { fingerprint: "250-6-9-1-9" });
+    shows("250-6-9-1-9");
+    assert.deepEqual([machine.at("/m/x").version, machine.pending()], [1, []]);
+    assert.equal(machine.at("/m/x").source!.fingerprint, "250-6-9-1-9");
+    machine.done({ kind: "setAttributes", inode, ...none, mode: 0o644, mtime: undefined });
+    shows("250-7-10-2-10");
+    assert.equal(machine.at("/m/x").version, 2, "another file is another content");
+  });
+
+  it("that were given up hide no change from listings", () => {
+    const machine = Machine.make();
+    const root = mountAt(machine, "m");
+    machine.done(pageOf(root, [entryOf("x", { fingerprint: "250-5-9-1-7" })]));
+    const none = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+    machine.done({ kind: "setAttributes", inode: machine.at("/m/x").id, ...none, mode: 0o600 });
+    const [op] = machine.pending();
+    machine.done({ kind: "ufsFailed", op: op!.id, error: "not ours", attempts: 5 });
+    machine.done(pageOf(root, [entryOf("x", { fingerprint: "250-6-9-1-8" })]));
+    assert.equal(machine.at("/m/x").version, 2);
+  });
+
+  it("that do not exist are refused", () => {
+    const machine = Machine.make();
+    machine.refused("NotFound", {
+      kind: "ufsDone",
+      op: 9 as UfsOpId,
+      fingerprint: undefined,
+      error: undefined,
+    });
+  });
+});
+
+describe("loading", () => {
+  it("shows a store's names, in pages, and never changes what was known before", () => {
+    const machine = Machine.make();
+    const root = mountAt(machine, "m");
+    machine.done(
+      pageOf(root, [entryOf("a"), entryOf("d", { kind: "directory", size: 0 })], { last: false }),
+    );
+    assert.ok(!machine.inode(root).loaded);
+    machine.done(pageOf(root, [entryOf("l", { kind: "symlink", target: "../a" })]));
+    assert.ok(machine.inode(root).loaded);
+    const file = machine.at("/m/a");
+    assert.deepEqual(
+      [file.kind, file.size, file.mode, file.uid, file.gid, file.persistence, file.form],
+      ["file", 250, 0o644, 7, 8, "persisted", "source"],
+    );
+    assert.ok(!machine.at("/m/d").loaded);
+    assert.equal(machine.at("/m/l").target, "../a");
+    machine.done(pageOf(root, [entryOf("a"), entryOf("a/b"), entryOf("..")]));
+    assert.equal(machine.at("/m/a").id, file.id);
+    assert.equal(machine.inode(root).childCount, 3);
+  });
+
+  it("A14: takes over an object that was replaced by one of the same length", () => {
+    const machine = Machine.make();
+    const root = mountAt(machine, "m");
+    machine.done(pageOf(root, [entryOf("a")]));
+    const before = machine.at("/m/a");
+    machine.done(pageOf(root, [entryOf("a", { fingerprint: "other" })]));
+    const after = machine.at("/m/a");
+    assert.equal(after.version, before.version + 1);
+    assert.notEqual(after.source!.writeId, before.source!.writeId);
+    assert.equal(after.persistence, "persisted");
+  });
+
+  it("leaves a file with pending changes alone", () => {
+    const machine = Machine.make();
+    const root = mountAt(machine, "m");
+    machine.done(pageOf(root, [entryOf("a")]));
+    const { id } = machine.at("/m/a");
+    machine.done({ kind: "truncate", inode: id, size: 10 });
+    machine.done(pageOf(root, [entryOf("a", { fingerprint: "other" })]));
+    assert.equal(machine.inode(id).size, 10);
+    machine.settle();
+    const session = machine.openSession();
+    machine.done({ kind: "lease", inode: id }, session);
+    machine.done(pageOf(root, [entryOf("a", { fingerprint: "other" })]));
+    assert.equal(machine.inode(id).size, 10, "somebody is about to write it");
+  });
+
+  it("A7: brings nothing back that is being deleted, nor by a listing from before the delete", () => {
+    const machine = Machine.make();
+    const root = mountAt(machine, "m");
+    machine.done(pageOf(root, [entryOf("a")], { last: false }));
+    machine.done(unlinkCommand(root, "a"));
+    const listedAtIndex = machine.index;
+    machine.done(pageOf(root, [entryOf("a")], { listedAtIndex, last: false }));
+    assert.ok(!machine.exists("/m/a"), "the delete is queued");
+    machine.settle();
+    machine.refused("Stale", pageOf(root, [entryOf("a")], { listedAtIndex }));
+    machine.done(pageOf(root, [], { listedAtIndex: machine.index }));
+    assert.ok(!machine.exists("/m/a"));
+  });
+
+  it("brings back a name that was made again and deleted again only after both", () => {
+    const machine = Machine.make();
+    machine.create("/a");
+    machine.settle();
+    machine.done(unlinkCommand(rootInodeId, "a"));
+    machine.create("/a");
+    machine.done(unlinkCommand(rootInodeId, "a"));
+    const [first, , second] = machine.pending() as [UfsOp, UfsOp, UfsOp];
+    machine.ufsDone(first.id);
+    const page = () => pageOf(rootInodeId, [entryOf("a")], { listedAtIndex: machine.index });
+    machine.done(page());
+    assert.ok(!machine.exists("/a"));
+    machine.ufsDone(second.id);
+    machine.done(page());
+    assert.ok(machine.exists("/a"), "somebody else made it in the store");
+  });
+
+  it("leaves a name alone as long as any side effect on it is pending, whichever ends first", () => {
+    const machine = Machine.make();
+    const link = (inode: InodeId, name: string) =>
+      machine.done({ kind: "link", inode, parent: rootInodeId, name });
+    const { inode } = machine.create("/a");
+    machine.settle();
+    for (let i = 0; i < 4; i++) {
+      link(inode, "n");
+      machine.done(unlinkCommand(rootInodeId, "n"));
+    }
+    link(inode, "n");
+    const page = () => pageOf(rootInodeId, [entryOf("n", { kind: "symlink", target: "else" })]);
+    const ops = machine.pending().map(({ id }) => id);
+    assert.equal(ops.length, 9);
+    // Persists bring the name, deletes take it: the last, the first, those between, from both ends.
+    for (const place of [8, 0, 4, 7, 1, 5, 3, 6]) {
+      const op = ops[place]!;
+      if (place % 2 === 0) machine.ufsDone(op, { error: "no" });
+      else {
+        machine.done({ kind: "ufsFailed", op, error: "no", attempts: 5 });
+        machine.done({ kind: "discardEffect", op });
+      }
+      machine.done(page());
+      assert.equal(machine.at("/n").id, inode, "the store's name of before took its place");
+    }
+    machine.settle();
+    machine.done({ ...page(), listedAtIndex: machine.index });
+    assert.equal(machine.at("/n").kind, "symlink");
+  });
+
+  it("refuses a listing from before its directory moved", () => {
+    const machine = Machine.make();
+    const root = mountAt(machine, "m");
+    machine.done(pageOf(root, [entryOf("d", { kind: "directory" })]));
+    const { id } = machine.at("/m/d");
+    const listedAtIndex = machine.index;
+    machine.done(renameIn(root, "d", "e"));
+    machine.refused("Stale", pageOf(id, [entryOf("x")], { listedAtIndex }));
+    machine.done(pageOf(id, [entryOf("x")], { listedAtIndex: machine.index }));
+  });
+
+  it("decides nothing by names that are not known yet", () => {
+    const machine = Machine.make();
+    const root = mountAt(machine, "m");
+    const create = createCommand(root, "a");
+    assert.deepEqual(directoriesToLoad(machine.state, create), [root]);
+    machine.refused("Stale", create);
+    machine.refused("Stale", unlinkCommand(root, "a"));
+    machine.refused("Stale", renameIn(root, "a", "b"));
+    const missing = resolvePath(machine.state, "/m/a");
+    assert.ok(!missing.found);
+    assert.deepEqual(missing.unloaded, { directory: root, name: "a" });
+    machine.done(pageOf(root, [entryOf("d", { kind: "directory" })]));
+    assert.deepEqual(directoriesToLoad(machine.state, create), []);
+    machine.done(create);
+    const rmdir = { kind: "rmdir" as const, parent: root, name: "d" };
+    assert.deepEqual(directoriesToLoad(machine.state, rmdir), [machine.at("/m/d").id]);
+    machine.refused("Stale", rmdir);
+  });
+
+  it("makes a name that the store was found not to have, though others are not known yet", () => {
+    const machine = Machine.make();
+    const root = mountAt(machine, "m");
+    const create = createCommand(root, "a");
+    const absent = [{ directory: root, name: "a" }];
+    assert.deepEqual(directoriesToLoad(machine.state, create, absent), []);
+    const commands = [create, createCommand(root, "b")];
+    const [made, other] = machine.apply(requestOf(commands, { absent })).results[0]!;
+    assert.ok(made!.ok && !other!.ok);
+    assert.equal(other!.code, "Stale");
+    const on = { parent: root, name: "on", uri: "file:///on", readOnly: false, options: {} };
+    const mount: Command = { kind: "mount", ...on };
+    const [mounted] = machine.apply(
+      requestOf([mount], { absent: [{ directory: root, name: "on" }] }),
+    ).results[0]!;
+    assert.ok(mounted!.ok);
+    machine.done(pageOf(root, [entryOf("b")]));
+    assert.ok(machine.exists("/m/a") && machine.exists("/m/b"));
+  });
+
+  it("knows what was made here from birth", () => {
+    const machine = Machine.make();
+    assert.ok(machine.mkdir("/d").loaded);
+    assert.ok(machine.mkdir("/d/e").loaded);
+  });
+});
+
+describe("mounts", () => {
+  it("nest, show no credentials, and fence renames and links", () => {
+    const machine = Machine.make();
+    const root = mountAt(machine, "m");
+    machine.done(pageOf(root, []));
+    const info = mountInfoOf(machine.state, mountsOf(machine.state)[1]!);
+    assert.deepEqual([info.path, info.options], ["/m", { region: "eu" }]);
+    const { inode } = machine.create("/a");
+    machine.refused("CrossMount", { ...renameIn(rootInodeId, "a", "b"), targetParent: root });
+    machine.refused("CrossMount", { kind: "link", inode, parent: root, name: "b" });
+    machine.refused("Busy", renameIn(rootInodeId, "m", "n"));
+    machine.refused("Busy", { kind: "rmdir", parent: rootInodeId, name: "m" });
+    machine.refused("Busy", { kind: "deleteTree", parent: rootInodeId, name: "m" });
+    const inner = machine.done({
+      kind: "mount",
+      parent: root,
+      name: "inner",
+      uri: "file:///inner",
+      readOnly: true,
+      options: {},
+    });
+    assert.equal(pathOf(machine.state, inner.status!.inode), "/m/inner");
+    machine.refused("Busy", { kind: "unmount", parent: rootInodeId, name: "m" });
+    assert.deepEqual(effects(machine), ["persist a v1"], "mount points are in no store");
+  });
+
+  it("refuse an address of no store, with what would be right", () => {
+    const machine = Machine.make();
+    const refused = (uri: string, why: RegExp) =>
+      assert.match(machine.refused("InvalidArgument", { ...mountCommand, uri }), why);
+    refused("ftp://x", /scheme "ftp", wanted file:\/\/\/DIRECTORY, s3:\/\/BUCKET\/PREFIX/);
+    refused("/data", /no address of a store, wanted file/);
+    refused("file://data/x", /relative or names a host, wanted file:\/\/\/DIRECTORY/);
+    refused("file://", /names no directory/);
+    refused("s3:///x", /names no bucket/);
+    refused("s3://key:secret@bucket/x", /^(?!.*secret@).*credentials/);
+    assert.equal(machine.exists("/m"), false);
+  });
+
+  it("hide an empty directory and give it back", () => {
+    const machine = Machine.make();
+    const covered = machine.mkdir("/d").inode;
+    machine.create("/full");
+    machine.refused("NotDirectory", { ...mountCommand, name: "full" });
+    machine.done({ ...mountCommand, name: "d" });
+    assert.notEqual(machine.at("/d").id, covered);
+    machine.refused("Busy", { ...mountCommand, name: "d" });
+    machine.done({ kind: "unmount", parent: rootInodeId, name: "d" });
+    assert.equal(machine.at("/d").id, covered);
+    assert.equal(mountsOf(machine.state).length, 1);
+  });
+
+  it("go only after their changes are in the store, and leave the store as it is", () => {
+    const machine = Machine.make();
+    const root = mountAt(machine, "m");
+    machine.done(pageOf(root, [entryOf("x")]));
+    machine.create("/m/a");
+    const unmount = { kind: "unmount" as const, parent: rootInodeId, name: "m" };
+    machine.refused("Busy", unmount);
+    machine.settle();
+    const session = machine.openSession();
+    const file = machine.at("/m/x").id;
+    const { writeId } = machine.done({ kind: "lease", inode: file }, session);
+    machine.done(unmount);
+    assert.ok(!machine.exists("/m"));
+    assert.deepEqual(effects(machine), []);
+    machine.mkdir("/d", { writeType: "MUST_CACHE" });
+    machine.refused("InvalidArgument", { ...unmount, name: "d" });
+    machine.done({ kind: "releaseLease", inode: file, writeId: writeId! }, session);
+    assert.deepEqual(effects(machine), []);
+  });
+});
+
+const mountCommand = {
+  kind: "mount" as const,
+  parent: rootInodeId,
+  name: "m",
+  uri: "file:///m",
+  readOnly: false,
+  options: {},
+};
+
+describe("what a store refuses", () => {
+  it("stays with its tomb, so that nothing deleted comes back, until somebody decides", () => {
+    const machine = Machine.make();
+    machine.done(pageOf(rootInodeId, [entryOf("x")]));
+    machine.done(unlinkCommand(rootInodeId, "x"));
+    const { id: op } = machine.pending()[0]!;
+    machine.refused("InvalidArgument", { kind: "discardEffect", op });
+    machine.done({ kind: "ufsFailed", op, error: "the store is read-only", attempts: 5 });
+    assert.deepEqual(effects(machine), ["delete x"]);
+    machine.done(pageOf(rootInodeId, [entryOf("x")]));
+    assert.ok(!machine.exists("/x"), "it came back");
+    machine.done({ kind: "retryEffect", op });
+    assert.equal(machine.pending()[0]!.failed, undefined);
+    machine.done({ kind: "ufsFailed", op, error: "the store is read-only", attempts: 5 });
+    machine.done({ kind: "discardEffect", op });
+    assert.deepEqual(effects(machine), []);
+    machine.done(pageOf(rootInodeId, [entryOf("x")]));
+    assert.ok(machine.exists("/x"), "the store has it, and nobody wants it gone any more");
+  });
+
+  it("leaves a file un-persisted with its keepers, and makes way for its next version and its end", async () => {
+    const machine = Machine.make();
+    const keepers = [machine.worker("w")];
+    const session = machine.openSession();
+    const { inode } = machine.write("/a", 10, { keepers, session });
+    const fail = () => {
+      const { id: op } = machine.pending().at(-1)!;
+      machine.done({ kind: "ufsFailed", op, error: "too long", attempts: 5 });
+      return op;
+    };
+    fail();
+    assert.equal(machine.inode(inode).persistence, "none");
+    assert.equal((await containersOf(machine.state, inode)).length, 1);
+    machine.done({ kind: "truncate", inode, size: 5 });
+    assert.deepEqual(effects(machine), ["persist a v3"], "the one before is of no use");
+    const op = fail();
+    machine.done(renameIn(rootInodeId, "a", "b"));
+    machine.done({ kind: "retryEffect", op });
+    assert.deepEqual(effects(machine), ["rename a b", "persist b v3"], "under its name of now");
+    fail();
+    machine.done(unlinkCommand(rootInodeId, "b"));
+    assert.deepEqual(effects(machine).at(-1), "delete b");
+    assert.ok(machine.pending().every(({ failed }) => failed === undefined));
+  });
+
+  it("is tried again with the attributes of now, not those that were refused", () => {
+    const machine = Machine.make();
+    machine.done(pageOf(rootInodeId, [entryOf("x")]));
+    const { id: inode } = machine.at("/x");
+    const none = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+    const chmod = (mode: number) => machine.done({ kind: "setAttributes", inode, mode, ...none });
+    chmod(0o755);
+    const { id: op } = machine.pending()[0]!;
+    machine.done({ kind: "ufsFailed", op, error: "no", attempts: 5 });
+    chmod(0o700);
+    machine.done({ kind: "retryEffect", op });
+    const modes = machine
+      .pending()
+      .map(({ action }) => action.kind === "setAttributes" && action.mode);
+    assert.deepEqual(modes, [0o700, 0o700]);
+  });
+
+  it("is decided on by the superuser alone", () => {
+    const machine = Machine.make();
+    machine.done(pageOf(rootInodeId, [entryOf("x")]));
+    machine.done(renameIn(rootInodeId, "x", "y"));
+    const { id: op } = machine.pending()[0]!;
+    machine.done({ kind: "ufsFailed", op, error: "no", attempts: 5 });
+    const user = { uid: 7, gid: 7, groups: [] };
+    for (const kind of ["discardEffect", "retryEffect"] as const) {
+      const result = machine.runAs(user, { kind, op });
+      assert.equal(result.ok ? "done" : result.code, "NotPermitted");
+    }
+  });
+});
+
+describe("the object of a file without a name", () => {
+  it("is known to be removed, lies aside while it is held, and goes when the file is reaped", () => {
+    const machine = Machine.make();
+    machine.done(pageOf(rootInodeId, [entryOf("x")]));
+    const inode = machine.at("/x").id;
+    const session = machine.openSession();
+    machine.done({ kind: "unlink", parent: rootInodeId, name: "x", held: true }, session);
+    const [removal] = machine.pending();
+    assert.ok(removal?.action.kind === "delete");
+    assert.equal(machine.inode(inode).removeOp, removal.id);
+    machine.done({
+      kind: "ufsDone",
+      op: removal.id,
+      fingerprint: undefined,
+      error: undefined,
+      aside: true,
+    });
+    assert.equal(machine.inode(inode).aside, true);
+    machine.done({ kind: "release", inode }, session);
+    const garbage = machine.state.entries("garbage/").map(([key]) => key);
+    machine.done({ kind: "reapGarbage", keys: garbage });
+    assert.deepEqual(effects(machine), [`delete .weir-tmp-unlinked/${String(inode)}`]);
+  });
+
+  it("goes with the rename that replaces it, and with nothing if the file was reaped before", () => {
+    const machine = Machine.make();
+    machine.done(pageOf(rootInodeId, [entryOf("x"), entryOf("y")]));
+    const replaced = machine.at("/y").id;
+    machine.done(renameIn(rootInodeId, "x", "y"));
+    const [rename] = machine.pending();
+    assert.ok(rename?.action.kind === "rename" && rename.action.replaces === replaced);
+    assert.equal(machine.inode(replaced).removeOp, rename.id);
+    const garbage = machine.state.entries("garbage/").map(([key]) => key);
+    machine.done({ kind: "reapGarbage", keys: garbage });
+    const done = { kind: "ufsDone" as const, op: rename.id, fingerprint: undefined };
+    machine.done({ ...done, error: undefined, aside: true });
+    assert.deepEqual(effects(machine), [`delete .weir-tmp-unlinked/${String(replaced)}`]);
+  });
+
+  it("does not lie aside for ever when the answer was lost that told of it, and the file was reaped since", () => {
+    const machine = Machine.make();
+    machine.done(pageOf(rootInodeId, [entryOf("x")]));
+    const inode = machine.at("/x").id;
+    machine.done(unlinkCommand(rootInodeId, "x"));
+    const [removal] = machine.pending();
+    const garbage = machine.state.entries("garbage/").map(([key]) => key);
+    machine.done({ kind: "reapGarbage", keys: garbage });
+    // Nobody asks the next worker to put it aside: that finds nothing to remove.
+    machine.ufsDone(removal!.id);
+    assert.deepEqual(effects(machine), [`delete .weir-tmp-unlinked/${String(inode)}`]);
+    machine.settle();
+    assert.deepEqual(effects(machine), []);
+  });
+});

@@ -1,0 +1,503 @@
+/** A cluster in the heap for side effects: the state machine, leaders one after another, workers, and one store. */
+import assert from "node:assert/strict";
+import { setMaxListeners } from "node:events";
+import { buffer, text } from "node:stream/consumers";
+import type { Random } from "../../../src/lib/clock.ts";
+import { hasCode, WeirError } from "../../../src/lib/errors.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { type InodeId, rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
+import { endingElsewhere } from "../../../src/master/writeback/fence.ts";
+import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { Locations } from "../../../src/master/workers/locations.ts";
+import { PendingMoves } from "../../../src/master/reads/pending-moves.ts";
+import { TaskDispatcher } from "../../../src/master/workers/task-dispatcher.ts";
+import { UfsOpQueue } from "../../../src/master/writeback/queue.ts";
+import { WorkerRegistry } from "../../../src/master/workers/registry.ts";
+import { inodeOf, workerOf } from "../../../src/master/state/core/queries.ts";
+import type { StateReader } from "../../../src/master/metastore/types.ts";
+import type { CommandResult } from "../../../src/rpc/protocol/command-result.ts";
+import type { Command } from "../../../src/rpc/protocol/commands.ts";
+import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
+import { effectLeasePart, type Task, type TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
+import { TaskExecutor } from "../../../src/worker/tasks/executor.ts";
+import { WorkerTasks } from "../../../src/worker/tasks/task-table.ts";
+import { MemoryStore } from "../../support/fakes/memory-store.ts";
+import {
+  commitCommand,
+  createCommand,
+  extentsOver,
+  pageOf,
+  requestOf,
+} from "../state/machine-fixture.ts";
+import { ObservedMachine } from "./leader-fixture.ts";
+import { ManualClock, turn } from "../../support/manual-clock.ts";
+
+export const workerTimeoutMs = 10_000;
+const beatMs = 1000;
+/** Of a file that is written as a whole. */
+const size = 24;
+/** Longest that a call is in flight: less than the rest of the time after which another worker may be asked. */
+const longestFlightMs = 3000;
+
+/** Of a union. */
+export const layerNames = ["hot", "cold"] as const;
+
+/** What is on its way, and goes on in an order by chance. */
+export class Steps {
+  readonly #waiting: (() => void)[] = [];
+
+  get size(): number {
+    return this.#waiting.length;
+  }
+
+  next(): Promise<void> {
+    return new Promise((resolve) => {
+      this.#waiting.push(resolve);
+    });
+  }
+
+  runOne(random: Random): void {
+    this.#waiting.splice(random.below(this.#waiting.length), 1)[0]?.();
+  }
+}
+
+class Leader {
+  readonly #controller = new AbortController();
+  readonly registry: WorkerRegistry;
+  readonly dispatcher: TaskDispatcher;
+  readonly layouts: Layouts;
+  readonly queue: UfsOpQueue;
+  readonly term: number;
+
+  constructor(world: World, term: number) {
+    const { machine, clock, moves } = world;
+    setMaxListeners(0, this.#controller.signal);
+    this.term = term;
+    const locations = new Locations();
+    const reign = { term, signal: this.#controller.signal, sinceMs: clock.monotonicMs() };
+    const registry = new WorkerRegistry({ clock, locations });
+    this.registry = registry;
+    const isLive = (worker: WorkerId) => workerOf(machine.state, worker)?.state === "live";
+    this.dispatcher = new TaskDispatcher({ clock, registry, isLive, reign });
+    this.layouts = new Layouts({
+      reader: machine.state,
+      locations,
+      pendingRenames: (file) => moves.renamesOf(file.mountId),
+      silentMs: (worker) => registry.silentMs(worker),
+    });
+    this.queue = new UfsOpQueue({
+      resync: () => undefined,
+      reader: world.slowly(machine.state),
+      dispatcher: this.dispatcher,
+      propose: (commands) => world.propose(this, commands),
+      layoutOf: (op) => this.layouts.layoutToPersist(op),
+      remake: async () => undefined,
+      isAwaited: () => false,
+      isNeeded: () => false,
+      endingElsewhere: () =>
+        endingElsewhere({ reader: machine.state, registry, reign, clock, workerTimeoutMs }),
+      clusterTimeMs: () => machine.clusterTimeMs,
+      clock,
+      logger: silentLogger,
+      reign,
+    });
+  }
+
+  end(): void {
+    this.#controller.abort(new WeirError("NotLeader", "The reign is over"));
+  }
+}
+
+/** One process of a worker. */
+class WorkerProcess {
+  readonly worker: WorkerId;
+  readonly incarnation: string;
+  readonly tasks: WorkerTasks;
+  isDead = false;
+  isCutOff = false;
+
+  constructor(world: World, worker: WorkerId, incarnation: string) {
+    this.worker = worker;
+    this.incarnation = incarnation;
+    const executor = new TaskExecutor({
+      mounts: { use: () => world.mounted, useOnce: () => Promise.reject(new Error("not used")) },
+      readFile: (layout: FileLayout, _: AbortSignal, lost?: number) => bytesOf(world, layout, lost),
+      holeBytesOf: async () => 0,
+      jobs: false,
+      jobSlots: 0,
+      limitsJobs: false,
+      logger: silentLogger,
+    } as unknown as ConstructorParameters<typeof TaskExecutor>[0]);
+    this.tasks = new WorkerTasks({
+      execute: (task, attempt) =>
+        world.execute(task, () =>
+          executor.execute(task, {
+            ...attempt,
+            permit: () => {
+              if (this.isDead) throw new WeirError("Cancelled", "The process is dead");
+              attempt.permit();
+            },
+          }),
+        ),
+      onResult: () => void this.#deliver(world),
+      clock: world.clock,
+    });
+    void this.#report(world);
+  }
+
+  async #report(world: World): Promise<void> {
+    let connection = 0;
+    for (let sequence = 0; !this.isDead; sequence++) {
+      await world.steps.next();
+      const { leader } = world;
+      if (this.isDead) return;
+      if (this.isCutOff) continue;
+      const sentMs = world.clock.monotonicMs();
+      const beat = {
+        ...{ worker: this.worker, incarnation: this.incarnation, sequence, full: sequence === 0 },
+        ...{ changed: [], removed: [], usedBytes: [], freeSlots: 8, waitMs: beatMs },
+        ...{ complete: true, jobs: false, unhealthy: undefined },
+        ...{ term: this.tasks.term, ending: this.tasks.ending },
+        taskIds: this.tasks.ids,
+      };
+      await world.steps.next();
+      leader.registry.report(beat);
+      world.registered(this.worker);
+      const isNews = beat.term < leader.term;
+      const signal = AbortSignal.any([]);
+      const tasks = isNews ? [] : await leader.registry.poll(beat, connection, signal);
+      const cancelled = leader.dispatcher.cancelledOf(this.worker);
+      await world.steps.next();
+      // An answer that is lost, with its connection or since nobody waited for it any more: its tasks are handed over again.
+      if (this.isDead || this.isCutOff || world.loses()) {
+        if (world.loses()) connection++;
+        continue;
+      }
+      const effectLeaseMs = workerTimeoutMs * effectLeasePart;
+      this.tasks.take({ term: leader.term, tasks, cancelled, effectLeaseMs }, sentMs);
+    }
+  }
+
+  async #deliver(world: World): Promise<void> {
+    while (!this.isDead) {
+      const results: TaskResult[] = this.tasks.results(64);
+      if (results.length === 0) return;
+      await world.steps.next();
+      if (this.isDead) return;
+      if (this.isCutOff) continue;
+      // One that was stopped for a while may not have read yet that another one leads.
+      const { dispatcher } = world.loses() ? world.formerLeader : world.leader;
+      try {
+        dispatcher.results(this.worker, results);
+      } catch (thrown) {
+        if (hasCode(thrown, "NotLeader")) continue;
+        throw thrown;
+      }
+      // The answer to it may be lost as well.
+      if (!world.loses()) this.tasks.delivered(results);
+    }
+  }
+}
+
+/** What no worker keeps is in the store alone: copies are evicted as soon as they may be. */
+async function* bytesOf(
+  world: World,
+  layout: FileLayout,
+  lost?: number,
+): AsyncIterable<Uint8Array> {
+  const { status, segments, ufs, blockSizeBytes } = layout;
+  const content = Buffer.from(world.contentOf(status.inode, status.version));
+  for (const { block, locations, fileOffset, length } of segments) {
+    if (block === undefined || locations.length > 0) {
+      yield content.subarray(fileOffset, fileOffset + length);
+      continue;
+    }
+    if (block.writeId === lost) {
+      yield Buffer.alloc(length);
+      continue;
+    }
+    if (ufs === undefined)
+      throw new WeirError("Unavailable", `Cannot read inode ${String(status.inode)}`);
+    const { path, fingerprint } = ufs;
+    const range = { offset: block.blockIndex * blockSizeBytes, length: block.length, fingerprint };
+    const loaded = await buffer(world.mounted.read(path, range));
+    assert.equal(loaded.length, block.length, `"${path}" ends within a block`);
+    yield loaded.subarray(block.offset, block.offset + length);
+  }
+}
+
+export class World {
+  readonly machine = ObservedMachine.start();
+  readonly clock = new ManualClock();
+  readonly steps = new Steps();
+  /** Where what is written goes. */
+  readonly store = new MemoryStore();
+  /** What is mounted: that store, or a union of it and another one. */
+  readonly mounted: UnderFileSystem = this.store;
+  readonly layers: readonly MemoryStore[] = [this.store];
+  /** Its root. */
+  readonly top: InodeId = rootInodeId;
+  /** Calls that a store will execute, whatever becomes of who sent them. */
+  #calls: { readonly sinceMs: number; readonly land: () => void }[] = [];
+  readonly moves = new PendingMoves(this.machine.state);
+  readonly session = this.machine.openSession(2 ** 40);
+  readonly workers: WorkerProcess[] = [];
+  leader: Leader;
+  formerLeader: Leader;
+  /** Whether things go wrong by themselves. */
+  isCalm = false;
+  /** Runs a worker's task. A test may repeat it, or change its result. */
+  execute = (_task: Task, run: () => Promise<TaskResult>): Promise<TaskResult> => run();
+  /** Awaited before simulated time goes on, for work on a real UFS. */
+  realWork: Promise<unknown> = Promise.resolve();
+  readonly #random: Random;
+  /** By version and inode. */
+  readonly #contents = new Map<string, string>();
+  #incarnations = 0;
+
+  constructor(
+    random: Random,
+    { isUnion = false, real }: { isUnion?: boolean; real?: UnderFileSystem } = {},
+  ) {
+    this.#random = random;
+    this.machine.isChecked = false;
+    if (isUnion) {
+      const cold = new MemoryStore();
+      this.layers = [this.store, cold];
+      const layers = this.layers.map((store, i) => ({ name: layerNames[i]!, store }));
+      this.mounted = new UnionFileSystem({ uri: "union", layers, writeLayer: layerNames[0] });
+      this.top = this.#mountUnion();
+    }
+    if (real !== undefined) this.mounted = real;
+    for (const store of this.layers) {
+      store.beforeStep = () => this.#storeStep("it could not be reached");
+      store.inFlight = () =>
+        new Promise((land) => {
+          this.#calls.push({ sinceMs: this.clock.monotonicMs(), land });
+        });
+      store.afterStep = () => this.#storeStep("its answer was lost");
+    }
+    this.leader = new Leader(this, 1);
+    this.formerLeader = this.leader;
+    this.machine.onApplied = ({ events }) => {
+      this.moves.applied(events);
+      this.leader.queue.applied(events);
+      for (const event of events) {
+        if (event.kind === "workerLost") this.leader.dispatcher.workerLost(event.worker);
+      }
+    };
+    for (const uuid of ["one", "two"]) this.#start(this.machine.worker(uuid));
+  }
+
+  #mountUnion(): InodeId {
+    const { machine } = this;
+    const layers = layerNames.map((name) => {
+      return { name, uri: `file:///${name}`, readOnly: false, options: {} };
+    });
+    const top = machine.done({
+      ...{ kind: "mount", parent: rootInodeId, name: "u", uri: "", readOnly: false, options: {} },
+      ...{ layers, writeLayer: layerNames[0] },
+    }).status!.inode;
+    machine.done(pageOf(top, [], { listedAtIndex: machine.index }));
+    return top;
+  }
+
+  /** Reads many rows as of the moment of the call, while the state changes. */
+  slowly(state: StateReader): StateReader {
+    return {
+      get: (key) => state.get(key),
+      read: (schema, key) => state.read(schema, key),
+      iterate: async (range, limit) => {
+        const rows = await state.iterate(range, limit);
+        await this.steps.next();
+        return rows;
+      },
+      readAhead: (keys) => state.readAhead(keys),
+      leaveBehind: (keys) => state.leaveBehind(keys),
+    };
+  }
+
+  /** Lets calls arrive that are in flight since then. */
+  land(sinceMs = Infinity): void {
+    const landing = this.#calls.filter((call) => call.sinceMs <= sinceMs);
+    this.#calls = this.#calls.filter((call) => call.sinceMs > sinceMs);
+    for (const { land } of landing) land();
+  }
+
+  /** One call arrives, and others that were sent before may come later. */
+  landOne(): void {
+    if (this.#calls.length === 0) return;
+    this.#calls.splice(this.#random.below(this.#calls.length), 1)[0]?.land();
+  }
+
+  loses(): boolean {
+    return !this.isCalm && this.#random.below(12) === 0;
+  }
+
+  async propose(by: Leader, commands: readonly Command[]): Promise<CommandResult[]> {
+    await this.steps.next();
+    if (by !== this.leader) throw new WeirError("NotLeader", "Another one leads");
+    const results = this.machine.apply(requestOf(commands)).results.flat();
+    await this.steps.next();
+    if (by !== this.leader) throw new WeirError("NotLeader", "Another one leads");
+    return results;
+  }
+
+  /** The worker reports to the leader: one that was lost is live again. */
+  registered(worker: WorkerId): void {
+    const of = workerOf(this.machine.state, worker)!;
+    if (of.state === "lost") this.machine.worker(of.uuid);
+  }
+
+  newLeader(): void {
+    this.formerLeader = this.leader;
+    this.leader.end();
+    this.leader = new Leader(this, this.leader.term + 1);
+  }
+
+  /** Kills the process of a worker; another one takes its place. */
+  restart(place: number): void {
+    const process = this.workers[place]!;
+    // A call that outlives its process is done before the next one begins.
+    this.land();
+    process.isDead = true;
+    process.tasks.stop(new WeirError("Cancelled", "The process is dead"));
+    this.workers.splice(place, 1);
+    this.#start(process.worker);
+  }
+
+  cutOff(place: number, isCutOff: boolean): void {
+    this.workers[place]!.isCutOff = isCutOff;
+  }
+
+  /** Time goes on; who was silent for too long is lost. */
+  pass(ms: number): void {
+    this.land(this.clock.monotonicMs() + ms - longestFlightMs);
+    this.clock.advance(ms);
+    this.machine.clusterTimeMs += ms;
+    for (const { worker } of this.workers) {
+      const heardMs = this.leader.registry.lastHeardMs(worker);
+      if (heardMs === undefined || this.clock.monotonicMs() - heardMs <= workerTimeoutMs) continue;
+      if (workerOf(this.machine.state, worker)?.state !== "live") continue;
+      this.machine.apply(requestOf([{ kind: "workerLost", worker }]));
+    }
+  }
+
+  /** A client writes a whole file; what cannot be done is refused, and that is fine. */
+  write(parent: InodeId, name: string): void {
+    const { machine, session } = this;
+    if (!this.#hasWorker()) return;
+    const created = createCommand(parent, name, { lease: true, exclusive: false });
+    const made = machine.run(created, session);
+    if (made.ok) this.writeEnd(made.status!.inode, { from: 0, to: size, release: true });
+  }
+
+  /** A client keeps a file up to `from`, and writes on to its new end: bytes that tell file and version. */
+  writeEnd(
+    inode: InodeId,
+    { from, to, release }: { from: number; to: number; release: boolean },
+  ): void {
+    const { machine, session } = this;
+    if (!this.#hasWorker()) return;
+    const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
+    const baseVersion = machine.inode(inode).version;
+    const extents = extentsOver(writeId, from, to);
+    const keepers = this.workers.map(({ worker }) => worker);
+    const commit = { inode, writeId, baseVersion, size: to, extents, keepers, release };
+    const { version } = machine.done(commitCommand(commit), session).status!;
+    const key = [version, inode].join();
+    this.#contents.set(
+      key,
+      this.contentOf(inode, baseVersion).slice(0, from).padEnd(to, `${key} `),
+    );
+  }
+
+  /** Reverts a file; the inode keeps its content under a new version. */
+  revert(inode: InodeId): void {
+    const content = this.contentOf(inode);
+    const { version } = this.machine.done({ kind: "revert", inode }).status!;
+    this.#contents.set([version, inode].join(), content);
+  }
+
+  /** Ends the write of a file, if one goes on. */
+  close(inode: InodeId): void {
+    const writeId = inodeOf(this.machine.state, inode)?.lease?.writeId;
+    if (writeId === undefined) return;
+    this.machine.done({ kind: "releaseLease", inode, writeId }, this.session);
+  }
+
+  /** What clients wrote. */
+  contentOf(inode: InodeId, version = this.machine.inode(inode).version): string {
+    return this.#contents.get([version, inode].join()) ?? "";
+  }
+
+  /** What a reader gets by the layout of now. */
+  async read(inode: InodeId): Promise<string> {
+    return text(bytesOf(this, await this.leader.layouts.layoutOf(inode)));
+  }
+
+  #hasWorker(): boolean {
+    return this.workers.some(
+      ({ worker }) => workerOf(this.machine.state, worker)?.state === "live",
+    );
+  }
+
+  /** All goes on, and nothing goes wrong, until `isOver`. */
+  async runUntil(isOver: () => boolean): Promise<void> {
+    this.isCalm = true;
+    for (const place of this.workers.keys()) this.cutOff(place, false);
+    for (let round = 0; !isOver(); round++) {
+      assert(round < 20_000, `it does not end: ${JSON.stringify(this.machine.pending()[0])}`);
+      await turn();
+      await this.realWork;
+      for (let left = this.steps.size; left > 0; left--) this.steps.runOne(this.#random);
+      this.land();
+      if (round % 3 === 0) this.pass(700);
+    }
+  }
+
+  /** Acts as an operator: discards the renames that failed for good, and retries the rest. */
+  decide(): void {
+    for (const { id: op, action, failed } of this.machine.pending()) {
+      if (failed === undefined) continue;
+      this.machine.run({ kind: action.kind === "rename" ? "discardEffect" : "retryEffect", op });
+    }
+  }
+
+  /** Runs until the queue is empty, deciding on each operation that fails for good. */
+  async settleFailed(): Promise<void> {
+    const pending = () => this.machine.pending();
+    for (let times = 0; pending().length > 0; times++) {
+      assert(times < 100, `it is refused again: ${JSON.stringify(pending()[0])}`);
+      await this.runUntil(() => pending().length === 0 || pending().some((op) => op.failed));
+      this.decide();
+    }
+  }
+
+  /** All heals; what is queued is done. */
+  settle(): Promise<void> {
+    return this.runUntil(() => this.machine.pending().length === 0);
+  }
+
+  end(): void {
+    this.leader.end();
+    for (const process of this.workers) {
+      process.isDead = true;
+      process.tasks.stop(new WeirError("Cancelled", "The test is over"));
+    }
+  }
+
+  #start(worker: WorkerId): void {
+    this.workers.push(new WorkerProcess(this, worker, `process ${String(++this.#incarnations)}`));
+  }
+
+  async #storeStep(why: string): Promise<void> {
+    await this.steps.next();
+    if (!this.loses()) return;
+    // The one says something of the store, the other of one call alone.
+    const code = this.#random.below(2) === 0 ? "Unavailable" : "Busy";
+    throw new WeirError(code, `Cannot use the store: ${why}`);
+  }
+}

@@ -1,0 +1,308 @@
+import assert from "node:assert/strict";
+import type { InodeId, MountId, TreeOpId, WorkerId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { dropCopies } from "../../../src/master/replication/cached-replicas.ts";
+import { ContainerCopier } from "../../../src/master/replication/block-file-copier.ts";
+import { runDataJob } from "../../../src/master/tree-ops/data-job.ts";
+import { fileCopies } from "../../../src/master/replication/target-replicas.ts";
+import { TreeOps } from "../../../src/master/tree-ops/runner.ts";
+import { containerOf, treeOpOf } from "../../../src/master/state/core/queries.ts";
+import type { DataJob } from "../../../src/rpc/protocol/namespace.ts";
+import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import { blocksInRange } from "../../../src/master/replication/under-replicated-ranges.ts";
+import { eventually } from "../../support/eventually.ts";
+import { blockSizeBytes } from "../state/machine-fixture.ts";
+import { LeaderFixture, obey } from "../support/leader-fixture.ts";
+
+type CopyTask = Extract<Task, { kind: "copyContainer" }>;
+
+const perRange = blocksInRange(blockSizeBytes);
+const rangeBytes = perRange * blockSizeBytes;
+
+describe("jobs on the bytes of files", () => {
+  let fixture: LeaderFixture;
+  let workers: WorkerId[];
+  let copied: CopyTask[];
+  let answer: (task: CopyTask) => TaskResult | Promise<TaskResult>;
+  let load: (directory: InodeId) => Promise<void>;
+  let isInformed: boolean;
+
+  beforeEach(() => {
+    fixture = new LeaderFixture();
+    copied = [];
+    isInformed = true;
+    answer = ({ taskId }) => ({ kind: "copied", taskId });
+    load = () => assert.fail("all names are known");
+    workers = ["u", "v"].map((name) =>
+      fixture.worker(name, (task) => {
+        if (task.kind !== "copyContainer") return obey(task);
+        copied.push(task);
+        return answer(task);
+      }),
+    );
+    for (const path of ["/t", "/t/a", "/t/b", "/t/b/c"]) fixture.machine.mkdir(path);
+  });
+  afterEach(() => fixture.end());
+
+  /** A leader of before had the clock, the state and the workers, but not what it did here. */
+  function reign(): void {
+    const { machine, propose, locations, dispatcher, clock } = fixture;
+    const common = { reader: machine.state, locations, propose, clock, logger: silentLogger };
+    const copier = new ContainerCopier({
+      ...{ ...common, reign: fixture.reign },
+      objectOf: (inode) => {
+        const { source } = machine.inode(inode);
+        return Promise.resolve(source && { mountId: 1 as MountId, path: "x", ...source });
+      },
+      run: (task, placement, signal) => dispatcher.run(task, placement, signal),
+      targets: () =>
+        workers.map((id) => ({
+          id,
+          host: "h",
+          freeBytes: 1000,
+          media: [],
+          arriving: [],
+        })),
+    });
+    const service = new TreeOps({
+      loadAttributes: () => Promise.resolve(),
+      ...{ ...common, reign: fixture.reign },
+      load: (directory) => load(directory),
+      runDataJob: (id, signal) =>
+        runDataJob(id, signal, {
+          loadAttributes: () => Promise.resolve(),
+          ...common,
+          drop: (some, ending) => dropCopies(dispatcher, locations, some, ending),
+          load: (directory) => load(directory),
+          copier,
+          isInformed: () => isInformed,
+          workers: () => workers.length,
+        }),
+    });
+    machine.onApplied = ({ events }) => service.applied(events);
+  }
+
+  /** Files that their store has, and that no worker has, but those that are to be `at` some. */
+  function stored(paths: readonly string[], at: readonly WorkerId[] = [], size = 10): void {
+    const { machine, locations } = fixture;
+    const session = machine.openSession();
+    machine.isChecked = false;
+    for (const path of paths) {
+      const { inode, writeId } = machine.write(path, size, { session, keepers: [workers[0]!] });
+      for (const worker of at) locations.put(worker, inode, writeId, [0], 10);
+    }
+    machine.settle();
+    machine.isChecked = true;
+  }
+
+  const start = (path: string, of: Partial<DataJob>) => {
+    const { machine } = fixture;
+    const job = { ...{ what: "load", pattern: undefined, bytesPerSecond: undefined }, ...of };
+    const command = { kind: "startDataJob", inode: machine.at(path).id, job } as const;
+    return machine.done(command as Parameters<typeof machine.done>[0]).id as TreeOpId;
+  };
+  const stateOf = (id: TreeOpId) => treeOpOf(fixture.machine.state, id)!;
+  const end = (id: TreeOpId) =>
+    eventually("the end", () => (stateOf(id).state === "done" ? stateOf(id) : undefined));
+  const holdersOf = (path: string) =>
+    fixture.locations.containersOf(fixture.machine.at(path).id).map(({ worker }) => worker);
+
+  it("load what no worker has, each file once, spread over the workers", async () => {
+    const paths = Array.from({ length: 40 }, (_, i) => `/t/${["a", "b", "b/c"][i % 3]!}/${i}`);
+    stored(paths);
+    stored(["/t/there"], [workers[1]!]);
+    reign();
+    const { done, failed, matched, matchedBytes, movedBytes } = await end(start("/t", {}));
+    assert.deepEqual(
+      { done, failed, matched, matchedBytes, movedBytes },
+      { done: 41, failed: 0, matched: 41, matchedBytes: 410, movedBytes: 400 },
+    );
+    assert.equal(copied.length, 40);
+    for (const path of paths) assert.equal(holdersOf(path).length, 1, path);
+    const byFirst = paths.filter((path) => holdersOf(path)[0] === workers[0]);
+    assert.equal(byFirst.length, 20);
+  });
+
+  it("load a large file in ranges at all workers, where none has them, and count each as it comes", async () => {
+    const size = 20 * rangeBytes + 5;
+    stored(["/t/a/large"], [], size);
+    const { id: inode, source } = fixture.machine.at("/t/a/large");
+    const there = { from: 3 * perRange, to: 5 * perRange };
+    fixture.locations.add(workers[1]!, inode, source!.writeId, there);
+    let release: () => void = () => undefined;
+    const released = new Promise<void>((resolve) => {
+      release = resolve;
+    });
+    answer = async ({ taskId, blocks }) => {
+      if (blocks!.from >= 10 * perRange) await released;
+      return { kind: "copied", taskId };
+    };
+    reign();
+    const id = start("/t", {});
+    const { movedBytes, matched } = await eventually("what is there to count", () =>
+      stateOf(id).matchedBytes === 10 * rangeBytes ? stateOf(id) : undefined,
+    );
+    assert.deepEqual([movedBytes, matched], [8 * rangeBytes, 0]);
+    assert.ok(copied.length > 10, "others wait for the first ones");
+    release();
+    const ended = await end(id);
+    assert.deepEqual(
+      [ended.done, ended.matchedBytes, ended.movedBytes],
+      [1, size, size - 2 * rangeBytes],
+    );
+    const asked = copied.map(({ blocks }) => blocks!.from / perRange).sort((a, b) => a - b);
+    const wanted = [...Array(21).keys()].filter((range) => range !== 3 && range !== 4);
+    assert.deepEqual(asked, wanted);
+    assert.ok(copied.every(({ from }) => from.length === 0));
+    assert.deepEqual(new Set(holdersOf("/t/a/large")), new Set(workers));
+    const { state } = fixture.machine;
+    const copies = await fileCopies(state, fixture.locations, fixture.machine.inode(inode));
+    assert.equal(copies?.present, 1);
+  });
+
+  it("have as many workers as wanted have each byte, from each other where one has it", async () => {
+    const { machine, locations } = fixture;
+    stored(["/t/a/stored"], [], 2 * rangeBytes);
+    stored(["/t/b/there"], workers);
+    const of = { session: machine.openSession(), keepers: [workers[1]!] };
+    const kept = machine.write("/t/kept", 10, { ...of, writeType: "MUST_CACHE" });
+    locations.put(workers[1]!, kept.inode, kept.writeId, [0], 10);
+    reign();
+    const { done, failed, movedBytes } = await end(start("/t", { what: "replicate", copies: 2 }));
+    assert.deepEqual([done, failed, movedBytes], [3, 0, 4 * rangeBytes + 10]);
+    assert.deepEqual(containerOf(machine.state, kept.inode, kept.writeId)?.keepers, [
+      workers[1],
+      workers[0],
+    ]);
+    const ofStore = copied.filter(({ ufs, from }) => ufs !== undefined && from.length === 0);
+    const begins = ofStore.map(({ blocks }) => blocks!.from);
+    assert.deepEqual(new Set(begins), new Set([0, perRange]));
+    assert.equal(begins.length, 2);
+  });
+
+  it("are about files whose path fits, or about one file", async () => {
+    stored(["/t/a/x.log", "/t/a/y", "/t/b/c/z.log", "/t/top.log"]);
+    reign();
+    const { matched, scanned } = await end(start("/t", { pattern: "b/**/*.log" }));
+    // Three names in the first directory, and one in each of "b" and "b/c": none is looked at in "a".
+    assert.deepEqual({ matched, scanned }, { matched: 1, scanned: 5 });
+    assert.equal(holdersOf("/t/b/c/z.log").length, 1);
+    assert.equal((await end(start("/t/a/y", {}))).done, 1);
+    assert.deepEqual(
+      copied.map(({ inode }) => inode),
+      [fixture.machine.at("/t/b/c/z.log").id, fixture.machine.at("/t/a/y").id],
+    );
+  });
+
+  it("drop cached copies, but none that a store does not have", async () => {
+    stored(["/t/a/1", "/t/a/2"], workers);
+    const { machine, locations } = fixture;
+    const of = {
+      session: machine.openSession(),
+      keepers: workers,
+      writeType: "MUST_CACHE",
+    } as const;
+    const kept = machine.write("/t/kept", 10, of);
+    for (const worker of workers) locations.put(worker, kept.inode, kept.writeId, [0], 10);
+    reign();
+    const { done, movedBytes } = await end(start("/t", { what: "free" }));
+    assert.deepEqual({ done, movedBytes }, { done: 3, movedBytes: 20 });
+    assert.deepEqual([holdersOf("/t/a/1"), holdersOf("/t/a/2")], [[], []]);
+    assert.equal(holdersOf("/t/kept").length, 2);
+  });
+
+  it("have files written that no store has, and end when they are there", async () => {
+    const { machine } = fixture;
+    const session = machine.openSession();
+    const of = { session, keepers: workers, writeType: "MUST_CACHE" } as const;
+    machine.write("/t/a/1", 10, of);
+    machine.write("/t/2", 10, of);
+    stored(["/t/stored"]);
+    reign();
+    const id = start("/t", { what: "persist" });
+    await eventually("both to be queued", () => machine.pending().length === 2);
+    assert.equal(stateOf(id).state, "running");
+    const [first, second] = machine.pending();
+    machine.ufsDone(first!.id, { fingerprint: "print" });
+    machine.run({ kind: "ufsFailed", op: second!.id, error: "no", attempts: 5 });
+    const { done, failed, movedBytes } = await end(id);
+    assert.deepEqual({ done, failed, movedBytes }, { done: 2, failed: 1, movedBytes: 10 });
+  });
+
+  it("wait until all workers have told what they hold", async () => {
+    stored(["/t/a/1"], [workers[0]!]);
+    isInformed = false;
+    fixture.locations.remove(workers[0]!, fixture.machine.at("/t/a/1").id, writeIdOf("/t/a/1"));
+    reign();
+    const id = start("/t", {});
+    await new Promise((resolve) => setImmediate(resolve));
+    fixture.locations.put(workers[0]!, fixture.machine.at("/t/a/1").id, writeIdOf("/t/a/1"), [0]);
+    isInformed = true;
+    await end(id);
+    assert.equal(copied.length, 0);
+  });
+  const writeIdOf = (path: string) => fixture.machine.at(path).source!.writeId;
+
+  it("are gone on with by the next leader, which tells each name once", async () => {
+    const paths = Array.from({ length: 30 }, (_, i) => `/t/a/${String(i).padStart(2, "0")}`);
+    stored(paths);
+    const id = start("/t", {});
+    const { machine } = fixture;
+    const step = { kind: "stepTreeOp", treeOp: id, after: undefined, error: undefined } as const;
+    machine.done({
+      ...{ ...step, directory: machine.at("/t").id, names: ["a", "b"], scanned: 0 },
+      ...{ upTo: undefined, last: true },
+    });
+    const two = { matched: 2, matchedBytes: 0, done: 2, movedBytes: 0, failed: 0, failures: [] };
+    machine.done({
+      ...{ ...step, directory: machine.at("/t/a").id, names: [], scanned: 2 },
+      ...{ upTo: "01", last: false, files: two },
+    });
+    reign();
+    assert.equal((await end(id)).done, 30);
+    assert.equal(copied.length, 28);
+  });
+
+  it("end at once when they are cancelled, with what is under way at the workers", async () => {
+    stored(Array.from({ length: 40 }, (_, i) => `/t/a/${i}`));
+    answer = () => new Promise<TaskResult>(() => undefined);
+    reign();
+    const id = start("/t", {});
+    await eventually("loads to be under way", () => copied.length > 0);
+    fixture.machine.done({ kind: "cancelTreeOp", treeOp: id });
+    await eventually("nothing to be left of it", () => stateOf(id).openDirectories === 0);
+    const cancelled = workers.flatMap((worker) => fixture.dispatcher.cancelledOf(worker));
+    assert.deepEqual(
+      cancelled.sort((a, b) => a - b),
+      copied.map(({ taskId }) => taskId).sort((a, b) => a - b),
+    );
+    assert.ok(copied.length < 40);
+  });
+
+  it("count what cannot be loaded, and directories whose names cannot be read, and go on", async () => {
+    stored(["/t/a/1", "/t/a/large", "/t/b/2"]);
+    const { machine } = fixture;
+    const large = machine.at("/t/a/large").id;
+    answer = ({ taskId, inode }) =>
+      inode === large
+        ? { kind: "failed", taskId, code: "NoSpace", message: "no tier has room" }
+        : { kind: "copied", taskId };
+    machine.unload(machine.at("/t/b/c").id);
+    load = () => Promise.reject(new Error("the store is away"));
+    reign();
+    const { done, failed, failures } = await end(start("/t", {}));
+    assert.deepEqual({ done, failed }, { done: 2, failed: 2 });
+    assert.match(failures.map(({ detail }) => detail).join(), /no tier has room/);
+    assert.match(failures.map(({ detail }) => detail).join(), /the store is away/);
+  });
+
+  it("begin no file before those before it had their time", async () => {
+    stored(["/t/a/1", "/t/a/2", "/t/a/3"]);
+    reign();
+    const beganMs = performance.now();
+    await end(start("/t", { bytesPerSecond: 100 }));
+    // 10 bytes take 100 ms.
+    assert.ok(performance.now() - beganMs >= 190);
+    assert.ok(copied.every(({ bytesPerSecond }) => bytesPerSecond === 100));
+  });
+});

@@ -1,0 +1,361 @@
+import assert from "node:assert/strict";
+import { hasCode } from "../../../src/lib/errors.ts";
+import { rootInodeId } from "../../../src/lib/ids.ts";
+import { DirectoryLoader } from "../../../src/master/ufs-sync/directory-loader.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import type { UfsOp } from "../../../src/master/state/core/model.ts";
+import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import { eventually } from "../../support/eventually.ts";
+import { entryOf } from "../state/machine-fixture.ts";
+import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
+
+type ListTask = Extract<Task, { kind: "listDirectory" }>;
+
+describe("DirectoryLoader", () => {
+  let fixture: LeaderFixture;
+  let loader: DirectoryLoader;
+  let move: UfsOp | undefined;
+  const never = new AbortController().signal;
+
+  beforeEach(() => {
+    fixture = new LeaderFixture(ObservedMachine.start({ rootLoaded: false }));
+    move = undefined;
+    const { machine, dispatcher, propose, reign } = fixture;
+    loader = new DirectoryLoader({
+      reader: machine.state,
+      appliedIndex: () => machine.index,
+      dispatcher,
+      propose,
+      moveOf: () => move,
+      reign,
+      clock: fixture.clock,
+      clusterTimeMs: () => Math.floor(fixture.clock.monotonicMs()),
+      logger: silentLogger,
+      syncWaitMs: 1000,
+      ahead: { directories: 20, names: 1000 },
+    });
+  });
+
+  afterEach(() => fixture.end());
+
+  function lister(list: (task: ListTask) => TaskResult) {
+    const asked: (string | undefined)[] = [];
+    fixture.worker("lister", (task) => {
+      assert(task.kind === "listDirectory");
+      asked.push(task.after);
+      return list(task);
+    });
+    return asked;
+  }
+
+  it("loads page by page, once for all who wait", async () => {
+    const names = ["a", "b", "c", "d"];
+    const asked = lister(({ taskId, after }) => {
+      const from = after === undefined ? 0 : names.indexOf(after) + 1;
+      const entries = names.slice(from, from + 3).map((name) => entryOf(name));
+      return { kind: "listed", taskId, entries, last: from + 3 >= names.length };
+    });
+    await Promise.all([1, 2, 3].map(() => loader.load(rootInodeId, never)));
+    assert.deepEqual(asked, [undefined, "c"]);
+    assert(fixture.machine.at("/").loaded);
+    assert(names.every((name) => fixture.machine.exists(`/${name}`)));
+  });
+
+  it("loads what lies below ahead of the asker, within its budget", async () => {
+    let directories = 0;
+    fixture.worker("lister", (task) => {
+      assert(task.kind === "listDirectory");
+      directories++;
+      // Every directory holds three more: there is always something left to walk.
+      const entries = ["a", "b", "c"].map((name) => entryOf(name, { kind: "directory" }));
+      return { kind: "listed", taskId: task.taskId, entries, last: true };
+    });
+    await loader.load(rootInodeId, never);
+    await eventually("a walk below", () => fixture.machine.exists("/a/b/a"));
+    await eventually("the end of the budget", () => directories === 21);
+    await loader.load(fixture.machine.at("/a").id, never);
+    assert.equal(directories, 21, "what was loaded ahead was listed again");
+  });
+
+  it("lists a page again that the state refuses as stale", async () => {
+    const { machine } = fixture;
+    let disturbed = false;
+    const asked = lister(({ taskId }) => {
+      if (!disturbed) {
+        disturbed = true;
+        // A removal in the same directory reaches the store while the listing is on its way.
+        machine.done({
+          kind: "loadPage",
+          directory: rootInodeId,
+          entries: [entryOf("gone")],
+          listedAtIndex: machine.index,
+          last: false,
+        });
+        machine.done({ kind: "unlink", parent: rootInodeId, name: "gone", held: false });
+        machine.settle();
+        return { kind: "listed", taskId, entries: [entryOf("gone")], last: true };
+      }
+      return { kind: "listed", taskId, entries: [entryOf("here")], last: true };
+    });
+    await loader.load(rootInodeId, never);
+    assert.equal(asked.length, 2);
+    assert(machine.exists("/here"));
+    assert(!machine.exists("/gone"));
+  });
+
+  it("syncs a directory that write-back changes during every listing", async () => {
+    const { machine } = fixture;
+    machine.onApplied = ({ events }) => loader.changedNames.applied(events, machine.index);
+    const page = { directory: rootInodeId, listedAtIndex: machine.index, last: true };
+    machine.done({ kind: "loadPage", ...page, entries: [entryOf("gone")] });
+    const asked = lister(({ taskId }) => {
+      machine.run({ kind: "unlink", parent: rootInodeId, name: "gone", held: false });
+      machine.create(`/new${asked.length}`);
+      machine.settle();
+      return { kind: "listed", taskId, entries: [entryOf("gone"), entryOf("theirs")], last: true };
+    });
+    await loader.freshen(rootInodeId, { maxAgeMs: 0 }, never);
+    assert.equal(asked.length, 1);
+    assert(machine.exists("/theirs") && machine.exists("/new1") && !machine.exists("/gone"));
+  });
+
+  it("ends well when its directory is unmounted while the store is listed", async () => {
+    const { machine } = fixture;
+    lister(({ taskId }) => {
+      if (machine.exists("/m")) machine.done({ kind: "unmount", parent: rootInodeId, name: "m" });
+      return { kind: "listed", taskId, entries: [entryOf("a")], last: true };
+    });
+    await loader.load(rootInodeId, never);
+    const store = { uri: "file:///m", readOnly: false, options: {} };
+    machine.done({ kind: "mount", parent: rootInodeId, name: "m", ...store });
+    await loader.load(machine.at("/m").id, never);
+    assert(!machine.exists("/m"));
+  });
+
+  it("passes on what the store answered, to all who wait, and tries anew for the next", async () => {
+    let fail = true;
+    lister(({ taskId }) =>
+      fail
+        ? { kind: "failed", taskId, code: "PermissionDenied", message: "the bucket is closed" }
+        : { kind: "listed", taskId, entries: [], last: true },
+    );
+    const loads = [1, 2].map(() => loader.load(rootInodeId, never));
+    for (const load of loads) {
+      await assert.rejects(load, (error) => {
+        assert(hasCode(error, "PermissionDenied"));
+        assert.match(error.message, /the bucket is closed/);
+        return true;
+      });
+    }
+    fail = false;
+    await loader.load(rootInodeId, never);
+    assert(fixture.machine.at("/").loaded);
+  });
+
+  it("waits for moves that the store has not seen", async () => {
+    move = { moves: true } as UfsOp;
+    const asked = lister(({ taskId }) => ({ kind: "listed", taskId, entries: [], last: true }));
+    const load = loader.load(rootInodeId, never);
+    await new Promise((resolve) => setImmediate(resolve));
+    assert.equal(asked.length, 0);
+    move = undefined;
+    await load;
+    assert.equal(asked.length, 1);
+  });
+
+  it("lets each caller give up by itself", async () => {
+    let answer: (result: TaskResult) => void = () => undefined;
+    fixture.worker(
+      "slow",
+      ({ taskId }) =>
+        new Promise((resolve) => {
+          answer = () => resolve({ kind: "listed", taskId, entries: [], last: true });
+        }),
+    );
+    const caller = new AbortController();
+    const impatient = loader.load(rootInodeId, caller.signal);
+    const patient = loader.load(rootInodeId, never);
+    caller.abort();
+    await assert.rejects(impatient, (error) => hasCode(error, "Cancelled"));
+    await new Promise((resolve) => setImmediate(() => setImmediate(resolve)));
+    answer({} as TaskResult);
+    await patient;
+  });
+
+  /** A store with `count` names in its root, and what is asked of it. */
+  function large(count: number): { pages: number; alone: string[] } {
+    const asked = { pages: 0, alone: [] as string[] };
+    const nameAt = (place: number) => `n${String(place).padStart(7, "0")}`;
+    const placeAfter = (name: string | undefined) =>
+      name === undefined ? 0 : Number(name.slice(1)) + 1;
+    fixture.machine.isChecked = false;
+    lister(({ taskId, after, limit, only }) => {
+      if (only !== undefined) {
+        asked.alone.push(only);
+        const place = Number(only.slice(1));
+        const entries = place < count && nameAt(place) === only ? [entryOf(only)] : [];
+        return { kind: "listed", taskId, entries, last: false };
+      }
+      asked.pages++;
+      const from = placeAfter(after);
+      const to = Math.min(from + limit, count);
+      const entries = Array.from({ length: to - from }, (_, i) => entryOf(nameAt(from + i)));
+      return { kind: "listed", taskId, entries, last: to === count };
+    });
+    return asked;
+  }
+
+  it("A16: loads a tree of many files by one task and one command for each page of names, none for a file", async () => {
+    const { machine } = fixture;
+    const files = (count: number) =>
+      Array.from({ length: count }, (_, i) => entryOf(`f${String(i).padStart(5, "0")}`));
+    const sizes = new Map([
+      ["small", 40],
+      ["large", 450],
+      ["empty", 0],
+    ]);
+    const tree = new Map([
+      ["", [...sizes.keys()].sort().map((name) => entryOf(name, { kind: "directory" }))],
+      ...[...sizes].map(([name, count]) => [name, files(count)] as const),
+    ]);
+    const limits = new Set<number>();
+    const asked = lister(({ taskId, path, after, limit }) => {
+      limits.add(limit);
+      const behind = tree.get(path)!.filter(({ name }) => after === undefined || name > after);
+      const entries = behind.slice(0, 100);
+      return { kind: "listed", taskId, entries, last: entries.length === behind.length };
+    });
+    await loader.load(rootInodeId, never);
+    await Promise.all(
+      [...sizes.keys()].map((name) => loader.load(machine.at(`/${name}`).id, never)),
+    );
+    for (const [name, count] of sizes) assert.equal(machine.at(`/${name}`).childCount, count);
+    // The root, two small directories, and five pages of the large one.
+    assert.deepEqual([asked.length, fixture.proposed.length], [8, 8]);
+    assert.deepEqual([...limits], [1000]);
+  });
+
+  it("brings the names of a page to the state in small commands, and says only with the last that all are there", async () => {
+    const names = Array.from({ length: 600 }, (_, i) => `f${String(i).padStart(3, "0")}`);
+    const entries = names.map((name) => entryOf(name));
+    lister(({ taskId }) => ({ kind: "listed", taskId, entries, last: true }));
+    await loader.load(rootInodeId, never);
+    const parts = fixture.proposed.map((command) => {
+      assert(command.kind === "loadPage");
+      return [command.entries.length, command.last];
+    });
+    assert.deepEqual(parts, [
+      [250, false],
+      [250, false],
+      [100, true],
+    ]);
+    assert.equal(fixture.machine.at("/").childCount, names.length);
+  });
+
+  it("A13: finds one name among two millions without the others", async () => {
+    const asked = large(2_000_000);
+    const { machine } = fixture;
+    await loader.know(rootInodeId, "n1234567", never);
+    assert(machine.exists("/n1234567"));
+    await loader.know(rootInodeId, "n1999999", never);
+    await loader.know(rootInodeId, "missing", never);
+    assert(!machine.exists("/missing") && !machine.at("/").loaded);
+    assert.deepEqual(asked, { pages: 1, alone: ["n1234567", "n1999999", "missing"] });
+    assert(machine.at("/").childCount <= 1002);
+  });
+
+  it("A13: says that a name is free among two millions without the others, unless very many are asked for", async () => {
+    const asked = large(2_000_000);
+    assert.equal(await loader.lacks(rootInodeId, "n1234567", never), false);
+    assert.equal(await loader.lacks(rootInodeId, "new", never), true);
+    assert.equal(asked.pages, 1);
+    for (let i = 0; i < 100; i++) await loader.lacks(rootInodeId, `new${String(i)}`, never);
+    await eventually("the other names", () => asked.pages > 1);
+  });
+
+  it("A13: gives the first names of two millions as soon as they are there", async () => {
+    const asked = large(2_000_000);
+    assert.equal(await loader.reach(rootInodeId, undefined, never), "n0000999");
+    assert(asked.pages <= 2, "who reads the first page waits for no other");
+    const upTo = await loader.reach(rootInodeId, "n0000999", never);
+    assert(upTo !== undefined && upTo >= "n0001999");
+    assert(asked.pages <= 4);
+  });
+
+  it("asks the store once for all who find a directory too old, and again when it is", async () => {
+    const asked = lister(({ taskId }) => ({ kind: "listed", taskId, entries: [], last: true }));
+    await loader.load(rootInodeId, never);
+    const look = () => loader.freshen(rootInodeId, { maxAgeMs: 50 }, never);
+    await look();
+    assert.equal(asked.length, 1, "it is young enough");
+    fixture.clock.advance(51);
+    await Promise.all([look(), look(), look()]);
+    assert.equal(asked.length, 2);
+  });
+
+  it("keeps a name that its store lists where another one sorts, beyond the border of a page", async () => {
+    const pages = new Map([
+      [undefined, ["x:y", "caf\xe9", "a"]],
+      ["a", ["b", "z"]],
+    ]);
+    lister(({ taskId, after, only }) => {
+      const names = only === undefined ? pages.get(after)! : [only];
+      const entries = names.map((name) => entryOf(name));
+      if (only !== undefined) return { kind: "listed", taskId, entries, last: false };
+      return { kind: "listed", taskId, entries, last: after !== undefined };
+    });
+    await loader.load(rootInodeId, never);
+    fixture.clock.advance(10);
+    await loader.freshen(rootInodeId, { maxAgeMs: 0 }, never);
+    for (const name of ["a", "b", "caf\xe9", "x:y", "z"]) {
+      assert(fixture.machine.exists(`/${name}`), name);
+    }
+  });
+
+  it("answers with what was known when the store takes too long, or fails", async () => {
+    let isSlow = false;
+    let answer: (() => void) | undefined;
+    fixture.worker("lister", async ({ taskId }) => {
+      if (isSlow) await new Promise<void>((resolve) => (answer = resolve));
+      return isSlow
+        ? { kind: "failed", taskId, code: "Unavailable", message: "the store is away" }
+        : { kind: "listed", taskId, entries: [entryOf("a")], last: true };
+    });
+    await loader.load(rootInodeId, never);
+    isSlow = true;
+    fixture.clock.advance(10);
+    let isAnswered = false;
+    const look = loader.freshen(rootInodeId, { maxAgeMs: 0 }, never).then(() => {
+      isAnswered = true;
+    });
+    await eventually("the store to be asked", () => answer !== undefined);
+    assert(!isAnswered);
+    fixture.clock.advance(1000);
+    await look;
+    assert(fixture.machine.exists("/a"));
+    answer?.();
+  });
+
+  it("takes nothing away when the root of a store is missing", async () => {
+    let isAway = false;
+    lister(({ taskId, path }) => {
+      if (isAway) return { kind: "failed", taskId, code: "NotFound", message: "nothing there" };
+      const entries = path === "" ? [entryOf("d", { kind: "directory" })] : [entryOf("a")];
+      return { kind: "listed", taskId, entries, last: true };
+    });
+    await loader.load(rootInodeId, never);
+    await loader.load(fixture.machine.at("/d").id, never);
+    isAway = true;
+    const now = { since: fixture.clock.monotonicMs() + 1, waitMs: 1000 };
+    fixture.clock.advance(2);
+    for (const path of ["/", "/d"]) {
+      const sync = loader.sync(fixture.machine.at(path).id, now, never);
+      await assert.rejects(sync, (error) => hasCode(error, "Unavailable"));
+    }
+    assert(fixture.machine.exists("/d/a"));
+  });
+
+  it("says how to start a worker when there is none", async () => {
+    await assert.rejects(loader.load(rootInodeId, never), /start one with: weir worker/);
+  });
+});

@@ -1,0 +1,130 @@
+/** Listings of a store whose directories are moved and removed from here meanwhile. */
+import assert from "node:assert/strict";
+import { hasCode } from "../../../src/lib/errors.ts";
+import { rootInodeId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { DirectoryLoader } from "../../../src/master/ufs-sync/directory-loader.ts";
+import { PendingMoves } from "../../../src/master/reads/pending-moves.ts";
+import { entryOf, nameOf, parentOf } from "../state/machine-fixture.ts";
+import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
+import { turn } from "../../support/manual-clock.ts";
+
+describe("a listing among moves of directories", () => {
+  let fixture: LeaderFixture;
+  let machine: ObservedMachine;
+  let loader: DirectoryLoader;
+  /** The names of each directory of the store; those of directories end with a slash. */
+  let store: Record<string, readonly string[]>;
+  /** Paths that the store was asked for. */
+  let asked: string[];
+  const never = new AbortController().signal;
+
+  beforeEach(async () => {
+    machine = ObservedMachine.start({ rootLoaded: false });
+    fixture = new LeaderFixture(machine);
+    const moves = new PendingMoves(machine.state);
+    machine.onApplied = ({ events }) => moves.applied(events);
+    const { dispatcher, propose, reign, clock } = fixture;
+    loader = new DirectoryLoader({
+      reader: machine.state,
+      appliedIndex: () => machine.index,
+      dispatcher,
+      propose,
+      moveOf: (mount, path) => moves.moveOf(mount, path),
+      reign,
+      clock,
+      clusterTimeMs: () => clock.monotonicMs(),
+      logger: silentLogger,
+      syncWaitMs: 1000,
+      ahead: { directories: 0, names: 0 },
+    });
+    store = { "": ["a/"], a: ["x"] };
+    asked = [];
+    fixture.worker("lister", ({ taskId, ...task }) => {
+      assert(task.kind === "listDirectory");
+      asked.push(task.path);
+      const entries = store[task.path]?.map((name) =>
+        name.endsWith("/") ? entryOf(name.slice(0, -1), { kind: "directory" }) : entryOf(name),
+      );
+      return entries === undefined
+        ? { kind: "failed", taskId, code: "NotFound", message: "nothing there" }
+        : { kind: "listed", taskId, entries, last: true };
+    });
+    await loader.load(rootInodeId, never);
+  });
+
+  afterEach(() => fixture.end());
+
+  function sync(path: string) {
+    fixture.clock.advance(1);
+    const now = { since: fixture.clock.monotonicMs(), waitMs: 60_000_000 };
+    return loader.sync(machine.at(path).id, now, never);
+  }
+
+  function move(from: string, to: string): void {
+    machine.done({
+      kind: "rename",
+      sourceParent: machine.at(parentOf(from)).id,
+      sourceName: nameOf(from),
+      targetParent: machine.at(parentOf(to)).id,
+      targetName: nameOf(to),
+      noReplace: false,
+    });
+  }
+
+  it("finds that the store has a directory that was made for the cache alone", async () => {
+    machine.mkdir("/d", { writeType: "MUST_CACHE" });
+    store[""] = ["a/", "d/"];
+    assert.equal((await sync("/")).counts.changed, 1);
+    assert.equal(machine.at("/d").persistence, "persisted");
+    assert.equal((await sync("/")).counts.changed, 0);
+  });
+
+  it("asks for a directory where it is after the moves that it waited for", async () => {
+    move("/a", "/b");
+    const load = loader.load(machine.at("/b").id, never);
+    await turn();
+    move("/b", "/c");
+    store = { "": ["c/"], c: ["x"] };
+    machine.settle();
+    await load;
+    assert(machine.exists("/c/x"));
+  });
+
+  it("does not wait for a move below, and leaves both of its names alone", async () => {
+    await sync("/a");
+    move("/a", "/b");
+    store[""] = ["a/", "new"];
+    asked = [];
+    await sync("/");
+    assert.deepEqual(asked, [""]);
+    assert.deepEqual(
+      ["/a", "/b/x", "/new"].map((path) => machine.exists(path)),
+      [false, true, true],
+    );
+  });
+
+  it("says why a move was given up that it would have to wait for", async () => {
+    move("/a", "/b");
+    move("/b", "/c");
+    move("/c", "/a");
+    const op = machine.pending()[2]!.id;
+    const waiting = sync("/a");
+    machine.done({ kind: "ufsFailed", op, error: "no such names here", attempts: 5 });
+    await assert.rejects(waiting, (error) => {
+      assert(hasCode(error, "Unavailable"));
+      assert.match(error.message, /no such names here/);
+      return true;
+    });
+    assert((await sync("/")).isDone);
+  });
+
+  it("does not wait for ever for a move", async () => {
+    move("/a", "/b");
+    const waiting = sync("/b");
+    await turn();
+    fixture.clock.advance(600_000);
+    await assert.rejects(waiting, (error) => hasCode(error, "Unavailable"));
+    assert.equal(machine.at("/b").loaded, false);
+  });
+});

@@ -1,0 +1,504 @@
+/**
+ * Write-back against outside changes, with the real queue and workers on real stores. Nothing is
+ * written back before `settle`, so each race has a fixed order. Every task runs twice, as if its
+ * first result had been lost.
+ */
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { link as hardLink, mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { Readable } from "node:stream";
+import { text } from "node:stream/consumers";
+import { CreateBucketCommand, S3Client } from "@aws-sdk/client-s3";
+import { seededRandom } from "../../../src/lib/clock.ts";
+import { decode } from "../../../src/lib/codec/schema.ts";
+import { findConflicts } from "../../../src/master/writeback/conflicts.ts";
+import { ChangedNames } from "../../../src/master/ufs-sync/changed-names.ts";
+import { DirectorySync, noCounts } from "../../../src/master/ufs-sync/directory-sync.ts";
+import {
+  Revalidation,
+  type RevalidationOptions,
+} from "../../../src/master/ufs-sync/revalidation.ts";
+import { StoreLister } from "../../../src/master/ufs-sync/ufs-lister.ts";
+import { conflictName } from "../../../src/master/state/writeback/conflicts.ts";
+import { conflict } from "../../../src/master/state/core/model.ts";
+import { openUfs } from "../../../src/ufs/open.ts";
+import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
+import { s3Server } from "../../support/servers/s3-server.ts";
+import { checkInvariants } from "../state/invariants.ts";
+import { createCommand } from "../state/machine-fixture.ts";
+import { layerNames, World } from "../support/writeback-world.ts";
+
+let directory: string;
+
+/** Of the latest union. */
+let lowerLayer: UnderFileSystem;
+
+async function local(): Promise<UnderFileSystem> {
+  return openUfs({
+    uri: `file://${await mkdtemp(join(directory, "ufs-"))}`,
+    readOnly: false,
+    options: {},
+  });
+}
+
+async function bucket(): Promise<UnderFileSystem> {
+  const { endpoint, accessKey, secretKey } = await s3Server();
+  const credentials = { accessKeyId: accessKey, secretAccessKey: secretKey };
+  const client = new S3Client({ endpoint, region: "us-east-1", forcePathStyle: true, credentials });
+  await client.send(new CreateBucketCommand({ Bucket: "weir-conflicts" }));
+  client.destroy();
+  const options = { endpoint, accessKey, secretKey };
+  return openUfs({ uri: `s3://weir-conflicts/${randomUUID()}`, readOnly: false, options });
+}
+
+async function union(): Promise<UnderFileSystem> {
+  const layers = await Promise.all(
+    layerNames.map(async (name) => ({ name, store: await local() })),
+  );
+  lowerLayer = layers[1]!.store;
+  return new UnionFileSystem({ uri: "union", layers, writeLayer: layerNames[0] });
+}
+
+const stores = { "a local directory": local, "a bucket [needs: s3]": bucket, "a union": union };
+
+for (const [title, open] of Object.entries(stores)) {
+  describe(`write-back and outside changes in ${title}`, function () {
+    this.timeout(60_000);
+    let world: World;
+    let ufs: UnderFileSystem;
+    /** Called after a task ran; true turns its result into a failure. */
+    let isLost: () => boolean;
+
+    beforeEach(async () => {
+      directory = await mkdtemp(join(tmpdir(), "weir-conflicts-"));
+      ufs = await open();
+      world = new World(seededRandom(1), { real: ufs, isUnion: open === union });
+      isLost = () => false;
+      world.execute = async ({ taskId }, run) => {
+        const twice = run().then(run);
+        world.realWork = Promise.all([world.realWork, twice]);
+        const result = await twice;
+        return isLost() ? { kind: "failed", taskId, code: "Busy", message: "lost" } : result;
+      };
+    });
+    afterEach(async () => {
+      world.end();
+      await world.realWork;
+      await ufs.close();
+      await rm(directory, { recursive: true, force: true });
+    });
+
+    const inodeAt = (names: string[]) =>
+      names.reduce((at, name) => world.machine.child(at, name)!, world.top);
+    const inode = (path: string) => inodeAt(path.split("/"));
+    const link = (path: string) => ({
+      parent: inodeAt(path.split("/").slice(0, -1)),
+      name: path.split("/").at(-1)!,
+    });
+    const write = (path: string) => {
+      world.machine.wallSeconds++;
+      world.write(link(path).parent, link(path).name);
+      return world.contentOf(inode(path));
+    };
+    const stored = async (path: string) => {
+      const content = write(path);
+      await world.settle();
+      return content;
+    };
+    const make = (path: string, fields: Parameters<typeof createCommand>[2]) =>
+      world.machine.done(createCommand(link(path).parent, link(path).name, fields), world.session);
+    const mkdir = (path: string) => make(path, { fileKind: "directory", mode: 0o755 });
+    const unlink = (path: string) =>
+      world.machine.done({ kind: "unlink", ...link(path), held: false });
+    const rename = (from: string, to: string) => {
+      const { parent: sourceParent, name: sourceName } = link(from);
+      const { parent: targetParent, name: targetName } = link(to);
+      world.machine.done({
+        kind: "rename",
+        sourceParent,
+        sourceName,
+        targetParent,
+        targetName,
+        noReplace: false,
+      });
+    };
+    const touch = (path: string) =>
+      world.machine.done({
+        kind: "setAttributes",
+        inode: inode(path),
+        mode: 0o600,
+        mtime: { sec: 5, nsec: 123_456_789 },
+        uid: undefined,
+        gid: undefined,
+        atime: undefined,
+      });
+    const outside = (path: string) =>
+      ufs.write(path, Readable.from([Buffer.from("theirs")]), { size: 6 });
+
+    /** Compares all files of the UFS, with `~` for a conflict suffix, and the kinds reported. */
+    const expect = async (files: Record<string, string>, reported: string[]) => {
+      await world.settle();
+      const found: Record<string, string> = {};
+      const walk = async (at: string) => {
+        for (const { name } of (await ufs.list(at, { limit: 100 })).entries) {
+          const path = at === "" ? name : `${at}/${name}`;
+          const { kind, size, target } = (await ufs.stat(path))!;
+          const short = path.replace(/\.(conflict|partial)-\d+/, "~");
+          if (short !== path) assert.ok(inode(path), `the namespace lacks ${path}`);
+          if (kind === "directory") await walk(path);
+          else found[short] = target ?? (await text(ufs.read(path, { offset: 0, length: size })));
+        }
+      };
+      await walk("");
+      assert.deepEqual(found, files);
+      const rows = world.machine.state.entries("conflict/");
+      assert.deepEqual(
+        rows.map(([key, value]) => decode(conflict, value, key).kind),
+        reported,
+      );
+      checkInvariants(world.machine.state);
+    };
+
+    it("keeps both versions of a new file, an overwritten file and a symbolic link", async () => {
+      await stored("old");
+      const files = { "new~": write("new"), "old~": write("old"), "link~": "target" };
+      make("link", { fileKind: "symlink", target: "target" });
+      for (const path of ["new", "old", "link"]) await outside(path);
+      await expect({ ...files, new: "theirs", old: "theirs", link: "theirs" }, [
+        "copy",
+        "copy",
+        "copy",
+      ]);
+    });
+
+    /** Starts a truncating overwrite. The returned function ends it, and returns its content. */
+    const overwrite = (path: string) => {
+      const { machine, session } = world;
+      const id = inode(path);
+      machine.done({ kind: "truncate", inode: id, size: 0, draft: true }, session);
+      world.writeEnd(id, { from: 0, to: 9, release: true });
+      const { version } = machine.inode(id);
+      return (outcome: "complete" | "interrupted" | "discarded") => {
+        machine.done({ kind: "endDraft", inode: id, version, outcome }, session);
+        return world.contentOf(id, version);
+      };
+    };
+
+    for (const upload of ["first", "second"]) {
+      it(`returns a failed overwrite to the ${upload} upload, which was in flight`, async () => {
+        if (upload === "second") await stored("f");
+        const whole = write("f");
+        let partial = "";
+        isLost = () => {
+          partial ||= overwrite("f")("interrupted");
+          return false;
+        };
+        await world.settle();
+        await expect({ f: whole, "f~": partial }, ["interrupted"]);
+        assert.equal(await world.read(inode("f")), whole);
+      });
+    }
+
+    it("reports a failed overwrite of a file that was never uploaded as a partial file", async () => {
+      write("f");
+      await expect({ "f~": overwrite("f")("interrupted") }, ["interrupted"]);
+      const [problem] = await findConflicts({ reader: world.machine.state });
+      assert.equal(problem?.message, "1 partial file left by interrupted or reverted writes");
+    });
+
+    for (const end of ["completes", "fails late", "fails early"]) {
+      it(`renames no outdated object over a file whose overwrite ${end}`, async () => {
+        const old = await stored("f");
+        await stored("tmp");
+        write("tmp");
+        rename("tmp", "f");
+        const finish = overwrite("f");
+        if (end !== "fails early") await expect({ f: old }, []);
+        const written = finish(end === "completes" ? "complete" : "discarded");
+        const f = end === "completes" ? written : old;
+        await expect({ f }, []);
+        assert.equal(await world.read(inode("f")), f);
+      });
+    }
+
+    it("reverts an overwrite and an append, and keeps both versions", async () => {
+      const old = { a: await stored("a"), b: await stored("b") };
+      const id = inode("a");
+      overwrite("a")("complete");
+      world.writeEnd(inode("b"), { from: 24, to: 30, release: true });
+      const kept = { "a~": world.contentOf(id), "b~": world.contentOf(inode("b")) };
+      for (const path of ["a", "b"]) world.revert(inode(path));
+      await expect({ ...old, ...kept }, ["interrupted", "interrupted"]);
+      assert.deepEqual({ a: await world.read(inode("a")), b: await world.read(inode("b")) }, old);
+    });
+
+    it("saves appended bytes whose base was replaced or deleted", async () => {
+      const files: Record<string, string> = { a: "theirs" };
+      for (const path of ["a", "b"]) await stored(path);
+      for (const path of ["a", "b"]) {
+        world.writeEnd(inode(path), { from: 24, to: 30, release: true });
+        files[`${path}~`] = "\0".repeat(24) + world.contentOf(inode(path)).slice(24);
+      }
+      const appended = inode("a");
+      await outside("a");
+      await ufs.delete("b", { of: "file" });
+      await expect(files, ["partialCopy", "partialCopy"]);
+      assert.equal(await world.read(appended), files["a~"]);
+    });
+
+    it("deletes only the versions that it knew, clean or dirty", async () => {
+      mkdir("d");
+      const paths = ["d/clean", "d/dirty", "d/same"];
+      for (const path of paths) await stored(path);
+      write("d/dirty");
+      write("d/new");
+      for (const path of [...paths, "d/new"]) unlink(path);
+      world.machine.done({ kind: "rmdir", ...link("d") });
+      const kept = ["d/clean", "d/dirty", "d/new", "d/unseen"];
+      for (const path of kept) await outside(path);
+      await expect(Object.fromEntries(kept.map((path) => [path, "theirs"])), [
+        "notDeleted",
+        "notDeleted",
+      ]);
+    });
+
+    it("does not rename onto an outside version, and later operations follow the copy", async () => {
+      mkdir("d");
+      await stored("d/f");
+      const ours = write("d/tmp");
+      rename("d/tmp", "d/f");
+      touch("d/f");
+      const next = write("d/tmp");
+      rename("d", "e");
+      await outside("d/f");
+      await expect({ "e/f": "theirs", "e/f~": ours, "e/tmp": next }, ["copy"]);
+    });
+
+    it("leaves no copy of a file that has since been renamed", async () => {
+      const ours = write("a");
+      rename("a", "b");
+      await outside("a");
+      await expect({ a: "theirs", b: ours }, []);
+    });
+
+    it("neither moves an outside version nor changes its attributes", async () => {
+      await stored("a");
+      const kept = await stored("b");
+      touch("a");
+      rename("a", "b");
+      await outside("a");
+      await expect({ a: "theirs", b: kept }, ["notRenamed"]);
+      assert.equal((await ufs.stat("a"))?.mode, 0o644);
+    });
+
+    it("keeps both directories when a rename would overwrite a file in its target", async () => {
+      mkdir("d");
+      const first = await stored("d/f");
+      rename("d", "e");
+      const second = write("e/g");
+      await outside("e/f");
+      await expect({ "e/f": "theirs", "e~/f": first, "e~/g": second }, ["copy"]);
+    });
+
+    it("keeps a file and a directory that have the same name", async () => {
+      mkdir("d");
+      const files = { "d~/x": write("d/x"), "f~": write("f") };
+      for (const path of ["d", "f/x"]) await outside(path);
+      await expect({ ...files, d: "theirs", "f/x": "theirs" }, ["copy", "copy"]);
+    });
+
+    it("keeps new files whose directory was replaced with a file", async () => {
+      mkdir("d");
+      await world.settle();
+      const files = { "d~/x": write("d/x"), "d~/y": write("d/y") };
+      await ufs.delete("d", { of: "emptyDirectory" });
+      await outside("d");
+      // A bucket can hold both, and shows the object under an escaped name.
+      if (open !== bucket) await expect({ ...files, d: "theirs" }, ["copy"]);
+      else await expect({ "d/x": files["d~/x"], "d/y": files["d~/y"], "%S3%d%": "theirs" }, []);
+    });
+
+    it("checks each hard link against its own base version", async () => {
+      write("a");
+      for (const path of ["b", "c"])
+        world.machine.done({ kind: "link", inode: inode("a"), ...link(path) });
+      await world.settle();
+      const ours = write("a");
+      await outside("b");
+      await expect({ a: ours, b: "theirs", "b~": ours, c: ours }, ["copy"]);
+    });
+
+    /** Syncs the top directory, or one name in it. */
+    const sync = async (name?: string) => {
+      const { machine, leader, clock } = world;
+      const reader = machine.state;
+      const syncer = new DirectorySync({
+        reader,
+        lister: new StoreLister({
+          reader,
+          clock,
+          dispatcher: leader.dispatcher,
+          appliedIndex: () => machine.index,
+          moveOf: () => undefined,
+        }),
+        changed: new ChangedNames(reader),
+        propose: (commands) => world.propose(leader, commands),
+      });
+      const run = { directory: world.top, startedAtMs: 0, counts: noCounts(), onPage: () => true };
+      const signal = AbortSignal.any([]);
+      const work = name === undefined ? syncer.run(run, signal) : syncer.one(run, name, signal);
+      let isOver = false;
+      await Promise.all([work.finally(() => (isOver = true)), world.runUntil(() => isOver)]);
+    };
+    /** Stores one file under the names a, b and c. */
+    const linked = async () => {
+      const content = write("a");
+      for (const path of ["b", "c"])
+        world.machine.done({ kind: "link", inode: inode("a"), ...link(path) });
+      await world.settle();
+      return content;
+    };
+    const append = (path: string) => {
+      world.writeEnd(inode(path), { from: 24, to: 30, release: true });
+      return world.contentOf(inode(path));
+    };
+
+    it("applies a chmod to a file that was replaced before the call", async () => {
+      await stored("a");
+      await outside("a");
+      const unchanged = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+      const chmod = {
+        kind: "setAttributes",
+        inode: inode("a"),
+        mode: 0o600,
+        ...unchanged,
+      } as const;
+      const options: Partial<RevalidationOptions> = { reader: world.machine.state };
+      for (const { name } of new Revalidation(options as RevalidationOptions).namesFor([chmod]))
+        await sync(name);
+      world.machine.done(chmod);
+      await expect({ a: "theirs" }, []);
+      assert.equal((await ufs.stat("a"))?.mode, 0o600);
+      assert.equal(await world.read(inode("a")), "theirs");
+    });
+
+    for (const [changed, other] of [
+      ["a", "b"],
+      ["b", "a"],
+    ] as const) {
+      it(`detaches the hard link ${changed} when it is replaced outside`, async () => {
+        const old = await linked();
+        await outside(changed);
+        await sync();
+        assert.equal(await world.read(inode(changed)), "theirs");
+        assert.equal(await world.read(inode(other)), old);
+        const ours = append(other);
+        await expect({ [changed]: "theirs", [other]: ours, c: ours }, []);
+      });
+    }
+
+    it("keeps hard links together through its own changes", async () => {
+      await linked();
+      touch("a");
+      rename("b", "d");
+      unlink("a");
+      await world.settle();
+      await sync();
+      assert.equal(inode("c"), inode("d"));
+    });
+
+    for (const isSynced of [true, false]) {
+      it(`appends to a hard link after ${isSynced ? "a known" : "an unnoticed"} delete of the first name`, async () => {
+        await linked();
+        await ufs.delete("a", { of: "file" });
+        if (isSynced) await sync("a");
+        const ours = append("b");
+        await expect({ ...(!isSynced && { a: ours }), b: ours, c: ours }, []);
+      });
+    }
+
+    it("completes a conflict copy from another hard link", async () => {
+      await linked();
+      const ours = append("b");
+      await outside("a");
+      await expect({ a: "theirs", "a~": ours, b: ours, c: ours }, ["copy"]);
+    });
+
+    if (open === local) {
+      it("touches one of the hard links that the UFS had without changing the others", async () => {
+        const root = new URL(ufs.uri).pathname;
+        await outside("a");
+        for (const name of ["b", "c"]) await hardLink(join(root, "a"), join(root, name));
+        await sync();
+        touch("a");
+        await world.settle();
+        unlink("b");
+        await expect({ a: "theirs", c: "theirs" }, []);
+        assert.equal((await ufs.stat("a"))?.mtime.sec, 5);
+        for (const name of ["a", "c"]) assert.equal(await world.read(inode(name)), "theirs");
+      });
+    }
+
+    if (open !== bucket) {
+      it("does not grant permissions again that were removed outside", async () => {
+        await stored("a");
+        await ufs.setAttributes("a", { mode: 0o640 });
+        await stored("a");
+        assert.equal((await ufs.stat("a"))?.mode, 0o640);
+        await ufs.setAttributes("a", { mode: 0o600 });
+        await sync();
+        rename("a", "b");
+        await expect({ b: write("b") }, []);
+        assert.equal((await ufs.stat("b"))?.mode, 0o600);
+      });
+    }
+
+    if (open === union) {
+      it("does not delete an outside file that a higher layer hides", async () => {
+        for (const path of ["a", "b"]) await stored(path);
+        const attributes = { mtime: { sec: world.machine.wallSeconds + 1, nsec: 0 } };
+        for (const path of ["a", "b"])
+          await lowerLayer.write(path, Readable.from([]), { size: 0, attributes });
+        unlink("a");
+        rename("b", "c");
+        await expect({ c: world.contentOf(inode("c")) }, []);
+        for (const path of ["a", "b"]) assert.ok(await lowerLayer.stat(path));
+      });
+    }
+
+    it("recognises a superseded upload that landed unacknowledged", async () => {
+      const landUnheard = async (path: string) => {
+        let hasLanded = false;
+        isLost = () => (hasLanded = true);
+        write(path);
+        await world.runUntil(() => hasLanded);
+        isLost = () => false;
+        world.newLeader();
+      };
+      await landUnheard("gone");
+      unlink("gone");
+      await expect({}, []);
+      await landUnheard("a");
+      touch("a");
+      rename("a", "b");
+      await expect({ b: write("b") }, []);
+    });
+  });
+}
+
+describe("the name of a conflict copy", () => {
+  it("fits into 255 bytes without cutting a character", () => {
+    const name = Buffer.from("€".repeat(85)).toString("latin1");
+    assert.equal(
+      Buffer.from(conflictName(name, 7), "latin1").toString(),
+      `${"€".repeat(81)}.conflict-7`,
+    );
+  });
+
+  it("does not lengthen a path that may be at the limit of a bucket", () => {
+    assert.equal(conflictName(`${"d/".repeat(500)}${"f".repeat(24)}`, 7).length, 24);
+  });
+});

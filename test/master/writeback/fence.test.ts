@@ -1,0 +1,52 @@
+import assert from "node:assert/strict";
+import type { UfsOpId, WorkerId } from "../../../src/lib/ids.ts";
+import { endingElsewhere } from "../../../src/master/writeback/fence.ts";
+import { LeaderFixture } from "../support/leader-fixture.ts";
+
+const workerTimeoutMs = 10_000;
+
+describe("what goes on for earlier leaders", () => {
+  let fixture: LeaderFixture;
+  let worker: WorkerId;
+
+  beforeEach(() => {
+    fixture = new LeaderFixture();
+    worker = fixture.machine.worker("one");
+  });
+  afterEach(() => fixture.end());
+
+  const ending = () => {
+    const { machine, registry, reign, clock } = fixture;
+    const found = endingElsewhere({
+      ...{ reader: machine.state, registry, reign, clock, workerTimeoutMs },
+    });
+    return found && [...found];
+  };
+  const says = (ops: number[]) =>
+    fixture.registry.report({
+      ...{ worker, incarnation: "first", sequence: 0, full: true, changed: [], removed: [] },
+      ...{ usedBytes: [], freeSlots: 4, waitMs: 0, complete: true, jobs: false },
+      ...{ term: fixture.reign.term, ending: ops as UfsOpId[] },
+    });
+
+  it("is not known before each live worker has said it, or was silent for too long", () => {
+    assert.equal(ending(), undefined);
+    says([7]);
+    assert.deepEqual(ending(), [7]);
+    says([]);
+    assert.deepEqual(ending(), []);
+    const other = fixture.machine.worker("two");
+    assert.equal(ending(), undefined, `worker ${String(other)} has not said`);
+    fixture.clock.advance(workerTimeoutMs + 1);
+    assert.deepEqual(ending(), []);
+  });
+
+  it("has ended some time after the loss of its worker, which may never come back", () => {
+    says([7]);
+    fixture.clock.advance(workerTimeoutMs + 1);
+    fixture.machine.done({ kind: "workerLost", worker });
+    assert.deepEqual(ending(), [7], "the store may still be at it");
+    fixture.clock.advance(60_000);
+    assert.deepEqual(ending(), []);
+  });
+});

@@ -1,0 +1,16 @@
+/** For how long, and for how many files at once, new content waits before it goes to its store. */
+import assert from "node:assert/strict";
+import type { InodeId } from "../../../src/lib/ids.ts";
+import { PersistHolds } from "../../../src/master/writeback/persist-holds.ts";
+
+describe("holds of persists", () => {
+  it("are few at once: others have their place in the queue", () => {
+    const holds = new PersistHolds();
+    const at = { queuedMs: 0, nowMs: 0 };
+    const files = Array.from({ length: 5000 }, (_, i) => i as InodeId);
+    assert.equal(files.filter((file) => holds.hold(file, 1, at)).length, 256);
+    assert.equal(holds.hold(files[0]!, 1, at), true);
+    holds.forgetStored({ get: () => undefined, read: () => undefined });
+    assert.equal(holds.hold(files[4000]!, 1, at), true);
+  });
+});

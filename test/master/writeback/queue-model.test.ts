@@ -1,0 +1,514 @@
+/**
+ * Side effects from the state to the store and back, with all that can come in between: leaders that follow each other,
+ * workers that die, are cut off and come back, answers that are lost, stores that fail before or after the deed. Whatever
+ * the order, in the end the store has what the namespace shows, and nothing else. A failure says its seed.
+ */
+import assert from "node:assert/strict";
+import { type Random, seededRandom } from "../../../src/lib/clock.ts";
+import type { InodeId, TreeOpId } from "../../../src/lib/ids.ts";
+import { unlinkedDirectory, unlinkedPath } from "../../../src/lib/reserved-names.ts";
+import { namesBelow } from "../../../src/master/reads/listings.ts";
+import {
+  edgeRange,
+  inodeAtEnd,
+  nameOfEdge,
+  retainedRange,
+} from "../../../src/master/state/core/keys.ts";
+import { inodeOf } from "../../../src/master/state/core/queries.ts";
+import type { Migration } from "../../../src/rpc/protocol/namespace.ts";
+import { isHidden, type MemoryStore } from "../../support/fakes/memory-store.ts";
+import { checkInvariants } from "../state/invariants.ts";
+import { createCommand } from "../state/machine-fixture.ts";
+import { migrationOf } from "../state/union-fixture.ts";
+import { layerNames, World } from "../support/writeback-world.ts";
+import { turn } from "../../support/manual-clock.ts";
+
+const names = ["a", "b"];
+/** What some stores do not take. */
+const badName = "bad";
+
+/** Directories of the namespace, and names in them. */
+class Client {
+  readonly #world: World;
+  readonly #random: Random;
+  /** Whether files get further names. */
+  readonly #links: boolean;
+  readonly #names: readonly string[];
+  #symlinks = 0;
+  /** Files whose write may go on. */
+  readonly #written = new Set<InodeId>();
+  /** Files that were open when their last name went by itself, and that were in the store as a whole by then. */
+  readonly read = new Set<InodeId>();
+
+  constructor(world: World, random: Random, links: boolean) {
+    this.#world = world;
+    this.#random = random;
+    this.#links = links;
+    this.#names = world.store.refused === undefined ? names : [...names, badName];
+    if (world.layers.length < 2) return;
+    this.#names = [...names, "c", "d"];
+    const [hot, cold] = layerNames;
+    this.#policy("down", { from: hot, to: cold });
+    this.#policy("up", { from: cold, to: hot });
+    this.#policy("copy", { from: hot, to: cold, keep: true });
+  }
+
+  #policy(name: string, way: Partial<Migration>): void {
+    const migration = migrationOf(way);
+    const inode = this.#world.top;
+    this.#world.machine.done({ kind: "setDataPolicy", name, inode, migration, everyMs: undefined });
+  }
+
+  write(): void {
+    this.#world.write(this.#directory(), this.#name());
+  }
+
+  /** One change of the namespace; what cannot be done is refused, and that is fine. */
+  act(): void {
+    const { machine, session } = this.#world;
+    const [parent, name] = [this.#directory(), this.#name()];
+    const child = machine.child(parent, name);
+    switch (this.#random.below(this.#links ? 15 : 11)) {
+      case 0:
+      case 1:
+        this.#world.write(parent, name);
+        break;
+      case 2:
+        machine.run(createCommand(parent, name, { fileKind: "directory", mode: 0o755 }), session);
+        break;
+      case 3:
+        this.#unlink(parent, name, this.#random.below(2) === 0);
+        break;
+      case 4:
+        machine.run({ kind: "rmdir", parent, name }, session);
+        break;
+      case 5:
+        machine.removeTree(parent, name);
+        break;
+      case 6:
+      case 7:
+      case 8: {
+        const [targetParent, targetName] = [this.#directory(), this.#name()];
+        const from = { sourceParent: parent, sourceName: name };
+        const to = { targetParent, targetName, noReplace: false };
+        const exchange = this.#random.below(3) === 0;
+        machine.run({ kind: "rename", ...from, ...to, exchange }, session);
+        break;
+      }
+      case 9:
+        if (child !== undefined) this.#chmod(child);
+        break;
+      case 10: {
+        const target = `to ${String(++this.#symlinks)}`;
+        machine.run(createCommand(parent, name, { fileKind: "symlink", target }), session);
+        break;
+      }
+      case 11:
+      case 12:
+        if (child !== undefined) this.#edit(child);
+        break;
+      default:
+        this.#link();
+    }
+  }
+
+  /** All files of a tree go at once, as where a user removes it; some are open, or have names elsewhere. */
+  removeFiles(at = this.#directory()): void {
+    const { machine } = this.#world;
+    for (const name of this.#names) {
+      const child = machine.child(at, name);
+      if (child === undefined) continue;
+      if (machine.inode(child).kind === "directory") this.removeFiles(child);
+      else this.#unlink(at, name, this.#random.below(3) === 0);
+    }
+  }
+
+  #unlink(parent: InodeId, name: string, held: boolean): void {
+    const { machine, session } = this.#world;
+    const child = machine.child(parent, name);
+    if (!machine.run({ kind: "unlink", parent, name, held }, session).ok || !held) return;
+    const { id, form, nlink } = machine.inode(child!);
+    if (form === "source" && nlink === 0) this.read.add(id);
+  }
+
+  /** Appends to a file, shortens it, or writes its end anew; it may stay open. */
+  #edit(inode: InodeId): void {
+    const { kind, size } = this.#world.machine.inode(inode);
+    if (kind !== "file") return;
+    const from = Math.max(1, size - 5 * this.#random.below(2));
+    const to = from + 5 * this.#random.below(3);
+    this.#world.writeEnd(inode, { from, to, release: this.#random.below(2) === 0 });
+    this.#written.add(inode);
+  }
+
+  closeAll(): void {
+    for (const inode of this.#written) this.#world.close(inode);
+    this.#written.clear();
+  }
+
+  /** A file in each directory of the root; those that are not there are made. */
+  writeBelow(): void {
+    const { machine, session, top } = this.#world;
+    for (const name of names) {
+      machine.run(createCommand(top, name, { fileKind: "directory", mode: 0o755 }), session);
+      this.#world.write(machine.child(top, name)!, this.#name());
+    }
+  }
+
+  /** A file gets a name outside its tree, which is removed; the file may change before and after, and lose that name too. */
+  outliveTree(): void {
+    const { machine, session, top } = this.#world;
+    const [tree, name] = [this.#name(), this.#name()];
+    const inode = machine.child(machine.child(top, tree) ?? top, this.#name());
+    if (inode === undefined) return;
+    const parent = this.#directory();
+    this.#unlink(parent, name, false);
+    if (!machine.run({ kind: "link", inode, parent, name }, session).ok) return;
+    for (let left = this.#random.below(3); left > 0; left--) this.#edit(inode);
+    machine.removeTree(top, tree);
+    if (inodeOf(machine.state, parent) === undefined) return;
+    if (this.#random.below(2) === 0) this.#edit(inode);
+    if (this.#random.below(4) === 0) this.#unlink(parent, name, true);
+  }
+
+  /** All files that are in a layer are to go to the other one; now and then that is taken back at once. */
+  migrate(): void {
+    const { machine } = this.#world;
+    const name = ["down", "up", "copy"][this.#random.below(3)]!;
+    const run = machine.run({ kind: "runDataPolicy", name, isTrial: false });
+    if (!run.ok) return;
+    const treeOp = run.id as TreeOpId;
+    for (const { directory, after } of openDirectories(machine)) {
+      const below = machine.state
+        .entries(edgeRange(directory).from)
+        .map(([key]) => nameOfEdge(key));
+      machine.done({
+        kind: "stepTreeOp",
+        ...{ treeOp, directory, after, names: below, upTo: below.at(-1), scanned: below.length },
+        ...{ last: true, error: undefined },
+      });
+    }
+    if (this.#random.below(10) === 0) machine.run({ kind: "cancelTreeOp", treeOp });
+  }
+
+  /** A further name for a file, if both are found soon. */
+  #link(): void {
+    const { machine, session } = this.#world;
+    for (let tries = 0; tries < 10; tries++) {
+      const inode = machine.child(this.#directory(), this.#name());
+      const [parent, name] = [this.#directory(), this.#name()];
+      if (inode === undefined || machine.inode(inode).kind === "directory") continue;
+      if (machine.run({ kind: "link", inode, parent, name }, session).ok) return;
+    }
+  }
+
+  #chmod(inode: InodeId): void {
+    const mode = this.#random.below(2) === 0 ? 0o700 : 0o755;
+    const nothing = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+    this.#world.machine.run({ kind: "setAttributes", inode, mode, ...nothing });
+  }
+
+  #name(): string {
+    return this.#names[this.#random.below(this.#names.length)]!;
+  }
+
+  /** By a short walk from the root. */
+  #directory(): InodeId {
+    let at = this.#world.top;
+    for (let depth = this.#random.below(3); depth > 0; depth--) {
+      const below = this.#world.machine.child(at, this.#name());
+      if (below === undefined) break;
+      if (inodeOf(this.#world.machine.state, below)?.kind !== "directory") break;
+      at = below;
+    }
+    return at;
+  }
+}
+
+/** Directories that a run has come to, until there are no more. */
+function* openDirectories(machine: World["machine"]) {
+  for (;;) {
+    const [first] = machine.openTreeDirectories();
+    if (first === undefined) return;
+    yield first;
+  }
+}
+
+/** What the namespace shows, as the store should have it. */
+async function shownTree(world: World): Promise<Map<string, string>> {
+  const { machine, top } = world;
+  const tree = new Map<string, string>();
+  const walk = async (directory: InodeId, path: string) => {
+    for (const { name, child } of await namesBelow(machine.state, directory, 100)) {
+      const of = machine.inode(child);
+      const below = path === "" ? name : `${path}/${name}`;
+      const mode = of.mode.toString(8);
+      if (of.kind === "directory") {
+        tree.set(below, `directory ${mode}`);
+        await walk(child, below);
+      } else if (of.kind === "symlink") {
+        tree.set(below, of.target!);
+      } else {
+        tree.set(below, `${world.contentOf(of.id)} ${mode}`);
+        assert.equal(of.persistence, "persisted", `${below} is not persisted`);
+      }
+    }
+  };
+  await walk(top, "");
+  return tree;
+}
+
+/** What a union shows, where a worker reads each file by what the state knows of it. */
+async function unionTree({ machine, mounted, top }: World): Promise<Map<string, string>> {
+  const tree = new Map<string, string>();
+  const walk = async (directory: InodeId | undefined, path: string) => {
+    const { entries, last } = await mounted.list(path, { limit: 100 });
+    assert.ok(last);
+    for (const { name, kind, mode, target, size } of entries) {
+      const below = path === "" ? name : `${path}/${name}`;
+      const child = directory === undefined ? undefined : machine.child(directory, name);
+      if (kind === "file") {
+        const fingerprint =
+          child === undefined ? undefined : machine.inode(child).source?.fingerprint;
+        const parts: Uint8Array[] = [];
+        const range = { offset: 0, length: size, fingerprint };
+        for await (const part of mounted.read(below, range)) parts.push(part);
+        tree.set(below, `${Buffer.concat(parts).toString("latin1")} ${mode.toString(8)}`);
+      } else {
+        tree.set(below, target ?? `directory ${mode.toString(8)}`);
+        if (kind === "directory") await walk(child, below);
+      }
+    }
+  };
+  await walk(top, "");
+  return tree;
+}
+
+function storedTree(store: MemoryStore, hidden: boolean): Map<string, string> {
+  const tree = new Map<string, string>();
+  for (const [path, { stat, content }] of [...store.nodes].sort(([a], [b]) => (a < b ? -1 : 1))) {
+    if (path === "" || isHidden(path) !== hidden) continue;
+    const mode = stat.mode.toString(8);
+    if (stat.kind === "symlink") tree.set(path, stat.target!);
+    else tree.set(path, `${stat.kind === "file" ? content.toString("latin1") : stat.kind} ${mode}`);
+  }
+  return tree;
+}
+
+async function live(world: World, random: Random, client: Client, rounds = 1500): Promise<void> {
+  for (let round = 0; round < rounds; round++) {
+    await turn();
+    if (world.store.refused !== undefined && random.below(100) === 0) world.decide();
+    const chance = random.below(1000);
+    const place = random.below(world.workers.length);
+    if (chance < 3 && world.store.refused === undefined) {
+      // What is in the store goes together, and is written anew before that is over.
+      for (let files = 0; files < 6; files++) client.write();
+      client.closeAll();
+      await world.settle();
+      world.isCalm = false;
+      client.removeFiles();
+      client.write();
+    } else if (chance < 20) {
+      // What is changed at once waits together, and what is removed may be reaped before the store hears of any of it.
+      for (let left = random.below(8); left >= 0; left--) client.act();
+      if (random.below(2) === 0) reapGarbage(world);
+    } else if (chance < 52) world.newLeader();
+    else if (chance < 58) world.restart(place);
+    else if (chance < 66) world.cutOff(place, true);
+    else if (chance < 90) world.cutOff(place, false);
+    else if (chance < 190) world.pass(random.below(10) === 0 ? 6000 : 150);
+    else if (chance < 300) world.landOne();
+    else for (let i = 0; i < 6; i++) world.steps.runOne(random);
+  }
+}
+
+/** Only what rests in a store is moved to another one: files come there first, and change while they are on their way. */
+async function liveInLayers(world: World, random: Random, client: Client): Promise<void> {
+  for (let run = 0; run < 6; run++) {
+    for (let files = 0; files < 4; files++) client.write();
+    await world.settle();
+    world.isCalm = false;
+    client.migrate();
+    if (random.below(2) === 0) client.act();
+    await live(world, random, client, 300);
+  }
+}
+
+/** Files that are in the store alone lose their first names with trees. */
+async function outliveTrees(world: World, random: Random, client: Client): Promise<void> {
+  for (let run = 0; run < 6; run++) {
+    client.writeBelow();
+    client.closeAll();
+    await world.settle();
+    world.isCalm = false;
+    for (let times = 0; times < 3; times++) {
+      client.outliveTree();
+      await live(world, random, client, random.below(100));
+    }
+  }
+}
+
+/** What has a bad name gets another one, and all is decided on. */
+async function settleRefused(world: World): Promise<void> {
+  const { machine, session } = world;
+  const rename = async (directory: InodeId): Promise<void> => {
+    for (const { name, child } of await namesBelow(machine.state, directory, 100)) {
+      if (machine.inode(child).kind === "directory") await rename(child);
+      if (name !== badName) continue;
+      const from = { sourceParent: directory, sourceName: name };
+      const to = { targetParent: directory, targetName: `good${String(child)}`, noReplace: false };
+      machine.done({ kind: "rename", ...from, ...to }, session);
+    }
+  };
+  await rename(world.top);
+  await world.settleFailed();
+}
+
+function reapGarbage({ machine }: World): void {
+  const keys = machine.state.entries("garbage/").map(([key]) => key);
+  machine.done({ kind: "reapGarbage", keys });
+}
+
+async function check(
+  seed: number,
+  { links = false, refused, isUnion = false }: Partial<Conditions> = {},
+): Promise<void> {
+  const random = seededRandom(seed);
+  const world = new World(random, { isUnion });
+  world.store.refused = refused;
+  try {
+    const client = new Client(world, random, links);
+    if (links && refused === undefined) await outliveTrees(world, random, client);
+    await (isUnion ? liveInLayers : live)(world, random, client);
+    client.closeAll();
+    await settleRefused(world);
+    await world.settle();
+    const shown = await shownTree(world);
+    const stored = isUnion ? await unionTree(world) : storedTree(world.store, false);
+    const inOrder = (tree: Map<string, string>) => [...tree].sort(([a], [b]) => (a < b ? -1 : 1));
+    assert.deepEqual(inOrder(stored), inOrder(shown));
+    if (!isUnion && refused === undefined) needReadable(world, client.read);
+    // What lies aside is of files that somebody may still read, until they are reaped.
+    const session = world.session;
+    world.machine.done({ kind: "closeSession", session });
+    reapGarbage(world);
+    await world.settle();
+    const aside = world.layers
+      .flatMap((store) => [...storedTree(store, true).keys()])
+      .filter((path) => path.startsWith(`${unlinkedDirectory}/`));
+    assert.deepEqual(aside, [], "objects of files that are gone lie aside for ever");
+    assert.deepEqual(world.machine.state.entries("conflict/"), [], "a conflict with itself");
+    needNoStrayBases(world);
+    checkInvariants(world.machine.state);
+  } catch (thrown) {
+    throw new Error(`with EFFECT_SEED=${String(seed)} EFFECT_SEEDS=1: ${String(thrown)}`, {
+      cause: thrown,
+    });
+  } finally {
+    world.end();
+  }
+}
+
+function needNoStrayBases({ machine }: World): void {
+  for (const [key] of machine.state.entries("base/")) {
+    assert.ok(
+      machine.state.get(key.replace("base/", "edge/")),
+      `${JSON.stringify(key)} has no name`,
+    );
+  }
+}
+
+/** Another program writes the same few names all the time, and the namespace never learns of it. */
+async function checkWithOutsider(seed: number): Promise<number> {
+  const random = seededRandom(seed);
+  const world = new World(random);
+  const { store, machine } = world;
+  const theirs = new Set<string>();
+  try {
+    const client = new Client(world, random, true);
+    for (let round = 0; round < 12; round++) {
+      for (let left = 4; left > 0; left--) client.act();
+      await live(world, random, client, 100);
+      const path = Array.from({ length: 1 + random.below(3) }, () => names[random.below(2)]).join(
+        "/",
+      );
+      const before = store.nodes.get(path)?.content.toString() ?? "";
+      if (!store.writeFromOutside(path, `outside ${round}`)) continue;
+      theirs.delete(before);
+      theirs.add(`outside ${round}`);
+    }
+    client.closeAll();
+    await world.settle();
+    const visible = [...storedTree(store, false).keys()].map((path) =>
+      store.nodes.get(path)!.content.toString(),
+    );
+    assert.deepEqual(
+      [...theirs].filter((each) => !visible.includes(each)),
+      [],
+      "destroyed",
+    );
+    // It asserts that every file is persisted.
+    await shownTree(world);
+    needNoStrayBases(world);
+    checkInvariants(machine.state);
+    return machine.state.entries("conflict/").length;
+  } catch (cause) {
+    throw new Error(`with EFFECT_SEED=${seed} EFFECT_SEEDS=1: ${String(cause)}`, { cause });
+  } finally {
+    world.end();
+  }
+}
+
+/** Who has a file open that has no name any more finds its bytes, where no worker has to keep them. */
+function needReadable(world: World, read: ReadonlySet<InodeId>): void {
+  const { machine, store, session } = world;
+  for (const [key] of machine.state.entries(retainedRange(session).from)) {
+    const of = machine.inode(inodeAtEnd(key));
+    if (!read.has(of.id) || of.form !== "source") continue;
+    const aside = store.nodes.get(unlinkedPath(of.id))?.content.toString();
+    assert.equal(aside, world.contentOf(of.id), "an open file is lost");
+  }
+}
+
+interface Conditions {
+  /** Files get further names. */
+  readonly links: boolean;
+  /** A name that the store does not take. */
+  readonly refused: string;
+  /** Data policies move files between two stores. */
+  readonly isUnion: boolean;
+}
+
+describe("side effects with failures", () => {
+  const seeds = Number(process.env["EFFECT_SEEDS"] ?? 12);
+  const first = Number(process.env["EFFECT_SEED"] ?? 1);
+
+  it("A7: leave the store as the namespace shows it, whatever failed, died or came late", async function () {
+    this.timeout(300_000);
+    for (let seed = first; seed < first + seeds; seed++) await check(seed);
+  });
+
+  it("destroy nothing that another program wrote to the store, and come to an end", async function () {
+    this.timeout(300_000);
+    let conflicts = 0;
+    for (let seed = first; seed < first + seeds; seed++) conflicts += await checkWithOutsider(seed);
+    assert.ok(conflicts > 0);
+  });
+
+  it("A7: do so for files with several names as well", async function () {
+    this.timeout(300_000);
+    for (let seed = first; seed < first + seeds; seed++) await check(seed, { links: true });
+  });
+
+  it("A7: do so where a store refuses names for good, once what has them gets others", async function () {
+    this.timeout(300_000);
+    for (let seed = first; seed < first + seeds / 3; seed++)
+      await check(seed, { links: true, refused: badName });
+  });
+
+  it("A7: do so for files that policies move from store to store meanwhile", async function () {
+    this.timeout(300_000);
+    for (let seed = first; seed < first + seeds; seed++) await check(seed, { isUnion: true });
+  });
+});

@@ -1,0 +1,688 @@
+import assert from "node:assert/strict";
+import { WeirError } from "../../../src/lib/errors.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import type { InodeId, LineageId, TreeOpId, UfsOpId, WorkerId } from "../../../src/lib/ids.ts";
+import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { UfsOpQueue } from "../../../src/master/writeback/queue.ts";
+import type { UfsOp } from "../../../src/master/state/core/model.ts";
+import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import { eventually } from "../../support/eventually.ts";
+import { extentsOver, pageOf } from "../state/machine-fixture.ts";
+import { migrationOf, union } from "../state/union-fixture.ts";
+import { LeaderFixture, obey } from "../support/leader-fixture.ts";
+import { turn } from "../../support/manual-clock.ts";
+
+type UfsTask = Extract<Task, { kind: "ufsOp" }>;
+type UfsDone = Extract<TaskResult, { kind: "ufsDone" }>;
+
+const restMs = 100;
+
+describe("UfsOpQueue", () => {
+  let fixture: LeaderFixture;
+  let ending: ReadonlySet<UfsOpId> | undefined;
+  let remake: (inode: InodeId) => Promise<void>;
+
+  beforeEach(() => {
+    fixture = new LeaderFixture();
+    ending = new Set();
+    remake = () => Promise.reject(new Error("nothing is to be made again"));
+  });
+
+  afterEach(() => fixture.end());
+
+  function makeQueue() {
+    const { machine, dispatcher, propose, clock, reign, locations, registry } = fixture;
+    const layouts = new Layouts({
+      reader: machine.state,
+      locations,
+      pendingRenames: () => [],
+      silentMs: (worker) => registry.silentMs(worker),
+    });
+    const queue = new UfsOpQueue({
+      resync: () => undefined,
+      reader: machine.state,
+      dispatcher,
+      propose,
+      layoutOf: (op) => layouts.layoutToPersist(op),
+      remake: (inode) => remake(inode),
+      isAwaited: () => false,
+      isNeeded: () => false,
+      endingElsewhere: () => ending,
+      clusterTimeMs: () => machine.clusterTimeMs,
+      clock,
+      logger: silentLogger,
+      reign,
+    });
+    machine.onApplied = ({ events }) => queue.applied(events);
+    return queue;
+  }
+
+  /** A queue that is at work. */
+  function startQueue() {
+    const queue = makeQueue();
+    fixture.clock.advance(restMs);
+    return queue;
+  }
+
+  const drained = () =>
+    eventually("the queue to be empty", () => fixture.machine.pending().length === 0);
+  const shown = ({ action }: UfsTask) => {
+    if (action.kind === "rename") return `rename ${action.from} ${action.to}`;
+    if (action.kind !== "deleteFiles") return `${action.kind} ${action.path}`;
+    return `delete ${action.files.map(({ path }) => path).join(", ")}`;
+  };
+
+  /** A worker that keeps what it got, in order. */
+  function recorder(answer: (task: UfsTask) => TaskResult | Promise<TaskResult> = obey) {
+    const seen: string[] = [];
+    const worker = fixture.worker("recorder", (task) => {
+      assert(task.kind === "ufsOp");
+      seen.push(shown(task));
+      return answer(task);
+    });
+    return { seen, worker };
+  }
+
+  it("executes what an earlier leader left and what is queued meanwhile", async () => {
+    const { machine } = fixture;
+    const { seen, worker } = recorder();
+    const session = machine.openSession();
+    machine.write("/before", 10, { keepers: [worker], session });
+    startQueue();
+    machine.write("/after", 10, { keepers: [worker], session });
+    await drained();
+    assert.deepEqual(seen.sort(), ["persist /after", "persist /before"].map(withoutSlash));
+    assert.equal(machine.at("/before").persistence, "persisted");
+    assert.equal(machine.at("/after").persistence, "persisted");
+  });
+
+  it("takes what is queued while it reads what an earlier leader left behind that", async () => {
+    const { machine } = fixture;
+    const { seen } = recorder();
+    const { state } = machine;
+    const iterate = state.iterate.bind(state);
+    let go: (() => void) | undefined;
+    state.iterate = async (range, limit) => {
+      const page = await iterate(range, limit);
+      if (go === undefined) await new Promise<void>((resolve) => (go = resolve));
+      return page;
+    };
+    machine.mkdir("/d");
+    startQueue();
+    await eventually("it to read", () => go !== undefined);
+    machine.done({ kind: "rmdir", parent: machine.at("/").id, name: "d" });
+    await turn();
+    assert.deepEqual(seen, [], "the removal overtook the making");
+    go!();
+    await drained();
+    assert.deepEqual(seen, ["mkdir d", "delete d"]);
+  });
+
+  it("has a further name written before the directory goes whose file it may have to read", async () => {
+    const { machine } = fixture;
+    let isWritten: (() => void) | undefined;
+    const { seen, worker } = recorder(async (task) => {
+      if (task.action.kind === "persist" && task.action.path === "b") {
+        await new Promise<void>((resolve) => (isWritten = resolve));
+      }
+      return obey(task);
+    });
+    startQueue();
+    machine.mkdir("/d");
+    const session = machine.openSession();
+    const { inode } = machine.write("/d/a", 10, { keepers: [worker], session });
+    await drained();
+    const parent = machine.at("/").id;
+    machine.done({ kind: "link", inode, parent, name: "b" });
+    machine.removeTree(parent, "d");
+    await eventually("the name to be written", () => isWritten !== undefined);
+    await turn();
+    assert.deepEqual(seen.slice(-1), ["persist b"]);
+    isWritten!();
+    await drained();
+    assert.deepEqual(seen.slice(-3), ["persist b", "rename d/a b", "delete d"]);
+  });
+
+  it("keeps the directory whose file has no other place, since the store refuses its further name", async () => {
+    const { machine, clock } = fixture;
+    let refused = "b";
+    const { seen, worker } = recorder((task) =>
+      shown(task).endsWith(` ${refused}`)
+        ? { kind: "failed", taskId: task.taskId, code: "NameTooLong", message: "too long" }
+        : obey(task),
+    );
+    startQueue();
+    machine.mkdir("/d");
+    const session = machine.openSession();
+    const { inode } = machine.write("/d/a", 10, { keepers: [worker], session });
+    await drained();
+    const parent = machine.at("/").id;
+    machine.done({ kind: "link", inode, parent, name: "b" });
+    machine.removeTree(parent, "d");
+    const failed = () =>
+      machine.pending().find((op) => op.failed !== undefined && op.action.kind === "rename");
+    await eventually("the name to be given up", async () => {
+      clock.advance(60_000);
+      await turn();
+      return failed() !== undefined;
+    });
+    clock.advance(60_000);
+    await turn();
+    assert.ok(!seen.includes("delete d"), "the only bytes of the file went with the directory");
+    refused = "none";
+    machine.done({ kind: "retryEffect", op: failed()!.id });
+    await eventually("the directory to go", () => seen.includes("delete d"));
+    assert.deepEqual(seen.slice(-2), ["rename d/a b", "delete d"]);
+  });
+
+  it("has files removed together, each of which ends by itself, and asks again for those alone that stay", async () => {
+    const { machine, clock } = fixture;
+    const { seen, worker } = recorder((task) => {
+      if (task.action.kind !== "deleteFiles") return obey(task);
+      const { op } = task.action.files.find(({ path }) => path === "b")!;
+      const failed = [{ op, code: "PermissionDenied", message: "it is locked" }];
+      return { ...(obey(task) as UfsDone), files: { aside: [], failed } };
+    });
+    startQueue();
+    const session = machine.openSession();
+    const names = ["a", "b", "c", "held"];
+    for (const name of names) machine.write(`/${name}`, 10, { keepers: [worker], session });
+    await drained();
+    fixture.proposed.length = 0;
+    const parent = machine.at("/").id;
+    for (const name of names) {
+      machine.done({ kind: "unlink", parent, name, held: name === "held" }, session);
+    }
+    await eventually("the others to be gone", () => machine.pending().length === 1);
+    assert.deepEqual(seen.slice(4).sort(), ["delete a, b, c", "delete held"]);
+    clock.advance(1000);
+    await drained();
+    assert.equal(seen.at(-1), "delete b");
+  });
+
+  it("takes what a bucket cannot have for removed, and not what lies too deep in a directory", async () => {
+    const { machine, clock } = fixture;
+    recorder((task) =>
+      task.action.kind === "delete"
+        ? { kind: "failed", taskId: task.taskId, code: "NameTooLong", message: "too long" }
+        : obey(task),
+    );
+    startQueue();
+    const parent = machine.at("/").id;
+    const store = { uri: "s3://bucket", readOnly: false, options: {} };
+    const root = machine.done({ kind: "mount", parent, name: "s3", ...store }).status!.inode;
+    machine.done(pageOf(root, []));
+    machine.mkdir("/s3/d");
+    machine.done({ kind: "rmdir", parent: root, name: "d" });
+    await drained();
+    // It may have been moved there with a directory above it.
+    machine.mkdir("/d");
+    machine.done({ kind: "rmdir", parent, name: "d" });
+    await eventually("the removal to be given up", async () => {
+      clock.advance(60_000);
+      await turn();
+      return machine.pending().some((op) => op.failed !== undefined);
+    });
+  });
+
+  it("leaves the first moments of a reign to the clients that waited for it", async () => {
+    const { machine, clock } = fixture;
+    const { seen, worker } = recorder();
+    const session = machine.openSession();
+    machine.write("/before", 10, { keepers: [worker], session });
+    makeQueue();
+    machine.write("/after", 10, { keepers: [worker], session });
+    await turn();
+    clock.advance(restMs - 1);
+    await turn();
+    assert.deepEqual(seen, []);
+    clock.advance(1);
+    await drained();
+  });
+
+  it("keeps the order of operations on equal, higher and lower paths, and runs others at once", async () => {
+    const { machine } = fixture;
+    const release: (() => void)[] = [];
+    const { seen, worker } = recorder(
+      (task) => new Promise((resolve) => release.push(() => resolve(obey(task)))),
+    );
+    const session = machine.openSession();
+    startQueue();
+    machine.mkdir("/d");
+    machine.write("/d/a", 10, { keepers: [worker], session });
+    machine.write("/d/b", 10, { keepers: [worker], session });
+    machine.write("/other", 10, { keepers: [worker], session });
+    await eventually("the first two", () => seen.length === 2);
+    await turn();
+    assert.deepEqual(seen, ["mkdir d", "persist other"]);
+    for (const each of release.splice(0)) each();
+    await eventually("the files", () => seen.length === 4);
+    assert.deepEqual(seen.slice(2).sort(), ["persist d/a", "persist d/b"]);
+    for (const each of release.splice(0)) each();
+    await drained();
+  });
+
+  it("tries again after a pause that grows", async () => {
+    const { machine, clock } = fixture;
+    let failures = 3;
+    const { seen, worker } = recorder((task) =>
+      failures-- > 0
+        ? { kind: "failed", taskId: task.taskId, code: "Unavailable", message: "away" }
+        : obey(task),
+    );
+    startQueue();
+    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    for (const pauseMs of [1000, 2000, 4000]) {
+      const before = seen.length;
+      await eventually("the attempt", async () => {
+        await turn();
+        return seen.length > before || before > 0;
+      });
+      await turn();
+      const attempts = seen.length;
+      clock.advance(pauseMs - 1);
+      await turn();
+      assert.equal(seen.length, attempts, "it was tried before its pause was over");
+      clock.advance(1);
+      await eventually("the next attempt", () => seen.length === attempts + 1);
+    }
+    await drained();
+  });
+
+  it("tries again soon, however often, what a worker ended since it heard of no leader", async () => {
+    const { machine, clock } = fixture;
+    let failures = 8;
+    const { seen, worker } = recorder((task) =>
+      failures-- > 0
+        ? { kind: "failed", taskId: task.taskId, code: "Cancelled", message: "no leader answered" }
+        : obey(task),
+    );
+    startQueue();
+    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    for (let attempt = 1; attempt <= 8; attempt++) {
+      await eventually(`attempt ${String(attempt)}`, () => seen.length === attempt);
+      await turn();
+      clock.advance(1000);
+    }
+    await drained();
+  });
+
+  it("tries again what failed as soon as a worker comes back: it may have the bytes", async () => {
+    const { machine, clock } = fixture;
+    let isAway = true;
+    const { seen, worker } = recorder((task) =>
+      isAway
+        ? {
+            kind: "failed",
+            taskId: task.taskId,
+            code: "Unavailable",
+            message: "no worker has them",
+          }
+        : obey(task),
+    );
+    const attempts = async (count: number) => {
+      await eventually(`attempt ${String(count)}`, () => seen.length === count);
+      await turn();
+    };
+    startQueue();
+    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    await attempts(1);
+    for (let count = 2; count <= 6; count++) {
+      clock.advance(60_000);
+      await attempts(count);
+    }
+    machine.worker("recorder");
+    await attempts(7);
+    // It has told nobody what it has yet.
+    isAway = false;
+    clock.advance(1000);
+    await drained();
+  });
+
+  it("has a job make again what was lost on its way to the store, though nobody reads it", async () => {
+    const { machine } = fixture;
+    const { seen, worker } = recorder();
+    const job = { argv: ["make"], environment: {}, timeoutMs: 1000, captureStdout: false };
+    const outputs = [{ path: "/made", parent: machine.at("/").id, name: "made" }];
+    const record = { kind: "recordLineage", inputs: [], outputs, job, uid: 0, gid: 0 } as const;
+    const lineage = machine.done(record).id as LineageId;
+    const { id: inode, mountId } = machine.at("/made");
+    const make = (on: WorkerId) => {
+      const epoch = machine.done({ kind: "startAttempt", lineage, worker: on }).writeId!;
+      const made = [{ inode, size: 100, hash: "h", extents: extentsOver(epoch, 0, 100) }];
+      const attempt = { lineage, epoch, worker: on, outputs: made, durationMs: 5 };
+      machine.done({ kind: "commitAttempt", ...attempt });
+    };
+    let jobs = 0;
+    let end = () => undefined as unknown;
+    remake = async () => {
+      jobs++;
+      await new Promise<void>((resolve) => (end = resolve));
+      make(worker);
+    };
+    const keeper = machine.worker("keeper");
+    make(keeper);
+    machine.done({ kind: "workerLost", worker: keeper });
+    machine.done({ kind: "persist", inode });
+    const queue = startQueue();
+    const pass = async (ms: number) => {
+      fixture.clock.advance(ms);
+      await turn();
+    };
+    for (let i = 0; i < 4; i++) await pass(1000);
+    assert.equal(jobs, 0, "another worker may come back with it");
+    await eventually("the job to run", async () => {
+      await pass(1000);
+      return jobs === 1;
+    });
+    await pass(60_000);
+    assert.deepEqual([jobs, seen, queue.lostJobs(mountId)], [1, [], 1]);
+    end();
+    await drained();
+    assert.deepEqual([jobs, seen, queue.lostJobs(mountId)], [1, ["persist made"], 0]);
+    assert.equal(machine.at("/made").persistence, "persisted");
+  });
+
+  it("tries again what failed as soon as the store answers a worker again", async () => {
+    const { machine, clock } = fixture;
+    let isAway = true;
+    const { seen, worker } = recorder((task) =>
+      isAway
+        ? { kind: "failed", taskId: task.taskId, code: "Unavailable", message: "it is away" }
+        : obey(task),
+    );
+    const queue = startQueue();
+    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    for (let count = 1; count <= 7; count++) {
+      await eventually(`attempt ${String(count)}`, () => seen.length === count);
+      await turn();
+      if (count < 7) clock.advance(60_000);
+    }
+    isAway = false;
+    queue.answers(machine.pending()[0]!.mountId);
+    await drained();
+  });
+
+  it("reads the queue again when that went wrong, though nothing else is queued", async () => {
+    const { machine, clock } = fixture;
+    const { state } = machine;
+    const { worker } = recorder();
+    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    const iterate = state.iterate.bind(state);
+    let reads = 0;
+    state.iterate = (range, limit) =>
+      ++reads === 1 ? Promise.reject(new Error("cannot read")) : iterate(range, limit);
+    startQueue();
+    await eventually("the first read", () => reads === 1);
+    await turn();
+    assert.equal(reads, 1, "it is not asked without a pause");
+    clock.advance(1000);
+    await drained();
+  });
+
+  it("goes on behind 6,000 operations that wait for a failing one, and runs them after it", async () => {
+    const { machine, clock } = fixture;
+    machine.isChecked = false;
+    let refuses = true;
+    const { seen } = recorder((task) =>
+      refuses && shown(task) === "mkdir bad"
+        ? { kind: "failed", taskId: task.taskId, code: "PermissionDenied", message: "no" }
+        : obey(task),
+    );
+    machine.mkdir("/bad");
+    for (let i = 0; i < 6000; i++) machine.mkdir(`/bad/${String(i)}`);
+    machine.mkdir("/good");
+    const queue = startQueue();
+    await eventually("the independent operation", () => seen.includes("mkdir good"), 60_000);
+    await eventually("background work to be let through", () => {
+      clock.advance(60_000);
+      return queue.isBacklogStuck(machine.at("/").mountId);
+    });
+    assert.deepEqual(new Set(seen), new Set(["mkdir bad", "mkdir good"]));
+    refuses = false;
+    await eventually(
+      "the dependent operations",
+      () => {
+        if (!seen.includes("mkdir bad/0")) clock.advance(60_000);
+        return new Set(seen).size === 6002;
+      },
+      60_000,
+    );
+  }).timeout(120_000);
+
+  it("drops a failing upload of a removed file without waiting for its next retry", async () => {
+    const { machine, clock } = fixture;
+    const { seen, worker } = recorder((task) =>
+      task.action.kind === "persist"
+        ? { kind: "failed", taskId: task.taskId, code: "PermissionDenied", message: "no" }
+        : obey(task),
+    );
+    const queue = startQueue();
+    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    const { id, mountId } = machine.pending()[0]!;
+    for (let attempts = 1; attempts <= 5; attempts++) {
+      clock.advance(60_000);
+      await eventually("an attempt", () => queue.progressOf(mountId, id)?.attempts === attempts);
+    }
+    machine.done({ kind: "unlink", parent: machine.at("/").id, name: "f", held: false });
+    clock.advance(3000);
+    await drained();
+    assert.equal(seen.filter((each) => each === "persist f").length, 5);
+  });
+
+  it("gives up what the store refuses for what it is, shows it, and tries again when asked", async () => {
+    const { machine, clock } = fixture;
+    let refuses = true;
+    const { seen, worker } = recorder((task) =>
+      refuses
+        ? {
+            kind: "failed",
+            taskId: task.taskId,
+            code: "NameTooLong",
+            message: "a key may have 1,024 bytes",
+          }
+        : obey(task),
+    );
+    startQueue();
+    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    const failed = () => machine.pending()[0]?.failed;
+    await eventually("it to be given up", async () => {
+      clock.advance(60_000);
+      await turn();
+      return failed() !== undefined;
+    });
+    assert(failed()?.error.includes("1,024 bytes") === true);
+    assert.equal(failed()?.attempts, 5);
+    assert.equal(machine.at("/f").persistence, "none");
+    clock.advance(600_000);
+    await turn();
+    assert.equal(seen.length, 5, "what was given up was tried again by itself");
+    refuses = false;
+    machine.done({ kind: "retryEffect", op: machine.pending()[0]!.id });
+    await drained();
+    assert.equal(machine.at("/f").persistence, "persisted");
+  });
+
+  it("drops a persist whose file is gone or was written again, without asking a worker", async () => {
+    const { machine } = fixture;
+    const session = machine.openSession();
+    const keepers = [machine.worker("silent")];
+    const { inode } = machine.write("/f", 10, { keepers, session });
+    machine.done({ kind: "unlink", parent: machine.at("/").id, name: "f", held: false }, session);
+    assert(machine.pending().some(({ action }) => action.kind === "persist"));
+    startQueue();
+    await eventually("the persist to be gone", () =>
+      machine.pending().every(({ action }) => action.kind !== "persist"),
+    );
+    assert(fixture.proposed.some((command) => command.kind === "ufsDone"));
+    assert.equal(machine.inode(inode).persistedVersion, 0);
+  });
+
+  it("tells for how long the oldest persist has been under way", async () => {
+    const { machine, clock } = fixture;
+    let end = (): void => undefined;
+    const { seen, worker } = recorder(
+      (task) => new Promise((resolve) => (end = () => resolve(obey(task)))),
+    );
+    const queue = startQueue();
+    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    await eventually("it to begin", () => seen.length === 1);
+    clock.advance(700);
+    assert.equal(queue.persistingMs, 700);
+    end();
+    await drained();
+    assert.equal(queue.persistingMs, 0);
+  });
+
+  it("rests before it tries again to tell of an end that the log did not take", async () => {
+    const { machine, clock } = fixture;
+    const session = machine.openSession();
+    machine.write("/f", 10, { keepers: [machine.worker("silent")], session });
+    machine.done({ kind: "unlink", parent: machine.at("/").id, name: "f", held: false }, session);
+    const [{ id }] = machine.pending() as [UfsOp];
+    fixture.refusal = new WeirError("DiskFull", "the journal has no room");
+    startQueue();
+    for (let i = 0; i < 20; i++) await turn();
+    assert.equal(fixture.proposed.length, 1);
+    fixture.refusal = undefined;
+    clock.advance(1000);
+    await eventually("the persist to be gone", () => machine.pending()[0]?.id !== id);
+  });
+
+  it("leaves alone what still goes on for an earlier leader, and what waits behind it, until that has ended", async () => {
+    const { machine, clock } = fixture;
+    const { seen, worker } = recorder();
+    const session = machine.openSession();
+    machine.write("/f", 10, { keepers: [worker], session });
+    machine.done({ kind: "unlink", parent: machine.at("/").id, name: "f", held: false }, session);
+    machine.write("/f", 10, { keepers: [worker], session });
+    machine.write("/other", 10, { keepers: [worker], session });
+    const deletion = machine.pending().find(({ action }) => action.kind === "delete")!;
+    ending = undefined;
+    startQueue();
+    await turn();
+    assert.deepEqual(seen, [], "it is not known yet what goes on");
+    ending = new Set([deletion.id]);
+    clock.advance(50);
+    await eventually("what is free", async () => {
+      clock.advance(50);
+      await turn();
+      return seen.length > 0;
+    });
+    assert.deepEqual(seen, ["persist other"]);
+    ending = new Set();
+    await eventually("the rest", async () => {
+      clock.advance(50);
+      await turn();
+      return machine.pending().length === 0;
+    });
+    assert.deepEqual(seen, ["persist other", "delete f", "persist f"]);
+  });
+
+  it("goes on with other paths behind more operations that wait than it looks ahead", async () => {
+    const { machine } = fixture;
+    machine.isChecked = false;
+    const { seen, worker } = recorder((task) =>
+      task.action.kind === "persist" && task.action.path.startsWith("f")
+        ? { kind: "failed", taskId: task.taskId, code: "PermissionDenied", message: "closed" }
+        : obey(task),
+    );
+    const session = machine.openSession();
+    for (let i = 0; i < 600; i++) {
+      machine.write(`/f${String(i)}`, 1, { keepers: [worker], session });
+    }
+    machine.write("/behind", 1, { keepers: [worker], session });
+    startQueue();
+    await eventually("the one behind them", () => seen.includes("persist behind"));
+    assert.equal(machine.at("/behind").persistence, "persisted");
+  });
+
+  it("cancels the persist of a version that was overwritten meanwhile", async () => {
+    const { machine, dispatcher } = fixture;
+    const release: (() => void)[] = [];
+    const { seen, worker } = recorder(
+      (task) => new Promise((resolve) => release.push(() => resolve(obey(task)))),
+    );
+    const session = machine.openSession();
+    startQueue();
+    const { inode } = machine.write("/f", 10, { keepers: [worker], session });
+    await eventually("the persist", () => seen.length === 1);
+    assert.deepEqual(dispatcher.cancelledOf(worker), []);
+    machine.done({ kind: "truncate", inode, size: 5 });
+    assert.equal(dispatcher.cancelledOf(worker).length, 1);
+    release.shift()!();
+    await eventually("the next version", () => seen.length === 2);
+    release.shift()!();
+    await drained();
+    assert.equal(machine.at("/f").persistence, "persisted");
+  });
+
+  it("ends the moves of a run that was cancelled", async () => {
+    const { machine, dispatcher } = fixture;
+    union(machine);
+    const { seen, worker } = recorder(() => new Promise(() => undefined));
+    startQueue();
+    const inode = machine.at("/u").id;
+    const migration = migrationOf();
+    machine.done({ kind: "setDataPolicy", name: "p", inode, migration, everyMs: undefined });
+    const treeOp = machine.done({ kind: "runDataPolicy", name: "p", isTrial: false })
+      .id as TreeOpId;
+    machine.done({
+      ...{ kind: "stepTreeOp", treeOp, directory: inode, after: undefined, names: ["new", "old"] },
+      ...{ upTo: "old", scanned: 2, last: false, error: undefined },
+    });
+    await eventually("both to go", () => seen.length === 2);
+    machine.done({ kind: "cancelTreeOp", treeOp });
+    assert.equal(dispatcher.cancelledOf(worker).length, 2);
+  });
+
+  it("A7: ends one persist of a file that is written all the time, and lets the next one come to the store", async () => {
+    const { machine, dispatcher } = fixture;
+    const release: (() => void)[] = [];
+    const { seen, worker } = recorder((task) => {
+      const { taskId } = task;
+      const isFirst = release.length === 0 && seen.length === 1;
+      const ended = { kind: "failed", taskId, code: "Cancelled", message: "it was ended" } as const;
+      return new Promise((resolve) => release.push(() => resolve(isFirst ? ended : obey(task))));
+    });
+    const session = machine.openSession();
+    startQueue();
+    const { inode } = machine.write("/log", 10, { keepers: [worker], session });
+    let size = 10;
+    const writeOn = () => {
+      for (let i = 0; i < 9; i++) machine.done({ kind: "truncate", inode, size: ++size });
+      return dispatcher.cancelledOf(worker).length;
+    };
+    await eventually("the persist", () => seen.length === 1);
+    assert.equal(writeOn(), 1);
+    for (const turns of [2, 3]) {
+      release.shift()!();
+      await eventually("that of the latest version", () => seen.length === turns);
+      if (turns === 2) assert.equal(writeOn(), 0);
+    }
+    release.shift()!();
+    await drained();
+    assert.deepEqual([machine.at("/log").persistence, seen.length], ["persisted", 3]);
+  });
+
+  it("gets through many more operations than it looks ahead", async () => {
+    const { machine } = fixture;
+    machine.isChecked = false;
+    const { seen, worker } = recorder();
+    const session = machine.openSession();
+    for (let i = 0; i < 400; i++) {
+      machine.write(`/f${String(i)}`, 1, { keepers: [worker], session });
+    }
+    startQueue();
+    for (let i = 400; i < 600; i++) {
+      machine.write(`/f${String(i)}`, 1, { keepers: [worker], session });
+    }
+    await drained();
+    assert.equal(new Set(seen).size, 600);
+    assert.equal(seen.length, 600);
+  });
+});
+
+function withoutSlash(text: string): string {
+  return text.replace(" /", " ");
+}

@@ -1,0 +1,156 @@
+/** Bugs of recorded jobs: who waits for them, where they run, on what, and what may be deleted. */
+import type { Mutant } from "./mutant.ts";
+
+const recovery = ["test/master/lineage/recovery.test.ts"];
+const state = ["test/master/state/lineage.test.ts"];
+
+export const lineageMutants: readonly Mutant[] = [
+  {
+    name: "ends jobs with the term in which they were begun",
+    file: "src/worker/tasks/task-table.ts",
+    find: `      if (isJob(running)) this.#jobs.leave(running);
+      else running.abort`,
+    replace: "      if (!isJob(running)) running.abort",
+    suites: ["test/worker/tasks/task-table.test.ts"],
+  },
+  {
+    name: "begins a job anew that a leader of before had under way",
+    file: "src/master/lineage/job-attempts.ts",
+    find: "if (!(await this.#options.mayResume(worker))) {",
+    replace: "if (worker > 0) {",
+    suites: recovery,
+  },
+  {
+    name: "tells a reader that there is no worker instead of having him wait",
+    file: "src/master/lineage/recovery.ts",
+    find: 'if (!isRead && results.includes("noWorker")) {',
+    replace: 'if (results.includes("noWorker")) {',
+    suites: recovery,
+  },
+  {
+    name: "gives a reader up who waits longer than one call",
+    file: "src/client/read/layouts.ts",
+    find: 'if (isOver || !hasCode(error, "DeadlineExceeded")) throw error;',
+    replace: "if (isOver || error !== undefined) throw error;",
+    suites: ["test/client/read/lost-files.test.ts"],
+  },
+  {
+    name: "has jobs wait for the holder of their inputs for ever",
+    file: "src/master/lineage/job-scheduler.ts",
+    find: "const room = roomFor(each.wish, rooms, waitedMs < preferenceMs);",
+    replace: "const room = roomFor(each.wish, rooms, true);",
+    suites: ["test/master/lineage/job-scheduler.test.ts"],
+  },
+  {
+    name: "looks for what is missing once for each reader",
+    file: "src/master/lineage/recovery.ts",
+    find: "(lineage) => this.#flights.has(lineage)",
+    replace: "() => false",
+    suites: recovery,
+  },
+  {
+    name: "runs a job on an input that was written anew",
+    file: "src/master/lineage/recovery.ts",
+    find: "return isOfNow && isAsRecorded(file, input)",
+    replace: "return isOfNow",
+    suites: recovery,
+  },
+  {
+    name: "forgets which version a deleted lineage had made",
+    file: "src/master/state/lineage-commands.ts",
+    find: "patchInode(context, inode, { ...withoutLineage(file), madeVersion });",
+    replace: "patchInode(context, inode, { lineageId: undefined });",
+    suites: recovery,
+  },
+  {
+    name: "deletes a lineage that something depends on",
+    file: "src/master/state/lineage-commands.ts",
+    find: "needDispensable(context, command.lineage, of);",
+    replace: "",
+    suites: state,
+  },
+  {
+    name: "lets jobs run ahead of the store until a recovery takes too long",
+    file: "src/lineage/checkpoint.ts",
+    find: "return durationMs === undefined ? mostMs / 2 : mostMs;",
+    replace: "return durationMs === undefined ? mostMs : mostMs;",
+    suites: ["test/lineage/checkpoint.test.ts"],
+  },
+  {
+    name: "replaces an input in its store before what was made of it is stored",
+    file: "src/master/lineage/checkpoints.ts",
+    find: "if (file?.former === undefined) return false;",
+    replace: "if (file !== undefined) return false;",
+    suites: ["test/master/lineage/checkpoints.test.ts"],
+  },
+  {
+    name: "takes the inode of a deleted file away from the jobs that read it",
+    file: "src/master/state/namespace/reap-commands.ts",
+    find: "if (of.readers === undefined) deleteInode(context, of.id);",
+    replace: "if (of.id > 0) deleteInode(context, of.id);",
+    suites: recovery,
+  },
+  {
+    name: "puts other bytes in the place of lost ones that no run could make again",
+    file: "src/master/lineage/recovery-survey.ts",
+    find: "if (record.committed && record.job.deterministic === false) {",
+    replace: "if (!record.committed && record.job.deterministic === false) {",
+    suites: recovery,
+  },
+  {
+    name: "has what runs as root obey the variables of a job",
+    file: "src/lineage/confinement.ts",
+    find: "environment: { ...variables, PATH: systemPath,",
+    replace: "environment: { ...variables, ...environment, PATH: systemPath,",
+    suites: ["test/lineage/confinement.test.ts"],
+  },
+  {
+    name: "takes what a cancelled job has left for its outputs",
+    file: "src/lineage/attempt-steps.ts",
+    find: "if (outcome.exitCode !== 0 || attempt.signal.aborted) {",
+    replace: "if (outcome.exitCode !== 0) {",
+    suites: ["test/lineage/local-runner.test.ts"],
+  },
+  {
+    name: "leaves what was made before in the store when it is made anew",
+    file: "src/master/state/lineage-commands.ts",
+    find: "if (isOutdated)",
+    replace: "if (context.index < 0 && isOutdated)",
+    suites: state,
+  },
+  {
+    name: "leaves a file lost that nobody but its store waits for",
+    file: "src/master/writeback/queue.ts",
+    find: "if (pending.isLost) void this.#remake(pending);",
+    replace: "",
+    suites: ["test/master/writeback/queue.test.ts"],
+  },
+  {
+    name: "changes a part of a lost output, so that nobody can make the rest again",
+    file: "src/client/write/inode-writer.ts",
+    find: "if (isDerived && !this.#isEmptied) await",
+    replace: "if (!isDerived && this.#isEmptied) await",
+    suites: ["test/client/write/inode-writer.test.ts"],
+  },
+  {
+    name: "makes an output while somebody writes it",
+    file: "src/master/state/lineage-commands.ts",
+    find: "if (!of.committed) needUnwritten",
+    replace: "if (context.index < 0 && !of.committed) needUnwritten",
+    suites: state,
+  },
+  {
+    name: "takes what others put into a store for what a job made",
+    file: "src/master/state/mounts/load-commands.ts",
+    find: "...withoutLineage(of),",
+    replace: "",
+    suites: state,
+  },
+  {
+    name: "lets a job go on that was invalidated",
+    file: "src/master/lineage/job-attempts.ts",
+    find: "attempt.cancel.abort(endedByOthers(lineage));",
+    replace: "",
+    suites: recovery,
+  },
+];

@@ -1,0 +1,56 @@
+/**
+ * Small files that grow while many open and read them: `DIRECTORY SECONDS SEED`. Whatever a reader gets is the beginning of one known
+ * text. It is what `lanes` does too, close together: opens, reads of the last page and appends to it meet far more often.
+ */
+import assert from "node:assert/strict";
+import { appendFile, readFile, rename, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { bytesOf } from "../../jepsen-like/bytes/content.ts";
+import { type Random, seededRandom } from "../../src/lib/clock.ts";
+import { differenceOf } from "./difference.ts";
+
+const [writerCount, readerCount] = [3, 12];
+const mostBytes = { first: 100_000, appended: 20_000 };
+const mostAppends = 6;
+
+const [directory, seconds, seed] = process.argv.slice(2) as [string, string, string];
+const untilMs = performance.now() + Number(seconds) * 1000;
+const length = mostBytes.first + mostAppends * mostBytes.appended;
+const text = bytesOf([{ noise: 1, from: 0, length }]);
+const total = { appends: 0, reads: 0 };
+
+const pathOf = (writer: number) => join(directory, `log-${writer}`);
+
+async function write(path: string, random: Random): Promise<void> {
+  let size = random.below(mostBytes.first);
+  await writeFile(`${path}.new`, text.subarray(0, size));
+  await rename(`${path}.new`, path);
+  for (let i = random.below(mostAppends); i > 0; i--) {
+    const end = size + random.below(mostBytes.appended);
+    await appendFile(path, text.subarray(size, end));
+    size = end;
+    total.appends++;
+  }
+}
+
+async function read(path: string): Promise<void> {
+  const bytes = await readFile(path).catch((error: unknown) => {
+    const { code, syscall } = error as NodeJS.ErrnoException;
+    // Before its first version; through libfuse 2 also between two.
+    if (code !== "ENOENT" || syscall !== "open") throw error;
+  });
+  if (bytes === undefined) return;
+  assert.equal(differenceOf(bytes, text.subarray(0, bytes.length)), undefined);
+  total.reads++;
+}
+
+async function lane(place: number): Promise<void> {
+  const random = seededRandom(Number(seed) * (writerCount + readerCount) + place);
+  while (performance.now() < untilMs) {
+    if (place < writerCount) await write(pathOf(place), random);
+    else await read(pathOf(random.below(writerCount)));
+  }
+}
+
+await Promise.all(Array.from({ length: writerCount + readerCount }, (_, place) => lane(place)));
+process.stdout.write(`${total.appends} appends, ${total.reads} files read\n`);

@@ -1,0 +1,102 @@
+/** Runs real programs on mounts of a cluster and prints a line for each; exit status 1 when one did not do as on a local disk. */
+import { once } from "node:events";
+import { mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { readCommandLine, refuse } from "../../scripts/command-line.ts";
+import { mountedAt, unmount } from "../../src/fuse/mount-point.ts";
+import { LocalCluster } from "../support/local-cluster.ts";
+import { mountBy, Trial } from "./mounts.ts";
+import type { Transport } from "./program.ts";
+import { programs } from "./programs.ts";
+
+const transports: readonly Transport[] = ["kernel", "native"];
+const names = Object.keys(programs);
+const usage = `Usage: npm run programs -- [options]
+  --only LIST          some of these, one after the other (default: all):
+${names.map((name) => `                       ${name.padEnd(9)} ${programs[name]!.does}\n`).join("")}\
+  --transport LIST     of the mount: some of ${transports.join(",")} (default: both)
+  --short              as little of each as npm test does
+  --time SECONDS       how long appends, lanes and calls go on (default: 60)
+  --seed N             of what they do (default: one by chance)
+  --out DIR            where state and logs stay (default: a new one, removed after a good run)
+`;
+
+const { values } = readCommandLine("run programs", usage, {
+  options: {
+    only: { type: "string", default: names.join(",") },
+    transport: { type: "string", default: transports.join(",") },
+    short: { type: "boolean", default: false },
+    time: { type: "string", default: "60" },
+    seed: { type: "string" },
+    out: { type: "string" },
+  },
+});
+const chosen = values.only.split(",");
+const strange = chosen.find((name) => !Object.hasOwn(programs, name));
+if (strange !== undefined) {
+  refuse(`Cannot run program "${strange}": wanted some of ${names.join(", ")}`, usage);
+}
+const ways = values.transport.split(",").map((word) => {
+  const transport = transports.find((each) => each === word);
+  return transport ?? refuse(`Cannot mount by "${word}": wanted ${transports.join(", ")}`, usage);
+});
+const seconds = Number(values.time);
+if (!(seconds >= 1 && seconds <= 86_400)) {
+  refuse(`Cannot run for "${values.time}" seconds: wanted 1 to 86400`, usage);
+}
+const seed = Number(values.seed ?? Math.floor(Math.random() * 1e6));
+if (!Number.isSafeInteger(seed)) {
+  refuse(`Cannot use the seed "${values.seed ?? ""}": wanted a whole number`, usage);
+}
+
+const interruption = new AbortController();
+for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => interruption.abort());
+const interrupted = once(interruption.signal, "abort").then(() => {
+  throw new Error("it was interrupted");
+});
+// It may come while no program runs.
+interrupted.catch(() => undefined);
+
+const out = values.out ?? (await mkdtemp(join(tmpdir(), "weir-programs-")));
+const cluster = await LocalCluster.start({ directory: out });
+const trial = new Trial(out, { seconds, seed, isShort: values.short });
+const say = (text: string) => process.stdout.write(`${text}\n`);
+try {
+  for (const transport of ways) {
+    if (interruption.signal.aborted) break;
+    const mount = mountBy(transport, cluster);
+    mount.start();
+    try {
+      await mount.ready();
+      for (const name of chosen) {
+        if (interruption.signal.aborted) break;
+        const program = programs[name]!;
+        try {
+          const running = trial.run(name, program, { transport, process: mount });
+          const { mounted, onDisk } = await Promise.race([running, interrupted]);
+          const beside = onDisk && `; ${onDisk.seconds.toFixed(1)} s on the disk`;
+          const what = program.isCompared ? program.does : mounted.text;
+          say(`✓ ${transport} ${name}: ${what}; ${mounted.seconds.toFixed(1)} s${beside ?? ""}`);
+        } catch (error) {
+          process.exitCode = 1;
+          say(`✗ ${transport} ${name}: ${(error as Error).message}`);
+          say(
+            `  again: npm run programs -- --transport ${transport} --only ${name} --seed ${seed}`,
+          );
+        }
+      }
+    } finally {
+      await mount.stop();
+      const at = join(out, transport);
+      if ((await mountedAt(at)) !== undefined) await unmount(at, { lazy: true });
+    }
+  }
+} finally {
+  await cluster.close();
+}
+if (interruption.signal.aborted) process.exitCode = 1;
+if (process.exitCode === 1) say(`  state and logs: ${out}`);
+else if (values.out === undefined) await rm(out, { recursive: true, force: true });
+// What was left running would go on by itself: it might start its mount again.
+if (interruption.signal.aborted) process.exit();

@@ -1,0 +1,80 @@
+/** The mounts of a cluster on which programs are tried, and how one of them tries a program. */
+import assert from "node:assert/strict";
+import { mkdir, rm } from "node:fs/promises";
+import { join } from "node:path";
+import type { ControlledProcess, LocalCluster } from "../support/local-cluster.ts";
+import type { Place, Program, Transport } from "./program.ts";
+
+/** What serves a cluster at a directory of the same name; to be started. */
+export function mountBy(transport: Transport, cluster: LocalCluster): ControlledProcess {
+  const args = ["--mount", join(cluster.directory, transport)];
+  return cluster.process(transport, "fuse", args, { WEIR_FUSE_TRANSPORT: transport });
+}
+
+/** How programs are run, wherever. */
+export type Effort = Pick<Place, "seconds" | "seed" | "isShort">;
+
+export interface Outcome {
+  readonly text: string;
+  readonly seconds: number;
+}
+
+/** Runs programs on a mount, and in a directory on the disk beside it, whose outcome is remembered. */
+export class Trial {
+  readonly #directory: string;
+  readonly #effort: Effort;
+  readonly #onDisk = new Map<string, Promise<Outcome>>();
+
+  /** `directory`: that of the cluster. */
+  constructor(directory: string, effort: Effort) {
+    this.#directory = directory;
+    this.#effort = effort;
+  }
+
+  /**
+   * What came of a program on a mount, and what on the disk, if it was compared.
+   * @throws Error when it failed, or came to something else than on the disk
+   */
+  async run(
+    name: string,
+    program: Program,
+    mount: { readonly transport: Transport; readonly process: ControlledProcess },
+  ): Promise<{ readonly mounted: Outcome; readonly onDisk: Outcome | undefined }> {
+    const { transport, process } = mount;
+    let onDisk: Outcome | undefined;
+    if (program.isCompared) {
+      let running = this.#onDisk.get(name);
+      if (running === undefined) {
+        const restart = () => Promise.resolve();
+        running = this.#at("disk", name, program, { transport: "none", restart });
+        this.#onDisk.set(name, running);
+      }
+      onDisk = await running;
+    }
+    const restart = async () => {
+      await process.kill();
+      process.start();
+      await process.ready();
+    };
+    const mounted = await this.#at(transport, name, program, { transport, restart });
+    if (onDisk !== undefined) assert.equal(mounted.text, onDisk.text);
+    return { mounted, onDisk };
+  }
+
+  async #at(
+    where: string,
+    name: string,
+    program: Program,
+    how: Pick<Place, "transport" | "restart">,
+  ): Promise<Outcome> {
+    // All mounts show the same tree.
+    const directory = join(this.#directory, where, `${name}-${where}`);
+    const beside = join(this.#directory, "beside", `${name}-${where}`);
+    for (const each of [directory, beside]) await mkdir(each, { recursive: true });
+    const startedMs = performance.now();
+    const text = await program.run({ directory, beside, ...how, ...this.#effort });
+    const seconds = (performance.now() - startedMs) / 1000;
+    for (const each of [directory, beside]) await rm(each, { recursive: true });
+    return { text, seconds };
+  }
+}

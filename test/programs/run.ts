@@ -1,0 +1,38 @@
+/**
+ * Commands that work in a place. They are always others than this process: the tests are not to wait in a call of the system on a
+ * mount that they serve.
+ */
+import { execFile } from "node:child_process";
+import { join } from "node:path";
+import { promisify } from "node:util";
+
+const execute = promisify(execFile);
+
+/** Answers what a command printed; `signal` ends it. @throws Error with all that when it fails */
+export async function run(
+  command: readonly string[],
+  cwd: string,
+  environment: Readonly<Record<string, string>> = {},
+  signal?: AbortSignal,
+): Promise<string> {
+  const [program, ...args] = command;
+  const env = { ...process.env, ...environment };
+  try {
+    return (await execute(program!, args, { cwd, env, signal, maxBuffer: 1 << 26 })).stdout;
+  } catch (cause) {
+    const { stdout, stderr } = cause as { readonly stdout: string; readonly stderr: string };
+    throw new Error(`${command.join(" ")} failed:\n${stdout}${stderr}`, { cause });
+  }
+}
+
+/** A program of ours beside this file. */
+export function runNode(
+  program: string,
+  words: readonly (string | number)[],
+  environment: Readonly<Record<string, string>> = {},
+  signal?: AbortSignal,
+): Promise<string> {
+  const path = join(import.meta.dirname, program);
+  const command = [process.execPath, "--import", "tsx", path, ...words.map(String)];
+  return run(command, join(import.meta.dirname, "../.."), environment, signal);
+}

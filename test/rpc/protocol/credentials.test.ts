@@ -1,0 +1,90 @@
+import assert from "node:assert/strict";
+import { createSecretKey } from "node:crypto";
+import { type MountId, rootInodeId, type SessionId } from "../../../src/lib/ids.ts";
+import { decode, encode } from "../../../src/lib/codec/schema.ts";
+import { type Command, entryPayload } from "../../../src/rpc/protocol/commands.ts";
+import {
+  openedOptions,
+  payloadWithoutCredentials,
+  withoutCredentials,
+  withSealedCredentials,
+} from "../../../src/rpc/protocol/credentials.ts";
+
+const options = { endpoint: "http://x", accessKey: "hush-key", secretKey: "hush-secret" };
+const shown = { endpoint: "http://x", accessKey: "hidden", secretKey: "hidden" };
+
+function payloadOf(...commands: Command[]): Buffer {
+  const request = { session: 1 as SessionId, sequence: 1, acknowledgedBelow: 0, atomic: false };
+  const wallTime = { sec: 1, nsec: 0 };
+  return encode(entryPayload, {
+    ...{ clusterTimeMs: 5, wallTime },
+    requests: [{ ...request, commands }],
+  });
+}
+
+describe("credentials of stores", () => {
+  it("are not among the options that may be shown, and what is unknown counts as one", () => {
+    const more = { ...options, pathStyle: "true", sessionToken: "hush", futureKey: "hush" };
+    assert.deepEqual(withoutCredentials(more), { endpoint: "http://x", pathStyle: "true" });
+  });
+
+  it("are hidden in every command that has any, of which all else stays", () => {
+    const layer = { name: "hot", uri: "s3://b", readOnly: false };
+    const mount = { kind: "mount" as const, parent: rootInodeId, name: "m", readOnly: false };
+    const update = {
+      ...{ kind: "updateMount" as const, mount: 2 as MountId, unset: ["secretKey"] },
+      ...{ readOnly: undefined, shared: true, overlap: undefined },
+    };
+    const change = { name: "hot", uri: undefined, readOnly: undefined, unset: [] };
+    const found = {
+      ...{ kind: "bootstrap" as const, clusterId: "c", clusterName: "w", blockSizeBytes: 1 },
+      ...{ rootUri: "s3://b", uid: 0, gid: 0 },
+    };
+    const payload = payloadOf(
+      { ...mount, uri: "s3://b", options },
+      { ...mount, uri: "", options: {}, layers: [{ ...layer, options }], writeLayer: "hot" },
+      { ...update, set: options, layers: [{ ...change, set: options }] },
+      { ...found, rootOptions: options },
+    );
+    const hidden = payloadWithoutCredentials(payload);
+    assert(!Buffer.from(hidden).toString("latin1").includes("hush"));
+    const wanted = payloadOf(
+      { ...mount, uri: "s3://b", options: shown },
+      { ...mount, uri: "", options: {}, layers: [{ ...layer, options: shown }], writeLayer: "hot" },
+      { ...update, set: shown, layers: [{ ...change, set: shown }] },
+      { ...found, rootOptions: shown },
+    );
+    assert.deepEqual(decode(entryPayload, hidden, "it"), decode(entryPayload, wanted, "it"));
+  });
+
+  it("are sealed in every command, and opened by who has the same secret alone", () => {
+    const [secret, other] = [1, 2].map((byte) => createSecretKey(Buffer.alloc(32, byte)));
+    const update: Command = {
+      ...{ kind: "updateMount", mount: 2 as MountId, set: options, unset: [] },
+      ...{ readOnly: undefined, shared: undefined, overlap: undefined, layers: undefined },
+    };
+    const sealed = withSealedCredentials(update, secret!);
+    assert(!JSON.stringify(sealed).includes("hush"));
+    assert.notDeepEqual(withSealedCredentials(update, secret!), sealed, "a nonce came again");
+    const store = { uri: "s3://b", options: sealed.set };
+    assert.deepEqual(openedOptions(store, secret), options);
+    for (const wrong of [other, undefined]) {
+      assert.throws(
+        () => openedOptions(store, wrong),
+        /s3:\/\/b: "accessKey" and "secretKey" .* PATH --option accessKey=\S+ --option secretKey=/,
+      );
+    }
+    const exchanged = { ...sealed.set, accessKey: sealed.set["secretKey"]! };
+    assert.throws(() => openedOptions({ ...store, options: exchanged }, secret), /"accessKey"/);
+  });
+
+  it("are read in the clear where they were given before there was a secret", () => {
+    const secret = createSecretKey(Buffer.alloc(32, 1));
+    assert.deepEqual(openedOptions({ uri: "s3://b", options }, secret), options);
+  });
+
+  it("leave an entry without any as it is, to the byte", () => {
+    const payload = payloadOf({ kind: "touchSessions", sessions: [] });
+    assert.equal(payloadWithoutCredentials(payload), payload);
+  });
+});

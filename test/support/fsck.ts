@@ -1,0 +1,98 @@
+/** The checker of a master's state, for the end of tests with faults. */
+import { systemClock } from "../../src/lib/clock.ts";
+import { hasCode, type WeirError } from "../../src/lib/errors.ts";
+import { silentLogger } from "../../src/lib/logger.ts";
+import { checkOffline } from "../../src/master/fsck/offline.ts";
+import type { RpcClient } from "../../src/rpc/transport/client.ts";
+import type { Finding } from "../../src/rpc/protocol/fsck-items.ts";
+import { masterApi } from "../../src/rpc/protocol/master-api.ts";
+import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+
+/** Faults may well lose bytes, and leave copies for a while: that is no damage. */
+const byFaults: readonly Finding["check"][] = ["lost", "orphan"];
+const mostFindings = 1000;
+
+/** What does not fit together in the state of a master. */
+export async function damageIn(master: RpcClient, tolerated = byFaults): Promise<Finding[]> {
+  const { signal } = new AbortController();
+  const request = { rowsPerSecond: 0, limit: mostFindings };
+  for await (const item of master.stream(masterApi.fsck, request, { signal })) {
+    if (item.kind !== "end") continue;
+    return without(tolerated, item.findings);
+  }
+  throw new Error("the check of a master ended before its end");
+}
+
+const answerMs = 2000;
+/** Benches make more, and are not to wait for a check. */
+const mostInodes = 200_000;
+
+/** A master of a cluster that is about to end. */
+export interface EndingMaster {
+  readonly host: string;
+  readonly port: number;
+  readonly dataDir: string;
+  readonly process: { readonly running: boolean; kill(): Promise<unknown> };
+}
+
+/**
+ * Kills the masters of a cluster, whatever a test did to it, and returns the damage in its state: as the first master has it that
+ * answers to the end, else as the first has left it whose disk can be read. Where there is none, a line on stderr says so.
+ */
+export async function damageAtTheEnd(masters: readonly EndingMaster[]): Promise<Finding[]> {
+  const killAll = () => Promise.all(masters.map(({ process }) => process.kill()));
+  const running = masters.filter(({ process }) => process.running);
+  const told = await damageOfRunning(running).finally(killAll);
+  return told ?? (await damageOnDisk(masters)) ?? unchecked("no master has a state");
+}
+
+async function damageOfRunning(running: readonly EndingMaster[]): Promise<Finding[] | undefined> {
+  if (running.length === 0) return undefined;
+  const masters = running.map(({ host, port }) => ({ host, port }));
+  const connection = new MasterConnection({ masters, logger: silentLogger, clock: systemClock });
+  try {
+    for (const master of connection.each) {
+      const answer = await master
+        .call(masterApi.status, { exact: false }, { deadlineMs: answerMs })
+        .catch(() => undefined);
+      if (answer === undefined || answer.appliedIndex === 0) continue;
+      if (answer.inodes > mostInodes) return unchecked(`it has ${answer.inodes} inodes`);
+      const damage = await damageIn(master).catch(unlessItEnds);
+      if (damage !== undefined) return damage;
+    }
+    return undefined;
+  } finally {
+    connection.close();
+  }
+}
+
+/** A test may have wiped masters, or ruined the files of some on purpose. @throws WeirError `Corrupt` where none is left to read */
+async function damageOnDisk(masters: readonly EndingMaster[]): Promise<Finding[] | undefined> {
+  let ruin: WeirError | undefined;
+  for (const { dataDir } of masters) {
+    try {
+      const end = await checkOffline(dataDir, { limit: mostFindings, told: () => undefined });
+      if (end.index > 0) return without(byFaults, end.findings);
+    } catch (thrown) {
+      if (hasCode(thrown, "Corrupt")) ruin = thrown;
+      else if (!hasCode(thrown, "NotFound")) throw thrown;
+    }
+  }
+  if (ruin !== undefined) throw ruin;
+  return undefined;
+}
+
+function without(tolerated: readonly Finding["check"][], findings: readonly Finding[]): Finding[] {
+  return findings.filter(({ check }) => !tolerated.includes(check));
+}
+
+function unchecked(why: string): Finding[] {
+  process.stderr.write(`The state of a cluster was not checked at its end: ${why}\n`);
+  return [];
+}
+
+/** A test may have told a master to end, and not waited. */
+function unlessItEnds(thrown: unknown): undefined {
+  if (hasCode(thrown, "Unavailable", "Cancelled")) return undefined;
+  throw thrown;
+}

@@ -1,0 +1,360 @@
+/**
+ * A whole cluster of real processes on loopback, for tests, the fault harness and benches: nats-server, masters,
+ * workers, and a mount where asked. Ports are free ones, state lies under one directory.
+ *
+ * Invariant: every process is ended through the handle with which it was started; `close` leaves none, and no mount.
+ */
+import assert from "node:assert/strict";
+import { type ChildProcess, spawn } from "node:child_process";
+import { once } from "node:events";
+import { closeSync, existsSync, fstatSync, openSync, readdirSync, readFileSync } from "node:fs";
+import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { fileURLToPath } from "node:url";
+import { stringify } from "yaml";
+import { type Config, loadConfig } from "../../src/lib/config/config.ts";
+import {
+  identify,
+  type ProcessIdentity,
+  signalProcess,
+} from "../../src/lib/os/process-identity.ts";
+import { eventually } from "./eventually.ts";
+import { freePorts } from "./free-ports.ts";
+import { damageAtTheEnd } from "./fsck.ts";
+import { writeSecret } from "./secrets.ts";
+
+const repository = fileURLToPath(new URL("../..", import.meta.url));
+const loopback: Host = { address: "127.0.0.1", command: [] };
+
+/** Where a process runs, if not on loopback like all others. */
+export interface Host {
+  readonly address: string;
+  /** What its command line begins with. */
+  readonly command: readonly string[];
+}
+
+export interface LocalClusterOptions {
+  readonly directory: string;
+  readonly masters?: 1 | 3 | 5;
+  readonly workers?: number;
+  /** Values laid over the generated configuration of all processes, by section. */
+  readonly overrides?: { readonly [Section in "master" | "worker" | "client" | "fuse"]?: object };
+  /** Where its processes listen: two for each master, the first for requests, then that of nats-server. By default free ones. */
+  readonly ports?: readonly number[] | undefined;
+  /** Of the process of that name: `nats`, `master-1`, `worker-1` and so on. Undefined: loopback. */
+  readonly hostOf?: (name: string) => Host | undefined;
+  /** Further variables of the process of that name. */
+  readonly environmentOf?: (name: string, config: Config) => Readonly<Record<string, string>>;
+  /** Of the tiers of each worker. */
+  readonly quotaBytes?: { readonly MEM: number; readonly SSD: number } | undefined;
+  /** Further processes, which are started with the others: they wait for the masters by themselves. */
+  readonly beside?: (cluster: LocalCluster) => readonly ControlledProcess[];
+  /** Milliseconds to wait for a process to say READY. */
+  readonly startTimeoutMs?: number;
+}
+
+export class LocalCluster {
+  readonly directory: string;
+  readonly configPath: string;
+  readonly config: Config;
+  readonly nats: ControlledProcess;
+  readonly masters: readonly ControlledProcess[];
+  readonly workers: readonly ControlledProcess[];
+  readonly #hostOf: (name: string) => Host;
+  readonly #environmentOf: LocalClusterOptions["environmentOf"];
+
+  private constructor(
+    options: LocalClusterOptions,
+    configPath: string,
+    config: Config,
+    natsPort: number,
+  ) {
+    this.directory = options.directory;
+    this.configPath = configPath;
+    this.config = config;
+    this.#hostOf = hostsOf(options);
+    this.#environmentOf = options.environmentOf;
+    const natsHost = this.#hostOf("nats");
+    this.nats = new ControlledProcess({
+      name: "nats",
+      ...on(natsHost, [natsServer(), "-a", natsHost.address, "-p", String(natsPort)]),
+      logPath: join(options.directory, "nats.log"),
+      // As `weir start` runs it.
+      environment: { GOGC: "400" },
+    });
+    this.masters = config.masters.map(({ name }) =>
+      this.process(name, "master", ["--name", name], {
+        WEIR_MASTER_DATA_DIR: join(options.directory, name),
+      }),
+    );
+    const { MEM, SSD } = options.quotaBytes ?? { MEM: 2 ** 29, SSD: 2 ** 32 };
+    this.workers = Array.from({ length: options.workers ?? 2 }, (_, i) => {
+      const name = `worker-${i + 1}`;
+      const tiers = [
+        { medium: "MEM", directories: [join(options.directory, name, "mem")], quotaBytes: MEM },
+        { medium: "SSD", directories: [join(options.directory, name, "ssd")], quotaBytes: SSD },
+      ];
+      return this.process(name, "worker", [], {
+        WEIR_WORKER_TIERS: JSON.stringify(tiers),
+        WEIR_WORKER_SCRATCH_DIR: join(options.directory, name, "scratch"),
+        WEIR_WORKER_HOST: this.#hostOf(name).address,
+      });
+    });
+  }
+
+  /** Starts nats-server, all masters and all workers, and waits until each says READY. */
+  static async start(options: LocalClusterOptions): Promise<LocalCluster> {
+    const masterCount = options.masters ?? 3;
+    const ports = options.ports ?? (await freePorts(2 * masterCount + 1));
+    const natsPort = ports[2 * masterCount]!;
+    await mkdir(join(options.directory, "root"), { recursive: true });
+    const { master, worker, client, fuse } = options.overrides ?? {};
+    const hostOf = hostsOf(options);
+    const secretFile = join(options.directory, "secret");
+    await writeSecret(secretFile);
+    const text = stringify({
+      masters: Array.from({ length: masterCount }, (_, i) => ({
+        name: `master-${i + 1}`,
+        host: hostOf(`master-${i + 1}`).address,
+        rpcPort: ports[2 * i],
+        raftPort: ports[2 * i + 1],
+      })),
+      nats: { urls: [`nats://${hostOf("nats").address}:${natsPort}`] },
+      master: { rootUri: `file://${join(options.directory, "root")}`, ...master },
+      worker: { ...worker },
+      client: { ...client },
+      security: { secretFile },
+      fuse: { mountPoint: join(options.directory, "mnt"), ...fuse },
+    });
+    const configPath = join(options.directory, "weir.yaml");
+    await writeFile(configPath, text);
+    const config = loadConfig({ file: { path: configPath, text } });
+    const cluster = new LocalCluster(options, configPath, config, natsPort);
+    const beside = options.beside?.(cluster) ?? [];
+    try {
+      cluster.nats.start();
+      await Promise.all(
+        [...cluster.masters, ...cluster.workers, ...beside].map(async (each) => {
+          each.start();
+          await each.ready(options.startTimeoutMs);
+        }),
+      );
+    } catch (error) {
+      await Promise.all(beside.map((each) => each.kill()));
+      await cluster.close();
+      throw error;
+    }
+    return cluster;
+  }
+
+  /** A further process of ours (`src/<part>/main.ts`) on this cluster's configuration; not started yet. */
+  process(
+    name: string,
+    part: string,
+    args: readonly string[],
+    environment: Readonly<Record<string, string>> = {},
+  ): ControlledProcess {
+    const program = programOf(part);
+    return new ControlledProcess({
+      name,
+      ...on(this.#hostOf(name), [
+        ...[process.execPath, ...program, "--config", this.configPath],
+        ...args,
+      ]),
+      isSupervisor: part === "fuse",
+      logPath: join(this.directory, `${name}.log`),
+      environment: { ...environment, ...this.#environmentOf?.(name, this.config) },
+    });
+  }
+
+  /** Kills all workers at once, and starts new ones that have nothing of theirs. */
+  async replaceWorkers(): Promise<void> {
+    await Promise.all(this.workers.map((each) => each.kill()));
+    for (const each of this.workers) {
+      await rm(join(this.directory, each.name), { recursive: true });
+      each.start();
+    }
+    await Promise.all(this.workers.map((each) => each.ready()));
+  }
+
+  /** Kills everything, and looks whether the state was whole before; the directory is the caller's. */
+  async close(): Promise<void> {
+    const masters = this.config.masters.map(({ name, host, rpcPort: port }, place) => ({
+      ...{ host, port, dataDir: join(this.directory, name), process: this.masters[place]! },
+    }));
+    assert.deepEqual(await damageAtTheEnd(masters).finally(() => this.kill()), []);
+  }
+
+  /** The same without a look. */
+  async kill(): Promise<void> {
+    await Promise.all([...this.workers, ...this.masters, this.nats].map((each) => each.kill()));
+  }
+}
+
+function hostsOf({ hostOf }: LocalClusterOptions): (name: string) => Host {
+  return (name) => hostOf?.(name) ?? loopback;
+}
+
+/** The command line of a process there. */
+function on(host: Host, words: readonly string[]): { command: string; args: readonly string[] } {
+  const [command, ...args] = [...host.command, ...words];
+  return { command: command!, args };
+}
+
+/** Built code where `WEIR_TEST_DIST` says that it is fresh (starts faster), else the sources. */
+export function programOf(part: string): readonly string[] {
+  if (process.env["WEIR_TEST_DIST"] === "1") {
+    return [join(repository, "dist/programs", part, "main.js")];
+  }
+  return ["--import", "tsx", join(repository, "src", part, "main.ts")];
+}
+
+function natsServer(): string {
+  return existsSync("/usr/sbin/nats-server") ? "/usr/sbin/nats-server" : "nats-server";
+}
+
+interface ProcessOptions {
+  /** Its child does the work, and is paused and killed with it. */
+  readonly isSupervisor?: boolean;
+  readonly name: string;
+  readonly command: string;
+  readonly args: readonly string[];
+  readonly logPath: string;
+  readonly environment: Readonly<Record<string, string>>;
+}
+
+/** A process that can be killed, paused and started again. Its output goes to its log file. */
+export class ControlledProcess {
+  readonly name: string;
+  readonly #options: ProcessOptions;
+  #child: ChildProcess | undefined;
+  /** Where the log of the present process begins. */
+  #logFrom = 0;
+
+  constructor(options: ProcessOptions) {
+    this.name = options.name;
+    this.#options = options;
+  }
+
+  get pid(): number | undefined {
+    return this.running ? this.#child!.pid : undefined;
+  }
+
+  /** The serving process of a mount; during a restart also its successor. */
+  get servers(): ProcessIdentity[] {
+    const { pid } = this;
+    if (pid === undefined || this.#options.isSupervisor !== true) return [];
+    const children = readFileSync(`/proc/${pid}/task/${pid}/children`, "latin1");
+    return children.split(" ").flatMap((child) => identify(Number(child)) ?? []);
+  }
+
+  get running(): boolean {
+    const child = this.#child;
+    return child?.pid !== undefined && child.exitCode === null && child.signalCode === null;
+  }
+
+  /** @throws Error when it runs already */
+  start(): void {
+    if (this.running) throw new Error(`Cannot start ${this.name}: it runs already`);
+    const { command, args, logPath, environment } = this.#options;
+    // What it said before it was killed stays.
+    const log = openSync(logPath, "a");
+    this.#logFrom = fstatSync(log).size;
+    this.#child = spawn(command, args, {
+      cwd: repository,
+      stdio: ["ignore", log, log],
+      env: { ...process.env, ...environment },
+    });
+    closeSync(log);
+    this.#child.on("error", () => undefined);
+  }
+
+  /** What it has said since its last start. */
+  async log(): Promise<string> {
+    return (await readFile(this.#options.logPath)).toString("utf8", this.#logFrom);
+  }
+
+  /** Waits for the READY line; what came with it. */
+  async ready(timeoutMs = 30_000): Promise<Record<string, unknown>> {
+    return await eventually(
+      `${this.name} to be ready (see ${this.#options.logPath})`,
+      async () => {
+        const log = await this.log();
+        const line = /^READY (.*)$/m.exec(log);
+        if (line !== null) return JSON.parse(line[1]!) as Record<string, unknown>;
+        if (!this.running) throw new Error(`${this.name} ended:\n${log.slice(-2000)}`);
+        return undefined;
+      },
+      timeoutMs,
+    );
+  }
+
+  /** Sends a signal and does not wait for what comes of it. */
+  signal(signal: NodeJS.Signals): void {
+    this.#child?.kill(signal);
+  }
+
+  /** Resolves with the exit status when the process has ended, whoever ended it. */
+  async gone(): Promise<number | null> {
+    if (this.#child !== undefined && this.running) await once(this.#child, "exit");
+    return this.#child?.exitCode ?? null;
+  }
+
+  pause(): void {
+    this.#child?.kill("SIGSTOP");
+    for (const server of this.servers) signalProcess(server, "SIGSTOP");
+  }
+
+  resume(): void {
+    this.#child?.kill("SIGCONT");
+    for (const server of this.servers) signalProcess(server, "SIGCONT");
+  }
+
+  /** kill -9, also of a paused process; resolves when it is gone. */
+  async kill(): Promise<void> {
+    const { servers } = this;
+    const ending = this.#end("SIGKILL");
+    for (const server of servers) signalProcess(server, "SIGKILL");
+    await ending;
+    await eventually(`the children of ${this.name} to exit`, () =>
+      servers.some(hasThreads) ? undefined : true,
+    );
+  }
+
+  /** SIGTERM; resolves with the exit status when it has ended by itself. */
+  async stop(): Promise<number | null> {
+    await this.#end("SIGTERM");
+    return this.#child?.exitCode ?? null;
+  }
+
+  async #end(signal: NodeJS.Signals): Promise<void> {
+    const child = this.#child;
+    if (child === undefined || !this.running) return;
+    const exited = once(child, "exit");
+    child.kill(signal);
+    await exited;
+  }
+}
+
+/** A killed process is a zombie before its last thread has closed its files. */
+function hasThreads({ pid }: ProcessIdentity): boolean {
+  try {
+    return readdirSync(`/proc/${pid}/task`).length > 1 || identify(pid) !== undefined;
+  } catch {
+    return false;
+  }
+}
+
+/** Runs `use` on a cluster in a fresh directory, and takes both away. */
+export async function withCluster<T>(
+  options: LocalClusterOptions,
+  use: (cluster: LocalCluster) => Promise<T>,
+): Promise<T> {
+  const cluster = await LocalCluster.start(options);
+  try {
+    return await use(cluster);
+  } finally {
+    await cluster.close();
+    await rm(options.directory, { recursive: true, force: true });
+  }
+}

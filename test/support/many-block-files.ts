@@ -1,0 +1,41 @@
+/** The files of very many small containers, as a worker finds them that had them before. */
+import { linkSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { crc32 } from "../../src/lib/codec/crc32.ts";
+import type { InodeId, WriteId } from "../../src/lib/ids.ts";
+import { BlockTable } from "../../src/worker/storage/block-table.ts";
+import { Container, encodeSidecar } from "../../src/worker/storage/block-file.ts";
+import type { TierDirectory } from "../../src/worker/tiers/directory.ts";
+import type { Tier } from "../../src/worker/tiers/tiers.ts";
+
+/** Later than any that the masters know: they take none of them for an orphan. */
+export const writeIdOfMany = 2 ** 50;
+export const firstInodeOfMany = 2 ** 40;
+/** One of so many is cache. */
+const cachedOf = 10;
+
+/**
+ * Makes the files of `count` containers in `directory`, of one short block each: a sidecar for each, and one data file that has as
+ * many names.
+ */
+export function makeManyContainers(
+  directory: string,
+  options: { readonly count: number; readonly data: Buffer; readonly blockSizeBytes: number },
+): void {
+  const { count, data, blockSizeBytes } = options;
+  const source = join(directory, "..", "source");
+  writeFileSync(source, data);
+  const blocks = new BlockTable([[0, { length: data.length, crcs: Uint32Array.of(crc32(data)) }]]);
+  for (let i = 0; i < count; i++) {
+    const id = { inode: (firstInodeOfMany + i) as InodeId, writeId: writeIdOfMany as WriteId };
+    const container = new Container({
+      ...{ id, blockSizeBytes, loaded: false, kept: i % cachedOf !== 0 },
+      ...{ directory: {} as TierDirectory, tier: {} as Tier },
+    });
+    container.blocks = blocks;
+    container.revision = 1;
+    linkSync(source, join(directory, container.key));
+    const sidecar = encodeSidecar(container, { synced: true });
+    writeFileSync(join(directory, `${container.key}.meta`), sidecar);
+  }
+}

@@ -1,0 +1,200 @@
+import assert from "node:assert/strict";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { hasCode, WeirError } from "../../../src/lib/errors.ts";
+import { directoriesOf, namesInPage } from "../../../src/ufs/http/names.ts";
+import { openUfs } from "../../../src/ufs/open.ts";
+import { chunksOf, describeReadingContract, readWhole } from "../../contract/ufs.ts";
+import { serveDirectory, type StaticServer } from "../../support/servers/static-server.ts";
+
+describe("a web server as under storage", () => {
+  let directory: string;
+  let server: StaticServer;
+
+  beforeEach(async () => {
+    directory = mkdtempSync(join(tmpdir(), "weir-http-"));
+    server = await serveDirectory(directory);
+  });
+  afterEach(async () => {
+    await server.close();
+    rmSync(directory, { recursive: true });
+  });
+
+  const open = (options: Record<string, string> = {}) =>
+    openUfs({ uri: server.url, readOnly: true, options });
+  const openWriter = () => openUfs({ uri: `file://${directory}`, readOnly: false, options: {} });
+
+  describe("by the contract of reading", () => {
+    describeReadingContract(async () => ({ store: await open(), writer: await openWriter() }));
+  });
+
+  it("reads a range where the server knows none, and sends the whole file", async () => {
+    const store = await open();
+    writeFileSync(join(directory, "f"), "0123456789");
+    server.before = ({ headers }) => {
+      delete headers.range;
+      return false;
+    };
+    assert.equal((await readWhole(store, "f", { offset: 3, length: 4 })).toString(), "3456");
+    assert.equal((await readWhole(store, "f", { offset: 12, length: 4 })).toString(), "");
+    await store.close();
+  });
+
+  it("goes on where a connection broke, and repeats what is refused for a while", async () => {
+    const store = await open();
+    const content = Buffer.alloc(3_000_000, "0123456789abc");
+    writeFileSync(join(directory, "f"), content);
+    let count = 0;
+    server.before = (_, to) => {
+      count++;
+      if (count === 1) to.writeHead(503).end();
+      else if (count === 2) to.destroy();
+      else if (count === 3) to.on("pipe", (file) => file.once("data", () => to.destroy()));
+      return count < 3;
+    };
+    assert.equal(Buffer.compare(await readWhole(store, "f"), content), 0);
+    assert.ok(count > 3);
+    await store.close();
+  });
+
+  it("lists by an index where the server has no listings", async () => {
+    writeFileSync(join(directory, "files.txt"), "./a.txt\nd/b.txt\r\nd/é\n../no\nempty/\n\n");
+    writeFileSync(join(directory, "a.txt"), "a");
+    server.before = ({ url }, to) => {
+      if (url?.endsWith("/") === true) to.writeHead(403).end();
+      return url?.endsWith("/") === true;
+    };
+    const closed = await open();
+    await assert.rejects(closed.list("", { limit: 0 }), (thrown) => {
+      assert.ok(hasCode(thrown, "PermissionDenied"));
+      assert.match(thrown.message, /option index/);
+      return true;
+    });
+    const store = await open({ index: "files.txt" });
+    const { entries } = await store.list("", { limit: 9 });
+    assert.deepEqual(
+      entries.map(({ name, kind, size }) => [name, kind, size]),
+      [
+        ["a.txt", "file", 1],
+        ["d", "directory", 0],
+        ["empty", "directory", 0],
+      ],
+    );
+    assert.equal((await store.stat("d"))?.kind, "directory");
+    await Promise.all([closed.close(), store.close()]);
+  });
+
+  it("says what it cannot do: change files, and list a page that is no listing", async () => {
+    const store = await openUfs({ uri: server.url, readOnly: false, options: {} });
+    assert.equal(store.readOnly, true);
+    await assert.rejects(store.write("f", chunksOf("x"), { size: 1 }), (thrown) => {
+      assert.ok(hasCode(thrown, "ReadOnly"));
+      assert.match(thrown.message, /a web server is only read/);
+      return true;
+    });
+    server.before = (_, to) => {
+      to.end("<html><title>Welcome</title><a href='a'>a</a></html>");
+      return true;
+    };
+    await assert.rejects(store.list("", { limit: 0 }), (thrown) => hasCode(thrown, "NotSupported"));
+    await store.close();
+  });
+
+  it("gives credentials to the server alone, and shows them to nobody", async () => {
+    const other = await serveDirectory(directory);
+    writeFileSync(join(directory, "f"), "x");
+    const seen: (string | undefined)[] = [];
+    const look: StaticServer["before"] = ({ headers }) => {
+      seen.push(headers.authorization);
+      return false;
+    };
+    other.before = look;
+    server.before = (from, to) => {
+      look(from, to);
+      to.writeHead(302, { location: `${other.url}f` }).end();
+      return true;
+    };
+    const store = await open({ token: "secret-token" });
+    assert.equal((await readWhole(store, "f")).toString(), "x");
+    assert.deepEqual(seen, ["Bearer secret-token", undefined]);
+    server.before = (_, to) => {
+      to.writeHead(401).end();
+      return true;
+    };
+    await assert.rejects(store.stat("f"), (thrown) => {
+      assert.ok(thrown instanceof WeirError && thrown.code === "PermissionDenied");
+      assert.doesNotMatch(thrown.message, /secret-token/);
+      return true;
+    });
+    await store.close();
+    await other.close();
+  });
+
+  it("refuses addresses and options that make no sense", async () => {
+    for (const [uri, options] of [
+      ["http://user:secret@host/", {}],
+      ["http://host/?a=b", {}],
+      ["https:///path", {}],
+      ["http://host/", { user: "ann" }],
+      ["http://host/", { accessKey: "x" }],
+    ] as const) {
+      await assert.rejects(openUfs({ uri, readOnly: true, options }), (thrown) => {
+        assert.ok(hasCode(thrown, "InvalidArgument"), uri);
+        assert.doesNotMatch(thrown.message, /secret/);
+        return true;
+      });
+    }
+  });
+});
+
+describe("the names in a page of a web server", () => {
+  const names = [
+    ...[
+      "*",
+      ";semi=",
+      "a b",
+      "a%20b",
+      "a&b<c>\"'",
+      "a+b",
+      "back\\slash",
+      "caf\xe9-\xff",
+      "line\nend",
+    ],
+    ...[
+      `${"n".repeat(120)}.txt`,
+      "plain.txt",
+      "q?x=1#y",
+      "sub",
+      "tab\there",
+      "x:y",
+      "\xc3\xa9.txt",
+    ],
+  ];
+
+  it("are all that Apache, nginx and Python wrote into theirs, and no others", () => {
+    for (const server of ["apache", "nginx", "python"]) {
+      const page = readFileSync(join(import.meta.dirname, "listings", `${server}.html`));
+      const found = namesInPage(page, new URL("http://host/d/"))!;
+      // Python writes bytes that are no text in a way of its own, and nginx leaves hidden files out.
+      const comparable = (all: Iterable<string>) =>
+        [...all].filter((name) => !name.startsWith("caf") && name !== ".hidden").sort();
+      assert.deepEqual(comparable(found.keys()), comparable(names), server);
+      assert.equal(found.has("caf\xe9-\xff"), server !== "python");
+      const directories = [...found].filter(([, isDirectory]) => isDirectory);
+      assert.deepEqual(directories, [["sub", true]]);
+    }
+  });
+
+  it("are those of an index, without what leads elsewhere", () => {
+    const directories = directoriesOf(Buffer.from("/a/b\na/../c\n//x\na\n.weir-tmp-1\n"));
+    assert.deepEqual([...directories.keys()].sort(), ["", "a"]);
+    assert.deepEqual(
+      [...directories.get("")!],
+      [
+        ["a", true],
+        ["x", false],
+      ],
+    );
+  });
+});

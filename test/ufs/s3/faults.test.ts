@@ -1,0 +1,423 @@
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { join } from "node:path";
+import {
+  CreateBucketCommand,
+  CreateMultipartUploadCommand,
+  ListMultipartUploadsCommand,
+  PutObjectCommand,
+  S3Client,
+} from "@aws-sdk/client-s3";
+import { hasCode, WeirError } from "../../../src/lib/errors.ts";
+import type { InodeId } from "../../../src/lib/ids.ts";
+import { unlinkedPath } from "../../../src/lib/reserved-names.ts";
+import { openUfs } from "../../../src/ufs/open.ts";
+import { openS3 } from "../../../src/ufs/s3/s3.ts";
+import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import { chunksOf, put, readWhole, removeTree } from "../../contract/ufs.ts";
+import { eventually } from "../../support/eventually.ts";
+import { type S3Server, s3Server } from "../../support/servers/s3-server.ts";
+import { S3Tap, type TappedAnswer } from "../../support/servers/s3-tap.ts";
+
+const mebibyte = 1024 ** 2;
+const partBytes = 16 * mebibyte;
+
+describe("a bucket whose store or network misbehaves [needs: s3]", function () {
+  this.timeout(60_000);
+  const bucket = `weir-faults-${crypto.randomUUID()}`;
+  let server: S3Server;
+  let direct: S3Client;
+  let tap: S3Tap;
+  let store: UnderFileSystem;
+  let top: string;
+
+  before(async function () {
+    this.timeout(600_000);
+    server = await s3Server();
+    direct = new S3Client({
+      endpoint: server.endpoint,
+      region: "us-east-1",
+      forcePathStyle: true,
+      credentials: { accessKeyId: server.accessKey, secretAccessKey: server.secretKey },
+      requestChecksumCalculation: "WHEN_REQUIRED",
+    });
+    await direct.send(new CreateBucketCommand({ Bucket: bucket }));
+  });
+  after(() => (direct as S3Client | undefined)?.destroy());
+
+  const keys = () => ({ accessKey: server.accessKey, secretKey: server.secretKey });
+  const openBy = (options: Readonly<Record<string, string>>) =>
+    openUfs({ uri: `s3://${bucket}/${top}`, readOnly: false, options });
+  const at = (key: string) => `/${bucket}/${top}/${key}`;
+  const putDirectly = (key: string, Body: string) =>
+    direct.send(new PutObjectCommand({ Bucket: bucket, Key: `${top}/${key}`, Body }));
+
+  beforeEach(async () => {
+    top = randomUUID();
+    tap = await S3Tap.start(server.endpoint);
+    store = await openBy({ endpoint: tap.endpoint, ...keys() });
+  });
+  afterEach(async () => {
+    await store.close();
+    await tap.close();
+  });
+
+  async function* large(size: number): AsyncIterable<Uint8Array> {
+    for (let offset = 0; offset < size; offset += mebibyte) {
+      yield Buffer.alloc(Math.min(mebibyte, size - offset), 1 + (offset % 251));
+    }
+  }
+
+  it("repeats what was refused for a while, and what broke off", async () => {
+    const troubles: (false | TappedAnswer)[] = [
+      { status: 503, code: "SlowDown" },
+      false,
+      { status: 500, code: "InternalError" },
+      { status: 503, code: "ServiceUnavailable" },
+    ];
+    const failed = new Map<string, number>();
+    let next = 0;
+    tap.beforeCall = ({ method, path, query }) => {
+      const id = `${method} ${path} ${query}`;
+      const times = failed.get(id) ?? 0;
+      failed.set(id, times + 1);
+      return Promise.resolve(times > 0 || troubles[next++ % troubles.length]!);
+    };
+    await put(store, "d/f", "content");
+    assert.equal((await readWhole(store, "d/f")).toString(), "content");
+    assert.equal((await store.list("d", { limit: 9 })).entries[0]?.name, "f");
+    await store.rename("d/f", "d/g", { of: "file" });
+    await removeTree(store, "d");
+    assert.equal(await store.stat("d"), undefined);
+    assert.ok(next > troubles.length);
+  });
+
+  it("reads one object after the other by short requests, and what is refused then in the library's way", async () => {
+    const asked: string[] = [];
+    let refusals: (true | TappedAnswer)[] = [];
+    tap.beforeCall = ({ method, headers }) => {
+      if (method !== "GET") return Promise.resolve(true);
+      asked.push(headers["amz-sdk-request"] === undefined ? "short" : "long");
+      return Promise.resolve(refusals.shift() ?? true);
+    };
+    const names = ["first", "a (b)'s*!", "+&=%20?#;", "last"];
+    for (const name of names) await putDirectly(name, name);
+    for (const name of names) assert.equal((await readWhole(store, name)).toString(), name);
+    assert.deepEqual(asked, ["long", "short", "short", "short"]);
+
+    asked.length = 0;
+    refusals = [
+      { status: 503, code: "SlowDown" },
+      { status: 500, code: "InternalError" },
+    ];
+    assert.equal((await readWhole(store, "first")).toString(), "first");
+    assert.deepEqual(asked, ["short", "long", "long"]);
+    await assert.rejects(readWhole(store, "no such"), (thrown) => hasCode(thrown, "NotFound"));
+  });
+
+  it("A7: ends a write that is given up only when a slow store has answered: its object comes behind no removal", async () => {
+    const ending = new AbortController();
+    let isAnswered = false;
+    tap.beforeCall = async ({ method }) => {
+      if (method === "PUT") ending.abort();
+      return true;
+    };
+    tap.afterCall = async ({ method }) => {
+      isAnswered ||= method === "PUT";
+    };
+    const options = { size: 1, signal: ending.signal };
+    await store.write("f", chunksOf("x"), options).catch(() => undefined);
+    assert.ok(isAnswered);
+  });
+
+  it("lets go of a write that is given up, though the store keeps silent", async function () {
+    this.timeout(20_000);
+    const ending = new AbortController();
+    tap.beforeCall = () => {
+      ending.abort();
+      return new Promise(() => undefined);
+    };
+    const source = async function* () {
+      yield Buffer.from("x");
+    };
+    const written = store.write("f", source(), { size: 1, signal: ending.signal });
+    await assert.rejects(written, (thrown) => hasCode(thrown, "Cancelled"));
+  });
+
+  for (const etag of ["", `${"0".repeat(32)}-1`]) {
+    it(`A14: tells objects from each other where all have the etag "${etag}"`, async () => {
+      tap.etag = etag;
+      const fingerprint = await put(store, "f", "former");
+      const [listed] = (await store.list("", { limit: 9 })).entries;
+      assert.equal(listed?.fingerprint, fingerprint);
+      assert.equal((await store.stat("f"))?.fingerprint, fingerprint);
+      assert.equal((await readWhole(store, "f", { fingerprint: etag })).toString(), "former");
+      await putDirectly("f", "changed");
+      assert.notEqual((await store.stat("f"))?.fingerprint, fingerprint);
+      await assert.rejects(readWhole(store, "f", { fingerprint }), (error) =>
+        hasCode(error, "Stale"),
+      );
+      await store.delete("f", { of: "file", fingerprint });
+      assert.equal((await readWhole(store, "f")).toString(), "changed");
+
+      await put(store, "g", "another");
+      await store.rename("f", "g", { of: "file" });
+      assert.equal((await readWhole(store, "g")).toString(), "changed");
+      await put(store, "from/x", "moved on");
+      await put(store, "to/x", "in place");
+      await store.rename("from", "to", { of: "directory" });
+      assert.equal((await readWhole(store, "to/x")).toString(), "moved on");
+      assert.equal(await store.stat("from"), undefined);
+    });
+  }
+
+  it("A14: keeps what was replaced or removed apart from what came later where etags tell nothing", async () => {
+    tap.etag = "";
+    const first = await put(store, "h", "replaced");
+    const write = (text: string, keeps: string) =>
+      store.write("h", chunksOf(text), { size: text.length, keeps });
+    const second = await write("2nd text", first);
+    const old = async (fingerprint: string) =>
+      (await readWhole(store, "h", { fingerprint })).toString();
+    assert.equal(await old(first), "replaced");
+    await write("3rd text", second);
+    await assert.rejects(old(first), (error) => hasCode(error, "Stale"), "two versions behind");
+    assert.equal(await old(second), "2nd text");
+
+    const removed = await put(store, "i", "removed");
+    const aside = { path: unlinkedPath(7 as InodeId), must: true };
+    await store.delete("i", { of: "file", aside });
+    const kept = await readWhole(store, aside.path, { fingerprint: removed });
+    assert.equal(kept.toString(), "removed");
+  });
+
+  it("works although the clock of the worker is wrong by an hour", async () => {
+    const now = Date.now;
+    Date.now = () => now() + 3_600_000;
+    try {
+      await put(store, "f", "late");
+      assert.equal((await readWhole(store, "f")).toString(), "late");
+    } finally {
+      Date.now = now;
+    }
+  });
+
+  it("goes to the region that a bucket is in, and remembers it", async () => {
+    for (const refusal of [
+      { status: 301, code: "PermanentRedirect", headers: { "x-amz-bucket-region": "eu-west-3" } },
+      { status: 400, code: "AuthorizationHeaderMalformed", more: "<Region>eu-west-3</Region>" },
+    ]) {
+      const fresh = await openBy({ endpoint: tap.endpoint, ...keys() });
+      let refused = 0;
+      tap.beforeCall = ({ headers }) => {
+        if (headers.authorization?.includes("/eu-west-3/s3/") === true)
+          return Promise.resolve(true);
+        refused++;
+        return Promise.resolve(refusal);
+      };
+      assert.deepEqual((await fresh.list("", { limit: 1 })).entries, []);
+      assert.equal(await fresh.stat("f"), undefined);
+      assert.equal(refused, 1, refusal.code);
+      await fresh.close();
+    }
+  });
+
+  it("trusts the authority of caFile, and names the option where it is missing", async () => {
+    const file = (name: string) => join(import.meta.dirname, "../../support/tls", name);
+    const [key, cert] = [readFileSync(file("local-key.pem")), readFileSync(file("local.pem"))];
+    const secure = await S3Tap.start(server.endpoint, { key, cert });
+    const options = { endpoint: secure.endpoint, ...keys() };
+    const stranger = await openBy(options);
+    await assert.rejects(stranger.stat("f"), (thrown) => {
+      assert.ok(hasCode(thrown, "Unavailable"));
+      assert.match(thrown.message, /option caFile/);
+      return true;
+    });
+    const trusting = await openBy({ ...options, caFile: file("authority.pem") });
+    await put(trusting, "f", "x");
+    assert.equal((await store.stat("f"))?.size, 1);
+    for (const caFile of ["/no/such/file", file("local-key.pem")]) {
+      await assert.rejects(openBy({ ...options, caFile }), (thrown) =>
+        hasCode(thrown, "InvalidArgument"),
+      );
+    }
+    await Promise.all([stranger.close(), trusting.close()]);
+    await secure.close();
+  });
+
+  it("takes credentials from the environment, or from the role of the machine", async () => {
+    const given = {
+      Code: "Success",
+      AccessKeyId: server.accessKey,
+      SecretAccessKey: server.secretKey,
+      Token: "",
+      Expiration: new Date(Date.now() + 3_600_000).toISOString(),
+    };
+    const machine = createServer(({ method, url }, to) => {
+      if (method === "PUT") to.end("session");
+      else to.end(url?.endsWith("/weir-worker") === true ? JSON.stringify(given) : "weir-worker");
+    }).listen(0, "127.0.0.1");
+    await once(machine, "listening");
+    const { port } = machine.address() as AddressInfo;
+    const before = process.env;
+    try {
+      for (const environment of [
+        { AWS_ACCESS_KEY_ID: server.accessKey, AWS_SECRET_ACCESS_KEY: server.secretKey },
+        { AWS_EC2_METADATA_SERVICE_ENDPOINT: `http://127.0.0.1:${String(port)}` },
+      ]) {
+        process.env = { ...before, ...environment };
+        const ours = await openBy({ endpoint: tap.endpoint });
+        await put(ours, "f", "x");
+        await ours.close();
+      }
+    } finally {
+      process.env = before;
+      machine.close();
+    }
+  });
+
+  describe("and others that write the same key", () => {
+    /** Permits once: then the work is somebody else's. */
+    const permitOnce = () => {
+      let permits = 0;
+      return () => {
+        if (++permits > 1)
+          throw new WeirError("Cancelled", "Cannot go on: it is not ours any more");
+      };
+    };
+
+    it("does not write over what came after its permit, but asks for it again", async () => {
+      for (const isNew of [true, false]) {
+        const name = `f-${String(isNew)}`;
+        if (!isNew) await put(store, name, "old");
+        let isLate = true;
+        tap.beforeCall = async ({ method, path }) => {
+          if (method === "PUT" && path === at(name) && isLate) {
+            isLate = false;
+            await putDirectly(name, "newer");
+          }
+          return true;
+        };
+        const source = async function* () {
+          yield Buffer.from("late");
+        };
+        const late = store.write(name, source(), { size: 4, permit: permitOnce() });
+        await assert.rejects(late, (thrown) => hasCode(thrown, "Cancelled"));
+        assert.equal((await readWhole(store, name)).toString(), "newer");
+        isLate = true;
+        // Who is still permitted writes over what came from outside.
+        await put(store, name, "ours");
+        assert.equal((await readWhole(store, name)).toString(), "ours");
+      }
+    });
+
+    it("completes a large upload, and deletes, under the same condition", async () => {
+      const size = partBytes + 1;
+      const conditions: unknown[] = [];
+      tap.beforeCall = ({ method, query, headers, path }) => {
+        const isCompletion = method === "POST" && query.includes("uploadId");
+        if (!isCompletion && !(method === "DELETE" && path === at("f")))
+          return Promise.resolve(true);
+        conditions.push(headers["if-match"] ?? headers["if-none-match"]);
+        // As a store answers that knows conditions there, when another one was faster.
+        const isFirst = conditions.length === 1;
+        return Promise.resolve(isFirst ? { status: 412, code: "PreconditionFailed" } : true);
+      };
+      const fingerprint = await store.write("f", large(size), { size });
+      await store.delete("f", { of: "file", fingerprint });
+      assert.deepEqual(conditions, ["*", "*", fingerprint]);
+      assert.equal(await store.stat("f"), undefined);
+    });
+
+    it("writes without conditions where the store knows none", async () => {
+      tap.beforeCall = ({ method, headers }) => {
+        const isConditional = headers["if-match"] ?? headers["if-none-match"];
+        const refusal = { status: 501, code: "NotImplemented" };
+        return Promise.resolve(method === "PUT" && isConditional !== undefined ? refusal : true);
+      };
+      await put(store, "f", "1");
+      await put(store, "f", "2");
+      assert.equal((await readWhole(store, "f")).toString(), "2");
+    });
+  });
+
+  describe("and a large upload", () => {
+    const uploads = async () => {
+      const { Uploads = [] } = await direct.send(
+        new ListMultipartUploadsCommand({ Bucket: bucket, Prefix: `${top}/` }),
+      );
+      return Uploads.map(({ Key }) => Key!.slice(top.length + 1)).sort();
+    };
+
+    it("is done when its completion was, though the answer was lost", async () => {
+      const size = partBytes + 1;
+      let lost = 0;
+      tap.afterCall = ({ method, query }) =>
+        method === "POST" && query.includes("uploadId") && lost++ === 0
+          ? Promise.reject(new Error("The connection is cut"))
+          : Promise.resolve();
+      const fingerprint = await store.write("f", large(size), { size });
+      assert.ok(lost > 1);
+      assert.equal((await store.stat("f"))?.fingerprint, fingerprint);
+    });
+
+    it("is never in memory with more than two parts", async () => {
+      const size = 4 * partBytes;
+      let [given, taken, most] = [0, 0, 0];
+      tap.afterCall = ({ method, query }) => {
+        if (method === "PUT" && query.includes("partNumber")) taken += partBytes;
+        return Promise.resolve();
+      };
+      async function* counted() {
+        for await (const chunk of large(size)) {
+          most = Math.max(most, (given += chunk.length) - taken);
+          yield chunk;
+        }
+      }
+      await store.write("f", counted(), { size });
+      assert.ok(most <= 2 * partBytes + mebibyte, String(most));
+    });
+
+    it("is aborted a day after its worker was killed, and no upload of others is", async () => {
+      const foreign = { Bucket: bucket, Key: `${top}/foreign` };
+      await direct.send(new CreateMultipartUploadCommand(foreign));
+      let isDead = false;
+      tap.beforeCall = () => Promise.resolve(!isDead);
+      const size = 3 * partBytes;
+      async function* killed() {
+        let given = 0;
+        for await (const chunk of large(size)) {
+          given += chunk.length;
+          // The second part is given when the first one is there.
+          isDead = given > 2 * partBytes;
+          yield chunk;
+        }
+      }
+      await assert.rejects(store.write("f", killed(), { size }));
+      isDead = false;
+      assert.deepEqual(await uploads(), ["f", "foreign"]);
+      assert.deepEqual((await store.list("", { limit: 9 })).entries, []);
+      const options = { endpoint: tap.endpoint, ...keys() };
+      for (const [hours, left] of [
+        [23, ["f", "foreign"]],
+        [25, ["foreign"]],
+      ] as const) {
+        const later = () => Date.now() + hours * 3_600_000;
+        const other = await openS3({ bucket, prefix: top }, options, later);
+        tap.takeChanges();
+        const swept = () => tap.requests.some(({ query }) => query.includes("weir-tmp-uploads"));
+        await put(other, "small", "x");
+        await eventually(`only ${String(left)} after ${String(hours)} hours`, async () => {
+          assert.ok(swept());
+          assert.deepEqual(await uploads(), left);
+          return true;
+        });
+        await other.close();
+      }
+    });
+  });
+});

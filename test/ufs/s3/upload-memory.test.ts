@@ -1,0 +1,108 @@
+import assert from "node:assert/strict";
+import * as sdk from "@aws-sdk/client-s3";
+import { Fence } from "../../../src/ufs/s3/fence.ts";
+import { smallestPartBytes, type Upload, upload } from "../../../src/ufs/s3/upload.ts";
+import { UploadMemory } from "../../../src/ufs/s3/upload-memory.ts";
+
+const MiB = 1024 ** 2;
+
+/** A bucket that takes a part when it is told to. */
+class SlowBucket {
+  readonly #arriving: (() => void)[] = [];
+  readonly memory: UploadMemory;
+  parts = 0;
+
+  constructor(memory = new UploadMemory(2 * smallestPartBytes)) {
+    this.memory = memory;
+  }
+
+  async #send(command: unknown): Promise<unknown> {
+    if (!(command instanceof sdk.UploadPartCommand)) return { ETag: '"all"' };
+    this.parts++;
+    await new Promise<void>((resolve) => this.#arriving.push(resolve));
+    return { ETag: '"part"' };
+  }
+
+  /** Whoever may send does so by then: nothing here takes longer than a turn. */
+  async settled(): Promise<void> {
+    for (let turn = 0; turn < 20; turn++) await new Promise((resolve) => setImmediate(resolve));
+  }
+
+  /** Lets all arrive that is on its way; returns how many parts that were. */
+  async arrive(): Promise<number> {
+    await this.settled();
+    const arriving = this.#arriving.splice(0);
+    for (const each of arriving) each();
+    return arriving.length;
+  }
+
+  upload(size: number, signal?: AbortSignal): Promise<string | undefined> {
+    const chunk = Buffer.alloc(MiB);
+    const source = async function* () {
+      for (let at = 0; at < size; at += MiB) yield chunk;
+    };
+    const of = {
+      ...{
+        sdk,
+        client: { send: (command: unknown) => this.#send(command) },
+        bucket: "b",
+        key: "k",
+      },
+      ...{
+        properties: {},
+        size,
+        signal,
+        permit: undefined,
+        fence: new Fence(),
+        doing: "Cannot write",
+      },
+      uploads: {
+        run: (target: object, _: unknown, use: (begun: object, onPart: () => void) => unknown) =>
+          use({ ...target, UploadId: "u" }, () => undefined),
+      },
+      check: async () => undefined,
+      ...{ look: async () => undefined, memory: this.memory, aside: undefined },
+    };
+    return upload(of as unknown as Upload, source());
+  }
+}
+
+describe("uploads to buckets", () => {
+  it("share the memory for their parts, and all come to their end", async () => {
+    const bucket = new SlowBucket();
+    const size = 2 * smallestPartBytes;
+    const uploads = Promise.all([1, 2, 3].map(() => bucket.upload(size)));
+    const most: number[] = [];
+    while (bucket.parts < 6 || most.at(-1) !== 0) most.push(await bucket.arrive());
+    await uploads;
+    assert(Math.max(...most) <= 2, `${most.join()} parts at once`);
+    assert(bucket.memory.tryTake(2 * smallestPartBytes), "something was not given back");
+  });
+
+  it("wait for memory no longer than they are wanted", async () => {
+    const bucket = new SlowBucket();
+    assert(bucket.memory.tryTake(2 * smallestPartBytes));
+    const ending = new AbortController();
+    const waiting = bucket.upload(smallestPartBytes, ending.signal);
+    ending.abort(new Error("not wanted"));
+    await assert.rejects(waiting, /not wanted/);
+    bucket.memory.giveBack(2 * smallestPartBytes);
+    assert.equal(await bucket.upload(smallestPartBytes), '"all"');
+  });
+
+  it("leave memory to those to other buckets, whatever their own one does", async () => {
+    const all = new UploadMemory(3 * smallestPartBytes);
+    const [dead, well] = [new SlowBucket(all.ofBucket()), new SlowBucket(all.ofBucket())];
+    const ending = new AbortController();
+    const stuck = Promise.allSettled(
+      [1, 2, 3].map(() => dead.upload(2 * smallestPartBytes, ending.signal)),
+    );
+    await dead.settled();
+    const uploaded = well.upload(smallestPartBytes);
+    assert.equal(await uploaded, '"all"');
+    ending.abort(new Error("not wanted"));
+    while ((await dead.arrive()) > 0);
+    for (const { status } of await stuck) assert.equal(status, "rejected");
+    assert(all.tryTake(3 * smallestPartBytes), "something was not given back");
+  });
+});

@@ -1,0 +1,98 @@
+/** A union of three directories whose changes of its layers can be watched, and cut short as by the death of a worker. */
+import assert from "node:assert/strict";
+import { mkdir } from "node:fs/promises";
+import { join } from "node:path";
+import { pathToFileURL } from "node:url";
+import { WeirError } from "../../../src/lib/errors.ts";
+import { openUfs } from "../../../src/ufs/open.ts";
+import { readOnlyView } from "../../../src/ufs/read-only.ts";
+import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
+import { readWhole } from "../../contract/ufs.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
+
+/** "hot" is written, "archive" is read-only. */
+export const orders = [
+  ["hot", "cold", "archive"],
+  ["cold", "archive", "hot"],
+] as const;
+type Order = (typeof orders)[number];
+
+export interface WatchedUnion extends Record<Order[number], UnderFileSystem> {
+  readonly store: UnionFileSystem;
+  /** The same union, which waits for `before` ahead of each call that may change a layer. */
+  readonly watched: (before: () => Promise<void>) => UnionFileSystem;
+}
+
+const looks = new Set<string | symbol>(["list", "stat", "read", "formerOf"]);
+
+function watch(store: UnderFileSystem, before: () => Promise<void>): UnderFileSystem {
+  return new Proxy(store, {
+    get: (_target, key) => {
+      const value: unknown = Reflect.get(store, key);
+      if (typeof value !== "function") return value;
+      const call = (...args: unknown[]): unknown => Reflect.apply(value, store, args);
+      return looks.has(key) ? call : (...args: unknown[]) => before().then(() => call(...args));
+    },
+  });
+}
+
+export function withUnion<T>(order: Order, use: (of: WatchedUnion) => Promise<T>): Promise<T> {
+  return withTempDir(async (directory) => {
+    const open = async (name: string) => {
+      const root = join(directory, name);
+      await mkdir(root);
+      return openUfs({ uri: pathToFileURL(root).href, readOnly: false, options: {} });
+    };
+    const stores = {
+      hot: await open("hot"),
+      cold: await open("cold"),
+      archive: await open("archive"),
+    };
+    const watched = (before: () => Promise<void>) => {
+      const layers = order.map((name) => ({
+        name,
+        store: name === "archive" ? readOnlyView(stores[name]) : watch(stores[name], before),
+      }));
+      return new UnionFileSystem({ uri: "union://watched", layers, writeLayer: "hot" });
+    };
+    return use({ ...stores, watched, store: watched(() => Promise.resolve()) });
+  });
+}
+
+/** Does something up to a cut, and then once more, whole. */
+type Retried = <T>(act: (store: UnionFileSystem) => Promise<T>) => Promise<T>;
+
+/**
+ * Runs `use` on a new union for each cut: before each call that may change a layer, and behind the last. One at a call that only
+ * looks would leave the same as the next of these.
+ */
+export async function atEveryCut(
+  order: Order,
+  use: (of: WatchedUnion, retried: Retried) => Promise<void>,
+): Promise<void> {
+  for (let cut = 0; ; cut++) {
+    let left = cut;
+    const dead = new WeirError("Cancelled", "Cannot go on: it is cut short");
+    await withUnion(order, (of) =>
+      use(of, async (act) => {
+        const dying = of.watched(() => (left-- > 0 ? Promise.resolve() : Promise.reject(dead)));
+        await act(dying).catch((thrown: unknown) => assert(left < 0, String(thrown)));
+        return act(of.store);
+      }),
+    ).catch((cause: unknown) => {
+      throw new Error(`Cut short after ${cut} changes`, { cause });
+    });
+    if (left >= 0) return;
+  }
+}
+
+export async function text(
+  store: UnderFileSystem,
+  path: string,
+  fingerprint?: string,
+): Promise<string> {
+  return (
+    await readWhole(store, path, fingerprint === undefined ? {} : { fingerprint })
+  ).toString();
+}

@@ -1,0 +1,84 @@
+import assert from "node:assert/strict";
+import fc from "fast-check";
+import { containerName } from "../../../src/blocks/types.ts";
+import { type Change, ChangeLog, ChangeReader } from "../../../src/worker/heartbeat/change-log.ts";
+import { containerOf } from "../tools.ts";
+
+/** A log of `count` containers that counts the changes which readers walk over. */
+class WalkedLog extends ChangeLog {
+  steps = 0;
+
+  constructor(count: number) {
+    super();
+    for (let inode = 1; inode <= count; inode++) this.add(inode);
+  }
+
+  add(inode: number): void {
+    this.note(containerName(containerOf(inode)), containerOf(inode), false);
+  }
+
+  override *values(): Generator<Change, undefined> {
+    for (const changes = super.values(); ; this.steps++) {
+      const next = changes.next();
+      if (next.done === true) return undefined;
+      yield next.value;
+    }
+  }
+}
+
+describe("change log", () => {
+  it("is not walked through again for a master that does not answer", () => {
+    const log = new WalkedLog(10_000);
+    const reader = new ChangeReader(log);
+    let told = reader.first(20_000).at(-1)!.sequence;
+    log.steps = 0;
+    for (let inode = 10_001; inode <= 10_050; inode++) {
+      log.add(inode);
+      assert.equal(reader.since(told, 20_000)!.length, inode - 10_000);
+    }
+    told = log.sequence;
+    log.add(1);
+    assert.deepEqual(
+      reader.since(told, 20_000)!.map(({ container }) => container),
+      [containerOf(1)],
+    );
+    assert(log.steps < 200, `${log.steps} steps`);
+  });
+
+  it("brings a reader that takes pages at any time to the present state", () => {
+    const step = fc.record({
+      inode: fc.nat(9),
+      removed: fc.boolean(),
+      read: fc.boolean(),
+      lost: fc.boolean(),
+    });
+    fc.assert(
+      fc.property(fc.array(step), fc.integer({ min: 1, max: 3 }), (steps, limit) => {
+        const log = new ChangeLog();
+        const reader = new ChangeReader(log);
+        const real = new Set<string>();
+        const seen = new Set<string>();
+        let told = 0;
+        const read = ({ isLost } = { isLost: false }): number => {
+          const page = reader.since(told, limit)!;
+          if (isLost) return page.length;
+          for (const { container, removed, sequence } of page) {
+            if (removed) seen.delete(containerName(container));
+            else seen.add(containerName(container));
+            told = sequence;
+          }
+          return page.length;
+        };
+        for (const { inode, removed, read: now, lost: isLost } of steps) {
+          const id = containerOf(inode);
+          log.note(containerName(id), id, removed);
+          if (removed) real.delete(containerName(id));
+          else real.add(containerName(id));
+          if (now) read({ isLost });
+        }
+        while (read() > 0);
+        assert.deepEqual(seen, real);
+      }),
+    );
+  });
+});

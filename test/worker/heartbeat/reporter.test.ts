@@ -1,0 +1,115 @@
+import assert from "node:assert/strict";
+import type { ContainerId } from "../../../src/blocks/types.ts";
+import type { WorkerId } from "../../../src/lib/ids.ts";
+import { Locations } from "../../../src/master/workers/locations.ts";
+import { WorkerRegistry } from "../../../src/master/workers/registry.ts";
+import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
+import { ChangeLog } from "../../../src/worker/heartbeat/change-log.ts";
+import type { ContainerWriters } from "../../../src/worker/storage/sink.ts";
+import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
+import { containerOf, openStore, temporaryDirectory, twoTiers } from "../tools.ts";
+
+const worker = 1 as WorkerId;
+
+describe("what a master is told of a worker's containers", () => {
+  let directory: Awaited<ReturnType<typeof temporaryDirectory>>;
+  let store: BlockStore;
+  let writers: ContainerWriters;
+  let reporter: Reporter;
+  let locations: Locations;
+  let registry: WorkerRegistry;
+  beforeEach(async () => {
+    directory = await temporaryDirectory();
+    ({ store, writers } = await openStore(twoTiers(directory.path, [1e6, 1e6])));
+    reporter = new Reporter(store);
+    locations = new Locations();
+    registry = new WorkerRegistry({ clock: new ManualClock(), locations });
+  });
+  afterEach(async () => {
+    await store.close();
+    await directory.remove();
+  });
+
+  async function write(inode: number): Promise<void> {
+    const sink = await writers.open(containerOf(inode), { resumeAt: 0 });
+    await sink.append(Buffer.from("content"));
+    await sink.close({ keep: true });
+  }
+
+  /** A report that arrives; its answer may be lost. */
+  function report({ isAnswered = true } = {}): void {
+    const beat = reporter.next();
+    const rest = { usedBytes: [], freeSlots: 1, waitMs: 0, jobs: true };
+    const isTaken = registry.report({
+      ...{ worker, incarnation: "a", ...beat, ...rest },
+    });
+    if (!isAnswered) return;
+    if (isTaken) reporter.acknowledged();
+    else reporter.reset();
+  }
+
+  const known = () => [1, 2].filter((inode) => locations.containersOf(containerOf(inode).inode)[0]);
+
+  it("comes to an end with many containers, whatever went before it began", () => {
+    const changes = new ChangeLog();
+    const note = (inode: number, removed: boolean) => {
+      changes.note(String(inode), containerOf(inode), removed);
+    };
+    for (let inode = 1; inode <= 6_000; inode++) note(inode, false);
+    for (let inode = 20_000; inode < 120_500; inode++) note(inode, true);
+    const report = (id: ContainerId) =>
+      id.inode > 6_000 ? undefined : { ...id, blocks: [0], kept: false, length: 1 };
+    const keptInTurn = function* (): Generator<never, undefined> {};
+    const paged = new Reporter({ changes, isScanned: true, report, keptInTurn });
+    assert.equal(paged.next().slot, "wanted");
+    paged.slotAnswered(true);
+    const told = new Set<number>();
+    for (let pages = 1, more = true; more; pages++) {
+      assert(pages <= 7, "it begins again and again");
+      const page = paged.next();
+      for (const { inode } of page.changed) told.add(inode);
+      more = page.more;
+      paged.acknowledged();
+    }
+    assert.equal(told.size, 6_000);
+  });
+
+  it("is what has to be kept, again and again, all of it in turn", () => {
+    const keptInTurn = function* () {
+      for (let inode = 1; inode <= 1200; inode++) {
+        yield { ...containerOf(inode), blocks: [0], kept: true, length: 1 };
+      }
+      return undefined;
+    };
+    const changes = new ChangeLog();
+    const turns = new Reporter({ changes, isScanned: true, report: () => undefined, keptInTurn });
+    const told = Array.from({ length: 4 }, () => {
+      const { changed } = turns.next();
+      turns.acknowledged();
+      return [changed[0]!.inode, changed.length];
+    });
+    assert.deepEqual(told, [
+      [1, 500],
+      [501, 500],
+      [1001, 200],
+      [1, 500],
+    ]);
+  });
+
+  for (const isEmpty of [false, true]) {
+    const first = isEmpty ? "one that tells of the first containers" : "the first one";
+    it(`leaves out nothing that went while the answer to a report was lost: ${first}`, async () => {
+      if (isEmpty) report();
+      await write(1);
+      await write(2);
+      report({ isAnswered: false });
+      assert.deepEqual(known(), [1, 2]);
+      store.drop(store.peek(containerOf(1))!);
+      report();
+      assert.deepEqual(known(), [2]);
+      report();
+      assert.deepEqual(known(), [2]);
+    });
+  }
+});

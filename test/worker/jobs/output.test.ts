@@ -1,0 +1,24 @@
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { symlink, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { promisify } from "node:util";
+import { openOutput } from "../../../src/worker/jobs/attempt.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
+
+describe("what a job leaves in the place of an output", () => {
+  it("is taken where it is a regular file of the job's user, and nothing else", () =>
+    withTempDir(async (directory) => {
+      const at = (name: string) => join(directory, name);
+      await writeFile(at("file"), "made");
+      const file = await openOutput(at("file"), undefined);
+      assert.equal((await file.readFile()).toString(), "made");
+      await file.close();
+      await symlink("file", at("link"));
+      await promisify(execFile)("mkfifo", [at("fifo")]);
+      await assert.rejects(openOutput(at("link"), undefined), /it is a symbolic link/);
+      await assert.rejects(openOutput(at("fifo"), undefined), /it is no regular file/);
+      const other = { uid: process.getuid!() + 1, gid: 0 };
+      await assert.rejects(openOutput(at("file"), other), /belongs to uid/);
+    }));
+});

@@ -1,0 +1,50 @@
+import assert from "node:assert/strict";
+import { chmod, mkdir, stat, symlink } from "node:fs/promises";
+import { join } from "node:path";
+import { loadConfig } from "../../../src/lib/config/config.ts";
+import { hasCode } from "../../../src/lib/errors.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { openRunner, type OwnRunner } from "../../../src/worker/jobs/runner.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
+
+describe("a worker whose jobs have a user of their own [needs: root]", () => {
+  const open = (scratchDir: string, settings: Record<string, unknown> = {}): Promise<OwnRunner> => {
+    const { worker } = loadConfig({ flags: { "worker.jobUser": 15_001 } });
+    return openRunner({ ...worker, ...settings }, join(scratchDir, "worker-1"), silentLogger);
+  };
+  const refuses = (opening: Promise<unknown>, setting: string) =>
+    assert.rejects(opening, (thrown) => {
+      assert(hasCode(thrown, "ConfigInvalid"), String(thrown));
+      return thrown.message.startsWith(`Cannot use "${setting}"`);
+    });
+
+  it("does not let them see all of the machine where nothing runs in what they are to see", () =>
+    withTempDir((directory) =>
+      refuses(open(join(directory, "scratch"), { jobPaths: ["/opt"] }), "worker.jobPaths"),
+    ));
+
+  it("gives and removes nothing in a directory of somebody else's", () =>
+    withTempDir(async (directory) => {
+      const [shared, link] = [join(directory, "shared"), join(directory, "link")];
+      await mkdir(shared);
+      await symlink(directory, link);
+      await refuses(open(link), "worker.scratchDir");
+      await chmod(shared, 0o777);
+      await refuses(open(shared), "worker.scratchDir");
+    }));
+
+  it("makes directories that they can pass, whatever the umask", () =>
+    withTempDir(async (directory) => {
+      const scratchDir = join(directory, "scratch");
+      const umask = process.umask(0o077);
+      try {
+        assert.equal((await open(scratchDir)).user?.uid, 15_001);
+      } finally {
+        process.umask(umask);
+      }
+      const modes = [scratchDir, join(scratchDir, "worker-1")].map(async (each) => {
+        return (await stat(each)).mode & 0o777;
+      });
+      assert.deepEqual(await Promise.all(modes), [0o711, 0o711]);
+    }));
+});

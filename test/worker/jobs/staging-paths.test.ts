@@ -1,0 +1,57 @@
+import assert from "node:assert/strict";
+import { chmod, mkdir, readdir, readFile, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { atMountPoint } from "../../../src/client/admin/lineages.ts";
+import type { Confinement } from "../../../src/lineage/confinement.ts";
+import { LocalRunner } from "../../../src/lineage/local-runner.ts";
+import { makePlaces, needNoLinks } from "../../../src/worker/jobs/staging-paths.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
+
+const user = { uid: 15_001, gid: 15_002 };
+const view = { paths: ["/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc"], network: false };
+
+/** Runs a script that is its own input, as `/data/tool`, and is to make `/made/out`. */
+async function run(directory: string, script: string, confinement: Confinement) {
+  await chmod(directory, 0o711);
+  const job = {
+    ...{ argv: ["./tool", "{out}"], environment: {}, timeoutMs: 60_000, captureStdout: false },
+    ...{ directory: "data", ...atMountPoint(join(directory, "mnt")) },
+  };
+  const files = { inputs: [{ path: "/../data/tool" }], outputs: [{ path: "/made/out" }] };
+  const places = await makePlaces(join(directory, "7"), { job, ...files });
+  await writeFile(places.inputs[0]!.path, `#!/bin/sh\n${script}`, { mode: 0o700 });
+  const { signal } = new AbortController();
+  return { ...places, ...(await new LocalRunner({ confinement }).run({ job, ...places, signal })) };
+}
+
+describe("a job with its files at a mount point [needs: root]", function () {
+  this.timeout(60_000);
+
+  const ways = { "as the worker": {}, "as a user": { user }, "in a view": { user, view } };
+  for (const [way, confinement] of Object.entries(ways)) {
+    it(`finds them there and no others, and nobody else does, ${way}`, () =>
+      withTempDir(async (directory) => {
+        const point = join(directory, "mnt");
+        await mkdir(join(point, "other"), { recursive: true });
+        const ran = await run(directory, 'echo "$PWD" "$1" ../* > "$1"', confinement);
+        assert.equal(ran.exitCode, 0, ran.stderrTail);
+        assert.equal(
+          await readFile(ran.outputs[0]!.path, "utf8"),
+          `${point}/data ${point}/made/out ../data ../made\n`,
+        );
+        assert.deepEqual(await readdir(point), ["other"]);
+      }));
+  }
+
+  for (const [status, deed] of ["read", "remove"].entries()) {
+    it(`has the worker ${deed} nothing by way of a link`, () =>
+      withTempDir(async (directory) => {
+        await writeFile(join(directory, "out"), "secret");
+        const script = `rmdir ../made && ln -s ${directory} ../made || exit 9; exit ${status}`;
+        const ran = await run(directory, script, { user, view });
+        assert.equal(ran.exitCode, status, ran.stderrTail);
+        if (status === 0) await assert.rejects(needNoLinks(ran), { code: "JobFailed" });
+        assert.equal(await readFile(join(directory, "out"), "utf8"), "secret");
+      }));
+  }
+});

@@ -1,0 +1,114 @@
+/** The layout of a file of very many extents, as a worker asks for it while it reads the file. */
+import assert from "node:assert/strict";
+import { hasCode } from "../../../src/lib/errors.ts";
+import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
+import type { FileLayout, Segment } from "../../../src/rpc/protocol/namespace.ts";
+import { holeBytesOf, layoutPages } from "../../../src/worker/read/layout-pages.ts";
+import { type LayoutSourceOptions, readWholeFile } from "../../../src/worker/read/layout-source.ts";
+
+const writeId = 7 as WriteId;
+const going = new AbortController().signal;
+
+/** A master whose answers tell of `perPage` bytes, each an extent of its own, of a file of `size`. */
+function master({
+  size,
+  perPage,
+  versionAt,
+}: {
+  size: number;
+  perPage: number;
+  versionAt?: number;
+}) {
+  const asked: number[] = [];
+  const page = (offset: number): FileLayout => {
+    const end = Math.min(size, offset + perPage);
+    const segments = Array.from({ length: end - offset }, (_, i): Segment => {
+      // In the reverse order in its block: no extent follows another one.
+      const block = { writeId, blockIndex: 0, offset: size - 1 - offset - i, length: size };
+      return { fileOffset: offset + i, length: 1, block, locations: [] };
+    });
+    const version = versionAt !== undefined && offset >= versionAt ? 2 : 1;
+    const status = { inode: 1 as InodeId, version, size } as FileLayout["status"];
+    const ufs = undefined;
+    return { status, blockSizeBytes: size, segments, ufs, end: end < size ? end : undefined };
+  };
+  const ask: LayoutSourceOptions["ask"] = ({ offset }, signal) => {
+    signal.throwIfAborted();
+    asked.push(offset);
+    return Promise.resolve(page(offset));
+  };
+  return { first: page(0), ask, asked };
+}
+
+/** A worker that has all bytes itself: byte n of the container is n. */
+function worker(ask: LayoutSourceOptions["ask"]): LayoutSourceOptions {
+  return {
+    ask,
+    worker: () => 1 as WorkerId,
+    client: {} as LayoutSourceOptions["client"],
+    read: async function* ({ offset, length }) {
+      yield await Promise.resolve(Uint8Array.from({ length }, (_, i) => offset + i));
+    },
+  };
+}
+
+describe("A file whose layout comes in pages", () => {
+  it("is read to its end, every byte once and in order", async () => {
+    const { first, ask } = master({ size: 200, perPage: 7 });
+    const parts: Uint8Array[] = [];
+    for await (const part of readWholeFile(first, worker(ask), going)) parts.push(part);
+    const wanted = Buffer.from(Array.from({ length: 200 }, (_, i) => 199 - i));
+    assert.ok(wanted.equals(Buffer.concat(parts)));
+  });
+
+  it("says why the worker could not read it itself, where no other one has it", async () => {
+    const { first, ask } = master({ size: 200, perPage: 7 });
+    const read = () => assert.fail("the store refuses");
+    const reading = readWholeFile(first, { ...worker(ask), read }, going)[Symbol.asyncIterator]();
+    await assert.rejects(
+      reading.next(),
+      /no worker has them; this worker tried first: the store refuses/,
+    );
+  });
+
+  it("is never a mix of two versions: the read ends", async () => {
+    const { first, ask } = master({ size: 200, perPage: 7, versionAt: 100 });
+    let read = 0;
+    await assert.rejects(
+      async () => {
+        for await (const part of readWholeFile(first, worker(ask), going)) read += part.length;
+      },
+      (error) => hasCode(error, "Stale"),
+    );
+    assert.ok(read < 107, "bytes of another version were read");
+  });
+
+  it("tells of all its pages how much of it is holes", async () => {
+    const { first, ask } = master({ size: 200, perPage: 7 });
+    const isHole = (offset: number) => offset % 3 === 0;
+    const sparse = (page: FileLayout): FileLayout => ({
+      ...page,
+      segments: page.segments.map((segment) =>
+        isHole(segment.fileOffset) ? { ...segment, block: undefined } : segment,
+      ),
+    });
+    const asking: typeof ask = async (wanted, signal) => sparse(await ask(wanted, signal));
+    assert.equal(await holeBytesOf(sparse(first), asking, going), 67);
+  });
+
+  it("takes a bounded part of it into memory, however long the file is", async () => {
+    const { first, ask, asked } = master({ size: 10_000, perPage: 10 });
+    let read = 0;
+    for await (const page of layoutPages(first, ask, going)) {
+      // The layout is asked for as far ahead as it may be.
+      for (let turns = 0; turns < 100; turns++) await Promise.resolve();
+      read++;
+      assert.ok(asked.length <= read + 16, `${String(asked.length)} pages after ${String(read)}`);
+      if (read === 500) break;
+      assert.equal(page.segments.length, 10);
+    }
+    const { length } = asked;
+    await new Promise(setImmediate);
+    assert.ok(asked.length <= length + 1, "it is asked for though nobody reads on");
+  });
+});

@@ -1,0 +1,266 @@
+/** Cold files as a client of the same machine reads them: from the files that a worker is loading, with real parts of both. */
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { mkdir, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import type { BlockRead } from "../../../src/blocks/types.ts";
+import type { FileReader } from "../../../src/client/read/file-reader.ts";
+import { LocalStorage } from "../../../src/client/short-circuit/local-storage.ts";
+import { systemClock } from "../../../src/lib/clock.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
+import type { MountId, WorkerId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { RpcClient } from "../../../src/rpc/transport/client.ts";
+import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
+import { RpcServer } from "../../../src/rpc/transport/server.ts";
+import { openUfs } from "../../../src/ufs/open.ts";
+import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import { BlockLoader } from "../../../src/worker/read/block-loader.ts";
+import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
+import { serveControl } from "../../../src/worker/control-server.ts";
+import { BlockLeases } from "../../../src/worker/leases.ts";
+import { layoutInStore, readerOf, writeId } from "../../client/reader-of.ts";
+import { containerOf, openStore, temporaryDirectory, twoTiers, until } from "../tools.ts";
+
+const KiB = 1024;
+const MiB = KiB * KiB;
+const blockBytes = 4 * MiB;
+const worker = 1 as WorkerId;
+
+describe("a cold file beside the worker that loads it", () => {
+  let root: { path: string; remove(): Promise<void> };
+  let ufs: UnderFileSystem;
+  let store: BlockStore;
+  let loader: BlockLoader;
+  let leases: BlockLeases;
+  let server: RpcServer;
+  let client: RpcClient;
+  let local: LocalStorage;
+  let reader: FileReader;
+  const bytes = randomBytes(3 * blockBytes + 12_345);
+  /** The store gives what lies before it, and the rest when it is raised. */
+  let tide: number;
+  /** Where the store was asked to read. */
+  let asked: number[];
+  /** Reads that were asked of the worker as a stream. */
+  let streamed: number;
+
+  /** A further worker that has all blocks, and what it gave. */
+  const other = 2 as WorkerId;
+  let copiedBytes: number;
+  const others = {
+    read: async function* (from: WorkerId, { blockIndex, offset, length }: BlockRead) {
+      assert.equal(from, other);
+      const at = blockIndex * blockBytes + offset;
+      copiedBytes += length;
+      yield bytes.subarray(at, at + length);
+    },
+  };
+
+  /** Of a file of another `size` than all bytes the other worker streams what it is asked for. */
+  const start = async (
+    quotas: [number, number],
+    locations: readonly WorkerId[] = [],
+    size = bytes.length,
+  ) => {
+    const opened = await openStore(twoTiers(root.path, quotas), 1, blockBytes);
+    ({ store } = opened);
+    const held: UnderFileSystem = Object.assign(Object.create(ufs) as UnderFileSystem, {
+      read: async function* (path: string, options: Parameters<UnderFileSystem["read"]>[1]) {
+        let at = options.offset;
+        asked.push(at);
+        for await (const chunk of ufs.read(path, options)) {
+          await until(() => at + chunk.length <= tide, "the tide to rise");
+          at += chunk.length;
+          yield chunk;
+        }
+      },
+    });
+    loader = new BlockLoader({
+      store,
+      mounts: { get: () => Promise.resolve(held) },
+      logger: silentLogger,
+    });
+    leases = new BlockLeases({ store, clock: systemClock, leaseMs: 30_000 });
+    server = await RpcServer.listen({ host: "127.0.0.1", port: 0, logger: silentLogger });
+    const shown = { uuid: "u", worker: () => worker, counters: () => [] };
+    serveControl(server, {
+      ...opened,
+      loader,
+      leases,
+      client: others,
+      logger: silentLogger,
+      ...shown,
+    });
+    client = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
+    const info = { id: worker, address: client.address } as WorkerInfo;
+    local = new LocalStorage({
+      workers: { get: () => info, refresh: async () => undefined, connection: () => client },
+      clock: systemClock,
+      logger: silentLogger,
+      ...{ enabled: true, diskPatienceMs: 30_000 },
+    });
+    const { fingerprint } = (await ufs.stat("file"))!;
+    const layout = layoutInStore({
+      ...{ size, blockSizeBytes: blockBytes, fingerprint, locations },
+    });
+    const blocks = {
+      read: (from: WorkerId, request: BlockRead) => {
+        streamed += 1;
+        if (size < bytes.length) return others.read(from, request);
+        throw new WeirError("NotSupported", "Nothing is streamed here");
+      },
+    };
+    reader = readerOf(layout, blocks, [worker], local);
+  };
+  beforeEach(async () => {
+    root = await temporaryDirectory();
+    tide = Infinity;
+    asked = [];
+    streamed = 0;
+    copiedBytes = 0;
+    const under = join(root.path, "under");
+    await mkdir(under);
+    await writeFile(join(under, "file"), bytes);
+    ufs = await openUfs({ uri: `file://${under}`, readOnly: false, options: {} });
+  });
+  afterEach(async () => {
+    tide = Infinity;
+    reader.close();
+    await local.close();
+    client.close();
+    await server.close();
+    leases.close();
+    await loader.close();
+    await store.close();
+    await ufs.close();
+    await root.remove();
+  });
+
+  const read = async (offset: number, length: number) => {
+    const target = Buffer.alloc(Math.min(length, bytes.length - offset));
+    assert.equal(await reader.readInto(target, offset), target.length);
+    assert.ok(target.equals(bytes.subarray(offset, offset + target.length)), `at ${offset}`);
+  };
+
+  const blockOf = async (inode: number, blockIndex = 0) => {
+    const { fingerprint } = (await ufs.stat("file"))!;
+    const blockOffset = blockIndex * blockBytes;
+    return {
+      ...{ container: containerOf(inode, writeId), blockIndex, blockLength: blockBytes },
+      ...{ ufs: { mountId: 1 as MountId, path: "file", fingerprint, blockOffset }, locations: [] },
+    };
+  };
+
+  it("is read from its beginning without a stream, and read from the store once", async () => {
+    await start([64 * MiB, MiB]);
+    for (let at = 0; at < bytes.length; at += 128 * KiB) await read(at, 128 * KiB);
+    assert.equal(streamed, 0);
+    assert.equal(loader.storeBytes, bytes.length);
+    await until(() => store.report(containerOf(1, writeId))?.blocks.length === 4, "all to be here");
+  });
+
+  it("is copied from another worker that has it, once, and not read from the store", async () => {
+    await start([64 * MiB, MiB], [other]);
+    for (let at = 0; at < bytes.length; at += 128 * KiB) await read(at, 128 * KiB);
+    assert.deepEqual([streamed, loader.storeBytes, copiedBytes], [0, 0, bytes.length]);
+  });
+
+  it("is copied from another machine once it was read whole, if it is small, and not read from the store", async () => {
+    const size = 10 * KiB;
+    await start([64 * MiB, MiB], [other], size);
+    await read(4 * KiB, 6 * KiB);
+    await read(0, 4 * KiB);
+    assert.equal(copiedBytes, size, "some of it was not read in a row");
+    await read(4 * KiB, 6 * KiB);
+    const isHere = () => store.report(containerOf(1, writeId))?.blocks.length === 1;
+    await until(isHere, "it to be here");
+    assert.equal(loader.storeBytes, 0);
+    const before = streamed;
+    await read(0, size);
+    assert.equal(streamed, before, "it is read here now");
+  });
+
+  it("gives what is there while the rest still comes, to many readers at once", async () => {
+    await start([64 * MiB, MiB]);
+    tide = 2 * MiB;
+    const pieces = Array.from({ length: 8 }, (_, i) => i * 128 * KiB);
+    await Promise.all(pieces.map((at) => read(at, 128 * KiB)));
+    const late = read(2 * MiB, 128 * KiB);
+    const first = await Promise.race([late.then(() => "late"), read(MiB, MiB).then(() => "there")]);
+    assert.equal(first, "there");
+    tide = Infinity;
+    await late;
+    assert.equal(streamed, 0);
+  });
+
+  it("has the more blocks loaded side by side, the more was read in a row", async () => {
+    await start([64 * MiB, MiB]);
+    tide = blockBytes;
+    let at = 0;
+    for (const [upTo, blocks] of [
+      [MiB, 1],
+      [2 * MiB, 2],
+      [4 * MiB, 3],
+    ] as const) {
+      for (; at < upTo; at += 256 * KiB) await read(at, 256 * KiB);
+      await until(() => asked.length >= blocks, "the store to be asked");
+      assert.equal(asked.length, blocks, `after ${upTo} bytes`);
+    }
+    tide = Infinity;
+    await until(() => store.report(containerOf(1, writeId))?.blocks.length === 3, "all of them");
+    assert.equal(loader.storeBytes, 3 * blockBytes);
+  });
+
+  it("has blocks loaded ahead of who reads those that are whole, and asks for none of these", async () => {
+    await start([64 * MiB, MiB]);
+    for (const blockIndex of [0, 1]) {
+      const { ufs: source, ...block } = await blockOf(1, blockIndex);
+      await loader.hold({ ...block, offset: 0, length: blockBytes, cache: true }, source);
+    }
+    for (let at = 0; at < blockBytes; at += 256 * KiB) await read(at, 256 * KiB);
+    await until(() => asked.length === 3, "the third one to be asked for");
+    assert.equal(local.openedBlock(await blockOf(1, 1)), undefined);
+  });
+
+  it("has no block loaded ahead by a worker that loads many, but once it is read", async () => {
+    await start([64 * MiB, MiB]);
+    tide = 0;
+    for (let inode = 1; inode <= 8; inode++) {
+      await local.openBlock(await blockOf(inode), worker, 0);
+    }
+    assert.equal(await local.openBlock(await blockOf(9), worker, 0), undefined);
+    tide = MiB;
+    await local.openBlock(await blockOf(9), worker, KiB);
+    await until(() => asked.length === 9, "the store to be asked for it");
+  });
+
+  it("is not loaded for reads here and there", async () => {
+    await start([64 * MiB, MiB]);
+    for (const at of [9 * MiB, 5 * MiB, 11 * MiB]) await assert.rejects(read(at, 4 * KiB));
+    assert.equal(streamed > 0, true);
+    assert.equal(loader.storeBytes, 0);
+  });
+
+  it("comes as a stream where the tiers have no room for it", async () => {
+    await start([MiB, MiB]);
+    await assert.rejects(read(0, 128 * KiB), /Nothing is streamed here/);
+  });
+
+  it("is read on when a load broke off", async () => {
+    await start([64 * MiB, MiB]);
+    tide = MiB;
+    await read(0, 128 * KiB);
+    store.drop(store.peek(containerOf(1, writeId))!);
+    tide = Infinity;
+    let whole = 0;
+    for (let at = 128 * KiB; at < bytes.length; at += 128 * KiB) {
+      await read(at, 128 * KiB).then(
+        () => (whole += 1),
+        // Once in between it is asked for as a stream.
+        (error: unknown) => assert.match(String(error), /Nothing is streamed here/),
+      );
+    }
+    assert.ok(whole > 80, `${whole} reads`);
+  });
+});

@@ -1,0 +1,103 @@
+/** What is read from a store for what a client asks, with the client's reader, the worker's loader and real files. */
+import assert from "node:assert/strict";
+import { setMaxListeners } from "node:events";
+import { mkdir, open } from "node:fs/promises";
+import { join } from "node:path";
+import { seededRandom } from "../../../src/lib/clock.ts";
+import type { WorkerId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { openUfs } from "../../../src/ufs/open.ts";
+import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import { BlockLoader } from "../../../src/worker/read/block-loader.ts";
+import { WorkerBlockService } from "../../../src/worker/block-service.ts";
+import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
+import type { FileReader } from "../../../src/client/read/file-reader.ts";
+import { layoutInStore, readerOf, writeId } from "../../client/reader-of.ts";
+import { containerOf, never, openStore, temporaryDirectory, twoTiers, until } from "../tools.ts";
+
+const MiB = 1024 * 1024;
+const blockBytes = 64 * MiB;
+const size = 2 * blockBytes;
+setMaxListeners(0, never);
+
+describe("what is read of a large cold file", () => {
+  let root: { path: string; remove(): Promise<void> };
+  let ufs: UnderFileSystem;
+  let store: BlockStore;
+  let loader: BlockLoader;
+  let reader: FileReader;
+
+  beforeEach(async () => {
+    root = await temporaryDirectory();
+    const under = join(root.path, "under");
+    await mkdir(under);
+    // Each page of a sparse file says where it lies, where it says anything.
+    const file = await open(join(under, "file"), "w");
+    await file.truncate(size);
+    for (let at = 0; at < size; at += MiB) await file.write(pageAt(at), 0, 8, at);
+    await file.close();
+    ufs = await openUfs({ uri: `file://${under}`, readOnly: false, options: {} });
+    const opened = await openStore(twoTiers(root.path, [4 * blockBytes, MiB]), 1, blockBytes);
+    store = opened.store;
+    loader = new BlockLoader({
+      store,
+      mounts: { get: () => Promise.resolve(ufs) },
+      logger: silentLogger,
+    });
+    const service = new WorkerBlockService(store, loader, opened.writers);
+    const { fingerprint } = (await ufs.stat("file"))!;
+    const layout = layoutInStore({ size, blockSizeBytes: blockBytes, fingerprint });
+    const blocks = {
+      read: (_: WorkerId, request: Parameters<typeof service.read>[0], { signal = never }) =>
+        service.read(request, signal),
+    };
+    reader = readerOf(layout, blocks, [1 as WorkerId]);
+  });
+  afterEach(async () => {
+    reader.close();
+    await loader.close();
+    await store.close();
+    await ufs.close();
+    await root.remove();
+  });
+
+  const read = async (offset: number, length: number) => {
+    const target = Buffer.alloc(length);
+    assert.equal(await reader.readInto(target, offset), length);
+    if (offset % MiB === 0) assert.ok(target.subarray(0, 8).equals(pageAt(offset)));
+  };
+  const cached = () => store.report(containerOf(1, writeId))?.blocks ?? [];
+
+  it("A22: random small reads take from the store a few times what they ask, not whole blocks", async () => {
+    const random = seededRandom(22);
+    const count = 400;
+    for (let i = 0; i < count; i++) await read(random.below(size / 4096) * 4096, 4096);
+    const asked = count * 4096;
+    assert.ok(loader.storeBytes >= asked / 2, "the store was asked");
+    assert.ok(loader.storeBytes <= 5 * asked, `${loader.storeBytes} bytes for ${asked}`);
+  });
+
+  it("A22: what is read from its beginning is read from the store once, and cached", async () => {
+    for (let at = 0; at < size; at += MiB) await read(at, MiB);
+    await until(() => cached().length === 2, "both blocks to be here");
+    assert.equal(loader.storeBytes, size);
+  });
+
+  it("A22: a block is cached when the same part of it is read again and again", async () => {
+    for (let times = 0; cached().length === 0; times++) {
+      assert.ok(times < 1000, "it is never cached");
+      // Two places, far enough from each other to be no stream, and more of them than a reader remembers.
+      for (const place of [5, 15, 25, 35, 45]) await read(place * MiB, 4096);
+    }
+    const before = loader.storeBytes;
+    for (const place of [7, 17, 27, 37, 47]) await read(place * MiB, 4096);
+    assert.equal(loader.storeBytes, before);
+  });
+});
+
+/** What the first bytes at `offset` are. */
+function pageAt(offset: number): Buffer {
+  const page = Buffer.alloc(8);
+  page.writeBigUInt64BE(BigInt(offset) + 1n);
+  return page;
+}

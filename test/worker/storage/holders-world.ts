@@ -1,0 +1,532 @@
+/**
+ * Masters that lead one after another, and workers with real stores on disk, for bytes that no under storage has. Leaders have
+ * states of their own: a deposed one goes on with what it knew, until it learns that it was.
+ */
+import { setMaxListeners } from "node:events";
+import { cp, rm } from "node:fs/promises";
+import { join } from "node:path";
+import type { BlockClient, ContainerId } from "../../../src/blocks/types.ts";
+import type { Random } from "../../../src/lib/clock.ts";
+import { loadConfig } from "../../../src/lib/config/config.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
+import { rootInodeId, type SessionId, type WorkerId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { decode } from "../../../src/lib/codec/schema.ts";
+import { LeaderServices } from "../../../src/master/runtime/leader-services.ts";
+import type { Leadership } from "../../../src/master/runtime/leadership.ts";
+import { Locations } from "../../../src/master/workers/locations.ts";
+import type { MasterParts } from "../../../src/master/handlers/context.ts";
+import { PendingMoves } from "../../../src/master/reads/pending-moves.ts";
+import type { Proposer } from "../../../src/master/runtime/proposer.ts";
+import { serveWorkers } from "../../../src/master/handlers/workers.ts";
+import { WorkerProofs } from "../../../src/master/auth/worker-auth.ts";
+import { type Heartbeat, WorkerRegistry } from "../../../src/master/workers/registry.ts";
+import { containerOfKept } from "../../../src/master/state/core/keys.ts";
+import { applyEntry, rangesOf } from "../../../src/master/state/machine.ts";
+import { type Container, container } from "../../../src/master/state/core/model.ts";
+import { liveKeepersOf, workerOf } from "../../../src/master/state/core/queries.ts";
+import type { CommandResult } from "../../../src/rpc/protocol/command-result.ts";
+import type { Command } from "../../../src/rpc/protocol/commands.ts";
+import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
+import type { RpcServer } from "../../../src/rpc/transport/server.ts";
+import type { HeartbeatReply } from "../../../src/rpc/protocol/tasks.ts";
+import { BlockStore } from "../../../src/worker/storage/block-store.ts";
+import { ContainerWriters } from "../../../src/worker/storage/sink.ts";
+import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";
+import { TaskExecutor } from "../../../src/worker/tasks/executor.ts";
+import { openTiers } from "../../../src/worker/tiers/tiers.ts";
+import { WorkerTasks } from "../../../src/worker/tasks/task-table.ts";
+import type { MemoryStateStore } from "../../support/fakes/memory-state-store.ts";
+import { Steps } from "../../master/support/writeback-world.ts";
+import { obey, ObservedMachine } from "../../master/support/leader-fixture.ts";
+import { ManualClock, turn } from "../../support/manual-clock.ts";
+import {
+  blockSizeBytes,
+  commitCommand,
+  createCommand,
+  extentsOver,
+  requestOf,
+} from "../../master/state/machine-fixture.ts";
+import { evictionOptions } from "../tools.ts";
+
+/** Of each file: a block and a half. */
+const size = 150;
+const quotaBytes = 3000;
+const beatMs = 1000;
+const config = loadConfig({});
+
+type Handler = (request: unknown, call: unknown) => Promise<unknown>;
+
+/** A master that leads, or believes so. */
+class Master {
+  readonly term: number;
+  readonly services: LeaderServices;
+  readonly #world: World;
+  readonly #state: MemoryStateStore;
+  readonly #moves: PendingMoves;
+  readonly #controller = new AbortController();
+  readonly #handlers = new Map<string, Handler>();
+
+  constructor(world: World, term: number, state: MemoryStateStore) {
+    const { clock, machine } = world;
+    const { signal } = this.#controller;
+    setMaxListeners(0, signal);
+    this.#world = world;
+    this.term = term;
+    this.#state = state;
+    this.#moves = new PendingMoves(state);
+    const locations = new Locations();
+    const registry = new WorkerRegistry({ clock, locations });
+    const reign = { term, signal, sinceMs: clock.monotonicMs() };
+    const propose = (commands: readonly Command[]) => world.propose(this, commands);
+    const proposer = { propose } as unknown as Proposer;
+    const clusterTimeMs = () => machine.clusterTimeMs;
+    this.services = new LeaderServices({
+      ...{ config, reader: state, proposer, locations, registry, reign, clock },
+      ...{ moves: this.#moves, logger: silentLogger },
+      appliedIndex: () => state.appliedIndex,
+      leadership: { clusterTimeMs } as unknown as Leadership,
+    });
+    const server = {
+      handle: ({ name }: { name: string }, handler: Handler) => this.#handlers.set(name, handler),
+    };
+    serveWorkers(
+      server as unknown as RpcServer,
+      {
+        ...{ store: state, registry, locations, proposer, config },
+        proofs: new WorkerProofs(undefined),
+        leadership: { reign, status: { term }, whenReigning: () => Promise.resolve() },
+        raft: { members: () => [], status: {} },
+        leading: () => this.services,
+        leader: () => Promise.resolve(this.services),
+      } as unknown as MasterParts,
+    );
+  }
+
+  get isOver(): boolean {
+    return this.#controller.signal.aborted;
+  }
+
+  /** A call of a worker, on one of its connections. */
+  async call(method: { readonly name: string }, connection: number, request: unknown) {
+    const { signal } = this.#controller;
+    const call = { signal, connection: { id: connection } };
+    return await this.#handlers.get(method.name)!(request, call);
+  }
+
+  /** Applies what was committed since. */
+  follow(): void {
+    const { entries } = this.#world.machine;
+    for (let index = this.#state.appliedIndex + 1; index <= entries.length; index++) {
+      const payload = entries[index - 1]!;
+      const ranges = rangesOf(payload, this.#state);
+      void this.#state.load(ranges);
+      const applied = applyEntry(this.#state, index, payload);
+      this.#state.release(ranges);
+      this.#state.applied(index, this.term);
+      this.#moves.applied(applied.events);
+      this.services.applied({ index, term: this.term, payload, applied });
+    }
+  }
+
+  end(): void {
+    this.#controller.abort(new WeirError("NotLeader", "The reign is over"));
+  }
+}
+
+/** One process of a worker, in a directory of its own. */
+class WorkerProcess {
+  readonly uuid: string;
+  readonly store: BlockStore;
+  readonly writers: ContainerWriters;
+  readonly directory: string;
+  worker: WorkerId;
+  isDead = false;
+  isCutOff = false;
+  #isRegistered = false;
+  readonly #world: World;
+  readonly #tasks: WorkerTasks;
+
+  constructor(
+    world: World,
+    of: Pick<WorkerProcess, "uuid" | "worker" | "directory"> & { store: BlockStore },
+  ) {
+    this.#world = world;
+    this.uuid = of.uuid;
+    this.worker = of.worker;
+    this.store = of.store;
+    this.directory = of.directory;
+    this.writers = new ContainerWriters(of.store);
+    const executor = new TaskExecutor({
+      ...{ store: of.store, writers: this.writers, client: this.#client, logger: silentLogger },
+    } as unknown as ConstructorParameters<typeof TaskExecutor>[0]);
+    this.#tasks = new WorkerTasks({
+      execute: async (task, attempt) =>
+        task.kind === "copyContainer" || task.kind === "dropContainers"
+          ? await world.working(() => executor.execute(task, attempt))
+          : obey(task),
+      onResult: () => void this.#deliver(),
+      clock: world.clock,
+    });
+  }
+
+  /** Registers, and reports to all masters from then on. */
+  async begin(): Promise<void> {
+    while (!this.isDead && !this.#isRegistered) {
+      await this.#world.steps.next();
+      if (!this.isCutOff) await this.#register(this.#world.leader);
+    }
+    for (const master of this.#world.masters) void this.reportTo(master);
+  }
+
+  /** Reports to a master for as long as both live. */
+  async reportTo(master: Master): Promise<void> {
+    if (!this.#isRegistered) return;
+    const { steps, clock } = this.#world;
+    const reporter = new Reporter(this.store);
+    const incarnation = this.directory;
+    let connection = this.#world.connect();
+    while (!this.isDead && !master.isOver) {
+      await steps.next();
+      if (this.isCutOff) continue;
+      const { more, ...report } = reporter.next();
+      const sentMs = clock.monotonicMs();
+      const beat: Heartbeat = {
+        ...{ worker: this.worker, incarnation, ...report, complete: !more, waitMs: beatMs },
+        ...{ usedBytes: [], keptBytes: this.store.keptBytes, freeSlots: 8, jobs: false },
+        ...{ term: this.#tasks.term, ending: this.#tasks.ending },
+      };
+      await steps.next();
+      const reply = await master.call(masterApi.heartbeat, connection, beat);
+      await steps.next();
+      if (this.isDead || this.isCutOff || this.#world.loses()) {
+        // An answer is lost only with its connection.
+        connection = this.#world.connect();
+        continue;
+      }
+      if ((reply as HeartbeatReply).resync) reporter.reset();
+      else reporter.acknowledged();
+      await this.#take(master, reply as HeartbeatReply, sentMs);
+    }
+  }
+
+  kill(): void {
+    this.isDead = true;
+    this.#tasks.stop(new WeirError("Cancelled", "The process is dead"));
+  }
+
+  async #register(master: Master): Promise<void> {
+    const { uuid } = this;
+    const command = { uuid, host: uuid, address: "a:1", tiers: [{ medium: "MEM", quotaBytes }] };
+    const known = await master
+      .call(masterApi.registerWorker, this.#world.connect(), command)
+      .catch(() => undefined);
+    if (known === undefined || this.isDead) return;
+    const { worker, term } = known as { worker: WorkerId; term: number };
+    this.worker = worker;
+    this.#tasks.follow(term);
+    this.#isRegistered = true;
+  }
+
+  async #take(master: Master, reply: HeartbeatReply, sentMs: number): Promise<void> {
+    if (reply.register) await this.#register(master);
+    if (this.isDead || !reply.leader || !this.#tasks.take(reply, sentMs)) return;
+    for (const id of reply.released ?? []) {
+      await this.#world.working(() => this.store.release(id));
+    }
+  }
+
+  async #deliver(): Promise<void> {
+    while (!this.isDead) {
+      const results = this.#tasks.results(64);
+      if (results.length === 0) return;
+      await this.#world.steps.next();
+      if (this.isDead || this.isCutOff) continue;
+      const request = { worker: this.worker, results };
+      await this.#world.leader.call(masterApi.taskResults, this.#world.connect(), request);
+      if (!this.#world.loses()) this.#tasks.delivered(results);
+    }
+  }
+
+  get #client(): BlockClient {
+    const world = this.#world;
+    const isDead = () => this.isDead;
+    return {
+      async *read(worker, { container: of, blockIndex, offset, length }) {
+        await world.pause();
+        const other = world.workers.find((each) => each.worker === worker);
+        if (isDead() || other === undefined || other.isCutOff) {
+          throw new WeirError("Unavailable", "Cannot read: it does not answer");
+        }
+        yield* other.store.read(of, blockIndex, { offset, length });
+      },
+      openContainer: () => Promise.reject(new Error("not used")),
+      close: () => Promise.resolve(),
+    };
+  }
+}
+
+/** A container that files name and no under storage has. */
+export interface Unstored extends Container {
+  readonly id: ContainerId;
+}
+
+export class World {
+  readonly machine: ObservedMachine;
+  readonly clock = new ManualClock();
+  readonly steps = new Steps();
+  readonly session: SessionId;
+  readonly workers: WorkerProcess[] = [];
+  leader: Master;
+  /** Whether nothing goes wrong by itself. */
+  isCalm = false;
+  readonly #random: Random;
+  readonly #directory: string;
+  /** Of dead processes: only their end gives up the locks of their directories. */
+  readonly #left: BlockStore[] = [];
+  /** Deposed, and not told so yet. */
+  #deposed: Master[] = [];
+  /** Work on disks that goes on. */
+  #working = 0;
+  #processes = 0;
+  #connections = 0;
+  #files = 0;
+
+  private constructor(random: Random, directory: string, machine: ObservedMachine) {
+    this.#random = random;
+    this.#directory = directory;
+    this.machine = machine;
+    machine.isChecked = false;
+    this.leader = new Master(this, 1, machine.state.crash());
+    machine.onApplied = () => this.leader.follow();
+    this.session = machine.openSession(2 ** 40);
+  }
+
+  static async start(random: Random, directory: string): Promise<World> {
+    const machine = ObservedMachine.start();
+    await machine.state.flush();
+    const world = new World(random, directory, machine);
+    for (const uuid of ["one", "two", "three"]) {
+      await world.#startWorker(uuid, machine.worker(uuid));
+    }
+    return world;
+  }
+
+  /** Those that lead, or believe so. */
+  get masters(): readonly Master[] {
+    return [...this.#deposed, this.leader];
+  }
+
+  /** What the state says of all containers that count. */
+  get unstored(): Unstored[] {
+    return this.machine.state.entries("container/").flatMap(([key, value]) => {
+      const of = decode(container, value, key);
+      return of.references === 0 ? [] : [{ ...of, id: containerOfKept(key) }];
+    });
+  }
+
+  /** Workers that have all bytes of a container, whether they are reached or not. */
+  holdersOf({ id, size: wanted }: Unstored): WorkerId[] {
+    return this.workers
+      .filter(({ store }) => (store.peek(id)?.prefixLength ?? 0) >= wanted)
+      .map(({ worker }) => worker);
+  }
+
+  /** The number of a new connection. */
+  connect(): number {
+    return ++this.#connections;
+  }
+
+  loses(): boolean {
+    return !this.isCalm && this.#random.below(12) === 0;
+  }
+
+  /** Does what needs no turn of others. */
+  async working<T>(work: () => Promise<T>): Promise<T> {
+    this.#working++;
+    try {
+      return await work();
+    } finally {
+      this.#working--;
+    }
+  }
+
+  /** Within `working`: lets others go before. */
+  async pause(): Promise<void> {
+    this.#working--;
+    await this.steps.next();
+    this.#working++;
+  }
+
+  /** Resolves when all waits for its turn, or for time to pass. */
+  async quiet(): Promise<void> {
+    do await turn();
+    while (this.#working > 0);
+  }
+
+  async propose(by: Master, commands: readonly Command[]): Promise<CommandResult[]> {
+    await this.steps.next();
+    if (by !== this.leader) throw new WeirError("NotLeader", "Another one leads");
+    const results = this.machine.apply(requestOf(commands)).results.flat();
+    await this.steps.next();
+    if (by !== this.leader) throw new WeirError("NotLeader", "Another one leads");
+    return results;
+  }
+
+  /** Another master leads; the one before learns it later. */
+  async newLeader(): Promise<void> {
+    await this.machine.state.flush();
+    this.#deposed.push(this.leader);
+    this.leader = new Master(this, this.leader.term + 1, this.machine.state.crash());
+    for (const process of this.workers) void process.reportTo(this.leader);
+  }
+
+  endDeposed(): void {
+    for (const master of this.#deposed) master.end();
+    this.#deposed = [];
+  }
+
+  /** Kills the process of a worker; another one takes its place, with what was on the disk or with nothing. */
+  async restart(place: number, { isWiped = false } = {}): Promise<void> {
+    const [process] = this.workers.splice(place, 1);
+    process!.kill();
+    this.#left.push(process!.store);
+    await this.#startWorker(process!.uuid, process!.worker, isWiped ? undefined : process);
+  }
+
+  /** Refused for the last one that takes what is written. */
+  drain(place: number, end: boolean): void {
+    this.machine.run({ kind: "drainWorker", worker: this.workers[place]!.worker, end });
+  }
+
+  /**
+   * Somebody gives up a worker that is lost, if nobody says that it alone keeps something. It comes back after all, with what it has, and
+   * is another worker then.
+   */
+  async forget(): Promise<void> {
+    const { state } = this.machine;
+    const isAlone = (worker: WorkerId) =>
+      this.unstored.some(
+        (of) => of.keepers.includes(worker) && liveKeepersOf(state, of).length === 0,
+      );
+    const place = this.workers.findIndex(
+      ({ worker }) => workerOf(state, worker)?.state === "lost" && !isAlone(worker),
+    );
+    if (place < 0) return;
+    this.machine.done({ kind: "forgetWorker", worker: this.workers[place]!.worker });
+    await this.restart(place);
+    // Nobody, until it registers.
+    this.workers.at(-1)!.worker = 0 as WorkerId;
+  }
+
+  pass(ms: number): void {
+    this.clock.advance(ms);
+    this.machine.clusterTimeMs += ms;
+  }
+
+  /** The worker needs all the room that it can get, for a moment. */
+  async press(place: number): Promise<void> {
+    const { store } = this.workers[place]!;
+    const inode = 2 ** 40;
+    for (let writeId = 1; ; writeId++) {
+      const id = { inode, writeId } as ContainerId;
+      const options = { loaded: true, kept: false, bytes: 100 };
+      const made = await store.create(id, options).catch(() => undefined);
+      if (made === undefined || writeId > quotaBytes / 100) break;
+      made.writers++;
+    }
+    for (let writeId = 1; ; writeId++) {
+      const made = store.peek({ inode, writeId } as ContainerId);
+      if (made === undefined) return;
+      store.drop(made);
+    }
+  }
+
+  /** A client writes a file on two workers that it reaches, or on one. */
+  async write(): Promise<void> {
+    const { machine, session } = this;
+    const writeType = this.#random.below(4) === 0 ? "ASYNC_THROUGH" : "MUST_CACHE";
+    const name = String(++this.#files);
+    const made = machine.done(
+      createCommand(rootInodeId, name, { lease: true, writeType }),
+      session,
+    );
+    const [inode, writeId] = [made.status!.inode, made.writeId!];
+    const reached = this.workers.filter(({ isCutOff }) => !isCutOff);
+    const chain = reached.slice(this.#random.below(2)).slice(0, 2);
+    for (const { writers } of chain) {
+      await this.working(async () => {
+        const sink = await writers.open({ inode, writeId }, { resumeAt: 0 });
+        await sink.append(Buffer.alloc(size, name));
+        await sink.close({ keep: true });
+      });
+      await this.steps.next();
+    }
+    const keepers = chain.filter(({ isDead }) => !isDead).map(({ worker }) => worker);
+    if (keepers.length === 0) return;
+    const extents = extentsOver(writeId, 0, size);
+    const commit = { inode, writeId, size, extents, keepers, wanted: 2, release: true };
+    machine.done(commitCommand(commit), session);
+  }
+
+  remove(): void {
+    const name = String(1 + this.#random.below(this.#files + 1));
+    this.machine.run({ kind: "unlink", parent: rootInodeId, name, held: false }, this.session);
+  }
+
+  /** All goes on, and nothing goes wrong, until `wrong` says nothing any more. */
+  async heal(wrong: () => string | undefined): Promise<void> {
+    this.isCalm = true;
+    this.endDeposed();
+    for (const process of this.workers) process.isCutOff = false;
+    for (let round = 0; ; round++) {
+      await this.quiet();
+      const is = wrong();
+      if (is === undefined) return;
+      if (round > 3000) throw new Error(`it does not heal: ${is}`);
+      for (let left = this.steps.size; left > 0; left--) this.steps.runOne(this.#random);
+      if (round % 3 === 0) this.pass(700);
+    }
+  }
+
+  async end(): Promise<void> {
+    this.endDeposed();
+    this.leader.end();
+    for (const process of this.workers) process.kill();
+    while (this.steps.size > 0) {
+      this.steps.runOne(this.#random);
+      await this.quiet();
+    }
+    for (const store of [...this.#left, ...this.workers.map((each) => each.store)]) {
+      await store.close();
+    }
+  }
+
+  async #startWorker(uuid: string, worker: WorkerId, before?: WorkerProcess): Promise<void> {
+    const directory = join(this.#directory, String(++this.#processes));
+    // What the dead one still does to its files is seen by nobody.
+    if (before !== undefined) await copyDirectory(before.directory, directory);
+    // Processes die, the machine goes on.
+    const tiers = await openTiers([{ medium: "MEM", directories: [directory], quotaBytes }], 1);
+    const store = await BlockStore.open({
+      ...{ tiers, blockSizeBytes, ...evictionOptions, logger: silentLogger },
+    });
+    await store.scanned;
+    const process = new WorkerProcess(this, { uuid, worker, directory, store });
+    this.workers.push(process);
+    void process.begin();
+  }
+}
+
+/** As it is at one moment: anew when a file went away meanwhile. */
+async function copyDirectory(from: string, to: string): Promise<void> {
+  for (;;) {
+    try {
+      await cp(from, to, { recursive: true });
+      return;
+    } catch (error) {
+      if ((error as NodeJS.ErrnoException).code !== "ENOENT") throw error;
+      await rm(to, { recursive: true, force: true });
+    }
+  }
+}

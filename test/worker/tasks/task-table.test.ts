@@ -1,0 +1,198 @@
+import assert from "node:assert/strict";
+import { WeirError } from "../../../src/lib/errors.ts";
+import type { LineageId, MountId, UfsOpId, WriteId } from "../../../src/lib/ids.ts";
+import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import type { Attempt } from "../../../src/worker/tasks/executor.ts";
+import { WorkerTasks } from "../../../src/worker/tasks/task-table.ts";
+import { ManualClock, turn } from "../../support/manual-clock.ts";
+
+const leaseMs = 5000;
+
+describe("the tasks of a worker", () => {
+  let clock: ManualClock;
+  let tasks: WorkerTasks;
+  let attempts: { attempt: Attempt; end: (result: TaskResult) => void }[];
+
+  beforeEach(() => {
+    clock = new ManualClock();
+    attempts = [];
+    tasks = new WorkerTasks({
+      execute: (_task, attempt) =>
+        new Promise((end) => {
+          attempts.push({ attempt, end });
+        }),
+      onResult: () => undefined,
+      clock,
+    });
+  });
+  afterEach(() => tasks.stop(new WeirError("Cancelled", "The test is over")));
+
+  const deletion = (taskId: number, op = 7): Task => ({
+    kind: "ufsOp",
+    taskId,
+    op: op as UfsOpId,
+    mount: { id: 1 as MountId, uri: "file:///x", readOnly: false, options: {} },
+    action: { kind: "delete", path: "a", of: "file" },
+  });
+  const take = (term: number, handed: Task[], of: { sentMs?: number; cancelled?: number[] } = {}) =>
+    tasks.take(
+      { term, tasks: handed, cancelled: of.cancelled, effectLeaseMs: leaseMs },
+      of.sentMs ?? clock.monotonicMs(),
+    );
+  const done = (taskId: number): TaskResult => ({
+    kind: "ufsDone",
+    taskId,
+    op: 7 as UfsOpId,
+    fingerprint: undefined,
+  });
+
+  it("permit side effects only for as long as a leader's answers extend it, counted from the request", async () => {
+    take(1, [deletion(1)], { sentMs: clock.monotonicMs() - 1000 });
+    await turn();
+    const { permit, signal } = attemptAt(0);
+    clock.advance(leaseMs - 1001);
+    permit();
+    take(1, [], { sentMs: clock.monotonicMs() - 2000 });
+    clock.advance(leaseMs - 2001);
+    permit();
+    assert(!signal.aborted);
+    clock.advance(1);
+    assert.throws(permit);
+    assert(signal.aborted, "what cannot go on is ended");
+  });
+
+  it("end those of a term that is over, and tell the next leader until they have ended", async () => {
+    take(1, [deletion(1)]);
+    await turn();
+    assert.deepEqual(tasks.ending, []);
+    take(2, []);
+    assert(attemptAt(0).signal.aborted);
+    assert.throws(attemptAt(0).permit);
+    assert.deepEqual(tasks.ending, [7]);
+    assert.equal(take(1, [deletion(2, 8)]), false, "the former leader is not heard any more");
+    attempts[0]!.end(done(1));
+    await turn();
+    assert.deepEqual(tasks.ending, []);
+    assert.deepEqual(tasks.results(9), [], "nobody waits for that result");
+  });
+
+  it("are taken from no leader of before the one that registered the process", async () => {
+    tasks.follow(5);
+    assert.equal(take(4, [deletion(1)]), false);
+    assert.equal(attempts.length, 0);
+    assert.equal(take(5, [deletion(2)]), true);
+    await turn();
+    assert.equal(attempts.length, 1);
+    tasks.follow(5);
+    attemptAt(0).permit();
+  });
+
+  it("do a side effect once at a time: the next attempt begins when the one before has ended, in the store as well", async () => {
+    take(1, [deletion(1)]);
+    await turn();
+    let landed: () => void = () => undefined;
+    attemptAt(0).outlives(new Promise<void>((resolve) => (landed = resolve)));
+    attempts[0]!.end({ kind: "failed", taskId: 1, code: "DeadlineExceeded", message: "late" });
+    await turn();
+    assert.equal((tasks.results(9)[0] as { goesOn?: boolean }).goesOn, true);
+    assert.deepEqual(tasks.ending, [7], "a leader must know that it hangs");
+    take(1, [deletion(2)]);
+    await turn();
+    assert.equal(attempts.length, 1);
+    landed();
+    await turn();
+    assert.equal(attempts.length, 2);
+  });
+
+  it("do the removal of many files after each earlier attempt at one of them, and tell of all that go on", async () => {
+    const files = [8, 7].map((op) => {
+      return { op: op as UfsOpId, path: String(op), base: undefined, aside: undefined };
+    });
+    take(1, [deletion(1), { ...deletion(2, 8), action: { kind: "deleteFiles", files } } as Task]);
+    await turn();
+    assert.equal(attempts.length, 1);
+    attempts[0]!.end(done(1));
+    await turn();
+    assert.equal(attempts.length, 2);
+    take(2, []);
+    assert.deepEqual(tasks.ending.sort(), [7, 8]);
+  });
+
+  it("answer again what is handed over again, and do not do it again", async () => {
+    take(1, [deletion(1)]);
+    await turn();
+    attempts[0]!.end(done(1));
+    await turn();
+    tasks.delivered(tasks.results(9));
+    take(1, [deletion(1)]);
+    await turn();
+    assert.equal(attempts.length, 1);
+    assert.deepEqual(tasks.results(9), [done(1)]);
+  });
+
+  const job = (taskId: number, of: { epoch?: number; resume?: boolean } = {}): Task => ({
+    ...{ kind: "runJob", taskId, lineage: 3 as LineageId, epoch: (of.epoch ?? 9) as WriteId },
+    job: { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false },
+    ...{ inputs: [], outputs: [], resume: of.resume },
+  });
+  const jobDone = (taskId: number): TaskResult => ({
+    ...{ kind: "jobDone", taskId, lineage: 3 as LineageId, epoch: 9 as WriteId },
+    ...{ exitCode: 0, durationMs: 5, stderrTail: "", outputs: [] },
+  });
+
+  it("go on over a change of the leader if they are jobs, and the next one gets their end", async () => {
+    take(1, [job(1)]);
+    take(2, []);
+    assert(!attemptAt(0).signal.aborted);
+    assert.deepEqual(tasks.ids, [], "the former leader's task is over");
+    take(2, [job(21, { resume: true })]);
+    attempts[0]!.end(jobDone(1));
+    await turn();
+    assert.deepEqual(tasks.results(9), [jobDone(21)]);
+    assert.equal(attempts.length, 1);
+    // That leader may be gone before it committed the attempt.
+    tasks.delivered(tasks.results(9));
+    take(3, [job(31, { resume: true })]);
+    assert.deepEqual(tasks.results(9), [jobDone(31)]);
+    assert.deepEqual(tasks.ids, [31]);
+  });
+
+  it("are one attempt, under whichever id a job is handed over", async () => {
+    take(1, [job(1)]);
+    take(1, [job(2, { resume: true })]);
+    assert.deepEqual(tasks.ids, [2]);
+    attempts[0]!.end(jobDone(1));
+    await turn();
+    assert.deepEqual(tasks.results(9), [jobDone(2)]);
+    assert.equal(attempts.length, 1);
+  });
+
+  it("are no jobs that this worker does not have, where a leader wants one to go on", async () => {
+    take(1, [job(1, { resume: true })]);
+    await turn();
+    const [result] = tasks.results(9);
+    assert(result?.kind === "failed" && result.code === "NotFound");
+    assert.equal(attempts.length, 0);
+  });
+
+  it("end if they are jobs that no leader asks for in a minute", async () => {
+    take(1, [job(1), job(2, { epoch: 10 })]);
+    take(2, []);
+    clock.advance(59_000);
+    take(2, [job(21, { resume: true })]);
+    clock.advance(1000);
+    assert.deepEqual([attemptAt(0).signal.aborted, attemptAt(1).signal.aborted], [false, true]);
+  });
+
+  it("are ended when the leader cancels them", async () => {
+    take(1, [deletion(1), deletion(2, 8)]);
+    await turn();
+    take(1, [], { cancelled: [1] });
+    assert(attemptAt(0).signal.aborted);
+    assert(!attemptAt(1).signal.aborted);
+  });
+
+  function attemptAt(place: number): Attempt {
+    return attempts[place]!.attempt;
+  }
+});

@@ -23,8 +23,8 @@ import { encode } from "../src/lib/codec/schema.ts";
 import { ChangeFeed } from "../src/master/reads/change-feed.ts";
 import { MachineHost } from "../src/master/runtime/machine-host.ts";
 import { lookup } from "../src/master/state/core/queries.ts";
-import { openStateStore } from "../src/master/metastore/level-store.ts";
-import type { StateStore } from "../src/master/metastore/types.ts";
+import { openMetastore } from "../src/master/metastore/level-store.ts";
+import type { Metastore } from "../src/master/metastore/types.ts";
 import type { Entry, Index, Term } from "../src/raft/types.ts";
 import { type Command, entryPayload, type Request } from "../src/rpc/protocol/commands.ts";
 import { type Figure, figure } from "./figure.ts";
@@ -44,11 +44,11 @@ const entriesPerCall = 4;
 
 export async function run(options: BenchOptions): Promise<Figure[]> {
   const directory = await mkdtemp(join(tmpdir(), "weir-bench-apply-"));
-  const store = await openStateStore({ directory, clock: systemClock, logger: silentLogger });
+  const metastore = await openMetastore({ directory, clock: systemClock, logger: silentLogger });
   try {
-    return await measure(new Log(store), Math.ceil(options.seconds * commandsPerSecond));
+    return await measure(new Log(metastore), Math.ceil(options.seconds * commandsPerSecond));
   } finally {
-    await store.close();
+    await metastore.close();
     await rm(directory, { recursive: true });
   }
 }
@@ -93,18 +93,18 @@ class Log {
   parent!: InodeId;
   batched!: InodeId;
   warmUp!: InodeId;
-  readonly #store: StateStore;
+  readonly #metastore: Metastore;
   readonly #host: MachineHost;
   #session = 0 as SessionId;
   #index = 0;
   #sequence = 0;
   #appended = 0;
 
-  constructor(store: StateStore) {
-    this.#store = store;
+  constructor(metastore: Metastore) {
+    this.#metastore = metastore;
     const feed = new ChangeFeed(0);
     this.#host = new MachineHost({
-      store,
+      metastore,
       onApplied: ({ index, applied }) => {
         if (applied === undefined) return;
         feed.publish(index, applied.changes);
@@ -126,7 +126,7 @@ class Log {
     this.#session = (this.#index * 1024) as SessionId;
     for (const name of ["parent", "batched", "warmUp"] as const) {
       await this.#applyOne({ ...create(rootInodeId, name), fileKind: "directory" });
-      const found = lookup(this.#store, rootInodeId, name);
+      const found = lookup(this.#metastore, rootInodeId, name);
       if (!found.found) throw new Error(`Cannot go on: "${name}" was not made`);
       this[name] = found.inode.id;
     }
@@ -142,7 +142,7 @@ class Log {
       await this.#applyOne({ kind: "registerWorker", ...worker });
       this.#session = session;
     }
-    const found = lookup(this.#store, rootInodeId, "appended");
+    const found = lookup(this.#metastore, rootInodeId, "appended");
     if (!found.found) throw new Error("Cannot go on: the file was not made");
     const { id: inode } = found.inode;
     const entries = Array.from({ length: count }, () => {
@@ -153,7 +153,7 @@ class Log {
         { kind: "lease", inode },
         {
           ...{ kind: "commit", inode, writeId, baseVersion: ++this.#appended },
-          ...{ size: fileOffset + appendedBytes, extents: [extent], keepers: [1 as WorkerId] },
+          ...{ size: fileOffset + appendedBytes, extents: [extent], holders: [1 as WorkerId] },
           ...{ mtime: undefined, release: true },
         },
       ]);
@@ -183,10 +183,10 @@ class Log {
     const [cpu, startMs] = [process.cpuUsage(), performance.now()];
     for (let i = 0; i < entries.length; i += entriesPerCall) {
       await this.#host.apply(entries.slice(i, i + entriesPerCall));
-      if (this.#store.full) await this.#store.flush();
+      if (this.#metastore.full) await this.#metastore.flush();
       await new Promise((resolve) => setImmediate(resolve));
     }
-    await this.#store.flush();
+    await this.#metastore.flush();
     const seconds = (performance.now() - startMs) / 1000;
     const { user, system } = process.cpuUsage(cpu);
     return { perSecond: count / seconds, cpuUs: (user + system) / count };

@@ -1,5 +1,5 @@
 /**
- * `containers`: what it costs a worker, and its masters, that it has very many containers. Their files are made before it starts: a
+ * `blockFiles`: what it costs a worker, and its masters, that it has very many block files. Their files are made before it starts: a
  * sidecar for each, and one data file of 100 bytes that has as many names. Then the worker is started and looks at all of them, while
  * it tells the master. Nine of ten are copies that it has to keep, of files that the master has yet to hear of.
  */
@@ -14,7 +14,7 @@ import { masterApi } from "../src/rpc/protocol/master-api.ts";
 import { workerApi } from "../src/rpc/protocol/worker-api.ts";
 import { eventually } from "../test/support/eventually.ts";
 import { LocalCluster } from "../test/support/local-cluster.ts";
-import { makeManyContainers } from "../test/support/many-block-files.ts";
+import { makeManyBlockFiles } from "../test/support/many-block-files.ts";
 import { buildForBench } from "./build.ts";
 import { compare, type Figure, figure } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
@@ -43,9 +43,9 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
     const known = Array.from({ length: knownFiles }, (_, i) => `/f${String(i)}`);
     for (const path of known) await client.writeFile(path, data, { writeType: "CACHE_THROUGH" });
     await worker!.kill();
-    const place = join(directory, "worker-1", "ssd", "containers");
+    const place = join(directory, "worker-1", "ssd", "blockFiles");
     const { blockSizeBytes } = config.worker;
-    makeManyContainers(place, { count: files, data, blockSizeBytes });
+    makeManyBlockFiles(place, { count: files, data, blockSizeBytes });
 
     const bare = readAll(place) / 1000;
 
@@ -57,12 +57,12 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
     const serves = secondsSince();
     const control = await controlOf(client);
     const answers = new Answers(control);
-    const isAllThere = () => answers.containers >= files;
+    const isAllThere = () => answers.blockFiles >= files;
     await eventually("the worker to know what it has", isAllThere, limitMs);
     const scanned = secondsSince();
-    const { copies } = client;
+    const { replicas } = client;
     const isTold = async (path: string) => {
-      const { segments } = await copies.locations(path);
+      const { segments } = await replicas.locations(path);
       return segments.every(({ locations }) => locations.length > 0);
     };
     for (const path of known) {
@@ -74,7 +74,7 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
     const longestAnswerMs = await answers.end();
     const { turnMs } = await pauses.end();
     const row = (name: string, value: number, unit: string) =>
-      figure("containers", name, value, unit, setupOf(files));
+      figure("blockFiles", name, value, unit, setupOf(files));
     const rows = [
       row("serves-after", serves, "s"),
       compare(row("knows-all-after", scanned, "s"), {
@@ -124,7 +124,7 @@ class Answers {
   readonly #asking: Promise<void>;
   #isOver = false;
   #longestMs = 0;
-  containers = 0;
+  blockFiles = 0;
 
   constructor(worker: RpcClient) {
     this.#worker = worker;
@@ -138,7 +138,7 @@ class Answers {
       // One that is given up counts for as long as it was waited for.
       const status = await asking.catch(() => undefined);
       this.#longestMs = Math.max(this.#longestMs, performance.now() - beganMs);
-      this.containers = status?.containers ?? this.containers;
+      this.blockFiles = status?.blockFiles ?? this.blockFiles;
       await sleep(askEveryMs);
     }
   }
@@ -152,5 +152,5 @@ class Answers {
 }
 
 function setupOf(files: number): string {
-  return `${files.toLocaleString("en-US")} containers of ${String(data.length)} bytes on tmpfs, 1 master, 1 worker`;
+  return `${files.toLocaleString("en-US")} block files of ${String(data.length)} bytes on tmpfs, 1 master, 1 worker`;
 }

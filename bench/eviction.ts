@@ -11,9 +11,10 @@ export async function run(_options: BenchOptions): Promise<Figure[]> {
   const { halfLifeMs } = loadConfig({}).worker.eviction;
   const trace = readTrace("build");
   return [0.05, 0.1, 0.2, 0.35, 0.5, 0.7].map((part) => {
-    const percent = (warmth: Parameters<typeof hitRate>[2]) => 100 * hitRate(trace, part, warmth);
-    const most = percent(byFuture(trace)).toFixed(1);
-    const setup = `tier of ${100 * part} % of all bytes, of which at most ${most} % can be found`;
+    const percent = (evictionScore: Parameters<typeof hitRate>[2]) =>
+      100 * hitRate(trace, part, evictionScore);
+    const max = percent(byFuture(trace)).toFixed(1);
+    const setup = `tier of ${100 * part} % of all bytes, of which at most ${max} % can be found`;
     return compare(figure("eviction", "hits", percent(byOrder({ halfLifeMs })), "%", setup), {
       ...{ name: "LRU", value: percent(byOrder({ halfLifeMs: 0 })) },
     });

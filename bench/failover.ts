@@ -28,7 +28,7 @@ import { type Figure, figure, percentile } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
 
 const clients = 4;
-/** Creates that each client has under way. */
+/** Creates that each client has in flight. */
 const lanes = 4;
 /** Writes between two departures: the cluster is at work again, not just alive. */
 const settledWrites = 200;
@@ -91,7 +91,7 @@ async function measure(
     await load.stop();
   }
   const lost = await lostNames(cluster, observer, load);
-  const setup = `3 masters, ${String(clients)} clients with ${String(lanes)} creates each under way, fsync`;
+  const setup = `3 masters, ${String(clients)} clients with ${String(lanes)} creates each in flight, fsync`;
   const planned = [...timesMs.terminate, ...timesMs.transfer];
   const row = (name: string, value: number, unit: string, of: string) =>
     figure("failover", name, value, unit, `${setup}; ${of}`);

@@ -19,7 +19,7 @@ function join(from: Socket, { hostname, port }: URL): void {
   from.on("data", () => {
     dueMs = performance.now() + farLatencyMs;
   });
-  const paced = async function* (chunks: AsyncIterable<Buffer>) {
+  const rateLimited = async function* (chunks: AsyncIterable<Buffer>) {
     for await (const chunk of chunks) {
       const nowMs = performance.now();
       dueMs = Math.max(dueMs, nowMs - madeGoodMs) + (1000 * chunk.length) / farBytesPerSecond;
@@ -28,7 +28,7 @@ function join(from: Socket, { hostname, port }: URL): void {
     }
   };
   // Either end hears of a failure by the end of its connection.
-  void Promise.allSettled([pipeline(from, to), pipeline(to, paced, from)]);
+  void Promise.allSettled([pipeline(from, to), pipeline(to, rateLimited, from)]);
 }
 
 const [, program, url] = process.argv;

@@ -1,6 +1,6 @@
 /**
  * `fuse`: files through the mount, in each of the ways that it has, beside the same work on the tier's own file system. The MEM tier
- * lies on tmpfs, files are written `MUST_CACHE` with one keeper, writes end with fsync, and cold reads follow a remount, which drops
+ * lies on tmpfs, files are written `MUST_CACHE` with one holder, writes end with fsync, and cold reads follow a remount, which drops
  * the kernel's caches. Ours and the peer's take turns, and the median counts.
  */
 import { type ChildProcess, execFile, fork } from "node:child_process";
@@ -56,7 +56,7 @@ export async function run({
       ...{ directory, masters, workers: 1, quotaBytes: { MEM: 2 * fileBytes, SSD: fileBytes } },
       overrides: {
         master: { retiredGraceMs: 1000 },
-        client: { writeType: "MUST_CACHE", keepers: 1 },
+        client: { writeType: "MUST_CACHE", writeReplicas: 1 },
       },
     });
     const places = { ours: cluster.config.fuse.mountPoint, peers: join(directory, "peer") };
@@ -134,7 +134,7 @@ class Mount {
     const small = Array.from({ length: rounds }, (_, round) => `${way}-${String(round)}`);
     for (const name of small) await this.#small(name);
     await this.#cold(small, treeFiles);
-    const all = `${String(cluster.masters.length)} masters, MEM tier, MUST_CACHE, 1 keeper`;
+    const all = `${String(cluster.masters.length)} masters, MEM tier, MUST_CACHE, 1 holder`;
     const compared = [...this.#samples].map(([name, { unit, setup, ours, peers }]) =>
       compare(figure("fuse", `${way}-${name}`, percentile(ours, 0.5), unit, `${all}; ${setup}`), {
         ...{ name: "the tier's tmpfs", value: percentile(peers, 0.5) },
@@ -148,7 +148,7 @@ class Mount {
 
   async #large(): Promise<void> {
     const { places, cluster } = this.#parts;
-    const tier = join(cluster.directory, "worker-1", "mem", "containers");
+    const tier = join(cluster.directory, "worker-1", "mem", "blockFiles");
     const before = new Set(await readdir(tier));
     const size = `${String(fileBytes / 2 ** 30)} GiB in 1 MiB requests`;
     const stream = (kind: "write" | "read") => async (place: string) => {

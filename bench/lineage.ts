@@ -66,7 +66,7 @@ async function onCluster<T>(
   // No bound has outputs stored: all of a graph is to be lost.
   const hourMs = 3_600_000;
   const master = { workerTimeoutMs: 4000, recoveryTimeMaxMs: hourMs, recoveryWaitMs: hourMs };
-  const overrides = { master, worker: { jobSlots: 1 }, client: { keepers: 1 } };
+  const overrides = { master, worker: { jobSlots: 1 }, client: { writeReplicas: 1 } };
   return withCluster({ directory, masters: 1, workers, overrides }, async (cluster) => {
     const { config } = cluster;
     const client = await WeirClient.connect({ config, logger: silentLogger, name: "bench" });

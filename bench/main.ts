@@ -21,7 +21,7 @@ const benches: Readonly<
   lineage: () => import("./lineage.ts"),
   load: () => import("./load.ts"),
   eviction: () => import("./eviction.ts"),
-  containers: () => import("./block-files.ts"),
+  blockFiles: () => import("./block-files.ts"),
 };
 
 export interface BenchOptions {
@@ -33,7 +33,7 @@ export interface BenchOptions {
   readonly profile: string | undefined;
   /** Leaders that `failover` kills; for every four, one more goes in each of the other ways: SIGTERM, transfer, silence. */
   readonly kills: number;
-  /** Files that `scale` makes, `load` loads, `fuse` searches, or `containers` has a worker find; each has its own default. */
+  /** Files that `scale` makes, `load` loads, `fuse` searches, or `blockFiles` has a worker find; each has its own default. */
   readonly files: number | undefined;
   /** Text that each job of `lineage` sorts, in KiB. */
   readonly jobKib: number;
@@ -53,7 +53,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
   --seconds N   length of one measurement (default: 10)
   --kills N     leaders that failover kills (default: 60)
   --files N     files that scale makes (default: 1000000), load loads or fuse searches (100000), or a worker
-                finds in containers (1000000)
+                finds in block files (1000000)
   --masters N   masters of scale and fuse, 1 or 3 (default: 3)
   --filled      scale: put the files into the state of one master, and measure its start and a new member alone
   --apart       scale: the leader has one processor to itself, as on a small machine of its own

@@ -165,7 +165,7 @@ class Bench {
     width: number,
     seconds: number,
     call: (i: number) => Promise<void>,
-    most?: number,
+    max?: number,
   ): Promise<boolean> {
     this.#lastCount = 0;
     const { only } = this.#options;
@@ -175,7 +175,7 @@ class Bench {
     driver.entries.clear();
     await this.#toggleProfiles(pids);
     const before = await Promise.all(pids.map(({ pid }) => cpuUs(pid)));
-    const done = await load(seconds, width, call, most);
+    const done = await load(seconds, width, call, max);
     const after = await Promise.all(pids.map(({ pid }) => cpuUs(pid)));
     await this.#toggleProfiles(pids, name);
     this.#lastCount = done.count;
@@ -261,19 +261,19 @@ interface LoadResult {
   readonly latenciesMs: readonly number[];
 }
 
-/** Keeps `width` calls under way for `seconds` (or `most` calls), numbered from 0. */
+/** Keeps `width` calls in flight for `seconds` (or `max` calls), numbered from 0. */
 async function load(
   seconds: number,
   width: number,
   call: (i: number) => Promise<void>,
-  most = Number.MAX_SAFE_INTEGER,
+  max = Number.MAX_SAFE_INTEGER,
 ): Promise<LoadResult> {
   const latenciesMs: number[] = [];
   const start = performance.now();
   const end = start + seconds * 1000;
   let next = 0;
   const lane = async () => {
-    while (performance.now() < end && next < most) {
+    while (performance.now() < end && next < max) {
       const called = performance.now();
       await call(next++);
       latenciesMs.push(performance.now() - called);

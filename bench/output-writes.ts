@@ -38,7 +38,7 @@ export async function measureWrites(client: WeirClient, cluster: LocalCluster): 
   );
 
   const row = (name: string, value: number, how: string) => {
-    const setup = `${how}; ${fileBytes / 2 ** 20} MiB, one keeper, tier on tmpfs, median of ${rounds}`;
+    const setup = `${how}; ${fileBytes / 2 ** 20} MiB, one holder, tier on tmpfs, median of ${rounds}`;
     return compare(figure("lineage", name, value, "MB/s", setup), {
       name: "THROUGH to S3 on loopback",
       value: through,

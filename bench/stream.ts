@@ -12,7 +12,7 @@ import { fileURLToPath } from "node:url";
 import { connect, type NatsConnection } from "nats";
 import { createBlockClient } from "../src/blocks/client.ts";
 import { type BlockConnection, connectBlocks } from "../src/blocks/connection.ts";
-import type { BlockClient, BlockRead, ContainerId } from "../src/blocks/types.ts";
+import type { BlockClient, BlockRead, BlockFileId } from "../src/blocks/types.ts";
 import { WeirClient } from "../src/client/client.ts";
 import { WeirError } from "../src/lib/errors.ts";
 import type { WorkerId, WriteId } from "../src/lib/ids.ts";
@@ -46,7 +46,7 @@ export async function run(_options: BenchOptions): Promise<Figure[]> {
     directory,
     masters: 1,
     workers: 1,
-    overrides: { client: { writeType: "MUST_CACHE", keepers: 1 } },
+    overrides: { client: { writeType: "MUST_CACHE", writeReplicas: 1 } },
   });
   const url = cluster.config.nats.urls[0]!;
   const peer = new ControlledProcess({
@@ -121,7 +121,7 @@ class Stream {
     const { segments, status } = parts.file;
     this.#worker = segments[0]!.locations[0]!;
     this.#reads = segments.map(({ block }) => ({
-      container: { inode: status.inode, writeId: block!.writeId },
+      blockFile: { inode: status.inode, writeId: block!.writeId },
       blockIndex: block!.blockIndex,
       blockLength: block!.length,
       offset: 0,
@@ -238,9 +238,9 @@ class Stream {
     const { blocks, file } = this.#parts;
     // Never committed, and taken back at the end: the masters hear nothing of it.
     const writeId = (2 ** 40 + Math.floor(performance.now())) as WriteId;
-    const container: ContainerId = { inode: file.status.inode, writeId };
+    const blockFile: BlockFileId = { inode: file.status.inode, writeId };
     const options = { resumeAt: 0, signal };
-    const writer = await blocks.openContainer([this.#worker], container, options);
+    const writer = await blocks.openBlockFile([this.#worker], blockFile, options);
     for (let at = 0; at < fileBytes; at += writtenBytes) {
       const from = at % source.length;
       await writer.write(source.subarray(from, from + writtenBytes));

@@ -35,7 +35,7 @@ master:
   syncWaitMs: 5000
   # A file that changes again within this time is written back once it has been quiet for as long, and after six
   # times as long at the latest. 0: every change is written back at once.
-  writeBackDelayMs: 5000
+  writebackDelayMs: 5000
   rootUri: file:///var/lib/weir/root # under storage of "/"; all workers must see it
   rootOptions: {} # for s3://: endpoint, region, accessKey, secretKey, pathStyle
   jobAttempts: 3 # failures after which a lineage is given up
@@ -71,8 +71,8 @@ client:
   operationTimeoutMs: 30000
   writeType: ASYNC_THROUGH # MUST_CACHE, ASYNC_THROUGH, CACHE_THROUGH, THROUGH: see docs/ARCHITECTURE.md
   readType: CACHE # what reads leave in the tiers: copies; or CACHE_PROMOTE: in the fastest tier; or NO_CACHE: none
-  keepers: 2 # copies of what is not persisted
-  strictKeepers: false # whether fsync and close fail at their deadline rather than end with fewer
+  writeReplicas: 2 # copies of what is not persisted
+  strictWriteReplicas: false # whether fsync and close fail at their deadline rather than end with fewer
   placement: local # workers that get what is written: here first; or room: with most of it; or hash; or turns
   shortCircuit: true # read tier files directly where the storage is proved to be shared
   reads: leader # or any: names and attributes from any master, as consistent, which spreads the load

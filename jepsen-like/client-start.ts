@@ -21,7 +21,7 @@ export interface ClientStart extends ClientOrder {
   /** Of `process.hrtime`: no operation is begun after it. */
   readonly untilNs: bigint;
   /** Resolves when the next operation may begin. */
-  readonly pace: () => Promise<void>;
+  readonly rateLimit: () => Promise<void>;
   readonly record: (operation: Timed) => void;
 }
 
@@ -35,7 +35,7 @@ export function clientStart(): ClientStart {
     config: loadConfig({ file, environment: process.env }),
     random: randomOf(seed, client),
     untilNs: process.hrtime.bigint() + BigInt(Math.round(seconds * 1e9)),
-    pace: async () => (rate === undefined ? undefined : nextBeat(1000 / rate)),
+    rateLimit: async () => (rate === undefined ? undefined : nextBeat(1000 / rate)),
     record: (operation) => process.stdout.write(`${encodeLine(operation)}\n`),
   };
 }

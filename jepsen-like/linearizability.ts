@@ -30,7 +30,7 @@ export interface Inexplicable<Input, Output> {
 }
 
 /** Steps of one search, some seconds. */
-const mostSteps = 3_000_000;
+const maxSteps = 3_000_000;
 
 /** A call or a return, in a list by time from which operations are taken out that are done. */
 interface Moment<Input, Output> {
@@ -88,7 +88,7 @@ export function checkLinearizable<State, Input, Output>(
     }
     const last = done.pop();
     if (last === undefined) return { kind: "none", ...furthest };
-    if (steps > mostSteps) return { kind: "undecided", ...furthest };
+    if (steps > maxSteps) return { kind: "undecided", ...furthest };
     const { call, stateBefore } = last;
     state = stateBefore;
     set ^= call.bit;

@@ -48,11 +48,15 @@ export type Answer<Output> = Extract<Result<Output>, { kind: "ok" }>;
 
 /** Does one operation and records it. */
 export async function perform<Input, Output>(
-  { client, pace, record }: Pick<ClientOptions<Input, Output>, "client" | "pace" | "record">,
+  {
+    client,
+    rateLimit,
+    record,
+  }: Pick<ClientOptions<Input, Output>, "client" | "rateLimit" | "record">,
   input: Input,
   call: () => Promise<Answer<Output>>,
 ): Promise<Result<Output>> {
-  await pace();
+  await rateLimit();
   const calledNs = process.hrtime.bigint();
   const result = await call().catch((error: unknown): Result<Output> => {
     if (!(error instanceof WeirError)) throw error;

@@ -6,7 +6,7 @@ import { eventually } from "../test/support/eventually.ts";
 import { damageIn } from "../test/support/fsck.ts";
 
 /** With masters that have just come back, on a busy machine. */
-const patienceMs = 60_000;
+const attemptTimeoutMs = 60_000;
 
 /** Name of the present leader, as the first master has it that answers. */
 export async function leaderOf(masters: MasterConnection): Promise<string | undefined> {
@@ -28,11 +28,11 @@ export async function wrongStates(
   masters: MasterConnection,
   { mayLose }: { readonly mayLose: boolean },
 ): Promise<string[]> {
-  const patiently = { deadlineMs: patienceMs, idempotent: true };
+  const patiently = { deadlineMs: attemptTimeoutMs, idempotent: true };
   await masters.call(masterApi.openSession, { clientName: "jepsen-last" }, patiently);
   const diverging = await divergence(masters);
   // Workers that were away may still be telling what they have.
-  const backMs = performance.now() + patienceMs / 2;
+  const backMs = performance.now() + attemptTimeoutMs / 2;
   const findingsOf = async (master: RpcClient) => {
     const found = await damageIn(master, mayLose ? ["lost", "orphan"] : ["orphan"]);
     return (performance.now() > backMs || found.every(({ check }) => check !== "lost")) && found;
@@ -40,7 +40,7 @@ export async function wrongStates(
   // On a busy machine a master may be given up in the middle of its answer.
   const findings = await Promise.all(
     masters.each.map((master) =>
-      eventually("a master to look through its state", () => findingsOf(master), patienceMs),
+      eventually("a master to look through its state", () => findingsOf(master), attemptTimeoutMs),
     ),
   );
   return [
@@ -61,7 +61,7 @@ async function divergence(masters: MasterConnection): Promise<string[]> {
     );
     return all.every((each) => each.hashIndex === all[0]!.hashIndex) && all;
   };
-  const statuses = await eventually("all masters to reach one index", reach, patienceMs);
+  const statuses = await eventually("all masters to reach one index", reach, attemptTimeoutMs);
   return statuses
     .filter((each) => each.stateHash !== statuses[0]!.stateHash)
     .map((each) => each.nodeId);

@@ -58,12 +58,12 @@ export function readPlan(): Plan {
       all: { type: "boolean", default: false },
     },
   });
-  const number = (option: Exclude<keyof typeof values, "all">, least: number, most: number) => {
+  const number = (option: Exclude<keyof typeof values, "all">, min: number, max: number) => {
     if (values[option] === undefined) return undefined;
     const value = Number(values[option]);
-    if (value >= least && value <= most && (Number.isInteger(value) || option === "soak"))
+    if (value >= min && value <= max && (Number.isInteger(value) || option === "soak"))
       return value;
-    return refuse(`Cannot use --${option} "${values[option]}": wanted ${least} to ${most}`, usage);
+    return refuse(`Cannot use --${option} "${values[option]}": wanted ${min} to ${max}`, usage);
   };
   const { all: isMatrix, out } = values;
   const soakHours = number("soak", 0.001, 1000);
@@ -127,12 +127,12 @@ export function argumentsOf({
 }
 
 function workloadOf(name: string) {
-  const doing = `Cannot run workload "${name}"`;
+  const operation = `Cannot run workload "${name}"`;
   const known = Object.keys(workloads);
-  if (!known.includes(name)) refuse(`${doing}: wanted some of ${known.join(", ")}`, usage);
+  if (!known.includes(name)) refuse(`${operation}: wanted some of ${known.join(", ")}`, usage);
   const workload = workloads[name]!;
   if (workload.needsMount && lacks("fuse")) {
-    refuse(`${doing} without FUSE: name others with --workload`, usage);
+    refuse(`${operation} without FUSE: name others with --workload`, usage);
   }
   return workload;
 }

@@ -15,7 +15,7 @@ import type { Verdict, Workload } from "./workload.ts";
 import { withWorld, workUnderFaults, type World } from "./world.ts";
 
 /** Of what is wrong. */
-const mostTold = 10;
+const maxTold = 10;
 /** A short run has time for these. */
 const usualFaults: readonly FaultKind[] = [
   ...(["kill-leader", "pause-leader", "kill-follower", "kill-worker", "lose-workers"] as const),
@@ -46,7 +46,7 @@ async function runIn<Input, Output>(
   const control: ClientOptions<Input, Output> = {
     ...{ ...options, session, masters, config: cluster.config, configPath: cluster.configPath },
     ...{ client: -1, mountPoint: undefined, random: randomOf(options.seed, 99), untilNs: 0n },
-    pace: () => Promise.resolve(),
+    rateLimit: () => Promise.resolve(),
     record: (operation) => ours.push(operation),
   };
   try {
@@ -63,7 +63,7 @@ async function runIn<Input, Output>(
     return verdictOf(options, {
       shown: { history, faults, violations, isWrite },
       details: violations
-        .slice(0, mostTold)
+        .slice(0, maxTold)
         .flatMap(linesOf)
         .map((line) => line.slice(0, 400)),
       wrong,

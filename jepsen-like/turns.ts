@@ -18,7 +18,7 @@ const usualStayNs = 400_000_000n;
 /** Where something takes several requests, or workers. */
 export const longStayNs = 1_500_000_000n;
 /** What came before an answer that cannot be: the last of it. */
-const mostShown = 8;
+const maxShown = 8;
 
 export interface Turn {
   readonly directory: InodeId;
@@ -73,7 +73,7 @@ export function judgeTurns<State, Input extends Placed, Output>(
         : "there are too many orders to try all; the best of them";
     return {
       explanation: `linearizability: ${why} ends before the first of these, and has done the others`,
-      operations: [found.operation, ...found.before.slice(-mostShown)],
+      operations: [found.operation, ...found.before.slice(-maxShown)],
     };
   });
 }

@@ -189,7 +189,7 @@ function namesOf({ faults, clients }: RunOptions, { workers }: Setup): Names {
     Array.from({ length }, (_, i) => `${what}-${first + i}`);
   return {
     masters: numbered("master", mastersFor(faults), 1),
-    workers: numbered("worker", workers ?? (losesCopies(faults) ? 3 : 2), 1),
+    workers: numbered("worker", workers ?? (losesReplicas(faults) ? 3 : 2), 1),
     clients: numbered("client", clients, 0),
   };
 }
@@ -209,7 +209,7 @@ function settingsOf({ faults }: RunOptions, setup: Setup, { disks, bucket }: Sur
     // A worker that stops while its UFS is cut off must be back before the run ends.
     worker: { shutdownTimeoutMs: 5000, ...setup.settings?.worker },
     client: {
-      strictKeepers: losesCopies(faults),
+      strictWriteReplicas: losesReplicas(faults),
       // Who reads the files of a tier by himself compares no sums.
       shortCircuit: !faults.includes("damage-blocks"),
       ...setup.settings?.client,
@@ -217,7 +217,7 @@ function settingsOf({ faults }: RunOptions, setup: Setup, { disks, bucket }: Sur
   };
 }
 
-function losesCopies(faults: readonly string[]): boolean {
+function losesReplicas(faults: readonly string[]): boolean {
   return copyFaults.some((kind) => faults.includes(kind));
 }
 

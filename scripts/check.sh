@@ -11,7 +11,7 @@ check() {
   if said=$("$@" 2>&1); then
     echo "check: $what ok"
   else
-    printf '%s\n' "$said" "check: $what FAILED${cure:+; cure: $cure}"
+    printf '%s\n' "$said" "check: $what FAILED${hint:+; hint: $cure}"
     status=1
   fi
 }

@@ -13,7 +13,7 @@ export function refuse(message: string, usage: string): never {
  * @param doing what cannot be done otherwise: `run a bench`
  */
 export function readCommandLine<T extends ParseArgsConfig>(
-  doing: string,
+  operation: string,
   usage: string,
   config: T,
 ): ReturnType<typeof parseArgs<T>> {
@@ -25,6 +25,6 @@ export function readCommandLine<T extends ParseArgsConfig>(
     return parseArgs(config);
   } catch (error) {
     const [sentence] = (error as Error).message.split(/\.?(?:\s*\n|\. |$)/);
-    return refuse(`Cannot ${doing}: ${sentence!}`, usage);
+    return refuse(`Cannot ${operation}: ${sentence!}`, usage);
   }
 }

@@ -7,7 +7,7 @@ set -eu
 cd "$(dirname "$0")/.."
 if docker compose version >/dev/null 2>&1; then compose="docker compose"; else compose=docker-compose; fi
 command -v "${compose%% *}" >/dev/null 2>&1 && docker info >/dev/null 2>&1 || {
-  echo "Cannot run compose.yaml: no docker engine answers. Cure: start one, and set DOCKER_HOST where it is not local" >&2
+  echo "Cannot run compose.yaml: no docker engine answers. Hint: start one, and set DOCKER_HOST where it is not local" >&2
   exit 1
 }
 compose="$compose --project-name weir-compose-test --file compose.yaml"

@@ -31,9 +31,9 @@ const off = needsSwitchedOff();
 const files = chosen.flatMap(testFilesOf);
 const unmet = probeNeeds(needsOf(files).filter((need) => !off.includes(need)));
 if (unmet.length > 0) {
-  for (const { need, problem, cure } of unmet) {
+  for (const { need, problem, hint } of unmet) {
     process.stderr.write(
-      `Cannot run the tests that need ${need}: ${problem}. Cure: ${cure}; or leave them out by name: ` +
+      `Cannot run the tests that need ${need}: ${problem}. Hint: ${hint}; or leave them out by name: ` +
         `WEIR_TEST_WITHOUT=${[...off, need].join(",")}\n`,
     );
   }

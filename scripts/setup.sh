@@ -45,7 +45,7 @@ packages_are_current() {
 if ! packages_are_current; then
   if [ -L node_modules ]; then
     # npm would empty what the link points to, which may be in use elsewhere.
-    complain "Cannot install npm packages: node_modules is a link to another directory. Cure: rm node_modules, then run it again"
+    complain "Cannot install npm packages: node_modules is a link to another directory. Hint: rm node_modules, then run it again"
     exit 1
   fi
   echo "Installing npm packages …"
@@ -53,7 +53,7 @@ if ! packages_are_current; then
   if ! npm ci --no-audit --no-fund --loglevel=error >"$log" 2>&1; then
     tail -n 20 "$log" >&2
     rm -f "$log"
-    complain "Cannot set up Weir: npm ci failed (above). Cure: see that the package registry can be reached, then run it again"
+    complain "Cannot set up Weir: npm ci failed (above). Hint: see that the package registry can be reached, then run it again"
     exit 1
   fi
   rm -f "$log"
@@ -171,7 +171,7 @@ done
 # --- the FUSE device ---
 if [ "$want_fuse" = yes ]; then
   if [ ! -e /dev/fuse ]; then
-    complain "Missing: /dev/fuse. Cure:  sudo modprobe fuse  (in a container: --device /dev/fuse --cap-add SYS_ADMIN), or go without a mount: --no-fuse (tests: WEIR_TEST_WITHOUT=fuse)"
+    complain "Missing: /dev/fuse. Hint:  sudo modprobe fuse  (in a container: --device /dev/fuse --cap-add SYS_ADMIN), or go without a mount: --no-fuse (tests: WEIR_TEST_WITHOUT=fuse)"
     failed=yes
   elif [ ! -r /dev/fuse ] || [ ! -w /dev/fuse ]; then
     complain "Not accessible: /dev/fuse is $(stat -c '%A, owner %U' /dev/fuse). Cure until the next boot:  sudo chmod 666 /dev/fuse  For good:  echo 'KERNEL==\"fuse\", MODE=\"0666\"' | sudo tee /etc/udev/rules.d/99-fuse.rules  Or go without a mount: --no-fuse (tests: WEIR_TEST_WITHOUT=fuse)"

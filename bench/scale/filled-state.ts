@@ -11,7 +11,7 @@ import { openJournal } from "../../src/journal/journal.ts";
 import { applyEntry } from "../../src/master/state/machine.ts";
 import { NewNames } from "../../src/master/state/namespace/new-names.ts";
 import { clockOf } from "../../src/master/state/core/queries.ts";
-import { openStateStore } from "../../src/master/metastore/level-store.ts";
+import { openMetastore } from "../../src/master/metastore/level-store.ts";
 import type { Index, Term } from "../../src/raft/types.ts";
 import type { Command } from "../../src/rpc/protocol/commands.ts";
 import { createCommand, requestOf } from "../../test/master/state/machine-fixture.ts";
@@ -31,22 +31,22 @@ export interface Filling {
 export async function fillState(filling: Filling): Promise<InodeId[]> {
   const { dataDir, files, filesPerDirectory, nameOf } = filling;
   const shared = { clock: systemClock, logger: silentLogger };
-  const store = await openStateStore({ ...shared, directory: join(dataDir, "state") });
+  const metastore = await openMetastore({ ...shared, directory: join(dataDir, "state") });
   const newNames = new NewNames();
-  const term = store.flushedTerm;
+  const term = metastore.flushedTerm;
   const apply = async (commands: readonly Command[]): Promise<(InodeId | undefined)[]> => {
-    if (store.full) await store.flush();
-    const index = store.appliedIndex + 1;
-    const entry = { ...clockOf(store), requests: [requestOf(commands)] };
-    const [results] = applyEntry(store, index, entry, newNames).results;
-    store.applied(index, term);
+    if (metastore.full) await metastore.flush();
+    const index = metastore.appliedIndex + 1;
+    const entry = { ...clockOf(metastore), requests: [requestOf(commands)] };
+    const [results] = applyEntry(metastore, index, entry, newNames).results;
+    metastore.applied(index, term);
     return results!.map((result) => {
       if (!result.ok) throw new WeirError("Internal", `Cannot make a file: ${result.detail}`);
       return result.status?.inode;
     });
   };
   // What the leader does with its first turns: it may have been stopped before.
-  const listedAtIndex = store.appliedIndex;
+  const listedAtIndex = metastore.appliedIndex;
   await apply([
     { kind: "loadPage", directory: rootInodeId, entries: [], listedAtIndex, last: true },
   ]);
@@ -69,8 +69,8 @@ export async function fillState(filling: Filling): Promise<InodeId[]> {
       if (made % (50 * commandsPerEntry) < commandsPerEntry) await new Promise(setImmediate);
     }
   }
-  const { index } = await store.flush();
-  await store.close();
+  const { index } = await metastore.flush();
+  await metastore.close();
   const journal = await openJournal({
     ...{ ...shared, directory: join(dataDir, "journal") },
     ...{ segmentBytes: 64 * 1024 ** 2, reservedDiskBytes: 0 },

@@ -7,7 +7,7 @@ import { createCommand, TestSession } from "../../test/integration/support/maste
 import { eventually } from "../../test/support/eventually.ts";
 
 export const batchSize = 64;
-/** Batches that are under way. */
+/** Batches that are in flight. */
 export const lanes = 16;
 export const filesPerDirectory = 1000;
 /** Until a master with all files serves: so long a client waits for it. */

@@ -54,10 +54,10 @@ import {
 import { forgottenMs, Meter } from "./meter.ts";
 
 const defaultFiles = 1_000_000;
-const mostWide = 1_000_000;
+const maxWide = 1_000_000;
 /** So many narrow ones, with a million files, are changed as one tree. */
 const changedDirectories = 1000;
-/** Lookups that are under way, and how many are measured. */
+/** Lookups that are in flight, and how many are measured. */
 const lookupLanes = 200;
 const lookups = 20_000;
 const pageSize = 500;
@@ -210,7 +210,7 @@ class Scale {
 
   /** Files of the wide directory. */
   get wide(): number {
-    return Math.min(mostWide, Math.floor(this.#files / 2));
+    return Math.min(maxWide, Math.floor(this.#files / 2));
   }
 
   #anyFile(): number {
@@ -272,7 +272,7 @@ class Scale {
     });
   }
 
-  /** Makes `count` files in batches, several of them under way. */
+  /** Makes `count` files in batches, several of them in flight. */
   async #creates(
     session: TestSession,
     count: number,

@@ -14,7 +14,8 @@ import { localMount, mounts, stuckMs } from "./setup.ts";
 /** For a client to have no doubts left when nothing is broken any more, and to end. */
 const healingMs = 60_000;
 
-const { client, clients, configPath, mountPoint, random, untilNs, pace, record } = clientStart();
+const { client, clients, configPath, mountPoint, random, untilNs, rateLimit, record } =
+  clientStart();
 const settings = client === 0 ? {} : { "client.shortCircuit": false };
 const files =
   mountPoint === undefined
@@ -34,7 +35,7 @@ if (!(await Promise.race([ended, sleep(healingMs)]))) tellStuck("for the end of 
 process.exit(0);
 
 async function act(input: BytesInput): Promise<boolean> {
-  await pace();
+  await rateLimit();
   const operation = await performer.perform(input);
   generator.learn(input, operation.result);
   record(operation);

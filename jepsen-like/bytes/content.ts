@@ -76,10 +76,10 @@ export function bytesOf(content: Content): Buffer {
 }
 
 /** One checksum for each 64 KiB, the last of which may be shorter. */
-export function sumsOf(bytes: Uint8Array): number[] {
-  const sums: number[] = [];
+export function checksumsOf(bytes: Uint8Array): number[] {
+  const checksums: number[] = [];
   for (let at = 0; at < bytes.length; at += sumUnitBytes) {
-    sums.push(crc32(bytes.subarray(at, at + sumUnitBytes)));
+    checksums.push(crc32(bytes.subarray(at, at + sumUnitBytes)));
   }
-  return sums;
+  return checksums;
 }

@@ -1,5 +1,5 @@
 /** What was read, beside what was written. */
-import { bytesOf, type Content, sizeOf, sliced, sumsOf, sumUnitBytes } from "./content.ts";
+import { bytesOf, type Content, sizeOf, sliced, checksumsOf, sumUnitBytes } from "./content.ts";
 import { type BytesReading, wholeFile } from "./operations.ts";
 
 /** How what was read differs from a content (undefined: no file); undefined when it does not. */
@@ -15,12 +15,12 @@ export function difference(
   if (output.length !== wanted) {
     return `${output.length} bytes were read from ${from} on, wanted ${wanted}`;
   }
-  const sums = sumsAt(content, from, length);
-  const wrong = sums.findIndex((sum, i) => sum !== output.sums[i]);
+  const checksums = sumsAt(content, from, length);
+  const wrong = checksums.findIndex((sum, i) => sum !== output.checksums[i]);
   if (wrong < 0) return undefined;
   const at = wrong * sumUnitBytes;
-  const zeros = sumsOf(Buffer.alloc(Math.min(sumUnitBytes, wanted - at)))[0];
-  const what = output.sums[wrong] === zeros ? "all zeros" : "others";
+  const zeros = checksumsOf(Buffer.alloc(Math.min(sumUnitBytes, wanted - at)))[0];
+  const what = output.checksums[wrong] === zeros ? "all zeros" : "others";
   return `the bytes from ${from + at} on are ${what}`;
 }
 
@@ -30,7 +30,7 @@ function sumsAt(content: Content, from: number, length: number): readonly number
   const isWhole = from === 0 && length >= sizeOf(content);
   const known = isWhole ? wholeSums.get(content) : undefined;
   if (known !== undefined) return known;
-  const sums = sumsOf(bytesOf(sliced(content, from, from + length)));
-  if (isWhole) wholeSums.set(content, sums);
-  return sums;
+  const checksums = checksumsOf(bytesOf(sliced(content, from, from + length)));
+  if (isWhole) wholeSums.set(content, checksums);
+  return checksums;
 }

@@ -22,10 +22,10 @@ export const blockSizeBytes = 512 * 1024;
 
 /** Few, so that names are used again soon. */
 const filesPerDirectory = 8;
-const mostBlocks = 4;
-/** More than is copied at once: a container that ends in zeros must not lose them on its way. */
-const mostZeros = 1.5 * 2 ** 20;
-const mostClients = 64;
+const maxBlocks = 4;
+/** More than is copied at once: a block file that ends in zeros must not lose them on its way. */
+const maxZeros = 1.5 * 2 ** 20;
+const maxClients = 64;
 
 export function directoryOf(mount: string, client: number): string {
   return `${mount}/c${client}`;
@@ -130,12 +130,12 @@ export class BytesGenerator {
     const path = this.#pathIn(directory);
     const size = this.#sizes.get(path);
     if (size === undefined) return this.#write(path);
-    const hasRoom = size < mostBlocks * blockSizeBytes;
-    const turn = this.#below(hasRoom ? 10 : 6);
+    const hasSpace = size < maxBlocks * blockSizeBytes;
+    const turn = this.#below(hasSpace ? 10 : 6);
     if (turn < 2) return this.#write(path);
     if (turn < 3) return { kind: "remove", path };
     if (turn < 4)
-      return { kind: "truncate", path, size: this.#below(size + this.#below(mostZeros)) };
+      return { kind: "truncate", path, size: this.#below(size + this.#below(maxZeros)) };
     if (turn < 6) {
       const to = this.#pathIn(directory);
       return to === path ? { kind: "remove", path } : { kind: "rename", path, to };
@@ -165,8 +165,8 @@ export class BytesGenerator {
     const path = this.#pathIn(directoryOf(this.#one(mounts), this.#below(clients)));
     const length = isOwnedBy(path, client) ? wholeFile : Math.min(wholeFile, callBytes);
     if (this.#below(2) === 0) return { kind: "read", path, from: 0, length };
-    const most = mostBlocks * blockSizeBytes;
-    return { kind: "read", path, from: this.#below(most), length: 1 + this.#length() };
+    const max = maxBlocks * blockSizeBytes;
+    return { kind: "read", path, from: this.#below(max), length: 1 + this.#length() };
   }
 
   #pathIn(directory: string): string {
@@ -178,12 +178,12 @@ export class BytesGenerator {
 
   #noise(): Piece {
     // Nobody else writes the same.
-    const noise = ++this.#noises * mostClients + this.#options.client;
+    const noise = ++this.#noises * maxClients + this.#options.client;
     return { noise, from: 0, length: this.#length() };
   }
 
   #zeros(): Piece {
-    return { noise: 0, from: 0, length: this.#below(Math.min(mostZeros, this.#options.callBytes)) };
+    return { noise: 0, from: 0, length: this.#below(Math.min(maxZeros, this.#options.callBytes)) };
   }
 
   /** Around the borders of what is stored, checked and sent as one, and in between. */

@@ -2,7 +2,7 @@
 import type { WeirClient } from "../../src/client/client.ts";
 import { Weir } from "../../src/client/sdk.ts";
 import { eventually } from "../../test/support/eventually.ts";
-import { sumsOf } from "./content.ts";
+import { checksumsOf } from "./content.ts";
 import {
   type BytesOperation,
   type BytesOutput,
@@ -58,7 +58,7 @@ export async function lookAtAll(
   try {
     const haveAll = async () => {
       for (const { mount } of stores) await weir.persist(mount, { wait: true });
-      return (await client.effects.count()) === 0;
+      return (await client.writeback.count()) === 0;
     };
     await eventually("them to have all", haveAll, healingMs);
   } catch (error) {
@@ -77,7 +77,7 @@ async function readStored(stores: readonly Store[], path: string): Promise<Bytes
   const output: BytesOutput =
     bytes === undefined
       ? { kind: "absent" }
-      : { kind: "bytes", length: bytes.length, sums: sumsOf(bytes) };
+      : { kind: "bytes", length: bytes.length, checksums: checksumsOf(bytes) };
   return {
     ...{ client: storeReader, calledNs, returnedNs: process.hrtime.bigint() },
     input: { kind: "read", path, from: 0, length: wholeFile },

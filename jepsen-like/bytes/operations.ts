@@ -35,7 +35,7 @@ export type BytesOutput =
   | { readonly kind: "done" }
   | { readonly kind: "absent" }
   /** One checksum for each 64 KiB. */
-  | { readonly kind: "bytes"; readonly length: number; readonly sums: readonly number[] };
+  | { readonly kind: "bytes"; readonly length: number; readonly checksums: readonly number[] };
 
 export type BytesResult =
   | { readonly kind: "ok"; readonly output: BytesOutput }

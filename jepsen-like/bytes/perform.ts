@@ -1,6 +1,6 @@
 /** Does the operations of the "bytes" workload, through the public interface, and says what came of them. */
 import { WeirError } from "../../src/client/sdk.ts";
-import { bytesOf, type Content, sumsOf } from "./content.ts";
+import { bytesOf, type Content, checksumsOf } from "./content.ts";
 import { isOwnedBy } from "./generator.ts";
 import {
   type BytesInput,
@@ -152,7 +152,7 @@ export class Performer {
     } finally {
       await call.to("closing", () => handle.close());
     }
-    return { kind: "bytes", length: done, sums: sumsOf(wanted.subarray(0, done)) };
+    return { kind: "bytes", length: done, checksums: checksumsOf(wanted.subarray(0, done)) };
   }
 }
 
@@ -168,9 +168,12 @@ class Call {
     this.stuck = new Promise((resolve) => (this.#give = resolve));
   }
 
-  async to<T>(doing: string, call: () => Promise<T>): Promise<T> {
+  async to<T>(operation: string, call: () => Promise<T>): Promise<T> {
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.#give({ kind: "stuck", waitedFor: doing }), this.#stuckMs);
+    this.#timer = setTimeout(
+      () => this.#give({ kind: "stuck", waitedFor: operation }),
+      this.#stuckMs,
+    );
     return call();
   }
 

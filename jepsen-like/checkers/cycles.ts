@@ -5,7 +5,7 @@ import type { Dependency, Edge, Graph } from "./dependencies.ts";
 type Filter = (edge: Edge) => boolean;
 
 /** Cycles that are looked at to find a short one. */
-const mostStarts = 200;
+const maxStarts = 200;
 
 /** One cycle of each knot of the graph, of the gravest kind that there is in it, and short. */
 export function cyclesIn(graph: Graph): readonly (readonly Edge[])[] {
@@ -41,7 +41,7 @@ function shortestCycle(
   const inside = new Set(nodes);
   const starts = knotsOf(graph, filter, nodes).flat();
   let shortest: readonly Edge[] | undefined;
-  for (const start of starts.slice(0, mostStarts)) {
+  for (const start of starts.slice(0, maxStarts)) {
     const path = pathBetween(graph, start, start, (edge) => inside.has(edge.to) && filter(edge));
     if (path !== undefined && path.length < (shortest?.length ?? Infinity)) shortest = path;
     if (shortest?.length === 2) break;
@@ -60,7 +60,7 @@ function cycleByOneRw(
     graph[node]!.filter(({ kind, to }) => kind === "rw" && inside.has(to)),
   );
   let shortest: readonly Edge[] | undefined;
-  for (const edge of edges.slice(0, mostStarts)) {
+  for (const edge of edges.slice(0, maxStarts)) {
     const back = pathBetween(graph, edge.to, edge.from, others);
     if (back !== undefined && back.length + 1 < (shortest?.length ?? Infinity)) {
       shortest = [edge, ...back];

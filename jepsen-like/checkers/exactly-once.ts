@@ -87,13 +87,13 @@ function checkPair(history: readonly Op[]): Violation<Op>[] {
     }
     // A request that was never heard of by a master did nothing.
     if (operations.every(({ result }) => result.kind === "failed")) continue;
-    const calledNs = least(operations.map((each) => each.calledNs))!;
+    const calledNs = min(operations.map((each) => each.calledNs))!;
     // It was executed after its first call.
     if (answers.length > 0) aliveUntilNs = calledNs + BigInt(sessionTimeoutMs) * 1_000_000n;
     turns.push({
       operations,
       calledNs,
-      doneNs: least(answers.map(({ returnedNs }) => returnedNs)),
+      doneNs: min(answers.map(({ returnedNs }) => returnedNs)),
     });
   }
   for (const operation of history) {
@@ -125,7 +125,7 @@ function requestOf({ input }: Op): string {
   return input.kind === "turn" ? `${String(input.session)} ${String(input.sequence)}` : "";
 }
 
-function least(all: readonly bigint[]): bigint | undefined {
+function min(all: readonly bigint[]): bigint | undefined {
   return all.reduce<bigint | undefined>(
     (found, each) => (found === undefined || each < found ? each : found),
     undefined,

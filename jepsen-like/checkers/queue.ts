@@ -44,14 +44,17 @@ export function checkQueue(history: readonly Op[]): Violation<Op>[] {
       operations: [],
     })),
     ...[...used].flatMap(([element, operations]) => {
-      const why = flawOf(operations, looks.length > 0 ? (found.get(element!) ?? []) : undefined);
+      const why = validationErrorOf(
+        operations,
+        looks.length > 0 ? (found.get(element!) ?? []) : undefined,
+      );
       return why === undefined ? [] : [{ explanation: `"${element!}" ${why}`, operations }];
     }),
   ];
 }
 
 /** `places`: where the element was in the end; undefined where nobody looked. */
-function flawOf(
+function validationErrorOf(
   operations: readonly Op[],
   places: readonly string[] | undefined,
 ): string | undefined {

@@ -24,22 +24,22 @@ export function checkRebuilt(history: readonly Op[]): Violation<Op>[] {
   return history.flatMap((operation) => {
     const { input, result, client } = operation;
     if (input.kind !== "read") return [];
-    const flaw = (explanation: string) => ({
+    const validationError = (explanation: string) => ({
       ...{ explanation: `${input.path} ${explanation}`, operations: [operation] },
     });
     if (result.kind !== "ok") {
-      if (client === lastReader) return flaw(`is not made again: ${result.code}`);
-      return result.code === "NotFound" ? flaw("is gone, though it was recorded") : [];
+      if (client === lastReader) return validationError(`is not made again: ${result.code}`);
+      return result.code === "NotFound" ? validationError("is gone, though it was recorded") : [];
     }
     if (result.output.kind !== "lines") return [];
     const { lines, version } = result.output;
     if (lines.join("\n") !== input.lines.join("\n")) {
-      return flaw(`has "${lines.join()}", wanted "${input.lines.join()}"`);
+      return validationError(`has "${lines.join()}", wanted "${input.lines.join()}"`);
     }
     const known = versions.get(input.path) ?? version;
     versions.set(input.path, known);
     return version === known
       ? []
-      : flaw(`is version ${version}, and was ${known}: it was committed again`);
+      : validationError(`is version ${version}, and was ${known}: it was committed again`);
   });
 }

@@ -58,13 +58,13 @@ export function wrongReads<Of extends Transaction>(
 ): Anomaly<Of>[] {
   return transactions.flatMap((transaction) =>
     transaction.reads.flatMap((read) => {
-      const found = flawOf(read, transaction, versions);
+      const found = validationErrorOf(read, transaction, versions);
       return found === undefined ? [] : [found];
     }),
   );
 }
 
-function flawOf<Of extends Transaction>(
+function validationErrorOf<Of extends Transaction>(
   { key, elements }: Entry,
   reader: Of,
   { orders, writers }: Versions<Of>,

@@ -27,6 +27,6 @@ export async function run(words: readonly string[], input = ""): Promise<string>
 export async function compile(source: string, options: readonly string[]): Promise<void> {
   await run(["gcc", "-O2", ...options, source]).catch((cause: unknown) => {
     const { message } = cause as Error;
-    throw new Error(`${message}. Cure: apt-get install gcc libc6-dev`, { cause });
+    throw new Error(`${message}. Hint: apt-get install gcc libc6-dev`, { cause });
   });
 }

@@ -130,7 +130,7 @@ export class Network implements Links {
    */
   async delay(
     host: string,
-    [leastMs, mostMs]: readonly [number, number],
+    [minMs, maxMs]: readonly [number, number],
   ): Promise<() => Promise<void>> {
     if (!existsSync(late)) {
       await compile(fileURLToPath(new URL("late.c", import.meta.url)), ["-o", late]);
@@ -145,7 +145,7 @@ export class Network implements Links {
     // Who asks for the address of the bridge is to hear that from the bridge alone.
     for (const name of [host, near])
       await writeFile(`/proc/sys/net/ipv4/conf/${name}/arp_ignore`, "8");
-    const child = spawn(late, [host, near, String(leastMs), String(mostMs)], {
+    const child = spawn(late, [host, near, String(minMs), String(maxMs)], {
       stdio: ["ignore", "pipe", "inherit"],
     });
     const ended = once(child, "exit");

@@ -9,7 +9,7 @@ import { comesUp, kill, startAgain } from "./processes.ts";
 import { one, some, type Victims } from "./victims.ts";
 
 /** Files of a worker that one fault damages. */
-const mostDamaged = 16;
+const maxDamaged = 16;
 
 export function damageStrikes(victims: Victims) {
   const { masters, workers, directory } = victims.cluster;
@@ -55,12 +55,12 @@ export function damageStrikes(victims: Victims) {
     // Bytes and their sums, under a worker that serves them, or before its start.
     "damage-blocks": async (random) => {
       const worker = workers[0]!;
-      const tiers = ["mem", "ssd"].map((tier) => join(directory, worker.name, tier, "containers"));
+      const tiers = ["mem", "ssd"].map((tier) => join(directory, worker.name, tier, "blockFiles"));
       const paths = (await Promise.all(tiers.map((tier) => filesIn(tier, /\d\.\d/)))).flat();
       if (paths.length === 0) return undefined;
       const isDown = random.below(2) === 0;
       if (isDown) await kill(worker);
-      const chosen = some(paths, random).slice(-mostDamaged);
+      const chosen = some(paths, random).slice(-maxDamaged);
       for (const path of chosen) await damage(path, random);
       const heal = async () => (isDown ? startAgain(worker) : undefined);
       return { victim: `${chosen.length} files of ${worker.name}`, heal };

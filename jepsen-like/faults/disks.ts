@@ -5,7 +5,7 @@ import { needRunning, startAgain } from "./processes.ts";
 import { one, some, together, type Victims } from "./victims.ts";
 
 /**
- * Those that take from a worker what it had said to have. They all strike the first one: so one of two keepers stays whole, and nothing
+ * Those that take from a worker what it had said to have. They all strike the first one: so one of two holders stays whole, and nothing
  * may be lost.
  */
 export const copyFaults = ["fail-worker-disk", "cut-worker-power", "damage-blocks"] as const;

@@ -40,10 +40,10 @@ export function packetStrikes({ links, names: { masters, workers, clients } }: V
     return links;
   };
   const delay = async (host: string, random: Random): Promise<Struck> => {
-    const leastMs = random.below(50);
-    const mostMs = leastMs + 1 + random.below(300);
-    const heal = await network().delay(host, [leastMs, mostMs]);
-    return { victim: `${host} by ${leastMs} to ${mostMs} ms`, heal };
+    const minMs = random.below(50);
+    const maxMs = minMs + 1 + random.below(300);
+    const heal = await network().delay(host, [minMs, maxMs]);
+    return { victim: `${host} by ${minMs} to ${maxMs} ms`, heal };
   };
   const slow = async (host: string, random: Random): Promise<Struck> => {
     const kilobits = 100 * 2 ** random.below(5);

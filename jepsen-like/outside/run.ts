@@ -93,7 +93,7 @@ async function runIn(world: World): Promise<Verdict> {
     const violations = checkOutside(history, files);
     const required = requiredWrites(history);
     const fromOutside = required.filter((write) => write.client === outsider).length;
-    const copies = [...files.keys()].filter(isConflictCopy).length;
+    const replicas = [...files.keys()].filter(isConflictCopy).length;
     return verdictOf(options, {
       shown: { history, faults, violations, isWrite: (operation) => operation.client !== outsider },
       details: violations.slice(0, maxReported).flatMap(linesOf),
@@ -102,7 +102,7 @@ async function runIn(world: World): Promise<Verdict> {
         ...different.slice(0, maxReported),
         ...(await wrongWith(world, { mayLose: false })),
       ],
-      remark: `${required.length - fromOutside} Weir and ${fromOutside} of ${outsideWrites.length} outside writes had to survive, ${copies} conflict copies`,
+      remark: `${required.length - fromOutside} Weir and ${fromOutside} of ${outsideWrites.length} outside writes had to survive, ${replicas} conflict copies`,
     });
   } finally {
     await client.close();
@@ -152,11 +152,11 @@ async function writeOutside(
 
 async function drain(client: WeirClient): Promise<void> {
   const isDrained = async () => {
-    if ((await client.effects.count()) > 0) return false;
+    if ((await client.writeback.count()) > 0) return false;
     for await (const { status } of client.walk("/", { namesOnly: true })) {
       if (status.kind === "file" && status.persistence !== "persisted") return false;
     }
-    return (await client.effects.count()) === 0;
+    return (await client.writeback.count()) === 0;
   };
   await eventually("write-back to drain", isDrained, healingMs);
 }

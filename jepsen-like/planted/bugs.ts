@@ -73,7 +73,7 @@ export const plantedBugs: readonly PlantedBug[] = [
       file: "src/master/runtime/housekeeping.ts",
       find: "(of.closing || of.expiresAtMs <= now)",
       replace:
-        "(of.closing || this.#options.clock.monotonicMs() - this.#options.reign.sinceMs < 1000)",
+        "(of.closing || this.#options.clock.monotonicMs() - this.#options.leaderTerm.sinceMs < 1000)",
     },
     ...{ workload: "sessions", nemesis: "kill-leader" },
   },
@@ -119,7 +119,7 @@ export const plantedBugs: readonly PlantedBug[] = [
     bug: {
       name: "stops with dirty data in memory",
       file: "src/worker/main.ts",
-      find: "(await starting).prepareStop(skipWriteBack.signal),",
+      find: "(await starting).prepareStop(skipWriteback.signal),",
       replace: "undefined,",
     },
     ...{ workload: "bytes", nemesis: "reboot" },

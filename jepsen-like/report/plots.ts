@@ -64,8 +64,8 @@ export function ratePlot(run: Plotted): string {
     line("unknown", colours.high, "unknown"),
     line("failed", colours.highest, "failed"),
   ];
-  const most = Math.max(1, ...lines.flatMap(({ values }) => values.map((value) => value ?? 0)));
-  return plot(run, "Operations per second", lines, linear(most));
+  const max = Math.max(1, ...lines.flatMap(({ values }) => values.map((value) => value ?? 0)));
+  return plot(run, "Operations per second", lines, linear(max));
 }
 
 /** What returned in each step of the run. */
@@ -93,10 +93,10 @@ function logarithmic(values: readonly (number | undefined)[]): Axis {
   return { ticks, heightOf };
 }
 
-function linear(most: number): Axis {
-  const power = 10 ** Math.floor(Math.log10(most));
-  const step = ([0.25, 0.5, 1, 2].find((part) => most / (part * power) <= 5) ?? 2) * power;
-  const highest = Math.ceil(most / step) * step;
+function linear(max: number): Axis {
+  const power = 10 ** Math.floor(Math.log10(max));
+  const step = ([0.25, 0.5, 1, 2].find((part) => max / (part * power) <= 5) ?? 2) * power;
+  const highest = Math.ceil(max / step) * step;
   const ticks = Array.from({ length: Math.round(highest / step) + 1 }, (_, i) => ({
     value: i * step,
     label: (i * step).toLocaleString("en"),

@@ -8,12 +8,12 @@ import { escapeText, latencyPlot, ratePlot } from "./plots.ts";
 import { type Run, type ShownOperation, spanOf } from "./shown.ts";
 
 /** More than that are thinned: a browser must hold them. */
-const mostShown = 20_000;
+const maxShown = 20_000;
 /** Of what an operation was asked and answered. */
 const longestText = 300;
-const mostViolations = 100;
+const maxViolations = 100;
 /** Bars of one client that may lie above each other, for operations at the same time. */
-const mostRows = 4;
+const maxRows = 4;
 
 interface Bar {
   readonly operation: ShownOperation;
@@ -52,7 +52,7 @@ export function timelinePage<Of extends ShownOperation>(run: Run<Of>): string {
       ...[millisecondsAt(fault.beganNs), millisecondsAt(fault.endedNs)],
       `${fault.kind} (${fault.victim})`,
     ]),
-    violations: run.violations.slice(0, mostViolations).map(({ explanation, operations }) => ({
+    violations: run.violations.slice(0, maxViolations).map(({ explanation, operations }) => ({
       explanation: explanation.slice(0, 2 * longestText),
       bars: operations.flatMap((operation) => places.get(operation) ?? []),
     })),
@@ -77,17 +77,17 @@ export function timelinePage<Of extends ShownOperation>(run: Run<Of>): string {
 export function barsOf(
   history: readonly ShownOperation[],
   wrong: ReadonlySet<ShownOperation>,
-  most = mostShown,
+  max = maxShown,
 ): Bar[] {
   const free = new Map<number, bigint[]>();
-  return thin(history, wrong, most)
+  return thin(history, wrong, max)
     .toSorted((a, b) => Number(a.calledNs - b.calledNs))
     .map((operation) => {
       const { client, calledNs, returnedNs } = operation;
       const ends = free.get(client) ?? [];
       free.set(client, ends);
       const found = ends.findIndex((end) => end <= calledNs);
-      const row = found >= 0 ? found : Math.min(ends.length, mostRows - 1);
+      const row = found >= 0 ? found : Math.min(ends.length, maxRows - 1);
       ends[row] = returnedNs;
       return { operation, client, row, isWrong: wrong.has(operation) };
     });
@@ -97,25 +97,25 @@ export function barsOf(
 function thin(
   history: readonly ShownOperation[],
   wrong: ReadonlySet<ShownOperation>,
-  most: number,
+  max: number,
 ): readonly ShownOperation[] {
-  if (history.length <= most) return history;
+  if (history.length <= max) return history;
   const shown = new Set<ShownOperation>();
-  const add = (all: readonly ShownOperation[], room: number) => {
-    const wanted = Math.min(all.length, Math.floor(room));
+  const add = (all: readonly ShownOperation[], space: number) => {
+    const wanted = Math.min(all.length, Math.floor(space));
     for (let i = 0; i < wanted; i++) shown.add(all[Math.floor((i * all.length) / wanted)]!);
   };
-  add([...wrong], most / 4);
+  add([...wrong], max / 4);
   add(
     history.filter(({ result }) => result.kind !== "ok"),
-    most / 4,
+    max / 4,
   );
   const lengthOf = ({ calledNs, returnedNs }: ShownOperation) => Number(returnedNs - calledNs);
   const slowest = history.toSorted((a, b) => lengthOf(b) - lengthOf(a));
-  add(slowest.slice(0, Math.floor(most / 4)), most / 4);
+  add(slowest.slice(0, Math.floor(max / 4)), max / 4);
   add(
     history.filter((operation) => !shown.has(operation)),
-    most - shown.size,
+    max - shown.size,
   );
   return [...shown];
 }

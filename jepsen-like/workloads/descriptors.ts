@@ -83,7 +83,7 @@ async function run(options: Options): Promise<void> {
 }
 
 async function record(options: Options, input: Input, call: () => Promise<string>): Promise<void> {
-  await options.pace();
+  await options.rateLimit();
   const calledNs = process.hrtime.bigint();
   const result = await call().then(
     (output) => ({ kind: "ok", output, position: 0 }) as const,
@@ -97,11 +97,11 @@ function wrongAppends(history: readonly Op[]): Violation[] {
   const stored = history.flatMap(({ input, result }) =>
     input.kind === "read-log" && result.kind === "ok" ? result.output.split("\n") : [],
   );
-  const copies = groupBy(stored, (line) => line);
+  const replicas = groupBy(stored, (line) => line);
   return history.flatMap((operation) => {
     const { input, result } = operation;
     if (input.kind !== "append") return [];
-    const counts = input.lines.map((line) => copies.get(line)?.length ?? 0);
+    const counts = input.lines.map((line) => replicas.get(line)?.length ?? 0);
     const isLost = result.kind === "ok" && counts.includes(0);
     if (!isLost && Math.max(...counts) <= 1) return [];
     const explanation = isLost ? "an acknowledged line is not in Weir" : "a line was written twice";

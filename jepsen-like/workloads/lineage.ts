@@ -24,7 +24,7 @@ type Made = Pick<LineageInput, "path" | "lines">;
 /** Files above each other, the first of which was written. */
 const longestChain = 5;
 /** Files that a client goes on reading. */
-const mostKept = 12;
+const maxKept = 12;
 const healingMs = 90_000;
 /** Copies the input, and adds a line. */
 const script = 'cat "$1" > "$2" && echo "$3" >> "$2"';
@@ -53,7 +53,7 @@ export const lineage: MastersWorkload<LineageInput, LineageOutput> = {
         const line = `${String(client)}-${String(i)}`;
         const next = { path: `${directory}/${String(i)}`, lines: [...of.lines, line] };
         const result = await record(options, weir, { of, next, line });
-        if (result.kind === "ok") made = [first, ...made.slice(1).slice(1 - mostKept), next];
+        if (result.kind === "ok") made = [first, ...made.slice(1).slice(1 - maxKept), next];
       }
     }
     await weir.close();

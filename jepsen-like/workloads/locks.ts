@@ -167,13 +167,13 @@ function lock(
 async function awaitLock(
   { masters, client }: Options,
   holder: Holder,
-  of: {
+  options: {
     readonly inode: InodeId;
     readonly wanted: Omit<Extract<ClientCommand, { kind: "lock" }>, "kind" | "inode" | "waits">;
     readonly wait: Position;
   },
 ): Promise<void> {
-  const { inode, wanted, wait } = of;
+  const { inode, wanted, wait } = options;
   const request = { inode, lock: { session: holder.session, ...wanted }, wait };
   const isHeld = async () =>
     (await masters.call(masterApi.testLock, request, readFrom({ client }))).isHeld;

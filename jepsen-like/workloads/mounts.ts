@@ -161,8 +161,8 @@ async function list(options: Options, directory: InodeId): Promise<string[]> {
 }
 
 /** A directory of the run, with one file that tells which it is. */
-async function storeOf(options: Options, of: InodeId, store: string): Promise<string> {
-  const directory = join(options.directory, "stores", String(of), store);
+async function storeOf(options: Options, inode: InodeId, store: string): Promise<string> {
+  const directory = join(options.directory, "stores", String(inode), store);
   await mkdir(directory, { recursive: true });
   await writeFile(join(directory, store), "");
   return `file://${directory}`;

@@ -32,7 +32,11 @@ interface Step {
 
 const lineCount = 200_000;
 const numbered = (what: string, length: number) => Array.from({ length }, (_, i) => `${what}-${i}`);
-const [parts, counts, sums] = [numbered("part", 100), numbered("count", 100), numbered("sum", 10)];
+const [parts, counts, checksums] = [
+  numbered("part", 100),
+  numbered("count", 100),
+  numbered("sum", 10),
+];
 
 const split = `awk 'BEGIN { n = ARGC - 2; ARGC = 2 } { print > ARGV[2 + NR % n] }' "$@"`;
 const map = `sort "$1" | uniq -c | gzip -n > "$2"`;
@@ -43,12 +47,12 @@ const reduce = `for out; do :; done
 const steps: readonly Step[] = [
   { script: split, inputs: ["words"], outputs: parts },
   ...parts.map((part, i) => ({ script: map, inputs: [part], outputs: [counts[i]!] })),
-  ...sums.map((sum, i) => ({
+  ...checksums.map((sum, i) => ({
     script: reduce,
     inputs: counts.slice(10 * i, 10 * (i + 1)),
     outputs: [sum],
   })),
-  { script: reduce, inputs: sums, outputs: ["total"] },
+  { script: reduce, inputs: checksums, outputs: ["total"] },
 ];
 const outputs = steps.flatMap((step) => step.outputs);
 

@@ -26,7 +26,7 @@ import {
 type Options = ClientOptions<QueueInput, QueueOutput>;
 
 /** Elements that are gone for: the fewer, the more clients want the same one. */
-const mostWanted = 3;
+const maxWanted = 3;
 
 export const queue: MastersWorkload<QueueInput, QueueOutput> = {
   // Of these, 4 s are calm.
@@ -41,7 +41,7 @@ export const queue: MastersWorkload<QueueInput, QueueOutput> = {
       if (wanted.length === 0 || random.below(3) === 0) {
         await put(options, source, `${String(i)}-${String(client)}`);
         // What is taken for waiting may be gone by now: that is what makes clients meet.
-        wanted = (await list(options, source, undefined).catch(() => [])).slice(0, mostWanted);
+        wanted = (await list(options, source, undefined).catch(() => [])).slice(0, maxWanted);
       }
       const element = wanted[random.below(wanted.length)];
       if (element === undefined) continue;

@@ -45,12 +45,12 @@ interface Request {
 
 /** For an answer to a request that will be sent again: often none comes in time. */
 const shortMs = [1, 3, 10, 100];
-const patienceMs = 20_000;
+const attemptTimeoutMs = 20_000;
 const pauseMs = 20;
 /** Requests for each pair. */
 const turnsOfPair = 200;
 /** How far behind the present one a late sending may be. */
-const mostLate = 4;
+const maxLate = 4;
 
 export const sessions: MastersWorkload<SessionsInput, SessionsOutput> = {
   // A shorter run would end before the first fault.
@@ -81,11 +81,11 @@ async function turnOften(options: Options, pair: Pair): Promise<void> {
   for (let sequence = 1; sequence <= turnsOfPair; sequence++) {
     if (process.hrtime.bigint() > untilNs) break;
     // Half of the results are forgotten as early as may be.
-    const acknowledgedBelow = random.below(2) === 0 ? sequence : Math.max(1, sequence - mostLate);
+    const acknowledgedBelow = random.below(2) === 0 ? sequence : Math.max(1, sequence - maxLate);
     const isDone = await turn(options, pair, { sequence, acknowledgedBelow });
     if (!isDone) break;
     if (random.below(3) === 0) {
-      const old = Math.max(1, sequence - random.below(mostLate));
+      const old = Math.max(1, sequence - random.below(maxLate));
       const request = { sequence: old, acknowledgedBelow: 1 };
       late.push(send(options, pair, request, { deadlineMs: 1000 }));
     }
@@ -98,7 +98,7 @@ async function turnOften(options: Options, pair: Pair): Promise<void> {
 /** Sends a request until there is an answer; false when there will be none. */
 async function turn(options: Options, pair: Pair, request: Request): Promise<boolean> {
   const { random } = options;
-  const untilMs = performance.now() + patienceMs;
+  const untilMs = performance.now() + attemptTimeoutMs;
   for (let attempt = 0; performance.now() < untilMs; attempt++) {
     const isShort = attempt < 2 && random.below(2) === 0;
     const deadlineMs = isShort ? shortMs[random.below(shortMs.length)]! : 1000;

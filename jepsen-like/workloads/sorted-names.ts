@@ -1,7 +1,7 @@
 /** Very many names in order: adding one, and finding those behind another, costs little however many there are. */
 
 /** A piece with more is cut in two. */
-const mostInPiece = 1024;
+const maxInPiece = 1024;
 
 export class SortedNames {
   readonly #all = new Set<string>();
@@ -22,8 +22,8 @@ export class SortedNames {
       0,
       name,
     );
-    if (piece.length <= mostInPiece) return;
-    this.#pieces.splice(at + 1, 0, piece.splice(mostInPiece / 2));
+    if (piece.length <= maxInPiece) return;
+    this.#pieces.splice(at + 1, 0, piece.splice(maxInPiece / 2));
   }
 
   /** All that are greater, in order. */

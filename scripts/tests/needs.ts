@@ -11,7 +11,7 @@ export type Need = (typeof needs)[number];
 export interface UnmetNeed {
   readonly need: Need;
   readonly problem: string;
-  readonly cure: string;
+  readonly hint: string;
 }
 
 /**
@@ -57,12 +57,12 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
   root: () =>
     process.getuid?.() === 0
       ? undefined
-      : { problem: "the run is not root's", cure: "sudo npm test" },
+      : { problem: "the run is not root's", hint: "sudo npm test" },
   fuse: () => {
     if (!existsSync("/dev/fuse")) {
       return {
         problem: "/dev/fuse is missing",
-        cure: "sudo modprobe fuse (in a container: --device /dev/fuse --cap-add SYS_ADMIN)",
+        hint: "sudo modprobe fuse (in a container: --device /dev/fuse --cap-add SYS_ADMIN)",
       };
     }
     try {
@@ -70,12 +70,12 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
     } catch {
       return {
         problem: "/dev/fuse may not be opened by this user",
-        cure: `sudo chmod 666 /dev/fuse (for good: echo 'KERNEL=="fuse", MODE="0666"' | sudo tee /etc/udev/rules.d/99-fuse.rules)`,
+        hint: `sudo chmod 666 /dev/fuse (for good: echo 'KERNEL=="fuse", MODE="0666"' | sudo tee /etc/udev/rules.d/99-fuse.rules)`,
       };
     }
     return hasProgram("fusermount")
       ? undefined
-      : { problem: "fusermount is missing", cure: "sudo apt-get install fuse3" };
+      : { problem: "fusermount is missing", hint: "sudo apt-get install fuse3" };
   },
   programs: () =>
     withPackages(["git", "rsync", "gcc", "make", "python3", "fio", "strace", "curl", "jq"]),
@@ -83,14 +83,14 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
   netns: () =>
     spawnSync("unshare", ["--net", "true"], { stdio: "ignore" }).status === 0
       ? undefined
-      : { problem: "network namespaces may not be made", cure: "sudo npm test" },
+      : { problem: "network namespaces may not be made", hint: "sudo npm test" },
   slurm: () => withPackages(["slurmctld", "slurmd"]),
   dask: () =>
     existsSync("/usr/lib/python3/dist-packages/distributed")
       ? undefined
       : {
           problem: "/usr/bin/python3 has no Dask",
-          cure: "sudo apt-get install --no-install-recommends python3-distributed",
+          hint: "sudo apt-get install --no-install-recommends python3-distributed",
         },
 };
 
@@ -98,8 +98,8 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
 function withPackages(packages: readonly string[]): Omit<UnmetNeed, "need"> | undefined {
   const missing = packages.filter((program) => !hasProgram(program));
   if (missing.length === 0) return undefined;
-  const cure = `sudo apt-get install --no-install-recommends ${missing.join(" ")}`;
-  return { problem: `${missing.join(", ")} missing`, cure };
+  const hint = `sudo apt-get install --no-install-recommends ${missing.join(" ")}`;
+  return { problem: `${missing.join(", ")} missing`, hint };
 }
 
 function hasProgram(program: string): boolean {

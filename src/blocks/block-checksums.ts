@@ -1,9 +1,9 @@
 /**
- * How the blocks of a container are described: their lengths, and a crc for each 64 KiB of them. Who writes the bytes makes it,
+ * How the blocks of a block file are described: their lengths, and a crc for each 64 KiB of them. Who writes the bytes makes it,
  * be that the worker or a client that shares its storage.
  */
 import { crc32 } from "../lib/codec/crc32.ts";
-import { partOf, unitBytes, unitSumsOf } from "../lib/codec/chunk-checksums.ts";
+import { partOf, unitBytes, chunkChecksumsOf } from "../lib/codec/chunk-checksums.ts";
 
 export interface BlockInfo {
   readonly length: number;
@@ -28,14 +28,14 @@ export class BlockChecksums {
   add(chunk: Uint8Array): void {
     if (this.#length % unitBytes === 0) {
       const first = this.#length / unitBytes;
-      for (const [i, sum] of unitSumsOf(chunk).entries()) this.#crcs[first + i] = sum;
+      for (const [i, sum] of chunkChecksumsOf(chunk).entries()) this.#crcs[first + i] = sum;
       this.#length += chunk.length;
       return;
     }
     for (let at = 0; at < chunk.length; ) {
       const unit = Math.floor(this.#length / unitBytes);
-      const room = (unit + 1) * unitBytes - this.#length;
-      const part = chunk.subarray(at, at + room);
+      const space = (unit + 1) * unitBytes - this.#length;
+      const part = chunk.subarray(at, at + space);
       this.#crcs[unit] = crc32(part, this.#crcs[unit] ?? 0);
       this.#length += part.length;
       at += part.length;
@@ -47,7 +47,7 @@ export class BlockChecksums {
   }
 }
 
-/** The blocks of a container that grow, as bytes are added to it in order. */
+/** The blocks of a block file that grow, as bytes are added to it in order. */
 export class GrowingBlocks {
   readonly #blockSizeBytes: number;
   readonly #growing = new Map<number, BlockChecksums>();
@@ -78,7 +78,9 @@ export class GrowingBlocks {
 
   /** Those that grew since the last `settle`. */
   infos(): ReadonlyMap<number, BlockInfo> {
-    return new Map([...this.#growing].map(([index, sums]) => [index, sums.info()] as const));
+    return new Map(
+      [...this.#growing].map(([index, checksums]) => [index, checksums.info()] as const),
+    );
   }
 
   /** All up to `length` is described somewhere: of what is known here only the last block may grow. */

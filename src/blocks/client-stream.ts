@@ -20,7 +20,7 @@ export interface StreamOptions {
   readonly clusterName: string;
   readonly worker: WorkerId;
   /** Opens the messages of errors: `Cannot read block 1 of "5.77"`. */
-  readonly doing: string;
+  readonly operation: string;
   /** Longest silence of a worker from which something is due. */
   readonly deadlineMs: number;
   /** Takes what arrives, but errors and signs of life. */
@@ -93,8 +93,8 @@ export class ClientStream {
   }
 
   unavailable(why: string, cause?: unknown): WeirError {
-    const { doing, worker } = this.#options;
-    return new WeirError("Unavailable", `${doing}: worker ${worker} does not answer: ${why}`, {
+    const { operation, worker } = this.#options;
+    return new WeirError("Unavailable", `${operation}: worker ${worker} does not answer: ${why}`, {
       cause,
       outcome: "unknown",
     });
@@ -123,20 +123,20 @@ export class ClientStream {
 
   #receive(body: Uint8Array): void {
     this.#heardAt = performance.now();
-    const { doing, worker } = this.#options;
+    const { operation, worker } = this.#options;
     try {
       const message = decodeMessage(body);
       const { header } = message;
       if (header.kind === "alive") return;
       if (header.kind === "error") {
         const code = knownCode(header.code);
-        this.fail(new WeirError(code, `${doing} at worker ${worker}: ${header.message}`));
+        this.fail(new WeirError(code, `${operation} at worker ${worker}: ${header.message}`));
       } else {
         this.#options.onMessage(message);
       }
     } catch (error) {
       const known =
-        error instanceof WeirError ? error : new WeirError("Internal", doing, { cause: error });
+        error instanceof WeirError ? error : new WeirError("Internal", operation, { cause: error });
       this.fail(known);
     }
   }

@@ -1,4 +1,4 @@
-/** The client of the block protocol: reads blocks from workers and writes containers to chains of them. */
+/** The client of the block protocol: reads blocks from workers and writes block files to chains of them. */
 import { setMaxListeners } from "node:events";
 import type { Logger } from "../lib/logger.ts";
 import type { BlockConnection } from "./connection.ts";
@@ -33,12 +33,12 @@ export function createBlockClient(
         signal,
         closing: closing.signal,
       }),
-    openContainer: (chain, container, { resumeAt, signal, degrade, silenceMs }) =>
+    openBlockFile: (chain, blockFile, { resumeAt, signal, degrade, silenceMs }) =>
       openWriter({
         connection,
         clusterName,
         chain,
-        container,
+        blockFile,
         resumeAt,
         degrade: degrade ?? false,
         deadlineMs: silenceMs ?? deadlineMs,

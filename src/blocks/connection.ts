@@ -42,7 +42,7 @@ export interface Inbox {
 const largestChunkBytes = 512 * 1024;
 const unsentLimitBytes = 8 * 1024 * 1024;
 const retryMs = 200;
-const spareRooms = 4;
+const spareBuffers = 4;
 const isSubject = /^[^ \t\r\n]+$/;
 
 /**
@@ -169,11 +169,11 @@ export class BlockConnection {
   ): Promise<void> {
     const nats = this.#toSendWith(subject, reply);
     // Memory that is used again costs less than the copy, new one more.
-    const room = payload.length > largestChunkBytes / 2 ? this.#takeRoom() : undefined;
-    const body = encodeMessage(header, payload, room);
+    const space = payload.length > largestChunkBytes / 2 ? this.#takeBuffer() : undefined;
+    const body = encodeMessage(header, payload, space);
     this.#unsentBytes += body.length;
     publishInPlace(nats, { subject, reply, body }, () => {
-      if (room !== undefined && this.#rooms.length < spareRooms) this.#rooms.push(room);
+      if (space !== undefined && this.#rooms.length < spareBuffers) this.#rooms.push(space);
       if (this.#nats !== nats) return;
       this.#unsentBytes -= body.length;
       if (this.#unsentBytes <= unsentLimitBytes) this.#wakeUnsent();
@@ -248,7 +248,7 @@ export class BlockConnection {
     return nats;
   }
 
-  #takeRoom(): Buffer {
+  #takeBuffer(): Buffer {
     return this.#rooms.pop() ?? Buffer.allocUnsafeSlow(largestChunkBytes + headerReserveBytes);
   }
 

@@ -1,5 +1,5 @@
 /**
- * Credit: how many bytes a sender may have under way. The receiver owns it, per connection, since the NATS server cuts a
+ * Credit: how many bytes a sender may have in flight. The receiver owns it, per connection, since the NATS server cuts a
  * connection that lets too much pile up; a sender only counts down what it was granted.
  *
  * Invariants
@@ -70,7 +70,7 @@ export class CreditPool {
     options.signal?.throwIfAborted();
     const behind = options.behind ?? 0;
     // Whoever waits cannot begin yet, so nobody is overtaken who could.
-    if (this.#hasRoom(behind)) this.#count(behind, 1);
+    if (this.#hasSpace(behind)) this.#count(behind, 1);
     else await this.#turn(behind, options);
     let held = 0;
     let shared = 0;
@@ -121,7 +121,7 @@ export class CreditPool {
     return count;
   }
 
-  #hasRoom(behind: number): boolean {
+  #hasSpace(behind: number): boolean {
     for (let at = 0; at <= behind; at++) {
       if (this.#openFrom(at) >= Math.max(1, this.#options.streams >> at)) return false;
     }
@@ -131,7 +131,7 @@ export class CreditPool {
   #beginWaiting(): void {
     for (const turn of [...this.#waiting]) {
       if (this.#openFrom(0) >= this.#options.streams) return;
-      if (!this.#hasRoom(turn.behind)) continue;
+      if (!this.#hasSpace(turn.behind)) continue;
       this.#waiting.splice(this.#waiting.indexOf(turn), 1);
       this.#count(turn.behind, 1);
       turn.begin();
@@ -213,18 +213,18 @@ export class SendWindow {
     this.#wake?.();
   }
 
-  /** Waits until there are `least` bytes of credit. One caller at a time, this or `take`. */
-  async has(least: number): Promise<void> {
-    await this.take(least, 0);
+  /** Waits until there are `min` bytes of credit. One caller at a time, this or `take`. */
+  async has(min: number): Promise<void> {
+    await this.take(min, 0);
   }
 
-  /** Waits for at least `least` bytes of credit and takes up to `most`. One caller at a time. */
-  async take(least: number, most: number): Promise<number> {
-    while (this.#error === undefined && this.#available < least) {
+  /** Waits for at least `min` bytes of credit and takes up to `max`. One caller at a time. */
+  async take(min: number, max: number): Promise<number> {
+    while (this.#error === undefined && this.#available < min) {
       await new Promise<void>((resolve) => (this.#wake = resolve));
     }
     if (this.#error !== undefined) throw this.#error;
-    const taken = Math.min(this.#available, most);
+    const taken = Math.min(this.#available, max);
     this.#available -= taken;
     return taken;
   }

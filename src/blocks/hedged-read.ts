@@ -3,7 +3,7 @@
  * first goes on, the other one is cancelled.
  *
  * Invariants
- * 1. At most two places are asked at once, and the second one only as `Copies` allows.
+ * 1. At most two places are asked at once, and the second one only as `Replicas` allows.
  * 2. Who lost a race is asked again when nobody else is left: to be slow is not to fail.
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
@@ -18,18 +18,18 @@ export interface Place {
 }
 
 /** What a client knows of the workers that have copies. */
-export interface Copies {
+export interface Replicas {
   /** The workers, those first that are to be asked first. */
   inOrder(workers: readonly WorkerId[]): readonly WorkerId[];
   /** A worker is asked from now on. */
-  begin(worker: WorkerId): CopyRead;
+  begin(worker: WorkerId): ReplicaRead;
   /** Calls `onLate` once when the first byte of a read that begins now is late; the answer takes it back. */
   whenLate(onLate: () => void): () => void;
   /** Whether another copy may be asked now beside the one that is late; if so, it is counted. */
   takeSecond(): boolean;
 }
 
-export interface CopyRead {
+export interface ReplicaRead {
   /** The first byte of a copy is here. */
   answered(): void;
   ended(how: End): void;
@@ -41,7 +41,7 @@ export type End = "done" | "failed" | "late";
 export interface Asking {
   readonly read: (place: Place, signal: AbortSignal) => AsyncIterable<Uint8Array>;
   readonly signal: AbortSignal;
-  readonly copies: Copies | undefined;
+  readonly replicas: Replicas | undefined;
   /** Told of each place that fails; what it throws ends the reading. */
   readonly onFailure: (place: Place, error: unknown) => void;
 }
@@ -56,13 +56,13 @@ class Reading {
   readonly #chunks: AsyncIterator<Uint8Array>;
   readonly #abort = new AbortController();
   readonly #outer: AbortSignal;
-  readonly #noted: CopyRead | undefined;
+  readonly #noted: ReplicaRead | undefined;
 
-  constructor(place: Place, { read, signal, copies }: Asking) {
+  constructor(place: Place, { read, signal, replicas }: Asking) {
     this.place = place;
     this.#outer = signal;
     signal.addEventListener("abort", this.#onAbort, { once: true });
-    this.#noted = copies?.begin(place.worker);
+    this.#noted = replicas?.begin(place.worker);
     this.#chunks = read(place, this.#abort.signal)[Symbol.asyncIterator]();
     this.first = this.#chunks.next().then(
       (chunk) => {
@@ -99,7 +99,7 @@ export async function* readFirstAnswer(
   places: Place[],
   asking: Asking,
 ): AsyncGenerator<Uint8Array, void, undefined> {
-  const { copies, onFailure } = asking;
+  const { replicas, onFailure } = asking;
   const preferred = new Reading(places.shift()!, asking);
   let asked = [preferred];
   let reading: Reading | undefined;
@@ -107,9 +107,9 @@ export async function* readFirstAnswer(
   let notLate: (() => void) | undefined;
   try {
     let late: Promise<undefined> | undefined;
-    if (copies !== undefined && places[0]?.isCopy === true) {
+    if (replicas !== undefined && places[0]?.isCopy === true) {
       late = new Promise((resolve) => {
-        notLate = copies.whenLate(() => {
+        notLate = replicas.whenLate(() => {
           resolve(undefined);
         });
       });
@@ -120,7 +120,7 @@ export async function* readFirstAnswer(
       const answer = await Promise.race(late === undefined ? answers : [...answers, late]);
       if (answer === undefined) {
         late = undefined;
-        if (copies?.takeSecond() === true) asked.push(new Reading(places.shift()!, asking));
+        if (replicas?.takeSecond() === true) asked.push(new Reading(places.shift()!, asking));
         continue;
       }
       const { came } = answer;

@@ -4,8 +4,8 @@
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../lib/ids.ts";
-import { type Copies, type Place, readFirstAnswer } from "./hedged-read.ts";
-import type { BlockClient, ContainerId, UfsSource } from "./types.ts";
+import { type Replicas, type Place, readFirstAnswer } from "./hedged-read.ts";
+import type { BlockClient, BlockFileId, UfsSource } from "./types.ts";
 
 /** What is needed of a file's layout (`FileLayout` of the RPC fits). */
 export interface Layout {
@@ -41,14 +41,14 @@ export interface LayoutSegment {
 export interface LayoutSources {
   /** Up to `length` bytes that are at hand without a worker, at least one; `undefined` when they are not. */
   readonly local?: (
-    container: ContainerId,
+    blockFile: BlockFileId,
     blockIndex: number,
     offset: number,
     length: number,
   ) => Promise<Uint8Array | undefined>;
   readonly client: Pick<BlockClient, "read">;
   /** Which copy is asked, and when another one beside it; by default they are asked in turn, as the layout names them. */
-  readonly copies?: Copies;
+  readonly replicas?: Replicas;
   /** Workers that could read from under storage, in the order to prefer. */
   anyWorker(): readonly WorkerId[];
   readonly signal: AbortSignal;
@@ -116,14 +116,14 @@ async function* readSegment(
 ): AsyncIterable<Uint8Array> {
   const block = segment.block!;
   const { inode } = layout.status;
-  const container = { inode, writeId: block.writeId };
+  const blockFile = { inode, writeId: block.writeId };
   let at = range.from;
   const offsetInBlock = (): number => block.offset + at - segment.fileOffset;
 
   if (sources.local !== undefined) {
     while (at < range.to) {
       const bytes = await sources.local(
-        container,
+        blockFile,
         block.blockIndex,
         offsetInBlock(),
         range.to - at,
@@ -135,7 +135,7 @@ async function* readSegment(
   }
 
   const source = sourceOf(layout, block);
-  const holders = sources.copies?.inOrder(segment.locations) ?? segment.locations;
+  const holders = sources.replicas?.inOrder(segment.locations) ?? segment.locations;
   // A location may have evicted its copy meanwhile: it then reads the store itself.
   const places: Place[] = holders.map((worker) => ({ worker, ufs: source, isCopy: true }));
   if (source !== undefined) {
@@ -145,7 +145,7 @@ async function* readSegment(
   }
   const read = (place: Place, signal: AbortSignal): AsyncIterable<Uint8Array> => {
     const request = {
-      container,
+      blockFile,
       blockIndex: block.blockIndex,
       blockLength: block.length,
       offset: offsetInBlock(),
@@ -169,11 +169,11 @@ async function* readSegment(
       failures.push(error);
       if (hasCode(error, "Corrupt")) damaged.push(place);
     };
-    const { signal, copies } = sources;
+    const { signal, replicas } = sources;
     while (left.length > 0) {
       if (at >= range.to) return;
       signal.throwIfAborted();
-      for await (const chunk of readFirstAnswer(left, { read, signal, copies, onFailure })) {
+      for await (const chunk of readFirstAnswer(left, { read, signal, replicas, onFailure })) {
         at += chunk.length;
         yield chunk;
       }

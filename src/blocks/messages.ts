@@ -30,11 +30,11 @@ import {
 import { WeirError } from "../lib/errors.ts";
 
 const worker = unsigned<WorkerId>();
-const container = struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() });
+const blockFile = struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() });
 
 const header = union({
   read: {
-    container,
+    blockFile,
     blockIndex: unsigned(),
     blockLength: unsigned(),
     offset: unsigned(),
@@ -54,14 +54,14 @@ const header = union({
   },
   /** `chain`: the workers behind this one; `silenceMs`: how long each may be silent before it is left out. */
   open: {
-    container,
+    blockFile,
     resumeAt: unsigned(),
     chain: list(worker),
     silenceMs: optional(unsigned()),
   },
   /** `holders`: the workers that take part; `trouble` says why others do not. */
   opened: { credit: unsigned(), holders: list(worker), trouble: optional(text) },
-  /** `offset` is a position in the block (reads) or in the container (writes); `last` ends a read. */
+  /** `offset` is a position in the block (reads) or in the block file (writes); `last` ends a read. */
   chunk: { offset: unsigned(), crc: unsigned(), last: boolean },
   /** More credit: `bytes` on top of all that was granted before. */
   grant: { bytes: unsigned() },
@@ -90,11 +90,11 @@ const none = new Uint8Array(0);
 /** Bytes that a chunk's header may take of the server's `max_payload`. */
 export const headerReserveBytes = 1024;
 
-/** The body of a message, in `room` if that is given; the payload is copied, so the caller may reuse its buffer. */
-export function encodeMessage(value: Header, payload: Uint8Array = none, room?: Buffer): Buffer {
+/** The body of a message, in `space` if that is given; the payload is copied, so the caller may reuse its buffer. */
+export function encodeMessage(value: Header, payload: Uint8Array = none, space?: Buffer): Buffer {
   const head = encode(header, value);
   const length = lengthBytes + head.length + payload.length;
-  const body = room?.subarray(0, length) ?? Buffer.allocUnsafe(length);
+  const body = space?.subarray(0, length) ?? Buffer.allocUnsafe(length);
   body.writeUInt16BE(head.length, 0);
   head.copy(body, lengthBytes);
   body.set(payload, lengthBytes + head.length);

@@ -54,7 +54,7 @@ class BulkTransport extends NodeTransport {
       messages.filled(count);
       return true;
     };
-    const onread = { buffer: () => messages.room, callback };
+    const onread = { buffer: () => messages.space, callback };
     const socket = createConnection({ host: hostname, port, noDelay: true, onread });
     this.#dialed = socket;
     await once(socket, "connect");

@@ -6,7 +6,7 @@ import { ClientStream } from "./client-stream.ts";
 import type { BlockConnection } from "./connection.ts";
 import { smallestChunkBytes } from "./credit.ts";
 import type { Message } from "./messages.ts";
-import { type BlockRead, containerName } from "./types.ts";
+import { type BlockRead, blockFileName } from "./types.ts";
 
 export interface ReadOptions {
   readonly connection: BlockConnection;
@@ -19,7 +19,7 @@ export interface ReadOptions {
   readonly closing: AbortSignal;
 }
 
-/** Grants below this part of what is under way are put together, unless the sender could stand still. */
+/** Grants below this part of what is in flight are put together, unless the sender could stand still. */
 const smallGrant = 1 / 4;
 
 /**
@@ -29,7 +29,7 @@ const smallGrant = 1 / 4;
  */
 export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array> {
   const { connection, request, signal, deadlineMs } = options;
-  const doing = `Cannot read block ${request.blockIndex} of "${containerName(request.container)}"`;
+  const operation = `Cannot read block ${request.blockIndex} of "${blockFileName(request.blockFile)}"`;
   await connection.ready(Math.min(deadlineMs, 1000), signal);
   const share = await connection.credit.open({ waitMs: deadlineMs, signal });
   const received: Uint8Array[] = [];
@@ -41,7 +41,10 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
 
   const onMessage = ({ header, payload }: Message): void => {
     if (header.kind !== "chunk" || finished) {
-      throw new WeirError("ProtocolError", `${doing}: a "${header.kind}" message came in between`);
+      throw new WeirError(
+        "ProtocolError",
+        `${operation}: a "${header.kind}" message came in between`,
+      );
     }
     if (header.offset !== nextOffset) {
       throw stream.unavailable(`byte ${nextOffset} was lost on the way`);
@@ -49,14 +52,14 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
     if (crc32(payload) !== header.crc) {
       throw new WeirError(
         "Corrupt",
-        `${doing}: ${payload.length} bytes at ${header.offset} from worker ${options.worker} do not match their crc`,
+        `${operation}: ${payload.length} bytes at ${header.offset} from worker ${options.worker} do not match their crc`,
       );
     }
     nextOffset += payload.length;
     if (nextOffset > endOffset || (header.last && nextOffset !== endOffset)) {
       throw new WeirError(
         "ProtocolError",
-        `${doing}: got ${nextOffset}, wanted up to ${endOffset}`,
+        `${operation}: got ${nextOffset}, wanted up to ${endOffset}`,
       );
     }
     if (payload.length > 0) received.push(payload);
@@ -76,7 +79,7 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
   let grantedTo = request.offset + takeCredit(request.length);
   const stream = new ClientStream({
     ...options,
-    doing,
+    operation,
     onMessage,
     onFailure: (error) => {
       failure = error;

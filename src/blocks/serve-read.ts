@@ -5,7 +5,7 @@ import { partOf, sumOf } from "../lib/codec/chunk-checksums.ts";
 import { SendWindow, smallestChunkBytes } from "./credit.ts";
 import type { Message, ReadHeader } from "./messages.ts";
 import type { ServerStream } from "./server-stream.ts";
-import { type BlockService, containerName } from "./types.ts";
+import { type BlockService, blockFileName } from "./types.ts";
 
 /** Serves one read until it is sent, failed or cancelled. Never rejects. */
 export async function serveRead(
@@ -13,7 +13,7 @@ export async function serveRead(
   request: ReadHeader,
   stream: ServerStream,
 ): Promise<void> {
-  const doing = `Cannot send block ${request.blockIndex} of "${containerName(request.container)}"`;
+  const operation = `Cannot send block ${request.blockIndex} of "${blockFileName(request.blockFile)}"`;
   const window = new SendWindow(request.credit);
   stream.onMessage = ({ header }: Message): void => {
     if (header.kind === "grant") window.grant(header.bytes);
@@ -41,8 +41,8 @@ export async function serveRead(
       stream.rests();
       let at = 0;
       while (at < piece.length) {
-        const most = Math.min(piece.length - at, stream.maxChunkBytes);
-        const taken = await window.take(Math.min(most, smallestChunkBytes), most);
+        const max = Math.min(piece.length - at, stream.maxChunkBytes);
+        const taken = await window.take(Math.min(max, smallestChunkBytes), max);
         const chunk = partOf(piece, at, at + taken);
         const last = offset + taken >= endOffset;
         await stream.sendChunk({ kind: "chunk", offset, crc: sumOf(chunk), last }, chunk);
@@ -53,10 +53,10 @@ export async function serveRead(
       stream.begins();
     }
     if (offset !== endOffset) {
-      throw new WeirError("Internal", `${doing}: it ends at ${offset}, wanted ${endOffset}`);
+      throw new WeirError("Internal", `${operation}: it ends at ${offset}, wanted ${endOffset}`);
     }
   } catch (error) {
-    if (!stream.signal.aborted) stream.fail(toWeirError(error, doing));
+    if (!stream.signal.aborted) stream.fail(toWeirError(error, operation));
   } finally {
     stream.signal.removeEventListener("abort", onAbort);
     stream.end();

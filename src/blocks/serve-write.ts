@@ -1,21 +1,21 @@
 /**
- * The receiving end of a container stream: appends in order, passes each chunk on to the next worker of the chain, and
+ * The receiving end of a block file stream: appends in order, passes each chunk on to the next worker of the chain, and
  * gives credit back for what both took.
  *
  * Invariant: messages are carried out one after the other, so a `flush` covers exactly what came before it.
  */
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
-import { rememberUnitSums, sumOf, unitSumsOf } from "../lib/codec/chunk-checksums.ts";
+import { rememberChunkChecksums, sumOf, chunkChecksumsOf } from "../lib/codec/chunk-checksums.ts";
 import type { CreditShare } from "./credit.ts";
 import type { Message, OpenHeader } from "./messages.ts";
 import type { ServerStream } from "./server-stream.ts";
 import {
   type BlockClient,
   type BlockService,
-  type ContainerSink,
-  type ContainerWriter,
-  containerName,
+  type BlockFileSink,
+  type BlockFileWriter,
+  blockFileName,
 } from "./types.ts";
 
 export interface WriteServer {
@@ -28,7 +28,7 @@ export interface WriteServer {
 /** Credit that a writer gets, if there is so much: more does not make a stream faster. */
 const windowBytes = 4 * 1024 * 1024;
 
-/** Serves one container stream until it is closed, failed or cancelled. Never rejects. */
+/** Serves one block file stream until it is closed, failed or cancelled. Never rejects. */
 export async function serveWrite(
   server: WriteServer,
   request: OpenHeader,
@@ -61,7 +61,7 @@ export async function serveWrite(
       } else await write.handle(message);
     }
   } catch (error) {
-    stream.fail(toWeirError(error, write.doing));
+    stream.fail(toWeirError(error, write.operation));
   } finally {
     await write.end();
     share.close();
@@ -70,14 +70,14 @@ export async function serveWrite(
 }
 
 class ServedWrite {
-  readonly doing: string;
+  readonly operation: string;
   closed = false;
   readonly #server: WriteServer;
   readonly #request: OpenHeader;
   readonly #stream: ServerStream;
   readonly #share: CreditShare;
-  #sink: ContainerSink | undefined;
-  #next: ContainerWriter | undefined;
+  #sink: BlockFileSink | undefined;
+  #next: BlockFileWriter | undefined;
   /** Why the rest of the chain takes no part any more. */
   #trouble: string | undefined;
 
@@ -86,19 +86,19 @@ class ServedWrite {
     this.#request = request;
     this.#stream = stream;
     this.#share = share;
-    this.doing = `Cannot write container "${containerName(request.container)}"`;
+    this.operation = `Cannot write block file "${blockFileName(request.blockFile)}"`;
   }
 
   async open(): Promise<void> {
-    const { container, resumeAt, chain, silenceMs } = this.#request;
+    const { blockFile, resumeAt, chain, silenceMs } = this.#request;
     this.#stream.begins();
-    this.#sink = await this.#server.service.openContainer(container, { resumeAt });
+    this.#sink = await this.#server.service.openBlockFile(blockFile, { resumeAt });
     this.#stream.rests();
     if (chain.length > 0) {
       const { signal } = this.#stream;
       await this.#withNext(async () => {
         const options = { resumeAt, signal, degrade: true, silenceMs };
-        this.#next = await this.#server.client.openContainer(chain, container, options);
+        this.#next = await this.#server.client.openBlockFile(chain, blockFile, options);
       });
     }
     const credit = this.#share.take(windowBytes);
@@ -123,7 +123,7 @@ class ServedWrite {
       );
       this.closed = true;
     } else {
-      throw new WeirError("ProtocolError", `${this.doing}: got a "${header.kind}" message`);
+      throw new WeirError("ProtocolError", `${this.operation}: got a "${header.kind}" message`);
     }
     const { id } = header;
     this.#stream.send({ kind: "done", id, holders: this.#holders(), trouble: this.#trouble });
@@ -145,15 +145,15 @@ class ServedWrite {
     if (header.offset !== sink.length) {
       throw new WeirError(
         "Unavailable",
-        `${this.doing}: bytes from ${sink.length} to ${header.offset} were lost on the way`,
+        `${this.operation}: bytes from ${sink.length} to ${header.offset} were lost on the way`,
       );
     }
     // What is compared here is what goes to the disk, and to the next worker.
-    rememberUnitSums(chunk, unitSumsOf(chunk));
+    rememberChunkChecksums(chunk, chunkChecksumsOf(chunk));
     if (sumOf(chunk) !== header.crc) {
       throw new WeirError(
         "Corrupt",
-        `${this.doing}: ${chunk.length} bytes at ${header.offset} do not match their crc`,
+        `${this.operation}: ${chunk.length} bytes at ${header.offset} do not match their crc`,
       );
     }
     await this.#both(
@@ -167,7 +167,7 @@ class ServedWrite {
   /** Here and at the next worker at once; a failure here ends the stream, one there ends only the chain. */
   async #both(
     here: () => Promise<void>,
-    there: (next: ContainerWriter) => Promise<void>,
+    there: (next: BlockFileWriter) => Promise<void>,
   ): Promise<void> {
     const next = this.#next;
     this.#stream.begins();
@@ -181,7 +181,7 @@ class ServedWrite {
     try {
       await action();
     } catch (error) {
-      this.#trouble = toWeirError(error, this.doing).message;
+      this.#trouble = toWeirError(error, this.operation).message;
       const next = this.#next;
       this.#next = undefined;
       await next?.abort().catch(() => undefined);

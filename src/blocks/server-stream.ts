@@ -12,7 +12,7 @@ const aliveMs = 1000;
  * Signs of life come from this process, whatever its disk does: without an end of the patience a disk that hangs would hold up
  * the client for ever.
  */
-const usualPatienceMs = 300_000;
+const defaultAttemptTimeoutMs = 300_000;
 
 export class ServerStream {
   /** Takes what comes after the request; signs of life and cancels excepted. */
@@ -20,12 +20,12 @@ export class ServerStream {
   readonly #connection: BlockConnection;
   readonly #inbox: string;
   readonly #onEnd: () => void;
-  readonly #patienceMs: number;
+  readonly #attemptTimeoutMs: number;
   readonly #abort = new AbortController();
   readonly #ticker: NodeJS.Timeout;
   #heardAt = performance.now();
   #sentAt = performance.now();
-  /** When the step under way has taken too long; infinite where none is. */
+  /** When the step in flight has taken too long; infinite where none is. */
   #dueAt = Number.POSITIVE_INFINITY;
   #ended = false;
 
@@ -33,12 +33,12 @@ export class ServerStream {
     connection: BlockConnection,
     inbox: string,
     onEnd: () => void,
-    patienceMs = usualPatienceMs,
+    attemptTimeoutMs = defaultAttemptTimeoutMs,
   ) {
     this.#connection = connection;
     this.#inbox = inbox;
     this.#onEnd = onEnd;
-    this.#patienceMs = patienceMs;
+    this.#attemptTimeoutMs = attemptTimeoutMs;
     this.#ticker = setInterval(() => {
       this.#tick();
     }, aliveMs / 2);
@@ -55,7 +55,7 @@ export class ServerStream {
 
   /** A disk or a store begins with something: the stream fails when that takes too long. */
   begins(): void {
-    this.#dueAt = performance.now() + this.#patienceMs;
+    this.#dueAt = performance.now() + this.#attemptTimeoutMs;
   }
 
   /** It is the client's turn, or that of the wire. */

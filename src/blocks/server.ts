@@ -19,7 +19,7 @@ export interface ServeBlocksOptions {
   /** Longest silence of the next worker of a chain; default 10 s. */
   readonly deadlineMs?: number | undefined;
   /** How long a disk or a store may take for one step; default 5 min. */
-  readonly patienceMs?: number | undefined;
+  readonly attemptTimeoutMs?: number | undefined;
 }
 
 /** Serves reads and writes of `worker` until it is closed; NATS may come and go meanwhile. */
@@ -27,7 +27,7 @@ export function serveBlocks(
   connection: BlockConnection,
   options: ServeBlocksOptions,
 ): { close(): Promise<void> } {
-  const { worker, service, logger, deadlineMs, patienceMs } = options;
+  const { worker, service, logger, deadlineMs, attemptTimeoutMs } = options;
   const root = workerSubject(options.clusterName, worker);
   const client = createBlockClient(connection, options);
   const streams = new Map<string, { stream: ServerStream; done: Promise<void> }>();
@@ -35,7 +35,7 @@ export function serveBlocks(
   const start = (inbox: string, run: (stream: ServerStream) => Promise<void>): void => {
     const key = streamOfInbox(inbox);
     if (streams.has(key)) return;
-    const stream = new ServerStream(connection, inbox, () => streams.delete(key), patienceMs);
+    const stream = new ServerStream(connection, inbox, () => streams.delete(key), attemptTimeoutMs);
     // The entry is made first: what follows the request must find its stream.
     const entry = { stream, done: Promise.resolve() };
     streams.set(key, entry);

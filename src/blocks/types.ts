@@ -5,14 +5,14 @@
  */
 import type { InodeId, MountId, WorkerId, WriteId } from "../lib/ids.ts";
 
-export interface ContainerId {
+export interface BlockFileId {
   readonly inode: InodeId;
   readonly writeId: WriteId;
 }
 
-/** The file name of a container, as used for keys and in logs. */
-export function containerName(container: ContainerId): string {
-  return `${String(container.inode)}.${String(container.writeId)}`;
+/** The file name of a block file, as used for keys and in logs. */
+export function blockFileName(blockFile: BlockFileId): string {
+  return `${String(blockFile.inode)}.${String(blockFile.writeId)}`;
 }
 
 /** Where a missing block can be read. */
@@ -25,7 +25,7 @@ export interface UfsSource {
 }
 
 export interface BlockRead {
-  readonly container: ContainerId;
+  readonly blockFile: BlockFileId;
   readonly blockIndex: number;
   /** Length of the whole block, in bytes. */
   readonly blockLength: number;
@@ -52,12 +52,12 @@ export interface BlockService {
    * @throws WeirError `NotFound` when the block is not here and no `ufs` says where it could be read
    */
   read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array>;
-  /** Opens a container for appending; one writer at a time, the latest wins. `resumeAt` must equal its length. */
-  openContainer(container: ContainerId, options: { resumeAt: number }): Promise<ContainerSink>;
+  /** Opens a block file for appending; one writer at a time, the latest wins. `resumeAt` must equal its length. */
+  openBlockFile(blockFile: BlockFileId, options: { resumeAt: number }): Promise<BlockFileSink>;
 }
 
-/** A container being written on this worker. */
-export interface ContainerSink {
+/** A block file being written on this worker. */
+export interface BlockFileSink {
   readonly length: number;
   append(chunk: Uint8Array): Promise<void>;
   /** All appended bytes can be read by others; with `sync` they are also fsynced where the tier is a disk. */
@@ -68,8 +68,8 @@ export interface ContainerSink {
   abort(): Promise<void>;
 }
 
-/** A client's side of one container on a chain of workers; the first passes on to the next. */
-export interface ContainerWriter {
+/** A client's side of one block file on a chain of workers; the first passes on to the next. */
+export interface BlockFileWriter {
   /** Workers that hold every byte so far, in chain order. */
   readonly workers: readonly WorkerId[];
   /** Bytes handed over so far. */
@@ -92,26 +92,26 @@ export interface BlockClient {
     options: { signal: AbortSignal },
   ): AsyncIterable<Uint8Array>;
   /**
-   * Opens a container for appending on all workers of `chain`; `signal` ends only the opening. When a worker behind the
+   * Opens a block file for appending on all workers of `chain`; `signal` ends only the opening. When a worker behind the
    * first goes away, the next call fails with `Unavailable` that names it; with `degrade` the others go on instead, and
    * `workers` says who they are after each `flush`. `silenceMs`: longest silence of a worker of the chain; by default the
    * client's own.
    */
-  openContainer(
+  openBlockFile(
     chain: readonly WorkerId[],
-    container: ContainerId,
+    blockFile: BlockFileId,
     options: {
       resumeAt: number;
       signal: AbortSignal;
       degrade?: boolean | undefined;
       silenceMs?: number | undefined;
     },
-  ): Promise<ContainerWriter>;
+  ): Promise<BlockFileWriter>;
   close(): Promise<void>;
 }
 
 export interface FlushOptions {
   readonly sync: boolean;
-  /** First move the container from memory to a disk tier, if one has space. */
+  /** First move the block file from memory to a disk tier, if one has space. */
   readonly toDisk?: boolean | undefined;
 }

@@ -9,10 +9,10 @@
  * Source: https://docs.nats.io/reference/reference-protocols/nats-protocol (MSG, HMSG).
  */
 
-/** What is read at once while no large message is under way. Of a large one so much is copied, at most. */
+/** What is read at once while no large message is in flight. Of a large one so much is copied, at most. */
 const readBytes = 64 * 1024;
 /** The largest `max_payload` that a server takes. */
-const mostPayloadBytes = 64 * 1024 * 1024;
+const maxPayloadBytes = 64 * 1024 * 1024;
 /** A line that a payload follows, and the length of that. */
 const messageLine = /^H?MSG .* (\d+)\r\n$/;
 const newline = 0x0a;
@@ -21,7 +21,7 @@ const endingBytes = "\r\n".length;
 export class WholeMessages {
   readonly #onPiece: (piece: Uint8Array) => void;
   readonly #usual = Buffer.allocUnsafeSlow(readBytes);
-  /** `#usual`, or memory for the one message that is under way. */
+  /** `#usual`, or memory for the one message that is in flight. */
   #memory = this.#usual;
   /** Bytes of `#memory` that have come, from the start of a line on; fewer than it holds. */
   #length = 0;
@@ -31,11 +31,11 @@ export class WholeMessages {
   }
 
   /** Where the next bytes are to be put; never empty. */
-  get room(): Buffer {
+  get space(): Buffer {
     return this.#memory.subarray(this.#length);
   }
 
-  /** So many bytes were put at the start of `room`. */
+  /** So many bytes were put at the start of `space`. */
   filled(count: number): void {
     this.#length += count;
     if (this.#memory === this.#usual) this.#cut();
@@ -70,5 +70,5 @@ function endOf(bytes: Buffer, start: number): number | undefined {
   const lineEnd = bytes.indexOf(newline, start) + 1;
   if (lineEnd === 0) return undefined;
   const payloadBytes = Number(messageLine.exec(bytes.toString("latin1", start, lineEnd))?.[1]);
-  return payloadBytes <= mostPayloadBytes ? lineEnd + payloadBytes + endingBytes : lineEnd;
+  return payloadBytes <= maxPayloadBytes ? lineEnd + payloadBytes + endingBytes : lineEnd;
 }

@@ -1,5 +1,5 @@
 /**
- * The writing end of a container stream. Bytes go to the first worker of the chain, which passes them on; `flush` says
+ * The writing end of a block file stream. Bytes go to the first worker of the chain, which passes them on; `flush` says
  * that all of them hold everything so far. Errors stick: after the first one every call fails with it.
  */
 import { WeirError } from "../lib/errors.ts";
@@ -10,9 +10,9 @@ import type { BlockConnection } from "./connection.ts";
 import { SendWindow, smallestChunkBytes } from "./credit.ts";
 import type { Message } from "./messages.ts";
 import {
-  type ContainerId,
-  containerName,
-  type ContainerWriter,
+  type BlockFileId,
+  blockFileName,
+  type BlockFileWriter,
   type FlushOptions,
 } from "./types.ts";
 
@@ -20,7 +20,7 @@ export interface OpenOptions {
   readonly connection: BlockConnection;
   readonly clusterName: string;
   readonly chain: readonly WorkerId[];
-  readonly container: ContainerId;
+  readonly blockFile: BlockFileId;
   readonly resumeAt: number;
   readonly degrade: boolean;
   readonly deadlineMs: number;
@@ -32,13 +32,13 @@ interface Answer {
   readonly trouble: string | undefined;
 }
 
-/** Opens the container on the whole chain. @throws WeirError as `BlockClient.openContainer` says */
-export async function openWriter(options: OpenOptions): Promise<ContainerWriter> {
+/** Opens the block file on the whole chain. @throws WeirError as `BlockClient.openBlockFile` says */
+export async function openWriter(options: OpenOptions): Promise<BlockFileWriter> {
   const { connection, chain, deadlineMs, signal } = options;
   if (chain.length === 0 || new Set(chain).size !== chain.length) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot write "${containerName(options.container)}" to workers [${chain.join(", ")}]: wanted one or more, each once`,
+      `Cannot write "${blockFileName(options.blockFile)}" to workers [${chain.join(", ")}]: wanted one or more, each once`,
     );
   }
   await connection.ready(Math.min(deadlineMs, 1000), signal);
@@ -55,11 +55,11 @@ export async function openWriter(options: OpenOptions): Promise<ContainerWriter>
   }
 }
 
-class StreamWriter implements ContainerWriter {
+class StreamWriter implements BlockFileWriter {
   readonly #options: OpenOptions;
   readonly #stream: ClientStream;
   readonly #window = new SendWindow(0);
-  readonly #doing: string;
+  readonly #operation: string;
   readonly #waiting = new Map<
     number,
     { resolve(answer: Answer): void; reject(error: Error): void }
@@ -74,11 +74,11 @@ class StreamWriter implements ContainerWriter {
     this.#options = options;
     this.#workers = options.chain;
     this.#length = options.resumeAt;
-    this.#doing = `Cannot write container "${containerName(options.container)}"`;
+    this.#operation = `Cannot write block file "${blockFileName(options.blockFile)}"`;
     this.#stream = new ClientStream({
       ...options,
       worker: options.chain[0]!,
-      doing: this.#doing,
+      operation: this.#operation,
       onMessage: (message) => {
         this.#receive(message);
       },
@@ -97,22 +97,22 @@ class StreamWriter implements ContainerWriter {
   }
 
   async open(): Promise<void> {
-    const { container, resumeAt, chain, deadlineMs } = this.#options;
+    const { blockFile, resumeAt, chain, deadlineMs } = this.#options;
     await this.#call((id) => {
-      if (id !== 0) throw new WeirError("Internal", `${this.#doing}: it is open`);
+      if (id !== 0) throw new WeirError("Internal", `${this.#operation}: it is open`);
       const next = { chain: chain.slice(1), silenceMs: Math.ceil(deadlineMs) };
-      this.#stream.request("open", { kind: "open", container, resumeAt, ...next });
+      this.#stream.request("open", { kind: "open", blockFile, resumeAt, ...next });
     });
   }
 
   async write(chunk: Uint8Array): Promise<void> {
     let at = 0;
     while (at < chunk.length) {
-      const most = Math.min(chunk.length - at, this.#options.connection.maxChunkBytes);
+      const max = Math.min(chunk.length - at, this.#options.connection.maxChunkBytes);
       this.#check();
-      const least = Math.min(most, smallestChunkBytes);
-      if (this.#window.available < least) this.#stream.expecting = true;
-      const taken = await this.#window.take(least, most);
+      const min = Math.min(max, smallestChunkBytes);
+      if (this.#window.available < min) this.#stream.expecting = true;
+      const taken = await this.#window.take(min, max);
       this.#expectIfDue();
       const piece = partOf(chunk, at, at + taken);
       const header = {
@@ -150,12 +150,12 @@ class StreamWriter implements ContainerWriter {
       } else if (options.keep) throw this.#failure;
     } finally {
       this.#stream.end({ cancel: this.#failure !== undefined });
-      this.#failure ??= new WeirError("InvalidArgument", `${this.#doing}: it is closed`);
+      this.#failure ??= new WeirError("InvalidArgument", `${this.#operation}: it is closed`);
     }
   }
 
   async abort(): Promise<void> {
-    this.stop(new WeirError("Cancelled", `${this.#doing}: the writer let go`));
+    this.stop(new WeirError("Cancelled", `${this.#operation}: the writer let go`));
   }
 
   /** Ends the stream with an error that sticks. */
@@ -192,7 +192,7 @@ class StreamWriter implements ContainerWriter {
       this.stop(
         new WeirError(
           "Unavailable",
-          `${this.#doing} on worker ${missing}: ${trouble ?? "it is away"}`,
+          `${this.#operation} on worker ${missing}: ${trouble ?? "it is away"}`,
         ),
       );
       this.#workers = holders;
@@ -210,7 +210,7 @@ class StreamWriter implements ContainerWriter {
     } else if (header.kind === "grant") {
       this.#window.grant(header.bytes);
     } else {
-      throw new WeirError("ProtocolError", `${this.#doing}: got a "${header.kind}" message`);
+      throw new WeirError("ProtocolError", `${this.#operation}: got a "${header.kind}" message`);
     }
   }
 

@@ -11,7 +11,7 @@ import type { Output } from "./output.ts";
 import { lastPart } from "./paths.ts";
 
 /** What is being done: `make "/a"`, or with two subjects `rename "/a" to "/b"`. */
-export interface Doing {
+export interface OperationName {
   readonly verb: string;
   /** One or two, as they were typed. */
   readonly subjects: readonly string[];
@@ -23,11 +23,11 @@ export interface Doing {
  * Runs `use`; what it throws begins with what was being done, and keeps its code and outcome.
  * @throws WeirError whatever `use` throws, the original as its cause
  */
-export async function attempt<T>(doing: Doing, use: () => Promise<T>): Promise<T> {
+export async function attempt<T>(operation: OperationName, use: () => Promise<T>): Promise<T> {
   try {
     return await use();
   } catch (error) {
-    throw inWordsOf(doing, error);
+    throw inWordsOf(operation, error);
   }
 }
 
@@ -35,18 +35,18 @@ export async function attempt<T>(doing: Doing, use: () => Promise<T>): Promise<T
 export function withPaths<T>(
   context: CliContext,
   options: CommonOptions,
-  doing: Doing,
+  operation: OperationName,
   use: (client: WeirClient, output: Output) => Promise<T>,
 ): Promise<T> {
   return withClient(context, options, (client, output) =>
-    attempt(doing, () => use(client, output)),
+    attempt(operation, () => use(client, output)),
   );
 }
 
 /** Exported for its test: the failure as `attempt` throws it. */
-export function inWordsOf(doing: Doing, thrown: unknown): WeirError {
-  const subjects = doing.subjects.map((each) => Buffer.from(each, "utf8").toString("latin1"));
-  const what = `Cannot ${doing.verb} ${subjects.map((each) => `"${each}"`).join(` ${doing.preposition ?? "and"} `)}`;
+export function inWordsOf(operation: OperationName, thrown: unknown): WeirError {
+  const subjects = operation.subjects.map((each) => Buffer.from(each, "utf8").toString("latin1"));
+  const what = `Cannot ${operation.verb} ${subjects.map((each) => `"${each}"`).join(` ${operation.preposition ?? "and"} `)}`;
   const error = toWeirError(thrown, what);
   if (error.message.startsWith(`${what}: `)) return error;
   const { code, outcome } = error;
@@ -58,16 +58,16 @@ export function inWordsOf(doing: Doing, thrown: unknown): WeirError {
 
 /** The message without its own head, where that only says the same in worse words. */
 function reasonOf(message: string, subjects: readonly string[]): string {
-  const { doing, reason } = partsOf(message);
-  if (doing === undefined) return lowerFirst(message);
-  const names = [...doing.matchAll(/"([^"]*)"/g)].map(([, name]) => name!);
+  const { operation, reason } = partsOf(message);
+  if (operation === undefined) return lowerFirst(message);
+  const names = [...operation.matchAll(/"([^"]*)"/g)].map(([, name]) => name!);
   const known = subjects.flatMap((each) => [each, each.replace(/\/+$/, ""), lastPart(each)]);
   const stranger = names.find((name) => !known.includes(name));
   // What has a number was typed as that number.
   const isSame =
-    /\binode \d/.test(doing) || doing.split(" ").some((word) => subjects.includes(word));
+    /\binode \d/.test(operation) || operation.split(" ").some((word) => subjects.includes(word));
   if (stranger === undefined && (names.length > 0 || isSame)) return reason;
-  if (/\b(inode|directory) \d/.test(doing) && stranger !== undefined) {
+  if (/\b(inode|directory) \d/.test(operation) && stranger !== undefined) {
     return reason.includes(`"${stranger}"`) ? reason : `at "${stranger}": ${reason}`;
   }
   return lowerFirst(message);

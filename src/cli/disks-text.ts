@@ -17,15 +17,15 @@ function troubleText(worker: number, of: DiskTrouble): string {
     damagedBlocks === 0
       ? ""
       : `Worker ${String(worker)} has found ${found}${repaired} since its start: its log names them\n`;
-  const failed = failing.map(({ path, reason, containers, hangs }) => {
+  const failed = failing.map(({ path, reason, blockFiles, hangs }) => {
     if (hangs === true) {
-      const kept = containers === 0 ? "" : `; ${countOf(containers, "container")} kept there`;
+      const kept = blockFiles === 0 ? "" : `; ${countOf(blockFiles, "blockFile")} kept there`;
       return `Worker ${String(worker)} does not use "${path}" for now (${reason})${kept}\n`;
     }
     const left =
-      containers === 0
+      blockFiles === 0
         ? "all that had to be kept is elsewhere"
-        : `still to be moved away: ${countOf(containers, "container")}`;
+        : `still to be moved away: ${countOf(blockFiles, "blockFile")}`;
     return `Worker ${String(worker)} does not use "${path}" any more (${reason}); ${left}\n`;
   });
   return `${damaged}${failed.join("")}`;

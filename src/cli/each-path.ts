@@ -1,6 +1,6 @@
 /** The same done to several things, as POSIX's tools do it: what fails is told, and the others are done all the same. */
 import { hasCode } from "../lib/errors.ts";
-import { attempt, type Doing } from "./attempt.ts";
+import { attempt, type OperationName } from "./attempt.ts";
 import type { CliContext } from "./context.ts";
 import { showMessage } from "./paths.ts";
 
@@ -12,14 +12,14 @@ import { showMessage } from "./paths.ts";
 export async function eachInTurn<T, R>(
   { stderr }: Pick<CliContext, "stderr">,
   items: readonly T[],
-  doing: (item: T) => Doing,
+  operation: (item: T) => OperationName,
   use: (item: T) => Promise<R>,
 ): Promise<R[]> {
   const done: R[] = [];
   let failure: Error | undefined;
   for (const item of items) {
     try {
-      done.push(await attempt(doing(item), () => use(item)));
+      done.push(await attempt(operation(item), () => use(item)));
     } catch (thrown) {
       if (failure !== undefined) stderr.write(`${showMessage(failure.message)}\n`);
       failure = thrown as Error;

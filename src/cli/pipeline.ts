@@ -6,7 +6,7 @@ import { isMap, isScalar, isSeq, LineCounter, parseDocument } from "yaml";
 import * as z from "zod";
 import { atMountPoint } from "../client/admin/lineages.ts";
 import { WeirError } from "../lib/errors.ts";
-import { flawOfJob } from "../rpc/protocol/job-validation.ts";
+import { validateJob } from "../rpc/protocol/job-validation.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
 import { parsePath } from "./paths.ts";
 import { parseDuration, parseSize } from "./units.ts";
@@ -77,7 +77,7 @@ const file = z.strictObject({
 });
 
 type Place = readonly PropertyKey[];
-interface Flaw {
+interface ValidationError {
   readonly place: Place;
   readonly message: string;
 }
@@ -89,8 +89,10 @@ interface Flaw {
 export function parsePipeline(text: string, source: string): readonly PipelineJob[] {
   const lines = new LineCounter();
   const document = parseDocument(text, { lineCounter: lines, prettyErrors: false });
-  const refuse = (flaws: readonly { readonly line: number; readonly message: string }[]) => {
-    const said = flaws.map(({ line, message }) => `  line ${String(line)}: ${message}`);
+  const refuse = (
+    validationErrors: readonly { readonly line: number; readonly message: string }[],
+  ) => {
+    const said = validationErrors.map(({ line, message }) => `  line ${String(line)}: ${message}`);
     return new WeirError("InvalidArgument", `Cannot use "${source}":\n${said.join("\n")}`);
   };
   if (document.errors.length > 0) {
@@ -99,13 +101,14 @@ export function parsePipeline(text: string, source: string): readonly PipelineJo
     );
   }
   const offsetOf = (place: Place) => lines.linePos(keyOffset(document.contents, place)).line;
-  const withLine = ({ place, message }: Flaw) => ({ line: offsetOf(place), message });
+  const withLine = ({ place, message }: ValidationError) => ({ line: offsetOf(place), message });
   const parsed = file.safeParse(document.toJS(), { reportInput: true });
-  if (!parsed.success) throw refuse(parsed.error.issues.map((issue) => withLine(flawOf(issue))));
+  if (!parsed.success)
+    throw refuse(parsed.error.issues.map((issue) => withLine(validationErrorOf(issue))));
   const { jobs, defaults } = parsed.data;
   const all = Object.entries(jobs).map(([name, job]) => jobOf(name, job, defaults));
-  const flaws = [...flawsOfJobs(all), ...flawsOfOutputs(all)];
-  if (flaws.length > 0) throw refuse(flaws.map(withLine));
+  const validationErrors = [...validateJobs(all), ...validateOutputs(all)];
+  if (validationErrors.length > 0) throw refuse(validationErrors.map(withLine));
   const { ordered, waiting } = inOrder(all);
   if (waiting.length === 0) return ordered;
   const names = waiting.map(({ name }) => `"${name}"`).join(", ");
@@ -113,7 +116,7 @@ export function parsePipeline(text: string, source: string): readonly PipelineJo
   throw refuse([withLine({ place: ["jobs", waiting[0]!.name], message })]);
 }
 
-function flawOf(issue: z.core.$ZodIssue): Flaw {
+function validationErrorOf(issue: z.core.$ZodIssue): ValidationError {
   const shown = issue.path.slice(issue.path[0] === "jobs" ? 1 : 0).join(".");
   if (issue.code === "unrecognized_keys") {
     const [key = ""] = issue.keys;
@@ -169,14 +172,16 @@ function jobOf(
   };
 }
 
-function flawsOfJobs(jobs: readonly PipelineJob[]): Flaw[] {
+function validateJobs(jobs: readonly PipelineJob[]): ValidationError[] {
   return jobs.flatMap(({ name, job }) => {
-    const flaw = flawOfJob(job);
-    return flaw === undefined ? [] : [{ place: ["jobs", name], message: `"${name}": ${flaw}` }];
+    const validationError = validateJob(job);
+    return validationError === undefined
+      ? []
+      : [{ place: ["jobs", name], message: `"${name}": ${validationError}` }];
   });
 }
 
-function flawsOfOutputs(jobs: readonly PipelineJob[]): Flaw[] {
+function validateOutputs(jobs: readonly PipelineJob[]): ValidationError[] {
   const makers = new Map<string, string>();
   return jobs.flatMap(({ name, outputs }) =>
     outputs.flatMap((output) => {

@@ -36,7 +36,7 @@ export function parseNumber(text: string): number {
 }
 
 /** How many workers are to have something: 1 to 8. */
-export function parseCopies(text: string): number {
+export function parseReplicas(text: string): number {
   const count = Number(text);
   if (Number.isInteger(count) && count >= 1 && count <= 8) return count;
   throw new InvalidArgumentError("wanted a number from 1 to 8");

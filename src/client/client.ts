@@ -11,9 +11,9 @@ import type { Caller, FileKind, FileStatus, WriteType } from "../rpc/protocol/na
 import type { Problem } from "../rpc/protocol/problems.ts";
 import { type AccessLists, readAcls, writeAcls } from "./metadata/acls.ts";
 import { type ClientOptions, type Connection, inNameOf, openConnection } from "./connection.ts";
-import { Copies } from "./admin/replicas.ts";
+import { Replicas } from "./admin/replicas.ts";
 import { DataPolicies } from "./admin/data-policies.ts";
-import { Effects } from "./admin/writeback.ts";
+import { Writeback } from "./admin/writeback.ts";
 import { bytesOf, writeAll } from "./files/file-streams.ts";
 import type {
   AttributeChanges,
@@ -36,7 +36,7 @@ import { TreeSync, type TreeSyncOptions, type TreeSyncProgress } from "./admin/t
 
 export interface WriteFileOptions {
   readonly writeType?: WriteType | undefined;
-  readonly keepers?: number | undefined;
+  readonly writeReplicas?: number | undefined;
   readonly mode?: number | undefined;
   /** Refuse with `AlreadyExists` to replace an existing file. */
   readonly exclusive?: boolean | undefined;
@@ -48,8 +48,8 @@ export class WeirClient {
   readonly inodes: InodeClient;
   readonly policies: PathPolicies;
   readonly mounts: Mounts;
-  readonly copies: Copies;
-  readonly effects: Effects;
+  readonly replicas: Replicas;
+  readonly writeback: Writeback;
   readonly treeOps: TreeOps;
   readonly dataPolicies: DataPolicies;
   readonly lineages: Lineages;
@@ -64,8 +64,8 @@ export class WeirClient {
     this.inodes = connection.inodes;
     this.policies = new PathPolicies(paths);
     this.mounts = new Mounts(paths);
-    this.copies = new Copies(paths);
-    this.effects = new Effects(paths);
+    this.replicas = new Replicas(paths);
+    this.writeback = new Writeback(paths);
     this.treeOps = new TreeOps(paths);
     this.dataPolicies = new DataPolicies(paths, this.treeOps);
     this.lineages = new Lineages(paths);
@@ -92,13 +92,13 @@ export class WeirClient {
   }
 
   /** Ends the session of a client that is gone, with its locks and leases; without effect if there is none of that name. */
-  async endSession(of: {
+  async endSession(params: {
     readonly session: SessionId;
     readonly clientName: string;
   }): Promise<void> {
     const { config, masters } = this.#connection;
     const options = { deadlineMs: config.client.operationTimeoutMs, idempotent: true };
-    await masters.call(masterApi.closeSession, of, options);
+    await masters.call(masterApi.closeSession, params, options);
   }
 
   /** Publishes what open files have written, ends the session and all connections. */
@@ -286,12 +286,12 @@ export class WeirClient {
     source: AsyncIterable<Uint8Array> | Iterable<Uint8Array> | Uint8Array,
     options: WriteFileOptions = {},
   ): Promise<FileStatus> {
-    const { writeType, keepers, append = false, mode = 0o644, exclusive = false } = options;
+    const { writeType, writeReplicas, append = false, mode = 0o644, exclusive = false } = options;
     if (path.endsWith("/")) {
       throw new WeirError("IsDirectory", `Cannot write "${path}": the path is that of a directory`);
     }
     const { parent, name } = await this.#paths.place(path);
-    const making = { mode, exclusive, writeType, keepers, append, ...this.#paths.owner };
+    const making = { mode, exclusive, writeType, writeReplicas, append, ...this.#paths.owner };
     const handle = await this.inodes.create(parent, name, making).catch(async (error: unknown) => {
       if (exclusive || !hasCode(error, "AlreadyExists")) throw error;
       // A link has the name: what it leads to is written.

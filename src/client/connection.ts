@@ -14,7 +14,7 @@ import { ChangeFeed, type ChangeListener } from "./metadata/change-feed.ts";
 import { InodeClient } from "./inode-client.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
 import { MetadataCache } from "./metadata/cache.ts";
-import { patienceMs } from "./timeouts.ts";
+import { attemptTimeoutMs } from "./timeouts.ts";
 import { Session, type SessionTicket } from "./session.ts";
 
 export interface ClientOptions {
@@ -55,12 +55,13 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   const session = new Session({
     ...{ masters, clock, logger, clientName: name, operationTimeoutMs },
     onOpened: options.onSession,
-    onAftermath: (aftermath, of) => cache.putAftermath(aftermath, of),
+    onPostOpAttributes: (postOpAttributes, options) =>
+      cache.putPostOpAttributes(postOpAttributes, options),
   });
   const blockConnection = await connectBlocks({ ...config.nats, name, logger });
   const blocks = createBlockClient(blockConnection, {
     ...{ clusterName: config.clusterName, logger },
-    deadlineMs: patienceMs(operationTimeoutMs),
+    deadlineMs: attemptTimeoutMs(operationTimeoutMs),
   });
   const inodes = new InodeClient({
     masters,

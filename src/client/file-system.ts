@@ -69,7 +69,7 @@ export interface OpenOptions {
   /** What the caller must be permitted, a sum of `permission`; by default to read and to write as asked for above. */
   readonly access?: number | undefined;
   /** Copies of data that is not persisted; by default what the configuration says. */
-  readonly keepers?: number | undefined;
+  readonly writeReplicas?: number | undefined;
   /**
    * Who reads gets no more than the size that was last shown of the file, as the kernel does it for programs: once others have made
    * it shorter he goes on with what they made.
@@ -81,7 +81,7 @@ export interface CreateOptions extends Ownership {
   /** Fail with `AlreadyExists` when the name is taken; otherwise the existing file is opened. */
   readonly exclusive: boolean;
   readonly writeType?: WriteType | undefined;
-  readonly keepers?: number | undefined;
+  readonly writeReplicas?: number | undefined;
   readonly append?: boolean | undefined;
   /** As of `OpenOptions`. */
   readonly followsCuts?: boolean | undefined;
@@ -260,10 +260,10 @@ export interface FileSystem {
   /** Whether nobody but this client made a version of the file behind `from`, up to `to`. */
   isOwn(inode: InodeId, from: number, to: number): boolean;
   /** The room that there is; with an inode, what the quotas leave that hold for it. */
-  statFs(inode?: InodeId): Promise<Room>;
+  statFs(inode?: InodeId): Promise<Capacity>;
 }
 
-export interface Room {
+export interface Capacity {
   readonly inodes: number;
   readonly capacityBytes: number;
   readonly usedBytes: number;

@@ -14,7 +14,7 @@ import type {
   Ownership,
   ReadBytes,
   RenameOptions,
-  Room,
+  Capacity,
 } from "./file-system.ts";
 import { FileLocks, type LockOptions } from "./files/file-locks.ts";
 import { InodeCommands } from "./metadata/inode-commands.ts";
@@ -196,22 +196,22 @@ export class InodeClient implements FileSystem {
     return this.#shared.ownVersions.include(inode, from, to);
   }
 
-  statFs(inode?: InodeId): Promise<Room> {
+  statFs(inode?: InodeId): Promise<Capacity> {
     const { writeType } = this.#options.config.client;
     return this.#metadata.read(masterApi.statFs, { inode, writeType });
   }
 
-  /** Drops cached copies of a persisted file; answers how many containers were asked to go. */
+  /** Drops cached copies of a persisted file; answers how many block files were asked to go. */
   async free(inode: InodeId): Promise<number> {
-    return (await this.#metadata.read(masterApi.free, { inode })).containers;
+    return (await this.#metadata.read(masterApi.free, { inode })).blockFiles;
   }
 
   /** Resolves when the under storage holds a version of a file, by default the present one, or a later one. @throws as `untilPersisted` */
   waitPersisted(inode: InodeId, version?: number): Promise<void> {
     const { clock, config } = this.#options;
-    const { operationTimeoutMs: patienceMs } = config.client;
-    const progress = (of: InodeId) => this.#metadata.persistProgress(of);
-    return untilPersisted(inode, { clock, version, patienceMs, progress });
+    const { operationTimeoutMs: attemptTimeoutMs } = config.client;
+    const progress = (inode: InodeId) => this.#metadata.persistProgress(inode);
+    return untilPersisted(inode, { clock, version, attemptTimeoutMs, progress });
   }
 
   /** What the masters say of an inode, with what this client has written to it and not published yet. */

@@ -14,7 +14,7 @@ import { type PathPlace, splitPath } from "./path-names.ts";
 import type { Session } from "./session.ts";
 
 /** As many as the masters follow. */
-const mostLinks = 40;
+const maxLinks = 40;
 
 export interface FollowOptions {
   /** Whether a symbolic link that the path ends in is followed. */
@@ -25,7 +25,7 @@ export class Paths {
   readonly config: Config;
   readonly masters: MasterConnection;
   readonly inodes: InodeClient;
-  /** Executes a command; `doing` opens the message of its failure. */
+  /** Executes a command; `operation` opens the message of its failure. */
   readonly execute: Session["execute"];
   /** Who new inodes belong to: who asks, and for the superuser the user of this process. */
   readonly owner: { readonly uid: number; readonly gid: number };
@@ -34,7 +34,7 @@ export class Paths {
     this.config = config;
     this.masters = masters;
     this.inodes = inodes;
-    this.execute = (command, doing, options) => session.execute(command, doing, options);
+    this.execute = (command, operation, options) => session.execute(command, operation, options);
     const { uid, gid } = caller ?? processCaller();
     this.owner = { uid, gid };
   }
@@ -80,7 +80,7 @@ export class Paths {
    * @throws WeirError as `stat`
    */
   async placeOfTarget(path: string): Promise<PathPlace> {
-    for (let at = path, links = 0; links <= mostLinks; links++) {
+    for (let at = path, links = 0; links <= maxLinks; links++) {
       const cut = at.lastIndexOf("/");
       const [above, name] = [at.slice(0, cut + 1), at.slice(cut + 1)];
       const { inode: parent } = await this.stat(above);

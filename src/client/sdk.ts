@@ -287,17 +287,17 @@ export class Weir {
   }
 
   workers(): Promise<readonly WorkerInfo[]> {
-    return this.#client.copies.workers();
+    return this.#client.replicas.workers();
   }
 
   /** Queues the write to the under storage of a file, or all below a directory; with `wait` until it is there. */
   persist(path: string, options: { wait?: boolean } = {}): Promise<number> {
-    return this.#client.copies.persist(fromText(path), options);
+    return this.#client.replicas.persist(fromText(path), options);
   }
 
   /** Drops cached copies of what is persisted. */
   free(path: string): Promise<number> {
-    return this.#client.copies.free(fromText(path));
+    return this.#client.replicas.free(fromText(path));
   }
 
   /** Records how `outputs` are made of `inputs`, so that they can be made again when they are lost. Answers its id. */

@@ -16,7 +16,7 @@ import type { ClientCommand } from "../rpc/protocol/client-commands.ts";
 import { type CommandResult, unwrap } from "../rpc/protocol/command-result.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
-import type { Aftermath } from "../rpc/protocol/namespace.ts";
+import type { PostOpAttributes } from "../rpc/protocol/namespace.ts";
 import type { AnswerTime } from "./metadata/cache.ts";
 
 /** Sequences that may be open at once; masters keep results of a window of 4,096. */
@@ -51,9 +51,9 @@ export interface Mutated extends AnswerTime {
   readonly results: readonly CommandResult[];
 }
 
-export type AftermathListener = (
-  aftermath: Aftermath,
-  of: {
+export type PostOpAttributesListener = (
+  postOpAttributes: PostOpAttributes,
+  params: {
     readonly commands: readonly ClientCommand[];
     readonly results: readonly CommandResult[];
     readonly askedMs: number;
@@ -68,7 +68,7 @@ interface SessionOptions {
   /** Hears of each session before anything is done under it. */
   readonly onOpened?: ((ticket: SessionTicket) => void) | undefined;
   /** Gets what the masters tell of the state behind commands, before their results are known to anybody. */
-  readonly onAftermath?: AftermathListener;
+  readonly onPostOpAttributes?: PostOpAttributesListener;
   /** Deadline of one request, retries included. */
   readonly operationTimeoutMs: number;
 }
@@ -180,14 +180,14 @@ export class Session {
     }
   }
 
-  /** Executes one command and answers its result; `doing` opens the message of its failure. */
+  /** Executes one command and answers its result; `operation` opens the message of its failure. */
   async execute(
     command: ClientCommand,
-    doing: string,
+    operation: string,
     options: { session?: SessionId | undefined } = {},
   ): Promise<Extract<CommandResult, { ok: true }> & AnswerTime> {
     const { results, index, askedMs } = await this.mutate([command], options);
-    return { ...unwrap(results[0]!, doing), index, askedMs };
+    return { ...unwrap(results[0]!, operation), index, askedMs };
   }
 
   /** Opens the session if there is none, for what must know its id before. */
@@ -237,7 +237,7 @@ export class Session {
       };
       const deadlineMs = Math.max(1, endMs - this.#clock.monotonicMs());
       try {
-        const { position, results, aftermath } = await this.#masters.call(
+        const { position, results, postOpAttributes } = await this.#masters.call(
           masterApi.mutate,
           request,
           { deadlineMs, idempotent: mayBeApplied },
@@ -246,8 +246,8 @@ export class Session {
         const [first] = results;
         if (first?.ok === false && first.code === "SessionExpired") throw expired(open.id);
         open.lastHeardMs = this.#clock.monotonicMs();
-        if (aftermath !== undefined) {
-          this.#options.onAftermath?.(aftermath, { commands, results, askedMs });
+        if (postOpAttributes !== undefined) {
+          this.#options.onPostOpAttributes?.(postOpAttributes, { commands, results, askedMs });
         }
         return { index: indexOfPosition(position), askedMs, position, results };
       } catch (error) {

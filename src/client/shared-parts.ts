@@ -9,7 +9,7 @@ import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import type { Caller } from "../rpc/protocol/namespace.ts";
 import { Atimes } from "./metadata/atimes.ts";
 import { AwakeClock } from "./awake-clock.ts";
-import { CopyChoice } from "./read/replica-choice.ts";
+import { ReplicaChoice } from "./read/replica-choice.ts";
 import { distanceTo } from "./read/distance.ts";
 import { Layouts, type RecoveryWait } from "./read/layouts.ts";
 import { LocalStorage } from "./short-circuit/local-storage.ts";
@@ -17,7 +17,7 @@ import type { MetadataCache } from "./metadata/cache.ts";
 import type { SharedFile } from "./files/open-file.ts";
 import { LockOwners } from "./files/lock-owners.ts";
 import { OwnVersions } from "./files/own-versions.ts";
-import { patienceMs } from "./timeouts.ts";
+import { attemptTimeoutMs } from "./timeouts.ts";
 import { ReadBudget } from "./read/read-ahead.ts";
 import type { Session } from "./session.ts";
 import { SyncedVersions } from "./write/synced-versions.ts";
@@ -53,7 +53,7 @@ export interface SharedParts {
   readonly budget: ReadBudget;
   readonly writeBudget: WriteBudget;
   readonly synced: SyncedVersions;
-  readonly copies: CopyChoice;
+  readonly replicas: ReplicaChoice;
   readonly readBytes: { local: number; remote: number };
   readonly ownVersions: OwnVersions;
   readonly atimes: Atimes;
@@ -71,9 +71,9 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
   const { operationTimeoutMs, shortCircuit, readType } = config.client;
   const workers = new Workers({ masters, clock, logger, operationTimeoutMs });
   const { recoveryWaitMs } = config.master;
-  const diskPatienceMs = patienceMs(operationTimeoutMs);
-  const local = new LocalStorage({ workers, clock, logger, enabled: shortCircuit, diskPatienceMs });
-  const copies = new CopyChoice({
+  const diskTimeoutMs = attemptTimeoutMs(operationTimeoutMs);
+  const local = new LocalStorage({ workers, clock, logger, enabled: shortCircuit, diskTimeoutMs });
+  const replicas = new ReplicaChoice({
     clock,
     random: systemRandom,
     distance: (id) => distanceTo(workers.get(id)?.address, local.sharesNow(id)),
@@ -95,7 +95,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
       onRecoveryWait: options.onRecoveryWait,
     }),
     local,
-    copies,
+    replicas,
     files,
     background: new Set(),
     spent: new Set(),

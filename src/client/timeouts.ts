@@ -4,6 +4,6 @@
 const longestMs = 10_000;
 
 /** Time is left for others to do what a silent one does not. */
-export function patienceMs(operationTimeoutMs: number): number {
+export function attemptTimeoutMs(operationTimeoutMs: number): number {
   return Math.min(longestMs, operationTimeoutMs / 3);
 }

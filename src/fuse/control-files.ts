@@ -9,7 +9,7 @@ import type {
   FileHandle,
   FileSystem,
   OpenOptions,
-  Room,
+  Capacity,
 } from "../client/file-system.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import { type InodeId, rootInodeId, rootMountId } from "../lib/ids.ts";
@@ -120,7 +120,7 @@ export class OwnFiles extends DerivedFiles {
     return isOwnFile(inode) ? [] : this.below.listXattrs(inode);
   }
 
-  override async statFs(inode: InodeId = rootInodeId): Promise<Room> {
+  override async statFs(inode: InodeId = rootInodeId): Promise<Capacity> {
     return this.below.statFs(isOwnFile(inode) ? rootInodeId : inode);
   }
 

@@ -12,7 +12,7 @@ import type {
   Ownership,
   ReadBytes,
   RenameOptions,
-  Room,
+  Capacity,
 } from "../client/file-system.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
@@ -168,7 +168,7 @@ export abstract class DerivedFiles implements FileSystem {
     return this.below.isOwn(inode, from, to);
   }
 
-  async statFs(inode?: InodeId): Promise<Room> {
+  async statFs(inode?: InodeId): Promise<Capacity> {
     return this.below.statFs(inode === undefined ? undefined : this.inward(inode));
   }
 }

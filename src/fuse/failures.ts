@@ -21,11 +21,11 @@ const expected: ReadonlySet<ErrorCode> = new Set([
   "Deadlock",
 ]);
 
-/** The negative errno of a failure; `doing` is what failed, as in "cannot read". */
-export function errnoFor(thrown: unknown, doing: string, logger: Logger): number {
-  const error = toWeirError(thrown, `Cannot ${doing}`);
+/** The negative errno of a failure; `operation` is what failed, as in "cannot read". */
+export function errnoFor(thrown: unknown, operation: string, logger: Logger): number {
+  const error = toWeirError(thrown, `Cannot ${operation}`);
   if (!expected.has(error.code)) {
-    logger.warn({ doing, code: error.code, error: error.message }, "operation failed");
+    logger.warn({ operation, code: error.code, error: error.message }, "operation failed");
   }
   return errnoOf[error.code];
 }

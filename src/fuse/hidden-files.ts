@@ -7,7 +7,7 @@
  * 1. What somebody else calls so is a file like any other. libfuse counts its names up, and has the file open.
  * 2. A directory stays as long as a file is hidden in it: without it libfuse has no path for that file, and the binding ends the
  *    process when it is given none.
- * 3. libfuse removes a hidden name with the last handle that it knows of, and goes on using it for opens that were under way: it is
+ * 3. libfuse removes a hidden name with the last handle that it knows of, and goes on using it for opens that were in flight: it is
  *    known until these are closed, too.
  */
 import { WeirError } from "../lib/errors.ts";
@@ -17,7 +17,7 @@ import type { Place } from "./operations.ts";
 /** The number of a node, and how many names there were. */
 const pattern = /^\.fuse_hidden[0-9a-f]{8}([0-9a-f]{8})$/;
 /** Names that are on their way at a time come in any order. */
-const mostAtOnce = 64;
+const maxAtOnce = 64;
 
 interface Hidden {
   readonly inode: InodeId;
@@ -35,7 +35,7 @@ export class HiddenFiles {
   /** Whether a file is to be hidden by its new name. */
   isHiding(name: string): boolean {
     const count = Number.parseInt(pattern.exec(name)?.[1] ?? "", 16);
-    return Math.abs(count - this.#count) <= mostAtOnce && !this.#files.has(name);
+    return Math.abs(count - this.#count) <= maxAtOnce && !this.#files.has(name);
   }
 
   hide({ parent: directory, name }: Place, inode: InodeId): void {

@@ -32,8 +32,8 @@ type Signal = (result: number, buffer: ArrayBufferLike) => void;
 
 interface Fuse {
   readonly ops: Readonly<Record<string, Handler>>;
-  _op_getxattr: (signal: Signal, path: string, name: string, room: Buffer) => void;
-  _op_listxattr: (signal: Signal, path: string, room: Buffer) => void;
+  _op_getxattr: (signal: Signal, path: string, name: string, space: Buffer) => void;
+  _op_listxattr: (signal: Signal, path: string, space: Buffer) => void;
   _op_fgetattr: (signal: Signal, path: string, handle: number) => void;
   mount(callback: (error: Error | null) => void): void;
   /** What the native half calls, by its number of the operation. */
@@ -68,11 +68,11 @@ function loadFuse(): FuseClass {
     return createRequire(import.meta.url)("fuse-native") as FuseClass;
   } catch (cause) {
     const { code } = cause as { code?: unknown };
-    const cure =
+    const hint =
       code === "MODULE_NOT_FOUND"
         ? "the package fuse-native is not installed; run `npm install` again, its messages say why it was left out"
         : `its library cannot be loaded (${firstLine(cause)}); on Debian: apt-get install libfuse2`;
-    throw new WeirError("NotSupported", `Cannot use FUSE: ${cure}`, { cause });
+    throw new WeirError("NotSupported", `Cannot use FUSE: ${hint}`, { cause });
   }
 }
 
@@ -147,14 +147,14 @@ function libfuseOptions({ kernelCacheMs, readOnly, noExec }: NativeMountOptions)
 function handlersOf(operations: PosixOperations, logger: Logger): Record<string, Handler> {
   /** Runs an operation and answers; `answer` makes the callback's arguments of what it resolved with. */
   const run = <T>(
-    doing: string,
+    operation: string,
     reply: Reply,
-    operation: () => Promise<T>,
+    call: () => Promise<T>,
     answer: (value: T) => [number, ...unknown[]] = () => [0],
   ) => {
-    operation().then(
+    call().then(
       (value) => reply(...answer(value)),
-      (thrown: unknown) => reply(errnoFor(thrown, doing, logger)),
+      (thrown: unknown) => reply(errnoFor(thrown, operation, logger)),
     );
   };
   const hidden = new HiddenFiles();
@@ -512,27 +512,27 @@ function repairFgetattr(fuse: Fuse): void {
  * no room at all asks for their number.
  */
 function repairXattrs(fuse: Fuse): void {
-  const answer = (signal: Signal, room: Buffer) => (result: number, value?: Uint8Array) => {
-    if (value === undefined) signal(result, room.buffer);
-    else if (room.length === 0) signal(value.length, room.buffer);
-    else if (value.length > room.length) signal(notEnoughRoom, room.buffer);
+  const answer = (signal: Signal, space: Buffer) => (result: number, value?: Uint8Array) => {
+    if (value === undefined) signal(result, space.buffer);
+    else if (space.length === 0) signal(value.length, space.buffer);
+    else if (value.length > space.length) signal(notEnoughSpace, space.buffer);
     else {
-      room.set(value);
-      signal(value.length, room.buffer);
+      space.set(value);
+      signal(value.length, space.buffer);
     }
   };
-  fuse._op_getxattr = (signal, path, name, room) => {
+  fuse._op_getxattr = (signal, path, name, space) => {
     const getxattr = fuse.ops["getxattr"] as (...values: unknown[]) => void;
-    getxattr(path, name, 0, answer(signal, room));
+    getxattr(path, name, 0, answer(signal, space));
   };
-  fuse._op_listxattr = (signal, path, room) => {
+  fuse._op_listxattr = (signal, path, space) => {
     const listxattr = fuse.ops["listxattr"] as (...values: unknown[]) => void;
-    listxattr(path, answer(signal, room));
+    listxattr(path, answer(signal, space));
   };
 }
 
 /** ERANGE. */
-const notEnoughRoom = -34;
+const notEnoughSpace = -34;
 
 function firstLine(thrown: unknown): string {
   return (thrown instanceof Error ? thrown.message : String(thrown)).split("\n")[0]!;

@@ -47,7 +47,7 @@ const emptiesRange = 2 | 16;
 const copyBytes = 16 * 1024 * 1024;
 const copyStepBytes = 1024 * 1024;
 /** Names that appear and vanish while somebody opens them are tried so often. */
-const mostAttempts = 10;
+const maxAttempts = 10;
 /** chown(2): leave as it is. */
 const unchangedId = 0xffff_ffff;
 
@@ -175,7 +175,7 @@ export class PosixOperations {
     for (let attempt = 1; ; attempt++) {
       const { inode } = await this.walk(names);
       // By then it had the name within this very open(2), which is all that a local disk promises.
-      if (attempt === mostAttempts) return this.open(inode, flags);
+      if (attempt === maxAttempts) return this.open(inode, flags);
       try {
         return await this.open(inode, flags, { named: true });
       } catch (error) {
@@ -211,7 +211,7 @@ export class PosixOperations {
         return this.#enter(await this.#fileSystem.create(parent, name, options));
       } catch (error) {
         const isWanted = (flags & flagBits.exclusive) === 0 && hasCode(error, "AlreadyExists");
-        if (!isWanted || attempt === mostAttempts) throw error;
+        if (!isWanted || attempt === maxAttempts) throw error;
       }
       try {
         const { inode, kind } = await this.#fileSystem.lookup(parent, name);
@@ -497,15 +497,15 @@ export class PosixOperations {
     inodes: number;
     freeInodes: number;
   }> {
-    const room = await this.#fileSystem.statFs(inode);
-    const { capacityBytes, usedBytes } = room;
+    const space = await this.#fileSystem.statFs(inode);
+    const { capacityBytes, usedBytes } = space;
     // The binding has 32 bits for the numbers of blocks.
     let blockBytes = 4096;
     while (capacityBytes / blockBytes >= 2 ** 32) blockBytes *= 2;
     const blocks = Math.floor(capacityBytes / blockBytes);
     const freeBlocks = Math.max(0, blocks - Math.ceil(usedBytes / blockBytes));
-    const used = Math.min(room.inodes, 0xffff_ffff);
-    const freeInodes = Math.min(room.freeInodes ?? 0xffff_ffff, 0xffff_ffff - used);
+    const used = Math.min(space.inodes, 0xffff_ffff);
+    const freeInodes = Math.min(space.freeInodes ?? 0xffff_ffff, 0xffff_ffff - used);
     return { blockBytes, blocks, freeBlocks, inodes: used + freeInodes, freeInodes };
   }
 
@@ -539,9 +539,9 @@ export class PosixOperations {
     return handle;
   }
 
-  #refuseReadOnly(doing: string): void {
+  #refuseReadOnly(operation: string): void {
     if (!this.#readOnly) return;
-    throw new WeirError("ReadOnly", `Cannot ${doing}: the mount is read-only`);
+    throw new WeirError("ReadOnly", `Cannot ${operation}: the mount is read-only`);
   }
 }
 

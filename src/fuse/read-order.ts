@@ -6,11 +6,11 @@
  * before the write, an appended line would be zeros to all who read it here. (fs/fuse/file.c, `fuse_fill_write_pages`)
  *
  * Invariant: a read is answered with the bytes of all writes to its range that came before that answer, unless more than
- * `mostRepeats` overtook it. By the kernel's pages one at most can: the next one waits for the page that is being read.
+ * `maxRepeats` overtook it. By the kernel's pages one at most can: the next one waits for the page that is being read.
  */
 import type { InodeId } from "../lib/ids.ts";
 
-const mostRepeats = 3;
+const maxRepeats = 3;
 
 /** Bytes [from, to) of a file. */
 export interface FileRange {
@@ -53,7 +53,7 @@ export class ReadOrder {
         // What comes of them is their writers' to hear.
         if (earlier.length > 0) await Promise.allSettled(earlier);
         const result = await work();
-        if (!(read.isOvertaken as boolean) || repeats === mostRepeats) return result;
+        if (!(read.isOvertaken as boolean) || repeats === maxRepeats) return result;
       }
     } finally {
       this.#reads.delete(read);

@@ -20,7 +20,7 @@ import { SessionNote } from "./session-file.ts";
 import { awaitTurn, crash, onHandOver, saveLine, tellSupervisor } from "./supervisor/link.ts";
 import { inheritedDescriptor } from "./supervisor/protocol.ts";
 
-const doing = "Cannot run the mount";
+const operation = "Cannot run the mount";
 
 async function main(): Promise<void> {
   const { values } = parseArgs({
@@ -107,11 +107,11 @@ async function main(): Promise<void> {
   };
   // Open files are published first, which may take as long as any write.
   const limitMs = config.client.operationTimeoutMs + 5000;
-  const end = stopOnSignals({ stop, limitMs, logger, doing });
+  const end = stopOnSignals({ stop, limitMs, logger, operation });
   const endBadly = (thrown: unknown) => {
     const detail = thrown instanceof Error ? thrown.message : String(thrown);
     logger.error({ error: thrown instanceof Error ? thrown.stack : detail }, "uncaught");
-    complain(`${doing}: ${detail}`);
+    complain(`${operation}: ${detail}`);
     if (mounted.transport === "native") crash();
     else process.exit(exitCodeOf.Internal);
   };
@@ -138,7 +138,7 @@ async function handOver({ connection }: RunningMount, client: WeirClient): Promi
   try {
     requests = await connection!.drain();
   } catch (error) {
-    await tellSupervisor({ kind: "failed", message: toWeirError(error, doing).message });
+    await tellSupervisor({ kind: "failed", message: toWeirError(error, operation).message });
     return;
   }
   await client.inodes.close();
@@ -150,6 +150,6 @@ async function handOver({ connection }: RunningMount, client: WeirClient): Promi
 // Without the supervisor, nothing would stop or replace this process.
 process.on("disconnect", crash);
 main().catch(async (thrown: unknown) => {
-  await tellSupervisor({ kind: "failed", message: toWeirError(thrown, doing).message });
-  die(thrown, doing);
+  await tellSupervisor({ kind: "failed", message: toWeirError(thrown, operation).message });
+  die(thrown, operation);
 });

@@ -1,6 +1,6 @@
 /**
  * One mount, from its checks to its end: that comes when the kernel ends the connection. Until then the file system may be mounted
- * elsewhere, too (`mount --bind`, volumes of containers), whatever becomes of the place where it was mounted first.
+ * elsewhere, too (`mount --bind`, volumes of block files), whatever becomes of the place where it was mounted first.
  */
 import { spawn } from "node:child_process";
 import { closeSync } from "node:fs";
@@ -61,7 +61,7 @@ export interface RunningMount {
 
 /**
  * Mounts `fileSystem` at `config.fuse.mountPoint`.
- * @throws WeirError one line with the cure: no /dev/fuse, no permission on it, fusermount or libfuse missing, mount point
+ * @throws WeirError one line with the hint: no /dev/fuse, no permission on it, fusermount or libfuse missing, mount point
  *   in use or not empty
  */
 export async function startFuse(

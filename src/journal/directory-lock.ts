@@ -1,7 +1,7 @@
 /**
  * One process per directory: a lock file that names its holder. A holder that was killed left its file behind; it is
  * recognised by its process id together with the start time of that process and the boot of the machine, since ids are
- * used again (in a container the same few, always).
+ * used again (in a block file the same few, always).
  *
  * It guards processes that see each other: one machine, one PID namespace.
  */

@@ -177,14 +177,14 @@ export class Segments {
     }
   }
 
-  /** Waits for a next segment of at least `leastBytes`. */
-  async #provideNext(leastBytes: number): Promise<void> {
+  /** Waits for a next segment of at least `minBytes`. */
+  async #provideNext(minBytes: number): Promise<void> {
     this.#prepareNext();
     await this.#preparing;
-    if (this.#next !== undefined && this.#next.segment.header.sizeBytes >= leastBytes) return;
+    if (this.#next !== undefined && this.#next.segment.header.sizeBytes >= minBytes) return;
     await this.#next?.writer.close();
     this.#next = undefined;
-    await this.#prepare(Math.ceil(leastBytes / sectorBytes) * sectorBytes + 64 * sectorBytes);
+    await this.#prepare(Math.ceil(minBytes / sectorBytes) * sectorBytes + 64 * sectorBytes);
   }
 
   #prepareNext(): void {

@@ -13,8 +13,8 @@ import { WeirError } from "../lib/errors.ts";
 
 /** Longer writes go in pieces, each durable before the next: a crash between them is a torn write like any other. */
 const pieceBytes = 1024 * 1024;
-/** How long the end waits for a write under way: a disk may keep one for ever. */
-const patienceMs = 2000;
+/** How long the end waits for a write in flight: a disk may keep one for ever. */
+const attemptTimeoutMs = 2000;
 
 /**
  * The thread's whole program. A string: a module of its own would be loaded through the TypeScript loader in development,
@@ -51,7 +51,7 @@ export class WriteThread {
   readonly #data: Uint8Array;
   #pending: { resolve: () => void; reject: (error: Error) => void } | undefined;
   #failure: Error | undefined;
-  /** The end is to be sent as soon as the write under way is over. */
+  /** The end is to be sent as soon as the write in flight is over. */
   #isEnding = false;
   readonly #onProcessExit = () => this.#processExits();
 
@@ -111,14 +111,14 @@ export class WriteThread {
   }
 
   /**
-   * Ends the thread, after the write under way.
+   * Ends the thread, after the write in flight.
    * @throws WeirError `Unavailable` when that does not end: it may still reach the disk, as long as this process lives
    */
   async stop(): Promise<void> {
     if (this.#failure !== undefined) return;
     if (this.#pending === undefined) this.#sendEnd();
     else this.#isEnding = true;
-    const signal = timeoutSignal(patienceMs);
+    const signal = timeoutSignal(attemptTimeoutMs);
     try {
       await once(this.#worker, "exit", { signal });
     } catch (cause) {
@@ -137,7 +137,8 @@ export class WriteThread {
     if (this.#pending === undefined) return;
     const asked = Atomics.load(this.#words, 0);
     const done = Atomics.load(this.#words, 3);
-    if (done === asked || Atomics.wait(this.#words, 3, done, patienceMs) !== "timed-out") return;
+    if (done === asked || Atomics.wait(this.#words, 3, done, attemptTimeoutMs) !== "timed-out")
+      return;
     process.kill(process.pid, "SIGKILL");
   }
 

@@ -73,20 +73,21 @@ export class WeirError extends Error {
 }
 
 /** Any thrown value as a WeirError: system errors keep their meaning, everything else is `Internal`. */
-export function toWeirError(thrown: unknown, doing: string): WeirError {
+export function toWeirError(thrown: unknown, operation: string): WeirError {
   if (thrown instanceof WeirError) return thrown;
   const errno = (thrown as { code?: unknown } | null)?.code;
   const code = (typeof errno === "string" ? codeOfErrno[errno] : undefined) ?? "Internal";
-  const detail = thrown instanceof Error ? plainText(thrown.message, doing) : String(thrown);
-  return new WeirError(code, `${doing}: ${detail}`, { cause: thrown, outcome: "unknown" });
+  const detail = thrown instanceof Error ? plainText(thrown.message, operation) : String(thrown);
+  return new WeirError(code, `${operation}: ${detail}`, { cause: thrown, outcome: "unknown" });
 }
 
-/** Node's `ENOENT: no such file or directory, open '/a'` without code and call; with the path, if `doing` does not name it. */
-function plainText(message: string, doing: string): string {
+/** Node's `ENOENT: no such file or directory, open '/a'` without code and call; with the path, if `operation` does not name it. */
+function plainText(message: string, operation: string): string {
   const [, words, path] = /^E[A-Z0-9]+: (.+?), [a-z_]+(?: '(.*?)'.*)?$/.exec(message) ?? [];
   if (words === undefined) return message;
-  // A path by way of a descriptor says nothing to people; what is behind it is named in `doing`.
-  const isNamed = path === undefined || doing.includes(path) || path.startsWith("/proc/self/fd/");
+  // A path by way of a descriptor says nothing to people; what is behind it is named in `operation`.
+  const isNamed =
+    path === undefined || operation.includes(path) || path.startsWith("/proc/self/fd/");
   return isNamed ? words : `${words} ("${path}")`;
 }
 
@@ -94,9 +95,11 @@ function plainText(message: string, doing: string): string {
 const head = /^Cannot ((?:"[^"]*"|[^":]|:(?! ))*): ([^]+)$/;
 
 /** A message `Cannot DOING: REASON` in its two parts; without such a head all of it is the reason. */
-export function partsOf(message: string): { readonly doing?: string; readonly reason: string } {
-  const [, doing, reason] = head.exec(message) ?? [];
-  return doing === undefined || reason === undefined ? { reason: message } : { doing, reason };
+export function partsOf(message: string): { readonly operation?: string; readonly reason: string } {
+  const [, operation, reason] = head.exec(message) ?? [];
+  return operation === undefined || reason === undefined
+    ? { reason: message }
+    : { operation, reason };
 }
 
 /** The same failure, of something that may have taken effect nevertheless. */

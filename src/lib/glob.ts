@@ -51,7 +51,7 @@ export function compileGlobAbove(pattern: string): (directory: string) => boolea
 
 function tokensOf(pattern: string): Token[] {
   if (pattern === "" || pattern.length > longestPattern) {
-    throw flaw(pattern, `it has ${String(pattern.length)} characters, wanted 1 to 1024`);
+    throw validationError(pattern, `it has ${String(pattern.length)} characters, wanted 1 to 1024`);
   }
   const tokens: Token[] = [];
   let at = 0;
@@ -74,7 +74,7 @@ function tokensOf(pattern: string): Token[] {
       tokens.push({ kind: "one", fits });
       at = end;
     } else if (character === "\\") {
-      if (at === pattern.length) throw flaw(pattern, "it ends with a backslash");
+      if (at === pattern.length) throw validationError(pattern, "it ends with a backslash");
       tokens.push({ kind: "literal", character: pattern[at++]! });
     } else {
       tokens.push({ kind: "literal", character });
@@ -101,7 +101,7 @@ function setAt(pattern: string, from: number): [(character: string) => boolean, 
   // A bracket that comes first is one of the set.
   for (let first = true; first || pattern[at] !== "]"; first = false) {
     const low = pattern[at++];
-    if (low === undefined) throw flaw(pattern, 'a "[" has no "]"');
+    if (low === undefined) throw validationError(pattern, 'a "[" has no "]"');
     if (pattern[at] === "-" && pattern[at + 1] !== "]" && pattern[at + 1] !== undefined) {
       ranges.push([low, pattern[at + 1]!]);
       at += 2;
@@ -113,7 +113,7 @@ function setAt(pattern: string, from: number): [(character: string) => boolean, 
   return [(each) => each !== "/" && has(each) !== isNegated, at + 1];
 }
 
-function flaw(pattern: string, why: string): WeirError {
+function validationError(pattern: string, why: string): WeirError {
   const shown = pattern.length > 80 ? `${pattern.slice(0, 80)}…` : pattern;
   return new WeirError("InvalidArgument", `Cannot use the pattern "${shown}": ${why}`);
 }

@@ -14,7 +14,7 @@ type Branded<Name extends string> = number & { readonly [brand]: Name };
 export type InodeId = Branded<"InodeId">;
 /** A client session: the position of the command that opened it. */
 export type SessionId = Branded<"SessionId">;
-/** One opening of a file's content for writing: the position of the command that opened it. Names a container. */
+/** One opening of a file's content for writing: the position of the command that opened it. Names a block file. */
 export type WriteId = Branded<"WriteId">;
 /** A registered worker; a counter in the state, bound to the worker's uuid. */
 export type WorkerId = Branded<"WorkerId">;
@@ -23,7 +23,7 @@ export type MountId = Branded<"MountId">;
 /** A recorded lineage; a counter in the state. */
 export type LineageId = Branded<"LineageId">;
 /** A pending side effect on a store (`ufsop`); a counter in the state, in the order of the commands. */
-export type UfsOpId = Branded<"UfsOpId">;
+export type WritebackOpId = Branded<"WritebackOpId">;
 /** An operation on a whole tree, done in the background; a counter in the state. */
 export type TreeOpId = Branded<"TreeOpId">;
 /** A data policy; a counter in the state. */

@@ -8,7 +8,7 @@
 import { MessageChannel, type MessagePort } from "node:worker_threads";
 
 /** Less is collected sooner than it is given back. */
-const leastBytes = 32 * 1024;
+const minBytes = 32 * 1024;
 
 const marked = new WeakSet<Uint8Array>();
 /** What is transferred to a closed port is freed. Node 20 has no `ArrayBuffer.transfer`, which would do the same. */
@@ -16,7 +16,7 @@ let drain: MessagePort | undefined;
 
 /** Says of bytes that their maker has no further use for them, nor for anything else in their memory. */
 export function markPassing(bytes: Uint8Array): void {
-  if (bytes.length >= leastBytes && bytes.length === bytes.buffer.byteLength) marked.add(bytes);
+  if (bytes.length >= minBytes && bytes.length === bytes.buffer.byteLength) marked.add(bytes);
 }
 
 /** Gives back the memory of marked bytes, which are empty from then on; of others nothing is changed. */

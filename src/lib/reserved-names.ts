@@ -1,5 +1,5 @@
 /** Names in stores that are ours: hidden from listings, and refused as names of files. */
-import type { InodeId, UfsOpId } from "./ids.ts";
+import type { InodeId, WritebackOpId } from "./ids.ts";
 
 /** Names that a write in progress uses, and all other names of ours. */
 export const temporaryPrefix = ".weir-tmp-";
@@ -22,7 +22,7 @@ export function isUnlinkedPath(path: string): boolean {
 const exchangePrefix = `${temporaryPrefix}exchange-`;
 
 /** Where an object lies while it and another one change places: beside its own place `path`, by the operation `op`. */
-export function exchangePath(path: string, op: UfsOpId): string {
+export function exchangePath(path: string, op: WritebackOpId): string {
   return `${path.slice(0, path.lastIndexOf("/") + 1)}${exchangePrefix}${op}`;
 }
 
@@ -49,7 +49,7 @@ export function isStagingPath(path: string): boolean {
 }
 
 /** No `exchangePath` ends in a longer name. */
-export const longestExchangeName = exchangePath("", Number.MAX_SAFE_INTEGER as UfsOpId);
+export const longestExchangeName = exchangePath("", Number.MAX_SAFE_INTEGER as WritebackOpId);
 
 /** Begins the names of a union's own objects; see ufs/union/whiteouts.ts. */
 export const markPrefix = ".weir-layer-";

@@ -19,7 +19,7 @@ const callsPerTurn = 200;
  * Makes so many calls in one turn of the event loop, and the others in the next ones, in order. For calls that let somebody go on: what
  * that one does next is part of the same turn.
  */
-export class PacedCalls {
+export class RateLimitedCalls {
   #waiting: (() => void)[] = [];
   /** Calls that may still be made in this turn. */
   #left = callsPerTurn;

@@ -13,7 +13,7 @@
  */
 import type { LineageId } from "../lib/ids.ts";
 import {
-  mostJobs,
+  maxJobs,
   type Recovery,
   recoveryOf,
   recoveryTimeMs,
@@ -24,23 +24,23 @@ import {
 /** Outputs are hot that more jobs than that read. */
 const fewReaders = 2;
 /** Places at which it is tried to cut what a recovery goes back through. */
-const mostCuts = 16;
+const maxCuts = 16;
 /** Jobs that are gone through to find the best of them, some milliseconds: of long recoveries fewer places are tried. */
 const visitsPerCut = 10_000;
 const fewestCuts = 4;
 /** Most jobs of each kind that one survey chooses. */
-const mostChosen = 1000;
+const maxChosen = 1000;
 
 export interface Bound {
   /** The longest that a recovery may take. */
-  readonly mostMs: number;
+  readonly maxMs: number;
   /** Jobs that run at once, from 1. */
   readonly slots: number;
 }
 
 /** How long the recovery of a job's outputs may take; of one that has yet to run, of what is behind it. */
-function limitOf({ durationMs }: UnstoredJob, { mostMs }: Bound): number {
-  return durationMs === undefined ? mostMs / 2 : mostMs;
+function limitOf({ durationMs }: UnstoredJob, { maxMs }: Bound): number {
+  return durationMs === undefined ? maxMs / 2 : maxMs;
 }
 
 /** Whether what a job makes will be within the bound, if it takes less than half of that. */
@@ -63,29 +63,29 @@ interface Cut {
  */
 export function cheapestCut(
   jobs: UnstoredJobs,
-  of: LineageId,
-  { mostMs, slots }: Bound,
+  lineage: LineageId,
+  { maxMs, slots }: Bound,
   isStored: (id: LineageId) => boolean = () => false,
 ): readonly LineageId[] {
-  const job = jobs.get(of);
-  if (job === undefined || isStored(of)) return [];
-  const recovery = recoveryOf(jobs, of, isStored);
-  const most = Math.min(mostCuts, Math.floor(visitsPerCut / recovery.visits));
+  const job = jobs.get(lineage);
+  if (job === undefined || isStored(lineage)) return [];
+  const recovery = recoveryOf(jobs, lineage, isStored);
+  const max = Math.min(maxCuts, Math.floor(visitsPerCut / recovery.visits));
   // Too long to be looked at: no place is known to be better than the first.
-  if (most < fewestCuts) return [...nearestToStore(jobs, of, isStored)];
+  if (max < fewestCuts) return [...nearestToUfs(jobs, lineage, isStored)];
   const cuts: Cut[] = [];
   const restMs = restsOf(recovery);
   const places = [...new Set(restMs.values())].sort((a, b) => a - b);
-  const stride = Math.ceil(places.length / most);
+  const stride = Math.ceil(places.length / max);
   for (let at = 0; at < places.length; at += stride) {
     const stored = cutAt(recovery, restMs, places[at]!);
     const isThere = (id: LineageId) => stored.has(id) || isStored(id);
-    const timeMs = recoveryTimeMs(recoveryOf(jobs, of, isThere), slots);
+    const timeMs = recoveryTimeMs(recoveryOf(jobs, lineage, isThere), slots);
     let bytes = 0;
     for (const each of stored.values()) bytes += each.bytes;
     if (stored.size > 0) cuts.push({ stored: [...stored.keys()], bytes, timeMs });
   }
-  for (const limitMs of [mostMs / 2, mostMs, Infinity]) {
+  for (const limitMs of [maxMs / 2, maxMs, Infinity]) {
     const within = cuts.filter(({ timeMs }) => timeMs <= limitMs);
     const cost = (cut: Cut) => (limitMs === Infinity ? cut.timeMs : cut.bytes);
     if (within.length === 0) continue;
@@ -99,15 +99,15 @@ export function cheapestCut(
  * The first jobs on all ways back from `of`, itself included, that can be stored: none where it will never take less time to have
  * again what is behind it.
  */
-export function* nearestToStore(
+export function* nearestToUfs(
   jobs: UnstoredJobs,
-  of: LineageId,
+  lineage: LineageId,
   isStored: (id: LineageId) => boolean = () => false,
 ): Iterable<LineageId> {
-  const seen = new Set([of]);
+  const seen = new Set([lineage]);
   let visits = 0;
   for (const id of seen) {
-    if (++visits > mostJobs) return;
+    if (++visits > maxJobs) return;
     const job = isStored(id) ? undefined : jobs.get(id);
     if (job === undefined) continue;
     if (canStore(job)) yield id;
@@ -151,7 +151,7 @@ function cutAt(
 
 export interface EdgeOptions extends Bound {
   /** Its outputs are on their way to a store. */
-  readonly isOnItsWay: (id: LineageId) => boolean;
+  readonly isInTransit: (id: LineageId) => boolean;
   /** What the job reads will soon be gone: nobody could make them again. */
   readonly isUrgent: (id: LineageId) => boolean;
   /** Their room is needed, and they may be evicted only once a store has them. Absent: there is room for all. */
@@ -205,33 +205,33 @@ export class EdgeSurvey {
 
   /** Answers how many jobs it went through. */
   #look(job: UnstoredJob): number {
-    const { mostMs, isOnItsWay, isUrgent, isInTheWay, isSettled } = this.#options;
+    const { maxMs, isInTransit, isUrgent, isInTheWay, isSettled } = this.#options;
     const { timeMs, visits: seen } = this.#timeOf(job);
     let visits = seen;
     const limitMs = limitOf(job, this.#options);
-    if (timeMs > mostMs) this.#beyond.set(job.id, timeMs);
+    if (timeMs > maxMs) this.#beyond.set(job.id, timeMs);
     if (job.bytes > 0) {
       if (timeMs > (this.#longest?.timeMs ?? -1)) this.#longest = { id: job.id, timeMs };
-      if (timeMs > mostMs) this.#beyondBound++;
+      if (timeMs > maxMs) this.#beyondBound++;
     }
-    const isChosen = (id: LineageId) => isOnItsWay(id) || this.#forBound.has(id);
+    const isChosen = (id: LineageId) => isInTransit(id) || this.#forBound.has(id);
     if (isChosen(job.id)) return visits;
-    if (job.bytes > 0 && isUrgent(job.id) && this.#urgent.length < mostChosen) {
+    if (job.bytes > 0 && isUrgent(job.id) && this.#urgent.length < maxChosen) {
       this.#urgent.push(job.id);
     }
-    if (timeMs > limitMs && this.#forBound.size < mostChosen) {
+    if (timeMs > limitMs && this.#forBound.size < maxChosen) {
       const left = recoveryOf(this.#jobs, job.id, isChosen);
       const isStillBeyond = recoveryTimeMs(left, this.#options.slots) > limitMs;
       const cut = isStillBeyond ? cheapestCut(this.#jobs, job.id, this.#options, isChosen) : [];
       visits += isStillBeyond ? left.visits + visitsPerCut : left.visits;
       for (const id of cut) this.#forBound.add(id);
     }
-    if (job.bytes > 0 && isInTheWay?.(job.id) === true && this.#inTheWay.length < mostChosen) {
+    if (job.bytes > 0 && isInTheWay?.(job.id) === true && this.#inTheWay.length < maxChosen) {
       this.#inTheWay.push(job.id);
     }
     if (job.bytes > 0 && isSettled(job.id)) {
-      if (job.readers === 0 && this.#leaves.length < mostChosen) this.#leaves.push(job.id);
-      if (job.readers > fewReaders && this.#hot.length < mostChosen) this.#hot.push(job.id);
+      if (job.readers === 0 && this.#leaves.length < maxChosen) this.#leaves.push(job.id);
+      if (job.readers > fewReaders && this.#hot.length < maxChosen) this.#hot.push(job.id);
     }
     return visits;
   }

@@ -34,11 +34,11 @@ export interface JobGroup {
 
 export class JobGroups {
   readonly #prefix: string;
-  readonly #flaw: WeirError | undefined;
+  readonly #validationError: WeirError | undefined;
 
-  private constructor(prefix: string, flaw: WeirError | undefined) {
+  private constructor(prefix: string, validationError: WeirError | undefined) {
     this.#prefix = prefix;
-    this.#flaw = flaw;
+    this.#validationError = validationError;
   }
 
   /**
@@ -65,16 +65,16 @@ export class JobGroups {
 
   /** Whether jobs can be held to limits here. */
   get isAble(): boolean {
-    return this.#flaw === undefined;
+    return this.#validationError === undefined;
   }
 
   /** @throws WeirError `NotSupported`, with the reason and the cure, where jobs cannot be held to limits */
   async make({ cpuMillis, memoryBytes }: JobLimits): Promise<JobGroup> {
-    if (this.#flaw !== undefined) {
+    if (this.#validationError !== undefined) {
       throw new WeirError(
         "NotSupported",
-        `Cannot hold the job to its limits on this worker: ${this.#flaw.message}; wanted a worker with a cgroup (version 2) that it may change (worker.jobCgroup), or a job without limits`,
-        { cause: this.#flaw },
+        `Cannot hold the job to its limits on this worker: ${this.#validationError.message}; wanted a worker with a cgroup (version 2) that it may change (worker.jobCgroup), or a job without limits`,
+        { cause: this.#validationError },
       );
     }
     const path = this.#prefix + randomUUID();

@@ -2,7 +2,7 @@
  * What to run to have files again.
  *
  * A file has at most one lineage that makes it, so the smallest set is unique: the makers of the wanted files that are
- * missing, the makers of their missing inputs, and so on. An input counts as missing whether its keepers died, it was
+ * missing, the makers of their missing inputs, and so on. An input counts as missing whether its holders died, it was
  * evicted, freed, or never made.
  */
 import type { InodeId, LineageId } from "../lib/ids.ts";

@@ -30,7 +30,7 @@ export type UnstoredJobs = ReadonlyMap<LineageId, UnstoredJob>;
 
 /** What has to run to have the outputs of a job again, itself included. */
 export interface Recovery {
-  /** Of all jobs together; Infinity where there are more than `mostJobs`. */
+  /** Of all jobs together; Infinity where there are more than `maxJobs`. */
   readonly workMs: number;
   /** Of the longest chain of jobs that wait for each other. */
   readonly chainMs: number;
@@ -49,28 +49,28 @@ export interface TimedJob {
 /** What it takes beside its own time to hand a job to a worker and to commit what it made. */
 const overheadMs = 100;
 /** A recovery of more jobs than that counts as endless: looking at it would take too long. */
-export const mostJobs = 10_000;
+export const maxJobs = 10_000;
 
 const nothing: Recovery = { workMs: 0, chainMs: 0, jobs: [], visits: 1 };
-const endless: Recovery = { workMs: Infinity, chainMs: Infinity, jobs: [], visits: mostJobs };
+const endless: Recovery = { workMs: Infinity, chainMs: Infinity, jobs: [], visits: maxJobs };
 
 /**
  * Of a job with all that `jobs` has of those behind it, but for what `isStored` says is in a store.
  */
 export function recoveryOf(
   jobs: UnstoredJobs,
-  of: LineageId,
+  lineage: LineageId,
   isStored: (id: LineageId) => boolean = () => false,
 ): Recovery {
-  const first = jobs.get(of);
-  if (first === undefined || isStored(of)) return nothing;
-  const found = new Map([[of, first]]);
+  const first = jobs.get(lineage);
+  if (first === undefined || isStored(lineage)) return nothing;
+  const found = new Map([[lineage, first]]);
   for (const { parents } of found.values()) {
     for (const parent of parents) {
       const job = found.has(parent) || isStored(parent) ? undefined : jobs.get(parent);
       if (job !== undefined) found.set(parent, job);
     }
-    if (found.size > mostJobs) return endless;
+    if (found.size > maxJobs) return endless;
   }
   /** When each ends, were there a slot for every job. */
   const endMs = new Map<LineageId, number>();
@@ -84,7 +84,7 @@ export function recoveryOf(
     endMs.set(job.id, startMs + ownMs);
     workMs += ownMs;
   }
-  return { workMs, chainMs: endMs.get(of)!, jobs: timed.reverse(), visits: timed.length };
+  return { workMs, chainMs: endMs.get(lineage)!, jobs: timed.reverse(), visits: timed.length };
 }
 
 /** The longest that a recovery takes on so many slots (at least 1), in milliseconds. */

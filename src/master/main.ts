@@ -6,8 +6,8 @@ import { lowerHelpers } from "../lib/os/thread-priority.ts";
 import { startMaster } from "./server.ts";
 import { collectAlone, collectSeldom } from "./runtime/gc-tuning.ts";
 
-const doing = "Cannot go on as a master";
-const dieAsMaster = (thrown: unknown) => die(thrown, doing);
+const operation = "Cannot go on as a master";
+const dieAsMaster = (thrown: unknown) => die(thrown, operation);
 
 async function main(): Promise<void> {
   collectAlone();
@@ -20,7 +20,7 @@ async function main(): Promise<void> {
   const name = values.name ?? config.masters[0]!.name;
   const logger = createLogger(name, config.logLevel);
   const master = await startMaster(config, name, logger);
-  stopOnSignals({ stop: () => master.stop(), logger, doing });
+  stopOnSignals({ stop: () => master.stop(), logger, operation });
   void master.failure.then(dieAsMaster);
   // Not while it is to be added to a cluster: it serves nothing until then.
   await master.ready;

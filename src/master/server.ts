@@ -20,7 +20,7 @@ import { checkRestored } from "./backup/restore.ts";
 import { ChangeFeed } from "./reads/change-feed.ts";
 import { Identities } from "./auth/identities.ts";
 import { LeaderServices } from "./runtime/leader-services.ts";
-import { Leadership, type Reign } from "./runtime/leadership.ts";
+import { Leadership, type LeaderTerm } from "./runtime/leadership.ts";
 import { Locations } from "./workers/locations.ts";
 import { type AppliedEvent, MachineHost } from "./runtime/machine-host.ts";
 import type { MasterParts } from "./handlers/context.ts";
@@ -32,7 +32,7 @@ import { serveFlush } from "./handlers/flush.ts";
 import { serveFsck } from "./handlers/fsck.ts";
 import { serveCluster } from "./handlers/cluster.ts";
 import { serveProblems } from "./handlers/problems.ts";
-import { serveEffects } from "./handlers/writeback.ts";
+import { serveWriteback } from "./handlers/writeback.ts";
 import { serveLineage } from "./handlers/lineage.ts";
 import { serveNamespace } from "./handlers/namespace.ts";
 import { servePaths } from "./handlers/paths.ts";
@@ -43,9 +43,9 @@ import { serveWorkerProofs, WorkerProofs } from "./auth/worker-auth.ts";
 import { WorkerRegistry } from "./workers/registry.ts";
 import { clockOf, clusterOf } from "./state/core/queries.ts";
 import { contentOf } from "./state/ranges.ts";
-import { openStateStore } from "./metastore/level-store.ts";
+import { openMetastore } from "./metastore/level-store.ts";
 
-/** Longest wait for the next leader to decide what this one had under way. */
+/** Longest wait for the next leader to decide what this one had in flight. */
 const handOverMs = 1000;
 /** So long a leader that goes stays as a follower: closing takes a core and cuts connections, just when the heir needs both. */
 const lingerMs = 300;
@@ -122,19 +122,19 @@ async function start(
     logger,
   });
   opened.push(journal);
-  const store = await openStateStore({
+  const metastore = await openMetastore({
     directory: join(directory, "state"),
     clock,
     logger,
     scrubs: true,
     onFailure: (error) => end(error),
   });
-  opened.push(store);
+  opened.push(metastore);
 
-  const feed = new ChangeFeed(store.appliedIndex);
+  const feed = new ChangeFeed(metastore.appliedIndex);
   const locations = new Locations();
   const registry = new WorkerRegistry({ clock, locations });
-  const moves = new PendingMoves(store);
+  const moves = new PendingMoves(metastore);
   /** What comes to be after those who use it. */
   const late: { services: LeaderServices | undefined; raft: RaftNode | undefined } = {
     services: undefined,
@@ -142,7 +142,7 @@ async function start(
   };
 
   const machine = new MachineHost({
-    store,
+    metastore,
     onApplied: (event: AppliedEvent) => {
       const { index, term, applied } = event;
       leadership.applied(term);
@@ -160,25 +160,25 @@ async function start(
   const leadership: Leadership = new Leadership({
     clock,
     logger,
-    lastClusterTimeMs: () => clockOf(store).clusterTimeMs,
-    isBootstrapped: () => clusterOf(store) !== undefined,
+    lastClusterTimeMs: () => clockOf(metastore).clusterTimeMs,
+    isBootstrapped: () => clusterOf(metastore) !== undefined,
     onEmpty: () => proposer.bootstrap(firstCommand(config, secret)),
-    onReign: (reign: Reign) => {
+    onLeaderTerm: (leaderTerm: LeaderTerm) => {
       late.services = new LeaderServices({
         config,
-        reader: store,
-        appliedIndex: () => store.appliedIndex,
+        reader: metastore,
+        appliedIndex: () => metastore.appliedIndex,
         proposer,
         leadership,
         locations,
         registry,
         moves,
-        reign,
+        leaderTerm,
         clock,
         logger,
       });
       registry.releasePolls();
-      reign.signal.addEventListener("abort", () => {
+      leaderTerm.signal.addEventListener("abort", () => {
         late.services = undefined;
         proposer.leadershipLost();
         registry.releasePolls();
@@ -192,8 +192,8 @@ async function start(
       if (late.raft === undefined) throw leadership.error();
       return late.raft.propose(payload);
     },
-    contentOf: (command) => contentOf(command, store),
-    isStoreFull: () => store.full,
+    contentOf: (command) => contentOf(command, metastore),
+    isMetastoreFull: () => metastore.full,
     isHandingOver: () => late.raft?.isHandingOver ?? false,
     beforeTurn: (callback) => {
       if (late.raft === undefined) setImmediate(callback);
@@ -248,7 +248,7 @@ async function start(
     name: own.name,
     version: packageVersion(),
     config,
-    store,
+    metastore,
     machine,
     raft: node,
     leadership,
@@ -262,15 +262,15 @@ async function start(
     clock,
     logger,
     leader: async (signal) => {
-      await leadership.whenReigning(signal);
+      await leadership.whenLeading(signal);
       const { services } = late;
       if (services === undefined) throw leadership.error();
       await moves.ready;
       return services;
     },
-    leading: () => (leadership.reign === undefined ? undefined : late.services),
+    leading: () => (leadership.leaderTerm === undefined ? undefined : late.services),
   };
-  serveEffects(server, parts);
+  serveWriteback(server, parts);
   serveFlush(server, parts);
   serveProblems(server, parts);
   serveSessions(server, parts);
@@ -296,7 +296,7 @@ async function start(
       await server.close();
       pauses.close();
       await node.stop();
-      await store.close();
+      await metastore.close();
       await journal.close();
     },
   };

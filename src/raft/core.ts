@@ -67,7 +67,7 @@ export type Input =
   | { readonly kind: "compact"; readonly index: Index }
   /** Hand the leadership over, to the given voter or to the best one: `transfer`, when nobody asks what comes of it. */
   | { readonly kind: "transfer"; readonly to: NodeId | undefined }
-  /** Lead no more, whatever becomes of what is under way. */
+  /** Lead no more, whatever becomes of what is in flight. */
   | { readonly kind: "stepDown" }
   /** The process of that node has ended: the host was told so by the machine on which it ran. */
   | { readonly kind: "gone"; readonly node: NodeId };
@@ -210,7 +210,7 @@ export class RaftCore {
   /**
    * Begins a change of the members on the leader; returns the place of its first entry. Changes of voters go through joint
    * consensus, which the leader leaves by itself: `isChangingMembers` tells when all is done.
-   * `Busy`, which passes by itself: another change or a transfer is under way, the leader is new, a learner to be promoted
+   * `Busy`, which passes by itself: another change or a transfer is in flight, the leader is new, a learner to be promoted
    * is behind, or too few of those who would decide answer. `InvalidArgument`: the change makes no sense.
    */
   changeMembers(change: MemberChange): MembersChanged {

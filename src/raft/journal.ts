@@ -45,7 +45,7 @@ export interface Journal {
    * @throws WeirError `DiskFull` before anything is written when less than the reserve is free (hardState alone is let through)
    */
   append(batch: JournalBatch): Promise<void>;
-  /** Milliseconds since the oldest write under way was handed to the disk; 0 when there is none. */
+  /** Milliseconds since the oldest write in flight was handed to the disk; 0 when there is none. */
   oldestWriteAgeMs(): number;
   /** Forgets entries at and below `index`, whose term is `term`; the metadata store holds what they did, synced. */
   compact(index: Index, term: Term): Promise<void>;

@@ -2,7 +2,7 @@
  * How a leader changes the members (chapter 4 of the dissertation), from the request to the end.
  *
  * Invariants
- * 1. A configuration is active from the moment it is in the log. One change at a time is under way: none begins before
+ * 1. A configuration is active from the moment it is in the log. One change at a time is in flight: none begins before
  *    the last one is committed and joint consensus is left, nor before the leader has committed an entry of its own term
  *    (two leaders could else decide by majorities that do not overlap).
  * 2. Whoever leads leaves joint consensus, whoever began it.
@@ -97,7 +97,7 @@ function whatHinders(state: State): string | undefined {
   if (state.commitIndex < state.termStart) {
     return "the leader has not committed an entry of its term yet";
   }
-  if (isChanging(state)) return "another change is under way";
+  if (isChanging(state)) return "another change is in flight";
   return undefined;
 }
 

@@ -7,7 +7,7 @@
  *    never for a later one.
  * 2. A round is started only when the leader has committed an entry of its own term: before, its commit index may be
  *    behind what an earlier leader acknowledged.
- * 3. Reads that arrive while a round is under way share the next one.
+ * 3. Reads that arrive while a round is in flight share the next one.
  * 4. No read waits for a round without end: a leader may be long in committing, while followers go on asking.
  */
 import type { Index, NodeId } from "./types.ts";
@@ -53,7 +53,7 @@ export class ReadQueue {
   get isWaiting(): boolean {
     return this.#waiting.length > 0;
   }
-  get isUnderWay(): boolean {
+  get isInFlight(): boolean {
     return this.#rounds.length > 0;
   }
 

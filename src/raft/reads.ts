@@ -51,7 +51,7 @@ export function onReadReply(state: State, message: Extract<Message, { kind: "rea
 
 /** Answers the reads whose round a quorum has confirmed. */
 export function confirmReads(state: State): void {
-  if (!state.reads.isUnderWay) return;
+  if (!state.reads.isInFlight) return;
   const token = quorumValue(state.configuration, (id) =>
     id === state.id ? state.reads.token : (state.progress.get(id)?.readToken ?? 0),
   );

@@ -152,7 +152,7 @@ export function onHeartbeatReply(state: State, message: HeartbeatReply): void {
 /** Once per turn: a round for the reads that wait, unless they share the next one with those that come meanwhile. */
 export function startReads(state: State): void {
   const { reads, commitIndex, termStart } = state;
-  if (reads.isWaiting && !reads.isUnderWay && commitIndex >= termStart) broadcastHeartbeat(state);
+  if (reads.isWaiting && !reads.isInFlight && commitIndex >= termStart) broadcastHeartbeat(state);
 }
 
 /** One round of heartbeats; reads that wait go with it when they may. */

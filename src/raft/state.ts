@@ -70,7 +70,7 @@ export interface Persist {
   readonly entries: readonly Entry[];
 }
 
-/** A write under way. */
+/** A write in flight. */
 interface PendingPersist {
   readonly sequence: number;
   readonly hardState: HardState | undefined;
@@ -128,7 +128,7 @@ export class State {
   // Leader.
   progress = new Map<NodeId, Progress>();
   heartbeatElapsed = 0;
-  /** Index of the no-op that began this reign. */
+  /** Index of the no-op that began this leader term. */
   termStart: Index = zeroIndex;
   transferTarget: NodeId | undefined;
   transferElapsed = 0;
@@ -287,7 +287,7 @@ export class State {
   }
 
   /**
-   * Drops entries from `index` on. Writes under way count only for what stays: the disk may hold another version of the
+   * Drops entries from `index` on. Writes in flight count only for what stays: the disk may hold another version of the
    * same (index, term) for a while, when a later leader brings back what was dropped (the ABA of asynchronous writes).
    */
   truncateLog(index: number): void {

@@ -1,6 +1,6 @@
 /**
  * Leadership transfer (section 3.10 of the dissertation): the leader takes no more commands, brings the target up to its
- * own last entry, and tells it to campaign at once. Nobody but the target's election ends the old reign: until then reads
+ * own last entry, and tells it to campaign at once. Nobody but the target's election ends the old leader term: until then reads
  * are confirmed by a quorum as ever, and after an election timeout the leader goes on as if nothing had been.
  */
 import type { Progress } from "./progress.ts";

@@ -5,7 +5,7 @@
  */
 
 declare const brand: unique symbol;
-/** A leader's reign (section 5.1 of the Raft paper); 0 before the first election. */
+/** A leader's leader term (section 5.1 of the Raft paper); 0 before the first election. */
 export type Term = number & { readonly [brand]: "Term" };
 /** Place of an entry in the log, from 1. */
 export type Index = number & { readonly [brand]: "Index" };

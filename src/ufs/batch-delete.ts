@@ -13,21 +13,21 @@ const ofNoFile: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
 
 /** Where a store has no step for many files. */
 export async function deleteEach(
-  store: Pick<UnderFileSystem, "uri" | "delete">,
+  ufs: Pick<UnderFileSystem, "uri" | "delete">,
   files: readonly FileToRemove[],
   going: Going,
 ): Promise<readonly FileEnd[]> {
   const ends = await inParallel(files, ({ path, ...what }) =>
-    endOf(store.delete(path, { of: "file", ...what, ...going }), cannot(store, "delete", path)),
+    endOf(ufs.delete(path, { of: "file", ...what, ...going }), cannot(ufs, "delete", path)),
   );
   return needAnswers(ends);
 }
 
-export async function endOf(removal: Promise<FileEnd>, doing: string): Promise<FileEnd> {
+export async function endOf(removal: Promise<FileEnd>, operation: string): Promise<FileEnd> {
   try {
     return await removal;
   } catch (thrown) {
-    return { aside: false, error: toWeirError(thrown, doing) };
+    return { aside: false, error: toWeirError(thrown, operation) };
   }
 }
 

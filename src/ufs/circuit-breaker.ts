@@ -3,7 +3,7 @@
  * once with the reason and for how long, until a probe in the background is answered again. An answer that says no (no such
  * file, no permission) is an answer.
  *
- * Invariant: at most one probe is under way, and none while the store is healthy.
+ * Invariant: at most one probe is in flight, and none while the store is healthy.
  */
 import type { Clock } from "../lib/clock.ts";
 import { type ErrorCode, WeirError } from "../lib/errors.ts";
@@ -22,7 +22,7 @@ export interface Unhealthy {
   readonly reason: string;
 }
 
-export class StoreHealth {
+export class CircuitBreaker {
   readonly #clock: Clock;
   readonly #probe: () => Promise<void>;
   readonly #waiting = new Set<(error: WeirError) => void>();
@@ -45,12 +45,12 @@ export class StoreHealth {
   }
 
   /** @throws WeirError `Unavailable` while the store is unhealthy */
-  refuseIfUnhealthy(doing: string): void {
+  refuseIfUnhealthy(operation: string): void {
     const now = this.unhealthy;
     if (now === undefined) return;
     throw new WeirError(
       "Unavailable",
-      `${doing}: the store has not answered for ${String(Math.round(now.forMs / 1000))} s (${now.reason}); it is asked again in the background and used as soon as it answers`,
+      `${operation}: the store has not answered for ${String(Math.round(now.forMs / 1000))} s (${now.reason}); it is asked again in the background and used as soon as it answers`,
     );
   }
 

@@ -8,17 +8,21 @@ import type { Expected } from "./types.ts";
  * Checks a precondition. `found` is the fingerprint at the path now, undefined if there is none.
  * @throws WeirError `Conflict`
  */
-export function needExpected(expected: Expected, found: string | undefined, doing: string): void {
+export function needExpected(
+  expected: Expected,
+  found: string | undefined,
+  operation: string,
+): void {
   if (expected === undefined) return;
   const isMet =
     expected === null || found === undefined
       ? expected === null && found === undefined
       : contentPart(expected) === contentPart(found);
-  if (!isMet) throw conflictError(doing);
+  if (!isMet) throw conflictError(operation);
 }
 
-export function conflictError(doing: string): WeirError {
-  return new WeirError("Conflict", `${doing}: it was changed outside Weir`);
+export function conflictError(operation: string): WeirError {
+  return new WeirError("Conflict", `${operation}: it was changed outside Weir`);
 }
 
 /** Reads both streams to their ends, one after the other, and compares their checksums. */

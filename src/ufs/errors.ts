@@ -52,7 +52,7 @@ const codeOfSystemError: Readonly<Record<string, ErrorCode>> = {
 };
 
 /** What TLS says of the certificate of a store, with what it takes to be understood. */
-const flawsOfCertificates: Readonly<Record<string, string>> = {
+const certificateErrorCodes: Readonly<Record<string, string>> = {
   SELF_SIGNED_CERT_IN_CHAIN: "its authority is not known here",
   DEPTH_ZERO_SELF_SIGNED_CERT: "it is signed by itself",
   UNABLE_TO_VERIFY_LEAF_SIGNATURE: "its authority is not known here",
@@ -65,15 +65,15 @@ const flawsOfCertificates: Readonly<Record<string, string>> = {
 const curableByAuthority = /authority|itself/;
 
 /** The failure of a connection for the certificate of the store; undefined for any other failure. */
-export function certificateError(thrown: unknown, doing: string): WeirError | undefined {
+export function certificateError(thrown: unknown, operation: string): WeirError | undefined {
   const code = (thrown as { readonly code?: unknown } | null)?.code;
-  const flaw = typeof code === "string" ? flawsOfCertificates[code] : undefined;
-  if (flaw === undefined) return undefined;
-  const cure = curableByAuthority.test(flaw)
+  const validationError = typeof code === "string" ? certificateErrorCodes[code] : undefined;
+  if (validationError === undefined) return undefined;
+  const hint = curableByAuthority.test(validationError)
     ? ", wanted the certificate of the authority in a file that the option caFile names"
     : "";
-  const why = `the certificate of the store is refused: ${flaw}${cure}`;
-  return new WeirError("Unavailable", `${doing}: ${why}`, { cause: thrown });
+  const why = `the certificate of the store is refused: ${validationError}${hint}`;
+  return new WeirError("Unavailable", `${operation}: ${why}`, { cause: thrown });
 }
 
 interface ServiceFailure {
@@ -83,11 +83,11 @@ interface ServiceFailure {
   readonly $metadata?: { readonly httpStatusCode?: number };
 }
 
-/** `doing` opens the message, as in `Cannot read "a/b" of s3://bucket`. */
-export function s3Error(thrown: unknown, doing: string, signal?: AbortSignal): WeirError {
+/** `operation` opens the message, as in `Cannot read "a/b" of s3://bucket`. */
+export function s3Error(thrown: unknown, operation: string, signal?: AbortSignal): WeirError {
   if (thrown instanceof WeirError) return thrown;
-  if (signal?.aborted === true) return cancellation(signal, doing);
-  const certificate = certificateError(thrown, doing);
+  if (signal?.aborted === true) return cancellation(signal, operation);
+  const certificate = certificateError(thrown, operation);
   if (certificate !== undefined) return certificate;
   const { name, code, message, $metadata } = (thrown ?? {}) as ServiceFailure;
   const status = $metadata?.httpStatusCode;
@@ -95,19 +95,19 @@ export function s3Error(thrown: unknown, doing: string, signal?: AbortSignal): W
     (typeof name === "string" ? codeOfS3Name[name] : undefined) ??
     (typeof code === "string" ? codeOfSystemError[code] : undefined) ??
     (status === undefined ? undefined : codeOfStatus(status));
-  if (meaning === undefined) return toWeirError(thrown, doing);
+  if (meaning === undefined) return toWeirError(thrown, operation);
   if (name === "CredentialsProviderError") {
     const why =
       "it has no credentials; wanted the options accessKey and secretKey, or AWS_ACCESS_KEY_ID and " +
       "AWS_SECRET_ACCESS_KEY in the environment of the workers, or a role of their machines, " +
       "or anonymous=true for a public bucket";
-    return new WeirError(meaning, `${doing}: ${why}`, { cause: thrown });
+    return new WeirError(meaning, `${operation}: ${why}`, { cause: thrown });
   }
   // Some stores leave the message out; the client then says only that it is unknown.
   const silent = typeof message !== "string" || message === "" || message === "UnknownError";
   const detail = silent ? `the store says ${meaning}` : message;
   const shownName = typeof name === "string" && !detail.includes(name) ? ` (${name})` : "";
-  return new WeirError(meaning, `${doing}: ${detail}${shownName}`, {
+  return new WeirError(meaning, `${operation}: ${detail}${shownName}`, {
     cause: thrown,
     outcome: "unknown",
   });
@@ -126,44 +126,48 @@ export function isNoSuchObject(thrown: unknown): boolean {
 }
 
 /** What an aborted signal means: its reason if that is one of ours, else that the caller gave up or the time was over. */
-export function cancellation(signal: AbortSignal, doing: string): WeirError {
+export function cancellation(signal: AbortSignal, operation: string): WeirError {
   const cause: unknown = signal.reason;
   if (cause instanceof WeirError) return cause;
   const late = cause instanceof Error && cause.name === "TimeoutError";
   return late
-    ? new WeirError("DeadlineExceeded", `${doing}: the store took too long`, { cause })
-    : new WeirError("Cancelled", `${doing}: it was cancelled`, { cause });
+    ? new WeirError("DeadlineExceeded", `${operation}: the store took too long`, { cause })
+    : new WeirError("Cancelled", `${operation}: it was cancelled`, { cause });
 }
 
 /** @throws WeirError `Cancelled` or `DeadlineExceeded` when the signal is aborted */
-export function refuseIfAborted(signal: AbortSignal | undefined, doing: string): void {
-  if (signal?.aborted === true) throw cancellation(signal, doing);
+export function refuseIfAborted(signal: AbortSignal | undefined, operation: string): void {
+  if (signal?.aborted === true) throw cancellation(signal, operation);
 }
 
 /** To be called right before a step that others see. */
-export function needPermit({ signal, permit }: Going, doing: string): void {
-  refuseIfAborted(signal, doing);
+export function needPermit({ signal, permit }: Going, operation: string): void {
+  refuseIfAborted(signal, operation);
   permit?.();
 }
 
 /** The failure of a connection to a server that is no S3 store. */
-export function connectionError(thrown: unknown, doing: string, signal?: AbortSignal): WeirError {
+export function connectionError(
+  thrown: unknown,
+  operation: string,
+  signal?: AbortSignal,
+): WeirError {
   if (thrown instanceof WeirError) return thrown;
-  if (signal?.aborted === true) return cancellation(signal, doing);
-  const certificate = certificateError(thrown, doing);
+  if (signal?.aborted === true) return cancellation(signal, operation);
+  const certificate = certificateError(thrown, operation);
   if (certificate !== undefined) return certificate;
   const { code, message } = (thrown ?? {}) as ServiceFailure;
   const meaning = typeof code === "string" ? codeOfSystemError[code] : undefined;
-  if (meaning === undefined) return toWeirError(thrown, doing);
+  if (meaning === undefined) return toWeirError(thrown, operation);
   const detail = typeof message === "string" && message !== "" ? message : String(code);
-  return new WeirError(meaning, `${doing}: ${detail}`, { cause: thrown, outcome: "unknown" });
+  return new WeirError(meaning, `${operation}: ${detail}`, { cause: thrown, outcome: "unknown" });
 }
 
 /** What a server refuses with a status, of which `detail` says more. */
-export function statusError(status: number, doing: string, detail?: string): WeirError {
+export function statusError(status: number, operation: string, detail?: string): WeirError {
   const code = codeOfStatus(status) ?? "ProtocolError";
   const more = detail === undefined ? "" : `: ${detail}`;
-  return new WeirError(code, `${doing}: the server says ${String(status)}${more}`, {
+  return new WeirError(code, `${operation}: the server says ${String(status)}${more}`, {
     outcome: status >= 500 ? "unknown" : "notApplied",
   });
 }

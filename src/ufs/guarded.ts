@@ -5,7 +5,7 @@
  * 1. Every call has an end: short ones by a deadline, reads and writes by one for each step that the store makes, removals
  *    and renames of trees (which may take hours) by asking meanwhile whether the store still answers.
  * 2. While the store is unhealthy no call reaches it but one probe at a time.
- * 3. Reads and looks that are under way in the store are bounded, those included that were given up and still hang there:
+ * 3. Reads and looks that are in flight in the store are bounded, those included that were given up and still hang there:
  *    of a local store each of them holds a thread of the process.
  *
  * The store is opened with its first call, under the same guard.
@@ -14,7 +14,7 @@ import type { Clock } from "../lib/clock.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import { cancellation } from "./errors.ts";
 import { cannot, cannotRename } from "./paths.ts";
-import { StoreHealth } from "./circuit-breaker.ts";
+import { CircuitBreaker } from "./circuit-breaker.ts";
 import type {
   Conditional,
   FileEnd,
@@ -53,14 +53,14 @@ export const defaultLimits: Omit<GuardLimits, "inFlight"> = {
 /** A caller that gave up waiting says something of the store if it had waited so long. */
 const tellingSilenceMs = 5000;
 
-export class GuardedStore implements UnderFileSystem {
+export class GuardedUfs implements UnderFileSystem {
   readonly uri: string;
   readonly readOnly: boolean;
-  readonly health: StoreHealth;
+  readonly health: CircuitBreaker;
   readonly #open: () => Promise<UnderFileSystem>;
   readonly #clock: Clock;
   readonly #limits: GuardLimits;
-  #store: Promise<UnderFileSystem> | undefined;
+  #ufs: Promise<UnderFileSystem> | undefined;
   #inFlight = 0;
   /** Calls that have not ended. */
   #calls = 0;
@@ -79,22 +79,22 @@ export class GuardedStore implements UnderFileSystem {
     this.#open = options.open;
     this.#clock = options.clock;
     this.#limits = options.limits;
-    this.health = new StoreHealth(options.clock, () => this.#probe());
+    this.health = new CircuitBreaker(options.clock, () => this.#probe());
   }
 
   list(path: string, options: ListOptions): Promise<UfsPage> {
-    return this.#look(cannot(this, "list", path), options.signal, (store, signal, onProgress) =>
-      store.list(path, { ...options, signal, onProgress }),
+    return this.#look(cannot(this, "list", path), options.signal, (ufs, signal, onProgress) =>
+      ufs.list(path, { ...options, signal, onProgress }),
     );
   }
 
   stat(path: string): Promise<UfsStat | undefined> {
-    return this.#look(cannot(this, "stat", path), undefined, (store) => store.stat(path));
+    return this.#look(cannot(this, "stat", path), undefined, (ufs) => ufs.stat(path));
   }
 
   propertiesOf(path: string): Promise<PortableProperties | undefined> {
-    return this.#look(cannot(this, "stat", path), undefined, async (store) =>
-      store.propertiesOf?.(path),
+    return this.#look(cannot(this, "stat", path), undefined, async (ufs) =>
+      ufs.propertiesOf?.(path),
     );
   }
 
@@ -102,12 +102,12 @@ export class GuardedStore implements UnderFileSystem {
     return this.#look(
       cannot(this, "stat", path),
       undefined,
-      async (store) => (await store.formerOf?.(path, fingerprint)) ?? [],
+      async (ufs) => (await ufs.formerOf?.(path, fingerprint)) ?? [],
     );
   }
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
-    const doing = cannot(this, "read", path);
+    const operation = cannot(this, "read", path);
     const ending = new AbortController();
     const signal = joined(options.signal, ending.signal);
     let source: AsyncIterator<Uint8Array> | undefined;
@@ -115,8 +115,8 @@ export class GuardedStore implements UnderFileSystem {
     this.#calls++;
     try {
       for (;;) {
-        const next = await this.#inTurn(doing, options.signal, () =>
-          this.#step(doing, this.#limits.stepMs, options.signal, async () => {
+        const next = await this.#inTurn(operation, options.signal, () =>
+          this.#step(operation, this.#limits.stepMs, options.signal, async () => {
             source ??= (await this.#opened())
               .read(path, { ...options, signal })
               [Symbol.asyncIterator]();
@@ -130,7 +130,7 @@ export class GuardedStore implements UnderFileSystem {
       }
       hangs = false;
     } finally {
-      ending.abort(new WeirError("Cancelled", `${doing}: nobody reads on`));
+      ending.abort(new WeirError("Cancelled", `${operation}: nobody reads on`));
       const closing = source?.return?.()?.catch(() => undefined);
       // One that hangs would not come back from its end either.
       if (!hangs) await closing;
@@ -143,27 +143,27 @@ export class GuardedStore implements UnderFileSystem {
     source: AsyncIterable<Uint8Array>,
     options: WriteOptions,
   ): Promise<string> {
-    const doing = cannot(this, "write", path);
-    this.health.refuseIfUnhealthy(doing);
+    const operation = cannot(this, "write", path);
+    this.health.refuseIfUnhealthy(operation);
     const ending = new AbortController();
     const signal = joined(options.signal, ending.signal);
     const watch = new StepWatch(this.#clock, this.#limits.stepMs, () => {
-      ending.abort(this.#late(doing, this.#limits.stepMs));
+      ending.abort(this.#late(operation, this.#limits.stepMs));
     });
     // What it has of what all stores share is for those that answer.
     const cancelDoubt = this.health.onDoubt((error) => ending.abort(error));
     this.#calls++;
     try {
-      const store = await raced(this.#opened(), ending.signal);
+      const ufs = await raced(this.#opened(), ending.signal);
       const aside = <T>(waiting: Promise<T>) => watch.aside(waiting);
-      const written = store.write(path, watch.over(source), { ...options, signal, aside });
+      const written = ufs.write(path, watch.over(source), { ...options, signal, aside });
       tellOfHanging(options, written, ending.signal);
       // When the caller gives up, the store cleans up before it says so.
       const fingerprint = await raced(written, ending.signal);
       this.health.answered();
       return fingerprint;
     } catch (thrown) {
-      const error = toWeirError(thrown, doing);
+      const error = toWeirError(thrown, operation);
       if (!watch.sourceFailed && options.signal?.aborted !== true) this.health.failed(error);
       throw error;
     } finally {
@@ -174,40 +174,40 @@ export class GuardedStore implements UnderFileSystem {
   }
 
   forgetReplaced(path: string, fingerprint: string): Promise<void> {
-    return this.#change(cannot(this, "forget what was replaced at", path), {}, (store) =>
-      store.forgetReplaced(path, fingerprint),
+    return this.#change(cannot(this, "forget what was replaced at", path), {}, (ufs) =>
+      ufs.forgetReplaced(path, fingerprint),
     );
   }
 
   delete(path: string, what: Removal & Going): Promise<FileEnd> {
-    return this.#changeTree(cannot(this, "delete", path), what, (store, signal) =>
-      store.delete(path, { ...what, signal }),
+    return this.#changeTree(cannot(this, "delete", path), what, (ufs, signal) =>
+      ufs.delete(path, { ...what, signal }),
     );
   }
 
   deleteFiles(files: readonly FileToRemove[], going: Going): Promise<readonly FileEnd[]> {
-    const doing = cannot(this, "delete files like", files[0]?.path ?? "");
-    return this.#changeTree(doing, going, (store, signal) =>
-      store.deleteFiles(files, { ...going, signal }),
+    const operation = cannot(this, "delete files like", files[0]?.path ?? "");
+    return this.#changeTree(operation, going, (ufs, signal) =>
+      ufs.deleteFiles(files, { ...going, signal }),
     );
   }
 
   rename(from: string, to: string, how: Move & Going): Promise<{ aside: boolean }> {
-    const doing = cannotRename(this, from, to);
-    return this.#changeTree(doing, how, (store, signal) =>
-      store.rename(from, to, { ...how, signal }),
+    const operation = cannotRename(this, from, to);
+    return this.#changeTree(operation, how, (ufs, signal) =>
+      ufs.rename(from, to, { ...how, signal }),
     );
   }
 
   mkdir(path: string, attributes?: UfsAttributes, going: Going = {}): Promise<void> {
-    return this.#change(cannot(this, "make directory", path), going, (store, signal) =>
-      store.mkdir(path, attributes, { ...going, signal }),
+    return this.#change(cannot(this, "make directory", path), going, (ufs, signal) =>
+      ufs.mkdir(path, attributes, { ...going, signal }),
     );
   }
 
   symlink(path: string, target: string, going: LinkOptions = {}): Promise<void> {
-    return this.#change(cannot(this, "make symbolic link", path), going, (store, signal) =>
-      store.symlink(path, target, { ...going, signal }),
+    return this.#change(cannot(this, "make symbolic link", path), going, (ufs, signal) =>
+      ufs.symlink(path, target, { ...going, signal }),
     );
   }
 
@@ -216,22 +216,22 @@ export class GuardedStore implements UnderFileSystem {
     attributes: UfsAttributes,
     going: Conditional = {},
   ): Promise<string | undefined> {
-    const doing = cannot(this, "change attributes of", path);
-    const run = (store: UnderFileSystem, signal: AbortSignal) =>
-      store.setAttributes(path, attributes, { ...going, signal });
+    const operation = cannot(this, "change attributes of", path);
+    const run = (ufs: UnderFileSystem, signal: AbortSignal) =>
+      ufs.setAttributes(path, attributes, { ...going, signal });
     // A bucket copies the whole object for this, so no fixed timeout fits.
     return this.uri.startsWith("s3:")
-      ? this.#changeTree(doing, going, run)
-      : this.#change(doing, going, run);
+      ? this.#changeTree(operation, going, run)
+      : this.#change(operation, going, run);
   }
 
   checkWritable(): Promise<void> {
-    return this.#look(`Cannot write to ${this.uri}`, undefined, async (store) => {
-      if (!store.readOnly) await store.checkWritable?.();
+    return this.#look(`Cannot write to ${this.uri}`, undefined, async (ufs) => {
+      if (!ufs.readOnly) await ufs.checkWritable?.();
     });
   }
 
-  /** Closes the store as soon as nothing of it is under way: who has it may finish, and begin once more. */
+  /** Closes the store as soon as nothing of it is in flight: who has it may finish, and begin once more. */
   retire(): void {
     this.health.close();
     this.#isRetired = true;
@@ -246,65 +246,65 @@ export class GuardedStore implements UnderFileSystem {
   #closeIfUnused(): void {
     if (!this.#isRetired || this.#calls > 0) return;
     void this.close().catch(() => undefined);
-    this.#store = undefined;
+    this.#ufs = undefined;
   }
 
   /** Does not wait for a store that does not answer. */
   async close(): Promise<void> {
     this.health.close();
-    const closed = this.#store?.then((store) => store.close());
+    const closed = this.#ufs?.then((ufs) => ufs.close());
     closed?.catch(() => undefined);
     if (this.health.unhealthy === undefined) await closed;
   }
 
-  #late(doing: string, limitMs: number): WeirError {
+  #late(operation: string, limitMs: number): WeirError {
     const detail = `the store did not answer within ${String(limitMs / 1000)} s`;
-    return new WeirError("DeadlineExceeded", `${doing}: ${detail}`, { outcome: "unknown" });
+    return new WeirError("DeadlineExceeded", `${operation}: ${detail}`, { outcome: "unknown" });
   }
 
   #opened(): Promise<UnderFileSystem> {
-    if (this.#store === undefined) {
+    if (this.#ufs === undefined) {
       const opening = this.#open();
-      this.#store = opening;
+      this.#ufs = opening;
       opening.catch(() => {
-        if (this.#store === opening) this.#store = undefined;
+        if (this.#ufs === opening) this.#ufs = undefined;
       });
     }
-    return this.#store;
+    return this.#ufs;
   }
 
   #look<T>(
-    doing: string,
+    operation: string,
     signal: AbortSignal | undefined,
-    run: (store: UnderFileSystem, signal: AbortSignal, onProgress: () => void) => Promise<T>,
+    run: (ufs: UnderFileSystem, signal: AbortSignal, onProgress: () => void) => Promise<T>,
   ): Promise<T> {
-    return this.#inTurn(doing, signal, () =>
-      this.#step(doing, this.#limits.callMs, signal, async (own, onProgress) =>
+    return this.#inTurn(operation, signal, () =>
+      this.#step(operation, this.#limits.callMs, signal, async (own, onProgress) =>
         run(await this.#opened(), own, onProgress),
       ),
     );
   }
 
   async #change<T>(
-    doing: string,
+    operation: string,
     going: Going,
-    run: (store: UnderFileSystem, signal: AbortSignal) => Promise<T>,
+    run: (ufs: UnderFileSystem, signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
     const changing = async (signal: AbortSignal) => {
       const change = run(await this.#opened(), signal);
       tellOfHanging(going, change, signal);
       return change;
     };
-    return this.#step(doing, this.#limits.callMs, going.signal, changing).promise;
+    return this.#step(operation, this.#limits.callMs, going.signal, changing).promise;
   }
 
   /** Without a deadline of its own: it goes on for as long as the store answers others. */
   async #changeTree<T>(
-    doing: string,
+    operation: string,
     going: Going,
-    run: (store: UnderFileSystem, signal: AbortSignal) => Promise<T>,
+    run: (ufs: UnderFileSystem, signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
-    this.health.refuseIfUnhealthy(doing);
+    this.health.refuseIfUnhealthy(operation);
     const ending = new AbortController();
     const signal = joined(going.signal, ending.signal);
     let cancelWatch: () => void = () => undefined;
@@ -313,22 +313,22 @@ export class GuardedStore implements UnderFileSystem {
       if (ending.signal.aborted) return;
       cancelWatch = this.#clock.after(this.#limits.watchMs, () => {
         void this.#probe().then(watch, (thrown: unknown) => {
-          this.health.failed(toWeirError(thrown, doing));
-          ending.abort(this.#late(doing, this.#limits.callMs));
+          this.health.failed(toWeirError(thrown, operation));
+          ending.abort(this.#late(operation, this.#limits.callMs));
         });
       });
     };
     watch();
     this.#calls++;
     try {
-      const store = await raced(this.#opened(), ending.signal);
-      const change = run(store, signal);
+      const ufs = await raced(this.#opened(), ending.signal);
+      const change = run(ufs, signal);
       tellOfHanging(going, change, signal);
       const done = await raced(change, signal);
       this.health.answered();
       return done;
     } catch (thrown) {
-      const error = toWeirError(thrown, doing);
+      const error = toWeirError(thrown, operation);
       if (going.signal?.aborted !== true) this.health.failed(error);
       throw error;
     } finally {
@@ -341,18 +341,18 @@ export class GuardedStore implements UnderFileSystem {
   /** Whether the store answers, asked past the refusals. */
   async #probe(): Promise<void> {
     const ending = new AbortController();
-    const doing = cannot(this, "list", "");
+    const operation = cannot(this, "list", "");
     const cancel = this.#clock.after(this.#limits.callMs, () => {
-      ending.abort(this.#late(doing, this.#limits.callMs));
+      ending.abort(this.#late(operation, this.#limits.callMs));
     });
     try {
       const { signal } = ending;
       await raced(
-        this.#opened().then((store) => store.list("", { limit: 0, signal })),
+        this.#opened().then((ufs) => ufs.list("", { limit: 0, signal })),
         signal,
       );
     } catch (thrown) {
-      throw toWeirError(thrown, doing);
+      throw toWeirError(thrown, operation);
     } finally {
       cancel();
     }
@@ -363,16 +363,16 @@ export class GuardedStore implements UnderFileSystem {
    * well, which may be never.
    */
   #step<T>(
-    doing: string,
+    operation: string,
     limitMs: number,
     signal: AbortSignal | undefined,
     run: (signal: AbortSignal, onProgress: () => void) => Promise<T>,
   ): { promise: Promise<T>; settled: Promise<unknown> } {
-    this.health.refuseIfUnhealthy(doing);
+    this.health.refuseIfUnhealthy(operation);
     const startMs = this.#clock.monotonicMs();
     const ending = new AbortController();
     const both = joined(signal, ending.signal);
-    const late = () => ending.abort(this.#late(doing, limitMs));
+    const late = () => ending.abort(this.#late(operation, limitMs));
     let cancel = this.#clock.after(limitMs, late);
     const onProgress = () => {
       if (isOver) return;
@@ -391,14 +391,14 @@ export class GuardedStore implements UnderFileSystem {
         return value;
       } catch (thrown) {
         if (signal?.aborted !== true) {
-          const error = toWeirError(thrown, doing);
+          const error = toWeirError(thrown, operation);
           this.health.failed(error);
           throw error;
         }
         if (this.#clock.monotonicMs() - startMs >= tellingSilenceMs) {
-          this.health.failed(this.#late(doing, tellingSilenceMs));
+          this.health.failed(this.#late(operation, tellingSilenceMs));
         }
-        throw cancellation(signal, doing);
+        throw cancellation(signal, operation);
       } finally {
         isOver = true;
         cancel();
@@ -410,12 +410,12 @@ export class GuardedStore implements UnderFileSystem {
 
   /** Runs a step when fewer than the bound are in the store. */
   async #inTurn<T>(
-    doing: string,
+    operation: string,
     signal: AbortSignal | undefined,
     step: () => { promise: Promise<T>; settled: Promise<unknown> },
   ): Promise<T> {
-    this.health.refuseIfUnhealthy(doing);
-    if (this.#inFlight >= this.#limits.inFlight) await this.#turn(doing, signal);
+    this.health.refuseIfUnhealthy(operation);
+    if (this.#inFlight >= this.#limits.inFlight) await this.#turn(operation, signal);
     else this.#inFlight++;
     let running: ReturnType<typeof step>;
     try {
@@ -435,7 +435,7 @@ export class GuardedStore implements UnderFileSystem {
   }
 
   /** Resolves with a place that another left. */
-  #turn(doing: string, signal: AbortSignal | undefined): Promise<void> {
+  #turn(operation: string, signal: AbortSignal | undefined): Promise<void> {
     return new Promise((resolve, reject) => {
       const end = (settle: () => void) => {
         cancel();
@@ -446,11 +446,11 @@ export class GuardedStore implements UnderFileSystem {
         settle();
       };
       const enter = () => end(resolve);
-      const onAbort = () => end(() => reject(cancellation(signal!, doing)));
+      const onAbort = () => end(() => reject(cancellation(signal!, operation)));
       const cancel = this.#clock.after(this.#limits.callMs, () => {
         end(() => {
           const detail = `${String(this.#limits.inFlight)} others wait for the store`;
-          reject(new WeirError("Busy", `${doing}: ${detail}`));
+          reject(new WeirError("Busy", `${operation}: ${detail}`));
         });
       });
       const cancelDoubt = this.health.onDoubt((error) => end(() => reject(error)));

@@ -1,7 +1,7 @@
 /**
  * Holes of sparse files in stores that have none. A bucket gets zeros in their place, which take the time and the room of other
  * bytes: of a disk image of a tebibyte with a few files in it that would be a tebibyte. So holes are written up to a bound, and a
- * file with more of them is refused: it stays with its keepers.
+ * file with more of them is refused: it stays with its holders.
  */
 import { WeirError } from "../lib/errors.ts";
 import type { WriteOptions } from "./types.ts";
@@ -11,7 +11,7 @@ export const holesOption = "maxHoleBytes";
 const defaultBytes = 1024 ** 3;
 
 /** The bound that a mount's options set. @throws what `refuse` makes of a reason */
-export function mostHoleBytes(
+export function maxHoleBytes(
   options: Readonly<Record<string, string>>,
   refuse: (why: string) => WeirError,
 ): number {
@@ -23,18 +23,18 @@ export function mostHoleBytes(
   return Number(said);
 }
 
-/** Refuses a file with more holes than `mostBytes`, before any of it is read. @throws WeirError `TooLarge` */
+/** Refuses a file with more holes than `maxBytes`, before any of it is read. @throws WeirError `TooLarge` */
 export async function needFewHoles(
   { size, holeBytes }: WriteOptions,
-  mostBytes: number,
-  doing: string,
+  maxBytes: number,
+  operation: string,
 ): Promise<void> {
-  if (size <= mostBytes || holeBytes === undefined) return;
+  if (size <= maxBytes || holeBytes === undefined) return;
   const bytes = await holeBytes();
-  if (bytes <= mostBytes) return;
+  if (bytes <= maxBytes) return;
   throw new WeirError(
     "TooLarge",
-    `${doing}: ${String(bytes)} of its ${String(size)} bytes are holes, which this store would keep as zeros, wanted at most ` +
-      `${String(mostBytes)} (the mount's option ${holesOption})`,
+    `${operation}: ${String(bytes)} of its ${String(size)} bytes are holes, which this store would keep as zeros, wanted at most ` +
+      `${String(maxBytes)} (the mount's option ${holesOption})`,
   );
 }

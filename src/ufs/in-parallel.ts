@@ -1,7 +1,7 @@
-/** Requests under way at once for one listing or one rename. */
+/** Requests in flight at once for one listing or one rename. */
 const concurrency = 16;
 
-/** Results in the order of the items, a bounded number under way. */
+/** Results in the order of the items, a bounded number in flight. */
 export async function inParallel<T, R>(
   items: readonly T[],
   work: (item: T) => Promise<R>,

@@ -7,7 +7,7 @@ import { LocalFileSystem } from "./local/local.ts";
 import { readOnlyView } from "./read-only.ts";
 import { openS3 } from "./s3/s3.ts";
 import type { UnderFileSystem, Warn } from "./types.ts";
-import { parseStoreUri, type StoreAddress } from "./uri.ts";
+import { parseUfsUri, type UfsAddress } from "./uri.ts";
 import { openWebHdfs } from "./webhdfs/webhdfs.ts";
 
 /** Keys that a mount of the scheme may have among its options; unknown ones are refused. */
@@ -44,7 +44,7 @@ export async function openUfs(target: {
   readonly options: Readonly<Record<string, string>>;
   readonly warn?: Warn;
 }): Promise<UnderFileSystem> {
-  const address = parseStoreUri(target.uri);
+  const address = parseUfsUri(target.uri);
   const known: readonly string[] = [...knownOptions[address.scheme], syncIntervalOption];
   const interval = target.options[syncIntervalOption];
   if (interval !== undefined && !/^(-1|\d{1,12})$/.test(interval)) {
@@ -60,12 +60,12 @@ export async function openUfs(target: {
       `Cannot use ${target.uri}: "${option}" is no option of ${address.scheme} stores, wanted ${known.join(", ")}`,
     );
   }
-  const store = await openAt(address, target);
-  return target.readOnly && !store.readOnly ? readOnlyView(store) : store;
+  const ufs = await openAt(address, target);
+  return target.readOnly && !ufs.readOnly ? readOnlyView(ufs) : ufs;
 }
 
 function openAt(
-  address: StoreAddress,
+  address: UfsAddress,
   target: {
     readonly uri: string;
     readonly readOnly: boolean;
@@ -96,10 +96,10 @@ export async function validateUri(
   uri: string,
   options: Readonly<Record<string, string>>,
 ): Promise<void> {
-  const store = await openUfs({ uri, readOnly: true, options });
+  const ufs = await openUfs({ uri, readOnly: true, options });
   try {
-    await store.list("", { limit: 0, signal: timeoutSignal(5000) });
+    await ufs.list("", { limit: 0, signal: timeoutSignal(5000) });
   } finally {
-    await store.close();
+    await ufs.close();
   }
 }

@@ -28,7 +28,7 @@ export function replacedName(name: string): string {
  * The names of a path, [] for the root.
  * @throws WeirError `InvalidArgument` for an absolute path, an empty component, ".", "..", NUL, or a reserved name
  */
-export function componentsOf(path: string, doing: string): readonly string[] {
+export function componentsOf(path: string, operation: string): readonly string[] {
   if (path === "") return [];
   const names = path.split("/");
   if (isStagingPath(path)) return names;
@@ -36,13 +36,13 @@ export function componentsOf(path: string, doing: string): readonly string[] {
     if (name === "" || name === "." || name === ".." || name.includes("\0")) {
       throw new WeirError(
         "InvalidArgument",
-        `${doing}: a component is ${JSON.stringify(name)}, wanted names that lead down from the root of the mount`,
+        `${operation}: a component is ${JSON.stringify(name)}, wanted names that lead down from the root of the mount`,
       );
     }
     if (name.startsWith(temporaryPrefix) && !isExchangePath(name)) {
       throw new WeirError(
         "InvalidArgument",
-        `${doing}: names that begin with "${temporaryPrefix}" are reserved for writes in progress`,
+        `${operation}: names that begin with "${temporaryPrefix}" are reserved for writes in progress`,
       );
     }
   }
@@ -50,19 +50,22 @@ export function componentsOf(path: string, doing: string): readonly string[] {
 }
 
 /** As `componentsOf`, and where the objects of unlinked files lie: no name of the namespace leads there. */
-export function placesOf(path: string, doing: string): readonly string[] {
+export function placesOf(path: string, operation: string): readonly string[] {
   if (path === stagingDirectory) return [path];
   if (path === unlinkedDirectory || isUnlinkedPath(path)) return path.split("/");
-  return componentsOf(path, doing);
+  return componentsOf(path, operation);
 }
 
 /**
  * Refuses to make something where objects lie that change places (`exchangePath`): listings would hide it.
  * @throws WeirError `InvalidArgument`
  */
-export function needLasting(path: string, doing: string): void {
+export function needLasting(path: string, operation: string): void {
   if (!isExchangePath(path)) return;
-  throw new WeirError("InvalidArgument", `${doing}: the name is for objects that change places`);
+  throw new WeirError(
+    "InvalidArgument",
+    `${operation}: the name is for objects that change places`,
+  );
 }
 
 /** The path of the directory that holds `path`, and the last name. `path` is not the root. */
@@ -87,23 +90,23 @@ export function cannotRename(store: { readonly uri: string }, from: string, to: 
 }
 
 /** Refuses the root, which no change is about. @throws WeirError `InvalidArgument` */
-export function needBelowRoot(path: string, doing: string): void {
+export function needBelowRoot(path: string, operation: string): void {
   if (path !== "") return;
-  throw new WeirError("InvalidArgument", `${doing}: it is the root of the mount`);
+  throw new WeirError("InvalidArgument", `${operation}: it is the root of the mount`);
 }
 
 /** Refuses to move a directory into itself. @throws WeirError `InvalidArgument` */
-export function needOutside(from: string, to: string, doing: string): void {
+export function needOutside(from: string, to: string, operation: string): void {
   if (!to.startsWith(`${from}/`)) return;
-  throw new WeirError("InvalidArgument", `${doing}: the target is inside the source`);
+  throw new WeirError("InvalidArgument", `${operation}: the target is inside the source`);
 }
 
 /** A length check of what a writer was given. */
-export function assertLength(given: number, wanted: number, doing: string): void {
+export function assertLength(given: number, wanted: number, operation: string): void {
   if (given !== wanted) {
     throw new WeirError(
       "InvalidArgument",
-      `${doing}: the source gave ${given > wanted ? "more than " : ""}${Math.min(given, wanted)} bytes, wanted ${wanted}`,
+      `${operation}: the source gave ${given > wanted ? "more than " : ""}${Math.min(given, wanted)} bytes, wanted ${wanted}`,
     );
   }
 }

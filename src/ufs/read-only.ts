@@ -4,22 +4,22 @@ import { cannot } from "./paths.ts";
 import type { UnderFileSystem } from "./types.ts";
 
 export function readOnlyView(
-  store: Pick<
+  ufs: Pick<
     UnderFileSystem,
     "uri" | "list" | "stat" | "propertiesOf" | "formerOf" | "read" | "close"
   >,
   why = "the mount is read-only",
 ): UnderFileSystem {
   const refuse = (verb: string) => (path: string) =>
-    Promise.reject(new WeirError("ReadOnly", `${cannot(store, verb, path)}: ${why}`));
+    Promise.reject(new WeirError("ReadOnly", `${cannot(ufs, verb, path)}: ${why}`));
   return {
-    uri: store.uri,
+    uri: ufs.uri,
     readOnly: true,
-    list: (path, options) => store.list(path, options),
-    stat: (path) => store.stat(path),
-    propertiesOf: async (path) => store.propertiesOf?.(path),
-    formerOf: async (path, fingerprint) => (await store.formerOf?.(path, fingerprint)) ?? [],
-    read: (path, options) => store.read(path, options),
+    list: (path, options) => ufs.list(path, options),
+    stat: (path) => ufs.stat(path),
+    propertiesOf: async (path) => ufs.propertiesOf?.(path),
+    formerOf: async (path, fingerprint) => (await ufs.formerOf?.(path, fingerprint)) ?? [],
+    read: (path, options) => ufs.read(path, options),
     write: refuse("write"),
     forgetReplaced: refuse("change"),
     delete: refuse("delete"),
@@ -28,6 +28,6 @@ export function readOnlyView(
     mkdir: refuse("make directory"),
     symlink: refuse("make symbolic link"),
     setAttributes: refuse("change attributes of"),
-    close: () => store.close(),
+    close: () => ufs.close(),
   };
 }

@@ -11,13 +11,13 @@ interface Kind {
   readonly firstPauseMs: number;
   readonly longestPauseMs: number;
   /** All pauses together. */
-  readonly patienceMs: number;
+  readonly attemptTimeoutMs: number;
 }
 
-const throttling: Kind = { firstPauseMs: 500, longestPauseMs: 4000, patienceMs: 7000 };
+const throttling: Kind = { firstPauseMs: 500, longestPauseMs: 4000, attemptTimeoutMs: 7000 };
 const kinds: Readonly<Record<string, Kind>> = {
   /** 500, 502, 503, 504, cut connections, a clock that was wrong. */
-  TRANSIENT: { firstPauseMs: 100, longestPauseMs: 800, patienceMs: 2000 },
+  TRANSIENT: { firstPauseMs: 100, longestPauseMs: 800, attemptTimeoutMs: 2000 },
   /** SlowDown, 429. */
   THROTTLING: throttling,
 };
@@ -62,7 +62,7 @@ export class Retries {
     const drawnMs = drawn(longest, this.#random());
     const askedMs = (error.retryAfterHint?.getTime() ?? 0) - Date.now();
     const pauseMs = Math.max(drawnMs, askedMs);
-    if (spentMs + pauseMs > kind.patienceMs) return Promise.reject(new Error("No more"));
+    if (spentMs + pauseMs > kind.attemptTimeoutMs) return Promise.reject(new Error("No more"));
     return Promise.resolve(tokenOf(count, pauseMs, spentMs + pauseMs));
   }
 

@@ -1,7 +1,7 @@
 /** Addresses of stores: `file:///dir`, `s3://bucket/prefix`, `https://host/path`. */
 import { WeirError } from "../lib/errors.ts";
 
-export type StoreAddress =
+export type UfsAddress =
   | { readonly scheme: "file" /** Bytes of an absolute path. */; readonly directory: Buffer }
   | {
       readonly scheme: "s3";
@@ -25,7 +25,7 @@ const wanted =
  * The parts of an address.
  * @throws WeirError `InvalidArgument`: unknown scheme, relative path, credentials in the address, bad bucket name
  */
-export function parseStoreUri(uri: string): StoreAddress {
+export function parseUfsUri(uri: string): UfsAddress {
   const refuse = (why: string) =>
     new WeirError("InvalidArgument", `Cannot use "${hide(uri)}": ${why}`);
   const parts = /^([a-z][a-z0-9+.-]*):\/\/([^/]*)(.*)$/s.exec(uri);

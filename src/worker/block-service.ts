@@ -5,38 +5,38 @@
 import {
   type BlockRead,
   type BlockService,
-  type ContainerId,
-  type ContainerSink,
-  containerName,
+  type BlockFileId,
+  type BlockFileSink,
+  blockFileName,
   type Demand,
 } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { BlockLoader } from "./read/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
-import type { ContainerWriters } from "./storage/sink.ts";
+import type { BlockFileWriters } from "./storage/sink.ts";
 import type { StagedObject } from "../rpc/protocol/namespace.ts";
 
-/** Asks the masters for the staging object of a container. */
+/** Asks the masters for the staging object of a block file. */
 type FindStaged = (
-  container: ContainerId,
+  blockFile: BlockFileId,
   signal: AbortSignal,
 ) => Promise<StagedObject | undefined>;
 
 export class WorkerBlockService implements BlockService {
-  readonly #store: BlockStore;
+  readonly #blockStore: BlockStore;
   readonly #loader: BlockLoader;
-  readonly #writers: ContainerWriters;
+  readonly #writers: BlockFileWriters;
   readonly #findStaged: FindStaged | undefined;
   #streamedBytes = 0;
 
   constructor(
-    store: BlockStore,
+    blockStore: BlockStore,
     loader: BlockLoader,
-    writers: ContainerWriters,
+    writers: BlockFileWriters,
     findStaged?: FindStaged,
   ) {
     this.#findStaged = findStaged;
-    this.#store = store;
+    this.#blockStore = blockStore;
     this.#loader = loader;
     this.#writers = writers;
   }
@@ -48,18 +48,18 @@ export class WorkerBlockService implements BlockService {
 
   async *read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array> {
     const end = request.offset + request.length;
-    if (end > request.blockLength || request.blockLength > this.#store.blockSizeBytes) {
+    if (end > request.blockLength || request.blockLength > this.#blockStore.blockSizeBytes) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot read block ${request.blockIndex} of "${containerName(request.container)}" up to ${end}: it is said to have ${request.blockLength} bytes, of at most ${this.#store.blockSizeBytes}`,
+        `Cannot read block ${request.blockIndex} of "${blockFileName(request.blockFile)}" up to ${end}: it is said to have ${request.blockLength} bytes, of at most ${this.#blockStore.blockSizeBytes}`,
       );
     }
     let at = request.offset;
     let source = request.ufs;
     try {
       const range = { offset: at, length: request.length };
-      const { container, blockIndex } = request;
-      for await (const piece of this.#store.read(container, blockIndex, range, demand)) {
+      const { blockFile, blockIndex } = request;
+      for await (const piece of this.#blockStore.read(blockFile, blockIndex, range, demand)) {
         signal.throwIfAborted();
         at += piece.length;
         this.#streamedBytes += piece.length;
@@ -83,22 +83,22 @@ export class WorkerBlockService implements BlockService {
     this.#promote(request);
   }
 
-  /** Serves readers whose layout dates from before the container was spilled. */
+  /** Serves readers whose layout dates from before the block file was spilled. */
   async #stagedSource(
-    { container, blockIndex }: BlockRead,
+    { blockFile, blockIndex }: BlockRead,
     signal: AbortSignal,
   ): Promise<BlockRead["ufs"]> {
-    const staged = await this.#findStaged?.(container, signal).catch(() => undefined);
-    return staged && { ...staged, blockOffset: blockIndex * this.#store.blockSizeBytes };
+    const staged = await this.#findStaged?.(blockFile, signal).catch(() => undefined);
+    return staged && { ...staged, blockOffset: blockIndex * this.#blockStore.blockSizeBytes };
   }
 
-  /** Of what is read so each container goes up, for who asks for it. */
-  #promote({ container, promote }: BlockRead): void {
-    const here = promote === true ? this.#store.peek(container) : undefined;
-    if (here !== undefined) this.#store.promoteSoon(here);
+  /** Of what is read so each block file goes up, for who asks for it. */
+  #promote({ blockFile, promote }: BlockRead): void {
+    const here = promote === true ? this.#blockStore.peek(blockFile) : undefined;
+    if (here !== undefined) this.#blockStore.promoteSoon(here);
   }
 
-  openContainer(container: ContainerId, options: { resumeAt: number }): Promise<ContainerSink> {
-    return this.#writers.open(container, options);
+  openBlockFile(blockFile: BlockFileId, options: { resumeAt: number }): Promise<BlockFileSink> {
+    return this.#writers.open(blockFile, options);
   }
 }

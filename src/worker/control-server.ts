@@ -4,7 +4,7 @@
  */
 import { timingSafeEqual } from "node:crypto";
 import { stat } from "node:fs/promises";
-import { type BlockClient, containerName } from "../blocks/types.ts";
+import { type BlockClient, blockFileName } from "../blocks/types.ts";
 import { hasCode } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
@@ -12,15 +12,15 @@ import type { RpcServer } from "../rpc/transport/server.ts";
 import { workerApi } from "../rpc/protocol/worker-api.ts";
 import type { BlockLoader } from "./read/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
-import type { ContainerWriters } from "./storage/sink.ts";
-import { readCopies } from "./read/layout-source.ts";
+import type { BlockFileWriters } from "./storage/sink.ts";
+import { readReplicas } from "./read/layout-source.ts";
 import type { BlockLeases } from "./leases.ts";
 import { serveLocalWrites } from "./local-writes.ts";
 import type { TierDirectory } from "./tiers/directory.ts";
 
 export interface ControlOptions {
-  readonly store: BlockStore;
-  readonly writers: ContainerWriters;
+  readonly blockStore: BlockStore;
+  readonly writers: BlockFileWriters;
   readonly loader: BlockLoader;
   readonly leases: BlockLeases;
   /** To other workers. */
@@ -33,8 +33,8 @@ export interface ControlOptions {
 }
 
 export function serveControl(server: RpcServer, options: ControlOptions): void {
-  const { store, loader, leases, client } = options;
-  const directories = store.tiers.flatMap((tier) => tier.directories);
+  const { blockStore, loader, leases, client } = options;
+  const directories = blockStore.tiers.flatMap((tier) => tier.directories);
   /** Directories that a connection proved to share. */
   const proved = new Map<number, Set<TierDirectory>>();
 
@@ -59,76 +59,76 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
   // Before the masters know the worker, what it holds may be of another cluster.
   const isKnown = () => options.worker() !== undefined;
 
-  server.handle(workerApi.leaseContainer, async (request, { connection }) => {
+  server.handle(workerApi.leaseBlockFile, async (request, { connection }) => {
     if (!isKnown()) return { address: undefined };
-    const container = await store.lookUp(request.container);
-    if (container === undefined || proved.get(connection.id)?.has(container.directory) !== true) {
+    const blockFile = await blockStore.lookUp(request.blockFile);
+    if (blockFile === undefined || proved.get(connection.id)?.has(blockFile.directory) !== true) {
       return { address: undefined };
     }
     // A lease would keep it from being evicted for the writers that are waiting.
-    if (store.isFull && !container.kept) return { address: undefined };
+    if (blockStore.isFull && !blockFile.kept) return { address: undefined };
     // Its threads are few, too.
-    if (container.directory.hangs) return { address: undefined };
-    if (container.isUnsure) {
+    if (blockFile.directory.hangs) return { address: undefined };
+    if (blockFile.isUnsure) {
       // Who reads the file compares nothing. Until that is done here, it is to ask for the bytes.
-      void store.checks.check(container).catch(() => undefined);
+      void blockStore.checks.check(blockFile).catch(() => undefined);
       return { address: undefined };
     }
-    const length = container.soundLength;
+    const length = blockFile.soundLength;
     if (length === 0) return { address: undefined };
-    store.touch(container);
-    if (request.promote === true) store.promoteSoon(container);
-    leases.take(connection.id, container);
+    blockStore.touch(blockFile);
+    if (request.promote === true) blockStore.promoteSoon(blockFile);
+    leases.take(connection.id, blockFile);
     const { leaseMs } = leases;
-    return { address: { path: container.path, offset: 0, length, leaseMs } };
+    return { address: { path: blockFile.path, offset: 0, length, leaseMs } };
   });
 
   server.handle(workerApi.leaseBlock, async (request, { connection }) => {
     const { end, ufs, from = [], promote, ...block } = request;
     const none = { address: undefined };
     const directories = proved.get(connection.id);
-    if (!isKnown() || directories === undefined || store.isFull) return none;
-    if (block.blockLength > store.blockSizeBytes) return none;
-    await store.lookUp(block.container);
+    if (!isKnown() || directories === undefined || blockStore.isFull) return none;
+    if (block.blockLength > blockStore.blockSizeBytes) return none;
+    await blockStore.lookUp(block.blockFile);
     // Who then asks for the bytes is told what is wrong.
-    const others = from.length > 0 ? readCopies(block, from, client) : undefined;
+    const others = from.length > 0 ? readReplicas(block, from, client) : undefined;
     const length = await loader.lead(block, ufs, end, others).catch(() => undefined);
-    const container = store.peek(block.container);
-    if (length === undefined || container === undefined) return none;
-    if (container.isUnsure || container.damaged.has(block.blockIndex)) return none;
-    const { path, directory } = container;
+    const blockFile = blockStore.peek(block.blockFile);
+    if (length === undefined || blockFile === undefined) return none;
+    if (blockFile.isUnsure || blockFile.damaged.has(block.blockIndex)) return none;
+    const { path, directory } = blockFile;
     const file = await directory.call(() => stat(path)).catch(() => undefined);
     // What was looked at is its file only if it is so still.
-    const isHere = !container.dropped && container.path === path && directories.has(directory);
+    const isHere = !blockFile.dropped && blockFile.path === path && directories.has(directory);
     if (file === undefined || !isHere) return none;
-    store.touch(container);
-    if (promote === true) store.promoteSoon(container);
-    leases.take(connection.id, container);
-    const offset = block.blockIndex * store.blockSizeBytes;
+    blockStore.touch(blockFile);
+    if (promote === true) blockStore.promoteSoon(blockFile);
+    leases.take(connection.id, blockFile);
+    const offset = block.blockIndex * blockStore.blockSizeBytes;
     return { address: { path, offset, length, leaseMs: leases.leaseMs, fileId: file.ino } };
   });
 
   serveLocalWrites(server, {
     writers: options.writers,
     leases,
-    blockSizeBytes: store.blockSizeBytes,
+    blockSizeBytes: blockStore.blockSizeBytes,
     shared: (connection) => (isKnown() ? proved.get(connection) : undefined),
   });
 
-  server.handle(workerApi.releaseContainers, async ({ containers }, { connection }) => {
-    for (const container of containers) leases.release(connection.id, containerName(container));
+  server.handle(workerApi.releaseBlockFiles, async ({ blockFiles }, { connection }) => {
+    for (const blockFile of blockFiles) leases.release(connection.id, blockFileName(blockFile));
     return {};
   });
 
-  server.handle(workerApi.syncContainers, async ({ containers, ends, toDisk = false }) => {
+  server.handle(workerApi.syncBlockFiles, async ({ blockFiles, ends, toDisk = false }) => {
     const failed: number[] = [];
     // One after the other: a disk does them no sooner side by side.
-    for (const [place, container] of containers.entries()) {
-      await options.writers.sync(container, ends?.[place], { toDisk }).catch((err: unknown) => {
+    for (const [place, blockFile] of blockFiles.entries()) {
+      await options.writers.sync(blockFile, ends?.[place], { toDisk }).catch((err: unknown) => {
         failed.push(place);
         // What is not here was dropped when the store got it, as a rule.
         const level = hasCode(err, "NotFound", "NoSpace") ? "debug" : "warn";
-        options.logger[level]({ err, container }, "a container could not be put on disk");
+        options.logger[level]({ err, blockFile }, "a block file could not be put on disk");
       });
     }
     return { failed };
@@ -142,12 +142,12 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
   server.handle(workerApi.status, async () => ({
     uuid: options.uuid,
     worker: options.worker() ?? 0,
-    tiers: [...store.usage],
-    containers: store.count,
-    keptBytes: store.keptBytes,
-    isFull: store.isFull,
+    tiers: [...blockStore.usage],
+    blockFiles: blockStore.count,
+    dirtyBytes: blockStore.dirtyBytes,
+    isFull: blockStore.isFull,
     counters: [...options.counters()],
-    disks: store.diskTrouble,
+    disks: blockStore.diskTrouble,
   }));
 }
 

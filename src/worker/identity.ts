@@ -31,18 +31,18 @@ export async function workerUuid(tiers: readonly Tier[], host: string): Promise<
   const directories = tiers.flatMap((tier) => tier.directories);
   const all = directories.sort((a, b) => Number(b.persistent) - Number(a.persistent));
   const home = all[0]!;
-  const copies = await Promise.all(all.map(copyIn));
+  const replicas = await Promise.all(all.map(copyIn));
   const isOwn = (copy: Copy | undefined) =>
     copy?.host === host && all.some(({ path }) => path === copy.home);
-  const own = copies.find(isOwn)?.uuid;
+  const own = replicas.find(isOwn)?.uuid;
   const atHome = await uuidIn(home);
-  const isFromElsewhere = copies[0] !== undefined && !isOwn(copies[0]);
+  const isFromElsewhere = replicas[0] !== undefined && !isOwn(replicas[0]);
   const known = isFromElsewhere ? (own ?? atHome) : (atHome ?? own);
   const uuid = known ?? randomBytes(16).toString("hex");
 
   const writes = await Promise.allSettled([
     atHome === uuid ? undefined : home.writeText("uuid", uuid),
-    ...all.map((each, i) => noteIn(each, copies[i], { uuid, host, home: home.path })),
+    ...all.map((each, i) => noteIn(each, replicas[i], { uuid, host, home: home.path })),
   ]);
   const failures = writes.filter((each) => each.status === "rejected");
   if (known === undefined && failures.length === writes.length) {

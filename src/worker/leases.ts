@@ -1,38 +1,38 @@
 /**
- * Block leases: as long as a client's lease on a container lives, the file stays where it is. One renewal covers all
+ * Block leases: as long as a client's lease on a block file lives, the file stays where it is. One renewal covers all
  * leases of a connection; they end with it, or when it does not renew in time. So does what the client writes itself.
  */
 import type { Clock } from "../lib/clock.ts";
 import type { BlockStore } from "./storage/block-store.ts";
-import type { Container } from "./storage/block-file.ts";
+import type { BlockFile } from "./storage/block-file.ts";
 
 interface Holder {
   expiresMs: number;
-  readonly containers: Map<string, Container>;
+  readonly blockFiles: Map<string, BlockFile>;
   /** What ends with the leases. */
   readonly endings: Set<() => void>;
 }
 
 export class BlockLeases {
   readonly leaseMs: number;
-  readonly #store: BlockStore;
+  readonly #blockStore: BlockStore;
   readonly #clock: Clock;
   readonly #holders = new Map<number, Holder>();
   #cancelSweep: () => void = () => undefined;
 
-  constructor(options: { store: BlockStore; clock: Clock; leaseMs: number }) {
-    this.#store = options.store;
+  constructor(options: { blockStore: BlockStore; clock: Clock; leaseMs: number }) {
+    this.#blockStore = options.blockStore;
     this.#clock = options.clock;
     this.leaseMs = options.leaseMs;
     this.#sweep();
   }
 
   /** Takes a lease for a connection, or renews all that it has. */
-  take(connection: number, container: Container): void {
+  take(connection: number, blockFile: BlockFile): void {
     const holder = this.#renewed(connection);
-    if (holder.containers.get(container.key) === container) return;
-    holder.containers.set(container.key, container);
-    container.leases += 1;
+    if (holder.blockFiles.get(blockFile.key) === blockFile) return;
+    holder.blockFiles.set(blockFile.key, blockFile);
+    blockFile.leases += 1;
   }
 
   /** As a lease on something else: `end` is called when it ends, unless the function that this returns is called before. */
@@ -49,16 +49,16 @@ export class BlockLeases {
 
   release(connection: number, key: string): void {
     const holder = this.#holders.get(connection);
-    const container = holder?.containers.get(key);
-    if (container === undefined) return;
-    holder?.containers.delete(key);
-    this.#end(container);
+    const blockFile = holder?.blockFiles.get(key);
+    if (blockFile === undefined) return;
+    holder?.blockFiles.delete(key);
+    this.#end(blockFile);
   }
 
   releaseAll(connection: number): void {
     const holder = this.#holders.get(connection);
     this.#holders.delete(connection);
-    for (const container of holder?.containers.values() ?? []) this.#end(container);
+    for (const blockFile of holder?.blockFiles.values() ?? []) this.#end(blockFile);
     for (const end of holder?.endings ?? []) end();
   }
 
@@ -69,17 +69,17 @@ export class BlockLeases {
 
   #renewed(connection: number): Holder {
     const holder = this.#holders.get(connection) ?? {
-      ...{ expiresMs: 0, containers: new Map(), endings: new Set() },
+      ...{ expiresMs: 0, blockFiles: new Map(), endings: new Set() },
     };
     this.#holders.set(connection, holder);
     holder.expiresMs = this.#clock.monotonicMs() + this.leaseMs;
     return holder;
   }
 
-  #end(container: Container): void {
-    if (container.dropped) return;
-    container.leases -= 1;
-    this.#store.settleLeases(container);
+  #end(blockFile: BlockFile): void {
+    if (blockFile.dropped) return;
+    blockFile.leases -= 1;
+    this.#blockStore.settleLeases(blockFile);
   }
 
   #sweep(): void {

@@ -8,8 +8,8 @@ import { createLogger } from "../lib/logger.ts";
 import { complain, configOfProcess, die, sayReady, stopOnSignals } from "../lib/os/process.ts";
 import { startWorker } from "./server.ts";
 
-const doing = "Cannot go on as a worker";
-const dieAsWorker = (thrown: unknown) => die(thrown, doing);
+const operation = "Cannot go on as a worker";
+const dieAsWorker = (thrown: unknown) => die(thrown, operation);
 
 async function main(): Promise<void> {
   const { values } = parseArgs({ options: { config: { type: "string" } } });
@@ -17,16 +17,16 @@ async function main(): Promise<void> {
   const logger = createLogger("worker", config.logLevel);
   const threads = Number(process.env["UV_THREADPOOL_SIZE"] ?? 4);
   const starting = startWorker(config, logger, { threads });
-  const skipWriteBack = new AbortController();
+  const skipWriteback = new AbortController();
   // Also during the start: the memory tiers may hold dirty data of an earlier process.
   const end = stopOnSignals({
-    prepare: async () => (await starting).prepareStop(skipWriteBack.signal),
+    prepare: async () => (await starting).prepareStop(skipWriteback.signal),
     stop: async () => (await starting).stop(),
     logger,
-    doing,
+    operation,
   });
   process.on("SIGUSR2", () => {
-    skipWriteBack.abort();
+    skipWriteback.abort();
     end(0);
   });
   const worker = await starting;
@@ -36,7 +36,7 @@ async function main(): Promise<void> {
   });
   void worker.failure.then((error) => {
     complain(error.message);
-    skipWriteBack.abort();
+    skipWriteback.abort();
     end(exitCodeOf[error.code]);
   });
   const { port, uuid } = worker;

@@ -27,7 +27,7 @@ import { BlockLoader } from "./read/block-loader.ts";
 import { WorkerBlockService } from "./block-service.ts";
 import { BlockStore } from "./storage/block-store.ts";
 import { bindToCluster } from "./cluster-binding.ts";
-import { ContainerWriters } from "./storage/sink.ts";
+import { BlockFileWriters } from "./storage/sink.ts";
 import { serveControl } from "./control-server.ts";
 import { emptyFailingDisks } from "./integrity/failing-disks.ts";
 import { watchFreeSpace } from "./tiers/free-space.ts";
@@ -38,7 +38,7 @@ import { type LayoutSourceOptions, readRangeOf, readWholeFile } from "./read/lay
 import { type OwnRunner, openRunner } from "./jobs/runner.ts";
 import { existsInNamespace } from "./jobs/traced-job.ts";
 import { BlockLeases } from "./leases.ts";
-import { discardSavedContainers, restoreSaved, saveIdentity } from "./tiers/saved-memory.ts";
+import { discardSavedBlockFiles, restoreSaved, saveIdentity } from "./tiers/saved-memory.ts";
 import { ScratchSweeper } from "./jobs/scratch-sweeper.ts";
 import { scrub } from "./integrity/scrubber.ts";
 import { persistDirtyData, secureDirtyData } from "./shutdown.ts";
@@ -63,15 +63,15 @@ export interface RunningWorker {
   hangs(): boolean;
   /**
    * Persists dirty data and moves the rest to disk; call it before `stop`. No writes are accepted
-   * afterwards. Aborting `skipWriteBack` ends the wait for the UFS.
+   * afterwards. Aborting `skipWriteback` ends the wait for the UFS.
    * @throws WeirError if dirty data remains in memory only
    */
-  prepareStop(skipWriteBack: AbortSignal): Promise<void>;
+  prepareStop(skipWriteback: AbortSignal): Promise<void>;
   stop(): Promise<void>;
 }
 
 /** Tasks at once, besides jobs: listings and side effects on stores. The leader gives a part of them to each mount. */
-const storeTaskSlots = 32;
+const ufsTaskSlots = 32;
 /** How long the start waits for NATS. */
 const natsWaitMs = 2000;
 const pinsDeadlineMs = 5000;
@@ -100,12 +100,12 @@ export async function startWorker(
   const threadsOfOne = Math.max(3, Math.floor(threads / 4));
   const tiers = await openTiers(own.tiers, await currentMachineRun(), {
     callMs: own.diskTimeoutMs,
-    mostAtOnce: threadsOfOne,
+    maxAtOnce: threadsOfOne,
   });
   const stateDir = stateDirOf(own, hostname());
   const isRestored = await restoreSaved(tiers, stateDir);
   const { order, halfLifeMs, highWatermark, lowWatermark } = own.eviction;
-  const store = await BlockStore.open({
+  const blockStore = await BlockStore.open({
     tiers,
     blockSizeBytes: own.blockSizeBytes,
     order: { halfLifeMs: order === "LRU" ? 0 : halfLifeMs },
@@ -136,7 +136,7 @@ export async function startWorker(
   } catch (error) {
     await connection?.close();
     await ownRunner?.runner.close?.();
-    await store.close();
+    await blockStore.close();
     throw error;
   }
   const { runner, user: jobUser, limitsJobs } = ownRunner;
@@ -163,13 +163,13 @@ export async function startWorker(
     clock: systemClock,
     localInFlight: threadsOfOne,
   });
-  const loader = new BlockLoader({ store, mounts, logger });
-  const writers = new ContainerWriters(store);
-  const service = new WorkerBlockService(store, loader, writers, async (container, signal) => {
+  const loader = new BlockLoader({ blockStore, mounts, logger });
+  const writers = new BlockFileWriters(blockStore);
+  const service = new WorkerBlockService(blockStore, loader, writers, async (blockFile, signal) => {
     const options = { deadlineMs: stagedObjectDeadlineMs, idempotent: true, signal };
-    return (await masters.call(masterApi.stagedObject, container, options)).staged;
+    return (await masters.call(masterApi.stagedObject, blockFile, options)).staged;
   });
-  const leases = new BlockLeases({ store, clock: systemClock, leaseMs: own.blockLeaseMs });
+  const leases = new BlockLeases({ blockStore, clock: systemClock, leaseMs: own.blockLeaseMs });
 
   let id: WorkerId | undefined;
   const sources: LayoutSourceOptions = {
@@ -183,7 +183,7 @@ export async function startWorker(
     },
   };
   const executor = new TaskExecutor({
-    store,
+    blockStore,
     writers,
     loader,
     runner,
@@ -203,7 +203,7 @@ export async function startWorker(
     logger,
   });
   serveControl(rpc, {
-    store,
+    blockStore,
     writers,
     loader,
     leases,
@@ -215,13 +215,13 @@ export async function startWorker(
       { name: "bytesStreamed", value: service.streamedBytes },
       { name: "bytesReadFromStores", value: loader.storeBytes },
       { name: "bytesWritten", value: writers.writtenBytes },
-      { name: "evictions", value: store.room.evictions },
+      { name: "evictions", value: blockStore.space.evictions },
       { name: "jobsRun", value: executor.jobsRun },
     ],
   });
 
   const pins = new Pins({
-    store,
+    blockStore,
     ask: async (inodes, signal) => {
       const options = {
         deadlineMs: pinsDeadlineMs,
@@ -240,11 +240,11 @@ export async function startWorker(
   });
   const heartbeat = new WorkerHeartbeat({
     masters,
-    store,
+    blockStore,
     identity: { uuid, host: hostname(), address: `${own.host}:${rpc.port}` },
     heartbeatMs: own.heartbeatMs,
     execute: (task, attempt) => executor.execute(task, attempt),
-    slots: storeTaskSlots,
+    slots: ufsTaskSlots,
     jobSlots: own.jobs ? own.jobSlots : 0,
     limitsJobs,
     jobMountPoint,
@@ -266,13 +266,13 @@ export async function startWorker(
         `Cannot join the cluster: "worker.blockSizeBytes" is ${own.blockSizeBytes}, and its blocks have ${blockSizeBytes} bytes for ever`,
       );
     }
-    await bindToCluster(store, clusterId, logger);
+    await bindToCluster(blockStore, clusterId, logger);
     if (stopping.signal.aborted) throw new WeirError("Cancelled", "The worker was stopped");
     id = worker;
     served = serveBlocks(connection, { clusterName, worker, service, logger });
     heartbeat.start();
     void pins.watch(stopping.signal);
-    const disks = { store, clock: systemClock, logger };
+    const disks = { blockStore, clock: systemClock, logger };
     void emptyFailingDisks(disks, stopping.signal);
     void watchFreeSpace({ tiers, clock: systemClock }, stopping.signal);
     void new Balancer(disks).run(stopping.signal);
@@ -282,7 +282,7 @@ export async function startWorker(
     await connection.subscribed(natsWaitMs).catch(() => undefined);
     return worker;
   };
-  if (isRestored) await discardSavedContainers(stateDir);
+  if (isRestored) await discardSavedBlockFiles(stateDir);
   const registered = begin();
   registered.catch((error: unknown) => {
     if (!stopping.signal.aborted) fail(toWeirError(error, "Cannot register the worker"));
@@ -300,11 +300,11 @@ export async function startWorker(
       }),
     hangs: () => tiers.some(({ directories }) => directories.some((each) => each.hangs)),
     prepareStop: async (signal) => {
-      const parts = { store, writers, masters, logger };
+      const parts = { blockStore, writers, masters, logger };
       if (id !== undefined && !signal.aborted) {
         await persistDirtyData(parts, { worker: id, timeoutMs: own.shutdownTimeoutMs, signal });
       }
-      // Nothing else may move or release containers from here on.
+      // Nothing else may move or release block files from here on.
       stopping.abort(new WeirError("Unavailable", "The worker stops"));
       await heartbeat.stop();
       await writers.stop();
@@ -326,7 +326,7 @@ export async function startWorker(
       masters.close();
       await sweeper.sweep();
       await mounts.close();
-      await store.close();
+      await blockStore.close();
       await runner.close?.();
       await removeTrees(scratchDir);
     },

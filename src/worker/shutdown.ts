@@ -7,9 +7,9 @@ import { flush } from "../rpc/flush.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import type { BlockStore } from "./storage/block-store.ts";
-import type { ContainerWriters } from "./storage/sink.ts";
-import type { Container } from "./storage/block-file.ts";
-import { saveContainers } from "./tiers/saved-memory.ts";
+import type { BlockFileWriters } from "./storage/sink.ts";
+import type { BlockFile } from "./storage/block-file.ts";
+import { saveBlockFiles } from "./tiers/saved-memory.ts";
 
 const stallMs = 3000;
 /** A service manager may send SIGKILL before the timeout, so slow write-back is not relied on. */
@@ -19,8 +19,8 @@ const handOffTimeoutMs = 10_000;
 const syncConcurrency = 8;
 
 interface ShutdownParts {
-  readonly store: BlockStore;
-  readonly writers: ContainerWriters;
+  readonly blockStore: BlockStore;
+  readonly writers: BlockFileWriters;
   readonly logger: Logger;
 }
 
@@ -62,16 +62,16 @@ export async function persistDirtyData(
 }
 
 /**
- * Last step, when the worker accepts no more writes: puts all dirty containers on disk. Those that
+ * Last step, when the worker accepts no more writes: puts all dirty block files on disk. Those that
  * fit no disk tier are saved in `stateDir`.
  * @throws WeirError if some remain in memory only
  */
 export async function secureDirtyData(parts: ShutdownParts, stateDir: string): Promise<void> {
   const left = await moveToDisk(parts);
   if (left.length === 0) return;
-  const bytes = left.reduce((sum, container) => sum + container.bytes, 0);
+  const bytes = left.reduce((sum, blockFile) => sum + blockFile.bytes, 0);
   try {
-    await saveContainers(left, stateDir);
+    await saveBlockFiles(left, stateDir);
   } catch (error) {
     const risk = "start this worker again before the machine reboots";
     throw toWeirError(error, `Cannot move ${bytes} dirty bytes from memory to disk (${risk})`);
@@ -79,22 +79,22 @@ export async function secureDirtyData(parts: ShutdownParts, stateDir: string): P
   parts.logger.warn({ bytes, directory: stateDir }, "saved dirty data that fits no disk tier");
 }
 
-/** Returns the dirty containers that are still in memory afterwards. */
-async function moveToDisk({ store, writers, logger }: ShutdownParts): Promise<Container[]> {
-  await store.scanned;
-  const isDirty = ({ kept, dropped, blocks }: Container) => kept && !dropped && blocks.size > 0;
-  const dirty = [...store.containers].filter(isDirty);
+/** Returns the dirty block files that are still in memory afterwards. */
+async function moveToDisk({ blockStore, writers, logger }: ShutdownParts): Promise<BlockFile[]> {
+  await blockStore.scanned;
+  const isDirty = ({ kept, dropped, blocks }: BlockFile) => kept && !dropped && blocks.size > 0;
+  const dirty = [...blockStore.blockFiles].filter(isDirty);
   // Memory first: the system writes back the others even if this process is killed.
   dirty.sort((a, b) => Number(a.directory.persistent) - Number(b.directory.persistent));
   const queue = dirty.values();
   const work = async () => {
-    for (const container of queue) {
-      if (!isDirty(container) || container.directory.hangs) continue;
-      await writers.sync(container.id, 0, { toDisk: true }).catch((err: unknown) => {
-        logger.debug({ err, container: container.key }, "cannot put a container on a disk tier");
+    for (const blockFile of queue) {
+      if (!isDirty(blockFile) || blockFile.directory.hangs) continue;
+      await writers.sync(blockFile.id, 0, { toDisk: true }).catch((err: unknown) => {
+        logger.debug({ err, blockFile: blockFile.key }, "cannot put a block file on a disk tier");
       });
     }
   };
   await Promise.all(Array.from({ length: syncConcurrency }, work));
-  return dirty.filter((container) => isDirty(container) && !container.directory.persistent);
+  return dirty.filter((blockFile) => isDirty(blockFile) && !blockFile.directory.persistent);
 }

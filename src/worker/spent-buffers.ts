@@ -7,11 +7,11 @@ import { runInNewContext } from "node:vm";
 import { type Clock, sleepOn } from "../lib/clock.ts";
 
 const lookEveryMs = 250;
-const mostBytes = 64 * 1024 * 1024;
+const maxBytes = 64 * 1024 * 1024;
 /** A heap that is larger takes longer to collect than the buffers are worth; V8 does so by itself then. */
 const smallHeapBytes = 128 * 1024 * 1024;
 /** Of the time. */
-const mostPart = 1 / 20;
+const maxPart = 1 / 20;
 
 /** Runs until the signal ends it. */
 export async function collectSpentBuffers(clock: Clock, signal: AbortSignal): Promise<void> {
@@ -21,8 +21,8 @@ export async function collectSpentBuffers(clock: Clock, signal: AbortSignal): Pr
   while (!signal.aborted) {
     const { arrayBuffers, heapUsed } = process.memoryUsage();
     const beganMs = clock.monotonicMs();
-    if (arrayBuffers > mostBytes && heapUsed < smallHeapBytes) collect();
+    if (arrayBuffers > maxBytes && heapUsed < smallHeapBytes) collect();
     const tookMs = clock.monotonicMs() - beganMs;
-    await sleepOn(clock, Math.max(lookEveryMs, tookMs / mostPart), signal);
+    await sleepOn(clock, Math.max(lookEveryMs, tookMs / maxPart), signal);
   }
 }

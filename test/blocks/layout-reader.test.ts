@@ -24,7 +24,7 @@ function fakeClient(
       if (good > 0) yield content.subarray(from, from + good);
       if (good < request.length) throw new WeirError(code, `worker ${worker} broke`);
     },
-    openContainer: () => Promise.reject(new Error("not used")),
+    openBlockFile: () => Promise.reject(new Error("not used")),
     close: () => Promise.resolve(),
   };
   return { client, asked };

@@ -1,18 +1,18 @@
-/** A worker's side in memory, for tests of the protocol: containers as growing byte arrays. */
+/** A worker's side in memory, for tests of the protocol: block files as growing byte arrays. */
 import { WeirError } from "../../src/lib/errors.ts";
 import {
   type BlockRead,
   type BlockService,
-  type ContainerId,
-  type ContainerSink,
-  containerName,
+  type BlockFileId,
+  type BlockFileSink,
+  blockFileName,
   type Demand,
 } from "../../src/blocks/types.ts";
 
 export class MemoryBlockService implements BlockService {
   /** Of a read. */
   pieceBytes = 256 * 1024;
-  readonly containers = new Map<string, { bytes: Buffer; flushed: number }>();
+  readonly blockFiles = new Map<string, { bytes: Buffer; flushed: number }>();
   /** Reads that run now. */
   active = 0;
   /** Bytes that were asked of this side so far. */
@@ -22,14 +22,14 @@ export class MemoryBlockService implements BlockService {
   appendDelay: Promise<void> | undefined;
   readDelay: Promise<void> | undefined;
 
-  put(container: ContainerId, bytes: Buffer): void {
-    this.containers.set(containerName(container), { bytes, flushed: bytes.length });
+  put(blockFile: BlockFileId, bytes: Buffer): void {
+    this.blockFiles.set(blockFileName(blockFile), { bytes, flushed: bytes.length });
   }
 
   async *read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array> {
-    const found = this.containers.get(containerName(request.container));
+    const found = this.blockFiles.get(blockFileName(request.blockFile));
     if (found === undefined) {
-      throw new WeirError("NotFound", `Cannot read "${containerName(request.container)}"`);
+      throw new WeirError("NotFound", `Cannot read "${blockFileName(request.blockFile)}"`);
     }
     this.active += 1;
     try {
@@ -48,18 +48,18 @@ export class MemoryBlockService implements BlockService {
     }
   }
 
-  async openContainer(id: ContainerId, { resumeAt }: { resumeAt: number }): Promise<ContainerSink> {
-    const name = containerName(id);
-    const container = this.containers.get(name) ?? { bytes: Buffer.alloc(0), flushed: 0 };
-    if (container.bytes.length !== resumeAt) {
-      throw new WeirError("InvalidArgument", `"${name}" has ${container.bytes.length} bytes`);
+  async openBlockFile(id: BlockFileId, { resumeAt }: { resumeAt: number }): Promise<BlockFileSink> {
+    const name = blockFileName(id);
+    const blockFile = this.blockFiles.get(name) ?? { bytes: Buffer.alloc(0), flushed: 0 };
+    if (blockFile.bytes.length !== resumeAt) {
+      throw new WeirError("InvalidArgument", `"${name}" has ${blockFile.bytes.length} bytes`);
     }
-    this.containers.set(name, container);
+    this.blockFiles.set(name, blockFile);
     const parts: Uint8Array[] = [];
     let length = resumeAt;
     const flush = async (): Promise<void> => {
-      container.bytes = Buffer.concat([container.bytes, ...parts.splice(0)]);
-      container.flushed = container.bytes.length;
+      blockFile.bytes = Buffer.concat([blockFile.bytes, ...parts.splice(0)]);
+      blockFile.flushed = blockFile.bytes.length;
     };
     return {
       get length() {
@@ -73,7 +73,7 @@ export class MemoryBlockService implements BlockService {
       flush,
       close: async ({ keep }) => {
         if (keep) await flush();
-        else this.containers.delete(name);
+        else this.blockFiles.delete(name);
       },
       abort: async () => {
         parts.length = 0;

@@ -95,17 +95,17 @@ describe("access to NATS", () => {
     );
     const [first, second, third] = cluster as [TestNatsServer, TestNatsServer, TestNatsServer];
     const worker = 1 as WorkerId;
-    const container = { inode: 1 as InodeId, writeId: 1 as WriteId };
+    const blockFile = { inode: 1 as InodeId, writeId: 1 as WriteId };
     const bytes = randomBytes(3_000_000);
     const service = new MemoryBlockService();
-    service.put(container, bytes);
+    service.put(blockFile, bytes);
     const own = await enter({ urls: [second.url, third.url] });
     const options = { clusterName: "test", logger: silentLogger, deadlineMs: 2000 };
     opened.push(serveBlocks(own, { ...options, worker, service }));
     const reader = await enter({ urls: [first.url, third.url] });
     const client = createBlockClient(reader, options);
     const signal = AbortSignal.timeout(30_000);
-    const of = { container, blockIndex: 0, blockLength: bytes.length, cache: false };
+    const of = { blockFile, blockIndex: 0, blockLength: bytes.length, cache: false };
     const readAll = async (): Promise<Buffer> => {
       const parts: Uint8Array[] = [];
       for (let at = 0; at < bytes.length; ) {

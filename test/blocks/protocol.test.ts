@@ -8,7 +8,7 @@ import { type BlockConnection, connectBlocks } from "../../src/blocks/connection
 import type { CreditOptions } from "../../src/blocks/credit.ts";
 import { encodeMessage, workerSubject } from "../../src/blocks/messages.ts";
 import { serveBlocks } from "../../src/blocks/server.ts";
-import type { BlockClient, BlockRead, ContainerId } from "../../src/blocks/types.ts";
+import type { BlockClient, BlockRead, BlockFileId } from "../../src/blocks/types.ts";
 import { sleep } from "../../src/lib/clock.ts";
 import { hasCode } from "../../src/lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../src/lib/ids.ts";
@@ -17,13 +17,13 @@ import { startNatsServer, type TestNatsServer } from "../support/servers/nats-se
 import { MemoryBlockService } from "./memory-service.ts";
 
 const clusterName = "test";
-const container: ContainerId = { inode: 5 as InodeId, writeId: 77 as WriteId };
+const blockFile: BlockFileId = { inode: 5 as InodeId, writeId: 77 as WriteId };
 const w1 = 1 as WorkerId;
 const w2 = 2 as WorkerId;
 const deadlineMs = 2000;
 
 function readOf(length: number, offset = 0): BlockRead {
-  return { container, blockIndex: 0, blockLength: offset + length, offset, length, cache: false };
+  return { blockFile, blockIndex: 0, blockLength: offset + length, offset, length, cache: false };
 }
 
 async function collect(source: AsyncIterable<Uint8Array>): Promise<Buffer> {
@@ -72,10 +72,17 @@ describe("block streams over NATS", () => {
     worker: WorkerId,
     service: MemoryBlockService,
     credit?: Partial<CreditOptions>,
-    patienceMs?: number,
+    attemptTimeoutMs?: number,
   ) => {
     const own = await connection(`worker-${worker}`, credit);
-    const options = { clusterName, worker, service, logger: silentLogger, deadlineMs, patienceMs };
+    const options = {
+      clusterName,
+      worker,
+      service,
+      logger: silentLogger,
+      deadlineMs,
+      attemptTimeoutMs,
+    };
     const served = serveBlocks(own, options);
     opened.push(served);
     await own.ready(5000);
@@ -97,7 +104,7 @@ describe("block streams over NATS", () => {
     const service = new MemoryBlockService();
     await serve(w1, service);
     const bytes = randomBytes(40_000_000);
-    const writer = await client.openContainer([w1], container, { resumeAt: 0, signal: never });
+    const writer = await client.openBlockFile([w1], blockFile, { resumeAt: 0, signal: never });
     for (let at = 0; at < bytes.length; at += 1_000_003) {
       await writer.write(bytes.subarray(at, at + 1_000_003));
     }
@@ -115,7 +122,7 @@ describe("block streams over NATS", () => {
     const service = new MemoryBlockService();
     service.pieceBytes = clientConnection.maxChunkBytes;
     const length = 48 * service.pieceBytes;
-    service.put(container, Buffer.alloc(length));
+    service.put(blockFile, Buffer.alloc(length));
     await serve(w1, service);
     for await (const chunk of client.read(w1, readOf(length), { signal: never })) {
       assert.equal(chunk.length, service.pieceBytes);
@@ -126,7 +133,7 @@ describe("block streams over NATS", () => {
   it("sends a slow consumer no more than the credit it gave", async () => {
     const service = new MemoryBlockService();
     await serve(w1, service);
-    service.put(container, Buffer.alloc(64 * 1024 * 1024, 7));
+    service.put(blockFile, Buffer.alloc(64 * 1024 * 1024, 7));
     const reader = client.read(w1, readOf(64 * 1024 * 1024), { signal: never });
     const iterator = reader[Symbol.asyncIterator]();
     await iterator.next();
@@ -144,7 +151,7 @@ describe("block streams over NATS", () => {
     const service = new MemoryBlockService();
     service.pieceBytes = 32 * 1024;
     await serve(w1, service);
-    service.put(container, Buffer.alloc(64 * 1024 * 1024, 7));
+    service.put(blockFile, Buffer.alloc(64 * 1024 * 1024, 7));
     const reader = client.read(w1, readOf(64 * 1024 * 1024), { signal: never });
     const iterator = reader[Symbol.asyncIterator]();
     await iterator.next();
@@ -157,7 +164,7 @@ describe("block streams over NATS", () => {
     const service = new MemoryBlockService();
     await serve(w1, service);
     const bytes = randomBytes(1_000_000);
-    service.put(container, bytes);
+    service.put(blockFile, bytes);
     const stalled = Array.from({ length: 32 }, () =>
       client.read(w1, readOf(bytes.length), { signal: never })[Symbol.asyncIterator](),
     );
@@ -177,7 +184,7 @@ describe("block streams over NATS", () => {
     service.pieceBytes = 100_000;
     await serve(w1, service);
     const bytes = randomBytes(2_000_000);
-    service.put(container, bytes);
+    service.put(blockFile, bytes);
     const read = () => client.read(w1, readOf(bytes.length), { signal: never });
     // They hold all credit but the floors of the others.
     const stalled = Array.from({ length: 16 }, () => read()[Symbol.asyncIterator]());
@@ -194,8 +201,8 @@ describe("block streams over NATS", () => {
     await serve(w2, second, credit);
     const written = Array.from({ length: 16 }, async (_, i) => {
       const chain = i % 2 === 0 ? [w1, w2] : [w2, w1];
-      const of = { ...container, writeId: i as WriteId };
-      const writer = await client.openContainer(chain, of, { resumeAt: 0, signal: never });
+      const of = { ...blockFile, writeId: i as WriteId };
+      const writer = await client.openBlockFile(chain, of, { resumeAt: 0, signal: never });
       await writer.write(Buffer.alloc(100_000, i));
       await writer.flush({ sync: false });
       assert.deepEqual(writer.workers, chain);
@@ -229,7 +236,7 @@ describe("block streams over NATS", () => {
       return true;
     });
     await assert.rejects(
-      client.openContainer([w2], container, { resumeAt: 0, signal: never }),
+      client.openBlockFile([w2], blockFile, { resumeAt: 0, signal: never }),
       (error) => hasCode(error, "Unavailable"),
     );
   });
@@ -245,7 +252,7 @@ describe("block streams over NATS", () => {
     const service = new MemoryBlockService();
     const own = await serve(w1, service);
     const bytes = randomBytes(40_000_000);
-    service.put(container, bytes);
+    service.put(blockFile, bytes);
     let received = 0;
     await assert.rejects(
       (async () => {
@@ -259,7 +266,7 @@ describe("block streams over NATS", () => {
     );
     assert.ok(received > 5_000_000 && received < bytes.length);
     const other = new MemoryBlockService();
-    other.put(container, bytes);
+    other.put(blockFile, bytes);
     await serve(w2, other);
     const rest = readOf(bytes.length - received, received);
     assert.ok(
@@ -281,7 +288,7 @@ describe("block streams over NATS", () => {
 
   it("waits for no disk that hangs, in a worker that lives", async () => {
     const service = new MemoryBlockService();
-    service.put(container, Buffer.alloc(100));
+    service.put(blockFile, Buffer.alloc(100));
     await serve(w1, service, undefined, 300);
     let release = (): void => undefined;
     service.readDelay = service.appendDelay = new Promise((resolve) => {
@@ -290,7 +297,7 @@ describe("block streams over NATS", () => {
     const isHung = (error: unknown) =>
       hasCode(error, "Unavailable") && error.message.includes("disk or store does not answer");
     await assert.rejects(collect(client.read(w1, readOf(10), { signal: never })), isHung);
-    const writer = await client.openContainer([w1], container, { resumeAt: 100, signal: never });
+    const writer = await client.openBlockFile([w1], blockFile, { resumeAt: 100, signal: never });
     const written = writer.write(Buffer.alloc(10)).then(() => writer.flush({ sync: false }));
     await assert.rejects(written, isHung);
     release();
@@ -300,7 +307,7 @@ describe("block streams over NATS", () => {
     const service = new MemoryBlockService();
     await serve(w1, service);
     const bytes = randomBytes(20_000_000);
-    service.put(container, bytes);
+    service.put(blockFile, bytes);
     const options = { clusterName, logger: silentLogger, deadlineMs: 300 };
     const hasty = createBlockClient(clientConnection, options);
     opened.push(hasty);
@@ -313,7 +320,7 @@ describe("block streams over NATS", () => {
   it("frees the sender when the consumer stops or its signal is aborted", async () => {
     const service = new MemoryBlockService();
     await serve(w1, service);
-    service.put(container, Buffer.alloc(50_000_000));
+    service.put(blockFile, Buffer.alloc(50_000_000));
     const reader = client.read(w1, readOf(50_000_000), { signal: never });
     const iterator = reader[Symbol.asyncIterator]();
     await iterator.next();
@@ -333,12 +340,12 @@ describe("block streams over NATS", () => {
     await serve(w1, first);
     await serve(w2, second);
     const bytes = randomBytes(9_999_999);
-    const writer = await client.openContainer([w1, w2], container, { resumeAt: 0, signal: never });
+    const writer = await client.openBlockFile([w1, w2], blockFile, { resumeAt: 0, signal: never });
     await writer.write(bytes);
     await writer.flush({ sync: false });
     assert.deepEqual(writer.workers, [w1, w2]);
-    for (const { containers } of [first, second]) {
-      assert.ok(containers.get("5.77")!.bytes.equals(bytes));
+    for (const { blockFiles } of [first, second]) {
+      assert.ok(blockFiles.get("5.77")!.bytes.equals(bytes));
     }
     await writer.close({ keep: true });
     await assert.rejects(writer.write(bytes), (error) => hasCode(error, "InvalidArgument"));
@@ -347,19 +354,19 @@ describe("block streams over NATS", () => {
   it("takes other bytes from the same buffer as soon as it has those before", async () => {
     const service = new MemoryBlockService();
     await serve(w1, service);
-    const writer = await client.openContainer([w1], container, { resumeAt: 0, signal: never });
+    const writer = await client.openBlockFile([w1], blockFile, { resumeAt: 0, signal: never });
     const buffer = Buffer.alloc(300_000);
     for (const letter of "abc") await writer.write(buffer.fill(letter));
     await writer.close({ keep: true });
     const wanted = Buffer.concat(["a", "b", "c"].map((letter) => Buffer.alloc(300_000, letter)));
-    assert.ok(service.containers.get("5.77")!.bytes.equals(wanted));
+    assert.ok(service.blockFiles.get("5.77")!.bytes.equals(wanted));
   });
 
   it("names the worker of the chain that died", async () => {
     const [first, second] = [new MemoryBlockService(), new MemoryBlockService()];
     await serve(w1, first);
     const own = await serve(w2, second);
-    const writer = await client.openContainer([w1, w2], container, { resumeAt: 0, signal: never });
+    const writer = await client.openBlockFile([w1, w2], blockFile, { resumeAt: 0, signal: never });
     await writer.write(randomBytes(1_000_000));
     await own.close();
     await assert.rejects(
@@ -383,13 +390,13 @@ describe("block streams over NATS", () => {
     const own = await serve(w2, second);
     const bytes = randomBytes(3_000_000);
     const options = { resumeAt: 0, signal: never, degrade: true };
-    const writer = await client.openContainer([w1, w2], container, options);
+    const writer = await client.openBlockFile([w1, w2], blockFile, options);
     await writer.write(bytes.subarray(0, 1_000_000));
     await own.close();
     await writer.write(bytes.subarray(1_000_000));
     await writer.flush({ sync: false });
     assert.deepEqual(writer.workers, [w1]);
-    assert.ok(first.containers.get("5.77")!.bytes.equals(bytes));
+    assert.ok(first.blockFiles.get("5.77")!.bytes.equals(bytes));
     await writer.close({ keep: true });
   });
 
@@ -400,17 +407,17 @@ describe("block streams over NATS", () => {
     service.appendDelay = new Promise((resolve) => {
       release = resolve;
     });
-    const writer = await client.openContainer([w1], container, { resumeAt: 0, signal: never });
+    const writer = await client.openBlockFile([w1], blockFile, { resumeAt: 0, signal: never });
     const chunk = Buffer.alloc(512 * 1024);
     const writing = (async () => {
       for (let i = 0; i < 40; i++) await writer.write(chunk);
     })();
     await settled(() => writer.length);
-    assert.ok(writer.length <= 4 * 1024 * 1024, `${writer.length} under way`);
+    assert.ok(writer.length <= 4 * 1024 * 1024, `${writer.length} in flight`);
     release();
     await writing;
     await writer.close({ keep: true });
-    assert.equal(service.containers.get("5.77")!.bytes.length, 40 * chunk.length);
+    assert.equal(service.blockFiles.get("5.77")!.bytes.length, 40 * chunk.length);
   });
 
   it("does not call a message without a subject an outage, and answers none that wants no answer", async () => {
@@ -438,12 +445,12 @@ describe("block streams over NATS", () => {
     const service = new MemoryBlockService();
     const own = await serve(w1, service);
     const bytes = randomBytes(30_000_000);
-    service.put(container, bytes);
+    service.put(blockFile, bytes);
     const reader = client.read(w1, readOf(bytes.length), { signal: never })[Symbol.asyncIterator]();
     await reader.next();
-    const writer = await client.openContainer(
+    const writer = await client.openBlockFile(
       [w1],
-      { ...container, writeId: 78 as WriteId },
+      { ...blockFile, writeId: 78 as WriteId },
       {
         resumeAt: 0,
         signal: never,

@@ -11,7 +11,7 @@ import { MemoryBlockService } from "./memory-service.ts";
 
 const clusterName = "test";
 const [first, hanging] = [1 as WorkerId, 2 as WorkerId];
-const container = { inode: 5 as InodeId, writeId: 77 as WriteId };
+const blockFile = { inode: 5 as InodeId, writeId: 77 as WriteId };
 
 describe("a chain with a worker that hangs", () => {
   it("goes on without it before its writer, who is in more of a hurry than workers are, gives up", async () => {
@@ -27,7 +27,7 @@ describe("a chain with a worker that hangs", () => {
       await raw.flush();
       const client = createBlockClient(connection, { clusterName, logger, deadlineMs: 1500 });
       const options = { resumeAt: 0, signal: AbortSignal.timeout(6000), degrade: true };
-      const writer = await client.openContainer([first, hanging], container, options);
+      const writer = await client.openBlockFile([first, hanging], blockFile, options);
       assert.deepEqual(writer.workers, [first]);
       await writer.close({ keep: false });
     } finally {

@@ -28,9 +28,9 @@ function piecesOf(bytes: Buffer, lengths: readonly number[]): Uint8Array[] {
   const pieces: Uint8Array[] = [];
   const messages = new WholeMessages((piece) => pieces.push(piece));
   for (let at = 0, i = 0; at < bytes.length; i++) {
-    assert.ok(messages.room.length > 0);
+    assert.ok(messages.space.length > 0);
     const end = Math.min(bytes.length, at + lengths[i % lengths.length]!);
-    const count = bytes.copy(messages.room, 0, at, end);
+    const count = bytes.copy(messages.space, 0, at, end);
     at += count;
     messages.filled(count);
   }

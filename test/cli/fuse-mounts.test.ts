@@ -35,7 +35,7 @@ describe("the mounts of a machine", () => {
         ...{ directory: "/mnt/a", source: "weir", state: "answers", pid: 12 },
         ...{ cluster: "weir", transport: "kernel", since: "2026-01-01T00:00:00.000Z" },
       },
-      { directory: "/mnt/b", source: "weir", state: "dead", cure: "weir fuse umount /mnt/b" },
+      { directory: "/mnt/b", source: "weir", state: "dead", hint: "weir fuse umount /mnt/b" },
     ]);
     assert.deepEqual(text.trimEnd().split("\n"), [
       "DIRECTORY  CLUSTER  TRANSPORT  PROCESS  STATE",

@@ -159,7 +159,7 @@ describe("what must hold before a start", () => {
   it("a missing FUSE device is one line with the cure and the way without", () => {
     assert.throws(
       () => requireFuse(layoutOf("/nonexistent"), "/nonexistent/fuse"),
-      /^WeirError: Cannot mount: \/nonexistent\/fuse is missing\. Cure: .*modprobe fuse.*--no-fuse$/,
+      /^WeirError: Cannot mount: \/nonexistent\/fuse is missing\. Hint: .*modprobe fuse.*--no-fuse$/,
     );
   });
 
@@ -169,7 +169,7 @@ describe("what must hold before a start", () => {
       writeFileSync(join(directory, "mnt", "precious"), "");
       assert.throws(
         () => requireFuse(layoutOf(directory), "/dev/null"),
-        /the directory is not empty\. Cure: /,
+        /the directory is not empty\. Hint: /,
       );
       return Promise.resolve();
     }));
@@ -178,7 +178,7 @@ describe("what must hold before a start", () => {
     withTempDir((directory) => {
       assert.throws(
         () => requireSpace(layoutOf(directory), 1e18),
-        /has \d+ MiB left, wanted \d+ MiB\. Cure: free some space/,
+        /has \d+ MiB left, wanted \d+ MiB\. Hint: free some space/,
       );
       assert.ok(requireSpace(layoutOf(directory), 1).diskBytes > 0);
       return Promise.resolve();

@@ -167,7 +167,7 @@ describe("the weir command", () => {
     ],
     [["fs", "ls", "--colour"], /^Cannot run weir: unknown option '--colour'/],
     [
-      ["fs", "put", "a", "/a", "--keepers", "0"],
+      ["fs", "put", "a", "/a", "--write-replicas", "0"],
       /^Cannot run weir: .* wanted a number from 1 to 8/,
     ],
     [["fs", "put", "a", "/a", "--write-type", "FAST"], /^Cannot run weir: .* MUST_CACHE/],
@@ -199,7 +199,7 @@ describe("the weir command", () => {
   it("says how to name a cluster where there is none", async () => {
     const { status, stderr } = await weir(["fs", "ls", "/"]);
     assert.equal(status, 78);
-    assert.match(stderr, /^Cannot find a cluster: .*Cure: .*--config FILE\n$/);
+    assert.match(stderr, /^Cannot find a cluster: .*Hint: .*--config FILE\n$/);
   });
 
   it("refuses a configuration with a wrong key, naming it", async () => {
@@ -296,7 +296,7 @@ describe("the weir command", () => {
     const done: string[][] = [];
     const time = { sec: 0, nsec: 0 };
     const status = { kind: "file", atime: time, mtime: time, ctime: time };
-    const doing =
+    const operation =
       (what: string) =>
       (...paths: (string | object)[]) => {
         const named = paths.filter((each) => typeof each === "string");
@@ -308,8 +308,12 @@ describe("the weir command", () => {
         return Promise.resolve(status);
       };
     const client = {
-      ...{ mkdir: doing("mkdir"), rename: doing("rename"), link: doing("link") },
-      ...{ symlink: doing("symlink"), remove: doing("remove"), makeNode: doing("node") },
+      ...{ mkdir: operation("mkdir"), rename: operation("rename"), link: operation("link") },
+      ...{
+        symlink: operation("symlink"),
+        remove: operation("remove"),
+        makeNode: operation("node"),
+      },
       stat: (path: string) => Promise.resolve({ kind: path === "/d" ? "directory" : "file" }),
       close: () => Promise.resolve(),
     };

@@ -12,7 +12,13 @@ describe("weir status", () => {
     };
     const text = statusText({
       problems: [],
-      ...{ clusterName: "c", clusterId: undefined, leader: "m", inodes: 1, shortCopies: 0 },
+      ...{
+        clusterName: "c",
+        clusterId: undefined,
+        leader: "m",
+        inodes: 1,
+        underReplicatedPaths: 0,
+      },
       ...{ masters: [], mounts: [], workers: [worker], mount: { path: "/mnt", mounted: false } },
     });
     return text.split("\n").filter((line) => line.startsWith("Worker "));
@@ -22,16 +28,16 @@ describe("weir status", () => {
     assert.deepEqual(linesOf(undefined), []);
     const [first, second] = ["/a", "/b"].map((path) => ({ path, reason: "i/o error" }));
     const failing = [
-      { ...first!, containers: 2 },
-      { ...second!, containers: 0 },
+      { ...first!, blockFiles: 2 },
+      { ...second!, blockFiles: 0 },
     ];
     assert.deepEqual(linesOf({ damagedBlocks: 0, repairedBlocks: 0, failing }), [
-      'Worker 7 does not use "/a" any more (i/o error); still to be moved away: 2 containers',
+      'Worker 7 does not use "/a" any more (i/o error); still to be moved away: 2 block files',
       'Worker 7 does not use "/b" any more (i/o error); all that had to be kept is elsewhere',
     ]);
-    const hanging = [{ ...first!, containers: 2, hangs: true }];
+    const hanging = [{ ...first!, blockFiles: 2, hangs: true }];
     assert.deepEqual(linesOf({ damagedBlocks: 0, repairedBlocks: 0, failing: hanging }), [
-      'Worker 7 does not use "/a" for now (i/o error); 2 containers kept there',
+      'Worker 7 does not use "/a" for now (i/o error); 2 block files kept there',
     ]);
     assert.deepEqual(linesOf({ damagedBlocks: 3, repairedBlocks: 2, failing: [] }), [
       "Worker 7 has found 3 damaged blocks, and repaired 2 since its start: its log names them",

@@ -96,7 +96,7 @@ describe("figures for people", () => {
 });
 
 describe("a failure in the words of the command", () => {
-  const doing = { verb: "make", subjects: ["/a/dir"] };
+  const operation = { verb: "make", subjects: ["/a/dir"] };
   for (const [message, wanted] of [
     ['Cannot create "dir" in directory 1: it exists', "it exists"],
     ['Cannot create "x: y" in directory 1: it: exists', 'at "x: y": it: exists'],
@@ -109,7 +109,7 @@ describe("a failure in the words of the command", () => {
   ] as const) {
     it(`says for '${message}': ${wanted}`, () => {
       const before = new WeirError("Busy", message, { outcome: "unknown" });
-      const { message: shown, code, outcome, cause } = inWordsOf(doing, before);
+      const { message: shown, code, outcome, cause } = inWordsOf(operation, before);
       assert.equal(shown, `Cannot make "/a/dir": ${wanted}`);
       assert.deepEqual([code, outcome, cause], ["Busy", "unknown", before]);
     });
@@ -131,7 +131,7 @@ describe("a failure in the words of the command", () => {
 
   it("is left alone when it begins so already", () => {
     const before = new WeirError("Busy", 'Cannot make "/a/dir": it is there');
-    assert.equal(inWordsOf(doing, before), before);
+    assert.equal(inWordsOf(operation, before), before);
   });
 });
 

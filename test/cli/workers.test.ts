@@ -16,7 +16,7 @@ interface Worker {
 describe("weir workers", () => {
   let interruption: AbortController;
   let workers: Worker[];
-  /** Containers that a worker keeps, those first that are found at the next look; the last stays. */
+  /** Block files that a worker keeps, those first that are found at the next look; the last stays. */
   let kept: number[];
   let alone: number;
   beforeEach(() => {
@@ -30,12 +30,12 @@ describe("weir workers", () => {
     alone = 0;
   });
 
-  const copies = {
+  const replicas = {
     workers: async () =>
       workers.map((each) => ({ ...each, address: `${each.host}:${each.id}`, tiers: [] })),
     dutiesOf: async () => {
-      const containers = kept.length > 1 ? kept.shift()! : kept[0]!;
-      return { containers, bytes: containers * 1000, alone, more: false };
+      const blockFiles = kept.length > 1 ? kept.shift()! : kept[0]!;
+      return { blockFiles, bytes: blockFiles * 1000, alone, more: false };
     },
     drain: async (id: number, { end }: { end: boolean }) => {
       workers.find((each) => each.id === id)!.draining = !end;
@@ -49,7 +49,7 @@ describe("weir workers", () => {
     withTempDir(async (directory) => {
       const config = join(directory, "weir.yaml");
       await writeFile(config, "clusterName: test\n");
-      const client = { copies, close: () => Promise.resolve() };
+      const client = { replicas, close: () => Promise.resolve() };
       const connect = () => Promise.resolve(client as never);
       const given = { connect, interruption: () => interruption.signal };
       return await weirIn(given, ["workers", ...args, "--config", config]);
@@ -76,7 +76,7 @@ describe("weir workers", () => {
     kept = [2, 1, 0];
     assert.equal(
       (await run("drain", "1", "--no-wait")).stdout,
-      "Worker 1 keeps 2 containers with 2.00 kB\n",
+      "Worker 1 keeps 2 block files with 2.00 kB\n",
     );
     assert.equal((await run("drain", "1", "--end")).stdout, "Worker 1 takes part again\n");
     assert.equal(workers[0]!.draining, false);
@@ -86,7 +86,7 @@ describe("weir workers", () => {
     [kept, alone] = [[2], 1];
     assert.match(
       (await run("drain", "3")).stderr,
-      /^Cannot drain "3": it is lost, and 1 container of data that no store has is at no other/,
+      /^Cannot drain "3": it is lost, and 1 block file of data that no store has is at no other/,
     );
     interruption.abort(new WeirError("Cancelled", "The command was interrupted"));
     const { status, stderr } = await run("drain", "1");
@@ -101,7 +101,7 @@ describe("weir workers", () => {
     );
     [kept, alone] = [[2], 2];
     const { stderr } = await run("forget", "3");
-    assert.match(stderr, /^Cannot forget "3": 2 containers .* are at no other live worker; start/);
+    assert.match(stderr, /^Cannot forget "3": 2 block files .* are at no other live worker; start/);
     assert.equal(workers.length, 3);
     assert.equal((await run("forget", "3", "--lose")).stdout, "Worker 3 is forgotten\n");
     assert.equal(workers.length, 2);

@@ -49,7 +49,8 @@ describe("a client of several callers", () => {
     cache = new MetadataCache(systemClock);
     session = new Session({
       ...{ ...common, masters, clientName: "test", operationTimeoutMs: 5000 },
-      onAftermath: (aftermath, of) => cache.putAftermath(aftermath, of),
+      onPostOpAttributes: (postOpAttributes, options) =>
+        cache.putPostOpAttributes(postOpAttributes, options),
     });
     client = new InodeClient({
       ...common,

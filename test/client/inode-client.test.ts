@@ -24,7 +24,7 @@ import { MemoryBlocks } from "../support/fakes/memory-blocks.ts";
 
 const inode = 5 as InodeId;
 const blockSizeBytes = 1000;
-const keepers = [1, 2] as WorkerId[];
+const holders = [1, 2] as WorkerId[];
 const epoch = { sec: 1, nsec: 0 };
 
 /** One file of a master in the heap, behind a real wire. */
@@ -59,7 +59,7 @@ class OneFileMaster {
     });
     rpc.handle(masterApi.workers, async () => ({
       appliedIndex: this.#index,
-      workers: keepers.map((id) => ({
+      workers: holders.map((id) => ({
         ...{ id, uuid: `uuid-${id}`, host: "here", address: "127.0.0.1:1", state: "live" as const },
         ...{ tiers: [], silentMs: 0 },
       })),
@@ -123,7 +123,7 @@ class OneFileMaster {
       fileOffset,
       length,
       block: { writeId, blockIndex, offset, length: offset + length },
-      locations: keepers,
+      locations: holders,
     }));
     return { status: this.status, blockSizeBytes, segments, ufs: undefined };
   }
@@ -285,7 +285,7 @@ describe("the client of a cluster", () => {
   it("says Lost at once when the masters know that the bytes are gone for good", async () => {
     await writeAnew("first");
     const handle = await client.open(inode, { read: true, write: false });
-    blocks.containers.clear();
+    blocks.blockFiles.clear();
     master.layoutFailure = new WeirError("Lost", "Cannot rebuild: no lineage makes it");
     await assert.rejects(handle.read(0, 5), { code: "Lost" });
     await handle.close();

@@ -19,7 +19,7 @@ import { StateMaster } from "./state-master.ts";
 const file = layoutInStore({ size: 10, blockSizeBytes: 100, fingerprint: "one" });
 
 /** What a reader has workers do with its copies, when the masters told this of a policy. */
-async function copiesOf(readType: ReadType, told: Partial<FileLayout>): Promise<string> {
+async function replicasOf(readType: ReadType, told: Partial<FileLayout>): Promise<string> {
   const answer = { appliedIndex: 1, layout: { ...file, ...told } };
   const layouts = new Layouts({
     masters: { call: () => Promise.resolve(answer) } as unknown as MasterConnection,
@@ -33,16 +33,16 @@ async function copiesOf(readType: ReadType, told: Partial<FileLayout>): Promise<
 
 describe("The read type of a client", () => {
   it("holds where no policy says one", async () => {
-    assert.equal(await copiesOf("CACHE", {}), "kept");
-    assert.equal(await copiesOf("NO_CACHE", {}), "none");
-    assert.equal(await copiesOf("CACHE_PROMOTE", {}), "promoted");
+    assert.equal(await replicasOf("CACHE", {}), "kept");
+    assert.equal(await replicasOf("NO_CACHE", {}), "none");
+    assert.equal(await replicasOf("CACHE_PROMOTE", {}), "promoted");
   });
 
   it("gives way to that of a policy", async () => {
     for (const own of ["CACHE", "NO_CACHE", "CACHE_PROMOTE"] as const) {
-      assert.equal(await copiesOf(own, { cache: true }), "kept");
-      assert.equal(await copiesOf(own, { cache: false }), "none");
-      assert.equal(await copiesOf(own, { promote: true }), "promoted");
+      assert.equal(await replicasOf(own, { cache: true }), "kept");
+      assert.equal(await replicasOf(own, { cache: false }), "none");
+      assert.equal(await replicasOf(own, { promote: true }), "promoted");
     }
   });
 });

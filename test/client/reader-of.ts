@@ -1,6 +1,6 @@
 /** A reader of one file whose layout is given, over any block client: no masters, and nothing shared unless it is said. */
 import type { BlockClient } from "../../src/blocks/types.ts";
-import { CopyChoice } from "../../src/client/read/replica-choice.ts";
+import { ReplicaChoice } from "../../src/client/read/replica-choice.ts";
 import { FileReader, type ReadSources } from "../../src/client/read/file-reader.ts";
 import { ReadBudget } from "../../src/client/read/read-ahead.ts";
 import { seededRandom, systemClock } from "../../src/lib/clock.ts";
@@ -58,7 +58,7 @@ export function readerOf(
     blocks,
     budget: new ReadBudget(),
     readBytes: { local: 0, remote: 0 },
-    copies: new CopyChoice({
+    replicas: new ReplicaChoice({
       ...{ clock: systemClock, random: seededRandom(1) },
       ...{ distance: () => 2, distrusts: () => false },
     }),

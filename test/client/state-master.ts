@@ -22,7 +22,7 @@ import { blockSizeBytes, Machine, requestOf } from "../master/state/machine-fixt
 
 export class StateMaster {
   readonly machine: Machine;
-  readonly keepers: readonly WorkerId[];
+  readonly holders: readonly WorkerId[];
   /** What was asked and applied, in order. */
   readonly calls: string[] = [];
   readonly requests: Request[] = [];
@@ -53,7 +53,7 @@ export class StateMaster {
     this.machine = machine;
     const { calls } = this;
     this.#rpc = rpc;
-    this.keepers = [this.machine.worker("one"), this.machine.worker("two")];
+    this.holders = [this.machine.worker("one"), this.machine.worker("two")];
     const counting = {
       handle: (method: { name: string }, handler: (request: never, call: never) => unknown) => {
         rpc.handle(method as never, (request, call) => {
@@ -69,7 +69,7 @@ export class StateMaster {
     serveSessions(counting, parts);
     rpc.handle(masterApi.workers, () => ({
       appliedIndex: this.machine.index,
-      workers: this.keepers.map((id) => ({
+      workers: this.holders.map((id) => ({
         ...{ id, uuid: String(id), host: "here", address: "127.0.0.1:1", state: "live" as const },
         ...{ tiers: [], silentMs: 0 },
       })),
@@ -100,24 +100,24 @@ export class StateMaster {
     };
     // There is no UFS here.
     const revalidation = { namesFor: () => [], checkOpened: () => Promise.resolve() };
-    const services = { layouts, revalidation, writeBackDelay: { flush: () => [] } };
+    const services = { layouts, revalidation, writebackDelay: { flush: () => [] } };
     const appliedIndex = () => machine.index;
     return {
-      store: Object.defineProperty(machine.state, "appliedIndex", { get: appliedIndex }),
+      metastore: Object.defineProperty(machine.state, "appliedIndex", { get: appliedIndex }),
       config: loadConfig({}),
       clock: new ManualClock(),
       feed: { lastTold: 0 },
       proofs: new WorkerProofs(undefined),
       leadership: {
-        reign: {},
+        leaderTerm: {},
         clusterTimeMs: () => 0,
         status: { role: "leader" },
-        whenReigning: () => Promise.resolve(),
+        whenLeading: () => Promise.resolve(),
         error: () => new Error("it leads"),
       },
       raft: { readIndex: () => Promise.resolve(0) },
       machine: { appliedIndex: 0, waitApplied: () => Promise.resolve() },
-      locations: { containersOf: () => [] },
+      locations: { blockFilesOf: () => [] },
       leader: () => Promise.resolve(services),
       leading: () => services,
       proposer: {
@@ -129,9 +129,9 @@ export class StateMaster {
   }
 
   #layoutOf(inode: InodeId): FileLayout {
-    const of = inodeOf(this.machine.state, inode);
-    if (of === undefined) throw new WeirError("NotFound", `Cannot locate inode ${String(inode)}`);
-    const status = statusOf(of);
+    const node = inodeOf(this.machine.state, inode);
+    if (node === undefined) throw new WeirError("NotFound", `Cannot locate inode ${String(inode)}`);
+    const status = statusOf(node);
     return { status, blockSizeBytes, segments: [], ufs: undefined };
   }
 }

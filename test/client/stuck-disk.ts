@@ -1,7 +1,7 @@
 /** A worker on this machine whose file is written by clients themselves, on a disk that can be made to hang. */
 import { stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { ContainerOpener } from "../../src/client/write/block-file-opener.ts";
+import { BlockFileOpener } from "../../src/client/write/block-file-opener.ts";
 import {
   SharedWorker,
   type SharedWorkers,
@@ -14,18 +14,18 @@ import { workerApi } from "../../src/rpc/protocol/worker-api.ts";
 import type { MemoryBlocks } from "../support/fakes/memory-blocks.ts";
 import { StuckDisk } from "../support/stuck-disk.ts";
 
-/** Containers of `worker` lie on that disk, those of all others in `blocks`. */
+/** Block files of `worker` lie on that disk, those of all others in `blocks`. */
 export async function openStuckDisk(
   directory: string,
   worker: WorkerId,
   blocks: MemoryBlocks,
-): Promise<{ readonly containers: ContainerOpener; readonly disk: StuckDisk }> {
-  const path = join(directory, "container");
+): Promise<{ readonly blockFiles: BlockFileOpener; readonly disk: StuckDisk }> {
+  const path = join(directory, "blockFile");
   await writeFile(path, "");
   const { ino: fileId } = await stat(path);
   const { blockSizeBytes } = blocks;
-  const call = async (method: object, request: { readonly least?: number }) => {
-    if (method !== workerApi.beginContainer) return { path, fileId, end: request.least };
+  const call = async (method: object, request: { readonly min?: number }) => {
+    if (method !== workerApi.beginBlockFile) return { path, fileId, end: request.min };
     return { begun: { writer: 1, path, fileId, leaseMs: 60_000, blockSizeBytes } };
   };
   const disk = new StuckDisk(directory);
@@ -37,5 +37,5 @@ export async function openStuckDisk(
     forget: () => undefined,
   } as unknown as SharedWorkers;
   const common = { clock: systemClock, logger: silentLogger };
-  return { containers: new ContainerOpener({ ...common, blocks, sharing }), disk };
+  return { blockFiles: new BlockFileOpener({ ...common, blocks, sharing }), disk };
 }

@@ -13,9 +13,9 @@ import { type Schema, struct, text } from "../../src/lib/codec/schema.ts";
 import { backupMagic } from "../../src/master/backup/format.ts";
 import { restoreBackup } from "../../src/master/backup/restore.ts";
 import { resolvePath } from "../../src/master/state/namespace/path-walk.ts";
-import { openStateStore } from "../../src/master/metastore/level-store.ts";
+import { openMetastore } from "../../src/master/metastore/level-store.ts";
 import { hashRow } from "../../src/master/metastore/state-hash.ts";
-import { summedRow } from "../../src/master/metastore/row-checksum.ts";
+import { rowWithChecksum } from "../../src/master/metastore/row-checksum.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { decodeBody, encodeBody } from "../../src/rpc/transport/wire.ts";
 import { withTempDir } from "../support/temp-dir.ts";
@@ -56,9 +56,9 @@ describe("the golden fixtures (`npm run fixtures` rewrites them)", () => {
   it("hold a backup that can be restored", () =>
     withTempDir(async (base) => {
       const directory = await restore(goldenBackup, base);
-      const store = await openStateStore({ directory, clock: systemClock, logger });
-      const link = resolvePath(store, "/link");
-      await store.close();
+      const metastore = await openMetastore({ directory, clock: systemClock, logger });
+      const link = resolvePath(metastore, "/link");
+      await metastore.close();
       assert.ok(link.found);
       const { size, nlink, persistence } = link.inode;
       assert.deepEqual([size, nlink, persistence], [250, 2, "persisted"]);
@@ -91,9 +91,9 @@ for (const version of [2, formatVersion + 1]) {
         value[0] = version;
         const hash = { low: 0, high: 0 };
         hashRow(key, value, hash);
-        await level.put(key, summedRow(value, hash));
+        await level.put(key, rowWithChecksum(value, hash));
         await level.close();
-        await assert.rejects(openStateStore({ directory, clock: systemClock, logger }), refusal);
+        await assert.rejects(openMetastore({ directory, clock: systemClock, logger }), refusal);
       }));
 
     it("is refused in the requests of clients and workers", () => {

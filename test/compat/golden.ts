@@ -2,7 +2,7 @@
 import { fileURLToPath } from "node:url";
 import { decode, encode, type Schema } from "../../src/lib/codec/schema.ts";
 import { decodeChunk, encodeChunk } from "../../src/master/metastore/snapshot/chunk-codec.ts";
-import { formation, hello, helloReply } from "../../src/raft/host/handshake.ts";
+import { bootstrap, hello, helloReply } from "../../src/raft/host/handshake.ts";
 import { decodeMessage, encodeMessage } from "../../src/raft/messages.ts";
 import { commandResult } from "../../src/rpc/protocol/command-result.ts";
 import { entryPayload } from "../../src/rpc/protocol/commands.ts";
@@ -90,7 +90,7 @@ export const golden: readonly Golden[] = [
   ...records("result", commandResult, samples.results),
   ...records("handshake", hello, { hello: samples.hello }),
   ...records("handshake", helloReply, samples.helloReplies),
-  ...records("handshake", formation, { formation: samples.formation }),
+  ...records("handshake", bootstrap, { bootstrap: samples.bootstrap }),
   ...body("mutate", masterApi.mutate.request),
   ...body("mutated", masterApi.mutate.response),
   ...body("status", masterApi.status.response),

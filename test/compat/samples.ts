@@ -92,7 +92,7 @@ export const commands: Readonly<Record<Command["kind"], Command>> = Object.fromE
       { kind: "lease", inode: 5 },
       {
         ...{ kind: "commit", inode: 5, writeId: 9217, baseVersion: 3, size: 4096 },
-        ...{ extents: [extent], keepers: [1, 2], mtime: time, release: true },
+        ...{ extents: [extent], holders: [1, 2], mtime: time, release: true },
       },
       { kind: "releaseLease", inode: 5, writeId: 9217 },
       { kind: "release", inode: 5 },
@@ -115,7 +115,7 @@ export const commands: Readonly<Record<Command["kind"], Command>> = Object.fromE
         tiers: [{ medium: "MEM", quotaBytes: 1024 }],
       },
       { kind: "workerLost", worker: 2 },
-      { kind: "keeperGone", worker: 2, containers: [{ inode: 5, writeId: 9217 }] },
+      { kind: "holderGone", worker: 2, blockFiles: [{ inode: 5, writeId: 9217 }] },
       {
         ...{ kind: "loadPage", directory: 1, listedAtIndex: 77, last: true },
         entries: [
@@ -226,7 +226,7 @@ export const helloReplies = {
   },
   refused: { kind: "refused", reason: "it belongs elsewhere", permanent: true },
 } as const;
-export const formation = {
+export const bootstrap = {
   clusterId: "c",
   members: [
     { name: "master-1", nodeId: "n" },

@@ -13,7 +13,7 @@ import { fixtures, golden } from "./golden.ts";
 /** A backup of a state with a persisted file, a hard link, and a file that awaits write-back. */
 async function* backupItems(): AsyncGenerator<BackupItem> {
   const machine = Machine.make();
-  const writer = { session: machine.openSession(), keepers: [machine.worker("worker")] };
+  const writer = { session: machine.openSession(), holders: [machine.worker("worker")] };
   machine.mkdir("/d");
   const { inode } = machine.write("/d/persisted", 250, writer);
   machine.done({ kind: "link", inode, parent: rootInodeId, name: "link" });

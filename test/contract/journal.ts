@@ -199,7 +199,7 @@ export function describeJournal(name: string, makePlace: () => Promise<JournalPl
       await assert.rejects(journal.append({ entries: [entryAt(1)] }), { code: "Unavailable" });
     });
 
-    it("tells no write age when nothing is under way", async () => {
+    it("tells no write age when nothing is in flight", async () => {
       await journal.initialize(identity);
       assert.equal(journal.oldestWriteAgeMs(), 0);
     });

@@ -48,7 +48,7 @@ describe("journal, attesting its last write", () => {
     await (await directory.open()).close();
   });
 
-  it("shows no write under way once that has failed, and rejects the next append", async () => {
+  it("shows no write in flight once that has failed, and rejects the next append", async () => {
     let isFailing = false;
     let failures = 0;
     const journal = await directory.open({

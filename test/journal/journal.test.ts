@@ -135,7 +135,7 @@ describe("journal on files", () => {
     await again.close();
   });
 
-  it("tells the age of the write under way", async () => {
+  it("tells the age of the write in flight", async () => {
     let nowMs = 1000;
     let go: () => void = () => undefined;
     const journal = await directory.open({

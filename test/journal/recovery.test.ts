@@ -324,7 +324,7 @@ describe("journal recovery", function () {
           await journal.initialize(identity);
           let [base, last, term] = [0, 0, 1];
           for (const each of steps) {
-            // What is not waited for here is under way when a kill comes.
+            // What is not waited for here is in flight when a kill comes.
             switch (each.kind) {
               case "append":
                 void journal.append({ entries: entriesOf(last + 1, last + 1 + each.count, term) });

@@ -242,7 +242,7 @@ function lastMark(history: History, kind: Mark["kind"]): Model {
   return nothing;
 }
 
-/** What must be found after a crash: what was acknowledged, or the one call that was under way, whole. */
+/** What must be found after a crash: what was acknowledged, or the one call that was in flight, whole. */
 async function assertRecovered(disk: Disk, history: History, how: string): Promise<void> {
   const state = await opening(disk);
   if (typeof state === "string") assert.fail(`${how}: ${state}`);

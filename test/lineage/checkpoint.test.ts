@@ -33,10 +33,10 @@ const chain = (length: number, change: (of: number) => Partial<UnstoredJob> = ()
   );
 const survey = (
   jobs: UnstoredJobs,
-  { mostMs = 10_000, slots = 1, young = [] as number[], urgent = 0 } = {},
+  { maxMs = 10_000, slots = 1, young = [] as number[], urgent = 0 } = {},
 ) =>
   new EdgeSurvey(jobs, {
-    ...{ mostMs, slots, isOnItsWay: () => false, isUrgent: (each) => urgent === each },
+    ...{ maxMs, slots, isInTransit: () => false, isUrgent: (each) => urgent === each },
     isSettled: (each) => !young.includes(each),
   }).step(Infinity)!;
 
@@ -128,13 +128,13 @@ describe("the choice of checkpoints", () => {
 
   it("goes further back where an output between was deleted", () => {
     const jobs = chain(11, (of) => (of > 5 ? { isStorable: false, bytes: 0 } : {}));
-    assert.deepEqual(cheapestCut(jobs, id(11), { mostMs: 12_000, slots: 1 }), [5]);
+    assert.deepEqual(cheapestCut(jobs, id(11), { maxMs: 12_000, slots: 1 }), [5]);
   });
 
   it("is what a job reads where too much is behind it to be looked at", () => {
     const jobs = chain(11_000);
     jobs.set(id(11_001), job(11_001, [10_999, 11_000], { durationMs: undefined, bytes: 0 }));
-    assert.deepEqual(cheapestCut(jobs, id(11_001), { mostMs: 10_000, slots: 1 }), [10_999, 11_000]);
+    assert.deepEqual(cheapestCut(jobs, id(11_001), { maxMs: 10_000, slots: 1 }), [10_999, 11_000]);
   });
 
   it("lets a job run when half of the bound is left for it", () => {
@@ -145,7 +145,7 @@ describe("the choice of checkpoints", () => {
         job(length + 1, [length], { durationMs: undefined, bytes: 0 }),
       );
     };
-    const bound = { mostMs: 10_000, slots: 1 };
+    const bound = { maxMs: 10_000, slots: 1 };
     assert.equal(mayRun(recorded(5), id(6), bound), true);
     assert.equal(mayRun(recorded(6), id(7), bound), false);
     assert.equal(survey(recorded(6)).next.length, 1, "and has it cut before");
@@ -154,7 +154,7 @@ describe("the choice of checkpoints", () => {
   it("L7: leaves no recovery beyond the bound, whatever the graph", () => {
     fc.assert(
       fc.property(graphs, fc.integer({ min: 1, max: 5 }), (jobs, slots) => {
-        const bound = { mostMs: 5000, slots };
+        const bound = { maxMs: 5000, slots };
         for (let rounds = 0; survey(jobs, bound).beyondBound > 0; rounds++) {
           assert(rounds < 2, "one choice is enough, but for what it cut off itself");
           for (const each of survey(jobs, { ...bound, young: [...jobs.keys()] }).next) {
@@ -169,9 +169,9 @@ describe("the choice of checkpoints", () => {
     fc.assert(
       fc.property(graphs, (jobs) => {
         const options = {
-          mostMs: 5000,
+          maxMs: 5000,
           slots: 2,
-          isOnItsWay: () => false,
+          isInTransit: () => false,
           isUrgent: () => false,
           isSettled: () => true,
         };
@@ -184,7 +184,7 @@ describe("the choice of checkpoints", () => {
   });
 
   it("holds the bound in made-up clusters with slow stores, with fewer bytes than others", () => {
-    const [edge, all, , none] = compare({ seed: 1, worlds: 4, jobs: 60, mostMs: 20_000 });
+    const [edge, all, , none] = compare({ seed: 1, worlds: 4, jobs: 60, maxMs: 20_000 });
     assert.equal(edge!.beyondBound, 0);
     assert(none!.beyondBound > 0, "without checkpoints it does not hold");
     assert(edge!.stored < all!.stored);

@@ -8,7 +8,7 @@ import { edgeMutants } from "./edge-bugs.ts";
 import { fuseMutants } from "./fuse-bugs.ts";
 import { hostMutants } from "./host-bugs.ts";
 import { journalMutants } from "./journal-bugs.ts";
-import { keeperMutants } from "./keeper-bugs.ts";
+import { holderMutants } from "./keeper-bugs.ts";
 import { lineageMutants } from "./lineage-bugs.ts";
 import { lockMutants } from "./lock-bugs.ts";
 import { metadataMutants } from "./metadata-bugs.ts";
@@ -31,7 +31,7 @@ export const allMutants: readonly Mutant[] = [
   ...mountMutants,
   ...metadataMutants,
   ...serviceMutants,
-  ...keeperMutants,
+  ...holderMutants,
   ...clientMutants,
   ...accessMutants,
   ...edgeMutants,

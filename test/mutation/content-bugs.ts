@@ -6,7 +6,7 @@ const content = [
 ];
 const compaction = ["test/master/state/content/compaction.test.ts"];
 const compactor = ["test/master/gc/compactor.test.ts"];
-const evacuation = [
+const blockFileGc = [
   "test/master/state/content/block-file-gc.test.ts test/master/gc/block-file-gc.test.ts",
 ];
 const writer = ["test/client/write/inode-writer.test.ts"];
@@ -114,7 +114,7 @@ export const contentMutants: readonly Mutant[] = [
     suites: compaction,
   },
   {
-    name: "takes a container for nobody's while it is put together",
+    name: "takes a block file for nobody's while it is put together",
     file: "src/master/state/core/queries.ts",
     find: '  if (owner.compaction?.running?.writeId === of.writeId) return "writing";\n',
     replace: "",
@@ -151,51 +151,51 @@ export const contentMutants: readonly Mutant[] = [
   {
     name: "puts bytes in the place of others that fewer workers keep",
     file: "src/master/gc/rewriter.ts",
-    find: "result.keepers.length < chain.length",
-    replace: "result.keepers.length === 0",
+    find: "result.holders.length < chain.length",
+    replace: "result.holders.length === 0",
     suites: compactor,
   },
   {
-    name: "moves an extent whose bytes were written anew into the same container",
+    name: "moves an extent whose bytes were written anew into the same block file",
     file: "src/master/state/content/block-file-gc.ts",
     find: " && now.offset === offset;",
     replace: ";",
-    suites: evacuation,
+    suites: blockFileGc,
   },
   {
     name: "moves an extent that has grown since it was copied",
     file: "src/master/state/content/block-file-gc.ts",
     find: "isSame && now.length <= copied.length ?",
     replace: "isSame ?",
-    suites: evacuation,
+    suites: blockFileGc,
   },
   {
     name: "looks for moved bytes where shortened extents would end",
     file: "src/master/state/content/block-file-gc.ts",
     find: "    offset += copied.length;",
     replace: "    offset += left?.length ?? 0;",
-    suites: evacuation,
+    suites: blockFileGc,
   },
   {
-    name: "takes a container for nobody's while extents are copied to it",
+    name: "takes a block file for nobody's while extents are copied to it",
     file: "src/master/state/core/queries.ts",
-    find: '  if (owner.evacuation?.running === of.writeId) return "writing";\n',
+    find: '  if (owner.blockFileGc?.running === of.writeId) return "writing";\n',
     replace: "",
-    suites: evacuation,
+    suites: blockFileGc,
   },
   {
     name: "leaves the row of a file that goes while it is to be evacuated",
     file: "src/master/state/namespace/reap-commands.ts",
-    find: "    if (of.evacuation?.isWanted === true) context.state.delete(sparseKey(of.id));\n",
+    find: "    if (of.blockFileGc?.isWanted === true) context.state.delete(sparseKey(of.id));\n",
     replace: "",
-    suites: evacuation,
+    suites: blockFileGc,
   },
   {
-    name: "forgets a sparse container that is still written to",
+    name: "forgets a sparse block file that is still written to",
     file: "src/master/gc/block-file-gc.ts",
     find: "if (closed.length < sparse.length) progress",
     replace: "if (closed.length > sparse.length) progress",
-    suites: evacuation,
+    suites: blockFileGc,
   },
   {
     name: "shows in a hole what the store has there",
@@ -233,7 +233,7 @@ export const contentMutants: readonly Mutant[] = [
     suites: ranges,
   },
   {
-    name: "loads a part of a file's containers after some of them were reclaimed",
+    name: "loads a part of a file's block files after some of them were reclaimed",
     file: "src/master/state/ranges.ts",
     find: " || this.#reaped.has(id)",
     replace: "",

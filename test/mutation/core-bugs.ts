@@ -411,7 +411,7 @@ export const coreMutants: readonly Mutant[] = [
     suites: ["test/raft/membership-model.test.ts"],
   },
   {
-    name: "begins a change of members while another is under way",
+    name: "begins a change of members while another is in flight",
     file: "src/raft/membership.ts",
     find: 'if (isChanging(state)) return "another change is under way";',
     replace: "",

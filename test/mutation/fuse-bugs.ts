@@ -12,7 +12,7 @@ export const fuseMutants: readonly Mutant[] = [
   {
     name: "shows others what libfuse 2 calls a file that was removed while it was open",
     file: "src/fuse/hidden-files.ts",
-    find: "<= mostAtOnce",
+    find: "<= maxAtOnce",
     replace: "< 0",
     suites: ["test/fuse/transports.test.ts"],
   },

@@ -6,7 +6,7 @@ const suites = [
   "test/journal/contract.test.ts test/journal/journal.test.ts test/journal/format.test.ts",
   "test/journal/recovery.test.ts",
 ];
-const room = ["test/raft/host/full-disk.test.ts test/raft/host/driver.test.ts"];
+const space = ["test/raft/host/full-disk.test.ts test/raft/host/driver.test.ts"];
 const members = ["test/raft/membership.test.ts test/raft/host/node-membership.test.ts"];
 const disk = ["test/journal/files.test.ts", "sim 120 2500"];
 
@@ -166,14 +166,14 @@ export const journalMutants: readonly Mutant[] = [
     file: "src/raft/host/driver.ts",
     find: "    if (journal.diskFull) this.#compactJournal(limit as Index);\n",
     replace: "",
-    suites: room,
+    suites: space,
   },
   {
     name: "holds a compaction back that is of entries which wait for room, too",
     file: "src/raft/host/persister.ts",
     find: "0 < held && held < index ? [held as Index, index] : [index]",
     replace: "held < 0 ? [held as Index, index] : [index]",
-    suites: room,
+    suites: space,
   },
   {
     name: "forgets in memory, too, what a full disk gives back",
@@ -181,7 +181,7 @@ export const journalMutants: readonly Mutant[] = [
     find: "const tail = Math.max(Math.min(flushed - retainedEntries, limit), byBytes);",
     replace:
       "const tail = journal.diskFull ? limit : Math.max(Math.min(flushed - retainedEntries, limit), byBytes);",
-    suites: room,
+    suites: space,
   },
   {
     name: "stays in a large segment that nothing needs, on a full disk",

@@ -1,23 +1,23 @@
 /** Bugs of what keeps bytes that no store has: who keeps them, how many, and when a copy may go. */
 import type { Mutant } from "./mutant.ts";
 
-export const keeperMutants: readonly Mutant[] = [
+export const holderMutants: readonly Mutant[] = [
   {
-    name: "lets a worker drop a copy that no keeper is known to have",
+    name: "lets a worker drop a copy that no holder is known to have",
     file: "src/master/handlers/workers.ts",
-    find: "return of.references === 0 || others.some((other) => of.keepers.includes(other));",
+    find: "return of.references === 0 || others.some((other) => of.holders.includes(other));",
     replace: "return true;",
     suites: ["test/master/handlers/workers.test.ts"],
   },
   {
     name: "takes what a drained worker keeps from it before others have told of their copies",
     file: "src/master/replication/replicator.ts",
-    find: "if (holders.filter((each) => whole.includes(each)).length < least) continue;",
-    replace: "if (holders.length < least) continue;",
+    find: "if (holders.filter((each) => whole.includes(each)).length < min) continue;",
+    replace: "if (holders.length < min) continue;",
     suites: ["test/master/replication/replicator.test.ts"],
   },
   {
-    name: "forgets how many keepers a writer wanted when one of them is gone",
+    name: "forgets how many holders a writer wanted when one of them is gone",
     file: "src/master/state/content/block-files.ts",
     find: "wanted: wanted ?? before?.wanted,",
     replace: "wanted: wanted,",
@@ -40,7 +40,7 @@ export const keeperMutants: readonly Mutant[] = [
   {
     name: "gives a worker that is drained new bytes to keep",
     file: "src/master/state/content/commands.ts",
-    find: "if (!isRest) needStaying(context, keepers);",
+    find: "if (!isRest) needStaying(context, holders);",
     replace: "",
     suites: ["test/master/state/content/holders.test.ts"],
   },
@@ -52,14 +52,14 @@ export const keeperMutants: readonly Mutant[] = [
     suites: ["test/master/state/content/holders.test.ts"],
   },
   {
-    name: "commits with fewer keepers than wanted though another worker is there",
+    name: "commits with fewer holders than wanted though another worker is there",
     file: "src/client/write/block-file-upload.ts",
     find: "if (writer.workers.length >= wanted) return;",
     replace: "if (writer.workers.length > 0) return;",
     suites: ["test/client/write/inode-writer.test.ts"],
   },
   {
-    name: "ends a strict write with fewer keepers than asked for",
+    name: "ends a strict write with fewer holders than asked for",
     file: "src/client/write/block-file-upload.ts",
     find: "      if (!isStrict) return;",
     replace: "      return;",
@@ -80,7 +80,7 @@ export const keeperMutants: readonly Mutant[] = [
     suites: ["test/master/workers/registry.test.ts"],
   },
   {
-    name: "counts on a keeper that cannot tell what it has",
+    name: "counts on a holder that cannot tell what it has",
     file: "src/master/workers/locations.ts",
     find: "return this.endangered.untold.has(worker) && !",
     replace: "return this.endangered.untold.size < 0 && !",
@@ -89,7 +89,7 @@ export const keeperMutants: readonly Mutant[] = [
   {
     name: "gives up a damaged copy since a worker that is silent had another one",
     file: "src/master/replication/holder-check.ts",
-    find: "registry.silentMs(keeper) <= silentMs &&",
+    find: "registry.silentMs(holder) <= silentMs &&",
     replace: "",
     suites: ["test/master/replication/holder-check.test.ts"],
   },

@@ -14,7 +14,7 @@ export const lineageMutants: readonly Mutant[] = [
     suites: ["test/worker/tasks/task-table.test.ts"],
   },
   {
-    name: "begins a job anew that a leader of before had under way",
+    name: "begins a job anew that a leader of before had in flight",
     file: "src/master/lineage/job-attempts.ts",
     find: "if (!(await this.#options.mayResume(worker))) {",
     replace: "if (worker > 0) {",
@@ -37,8 +37,8 @@ export const lineageMutants: readonly Mutant[] = [
   {
     name: "has jobs wait for the holder of their inputs for ever",
     file: "src/master/lineage/job-scheduler.ts",
-    find: "const room = roomFor(each.wish, rooms, waitedMs < preferenceMs);",
-    replace: "const room = roomFor(each.wish, rooms, true);",
+    find: "const space = spaceFor(each.wish, rooms, waitedMs < preferenceMs);",
+    replace: "const space = spaceFor(each.wish, rooms, true);",
     suites: ["test/master/lineage/job-scheduler.test.ts"],
   },
   {
@@ -72,8 +72,8 @@ export const lineageMutants: readonly Mutant[] = [
   {
     name: "lets jobs run ahead of the store until a recovery takes too long",
     file: "src/lineage/checkpoint.ts",
-    find: "return durationMs === undefined ? mostMs / 2 : mostMs;",
-    replace: "return durationMs === undefined ? mostMs : mostMs;",
+    find: "return durationMs === undefined ? maxMs / 2 : maxMs;",
+    replace: "return durationMs === undefined ? maxMs : maxMs;",
     suites: ["test/lineage/checkpoint.test.ts"],
   },
   {

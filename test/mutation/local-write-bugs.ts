@@ -7,14 +7,14 @@ export const localWriteMutants: readonly Mutant[] = [
   {
     name: "goes on in a file that a dead client may still write to",
     file: "src/worker/storage/sink.ts",
-    find: "if (!isNew && !isFree) await copyToOwnFile(this.#store, container);",
+    find: "if (!isNew && !isFree) await copyToOwnFile(this.#store, blockFile);",
     replace: "",
     suites,
   },
   {
     name: "keeps the room that a client asked for and did not use",
     file: "src/worker/storage/sink.ts",
-    find: "this.#store.shrink(this.#container, this.#lentBytes);",
+    find: "this.#store.shrink(this.#blockFile, this.#lentBytes);",
     replace: "",
     suites,
   },
@@ -33,7 +33,7 @@ export const localWriteMutants: readonly Mutant[] = [
     suites,
   },
   {
-    name: "writes on in the file that the container has left",
+    name: "writes on in the file that the block file has left",
     file: "src/client/short-circuit/local-writer.ts",
     find: "if (this.#file.isAt(place)) {",
     replace: "if (end > 0) {",

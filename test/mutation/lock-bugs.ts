@@ -32,14 +32,14 @@ export const lockMutants: readonly Mutant[] = [
   {
     name: "gives more locks on a file to those who wait than it may have",
     file: "src/master/state/sessions/locks.ts",
-    find: "    if (size > Math.max(mostHeld, this.#all.size)) return undefined;\n",
+    find: "    if (size > Math.max(maxHeld, this.#all.size)) return undefined;\n",
     replace: "",
     suites: state,
   },
   {
     name: "makes more and more locks of one by taking parts out of it",
     file: "src/master/state/sessions/locks.ts",
-    find: "  if (!isRoomFor(left, held)) refuse(",
+    find: "  if (!isSpaceFor(left, held)) refuse(",
     replace: "  if (left.length < 0) refuse(",
     suites: state,
   },

@@ -64,8 +64,8 @@ export const serviceMutants: readonly Mutant[] = [
   {
     name: "gives tasks to a worker that follows a later leader",
     file: "src/master/handlers/workers.ts",
-    find: "beat.term !== undefined && beat.term !== reign.term;",
-    replace: "beat.term !== undefined && beat.term < reign.term;",
+    find: "beat.term !== undefined && beat.term !== leaderTerm.term;",
+    replace: "beat.term !== undefined && beat.term < leaderTerm.term;",
     suites: ["test/master/handlers/workers.test.ts"],
   },
   {
@@ -141,15 +141,15 @@ export const serviceMutants: readonly Mutant[] = [
   {
     name: "moves files between stores as fast as it goes, whatever the limit",
     file: "src/master/tree-ops/runner.ts",
-    find: "return pace.restMs >= paceTurnMs;",
+    find: "return rateLimit.restMs >= rateLimitTurnMs;",
     replace: "return false;",
     suites: ["test/master/tree-ops/runner.test.ts"],
   },
   {
     name: "drains a worker as fast as it goes, whatever the limit",
     file: "src/master/replication/replicator.ts",
-    find: "leastOf(part, wanted) - this.#slowOf(id, part);",
-    replace: "leastOf(part, wanted);",
+    find: "minOf(part, wanted) - this.#slowOf(id, part);",
+    replace: "minOf(part, wanted);",
     suites: ["test/master/replication/replicator.test.ts"],
   },
   {

@@ -16,7 +16,7 @@ const proposer = [
 
 const loading = ["test/master/state/mounts/load.test.ts"];
 const anyCommand = ["test/master/state/every-command.test.ts"];
-const effects = [
+const writeback = [
   "test/master/state/writeback/queue.test.ts test/master/state/writeback/refused-moves.test.ts",
 ];
 
@@ -38,13 +38,13 @@ export const stateMutants: readonly Mutant[] = [
     file: "src/master/state/writeback/pending-names.ts",
     find: "if (before !== undefined) relink(context, op.mountId, before, role, { after });",
     replace: "",
-    suites: effects,
+    suites: writeback,
   },
   {
     name: "takes away a name that is on its way into the store",
     file: "src/master/state/mounts/load-commands.ts",
-    find: "if (hasTomb(context, at, name) || hasArrival(context, at, name)) return false;",
-    replace: "if (hasTomb(context, at, name)) return false;",
+    find: "if (hasTombstone(context, at, name) || hasArrival(context, at, name)) return false;",
+    replace: "if (hasTombstone(context, at, name)) return false;",
     suites: loading,
   },
   {
@@ -234,7 +234,7 @@ export const stateMutants: readonly Mutant[] = [
   {
     name: "installs files whose rows nobody has summed up",
     file: "src/master/metastore/snapshot/database-checker.ts",
-    find: "await database.assertSum().finally(() => database.close());",
+    find: "await database.assertChecksum().finally(() => database.close());",
     replace: "await database.close();",
     suites: ["test/master/metastore/snapshot/checkpoint.test.ts"],
   },
@@ -374,8 +374,8 @@ export const stateMutants: readonly Mutant[] = [
   {
     name: "sorts all changed keys for the first who reads a few",
     file: "src/master/metastore/cache/sorted-keys.ts",
-    find: "if (Math.min(below.length, others.length) < keys.length * leastPart) return undefined;",
-    replace: "if (below.length * leastPart >= 0) return undefined;",
+    find: "if (Math.min(below.length, others.length) < keys.length * minPart) return undefined;",
+    replace: "if (below.length * minPart >= 0) return undefined;",
     suites: store,
   },
   {
@@ -453,7 +453,7 @@ export const stateMutants: readonly Mutant[] = [
     suites: proposer,
   },
   {
-    name: "counts bytes of a file under way again when a step comes twice",
+    name: "counts bytes of a file in flight again when a step comes twice",
     file: "src/master/state/tree-ops/commands.ts",
     find: "isOver || isAhead) {",
     replace: "isOver) {",
@@ -469,8 +469,8 @@ export const stateMutants: readonly Mutant[] = [
   {
     name: "hands out a snapshot that lacks rows, when a thread reads it",
     file: "src/master/metastore/snapshot/state-snapshot.ts",
-    find: "if (isWhole(range)) assertSum",
-    replace: "if (isWhole(range) && path === '') assertSum",
+    find: "if (isWhole(range)) assertChecksum",
+    replace: "if (isWhole(range) && path === '') assertChecksum",
     suites: ["test/master/metastore/rot.test.ts"],
   },
   {

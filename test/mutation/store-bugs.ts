@@ -43,7 +43,7 @@ export const storeMutants: readonly Mutant[] = [
   {
     name: "fills a bucket with the holes of a sparse file",
     file: "src/ufs/holes.ts",
-    find: "if (bytes <= mostBytes) return;",
+    find: "if (bytes <= maxBytes) return;",
     replace: "if (bytes >= 0) return;",
     suites: ["test/ufs/holes.test.ts"],
   },

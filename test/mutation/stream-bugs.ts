@@ -3,7 +3,7 @@ import type { Mutant } from "./mutant.ts";
 
 const protocol = ["test/blocks/protocol.test.ts"];
 const amplification = ["test/worker/read/read-amplification.test.ts"];
-const copies = ["test/client/read/replica-choice.test.ts"];
+const replicas = ["test/client/read/replica-choice.test.ts"];
 const access = ["test/blocks/nats-access.test.ts"];
 
 export const streamMutants: readonly Mutant[] = [
@@ -61,21 +61,21 @@ export const streamMutants: readonly Mutant[] = [
     file: "src/client/read/replica-choice.ts",
     find: "lot: random.below(2 ** 30),",
     replace: "lot: worker,",
-    suites: copies,
+    suites: replicas,
   },
   {
     name: "races all copies of an overloaded cluster",
     file: "src/client/read/replica-choice.ts",
     find: "if (this.#saved < 1) return false;",
     replace: "",
-    suites: copies,
+    suites: replicas,
   },
   {
     name: "leaves the slower copy to send on",
     file: "src/blocks/hedged-read.ts",
     find: 'slower.cancel(slower === preferred ? "late" : "done");',
     replace: "",
-    suites: copies,
+    suites: replicas,
   },
   {
     name: "goes on without TLS where it was asked for",

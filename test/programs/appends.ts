@@ -10,23 +10,23 @@ import { type Random, seededRandom } from "../../src/lib/clock.ts";
 import { differenceOf } from "./difference.ts";
 
 const [writerCount, readerCount] = [3, 12];
-const mostBytes = { first: 100_000, appended: 20_000 };
-const mostAppends = 6;
+const maxBytes = { first: 100_000, appended: 20_000 };
+const maxAppends = 6;
 
 const [directory, seconds, seed] = process.argv.slice(2) as [string, string, string];
 const untilMs = performance.now() + Number(seconds) * 1000;
-const length = mostBytes.first + mostAppends * mostBytes.appended;
+const length = maxBytes.first + maxAppends * maxBytes.appended;
 const text = bytesOf([{ noise: 1, from: 0, length }]);
 const total = { appends: 0, reads: 0 };
 
 const pathOf = (writer: number) => join(directory, `log-${writer}`);
 
 async function write(path: string, random: Random): Promise<void> {
-  let size = random.below(mostBytes.first);
+  let size = random.below(maxBytes.first);
   await writeFile(`${path}.new`, text.subarray(0, size));
   await rename(`${path}.new`, path);
-  for (let i = random.below(mostAppends); i > 0; i--) {
-    const end = size + random.below(mostBytes.appended);
+  for (let i = random.below(maxAppends); i > 0; i--) {
+    const end = size + random.below(maxBytes.appended);
     await appendFile(path, text.subarray(size, end));
     size = end;
     total.appends++;

@@ -13,7 +13,7 @@ import { type Random, seededRandom } from "../../src/lib/clock.ts";
 import { differenceOf } from "./difference.ts";
 
 const laneCount = 64;
-const mostBytes = 1 << 20;
+const maxBytes = 1 << 20;
 const partBytes = 1 << 18;
 /** In front of a version: the number of the noise that it consists of, from its first byte on. */
 const headBytes = 4;
@@ -33,7 +33,7 @@ async function write(writer: number, random: Random): Promise<void> {
   head.writeUInt32LE(version);
   const path = pathOf(writer);
   const file = await open(`${path}.new`, "w");
-  let size = random.below(mostBytes);
+  let size = random.below(maxBytes);
   await file.writeFile(Buffer.concat([head, noise(version, 0, size)]));
   if (random.below(4) === 0) await file.sync();
   await file.close();

@@ -10,7 +10,7 @@ function inLanes(file: string, does: string): Program {
     does,
     isCompared: false,
     run: async ({ directory, seconds, seed }) => {
-      // As many calls are under way at a time as there are lanes.
+      // As many calls are in flight at a time as there are lanes.
       const environment = { UV_THREADPOOL_SIZE: "64" };
       return (await runNode(file, [directory, seconds, seed], environment)).trim();
     },

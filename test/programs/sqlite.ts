@@ -37,14 +37,14 @@ export const sqlite: Program = {
 
 async function writeUntil(
   place: Place,
-  of: {
+  options: {
     readonly committed: Map<number, number>;
     readonly writers: number;
     readonly commits: number;
     readonly how: "writers" | "mount";
   },
 ): Promise<void> {
-  const { committed, writers, commits, how } = of;
+  const { committed, writers, commits, how } = options;
   let left = commits;
   const kill = (children: readonly ChildProcess[]) => {
     for (const child of children) child.kill("SIGKILL");

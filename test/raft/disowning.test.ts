@@ -21,7 +21,7 @@ function listen(name: string): Promise<Transport> {
     }),
     onMessage: () => undefined,
     onSnapshot: (socket) => socket.close(),
-    onFormation: (socket) => socket.close(),
+    onBootstrap: (socket) => socket.close(),
     onAdmission: (socket) => socket.close(),
     onGone: () => undefined,
     onRefused: () => undefined,

@@ -214,7 +214,7 @@ describe("raft membership under faults", () => {
   }).timeout(600_000);
 
   it("R5: so it does where a leader that few hear is asked for change after change", () => {
-    // Two changes that are under way at once can leave the new voters a majority that has no old voter in common with
+    // Two changes that are in flight at once can leave the new voters a majority that has no old voter in common with
     // those who elect the next leader: {n1 n4 n5} of {n1 n2 n4 n5}, and {n2 n3} of {n1 n2 n3}.
     const drawn = fc.record({
       seed: fc.nat(1e6),

@@ -179,7 +179,7 @@ describe("raft membership", () => {
       }
     });
 
-    it("is not written down twice, nor where another one is, nor while another change is under way", () => {
+    it("is not written down twice, nor where another one is, nor while another change is in flight", () => {
       const cluster = cluster3();
       const refused = (nodeId: NodeId, to: ReturnType<typeof place>) => {
         const moves = [{ nodeId, place: to }];
@@ -204,7 +204,7 @@ describe("raft membership", () => {
         moves: [{ nodeId: "n2", place: place(9) }],
       });
       assert.ok(first.ok);
-      assert.match(refused("n1", place(8)), /^Busy: .*another change is under way/);
+      assert.match(refused("n1", place(8)), /^Busy: .*another change is in flight/);
     });
 
     it("may take the place of another one that moves with it, and of none that comes or stays there", () => {
@@ -383,7 +383,7 @@ describe("raft membership", () => {
       assert.deepEqual(core.configuration.outgoing, []);
     });
 
-    it("R5: only one is under way, so that no two configurations in use lack a common voter", () => {
+    it("R5: only one is in flight, so that no two configurations in use lack a common voter", () => {
       const cluster = clusterOf(3, 5);
       for (const id of ["n4", "n5"]) {
         change(cluster, { kind: "addLearner", member: member(id) });
@@ -397,7 +397,7 @@ describe("raft membership", () => {
       assert.deepEqual(second, {
         ok: false,
         code: "Busy",
-        reason: "Cannot change the members: another change is under way",
+        reason: "Cannot change the members: another change is in flight",
       });
       // Not even n1, n4 and n5 together, three of five, could elect n1 with what it alone has in its log.
       cluster.drop = ({ from, to }) => [from, to].some((id) => id === "n2" || id === "n3");

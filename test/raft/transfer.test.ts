@@ -124,7 +124,7 @@ describe("leadership transfer", () => {
     assert.deepEqual(leaders(cluster), ["n2"]);
   });
 
-  it("asked again for the same target is under way already; for another one it is refused", () => {
+  it("asked again for the same target is in flight already; for another one it is refused", () => {
     const cluster = led(3);
     cluster.drop = ({ kind }) => kind === "timeoutNow";
     assert.deepEqual(cluster.core("n1").transfer("n2"), { ok: true, target: "n2" });
@@ -156,7 +156,7 @@ describe("leadership transfer", () => {
     }
     assert.equal(n1.role, "leader");
     assert.deepEqual(cluster.reads.get("n1"), []);
-    // What the others answered says that the reign is over.
+    // What the others answered says that the leader term is over.
     for (const each of held) n1.step({ kind: "receive", message: each });
     cluster.settle();
     assert.deepEqual(cluster.reads.get("n1"), [{ id: 1, index: undefined }]);

@@ -110,7 +110,7 @@ describe("scripts/setup.sh", () => {
       const programs = { ...node, ...nats, npm: "echo called >npm-calls" };
       const ended = runSetup(directory, { programs, packagesInstalled: false });
       assert.equal(ended.status, 1);
-      assert.match(ended.stderr, /node_modules is a link to another directory\. Cure: /);
+      assert.match(ended.stderr, /node_modules is a link to another directory\. Hint: /);
       assert.equal(existsSync(join(directory, "npm-calls")), false);
     }));
 

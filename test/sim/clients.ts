@@ -48,7 +48,7 @@ export class Clients {
   /** They begin nothing new; what they have begun they bring to its end. */
   areEnding = false;
   /** What they have begun. */
-  #underWay = 0;
+  #inFlight = 0;
   /** Position of the last thing that anybody was told of. */
   #answered = 0;
   writes = 0;
@@ -66,7 +66,7 @@ export class Clients {
 
   /** Everything that they have begun was answered. */
   get areDone(): boolean {
-    return this.areEnding && this.#underWay === 0;
+    return this.areEnding && this.#inFlight === 0;
   }
 
   /** A node has applied an entry. */
@@ -83,9 +83,9 @@ export class Clients {
   #live(client: Client): void {
     const { world } = this.#options;
     if (this.areEnding) return;
-    this.#underWay++;
+    this.#inFlight++;
     const goOn = () => {
-      this.#underWay--;
+      this.#inFlight--;
       this.#later(() => this.#live(client));
     };
     if (world.random.below(3) === 0) {

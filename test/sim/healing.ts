@@ -155,7 +155,7 @@ async function demandQuiet(simulation: RaftSimulation): Promise<void> {
       return machine.index === lastCommitted && core?.lastIndex === lastCommitted;
     });
   };
-  // A leader may give up for a write that began while things went wrong: an election may be under way.
+  // A leader may give up for a write that began while things went wrong: an election may be in flight.
   const areLed = () => {
     const cores = soundMembers(simulation)?.map(({ core }) => core);
     const [leader, term] = [cores?.[0]?.leader, cores?.[0]?.term];

@@ -182,7 +182,7 @@ describe("invariants of the simulation", () => {
     refused(/starts with/u, () => {
       promised.recover("n1", state([entry(1, 1), entry(2, 1)], 0));
     });
-    // Of what was under way, it may find all or nothing.
+    // Of what was in flight, it may find all or nothing.
     promised.begin((shape) => void shape.terms.push(2));
     promised.recover("n1", state([entry(1, 1), entry(2, 2)], 0));
     assert.equal(promised.holds(2, 2), true);

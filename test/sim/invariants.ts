@@ -26,7 +26,7 @@ interface Committed {
 }
 
 /** Entries that one leader has made: their indexes follow each other. */
-interface Reign {
+interface LeaderTerm {
   readonly first: number;
   readonly prevTerm: Term | undefined;
   readonly payloads: Uint8Array[];
@@ -47,7 +47,7 @@ export class Invariants {
   readonly committed: Committed[] = [{ term: 0 as Term, byTerm: 0 as Term }];
   readonly #holds: (id: NodeId, index: number, term: Term) => boolean;
   readonly #votes = new Map<string, NodeId>();
-  readonly #reigns = new Map<Term, Reign>();
+  readonly #leaderTerms = new Map<Term, LeaderTerm>();
   readonly #seen = new Map<NodeId, Seen>();
   /** Hash of the state at an applied index. */
   readonly #hashes: (number | string | undefined)[] = [];
@@ -92,19 +92,19 @@ export class Invariants {
   checkEntries(core: RaftCore, entries: readonly Entry[]): void {
     for (const { index, term, payload } of entries) {
       const prevTerm = core.termAt(index - 1);
-      let reign = this.#reigns.get(term);
-      if (reign === undefined) {
-        reign = { first: index, prevTerm, payloads: [] };
-        this.#reigns.set(term, reign);
+      let leaderTerm = this.#leaderTerms.get(term);
+      if (leaderTerm === undefined) {
+        leaderTerm = { first: index, prevTerm, payloads: [] };
+        this.#leaderTerms.set(term, leaderTerm);
       }
-      const place = index - reign.first;
-      require(place >= 0 && place <= reign.payloads.length, () =>
-        `${core.id} has entry ${index} of term ${term}, which began at ${reign.first}`);
-      const known = reign.payloads[place];
-      const expectedPrev = place === 0 ? reign.prevTerm : term;
+      const place = index - leaderTerm.first;
+      require(place >= 0 && place <= leaderTerm.payloads.length, () =>
+        `${core.id} has entry ${index} of term ${term}, which began at ${leaderTerm.first}`);
+      const known = leaderTerm.payloads[place];
+      const expectedPrev = place === 0 ? leaderTerm.prevTerm : term;
       require(prevTerm === undefined || prevTerm === expectedPrev, () =>
         `${core.id} has entry ${index} of term ${term} behind one of term ${prevTerm ?? "?"}`);
-      if (known === undefined) reign.payloads.push(payload);
+      if (known === undefined) leaderTerm.payloads.push(payload);
       else {
         require(known === payload || Buffer.compare(known, payload) === 0, () =>
           `${core.id} has another entry ${index} of term ${term}`);

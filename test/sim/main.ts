@@ -15,13 +15,10 @@ const usage = `Usage: npm run sim -- [--seed N] [--seeds K] [--steps M] [--jobs 
   --jobs J    processes (default: one for each core)
 `;
 
-function wholeNumber(name: string, text: string, least: number): number {
+function wholeNumber(name: string, text: string, min: number): number {
   const value = Number(text);
-  if (text.trim() !== "" && Number.isSafeInteger(value) && value >= least) return value;
-  return refuse(
-    `Cannot simulate with --${name} "${text}": wanted a number from ${least} on`,
-    usage,
-  );
+  if (text.trim() !== "" && Number.isSafeInteger(value) && value >= min) return value;
+  return refuse(`Cannot simulate with --${name} "${text}": wanted a number from ${min} on`, usage);
 }
 
 const { values } = readCommandLine("simulate", usage, {

@@ -10,7 +10,7 @@ import type { CommandResult } from "../../src/rpc/protocol/command-result.ts";
 import { type Command, type EntryPayload, entryPayload } from "../../src/rpc/protocol/commands.ts";
 import { type AppliedEvent, MachineHost } from "../../src/master/runtime/machine-host.ts";
 import { applyEntry } from "../../src/master/state/machine.ts";
-import { MemoryStateStore } from "../support/fakes/memory-state-store.ts";
+import { MemoryMetastore } from "../support/fakes/memory-metastore.ts";
 import { sessionCount } from "./session-rows.ts";
 import type { ClientRequest, Image, Outcome, StateMachine } from "./state-machine.ts";
 import { require } from "./violation.ts";
@@ -26,8 +26,8 @@ export const registered: Extract<Command, { kind: "registerWorker" }> = {
 export const workerId = 1 as WorkerId;
 
 /** What every cluster begins with, as if index 0 had made it: the root, a worker, and sessions 1 to `sessionCount`. */
-function begin(): MemoryStateStore {
-  const store = new MemoryStateStore();
+function begin(): MemoryMetastore {
+  const metastore = new MemoryMetastore();
   const open: Command = { kind: "openSession", clientName: "client", timeoutMs: 10_000 };
   const commands: Command[] = [
     {
@@ -46,10 +46,10 @@ function begin(): MemoryStateStore {
     { kind: "loadPage", directory: rootInodeId, entries: [], listedAtIndex: 1, last: true },
   ];
   const entry = entryOf({ session: 0, sequence: 0, acknowledgedBelow: 0 }, { commands });
-  const { results } = applyEntry(store, 0, decode(entryPayload, entry, "entry"));
+  const { results } = applyEntry(metastore, 0, decode(entryPayload, entry, "entry"));
   require(results[0]!.every(({ ok }) => ok), () => `no beginning: ${JSON.stringify(results)}`);
-  void store.flush();
-  return store;
+  void metastore.flush();
+  return metastore;
 }
 
 const noTime = { clusterTimeMs: 0, wallTime: { sec: 1_700_000_000, nsec: 0 } };
@@ -77,23 +77,23 @@ export function answerOf(results: readonly CommandResult[]): string {
 const refusals: readonly string[] = ["SessionExpired", "SequenceForgotten"];
 
 export class NamespaceMachine implements StateMachine {
-  #store: MemoryStateStore;
+  #metastore: MemoryMetastore;
   #host: MachineHost;
   #event: AppliedEvent | undefined;
 
   constructor() {
-    this.#store = begin().crash();
+    this.#metastore = begin().crash();
     this.#host = this.#newHost();
   }
 
-  get store(): MemoryStateStore {
-    return this.#store;
+  get metastore(): MemoryMetastore {
+    return this.#metastore;
   }
   get index(): number {
     return this.#host.appliedIndex;
   }
   get hash(): string {
-    return this.#store.hash();
+    return this.#metastore.hash();
   }
   get configuration(): StateMachine["configuration"] {
     const stored = this.#host.configuration();
@@ -104,7 +104,7 @@ export class NamespaceMachine implements StateMachine {
   }
 
   restart(): void {
-    this.#store = this.#store.crash();
+    this.#metastore = this.#metastore.crash();
     this.#host = this.#newHost();
   }
 
@@ -126,7 +126,7 @@ export class NamespaceMachine implements StateMachine {
   }
 
   flush(): () => void {
-    return () => void this.#store.flush();
+    return () => void this.#metastore.flush();
   }
 
   snapshot(whenTaken: (image: Image) => void): void {
@@ -151,7 +151,7 @@ export class NamespaceMachine implements StateMachine {
 
   #newHost(): MachineHost {
     return new MachineHost({
-      store: this.#store,
+      metastore: this.#metastore,
       onApplied: (event) => {
         this.#event = event;
       },

@@ -12,7 +12,7 @@ import {
   type InodeId,
   rootInodeId,
   type SessionId,
-  type UfsOpId,
+  type WritebackOpId,
   type WriteId,
 } from "../../src/lib/ids.ts";
 import { decode } from "../../src/lib/codec/schema.ts";
@@ -126,7 +126,7 @@ export class NamespaceWorkload implements Workload {
     const parent = this.#drawDirectory();
     const name = this.#drawName();
     const looks = this.#looks.get(machine.index) ?? [];
-    looks.push({ parent, name, child: edgeOf(machine.store, parent, name)?.child });
+    looks.push({ parent, name, child: edgeOf(machine.metastore, parent, name)?.child });
     this.#looks.set(machine.index, looks);
     this.#world.count("names looked up");
   }
@@ -146,7 +146,7 @@ export class NamespaceWorkload implements Workload {
     }
     for (const [directory, children] of tree.directories()) {
       const range = { after: undefined, limit: 1000 };
-      const { entries } = await listDirectory(machine.store, directory as InodeId, range);
+      const { entries } = await listDirectory(machine.metastore, directory as InodeId, range);
       const found = entries.map(({ name, status }) => `${name} ${status.inode} ${status.mode}`);
       const wanted = [...children]
         .sort(([a], [b]) => (a < b ? -1 : 1))
@@ -158,8 +158,8 @@ export class NamespaceWorkload implements Workload {
   }
 
   /** Bytes may well be lost: the one worker is, now and then. */
-  async #checkAsFsckDoes({ store, index }: NamespaceMachine): Promise<void> {
-    const rows = await store.iterate(everything, Number.MAX_SAFE_INTEGER);
+  async #checkAsFsckDoes({ metastore, index }: NamespaceMachine): Promise<void> {
+    const rows = await metastore.iterate(everything, Number.MAX_SAFE_INTEGER);
     const found = checkRows(rows, { index: index + 1, buckets: 16 });
     const damage = found.filter(({ check }) => check !== "lost");
     require(damage.length === 0, () => `the checker finds ${JSON.stringify(damage)}`);
@@ -318,7 +318,7 @@ export class NamespaceWorkload implements Workload {
         const length = Math.min(blockSizeBytes, size - fileOffset);
         return { fileOffset, length, writeId, blockIndex, offset: 0 };
       }),
-      keepers: [workerId],
+      holders: [workerId],
       mtime: undefined,
       release: isLast,
     };
@@ -334,7 +334,7 @@ export class NamespaceWorkload implements Workload {
         return random.below(4) === 0 ? { kind: "workerLost", worker: workerId } : registered;
       case 1:
       case 2: {
-        const op = random.below(this.#lastIndex + 2) as UfsOpId;
+        const op = random.below(this.#lastIndex + 2) as WritebackOpId;
         return { kind: "ufsDone", op, fingerprint: "print", error: undefined };
       }
       case 3:

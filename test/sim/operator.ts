@@ -8,7 +8,7 @@ import type { Configuration, Member, NodeId } from "../../src/raft/types.ts";
 import type { SimulatedNode } from "./environment/simulated-node.ts";
 import type { World } from "./world.ts";
 
-const mostVoters = 7;
+const maxVoters = 7;
 
 export interface OperatorOptions {
   readonly world: World;
@@ -69,7 +69,7 @@ export class Operator {
     if (members.some((id) => !this.#isSound(id))) return;
     switch (kind) {
       case "addMember": {
-        if (members.length >= mostVoters) return;
+        if (members.length >= maxVoters) return;
         const added = this.#options.addNode();
         const change = {
           kind: "addLearner",

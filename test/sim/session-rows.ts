@@ -27,10 +27,10 @@ export function serve(
   remembers: boolean,
 ): { readonly rows: Rows; readonly kind: Served; readonly position: Position } {
   const state = new ChangedRows(rows);
-  const of: Request = { ...request, atomic: false, commands: [] };
-  const admission = admit(state, of, 0);
+  const clientRequest: Request = { ...request, atomic: false, commands: [] };
+  const admission = admit(state, clientRequest, 0);
   if (admission.kind === "execute" && remembers) {
-    remember(state, of, { position: place, results: [] });
+    remember(state, clientRequest, { position: place, results: [] });
   }
   const position = admission.kind === "replay" ? admission.position : place;
   return { rows: state.rows, kind: admission.kind, position };

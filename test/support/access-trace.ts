@@ -1,7 +1,7 @@
 /** Uses of files as programs made them once, and how many of them a cache finds that goes by an order of eviction. */
 import { readFileSync } from "node:fs";
-import { Ranking } from "../../src/lib/collections/indexed-heap.ts";
-import { type EvictionOrder, warmthOfUse } from "../../src/worker/tiers/eviction-order.ts";
+import { IndexedHeap } from "../../src/lib/collections/indexed-heap.ts";
+import { type EvictionOrder, evictionScoreOfUse } from "../../src/worker/tiers/eviction-order.ts";
 
 export interface AccessTrace {
   readonly sizesKiB: readonly number[];
@@ -25,15 +25,15 @@ export function readTrace(name: string): AccessTrace {
 }
 
 /** The warmth of a file that is used: by an order, or by what is known of the future. */
-type Warmth = (use: AccessTrace["uses"][number], place: number, before?: number) => number;
+type EvictionScore = (use: AccessTrace["uses"][number], place: number, before?: number) => number;
 
 export const byOrder =
-  (order: EvictionOrder): Warmth =>
+  (order: EvictionOrder): EvictionScore =>
   ({ atMs }, _, before) =>
-    warmthOfUse(order, atMs, before);
+    evictionScoreOfUse(order, atMs, before);
 
 /** The file goes that is not needed for the longest time: no order finds more of files of one size (Belady, 1966). */
-export function byFuture({ uses }: AccessTrace): Warmth {
+export function byFuture({ uses }: AccessTrace): EvictionScore {
   const next: number[] = [];
   const seen = new Map<number, number>();
   for (let place = uses.length - 1; place >= 0; place--) {
@@ -45,9 +45,13 @@ export function byFuture({ uses }: AccessTrace): Warmth {
 }
 
 /** The part of all uses that a cache finds which holds `part` of the bytes of all files. */
-export function hitRate({ sizesKiB, uses }: AccessTrace, part: number, warmth: Warmth): number {
+export function hitRate(
+  { sizesKiB, uses }: AccessTrace,
+  part: number,
+  evictionScore: EvictionScore,
+): number {
   const quotaKiB = part * sizesKiB.reduce((sum, size) => sum + size, 0);
-  const cached = new Ranking<number>();
+  const cached = new IndexedHeap<number>();
   let usedKiB = 0;
   let hits = 0;
   for (const [place, use] of uses.entries()) {
@@ -55,7 +59,7 @@ export function hitRate({ sizesKiB, uses }: AccessTrace, part: number, warmth: W
     const before = cached.rankOf(file);
     if (before === undefined) usedKiB += sizesKiB[file]!;
     else hits += 1;
-    cached.set(file, warmth(use, place, before));
+    cached.set(file, evictionScore(use, place, before));
     const victims: number[] = [];
     for (const victim of cached) {
       if (usedKiB <= quotaKiB) break;

@@ -10,12 +10,12 @@ import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
 
 /** Faults may well lose bytes, and leave copies for a while: that is no damage. */
 const byFaults: readonly Finding["check"][] = ["lost", "orphan"];
-const mostFindings = 1000;
+const maxFindings = 1000;
 
 /** What does not fit together in the state of a master. */
 export async function damageIn(master: RpcClient, tolerated = byFaults): Promise<Finding[]> {
   const { signal } = new AbortController();
-  const request = { rowsPerSecond: 0, limit: mostFindings };
+  const request = { rowsPerSecond: 0, limit: maxFindings };
   for await (const item of master.stream(masterApi.fsck, request, { signal })) {
     if (item.kind !== "end") continue;
     return without(tolerated, item.findings);
@@ -25,7 +25,7 @@ export async function damageIn(master: RpcClient, tolerated = byFaults): Promise
 
 const answerMs = 2000;
 /** Benches make more, and are not to wait for a check. */
-const mostInodes = 200_000;
+const maxInodes = 200_000;
 
 /** A master of a cluster that is about to end. */
 export interface EndingMaster {
@@ -56,7 +56,7 @@ async function damageOfRunning(running: readonly EndingMaster[]): Promise<Findin
         .call(masterApi.status, { exact: false }, { deadlineMs: answerMs })
         .catch(() => undefined);
       if (answer === undefined || answer.appliedIndex === 0) continue;
-      if (answer.inodes > mostInodes) return unchecked(`it has ${answer.inodes} inodes`);
+      if (answer.inodes > maxInodes) return unchecked(`it has ${answer.inodes} inodes`);
       const damage = await damageIn(master).catch(unlessItEnds);
       if (damage !== undefined) return damage;
     }
@@ -71,7 +71,7 @@ async function damageOnDisk(masters: readonly EndingMaster[]): Promise<Finding[]
   let ruin: WeirError | undefined;
   for (const { dataDir } of masters) {
     try {
-      const end = await checkOffline(dataDir, { limit: mostFindings, told: () => undefined });
+      const end = await checkOffline(dataDir, { limit: maxFindings, told: () => undefined });
       if (end.index > 0) return without(byFaults, end.findings);
     } catch (thrown) {
       if (hasCode(thrown, "Corrupt")) ruin = thrown;

@@ -17,7 +17,7 @@ const socket = connect(Number(port), "127.0.0.1");
 socket.unref();
 const waiting = new Map<number, () => void>();
 let calls = 0;
-let underWay = 0;
+let inFlight = 0;
 let isToStop = false;
 createInterface(socket).on("line", (line) => {
   if (line === "stop") {
@@ -31,18 +31,18 @@ createInterface(socket).on("line", (line) => {
 function stopBetweenChanges(): void {
   // What follows on a change without another look at the permission has begun by then.
   setImmediate(() => {
-    if (!isToStop || underWay > 0) return;
+    if (!isToStop || inFlight > 0) return;
     isToStop = false;
     process.kill(process.pid, "SIGSTOP");
   });
 }
 
 async function counted(change: () => Promise<unknown>): Promise<unknown> {
-  underWay++;
+  inFlight++;
   try {
     return await change();
   } finally {
-    underWay--;
+    inFlight--;
     if (isToStop) stopBetweenChanges();
   }
 }

@@ -1,10 +1,10 @@
-/** The files of very many small containers, as a worker finds them that had them before. */
+/** The files of very many small block files, as a worker finds them that had them before. */
 import { linkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { crc32 } from "../../src/lib/codec/crc32.ts";
 import type { InodeId, WriteId } from "../../src/lib/ids.ts";
 import { BlockTable } from "../../src/worker/storage/block-table.ts";
-import { Container, encodeSidecar } from "../../src/worker/storage/block-file.ts";
+import { BlockFile, encodeSidecar } from "../../src/worker/storage/block-file.ts";
 import type { TierDirectory } from "../../src/worker/tiers/directory.ts";
 import type { Tier } from "../../src/worker/tiers/tiers.ts";
 
@@ -15,10 +15,10 @@ export const firstInodeOfMany = 2 ** 40;
 const cachedOf = 10;
 
 /**
- * Makes the files of `count` containers in `directory`, of one short block each: a sidecar for each, and one data file that has as
+ * Makes the files of `count` block files in `directory`, of one short block each: a sidecar for each, and one data file that has as
  * many names.
  */
-export function makeManyContainers(
+export function makeManyBlockFiles(
   directory: string,
   options: { readonly count: number; readonly data: Buffer; readonly blockSizeBytes: number },
 ): void {
@@ -28,14 +28,14 @@ export function makeManyContainers(
   const blocks = new BlockTable([[0, { length: data.length, crcs: Uint32Array.of(crc32(data)) }]]);
   for (let i = 0; i < count; i++) {
     const id = { inode: (firstInodeOfMany + i) as InodeId, writeId: writeIdOfMany as WriteId };
-    const container = new Container({
+    const blockFile = new BlockFile({
       ...{ id, blockSizeBytes, loaded: false, kept: i % cachedOf !== 0 },
       ...{ directory: {} as TierDirectory, tier: {} as Tier },
     });
-    container.blocks = blocks;
-    container.revision = 1;
-    linkSync(source, join(directory, container.key));
-    const sidecar = encodeSidecar(container, { synced: true });
-    writeFileSync(join(directory, `${container.key}.meta`), sidecar);
+    blockFile.blocks = blocks;
+    blockFile.revision = 1;
+    linkSync(source, join(directory, blockFile.key));
+    const sidecar = encodeSidecar(blockFile, { synced: true });
+    writeFileSync(join(directory, `${blockFile.key}.meta`), sidecar);
   }
 }

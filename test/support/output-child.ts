@@ -9,12 +9,12 @@ import { createLogger } from "../../src/lib/logger.ts";
 import { die, sayReady, stopOnSignals } from "../../src/lib/os/process.ts";
 
 const [markPath, end] = process.argv.slice(2) as [string, "wait" | "die"];
-const doing = "Cannot go on as a test";
-process.on("uncaughtException", (error) => die(error, doing));
-process.on("unhandledRejection", (error) => die(error, doing));
+const operation = "Cannot go on as a test";
+process.on("uncaughtException", (error) => die(error, operation));
+process.on("unhandledRejection", (error) => die(error, operation));
 
 const logger = createLogger("child");
-stopOnSignals({ stop: () => setImmediate(), logger, doing });
+stopOnSignals({ stop: () => setImmediate(), logger, operation });
 sayReady({ pid: process.pid });
 for (let round = 0; round < 40; round++) {
   for (let i = 0; i < 10; i++) logger.info({ round, i, text: "x".repeat(10_000) }, "working");
@@ -22,5 +22,5 @@ for (let round = 0; round < 40; round++) {
   await setTimeout(1);
 }
 writeFileSync(markPath, "through");
-if (end === "die") die(new WeirError("DiskFull", "The end"), doing);
+if (end === "die") die(new WeirError("DiskFull", "The end"), operation);
 setInterval(() => logger.info({}, "waiting"), 20);

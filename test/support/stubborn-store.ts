@@ -6,8 +6,8 @@ export class StubbornStore {
   mood: "well" | "silent" | "away" = "well";
   /** Calls that reached it, by their names. */
   readonly calls: string[] = [];
-  /** Those that are under way in it. */
-  underWay = 0;
+  /** Those that are in flight in it. */
+  inFlight = 0;
   readonly #inner: UnderFileSystem;
   readonly #held: (() => void)[] = [];
 
@@ -21,7 +21,7 @@ export class StubbornStore {
     for (const go of this.#held.splice(0)) go();
   }
 
-  readonly store: UnderFileSystem = new Proxy({} as UnderFileSystem, {
+  readonly ufs: UnderFileSystem = new Proxy({} as UnderFileSystem, {
     get: (_target, key: keyof UnderFileSystem) => {
       const value: unknown = Reflect.get(this.#inner, key);
       if (typeof value !== "function") return value;
@@ -45,8 +45,8 @@ export class StubbornStore {
     this.calls.push(call);
     if (this.mood === "away")
       throw new WeirError("Unavailable", "Cannot reach the store: it is away");
-    this.underWay++;
+    this.inFlight++;
     if (this.mood === "silent") await new Promise<void>((resolve) => this.#held.push(resolve));
-    this.underWay--;
+    this.inFlight--;
   }
 }

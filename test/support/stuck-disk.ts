@@ -5,7 +5,7 @@ export class StuckDisk extends DiskCalls {
   #answering = Promise.resolve();
 
   constructor(path: string) {
-    super(path, { callMs: 200, mostAtOnce: 3 });
+    super(path, { callMs: 200, maxAtOnce: 3 });
   }
 
   /** What begins from now on waits until the returned function is called. */

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { systemClock } from "../../src/lib/clock.ts";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
-import { GuardedStore } from "../../src/ufs/guarded.ts";
+import { GuardedUfs } from "../../src/ufs/guarded.ts";
 import { openUfs } from "../../src/ufs/open.ts";
 import type { UnderFileSystem, WriteOptions } from "../../src/ufs/types.ts";
 import { chunksOf, describeUfsContract, put, readWhole } from "../contract/ufs.ts";
@@ -29,10 +29,10 @@ describe("a store under guard", () => {
   describe("by the contract", () => {
     describeUfsContract({
       open: async () => {
-        const store = await openFresh();
-        const open = () => Promise.resolve(store);
-        const { uri, readOnly } = store;
-        return new GuardedStore({ uri, readOnly, open, clock: systemClock, limits });
+        const ufs = await openFresh();
+        const open = () => Promise.resolve(ufs);
+        const { uri, readOnly } = ufs;
+        return new GuardedUfs({ uri, readOnly, open, clock: systemClock, limits });
       },
     });
   });
@@ -40,18 +40,18 @@ describe("a store under guard", () => {
   describe("that does not answer", () => {
     let clock: ManualClock;
     let stubborn: StubbornStore;
-    let guarded: GuardedStore;
+    let guarded: GuardedUfs;
     let opened: number;
 
     beforeEach(async () => {
       clock = new ManualClock();
       stubborn = new StubbornStore(await openFresh());
       opened = 0;
-      guarded = new GuardedStore({
+      guarded = new GuardedUfs({
         ...{ uri: "file:///store", readOnly: false, clock, limits },
         open: () => {
           opened++;
-          return Promise.resolve(stubborn.store);
+          return Promise.resolve(stubborn.ufs);
         },
       });
       await put(guarded, "f", "content");
@@ -77,7 +77,7 @@ describe("a store under guard", () => {
     const reached = () =>
       eventually("the calls to be at the store", async () => {
         await turn();
-        return stubborn.mood !== "silent" || stubborn.underWay > 0;
+        return stubborn.mood !== "silent" || stubborn.inFlight > 0;
       });
     const makeUnhealthy = async () => {
       stubborn.mood = "silent";
@@ -112,11 +112,11 @@ describe("a store under guard", () => {
     it("lets a listing go on for as long as the store gets on with it", async () => {
       let tell: (() => void) | undefined;
       let finish: (() => void) | undefined;
-      const slow = new GuardedStore({
+      const slow = new GuardedUfs({
         ...{ uri: "file:///store", readOnly: false, clock, limits },
         open: () =>
           Promise.resolve({
-            ...stubborn.store,
+            ...stubborn.ufs,
             list: (_path, { onProgress }) =>
               new Promise((resolve) => {
                 tell = onProgress;
@@ -157,14 +157,14 @@ describe("a store under guard", () => {
       assert.equal(guarded.health.unhealthy?.forMs, 1000);
     });
 
-    it("recovers by itself when a probe is answered, and has one probe under way at most", async () => {
+    it("recovers by itself when a probe is answered, and has one probe in flight at most", async () => {
       await makeUnhealthy();
-      const before = stubborn.underWay;
+      const before = stubborn.inFlight;
       clock.advance(60_000);
       await turn();
       clock.advance(5000);
       await turn();
-      assert.equal(stubborn.underWay, before + 1);
+      assert.equal(stubborn.inFlight, before + 1);
       stubborn.recover();
       await eventually("the store to count as healthy", () => {
         clock.advance(5000);
@@ -189,11 +189,11 @@ describe("a store under guard", () => {
       const calls = Array.from({ length: 10 }, () => guarded.stat("f").catch((e: unknown) => e));
       await reached();
       await turn();
-      assert.equal(stubborn.underWay, limits.inFlight);
+      assert.equal(stubborn.inFlight, limits.inFlight);
       stubborn.recover();
       const stats = await Promise.all(calls);
       assert(stats.every((each) => !(each instanceof Error)));
-      assert.equal(stubborn.underWay, 0);
+      assert.equal(stubborn.inFlight, 0);
     });
 
     it("counts calls that were given up and still hang", async () => {
@@ -201,12 +201,12 @@ describe("a store under guard", () => {
       const all = Array.from({ length: 4 }, () => guarded.stat("f").catch((e: unknown) => e));
       await eventually("all to be there", async () => {
         await turn();
-        return stubborn.underWay === 4;
+        return stubborn.inFlight === 4;
       });
       clock.advance(limits.callMs);
       await Promise.all(all);
       stubborn.mood = "well";
-      assert.equal(stubborn.underWay, 4);
+      assert.equal(stubborn.inFlight, 4);
       guarded.health.answered();
       const { length } = stubborn.calls;
       const waiting = guarded.stat("f");
@@ -240,13 +240,13 @@ describe("a store under guard", () => {
 
     it("is closed when it is not mounted any more, but not under who reads it", async () => {
       let closed = 0;
-      const { store } = stubborn;
+      const { ufs } = stubborn;
       const close = () => {
         closed++;
         return Promise.resolve();
       };
-      const open = async () => Object.assign(Object.create(store) as UnderFileSystem, { close });
-      const former = new GuardedStore({ uri: store.uri, readOnly: false, open, clock, limits });
+      const open = async () => Object.assign(Object.create(ufs) as UnderFileSystem, { close });
+      const former = new GuardedUfs({ uri: ufs.uri, readOnly: false, open, clock, limits });
       const reading = former.read("f", { offset: 0, length: 7 })[Symbol.asyncIterator]();
       assert.equal((await reading.next()).done, false);
       former.retire();
@@ -271,7 +271,7 @@ describe("a store under guard", () => {
         close: () => Promise.resolve(),
       };
       const open = () => Promise.resolve(store as unknown as UnderFileSystem);
-      const full = new GuardedStore({ uri: "s3://b", readOnly: false, open, clock, limits });
+      const full = new GuardedUfs({ uri: "s3://b", readOnly: false, open, clock, limits });
       const written = full.write("f", chunksOf("1"), { size: 1 });
       written.catch(() => undefined);
       await reached();
@@ -285,9 +285,9 @@ describe("a store under guard", () => {
       const away = () => Promise.reject(new WeirError("Unavailable", "Cannot reach the store"));
       const write = (_: string, __: unknown, { aside }: WriteOptions) =>
         aside!(new Promise<never>(() => undefined));
-      const store = { write, stat: away } as unknown as UnderFileSystem;
-      const open = () => Promise.resolve(store);
-      const of = new GuardedStore({ uri: "s3://b", readOnly: false, open, clock, limits });
+      const ufs = { write, stat: away } as unknown as UnderFileSystem;
+      const open = () => Promise.resolve(ufs);
+      const of = new GuardedUfs({ uri: "s3://b", readOnly: false, open, clock, limits });
       const written = of.write("f", chunksOf("1"), { size: 1 });
       written.catch(() => undefined);
       for (let i = 0; i < 3; i++) await assert.rejects(of.stat("f"));
@@ -346,9 +346,9 @@ describe("a store under guard", () => {
         new Promise((resolve) => {
           answers.set(call, resolve);
         });
-      const store = { delete: slow("delete"), list: slow("list") } as unknown as UnderFileSystem;
-      const open = () => Promise.resolve(store);
-      const of = new GuardedStore({ uri: "file:///slow", readOnly: false, open, clock, limits });
+      const ufs = { delete: slow("delete"), list: slow("list") } as unknown as UnderFileSystem;
+      const open = () => Promise.resolve(ufs);
+      const of = new GuardedUfs({ uri: "file:///slow", readOnly: false, open, clock, limits });
       const before = clock.waiting;
       const removing = of.delete("f", { of: "file" });
       await turn();
@@ -366,12 +366,12 @@ describe("a store under guard", () => {
       await Promise.all([guarded.stat("f"), guarded.stat("f")]);
       assert.equal(opened, 1);
       let fails = true;
-      const late = new GuardedStore({
+      const late = new GuardedUfs({
         ...{ uri: "file:///store", readOnly: false, clock, limits },
         open: () =>
           fails
             ? Promise.reject(new WeirError("NotFound", "Cannot use it: there is nothing"))
-            : Promise.resolve(stubborn.store),
+            : Promise.resolve(stubborn.ufs),
       });
       await assert.rejects(late.stat("f"), (e) => hasCode(e, "NotFound"));
       fails = false;

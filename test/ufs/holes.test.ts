@@ -1,7 +1,7 @@
 /** What becomes of sparse files in stores that have no holes. */
 import assert from "node:assert/strict";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
-import { mostHoleBytes, needFewHoles } from "../../src/ufs/holes.ts";
+import { maxHoleBytes, needFewHoles } from "../../src/ufs/holes.ts";
 
 const refuse = (why: string) => new WeirError("InvalidArgument", why);
 const gibibyte = 1024 ** 3;
@@ -22,11 +22,8 @@ describe("holes of a file for a store that has none", () => {
   });
 
   it("are bounded by an option that is a number of bytes", () => {
-    assert.equal(mostHoleBytes({}, refuse), gibibyte);
-    assert.equal(mostHoleBytes({ maxHoleBytes: "0" }, refuse), 0);
-    assert.throws(
-      () => mostHoleBytes({ maxHoleBytes: "1GiB" }, refuse),
-      /wanted a number of bytes/,
-    );
+    assert.equal(maxHoleBytes({}, refuse), gibibyte);
+    assert.equal(maxHoleBytes({ maxHoleBytes: "0" }, refuse), 0);
+    assert.throws(() => maxHoleBytes({ maxHoleBytes: "1GiB" }, refuse), /wanted a number of bytes/);
   });
 });

@@ -10,11 +10,11 @@ import { RpcServer } from "../../src/rpc/transport/server.ts";
 import { workerApi } from "../../src/rpc/protocol/worker-api.ts";
 import { BlockLoader } from "../../src/worker/read/block-loader.ts";
 import type { BlockStore } from "../../src/worker/storage/block-store.ts";
-import type { ContainerWriters } from "../../src/worker/storage/sink.ts";
+import type { BlockFileWriters } from "../../src/worker/storage/sink.ts";
 import { serveControl } from "../../src/worker/control-server.ts";
 import { BlockLeases } from "../../src/worker/leases.ts";
 import {
-  containerOf,
+  blockFileOf,
   flipByte,
   openStore,
   temporaryDirectory,
@@ -28,8 +28,8 @@ const options = { deadlineMs: 5000 };
 
 describe("short circuit", () => {
   let root: { path: string; remove(): Promise<void> };
-  let store: BlockStore;
-  let writers: ContainerWriters;
+  let blockStore: BlockStore;
+  let writers: BlockFileWriters;
   let leases: BlockLeases;
   let server: RpcServer;
   /** The masters have registered the worker. */
@@ -47,17 +47,17 @@ describe("short circuit", () => {
     return Promise.all(directories.map((each) => readFile(join(each, "nonce"), "utf8")));
   };
   const lease = async (client: RpcClient, inode: number) =>
-    (await client.call(workerApi.leaseContainer, { container: containerOf(inode) }, options))
+    (await client.call(workerApi.leaseBlockFile, { blockFile: blockFileOf(inode) }, options))
       .address;
 
   const start = async (leaseMs: number) => {
     isKnown = true;
-    leases = new BlockLeases({ store, clock: systemClock, leaseMs });
+    leases = new BlockLeases({ blockStore, clock: systemClock, leaseMs });
     const mounts = { get: () => Promise.reject(new Error("there are no mounts")) };
     serveControl(server, {
-      store,
+      blockStore,
       writers,
-      loader: new BlockLoader({ store, mounts, logger: silentLogger }),
+      loader: new BlockLoader({ blockStore, mounts, logger: silentLogger }),
       leases,
       client: { read: () => assert.fail("no other worker is there") },
       uuid: "u",
@@ -68,49 +68,49 @@ describe("short circuit", () => {
   };
   beforeEach(async () => {
     root = await temporaryDirectory();
-    ({ store, writers } = await openStore(twoTiers(root.path, [2 * MiB, 1])));
+    ({ blockStore, writers } = await openStore(twoTiers(root.path, [2 * MiB, 1])));
     server = await RpcServer.listen({ host: "127.0.0.1", port: 0, logger: silentLogger });
-    await write(writers, containerOf(1), bytes);
-    await store.release(containerOf(1));
+    await write(writers, blockFileOf(1), bytes);
+    await blockStore.release(blockFileOf(1));
   });
   afterEach(async () => {
     for (const client of clients.splice(0)) client.close();
     await server.close();
     leases.close();
-    await store.close();
+    await blockStore.close();
     await root.remove();
   });
 
   it("has on disk what its writers did not sync, for whoever asks, and says what it does not have", async () => {
     await start(30_000);
-    const container = store.peek(containerOf(1))!;
-    assert.equal(container.syncedRevision, 0);
-    const containers = [containerOf(2), containerOf(1)];
-    const answer = await connect().call(workerApi.syncContainers, { containers }, options);
+    const blockFile = blockStore.peek(blockFileOf(1))!;
+    assert.equal(blockFile.syncedRevision, 0);
+    const blockFiles = [blockFileOf(2), blockFileOf(1)];
+    const answer = await connect().call(workerApi.syncBlockFiles, { blockFiles }, options);
     assert.deepEqual(answer.failed, [0]);
-    assert.equal(container.syncedRevision, container.revision);
+    assert.equal(blockFile.syncedRevision, blockFile.revision);
     // One that is being written to is synced as far as it has come.
-    const sink = await writers.open(containerOf(3), { resumeAt: 0 });
+    const sink = await writers.open(blockFileOf(3), { resumeAt: 0 });
     await sink.append(bytes.subarray(0, 100));
-    await writers.sync(containerOf(3));
-    assert(store.peek(containerOf(3))!.syncedRevision > 0);
+    await writers.sync(blockFileOf(3));
+    assert(blockStore.peek(blockFileOf(3))!.syncedRevision > 0);
     await sink.abort();
   });
 
-  it("does not vouch for a container that is too short, or of which it has a cached copy alone", async () => {
+  it("does not vouch for a block file that is too short, or of which it has a cached copy alone", async () => {
     await start(30_000);
-    await write(writers, containerOf(2), bytes.subarray(0, 100));
-    const request = { containers: [1, 2, 2].map((each) => containerOf(each)), ends: [1, 100, 101] };
-    const answer = await connect().call(workerApi.syncContainers, request, options);
+    await write(writers, blockFileOf(2), bytes.subarray(0, 100));
+    const request = { blockFiles: [1, 2, 2].map((each) => blockFileOf(each)), ends: [1, 100, 101] };
+    const answer = await connect().call(workerApi.syncBlockFiles, request, options);
     assert.deepEqual(answer.failed, [0, 2]);
   });
 
-  it("has a container on disk whose writer is just closing it", async () => {
+  it("has a block file on disk whose writer is just closing it", async () => {
     await start(30_000);
-    const sink = await writers.open(containerOf(3), { resumeAt: 0 });
+    const sink = await writers.open(blockFileOf(3), { resumeAt: 0 });
     await sink.append(bytes.subarray(0, 100));
-    await Promise.all([sink.close({ keep: true }), writers.sync(containerOf(3))]);
-    const { revision, syncedRevision } = store.peek(containerOf(3))!;
+    await Promise.all([sink.close({ keep: true }), writers.sync(blockFileOf(3))]);
+    const { revision, syncedRevision } = blockStore.peek(blockFileOf(3))!;
     assert.equal(syncedRevision, revision);
   });
 
@@ -157,32 +157,32 @@ describe("short circuit", () => {
     await start(30_000);
     const client = connect();
     await client.call(workerApi.proveLocal, { nonces: await readNonces(client) }, options);
-    const container = store.peek(containerOf(1))!;
-    container.isUnsure = true;
+    const blockFile = blockStore.peek(blockFileOf(1))!;
+    blockFile.isUnsure = true;
     assert.equal(await lease(client, 1), undefined);
-    await until(() => !container.isUnsure, "the copy to be compared with its sums");
+    await until(() => !blockFile.isUnsure, "the copy to be compared with its sums");
     assert.ok(await lease(client, 1));
     // That comparison has its last word to write; who asks before gets its result.
-    await store.checks.check(container);
-    container.isUnsure = true;
-    await flipByte(container.path, 100);
+    await blockStore.checks.check(blockFile);
+    blockFile.isUnsure = true;
+    await flipByte(blockFile.path, 100);
     assert.equal(await lease(client, 1), undefined);
-    await until(() => container.dropped, "the damaged copy to go");
+    await until(() => blockFile.dropped, "the damaged copy to go");
   });
 
-  it("keeps a leased container from eviction until it is released", async () => {
+  it("keeps a leased block file from eviction until it is released", async () => {
     await start(30_000);
     const client = connect();
     await client.call(workerApi.proveLocal, { nonces: await readNonces(client) }, options);
     assert.ok(await lease(client, 1));
-    await write(writers, containerOf(2), bytes);
-    await store.release(containerOf(2));
-    await write(writers, containerOf(3), bytes);
-    assert.ok(store.report(containerOf(1)));
-    assert.equal(store.report(containerOf(2)), undefined);
-    const containers = [containerOf(1)];
-    await client.call(workerApi.releaseContainers, { containers }, options);
-    assert.equal(store.peek(containerOf(1))!.leases, 0);
+    await write(writers, blockFileOf(2), bytes);
+    await blockStore.release(blockFileOf(2));
+    await write(writers, blockFileOf(3), bytes);
+    assert.ok(blockStore.report(blockFileOf(1)));
+    assert.equal(blockStore.report(blockFileOf(2)), undefined);
+    const blockFiles = [blockFileOf(1)];
+    await client.call(workerApi.releaseBlockFiles, { blockFiles }, options);
+    assert.equal(blockStore.peek(blockFileOf(1))!.leases, 0);
   });
 
   it("ends the leases of a client that disconnects, and of one that does not renew", async () => {
@@ -192,15 +192,15 @@ describe("short circuit", () => {
       await client.call(workerApi.proveLocal, { nonces: await readNonces(client) }, options);
       assert.ok(await lease(client, 1));
     }
-    const container = store.peek(containerOf(1))!;
-    assert.equal(container.leases, 3);
+    const blockFile = blockStore.peek(blockFileOf(1))!;
+    assert.equal(blockFile.leases, 3);
     gone.close();
     const renewing = setInterval(() => {
       lively.call(workerApi.renewLeases, {}, options).catch(() => undefined);
     }, 50);
-    await until(() => container.leases === 1, "only the lively one is left");
+    await until(() => blockFile.leases === 1, "only the lively one is left");
     clearInterval(renewing);
-    await until(() => container.leases === 0, "the last one does not renew any more");
+    await until(() => blockFile.leases === 0, "the last one does not renew any more");
   });
 
   it("shows what it holds and did", async () => {
@@ -210,8 +210,8 @@ describe("short circuit", () => {
       status.tiers.map(({ usedBytes }) => usedBytes),
       [MiB, 0],
     );
-    assert.equal(status.containers, 1);
-    assert.equal(status.keptBytes, 0);
+    assert.equal(status.blockFiles, 1);
+    assert.equal(status.dirtyBytes, 0);
     assert.deepEqual(status.counters, [{ name: "x", value: 3 }]);
   });
 });

@@ -7,7 +7,7 @@ import type { Infer } from "../../src/lib/codec/schema.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { RpcServer } from "../../src/rpc/transport/server.ts";
 import type {
-  ContainerReport,
+  BlockFileReport,
   heartbeat,
   MountTarget,
   Task,
@@ -23,7 +23,7 @@ export class FakeMaster {
     [];
   readonly results: TaskResult[] = [];
   /** What it believes the worker holds, by "inode.writeId". */
-  readonly holds = new Map<string, ContainerReport>();
+  readonly holds = new Map<string, BlockFileReport>();
   mounts: MountTarget[] = [];
   leader = true;
   term = 1;
@@ -36,7 +36,7 @@ export class FakeMaster {
   tasks: Task[] = [];
   resync = false;
   register = false;
-  /** Containers that are answered as released when they are reported as kept. */
+  /** Block files that are answered as released when they are reported as kept. */
   released = new Set<InodeId>();
   /** Whom it names as masters. */
   masters: string[] | undefined;

@@ -3,31 +3,31 @@ import { execFileSync } from "node:child_process";
 import { mkdtemp, open, rename, rm, symlink } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { BlockRead, ContainerId } from "../../src/blocks/types.ts";
+import type { BlockRead, BlockFileId } from "../../src/blocks/types.ts";
 import { type Clock, sleep, systemClock } from "../../src/lib/clock.ts";
 import type { TierConfig } from "../../src/lib/config/config.ts";
 import type { InodeId, MountId, WriteId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { BlockStore } from "../../src/worker/storage/block-store.ts";
-import { ContainerWriters } from "../../src/worker/storage/sink.ts";
+import { BlockFileWriters } from "../../src/worker/storage/sink.ts";
 import type { DiskLimits } from "../../src/lib/os/disk-calls.ts";
 import { openTiers } from "../../src/worker/tiers/tiers.ts";
 
 export const blockSizeBytes = 1024 * 1024;
 export const never: AbortSignal = new AbortController().signal;
 
-export function containerOf(inode: number, writeId = 100): ContainerId {
+export function blockFileOf(inode: number, writeId = 100): BlockFileId {
   return { inode: inode as InodeId, writeId: writeId as WriteId };
 }
 
 export function readOf(
-  container: ContainerId,
+  blockFile: BlockFileId,
   range: { blockIndex?: number; offset?: number; length: number; blockLength?: number },
   ufs?: { path: string; fingerprint: string; mountId?: number },
 ): BlockRead {
   const { blockIndex = 0, offset = 0, length } = range;
   return {
-    container,
+    blockFile,
     blockIndex,
     offset,
     length,
@@ -89,22 +89,22 @@ export async function openStore(
   blockBytes = blockSizeBytes,
   clock: Clock = systemClock,
   limits?: DiskLimits,
-): Promise<{ store: BlockStore; writers: ContainerWriters }> {
-  const store = await BlockStore.open({
+): Promise<{ blockStore: BlockStore; writers: BlockFileWriters }> {
+  const blockStore = await BlockStore.open({
     tiers: await openTiers(tiers, machineRun, limits),
     blockSizeBytes: blockBytes,
     ...evictionOptions,
     clock,
     logger: silentLogger,
   });
-  await store.scanned;
-  return { store, writers: new ContainerWriters(store) };
+  await blockStore.scanned;
+  return { blockStore, writers: new BlockFileWriters(blockStore) };
 }
 
-/** Writes and closes a container, which is kept then. */
+/** Writes and closes a block file, which is kept then. */
 export async function write(
-  writers: ContainerWriters,
-  id: ContainerId,
+  writers: BlockFileWriters,
+  id: BlockFileId,
   bytes: Uint8Array,
 ): Promise<void> {
   const sink = await writers.open(id, { resumeAt: 0 });

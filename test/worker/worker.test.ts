@@ -4,10 +4,17 @@ import { mkdir, readdir, readFile, stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { createBlockClient } from "../../src/blocks/client.ts";
 import { type BlockConnection, connectBlocks } from "../../src/blocks/connection.ts";
-import type { BlockClient, ContainerId } from "../../src/blocks/types.ts";
+import type { BlockClient, BlockFileId } from "../../src/blocks/types.ts";
 import { type Config, loadConfig } from "../../src/lib/config/config.ts";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
-import type { InodeId, LineageId, MountId, UfsOpId, WorkerId, WriteId } from "../../src/lib/ids.ts";
+import type {
+  InodeId,
+  LineageId,
+  MountId,
+  WritebackOpId,
+  WorkerId,
+  WriteId,
+} from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import type { Extent, FileLayout, Job, Segment } from "../../src/rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../src/rpc/protocol/tasks.ts";
@@ -18,7 +25,7 @@ import { FakeMaster } from "./fake-master.ts";
 import {
   blockSizeBytes,
   collect,
-  containerOf,
+  blockFileOf,
   never,
   readOf,
   temporaryDirectory,
@@ -29,9 +36,9 @@ import {
 const MiB = 1024 * 1024;
 const zero = { sec: 0, nsec: 0 };
 
-/** The layout of a file that is one container from its start, or an object of a store. */
+/** The layout of a file that is one block file from its start, or an object of a store. */
 function layoutOf(
-  container: ContainerId,
+  blockFile: BlockFileId,
   size: number,
   locations: WorkerId[],
   ufs?: { path: string; fingerprint: string },
@@ -40,7 +47,7 @@ function layoutOf(
   for (let fileOffset = 0; fileOffset < size; fileOffset += blockSizeBytes) {
     const length = Math.min(blockSizeBytes, size - fileOffset);
     const blockIndex = fileOffset / blockSizeBytes;
-    const { writeId } = container;
+    const { writeId } = blockFile;
     segments.push({
       fileOffset,
       length,
@@ -50,7 +57,7 @@ function layoutOf(
   }
   return {
     status: {
-      inode: container.inode,
+      inode: blockFile.inode,
       kind: "file",
       mode: 0o644,
       uid: 0,
@@ -72,7 +79,7 @@ function layoutOf(
     blockSizeBytes,
     segments,
     ufs:
-      ufs === undefined ? undefined : { ...ufs, mountId: 1 as MountId, writeId: container.writeId },
+      ufs === undefined ? undefined : { ...ufs, mountId: 1 as MountId, writeId: blockFile.writeId },
   };
 }
 
@@ -110,13 +117,13 @@ describe("worker", () => {
     await worker.registered;
     return worker;
   };
-  const put = async (id: ContainerId, bytes: Uint8Array, chain = [1 as WorkerId]) => {
-    const writer = await client.openContainer(chain, id, { resumeAt: 0, signal: never });
+  const put = async (id: BlockFileId, bytes: Uint8Array, chain = [1 as WorkerId]) => {
+    const writer = await client.openBlockFile(chain, id, { resumeAt: 0, signal: never });
     await writer.write(bytes);
     await writer.flush({ sync: true });
     await writer.close({ keep: true });
   };
-  const get = (id: ContainerId, blockIndex: number, length: number, worker = 1) =>
+  const get = (id: BlockFileId, blockIndex: number, length: number, worker = 1) =>
     collect(client.read(worker as WorkerId, readOf(id, { blockIndex, length }), { signal: never }));
   const run = async (task: Omit<Task, "taskId">): Promise<TaskResult> => {
     const taskId = ++taskIds;
@@ -158,15 +165,15 @@ describe("worker", () => {
   it("registers, serves what is written to it, and reports it as kept until it is released", async () => {
     await start();
     const bytes = randomBytes(2 * MiB + 77);
-    await put(containerOf(5), bytes);
-    assert.ok((await get(containerOf(5), 2, 77)).equals(bytes.subarray(2 * MiB)));
-    const report = { ...containerOf(5), blocks: [0, 1, 2], length: bytes.length };
+    await put(blockFileOf(5), bytes);
+    assert.ok((await get(blockFileOf(5), 2, 77)).equals(bytes.subarray(2 * MiB)));
+    const report = { ...blockFileOf(5), blocks: [0, 1, 2], length: bytes.length };
     await until(() => master.holds.get("5.100")?.blocks.length === 3, "it is reported");
     const told = { ...report, kept: true, isEndangered: undefined };
     assert.deepEqual(master.holds.get("5.100"), told);
     master.released.add(5 as InodeId);
     await until(() => master.holds.get("5.100")?.kept === false, "it is cache now");
-    assert.ok((await get(containerOf(5), 0, 99)).equals(bytes.subarray(0, 99)));
+    assert.ok((await get(blockFileOf(5), 0, 99)).equals(bytes.subarray(0, 99)));
   });
 
   it("A8: tells masters that do not lead everything as well, and all of it again when asked", async () => {
@@ -174,17 +181,17 @@ describe("worker", () => {
     const third = await extraMaster();
     follower.leader = third.leader = false;
     await start("one", [master, follower, third]);
-    for (let inode = 1; inode <= 3; inode++) await put(containerOf(inode), randomBytes(10));
+    for (let inode = 1; inode <= 3; inode++) await put(blockFileOf(inode), randomBytes(10));
     for (const each of [master, follower]) {
       await until(() => each.holds.size === 3, "all are reported");
       each.holds.clear();
       each.resync = true;
       await until(() => each.holds.size === 3, "all are reported again");
     }
-    const containers = [containerOf(2)];
-    await run({ kind: "dropContainers", containers, kept: false } as Omit<Task, "taskId">);
+    const blockFiles = [blockFileOf(2)];
+    await run({ kind: "dropBlockFiles", blockFiles, kept: false } as Omit<Task, "taskId">);
     assert.equal(master.holds.size, 3, "kept ones stay");
-    await run({ kind: "dropContainers", containers, kept: true } as Omit<Task, "taskId">);
+    await run({ kind: "dropBlockFiles", blockFiles, kept: true } as Omit<Task, "taskId">);
     for (const each of [master, follower]) {
       await until(() => each.holds.size === 2, "the removal is reported");
     }
@@ -195,7 +202,7 @@ describe("worker", () => {
     joined.leader = false;
     const addressOf = ({ port }: FakeMaster) => `127.0.0.1:${port}`;
     await start();
-    await put(containerOf(1), randomBytes(10));
+    await put(blockFileOf(1), randomBytes(10));
     master.leader = false;
     master.ownAddress = addressOf(master);
     joined.ownAddress = addressOf(joined);
@@ -222,7 +229,7 @@ describe("worker", () => {
     follower.leader = false;
     follower.masters = master.masters = [master.ownAddress, `127.0.0.1:${follower.port}`];
     await start("one", [master, follower]);
-    await put(containerOf(1), randomBytes(10));
+    await put(blockFileOf(1), randomBytes(10));
     await until(() => follower.beats.length > 5 && master.beats.length > 5, "reports to both");
     const resets = () => master.beats.filter(({ full }) => full).length;
     const before = resets();
@@ -268,8 +275,8 @@ describe("worker", () => {
   it("serves the same after a restart, with the same uuid", async () => {
     const first = await start();
     const bytes = randomBytes(MiB + 5);
-    await put(containerOf(5), bytes);
-    const writer = await client.openContainer([1 as WorkerId], containerOf(6), {
+    await put(blockFileOf(5), bytes);
+    const writer = await client.openBlockFile([1 as WorkerId], blockFileOf(6), {
       resumeAt: 0,
       signal: never,
     });
@@ -281,7 +288,7 @@ describe("worker", () => {
     await until(() => master.holds.has("5.100"), "it is reported again");
     assert.equal(master.holds.get("5.100")!.kept, true);
     assert.equal(master.holds.has("6.100"), false, "never flushed");
-    assert.ok((await get(containerOf(5), 1, 5)).equals(bytes.subarray(MiB)));
+    assert.ok((await get(blockFileOf(5), 1, 5)).equals(bytes.subarray(MiB)));
     await writer.abort();
   });
 
@@ -310,12 +317,12 @@ describe("worker", () => {
   it("persists a file from its own copy, from another worker's, and with holes", async () => {
     await start("one");
     const bytes = randomBytes(2 * MiB + 1000);
-    await put(containerOf(5), bytes);
+    await put(blockFileOf(5), bytes);
     const target = await mount();
     const action = {
       kind: "persist",
       path: "deep/down/file",
-      layout: layoutOf(containerOf(5), bytes.length, [1 as WorkerId]),
+      layout: layoutOf(blockFileOf(5), bytes.length, [1 as WorkerId]),
       mode: 0o640,
       uid: process.getuid!(),
       gid: process.getgid!(),
@@ -323,8 +330,8 @@ describe("worker", () => {
     };
     const persist = (changed: object) =>
       run({
-        kind: "ufsOp",
-        op: 1 as UfsOpId,
+        kind: "writebackOp",
+        op: 1 as WritebackOpId,
         mount: target,
         action: { ...action, ...changed },
       } as Omit<Task, "taskId">);
@@ -335,7 +342,7 @@ describe("worker", () => {
     const { mode, mtimeMs } = await stat(path);
     assert.deepEqual([mode & 0o777, mtimeMs], [0o640, 1_000_000_000]);
 
-    const whole = layoutOf(containerOf(5), bytes.length, [1 as WorkerId]);
+    const whole = layoutOf(blockFileOf(5), bytes.length, [1 as WorkerId]);
     const holed = { ...whole, segments: whole.segments.filter((_, place) => place !== 1) };
     assert.equal((await persist({ layout: holed, path: "holed" })).kind, "ufsDone");
     const expected = Buffer.from(bytes);
@@ -348,9 +355,9 @@ describe("worker", () => {
     other.worker = secondId;
     const second = await start("two", [other]);
     other.tasks.push({
-      kind: "ufsOp",
+      kind: "writebackOp",
       taskId: 77,
-      op: 2 as UfsOpId,
+      op: 2 as WritebackOpId,
       mount: target,
       action: { ...action, path: "remote" },
     } as Task);
@@ -363,13 +370,13 @@ describe("worker", () => {
   it("A7: writes nothing to the store when a file cannot be read whole", async () => {
     await start();
     const result = await run({
-      kind: "ufsOp",
-      op: 1 as UfsOpId,
+      kind: "writebackOp",
+      op: 1 as WritebackOpId,
       mount: await mount(),
       action: {
         kind: "persist",
         path: "file",
-        layout: layoutOf(containerOf(99), 5000, [9 as WorkerId]),
+        layout: layoutOf(blockFileOf(99), 5000, [9 as WorkerId]),
         mode: 0o640,
         uid: 0,
         gid: 0,
@@ -409,7 +416,7 @@ describe("worker", () => {
   it("runs a job on staged inputs, of copies and of stores, and keeps what it made", async () => {
     await start();
     const bytes = randomBytes(MiB + 321);
-    await put(containerOf(5), bytes);
+    await put(blockFileOf(5), bytes);
     master.mounts = [await mount()];
     const under = join(root.path, "under", "words");
     await writeFile(under, "b\na\nc\n");
@@ -434,10 +441,10 @@ describe("worker", () => {
         "{out:1}",
       ]),
       [
-        { path: "/data/bytes", layout: layoutOf(containerOf(5), bytes.length, [1 as WorkerId]) },
+        { path: "/data/bytes", layout: layoutOf(blockFileOf(5), bytes.length, [1 as WorkerId]) },
         {
           path: "/data/words",
-          layout: layoutOf(containerOf(7), 6, [], { path: "words", fingerprint }),
+          layout: layoutOf(blockFileOf(7), 6, [], { path: "words", fingerprint }),
         },
       ],
       2,
@@ -492,8 +499,8 @@ describe("worker", () => {
 
   it("refuses data of another cluster that it keeps, and drops cached copies of it", async () => {
     const first = await start();
-    await put(containerOf(5), randomBytes(100));
-    await put(containerOf(6), randomBytes(100));
+    await put(blockFileOf(5), randomBytes(100));
+    await put(blockFileOf(6), randomBytes(100));
     await until(() => master.holds.size === 2, "both are reported");
     await first.stop();
     master.clusterId = "cluster-b";
@@ -533,7 +540,7 @@ describe("worker", () => {
 
   it("says which report is the last, how long copies are, and whether it runs jobs", async () => {
     await start();
-    await put(containerOf(5), randomBytes(MiB + 7));
+    await put(blockFileOf(5), randomBytes(MiB + 7));
     await until(() => master.holds.get("5.100")?.length === MiB + 7, "its length is reported");
     const { complete, jobs } = master.beats.at(-1)!;
     assert.deepEqual([complete, jobs], [true, true]);
@@ -560,12 +567,12 @@ describe("worker", () => {
     const bytes = randomBytes(100);
     await until(
       () =>
-        put(containerOf(5), bytes).then(
+        put(blockFileOf(5), bytes).then(
           () => true,
           () => false,
         ),
       "the worker is reached",
     );
-    assert.ok((await get(containerOf(5), 0, 100)).equals(bytes));
+    assert.ok((await get(blockFileOf(5), 0, 100)).equals(bytes));
   });
 });

@@ -9,7 +9,7 @@ import { argumentsOf } from "../start/programs.ts";
 
 /** The process gives up by itself long before, where the cluster does not answer. */
 const readyLimitMs = 180_000;
-const mostLogBytes = 256 * 1024;
+const maxLogBytes = 256 * 1024;
 
 /** What the process said when it was mounted. */
 export interface MountReady {
@@ -83,7 +83,7 @@ function openLog(path: string): number {
 }
 
 function textFrom(log: number, offset: number): string {
-  const buffer = Buffer.alloc(mostLogBytes);
+  const buffer = Buffer.alloc(maxLogBytes);
   return buffer.toString("utf8", 0, readSync(log, buffer, 0, buffer.length, offset));
 }
 

@@ -10,18 +10,21 @@ import { seenMounts } from "./seen-mount.ts";
  * @throws WeirError `NotFound`; `NotSupported` for a dead or libfuse mount; `Unavailable`
  */
 export async function restartMount(directory: string): Promise<number> {
-  const doing = `Cannot restart the mount at "${directory}"`;
+  const operation = `Cannot restart the mount at "${directory}"`;
   const mount = (await seenMounts()).findLast((each) => each.directory === directory);
   const device = mountAt(directory)?.device;
   if (mount === undefined || device === undefined) {
-    throw new WeirError("NotFound", `${doing}: there is none; \`weir fuse list\` shows all mounts`);
+    throw new WeirError(
+      "NotFound",
+      `${operation}: there is none; \`weir fuse list\` shows all mounts`,
+    );
   }
   if (mount.state === "dead" || mount.transport === "native") {
     const why = mount.state === "dead" ? "it is dead" : "the native transport cannot hand it over";
     const hint = `run \`weir fuse umount ${shellWord(directory)}\` and mount again`;
-    throw new WeirError("NotSupported", `${doing}: ${why}; ${hint}`);
+    throw new WeirError("NotSupported", `${operation}: ${why}; ${hint}`);
   }
   const outcome = await requestRestart(device);
-  if ("error" in outcome) throw new WeirError("Unavailable", `${doing}: ${outcome.error}`);
+  if ("error" in outcome) throw new WeirError("Unavailable", `${operation}: ${outcome.error}`);
   return outcome.pid;
 }

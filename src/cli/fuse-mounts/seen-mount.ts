@@ -6,7 +6,7 @@ import { askAboutMount, servedMounts } from "../../lib/os/mount-presence.ts";
 import { isOfWeir, type Mounted, mountTable } from "../../lib/os/mount-table.ts";
 import { shellWord } from "../shell-word.ts";
 
-const patienceMs = 1000;
+const attemptTimeoutMs = 1000;
 
 export interface SeenMount {
   readonly directory: string;
@@ -21,7 +21,7 @@ export interface SeenMount {
   /** As ISO 8601 has it. */
   readonly since?: string;
   /** What to run where it does not answer. */
-  readonly cure?: string;
+  readonly hint?: string;
 }
 
 /** All of them, in the order in which they were mounted. */
@@ -42,16 +42,16 @@ async function seen(mounted: Mounted, pid: number | undefined): Promise<SeenMoun
   const cleaning = `weir fuse umount ${shellWord(directory)}`;
   if (pid === undefined) {
     // Its process may be one that is not seen from here.
-    if (await isDeadMount(directory)) return { directory, source, state: "dead", cure: cleaning };
+    if (await isDeadMount(directory)) return { directory, source, state: "dead", hint: cleaning };
     // If the supervisor was just replacing the process, that check has waited for the new one.
     const successor = (await servedMounts([mounted])).get(device);
     if (successor !== undefined) return seen(mounted, successor);
-    return { directory, source, state: "silent", cure: `${cleaning} --lazy` };
+    return { directory, source, state: "silent", hint: `${cleaning} --lazy` };
   }
-  const presence = await askAboutMount(device, pid, patienceMs);
+  const presence = await askAboutMount(device, pid, attemptTimeoutMs);
   if (presence !== undefined) return { directory, source, state: "answers", pid, ...presence };
-  const cure = `kill -9 ${String(pid)}; ${cleaning}`;
-  return { directory, source, state: "silent", pid, cure };
+  const hint = `kill -9 ${String(pid)}; ${cleaning}`;
+  return { directory, source, state: "silent", pid, hint };
 }
 
 /** The path of a directory in the kernel's table. Its parents may be looked at, itself may not. */

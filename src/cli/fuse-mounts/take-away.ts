@@ -12,7 +12,7 @@ import type { SeenMount } from "./seen-mount.ts";
 
 const toolTimeoutMs = 5000;
 const endLimitMs = 15_000;
-const mostNamed = 5;
+const maxNamed = 5;
 
 /**
  * `lazy`: also from under programs that use it, which get errors then. One that is dead goes so in any case. Where the same is
@@ -64,13 +64,13 @@ function countAt(directory: string): number {
 async function inUse(directory: string): Promise<WeirError> {
   const users = await usersOfMount(directory);
   const named = users
-    .slice(0, mostNamed)
+    .slice(0, maxNamed)
     .map(({ pid, program, path }) => `${program} (process ${String(pid)}, at "${path}")`);
-  const more = users.length > mostNamed ? ` and ${String(users.length - mostNamed)} more` : "";
+  const more = users.length > maxNamed ? ` and ${String(users.length - maxNamed)} more` : "";
   const who = users.length === 0 ? "programs that this user cannot see" : named.join(", ") + more;
   return new WeirError(
     "Busy",
-    `Cannot unmount "${directory}": it is used by ${who}. Cure: end them, or take it away from them: ` +
+    `Cannot unmount "${directory}": it is used by ${who}. Hint: end them, or take it away from them: ` +
       `weir fuse umount --lazy ${shellWord(directory)}`,
   );
 }

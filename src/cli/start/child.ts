@@ -29,8 +29,8 @@ export interface Readiness {
   readonly port: number | undefined;
 }
 
-const firstBackOffMs = 200;
-const longestBackOffMs = 5000;
+const firstBackoffMs = 200;
+const longestBackoffMs = 5000;
 /** A process that lived this long starts its back-off anew. */
 const soundAfterMs = 10_000;
 /** Failed starts before the first readiness, after which `ready` rejects. */
@@ -161,7 +161,7 @@ export class SupervisedChild {
     removePidFile(this.#layout.run, this.name);
     if (!this.#wanted) return;
     this.#failures = performance.now() - startedMs > soundAfterMs ? 1 : this.#failures + 1;
-    const delayMs = Math.min(longestBackOffMs, firstBackOffMs * 2 ** (this.#failures - 1));
+    const delayMs = Math.min(longestBackoffMs, firstBackoffMs * 2 ** (this.#failures - 1));
     this.#onEvent(`${this.name} ended (${how}); it starts again in ${String(delayMs)} ms`);
     this.#cancelRestart = systemClock.after(delayMs, () => {
       this.#spawn().catch((error: unknown) => {

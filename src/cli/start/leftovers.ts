@@ -29,7 +29,7 @@ export async function clearLeftovers(layout: Layout): Promise<string[]> {
       throw new WeirError(
         "Busy",
         `Cannot take away the mount at "${layout.mountPoint}" that an earlier start left. ` +
-          `Cure: fusermount -u -z "${layout.mountPoint}"`,
+          `Hint: fusermount -u -z "${layout.mountPoint}"`,
       );
     }
     done.push(`took away the ${served ? "mount" : "dead mount"} at ${layout.mountPoint}`);

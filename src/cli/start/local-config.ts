@@ -34,12 +34,12 @@ const gibibyte = 1024 ** 3;
 const smallestBlockBytes = 64 * 1024;
 const largestBlockBytes = 64 * mebibyte;
 /** A smaller memory tier is not worth its directory. */
-const leastMemoryTierBytes = 16 * mebibyte;
+const minMemoryTierBytes = 16 * mebibyte;
 
 /** Default sizes: half of the memory that is free, shared by the workers; a quarter of the disk each. */
 export function sizesFor(space: Space, tiers?: readonly TierSetting[]): Sizes {
   const wanted = Math.min(gibibyte, Math.floor(space.memoryBytes / 2 / workerNames.length));
-  const memoryQuotaBytes = wanted < leastMemoryTierBytes ? 0 : wanted;
+  const memoryQuotaBytes = wanted < minMemoryTierBytes ? 0 : wanted;
   const quotas = tiers?.map((tier) => tier.quotaBytes) ?? [memoryQuotaBytes || Infinity];
   const eighth = Math.max(smallestBlockBytes, Math.min(...quotas) / 8);
   return {

@@ -34,7 +34,7 @@ export function takeLock(path: string): Lock {
         throw new WeirError(
           "Busy",
           `Cannot start: Weir is running here already (process ${String(holder.pid)}). ` +
-            "Cure: use it, or end it first: npx weir stop",
+            "Hint: use it, or end it first: npx weir stop",
         );
       }
       discardStale(path, draft);

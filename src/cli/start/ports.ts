@@ -76,7 +76,7 @@ export async function requireFree(ports: ClusterPorts): Promise<void> {
   throw new WeirError(
     "Unavailable",
     `Cannot start ${service}: port ${String(port)} is taken${owner === undefined ? "" : ` by ${owner}`}. ` +
-      "Cure: end that program, or let Weir choose free ports: npm start -- --ports auto",
+      "Hint: end that program, or let Weir choose free ports: npm start -- --ports auto",
   );
 }
 

@@ -23,7 +23,7 @@ export function requireNatsServer(): string {
   if (program !== undefined) return program;
   throw new WeirError(
     "Unavailable",
-    "Cannot start: nats-server is missing. Cure: sudo apt-get install nats-server",
+    "Cannot start: nats-server is missing. Hint: sudo apt-get install nats-server",
   );
 }
 
@@ -33,7 +33,7 @@ export function requireFuse(layout: Layout, device = "/dev/fuse"): void {
   if (!existsSync(device)) {
     throw new WeirError(
       "Unavailable",
-      `Cannot mount: ${device} is missing. Cure: sudo modprobe fuse (in a container: ` +
+      `Cannot mount: ${device} is missing. Hint: sudo modprobe fuse (in a container: ` +
         `--device /dev/fuse --cap-add SYS_ADMIN), ${orElse}`,
     );
   }
@@ -42,7 +42,7 @@ export function requireFuse(layout: Layout, device = "/dev/fuse"): void {
   } catch (cause) {
     throw new WeirError(
       "PermissionDenied",
-      `Cannot mount: ${device} may not be opened by this user. Cure: sudo chmod 666 ${device} ` +
+      `Cannot mount: ${device} may not be opened by this user. Hint: sudo chmod 666 ${device} ` +
         `(for good: echo 'KERNEL=="fuse", MODE="0666"' | sudo tee /etc/udev/rules.d/99-fuse.rules), ${orElse}`,
       { cause },
     );
@@ -52,13 +52,13 @@ export function requireFuse(layout: Layout, device = "/dev/fuse"): void {
     throw new WeirError(
       "Busy",
       `Cannot mount at "${layout.mountPoint}": a file system (${mounted.type}) is mounted there. ` +
-        `Cure: fusermount -u "${layout.mountPoint}", ${orElse}`,
+        `Hint: fusermount -u "${layout.mountPoint}", ${orElse}`,
     );
   }
   if (existsSync(layout.mountPoint) && readdirSync(layout.mountPoint).length > 0) {
     throw new WeirError(
       "NotEmpty",
-      `Cannot mount at "${layout.mountPoint}": the directory is not empty. Cure: move its files away`,
+      `Cannot mount at "${layout.mountPoint}": the directory is not empty. Hint: move its files away`,
     );
   }
 }
@@ -89,7 +89,7 @@ export async function requireRoot(
     throw new WeirError(
       code,
       `Cannot use ${uri} as the root UFS: ${partsOf(message).reason}. ` +
-        "Cure: make sure that it exists and is writable, or correct master.rootUri in weir.yaml",
+        "Hint: make sure that it exists and is writable, or correct master.rootUri in weir.yaml",
       { cause },
     );
   }
@@ -107,7 +107,7 @@ export function requireSpace(layout: Layout, neededBytes = neededDiskBytes): Spa
     throw new WeirError(
       "DiskFull",
       `Cannot start: the disk of "${layout.state}" has ${String(Math.floor(diskBytes / mebibyte))} MiB left, ` +
-        `wanted ${String(Math.ceil(neededBytes / mebibyte))} MiB. Cure: free some space, or start where there is more`,
+        `wanted ${String(Math.ceil(neededBytes / mebibyte))} MiB. Hint: free some space, or start where there is more`,
     );
   }
   return { diskBytes, memoryBytes: freeMemoryBytes() };

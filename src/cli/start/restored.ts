@@ -30,7 +30,7 @@ export function restoredDataDir(layout: Layout, config: Config, name: string): s
     throw new WeirError(
       "AlreadyExists",
       `Cannot restore into the cluster in "${layout.home}": its masters have their data. ` +
-        `Cure: weir stop, then move ${old.join(" and ")} away`,
+        `Hint: weir stop, then move ${old.join(" and ")} away`,
     );
   }
   return join(layout.state, name);

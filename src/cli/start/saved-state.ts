@@ -69,7 +69,7 @@ export function changeTiers(layout: Layout, saved: Config, next: Config): void {
   });
   const dirty = changes
     .flatMap(({ disk, memory }) => (lastStop === "on disk" ? disk : [...disk, ...memory]))
-    .find((directory) => lastStop !== "persisted" && hasContainers(directory));
+    .find((directory) => lastStop !== "persisted" && hasBlockFiles(directory));
   if (dirty !== undefined) {
     throw new WeirError(
       "ConfigInvalid",
@@ -96,9 +96,9 @@ function storageOf(layout: Layout, config: Config, name: string) {
   return { memory: directories(true), disk: [...directories(false), stateDir] };
 }
 
-function hasContainers(directory: string): boolean {
-  const containers = join(directory, "containers");
-  return existsSync(containers) && readdirSync(containers).length > 0;
+function hasBlockFiles(directory: string): boolean {
+  const blockFiles = join(directory, "blockFiles");
+  return existsSync(blockFiles) && readdirSync(blockFiles).length > 0;
 }
 
 function lastStopPath(layout: Layout): string {

@@ -30,7 +30,7 @@ export interface ShutdownOptions {
   /** How long to wait for write-back; by default `worker.shutdownTimeoutMs`. */
   readonly timeoutMs?: number | undefined;
   /** Ends that wait early. */
-  readonly skipWriteBack: AbortSignal;
+  readonly skipWriteback: AbortSignal;
   readonly onProgress: (line: string) => void;
 }
 
@@ -70,7 +70,7 @@ export async function stopDataPath(
   const exits = await Promise.all(workers.map((worker) => worker.stop(workerGraceMs, "SIGUSR2")));
   if (options !== undefined && isDrained) {
     // Other clients could write until the workers stopped.
-    left = await persistAll(cluster, { ...options, skipWriteBack: AbortSignal.abort() });
+    left = await persistAll(cluster, { ...options, skipWriteback: AbortSignal.abort() });
   }
   const messages = leftText(left);
   const isPersisted = messages.length === 0;
@@ -143,7 +143,7 @@ async function persistAll(
       worker: undefined,
       timeoutMs: options.timeoutMs ?? config.worker.shutdownTimeoutMs,
       stallMs,
-      signal: options.skipWriteBack,
+      signal: options.skipWriteback,
       onProgress: (progress) => options.onProgress(`Persisting: ${queueText(progress)} left`),
     });
   } catch (error) {

@@ -15,7 +15,7 @@ export interface TreeSize {
 
 const candidates = ["/usr/share/doc", "/usr/share", "/etc"];
 const enoughFiles = 1000;
-const mostFiles = 20_000;
+const maxFiles = 20_000;
 
 /**
  * The tree to show: `asked`, or the first well-known one with thousands of readable files, or the largest there is.
@@ -36,15 +36,15 @@ export async function chooseData(asked: string | undefined): Promise<string> {
   }
   let best: { directory: string; files: number } | undefined;
   for (const directory of candidates) {
-    const size = await measureTree(directory, mostFiles + 1).catch(() => undefined);
-    if (size === undefined || size.unreadable !== undefined || size.files > mostFiles) continue;
+    const size = await measureTree(directory, maxFiles + 1).catch(() => undefined);
+    if (size === undefined || size.unreadable !== undefined || size.files > maxFiles) continue;
     if (size.files >= enoughFiles) return directory;
     if (size.files > (best?.files ?? 0)) best = { directory, files: size.files };
   }
   if (best !== undefined) return best.directory;
   throw new WeirError(
     "NotFound",
-    "Cannot find a directory tree to show. Cure: name one: --data DIR",
+    "Cannot find a directory tree to show. Hint: name one: --data DIR",
   );
 }
 

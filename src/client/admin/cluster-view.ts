@@ -35,7 +35,7 @@ export interface ClusterView {
   /** Empty while there is no leader. */
   readonly mounts: readonly MountInfo[];
   /** Files with fewer copies than were asked for, as far as the leader knows. */
-  readonly shortCopies: number | undefined;
+  readonly underReplicatedPaths: number | undefined;
 }
 
 /** Asks every master; never rejects for a cluster that is down. `deadlineMs` bounds each of the two rounds. */
@@ -127,7 +127,7 @@ export async function viewThrough(
     .sort((a, b) => b.master.term! - a.master.term!)[0];
   const answered = answers.find((answer) => !(answer instanceof Error));
   const asked = leading && connection.each[leading.index];
-  const [workers = [], mounts = [], shortCopies] = await Promise.all([
+  const [workers = [], mounts = [], underReplicatedPaths] = await Promise.all([
     asked?.call(masterApi.workers, { consistency: "stale" }, { deadlineMs }).then(
       (answer) => answer.workers,
       () => undefined,
@@ -136,7 +136,7 @@ export async function viewThrough(
       (answer) => answer.mounts,
       () => undefined,
     ),
-    asked?.call(masterApi.shortCopies, { limit: 0 }, { deadlineMs }).then(
+    asked?.call(masterApi.underReplicatedPaths, { limit: 0 }, { deadlineMs }).then(
       (answer) => answer.count,
       () => undefined,
     ),
@@ -149,6 +149,6 @@ export async function viewThrough(
     masters,
     workers,
     mounts,
-    shortCopies,
+    underReplicatedPaths,
   };
 }

@@ -23,25 +23,28 @@ export class DataPolicies {
   async set(
     name: string,
     path: string,
-    of: { readonly migration: Migration; readonly everyMs: number | undefined },
+    options: { readonly migration: Migration; readonly everyMs: number | undefined },
   ): Promise<void> {
     const { inode } = await this.#paths.stat(path);
-    const doing = `Cannot set the data policy "${name}"`;
-    await this.#paths.execute({ kind: "setDataPolicy", name, inode, ...of }, doing);
+    const operation = `Cannot set the data policy "${name}"`;
+    await this.#paths.execute({ kind: "setDataPolicy", name, inode, ...options }, operation);
   }
 
   async delete(name: string): Promise<void> {
-    const doing = `Cannot delete the data policy "${name}"`;
-    await this.#paths.execute({ kind: "deleteDataPolicy", name }, doing);
+    const operation = `Cannot delete the data policy "${name}"`;
+    await this.#paths.execute({ kind: "deleteDataPolicy", name }, operation);
   }
 
   /** Starts a run, or a trial, that only says what would be done. Answers the operation as it has begun. */
   async run(
     name: string,
-    of: { readonly isTrial: boolean; readonly bytesPerSecond?: number | undefined },
+    options: { readonly isTrial: boolean; readonly bytesPerSecond?: number | undefined },
   ): Promise<TreeOpInfo> {
-    const doing = `Cannot run the data policy "${name}"`;
-    const { id } = await this.#paths.execute({ kind: "runDataPolicy", name, ...of }, doing);
+    const operation = `Cannot run the data policy "${name}"`;
+    const { id } = await this.#paths.execute(
+      { kind: "runDataPolicy", name, ...options },
+      operation,
+    );
     return await this.#treeOps.get(id as TreeOpId);
   }
 }

@@ -43,12 +43,13 @@ export class Lineages {
         ...(await this.#paths.place(lineage.madeAt?.[i] ?? path)),
       })),
     );
-    const doing = "Cannot record the lineage";
+    const operation = "Cannot record the lineage";
     const { id } = await this.#paths.execute(
       { kind: "recordLineage", inputs, outputs, job: lineage.job, ...this.#paths.owner },
-      doing,
+      operation,
     );
-    if (id === undefined) throw new WeirError("ProtocolError", `${doing}: the answer has no id`);
+    if (id === undefined)
+      throw new WeirError("ProtocolError", `${operation}: the answer has no id`);
     return id as LineageId;
   }
 
@@ -111,8 +112,8 @@ export class Lineages {
   ): Promise<readonly LineageId[]> {
     const all = cascade ? await this.#release(lineage) : [lineage];
     for (const each of all) {
-      const doing = `Cannot delete lineage ${String(each)}`;
-      await this.#paths.execute({ kind: "deleteLineage", lineage: each }, doing);
+      const operation = `Cannot delete lineage ${String(each)}`;
+      await this.#paths.execute({ kind: "deleteLineage", lineage: each }, operation);
     }
     return all;
   }

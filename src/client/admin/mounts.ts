@@ -1,6 +1,6 @@
 /** The stores that a cluster has in its namespace: mounts them, changes them while they are in use, takes them away. */
 import { WeirError } from "../../lib/errors.ts";
-import type { MountId, UfsOpId } from "../../lib/ids.ts";
+import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus, MountInfo } from "../../rpc/protocol/namespace.ts";
 import {
@@ -54,9 +54,9 @@ export class Mounts {
 
   /** Changes a mount while it is in use; what `changes` does not name stays. */
   async update(path: string, changes: MountChanges): Promise<void> {
-    const doing = `Cannot update the mount at "${path}"`;
-    const mount = await this.#at(path, doing);
-    await this.#paths.execute({ kind: "updateMount", mount, ...changeFields(changes) }, doing);
+    const operation = `Cannot update the mount at "${path}"`;
+    const mount = await this.#at(path, operation);
+    await this.#paths.execute({ kind: "updateMount", mount, ...changeFields(changes) }, operation);
   }
 
   /**
@@ -64,29 +64,29 @@ export class Mounts {
    * those are lost. Resolves with the number of changes that were given up.
    */
   async remove(path: string, options: { readonly force?: boolean } = {}): Promise<number> {
-    const doing = `Cannot unmount "${path}"`;
+    const operation = `Cannot unmount "${path}"`;
     const place = await this.#paths.place(path);
     if (options.force !== true) {
-      await this.#paths.execute({ kind: "unmount", ...place }, doing);
+      await this.#paths.execute({ kind: "unmount", ...place }, operation);
       return 0;
     }
-    const mount = await this.#at(path, doing);
+    const mount = await this.#at(path, operation);
     let givenUp = 0;
     for (let isMounted = true; isMounted; ) {
-      const after = { mountId: mount, op: 0 as UfsOpId };
+      const after = { mountId: mount, op: 0 as WritebackOpId };
       const request = { after, onlyFailed: false, limit: givenUpAtOnce };
-      const { effects } = await this.#paths.read(masterApi.effects, request);
-      const force = effects.filter(({ mountId }) => mountId === mount).map(({ op }) => op);
-      const { id } = await this.#paths.execute({ kind: "unmount", ...place, force }, doing);
+      const { writeback } = await this.#paths.read(masterApi.writeback, request);
+      const force = writeback.filter(({ mountId }) => mountId === mount).map(({ op }) => op);
+      const { id } = await this.#paths.execute({ kind: "unmount", ...place, force }, operation);
       givenUp += force.length;
       isMounted = id !== undefined && id > 0;
     }
     return givenUp;
   }
 
-  async #at(path: string, doing: string): Promise<MountId> {
+  async #at(path: string, operation: string): Promise<MountId> {
     const mount = (await this.all()).find((each) => each.path === path);
     if (mount !== undefined) return mount.id;
-    throw new WeirError("NotFound", `${doing}: it is no mount point`);
+    throw new WeirError("NotFound", `${operation}: it is no mount point`);
   }
 }

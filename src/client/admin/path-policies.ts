@@ -3,7 +3,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { type FileCopies, type InodeUsage, wholeUsage } from "../../rpc/protocol/namespace.ts";
+import { type FileReplicas, type InodeUsage, wholeUsage } from "../../rpc/protocol/namespace.ts";
 import {
   type EffectivePolicy,
   noPolicy,
@@ -64,15 +64,15 @@ export class PathPolicies {
    */
   async get(
     path: string,
-  ): Promise<{ own: PathPolicy; effective: EffectivePolicy; copies?: FileCopies | undefined }> {
+  ): Promise<{ own: PathPolicy; effective: EffectivePolicy; replicas?: FileReplicas | undefined }> {
     const { inode } = await this.#paths.stat(path);
     const request = { inode, consistency: "linearizable" } as const;
     return await this.#paths.read(masterApi.policyOf, request);
   }
 
   /** Files that have fewer copies than they are to have: how many, and up to 1,000 of them. For the superuser. */
-  async short(): Promise<Infer<typeof masterApi.shortCopies.response>> {
-    return await this.#paths.read(masterApi.shortCopies, { limit: 1000 });
+  async short(): Promise<Infer<typeof masterApi.underReplicatedPaths.response>> {
+    return await this.#paths.read(masterApi.underReplicatedPaths, { limit: 1000 });
   }
 
   /** Sets the given keys; the others stay as they are. @throws WeirError `NotDirectory`: only those are listed in a store */

@@ -23,7 +23,7 @@ export interface FileLocations {
 
 export type Duties = Infer<typeof masterApi.dutiesOf.response>;
 
-export class Copies {
+export class Replicas {
   readonly #paths: Paths;
 
   constructor(paths: Paths) {
@@ -42,8 +42,9 @@ export class Copies {
       if (status.kind !== "file") continue;
       files++;
       if (status.persistence === "persisted") continue;
-      const doing = `Cannot persist "${each}"`;
-      const request = () => this.#paths.execute({ kind: "persist", inode: status.inode }, doing);
+      const operation = `Cannot persist "${each}"`;
+      const request = () =>
+        this.#paths.execute({ kind: "persist", inode: status.inode }, operation);
       await request().catch((error: unknown) => {
         if (!hasCode(error, "Busy")) throw error;
         busy.set(status.inode, request);
@@ -63,15 +64,15 @@ export class Copies {
     return files;
   }
 
-  /** Drops the cached copies of a persisted file, or of all such below a directory; answers how many containers go. */
+  /** Drops the cached copies of a persisted file, or of all such below a directory; answers how many block files go. */
   async free(path: string): Promise<number> {
-    let containers = 0;
+    let blockFiles = 0;
     for await (const { status } of this.#paths.walk(path, { namesOnly: true })) {
       if (status.kind === "file" && status.persistence === "persisted") {
-        containers += await this.#paths.inodes.free(status.inode);
+        blockFiles += await this.#paths.inodes.free(status.inode);
       }
     }
-    return containers;
+    return blockFiles;
   }
 
   async locations(path: string): Promise<FileLocations> {
@@ -103,13 +104,13 @@ export class Copies {
     worker: WorkerId,
     { end = false, bytesPerSecond }: { end?: boolean; bytesPerSecond?: number | undefined } = {},
   ): Promise<void> {
-    const doing = `Cannot drain worker ${worker}`;
-    await this.#paths.execute({ kind: "drainWorker", worker, end, bytesPerSecond }, doing);
+    const operation = `Cannot drain worker ${worker}`;
+    await this.#paths.execute({ kind: "drainWorker", worker, end, bytesPerSecond }, operation);
   }
 
   /** Waits no more for a lost worker: what it alone kept is lost. For the superuser. */
   async forget(worker: WorkerId): Promise<void> {
-    const doing = `Cannot forget worker ${worker}`;
-    await this.#paths.execute({ kind: "forgetWorker", worker }, doing);
+    const operation = `Cannot forget worker ${worker}`;
+    await this.#paths.execute({ kind: "forgetWorker", worker }, operation);
   }
 }

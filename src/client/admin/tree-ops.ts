@@ -37,7 +37,7 @@ export class TreeOps {
     return await this.get(id as TreeOpId);
   }
 
-  /** Operations that are under way or ended lately, in the order of their start. */
+  /** Operations that are in flight or ended lately, in the order of their start. */
   async all(): Promise<readonly TreeOpInfo[]> {
     return (await this.#paths.read(masterApi.treeOps, {})).treeOps;
   }
@@ -54,7 +54,7 @@ export class TreeOps {
 
   /** What it has not done yet stays as it is. */
   async cancel(id: TreeOpId): Promise<void> {
-    const doing = `Cannot cancel operation ${String(id)}`;
-    await this.#paths.execute({ kind: "cancelTreeOp", treeOp: id }, doing);
+    const operation = `Cannot cancel operation ${String(id)}`;
+    await this.#paths.execute({ kind: "cancelTreeOp", treeOp: id }, operation);
   }
 }

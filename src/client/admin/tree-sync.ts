@@ -14,7 +14,7 @@ import type { MasterConnection } from "../../rpc/discovery/master-connection.ts"
 import type { Method } from "../../rpc/transport/method.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 
-/** Directories under way at once. */
+/** Directories in flight at once. */
 const width = 8;
 /** Subdirectories that are asked for at once. */
 const pageLength = 256;
@@ -77,10 +77,10 @@ export class TreeSync {
     failed: 0,
   };
   readonly #failures: { path: string; message: string }[] = [];
-  /** Of directories under way: what was counted of them so far. */
+  /** Of directories in flight: what was counted of them so far. */
   readonly #partial = new Map<InodeId, number>();
   #since: number | undefined;
-  #underWay = 0;
+  #inFlight = 0;
   #idle: (() => void)[] = [];
 
   constructor(
@@ -143,11 +143,11 @@ export class TreeSync {
 
   async #lane(): Promise<void> {
     for (let next = await this.#next(); next !== undefined; next = await this.#next()) {
-      this.#underWay++;
+      this.#inFlight++;
       try {
         await this.#syncOne(next);
       } finally {
-        this.#underWay--;
+        this.#inFlight--;
         for (const wake of this.#idle.splice(0)) wake();
       }
     }
@@ -159,7 +159,7 @@ export class TreeSync {
       this.#signal.throwIfAborted();
       const top = this.#frames.at(-1);
       if (top === undefined) {
-        if (this.#underWay === 0) return undefined;
+        if (this.#inFlight === 0) return undefined;
         await new Promise<void>((resolve) => this.#idle.push(resolve));
         continue;
       }

@@ -1,32 +1,32 @@
 /** Side effects on stores: what the namespace has changed already, and the stores have yet to follow. */
 import { sleep } from "../../lib/clock.ts";
-import type { MountId, UfsOpId } from "../../lib/ids.ts";
-import { type Effect, masterApi } from "../../rpc/protocol/master-api.ts";
+import type { MountId, WritebackOpId } from "../../lib/ids.ts";
+import { type WritebackEntry, masterApi } from "../../rpc/protocol/master-api.ts";
 import type { ConflictInfo } from "../../rpc/protocol/conflicts.ts";
 import type { Paths } from "../paths.ts";
 
 const pageLimit = 1000;
 
-export class Effects {
+export class Writeback {
   readonly #paths: Paths;
 
   constructor(paths: Paths) {
     this.#paths = paths;
   }
 
-  /** How many are queued or under way, for one path or for all. */
+  /** How many are queued or in flight, for one path or for all. */
   async count(path?: string): Promise<number> {
     const inode = path === undefined ? undefined : (await this.#paths.stat(path)).inode;
-    return (await this.#paths.read(masterApi.pendingUfsOps, { inode })).count;
+    return (await this.#paths.read(masterApi.pendingWritebackOps, { inode })).count;
   }
 
   /** The same, one by one; with `onlyFailed` those that were given up. */
-  async *all(of: { readonly onlyFailed: boolean }): AsyncGenerator<Effect, void> {
-    let after: { mountId: MountId; op: UfsOpId } | undefined;
+  async *all(options: { readonly onlyFailed: boolean }): AsyncGenerator<WritebackEntry, void> {
+    let after: { mountId: MountId; op: WritebackOpId } | undefined;
     do {
-      const request = { after, onlyFailed: of.onlyFailed, limit: pageLimit };
-      const page = await this.#paths.read(masterApi.effects, request);
-      yield* page.effects;
+      const request = { after, onlyFailed: options.onlyFailed, limit: pageLimit };
+      const page = await this.#paths.read(masterApi.writeback, request);
+      yield* page.writeback;
       after = page.next;
     } while (after !== undefined);
   }
@@ -67,10 +67,10 @@ export class Effects {
   }
 
   /** Has those tried again that were given up. */
-  async retry(ops: readonly UfsOpId[]): Promise<void> {
+  async retry(ops: readonly WritebackOpId[]): Promise<void> {
     for (const op of ops) {
-      const doing = `Cannot retry operation ${String(op)}`;
-      await this.#paths.execute({ kind: "retryEffect", op }, doing);
+      const operation = `Cannot retry operation ${String(op)}`;
+      await this.#paths.execute({ kind: "retryWriteback", op }, operation);
     }
   }
 
@@ -78,10 +78,10 @@ export class Effects {
    * Forgets those that were given up: the store keeps what it has. A rename to a name that
    * the UFS refuses goes to `weir-renamed-N` instead; other renames can only be retried.
    */
-  async discard(ops: readonly UfsOpId[]): Promise<void> {
+  async discard(ops: readonly WritebackOpId[]): Promise<void> {
     for (const op of ops) {
-      const doing = `Cannot discard operation ${String(op)}`;
-      await this.#paths.execute({ kind: "discardEffect", op }, doing);
+      const operation = `Cannot discard operation ${String(op)}`;
+      await this.#paths.execute({ kind: "discardWriteback", op }, operation);
     }
   }
 }

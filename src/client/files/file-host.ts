@@ -4,7 +4,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { chooseChain } from "../write/chain.ts";
-import { ContainerOpener } from "../write/block-file-opener.ts";
+import { BlockFileOpener } from "../write/block-file-opener.ts";
 import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import { moveToDisk, syncKept } from "../write/late-sync.ts";
 import type { Layouts } from "../read/layouts.ts";
@@ -27,7 +27,7 @@ export function makeFileHost(
   const { options, shared, metadata, layouts } = parts;
   const { blocks, config } = options;
   const { operationTimeoutMs, writeType } = config.client;
-  const { local, workers, budget, copies, readBytes, awakeClock: clock } = shared;
+  const { local, workers, budget, replicas, readBytes, awakeClock: clock } = shared;
   const { recoveryWaitMs } = config.master;
   /** fsync of a file that no disk tier took. Returns the version that the UFS holds. */
   const syncToUfs = async (inode: InodeId, diskError: unknown): Promise<number> => {
@@ -35,20 +35,20 @@ export function makeFileHost(
     if (isMemoryOnly(status)) throw diskError;
     // A file without a name does not outlive a power loss anyway.
     if (status.nlink === 0) return status.version;
-    const doing = `Cannot sync inode ${String(inode)}`;
+    const operation = `Cannot sync inode ${String(inode)}`;
     try {
-      await options.session.execute({ kind: "persist", inode }, doing);
+      await options.session.execute({ kind: "persist", inode }, operation);
       await callbacks.waitPersisted(inode, status.version);
     } catch (cause) {
       if (hasCode(cause, "NotFound")) return status.version;
-      const why = `neither a disk tier nor the UFS took it (${toWeirError(cause, doing).message})`;
-      throw new WeirError("Unavailable", `${doing}: ${why}`, { cause, outcome: "unknown" });
+      const why = `neither a disk tier nor the UFS took it (${toWeirError(cause, operation).message})`;
+      throw new WeirError("Unavailable", `${operation}: ${why}`, { cause, outcome: "unknown" });
     }
     return status.version;
   };
   return {
     reads: {
-      ...{ layouts, local, workers, blocks, budget, copies, clock },
+      ...{ layouts, local, workers, blocks, budget, replicas, clock },
       ...{ operationTimeoutMs, recoveryWaitMs, readBytes },
     },
     writes: writeTargets(parts),
@@ -66,18 +66,18 @@ export function makeFileHost(
 
 function writeTargets({ options, shared, metadata, layouts }: FileHostParts): WriteTargets {
   const { session, blocks, clock, logger, config, cache, masters } = options;
-  const { operationTimeoutMs, keepers, strictKeepers, placement } = config.client;
-  const patienceMs = Math.max(config.master.recoveryWaitMs, operationTimeoutMs);
+  const { operationTimeoutMs, writeReplicas, strictWriteReplicas, placement } = config.client;
+  const attemptTimeoutMs = Math.max(config.master.recoveryWaitMs, operationTimeoutMs);
   const { workers, files, background, spent, ownVersions, local } = shared;
   const { sharing } = local;
   let turn = 0;
   return {
     ...{ session, clock, logger, operationTimeoutMs, spent },
-    containers: new ContainerOpener({ blocks, sharing, clock, logger }),
+    blockFiles: new BlockFileOpener({ blocks, sharing, clock, logger }),
     budget: shared.writeBudget,
     synced: shared.synced,
-    defaultKeepers: keepers,
-    strictKeepers,
+    defaultWriteReplicas: writeReplicas,
+    strictWriteReplicas,
     chain: async (wanted) => {
       if (wanted.attempt > 0) await workers.refresh();
       const candidates = await candidatesOf(shared);
@@ -98,15 +98,15 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
       const within = { deadlineMs: operationTimeoutMs, idempotent: true };
       return masters.call(masterApi.spaceOutlook, { inode }, within);
     },
-    moveToDisk: (container, end, holders) =>
-      moveToDisk(container, { end, holders: new Set(holders) }, { workers, operationTimeoutMs }),
+    moveToDisk: (blockFile, end, holders) =>
+      moveToDisk(blockFile, { end, holders: new Set(holders) }, { workers, operationTimeoutMs }),
     blockSizeBytes: (inode) => layouts.blockSizeBytes(inode),
     getStatus: (inode) => metadata.freshStatus(inode),
     makeWhole: async (inode) => {
       await masters.call(
         masterApi.recover,
         { inode },
-        { deadlineMs: patienceMs, idempotent: true },
+        { deadlineMs: attemptTimeoutMs, idempotent: true },
       );
     },
     hearsRecalls: () => shared.isTold,

@@ -183,14 +183,16 @@ export class OpenFile implements FileHandle {
     const file = this.#file;
     file.mayBeHeld = true;
     this.#wrote = wrote;
-    const doing = `Cannot use inode ${String(file.inode)} through this descriptor`;
+    const operation = `Cannot use inode ${String(file.inode)} through this descriptor`;
     const isResumed = this.#host.isSessionResumed();
     const current = isResumed ? this.#reader.status.draft : undefined;
     // An abandoned overwrite has its old content back: further writes would land in that.
     if (isDirty || (draft === "overwrite" && current === undefined)) {
-      this.lose(new WeirError("Lost", `${doing}: it has lost writes or locks; open it again`));
+      this.lose(new WeirError("Lost", `${operation}: it has lost writes or locks; open it again`));
     } else if (hasLocked && !isResumed) {
-      this.lose(new WeirError("SessionExpired", `${doing}: its session expired; open it again`));
+      this.lose(
+        new WeirError("SessionExpired", `${operation}: its session expired; open it again`),
+      );
     } else if (wrote || draft !== undefined) {
       if (draft !== undefined && current !== undefined) {
         this.#writer().draft.begin(this.#host.writes.session.current!, current, this.#options);
@@ -453,7 +455,7 @@ export class OpenFile implements FileHandle {
 
   #writer(): InodeWriter {
     this.#file.writer ??= new InodeWriter(this.#host.writes, this.#reader.status, {
-      keepers: this.#options.keepers,
+      writeReplicas: this.#options.writeReplicas,
     });
     return this.#file.writer;
   }

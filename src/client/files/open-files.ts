@@ -66,7 +66,7 @@ export class OpenFiles {
   }
 
   async create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle> {
-    const { keepers, append, followsCuts } = options;
+    const { writeReplicas, append, followsCuts } = options;
     const { status, writeId } = await untilFree(this.#host.writes, () =>
       this.#commands.create(parent, name, { ...options, kind: "file", lease: true }),
     );
@@ -75,10 +75,10 @@ export class OpenFiles {
     const usable = writeId !== undefined && !this.#spent.has(writeId);
     if (usable && session !== undefined && file.writer === undefined) {
       const lease = { session, writeId };
-      file.writer = new InodeWriter(this.#host.writes, status, { keepers, lease });
+      file.writer = new InodeWriter(this.#host.writes, status, { writeReplicas, lease });
     }
     const draft = status.draft === "new" ? status.draft : undefined;
-    const how = { read: true, write: true, append, keepers, followsCuts, draft };
+    const how = { read: true, write: true, append, writeReplicas, followsCuts, draft };
     const handle = new OpenFile(this.#host, file, status, how);
     if (append === true && status.lineageId !== undefined) await this.#letJobGo(handle);
     return handle;
@@ -104,10 +104,12 @@ export class OpenFiles {
     }
     if (options.truncate === true) {
       return this.#pinned(inode, async (file) => {
-        const { keepers } = options;
+        const { writeReplicas } = options;
         // An empty file has no content to protect: it only gets a new mtime.
         const isDraft = options.write && needsEmptying(status);
-        const writer = (file.writer ??= new InodeWriter(this.#host.writes, status, { keepers }));
+        const writer = (file.writer ??= new InodeWriter(this.#host.writes, status, {
+          writeReplicas,
+        }));
         try {
           await writer.truncate(0, { lease: isDraft, holder: isDraft ? options : undefined });
         } catch (error) {

@@ -2,7 +2,7 @@
 import { dropOldest } from "../../lib/collections/drop-oldest.ts";
 import type { InodeId } from "../../lib/ids.ts";
 
-const mostFiles = 100_000;
+const maxFiles = 100_000;
 
 export class OwnVersions {
   /** The latest run of versions that nobody else has come between: all behind `from`, up to `to`. */
@@ -16,7 +16,7 @@ export class OwnVersions {
     // Others made those between.
     if (to !== from + 1) return;
     this.#runs.set(inode, { from: run?.to === from ? run.from : from, to });
-    dropOldest(this.#runs, mostFiles);
+    dropOldest(this.#runs, maxFiles);
   }
 
   /** Whether nobody else made a version behind `from`, up to `to`. */

@@ -15,17 +15,17 @@ interface Range {
 export function overlaid(
   target: Uint8Array,
   offset: number,
-  of: { readonly layers: readonly (PendingExtents | undefined)[]; readonly log: WriteLog },
+  options: { readonly layers: readonly (PendingExtents | undefined)[]; readonly log: WriteLog },
 ): Range[] {
   let gaps: Range[] = [{ offset, length: target.length }];
-  for (const layer of of.layers) {
+  for (const layer of options.layers) {
     if (layer === undefined || layer.count === 0) continue;
     const left: Range[] = [];
     for (const gap of gaps) {
       let position = gap.offset;
       for (const piece of layer.within(gap.offset, gap.length)) {
         const from = piece.fileOffset - offset;
-        of.log.copy(piece.logOffset, target.subarray(from, from + piece.length));
+        options.log.copy(piece.logOffset, target.subarray(from, from + piece.length));
         if (piece.fileOffset > position) {
           left.push({ offset: position, length: piece.fileOffset - position });
         }

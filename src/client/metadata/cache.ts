@@ -5,7 +5,7 @@
  * Invariants
  * 1. What is answered was true at some time within the last `blindLifetimeMs`: either it was asked for then, or the feed
  *    was confirmed then. It is checked as it is asked for, so no timer that is late makes it older. An answer may be as
- *    old as its question, however long it was under way.
+ *    old as its question, however long it was in flight.
  * 2. An answer that reflects log index i is not kept when a change of the same key at an index above i is known, or an
  *    answer that reflects one. What a command at i answered does not reflect the rest of its entry: it is not kept when a change
  *    at i is known either.
@@ -16,10 +16,10 @@
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { RecentMap } from "../../lib/collections/recent-map.ts";
-import type { Aftermath, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { PostOpAttributes, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { type ChangeListener, feedSilenceMs } from "./change-feed.ts";
 import { type ChangeTime, LastChanges } from "./last-changes.ts";
-import type { AftermathListener } from "../session.ts";
+import type { PostOpAttributesListener } from "../session.ts";
 
 /** A second bound, should a change ever be missed. */
 const feedLifetimeMs = 10_000;
@@ -173,9 +173,9 @@ export class MetadataCache implements ChangeListener {
   }
 
   /** Keeps what the masters told of the state behind commands of this client. */
-  putAftermath(
-    { appliedIndex: index, statuses, named }: Aftermath,
-    { commands, results, askedMs }: Parameters<AftermathListener>[1],
+  putPostOpAttributes(
+    { appliedIndex: index, statuses, named }: PostOpAttributes,
+    { commands, results, askedMs }: Parameters<PostOpAttributesListener>[1],
   ): void {
     const at = { index, askedMs };
     for (const status of statuses) this.putStatus(status, at);

@@ -5,7 +5,7 @@
  */
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { mostLoweredDirectories } from "../../rpc/protocol/client-commands.ts";
+import { maxLoweredDirectories } from "../../rpc/protocol/client-commands.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { InodeMetadata } from "./inode-metadata.ts";
 import type { Session } from "../session.ts";
@@ -28,11 +28,14 @@ export async function lowerHeights(parts: Parts, top: FileStatus): Promise<boole
     const below: InodeId[] = [];
     for await (const { status } of parts.metadata.list(directory)) {
       if (status.kind !== "directory") continue;
-      if (below.push(status.inode) > mostLoweredDirectories) return isLowered;
+      if (below.push(status.inode) > maxLoweredDirectories) return isLowered;
       if (await lowerHeights(parts, status)) isLowered = true;
     }
-    const doing = `Cannot measure directory ${String(directory)}`;
-    const { id } = await parts.session.execute({ kind: "lowerHeight", directory, below }, doing);
+    const operation = `Cannot measure directory ${String(directory)}`;
+    const { id } = await parts.session.execute(
+      { kind: "lowerHeight", directory, below },
+      operation,
+    );
     return isLowered || id === 1;
   } catch (error) {
     // Whatever else keeps a directory from being measured, its height stays as it is, and so does the refusal.

@@ -23,7 +23,7 @@ import type { InodeClientOptions } from "../shared-parts.ts";
 import { untilRemoved } from "./until-removed.ts";
 
 /** Tries of a move whose tree is taken for too deep: others may change it while it is measured. */
-const mostRenames = 8;
+const maxRenames = 8;
 
 export interface NewInode extends Ownership {
   readonly kind: FileKind;
@@ -121,15 +121,15 @@ export class InodeCommands {
    * @throws WeirError `NotEmpty` where the names below are to be removed one by one; what the first one that stays is refused with
    */
   async deleteTree(parent: InodeId, name: string): Promise<void> {
-    const doing = `Cannot remove "${name}" from directory ${String(parent)}`;
+    const operation = `Cannot remove "${name}" from directory ${String(parent)}`;
     const command = { kind: "deleteTree", parent, name, inSteps: true } as const;
-    const { index, id } = await this.#session.execute(command, doing);
+    const { index, id } = await this.#session.execute(command, operation);
     this.#left(parent, name, index);
     if (id === undefined) return;
-    const endIndex = await untilRemoved(id as TreeOpId, doing, this.#metadata);
+    const endIndex = await untilRemoved(id as TreeOpId, operation, this.#metadata);
     if (endIndex !== undefined) this.#left(parent, name, endIndex);
     else if (await this.#isThere(parent, name)) {
-      throw new WeirError("Unavailable", `${doing}: what became of it is not known any more`);
+      throw new WeirError("Unavailable", `${operation}: what became of it is not known any more`);
     }
   }
 
@@ -151,7 +151,7 @@ export class InodeCommands {
         return;
       } catch (error) {
         const mayBeTooDeep = hasCode(error, "NameTooLong") && target.name.length <= maxNameBytes;
-        if (!mayBeTooDeep || !isHopeful || attempt === mostRenames) throw error;
+        if (!mayBeTooDeep || !isHopeful || attempt === maxRenames) throw error;
         const moved = options.exchange === true ? [source, target] : [source];
         // It is tried once more in any case: another client may have had them lowered meanwhile.
         isHopeful = await this.#wereTooHigh(moved).catch(() => false);

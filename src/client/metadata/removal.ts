@@ -1,6 +1,6 @@
 /**
  * Removes trees. Masters do that by themselves, except while very many
- * operations on trees are under way: then the names go one by one from here.
+ * operations on trees are in flight: then the names go one by one from here.
  */
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";

@@ -1,6 +1,6 @@
 /**
- * Reads one version of a file: from local containers where the storage is shared, else from workers, with read-ahead.
- * When no source answers it asks the masters anew, until the deadline: they may know other keepers, or wait for a
+ * Reads one version of a file: from local block files where the storage is shared, else from workers, with read-ahead.
+ * When no source answers it asks the masters anew, until the deadline: they may know other holders, or wait for a
  * recovery.
  *
  * Invariants
@@ -10,12 +10,12 @@
  *    of the next version.
  */
 import { readLayout, sourceOf } from "../../blocks/layout-reader.ts";
-import type { BlockClient, ContainerId } from "../../blocks/types.ts";
+import type { BlockClient, BlockFileId } from "../../blocks/types.ts";
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { FileLayout, FileStatus, Segment } from "../../rpc/protocol/namespace.ts";
-import type { CopyChoice } from "./replica-choice.ts";
+import type { ReplicaChoice } from "./replica-choice.ts";
 import type { BytesTaker, LocalFile, ReadRange } from "../file-system.ts";
 import {
   firstIn,
@@ -32,7 +32,7 @@ import { ReadRun } from "./sequential-run.ts";
 import type { Workers } from "../workers.ts";
 
 /** Windows of a file that are located ahead: of one that is larger a reader moves on with the version. */
-const mostWindows = 256;
+const maxWindows = 256;
 /** Questions that reach the leader together cost it one round with its followers. */
 const windowsAtOnce = 8;
 /** Who has read so much in a row will read on: a block is worth being loaded then. */
@@ -43,7 +43,7 @@ const runBytes = 128 * 1024;
  */
 const aheadOfRun = 2;
 const aheadOfBlock = 1 / 4;
-const mostAhead = 3;
+const maxAhead = 3;
 /** A worker that has not given a lease by then is busy or away, and who waits for it may not even read. */
 const firstLeaseMs = 10;
 
@@ -54,7 +54,7 @@ export interface ReadSources {
   readonly workers: Workers;
   readonly blocks: BlockClient;
   readonly budget: ReadBudget;
-  readonly copies: CopyChoice;
+  readonly replicas: ReplicaChoice;
   /** Counted here. */
   readonly readBytes: { local: number; remote: number };
   readonly clock: Clock;
@@ -73,7 +73,7 @@ export class FileReader {
   #status: FileStatus;
   /** Where the bytes of the version are, by window: known for as long as it is read, whatever the masters say by then. */
   readonly #windows = new Map<number, FileLayout>();
-  /** The search for all of them that is under way: the open begins one, and whoever needs it next waits for the same. */
+  /** The search for all of them that is in flight: the open begins one, and whoever needs it next waits for the same. */
   #locating: { readonly version: number; readonly done: Promise<void> } | undefined;
   #relocating: Promise<void> = Promise.resolve();
   #closed = false;
@@ -112,7 +112,7 @@ export class FileReader {
     return true;
   }
 
-  /** Learns where all bytes of the version are, as long as it is the file's, of the first `mostWindows` windows. */
+  /** Learns where all bytes of the version are, as long as it is the file's, of the first `maxWindows` windows. */
   locateAll(): Promise<void> {
     const { version } = this.#status;
     if (this.#locating?.version !== version) {
@@ -145,7 +145,7 @@ export class FileReader {
   async localFile(): Promise<LocalFile | undefined> {
     const { inode, version, size } = this.#status;
     // Whoever opens the file waits for this: most that do not qualify show it by their first bytes.
-    if (size > mostWindows * layoutWindowBytes || !(await this.#beginsHere())) return undefined;
+    if (size > maxWindows * layoutWindowBytes || !(await this.#beginsHere())) return undefined;
     await this.locateAll();
     let end = 0;
     let first: { readonly layout: FileLayout; readonly segment: Segment } | undefined;
@@ -166,7 +166,7 @@ export class FileReader {
     return held && { version, ...held };
   }
 
-  /** Opens the container of the first bytes, if a worker of this machine is known to have it. Never rejects. */
+  /** Opens the block file of the first bytes, if a worker of this machine is known to have it. Never rejects. */
   async prepareRead(): Promise<void> {
     const layout = this.#known(0);
     const segment = layout && segmentAt(layout, 0);
@@ -175,9 +175,9 @@ export class FileReader {
     const near = segment.locations.filter((worker) => local.sharesNow(worker));
     if (near.length === 0) return;
     const { writeId, blockIndex, offset } = segment.block;
-    const container = { inode: layout.status.inode, writeId };
+    const blockFile = { inode: layout.status.inode, writeId };
     const end = blockIndex * layout.blockSizeBytes + offset + 1;
-    const leasing = local.open(container, near, end, { promote: layout.promote });
+    const leasing = local.open(blockFile, near, end, { promote: layout.promote });
     await new Promise<void>((resolve) => {
       const cancel = clock.after(firstLeaseMs, resolve);
       // What is wrong is for the read to find out.
@@ -225,8 +225,8 @@ export class FileReader {
     const segment = layout && segmentAt(layout, offset);
     if (layout === undefined || segment?.block === undefined) return false;
     if (end > segment.fileOffset + segment.length) return false;
-    const container = this.#sources.local.opened({ inode, writeId: segment.block.writeId });
-    if (!container?.show(inContainer(layout, segment, offset), length, take)) return false;
+    const blockFile = this.#sources.local.opened({ inode, writeId: segment.block.writeId });
+    if (!blockFile?.show(inBlockFile(layout, segment, offset), length, take)) return false;
     this.#hasRead = true;
     this.#run.note(offset, length);
     this.#sources.readBytes.local += length;
@@ -311,16 +311,16 @@ export class FileReader {
   ): Promise<boolean> {
     const block = segment.block!;
     const { local } = this.#sources;
-    const container: ContainerId = { inode: layout.status.inode, writeId: block.writeId };
-    const start = inContainer(layout, segment, position);
+    const blockFile: BlockFileId = { inode: layout.status.inode, writeId: block.writeId };
+    const start = inBlockFile(layout, segment, position);
     const end = start + target.length;
-    const open = local.opened(container);
+    const open = local.opened(blockFile);
     if (open !== undefined && open.length >= end && (await open.read(target, start))) return true;
     // Nobody had it when the file was opened. Who reads many small files would ask again for each, in vain.
     const isNew = segment.locations.length === 0 && !this.#hasRead;
     if (isNew && block.length < runBytes) return false;
     const { promote } = layout;
-    const leased = await local.open(container, this.#holders(layout, segment), end, { promote });
+    const leased = await local.open(blockFile, this.#holders(layout, segment), end, { promote });
     return leased !== undefined && (await leased.read(target, start));
   }
 
@@ -368,7 +368,7 @@ export class FileReader {
   #loadAhead(layout: FileLayout, { fileOffset, length }: Segment, position: number): void {
     const reach = Math.max(aheadOfRun * this.#run.bytes, aheadOfBlock * layout.blockSizeBytes);
     const starts: number[] = [];
-    for (let at = fileOffset + length; at < position + reach && starts.length < mostAhead; ) {
+    for (let at = fileOffset + length; at < position + reach && starts.length < maxAhead; ) {
       const known = this.#known(at);
       const next = known && segmentAt(known, at);
       const block = next && storedBlock(known, next);
@@ -382,7 +382,7 @@ export class FileReader {
 
   async #load(layout: FileLayout, block: StoredBlock): Promise<void> {
     const end = block.blockIndex * layout.blockSizeBytes + block.blockLength;
-    if (end <= (this.#sources.local.opened(block.container)?.length ?? 0)) return;
+    if (end <= (this.#sources.local.opened(block.blockFile)?.length ?? 0)) return;
     const worker = await this.#loaderOf(layout, block);
     if (worker !== undefined) await this.#sources.local.openBlock(block, worker, 0);
   }
@@ -421,7 +421,7 @@ export class FileReader {
 
   async *#fetch(offset: number, length: number, signal: AbortSignal): AsyncGenerator<Uint8Array> {
     const layout = this.#known(offset) ?? (await this.#locate(offset));
-    const { workers, blocks, copies } = this.#sources;
+    const { workers, blocks, replicas } = this.#sources;
     const live = await workers.live();
     const order = await this.#preferred(
       layout,
@@ -431,7 +431,7 @@ export class FileReader {
       layout,
       { offset, length },
       {
-        ...{ client: blocks, copies, anyWorker: () => order, signal },
+        ...{ client: blocks, replicas, anyWorker: () => order, signal },
         ...{ cache: layout.cache ?? true, promote: layout.promote },
       },
     );
@@ -442,8 +442,8 @@ export class FileReader {
     if (live.length < 2) return live;
     const turn = layout.status.inode % live.length;
     const spread = [...live.slice(turn), ...live.slice(0, turn)];
-    const { copies, local } = this.#sources;
-    const trusted = spread.filter((worker) => !copies.avoids(worker));
+    const { replicas, local } = this.#sources;
+    const trusted = spread.filter((worker) => !replicas.avoids(worker));
     const shared = await Promise.all(trusted.map((worker) => local.shares(worker)));
     return [
       ...trusted.filter((_, index) => shared[index]),
@@ -463,7 +463,7 @@ export class FileReader {
 
   async #locateWindows(): Promise<void> {
     const { inode, version, size } = this.#status;
-    const count = Math.min(Math.ceil(size / layoutWindowBytes), mostWindows);
+    const count = Math.min(Math.ceil(size / layoutWindowBytes), maxWindows);
     let next = 0;
     const lane = async () => {
       while (next < count && !this.#closed) {
@@ -508,8 +508,8 @@ export class FileReader {
   }
 }
 
-/** Where in its container a byte of the file lies that is in a segment with a block. */
-function inContainer(layout: FileLayout, { block, fileOffset }: Segment, position: number): number {
+/** Where in its block file a byte of the file lies that is in a segment with a block. */
+function inBlockFile(layout: FileLayout, { block, fileOffset }: Segment, position: number): number {
   return block!.blockIndex * layout.blockSizeBytes + block!.offset + position - fileOffset;
 }
 
@@ -518,9 +518,9 @@ function storedBlock(layout: FileLayout, { block, locations }: Segment): StoredB
   const ufs = block === undefined ? undefined : sourceOf(layout, block);
   if (block === undefined || ufs === undefined || layout.cache === false) return undefined;
   const { writeId, blockIndex, length } = block;
-  const container = { inode: layout.status.inode, writeId };
+  const blockFile = { inode: layout.status.inode, writeId };
   const { promote } = layout;
-  return { container, blockIndex, blockLength: length, ufs, locations, promote };
+  return { blockFile, blockIndex, blockLength: length, ufs, locations, promote };
 }
 
 /** Whether a worker found another object in the store than the layout said, or none. */

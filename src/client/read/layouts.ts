@@ -18,7 +18,7 @@ import type { MetadataCache } from "../metadata/cache.ts";
 export const layoutWindowBytes = 256 * 1024 ** 2;
 const capacity = 10_000;
 /** How often another version may come while a layout is put together from several answers, before it is asked for as a whole. */
-const mostRestarts = 5;
+const maxRestarts = 5;
 
 interface Known {
   readonly version: number;
@@ -43,9 +43,9 @@ interface LayoutsOptions {
   readonly readType: ReadType;
 }
 
-/** A container with bytes of a file that no store has. */
-export interface KeptContainer {
-  /** Its keepers, and workers with a cached copy. */
+/** A block file with bytes of a file that no store has. */
+export interface DirtyBlockFile {
+  /** Its holders, and workers with a cached copy. */
   readonly holders: ReadonlySet<WorkerId>;
   /** The file has none of its bytes from here on. */
   readonly end: number;
@@ -116,11 +116,11 @@ export class Layouts {
     for (;;) {
       const leftMs = Math.max(0, endMs - this.#clock.monotonicMs());
       // Short enough for the next leader to answer within the same call.
-      const patienceMs = Math.ceil(Math.min(leftMs, this.#operationTimeoutMs / 3));
+      const attemptTimeoutMs = Math.ceil(Math.min(leftMs, this.#operationTimeoutMs / 3));
       try {
         const range = { offset: window * layoutWindowBytes, length: layoutWindowBytes };
         const layout = await inPages(range, (page) =>
-          this.#ask({ inode, opened: !opening, changed, access, patienceMs, ...page }),
+          this.#ask({ inode, opened: !opening, changed, access, attemptTimeoutMs, ...page }),
         );
         this.#keep(inode, window, layout);
         return layout;
@@ -143,7 +143,7 @@ export class Layouts {
   ): Promise<number | undefined> {
     const length = Number.MAX_SAFE_INTEGER;
     for (let at = offset; at < size; ) {
-      const page = { inode, opened: true, offset: at, length, most: layoutPageExtents };
+      const page = { inode, opened: true, offset: at, length, max: layoutPageExtents };
       const { status, segments, end = size } = await this.#ask(page);
       if (status.version !== version) return wanted === "data" ? at : size;
       const found = firstIn(segments, { from: at, to: end }, wanted);
@@ -153,26 +153,26 @@ export class Layouts {
     return wanted === "hole" ? size : undefined;
   }
 
-  /** The containers of what no store has of a file as it is now. */
-  async keptContainers(inode: InodeId): Promise<{
+  /** The block files of what no store has of a file as it is now. */
+  async dirtyBlockFiles(inode: InodeId): Promise<{
     readonly status: FileStatus;
-    readonly containers: ReadonlyMap<WriteId, KeptContainer>;
+    readonly blockFiles: ReadonlyMap<WriteId, DirtyBlockFile>;
   }> {
     const all = { offset: 0, length: Number.MAX_SAFE_INTEGER };
     const { status, segments, ufs, blockSizeBytes } = await inPages(all, (page) =>
       this.#ask({ inode, opened: true, ...page }),
     );
-    const containers = new Map<WriteId, { holders: Set<WorkerId>; end: number }>();
-    if (status.persistence === "persisted") return { status, containers };
+    const blockFiles = new Map<WriteId, { holders: Set<WorkerId>; end: number }>();
+    if (status.persistence === "persisted") return { status, blockFiles };
     for (const { block, length, locations } of segments) {
       if (block === undefined || block.writeId === ufs?.writeId) continue;
       if (block.staged !== undefined) continue;
-      const known = containers.get(block.writeId) ?? { holders: new Set(), end: 0 };
-      containers.set(block.writeId, known);
+      const known = blockFiles.get(block.writeId) ?? { holders: new Set(), end: 0 };
+      blockFiles.set(block.writeId, known);
       for (const worker of locations) known.holders.add(worker);
       known.end = Math.max(known.end, block.blockIndex * blockSizeBytes + block.offset + length);
     }
-    return { status, containers };
+    return { status, blockFiles };
   }
 
   /** Forgets the file; `version` spares what is known of that version. */
@@ -180,7 +180,7 @@ export class Layouts {
     if (this.#known.get(inode)?.version !== version) this.#known.delete(inode);
   }
 
-  /** @throws WeirError `DeadlineExceeded` also when the file is still being made again after `patienceMs` */
+  /** @throws WeirError `DeadlineExceeded` also when the file is still being made again after `attemptTimeoutMs` */
   async #ask(wanted: {
     inode: InodeId;
     offset: number;
@@ -188,8 +188,8 @@ export class Layouts {
     opened?: boolean;
     changed?: string | undefined;
     access?: number | undefined;
-    most?: number | undefined;
-    patienceMs?: number | undefined;
+    max?: number | undefined;
+    attemptTimeoutMs?: number | undefined;
   }): Promise<FileLayout> {
     const { askedMs } = this.#cache.mark();
     const { layout, appliedIndex, waitsFor } = await this.#masters.call(
@@ -220,7 +220,7 @@ export class Layouts {
   }
 }
 
-/** Whether bytes of a version have gone to other containers since its layout was made. */
+/** Whether bytes of a version have gone to other block files since its layout was made. */
 export function isMoved(layout: FileLayout, now: FileStatus): boolean {
   return (layout.status.placement ?? 0) < (now.placement ?? 0);
 }
@@ -235,7 +235,7 @@ function readAs(layout: FileLayout, readType: ReadType): FileLayout {
 interface Page {
   readonly offset: number;
   readonly length: number;
-  readonly most: number | undefined;
+  readonly max: number | undefined;
 }
 
 /** The layout of a range, put together from answers that end where they have told of many extents. */
@@ -244,12 +244,12 @@ export async function inPages(
   ask: (page: Page) => Promise<FileLayout>,
 ): Promise<FileLayout> {
   for (let restarts = 0; ; restarts++) {
-    const most = restarts < mostRestarts ? layoutPageExtents : undefined;
-    const first = await ask({ offset, length, most });
+    const max = restarts < maxRestarts ? layoutPageExtents : undefined;
+    const first = await ask({ offset, length, max });
     const segments = [...first.segments];
     let last = first;
     while (last.end !== undefined && isSame(first, last)) {
-      last = await ask({ offset: last.end, length: offset + length - last.end, most });
+      last = await ask({ offset: last.end, length: offset + length - last.end, max });
       for (const segment of last.segments) segments.push(segment);
     }
     // Bytes may have moved between two pages: it is as old as its first one.

@@ -158,7 +158,7 @@ export class ReadAhead {
     }
   }
 
-  /** Stops what is under way, whose readers get `Stale`, and forgets everything. */
+  /** Stops what is in flight, whose readers get `Stale`, and forgets everything. */
   clear(): void {
     for (const window of this.#windows) this.#release(window);
     this.#windows = [];

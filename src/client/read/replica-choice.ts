@@ -4,26 +4,26 @@
  * took is raced by another one.
  *
  * Invariants
- * 1. At most one read in `readsPerRace` is asked for twice, but for `mostSaved` at once: races cannot double an overload.
+ * 1. At most one read in `readsPerRace` is asked for twice, but for `maxSaved` at once: races cannot double an overload.
  */
-import type { Copies, CopyRead } from "../../blocks/hedged-read.ts";
+import type { Replicas, ReplicaRead } from "../../blocks/hedged-read.ts";
 import type { Clock, Random } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 
 /** A second copy is asked when the first byte takes as many times what nineteen of twenty took. */
-const patience = 2;
-const shortestPatienceMs = 50;
-const longestPatienceMs = 2000;
+const attemptTimeout = 2;
+const shortestTimeoutMs = 50;
+const longestTimeoutMs = 2000;
 /** While little is known. */
-const firstPatienceMs = 250;
+const firstTimeoutMs = 250;
 const samplesPerLook = 16;
-const mostSamples = 128;
+const maxSamples = 128;
 /** How long who was late or failed is asked last. */
 const avoidMs = 5000;
 const readsPerRace = 25;
-const mostSaved = 4;
+const maxSaved = 4;
 
-export interface CopyChoiceOptions {
+export interface ReplicaChoiceOptions {
   readonly clock: Clock;
   readonly random: Random;
   /** How far away a worker is: lower is nearer. */
@@ -32,18 +32,18 @@ export interface CopyChoiceOptions {
   readonly distrusts: (worker: WorkerId) => boolean;
 }
 
-export class CopyChoice implements Copies {
-  readonly #options: CopyChoiceOptions;
-  readonly #underWay = new Map<WorkerId, number>();
+export class ReplicaChoice implements Replicas {
+  readonly #options: ReplicaChoiceOptions;
+  readonly #inFlight = new Map<WorkerId, number>();
   readonly #avoidedUntilMs = new Map<WorkerId, number>();
   /** Milliseconds to the first byte, the latest last. */
   readonly #samples: number[] = [];
   #sampled = 0;
-  #patienceMs = firstPatienceMs;
+  #attemptTimeoutMs = firstTimeoutMs;
   /** Reads that may be asked for twice. */
-  #saved = mostSaved;
+  #saved = maxSaved;
 
-  constructor(options: CopyChoiceOptions) {
+  constructor(options: ReplicaChoiceOptions) {
     this.#options = options;
   }
 
@@ -66,32 +66,32 @@ export class CopyChoice implements Copies {
         worker,
         isAvoided: Number(this.avoids(worker)),
         distance: distance(worker),
-        underWay: this.#underWay.get(worker) ?? 0,
+        inFlight: this.#inFlight.get(worker) ?? 0,
         lot: random.below(2 ** 30),
       }))
       .sort(
         (a, b) =>
           a.isAvoided - b.isAvoided ||
           a.distance - b.distance ||
-          a.underWay - b.underWay ||
+          a.inFlight - b.inFlight ||
           a.lot - b.lot,
       )
       .map(({ worker }) => worker);
   }
 
-  begin(worker: WorkerId): CopyRead {
+  begin(worker: WorkerId): ReplicaRead {
     const { clock } = this.#options;
     const beganMs = clock.monotonicMs();
-    this.#saved = Math.min(mostSaved, this.#saved + 1 / readsPerRace);
-    this.#underWay.set(worker, (this.#underWay.get(worker) ?? 0) + 1);
+    this.#saved = Math.min(maxSaved, this.#saved + 1 / readsPerRace);
+    this.#inFlight.set(worker, (this.#inFlight.get(worker) ?? 0) + 1);
     return {
       answered: () => {
         this.#sample(clock.monotonicMs() - beganMs);
       },
       ended: (how) => {
-        const others = this.#underWay.get(worker)! - 1;
-        if (others === 0) this.#underWay.delete(worker);
-        else this.#underWay.set(worker, others);
+        const others = this.#inFlight.get(worker)! - 1;
+        if (others === 0) this.#inFlight.delete(worker);
+        else this.#inFlight.set(worker, others);
         if (how === "done") return;
         // It would have taken longer still.
         if (how === "late") this.#sample(clock.monotonicMs() - beganMs);
@@ -101,7 +101,7 @@ export class CopyChoice implements Copies {
   }
 
   whenLate(onLate: () => void): () => void {
-    return this.#options.clock.after(this.#patienceMs, onLate);
+    return this.#options.clock.after(this.#attemptTimeoutMs, onLate);
   }
 
   takeSecond(): boolean {
@@ -112,10 +112,13 @@ export class CopyChoice implements Copies {
 
   #sample(ms: number): void {
     this.#samples.push(ms);
-    if (this.#samples.length > mostSamples) this.#samples.shift();
+    if (this.#samples.length > maxSamples) this.#samples.shift();
     if (++this.#sampled % samplesPerLook !== 0) return;
     const sorted = this.#samples.toSorted((a, b) => a - b);
-    const most = sorted[Math.floor(sorted.length * 0.95)]!;
-    this.#patienceMs = Math.min(longestPatienceMs, Math.max(shortestPatienceMs, patience * most));
+    const max = sorted[Math.floor(sorted.length * 0.95)]!;
+    this.#attemptTimeoutMs = Math.min(
+      longestTimeoutMs,
+      Math.max(shortestTimeoutMs, attemptTimeout * max),
+    );
   }
 }

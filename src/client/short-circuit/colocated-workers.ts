@@ -16,7 +16,7 @@ import type { Workers } from "../workers.ts";
 
 /** Of a call that costs the worker next to nothing. */
 export const callTimeoutMs = 3000;
-/** How long a worker that was lost, or a container that is not there, is not asked again. */
+/** How long a worker that was lost, or a block file that is not there, is not asked again. */
 export const refusalMs = 1000;
 /** The same of one that shares nothing. */
 const foreignMs = 30_000;
@@ -33,13 +33,13 @@ export interface SharedDirectory {
 }
 
 /** A disk holds up so many threads of this process, of which there are four. */
-const mostCallsAtOnce = 3;
+const maxCallsAtOnce = 3;
 
 /** What a worker shares with this process. */
 export class SharedWorker {
   readonly connection: RpcClient;
   readonly #directories: readonly SharedDirectory[];
-  /** Names of containers that the worker holds for this client. */
+  /** Names of block files that the worker holds for this client. */
   readonly leased = new Set<string>();
   /** Until when its files are not written to: something was in the way. */
   unfitUntilMs = Number.NEGATIVE_INFINITY;
@@ -72,7 +72,7 @@ export interface SharedWorkersOptions {
   readonly logger: Logger;
   readonly enabled: boolean;
   /** How long a call to a disk may take, which goes to the memory of the system as a rule. */
-  readonly diskPatienceMs: number;
+  readonly diskTimeoutMs: number;
   /** Its leases are gone. */
   readonly onLost: (connection: RpcClient) => void;
 }
@@ -180,7 +180,7 @@ export class SharedWorkers {
   #callsOf(directory: string): DiskCalls {
     const known = this.#disks.get(directory);
     if (known !== undefined) return known;
-    const limits = { callMs: this.#options.diskPatienceMs, mostAtOnce: mostCallsAtOnce };
+    const limits = { callMs: this.#options.diskTimeoutMs, maxAtOnce: maxCallsAtOnce };
     const made = new DiskCalls(directory, limits);
     this.#disks.set(directory, made);
     return made;

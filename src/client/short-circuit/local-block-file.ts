@@ -5,8 +5,8 @@ import type { BytesTaker } from "../file-system.ts";
 
 export type LocalFileHandle = ReadableFile & Pick<TierFile, "stat">;
 
-/** A container on this machine, or a block of one, open for reading. */
-export class LocalContainer {
+/** A block file on this machine, or a block of one, open for reading. */
+export class LocalBlockFile {
   /** Bytes [0, length) are there; of a block that is being loaded they become more. */
   length: number;
   /** `st_ino` of the file, where it is known. */

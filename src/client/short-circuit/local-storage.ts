@@ -1,12 +1,12 @@
 /**
- * Short circuit: reading containers straight from the tier's files, where this process can read the nonce of the tier.
+ * Short circuit: reading block files straight from the tier's files, where this process can read the nonce of the tier.
  * Whether storage is shared is never decided by a host name.
  *
  * Invariants
  * 1. A file is read only through a descriptor that was opened under a block lease: published bytes never change, and what
  *    is unlinked stays readable through it. Where the leases are lost the descriptors are given up soon after, so that
  *    nobody's memory is held.
- * 2. At most `openFiles` descriptors are open beside those that are held; none is closed while a read of it is under way.
+ * 2. At most `openFiles` descriptors are open beside those that are held; none is closed while a read of it is in flight.
  * 3. What nobody reads or holds is let go within seconds: under a lease it can neither be evicted nor sink to another tier.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -16,11 +16,11 @@ import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { MemoryFile, smallFileBytes } from "../../lib/os/memory-file.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
-import { type BlockRead, type ContainerId, containerName } from "../../blocks/types.ts";
+import { type BlockRead, type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { Method } from "../../rpc/transport/method.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { LocalFile } from "../file-system.ts";
-import { LocalContainer, type LocalFileHandle } from "./local-block-file.ts";
+import { LocalBlockFile, type LocalFileHandle } from "./local-block-file.ts";
 import {
   callTimeoutMs,
   refusalMs,
@@ -36,15 +36,15 @@ const idleLookMs = 2000;
 
 /** A block of a file that a store has. */
 export interface StoredBlock
-  extends Pick<BlockRead, "container" | "blockIndex" | "blockLength" | "promote"> {
+  extends Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength" | "promote"> {
   readonly ufs: NonNullable<BlockRead["ufs"]>;
   /** Workers that have it. */
   readonly locations: readonly WorkerId[];
 }
 
-/** A container whose file somebody uses beyond what this process does with it. */
+/** A block file whose file somebody uses beyond what this process does with it. */
 interface Hold {
-  readonly container: ContainerId;
+  readonly blockFile: BlockFileId;
   readonly locations: readonly WorkerId[];
   readonly length: number;
   /** Whose lease keeps it in its place; undefined while its worker is away. */
@@ -53,12 +53,12 @@ interface Hold {
 }
 
 interface Entry {
-  readonly container: ContainerId;
+  readonly blockFile: BlockFileId;
   readonly shared: SharedWorker;
-  /** Undefined when the container, or the block, is not here. */
-  readonly opened: Promise<LocalContainer | undefined>;
+  /** Undefined when the block file, or the block, is not here. */
+  readonly opened: Promise<LocalBlockFile | undefined>;
   /** The settled value of `opened`. */
-  local: LocalContainer | undefined;
+  local: LocalBlockFile | undefined;
   /** It is not settled. */
   isOpening: boolean;
   isDropped: boolean;
@@ -72,13 +72,13 @@ interface Entry {
 }
 
 /** Where a worker says that bytes are. */
-type Address = NonNullable<Infer<typeof workerApi.leaseContainer.response>["address"]>;
+type Address = NonNullable<Infer<typeof workerApi.leaseBlockFile.response>["address"]>;
 
 export class LocalStorage {
   readonly sharing: SharedWorkers;
   readonly #clock: Clock;
   readonly #logger: Logger;
-  /** Name of a container or of a block → its state, in the order of last use. */
+  /** Name of a block file or of a block → its state, in the order of last use. */
   readonly #entries = new Map<string, Entry>();
   #stopLooking: (() => void) | undefined;
   #closed = false;
@@ -96,23 +96,23 @@ export class LocalStorage {
     });
   }
 
-  /** The container if it is open already: no waiting on the hot path. */
-  opened(container: ContainerId): LocalContainer | undefined {
-    return this.#use(containerName(container))?.local;
+  /** The block file if it is open already: no waiting on the hot path. */
+  opened(blockFile: BlockFileId): LocalBlockFile | undefined {
+    return this.#use(blockFileName(blockFile))?.local;
   }
 
   /**
-   * The container as a local file with at least `length` bytes, or undefined where no worker of `locations` shares its
+   * The block file as a local file with at least `length` bytes, or undefined where no worker of `locations` shares its
    * storage with this process.
    */
   async open(
-    container: ContainerId,
+    blockFile: BlockFileId,
     locations: readonly WorkerId[],
     length: number,
     { promote }: { readonly promote?: boolean | undefined } = {},
-  ): Promise<LocalContainer | undefined> {
+  ): Promise<LocalBlockFile | undefined> {
     if (this.#closed) return undefined;
-    const name = containerName(container);
+    const name = blockFileName(blockFile);
     const known = this.#use(name);
     if (known !== undefined) {
       const local = await known.opened;
@@ -137,9 +137,9 @@ export class LocalStorage {
         const local = await raced.opened;
         return local !== undefined && local.length >= length ? local : undefined;
       }
-      const { inode, writeId } = container;
-      const opening = this.#open(name, container, shared, () =>
-        this.#ask(shared, workerApi.leaseContainer, { container: { inode, writeId }, promote }),
+      const { inode, writeId } = blockFile;
+      const opening = this.#open(name, blockFile, shared, () =>
+        this.#ask(shared, workerApi.leaseBlockFile, { blockFile: { inode, writeId }, promote }),
       );
       inVain = this.#entries.get(name);
       const local = await opening;
@@ -149,15 +149,15 @@ export class LocalStorage {
   }
 
   /**
-   * A container of `length` bytes and no more, whose file stays open and under its lease until it is released. Undefined where there
+   * A block file of `length` bytes and no more, whose file stays open and under its lease until it is released. Undefined where there
    * is none, or somebody may still write to it.
    */
   async hold(
-    container: ContainerId,
+    blockFile: BlockFileId,
     locations: readonly WorkerId[],
     length: number,
   ): Promise<Omit<LocalFile, "version"> | undefined> {
-    const hold: Hold = { container, locations, length, isOver: false };
+    const hold: Hold = { blockFile, locations, length, isOver: false };
     const local = await this.#take(hold);
     if (local === undefined) return undefined;
     const release = () => {
@@ -172,7 +172,7 @@ export class LocalStorage {
   }
 
   /** The block if it is open already, though maybe not all of it is there. */
-  openedBlock(block: BlockName): LocalContainer | undefined {
+  openedBlock(block: BlockName): LocalBlockFile | undefined {
     return this.#use(blockName(block))?.local;
   }
 
@@ -185,20 +185,20 @@ export class LocalStorage {
     block: StoredBlock,
     worker: WorkerId,
     end: number,
-  ): Promise<LocalContainer | undefined> {
+  ): Promise<LocalBlockFile | undefined> {
     const name = blockName(block);
-    const { container, blockIndex, blockLength, ufs, promote } = block;
-    const { inode, writeId } = container;
+    const { blockFile, blockIndex, blockLength, ufs, promote } = block;
+    const { inode, writeId } = blockFile;
     const from = block.locations.filter((each) => each !== worker);
-    const request = { container: { inode, writeId }, blockIndex, blockLength, ufs, from, promote };
+    const request = { blockFile: { inode, writeId }, blockIndex, blockLength, ufs, from, promote };
     const shared = await this.sharing.prove(worker);
     if (shared === undefined) return undefined;
-    const leaseTo = (least: number) =>
-      this.#ask(shared, workerApi.leaseBlock, { ...request, end: least });
+    const leaseTo = (min: number) =>
+      this.#ask(shared, workerApi.leaseBlock, { ...request, end: min });
     while (!this.#closed) {
       const known = this.#use(name);
       const local = await (known?.opened ??
-        this.#open(name, container, shared, () => leaseTo(end), end === 0 ? 0 : refusalMs));
+        this.#open(name, blockFile, shared, () => leaseTo(end), end === 0 ? 0 : refusalMs));
       if (local !== undefined && local.length >= end) return local;
       if (known === undefined) {
         if (local === undefined) return undefined;
@@ -236,16 +236,16 @@ export class LocalStorage {
   /** Takes a lease and opens what it is for. Where there is none, nobody asks again for `refusedMs`. */
   async #open(
     name: string,
-    container: ContainerId,
+    blockFile: BlockFileId,
     shared: SharedWorker,
     lease: () => Promise<Address | undefined>,
     refusedMs = refusalMs,
-  ): Promise<LocalContainer | undefined> {
+  ): Promise<LocalBlockFile | undefined> {
     const entry: Entry = {
-      container,
+      blockFile,
       shared,
       opened: lease().then((address) => {
-        if (address !== undefined) shared.leased.add(containerName(container));
+        if (address !== undefined) shared.leased.add(blockFileName(blockFile));
         return this.#openAt(shared, address);
       }),
       local: undefined,
@@ -299,7 +299,7 @@ export class LocalStorage {
   async #openAt(
     shared: SharedWorker,
     address: Address | undefined,
-  ): Promise<LocalContainer | undefined> {
+  ): Promise<LocalBlockFile | undefined> {
     if (address === undefined) return undefined;
     const { path, offset, length, fileId } = address;
     const directory = shared.directoryOf(path);
@@ -314,14 +314,14 @@ export class LocalStorage {
     shared.leases++;
     this.sharing.renewAfter(shared, address.leaseMs / 3);
     const { inMemory } = directory;
-    return new LocalContainer(file, { base: offset, length, fileId, inMemory });
+    return new LocalBlockFile(file, { base: offset, length, fileId, inMemory });
   }
 
   /** Puts a file that is held under a lease, as it lies now. */
-  async #take(hold: Hold): Promise<LocalContainer | undefined> {
-    const { container, locations, length } = hold;
-    const local = await this.open(container, locations, length);
-    const entry = this.#entries.get(containerName(container));
+  async #take(hold: Hold): Promise<LocalBlockFile | undefined> {
+    const { blockFile, locations, length } = hold;
+    const local = await this.open(blockFile, locations, length);
+    const entry = this.#entries.get(blockFileName(blockFile));
     if (local === undefined || entry?.local !== local || hold.isOver) return undefined;
     entry.holds.add(hold);
     hold.entry = entry;
@@ -392,23 +392,23 @@ export class LocalStorage {
     });
   }
 
-  /** Gives the lease of a container back, unless another entry is of the same one: it is one for all of it. */
-  async #release({ shared, container }: Entry): Promise<void> {
+  /** Gives the lease of a block file back, unless another entry is of the same one: it is one for all of it. */
+  async #release({ shared, blockFile }: Entry): Promise<void> {
     if (!(await this.sharing.isHeld(shared))) return;
-    const { inode, writeId } = container;
-    for (const { shared: at, container: of, isOpening, local } of this.#entries.values()) {
-      const isSame = at === shared && of.inode === inode && of.writeId === writeId;
+    const { inode, writeId } = blockFile;
+    for (const { shared: at, blockFile, isOpening, local } of this.#entries.values()) {
+      const isSame = at === shared && blockFile.inode === inode && blockFile.writeId === writeId;
       if (isSame && (isOpening || local)) return;
     }
-    if (!shared.leased.delete(containerName(container))) return;
-    const request = { containers: [{ inode, writeId }] };
+    if (!shared.leased.delete(blockFileName(blockFile))) return;
+    const request = { blockFiles: [{ inode, writeId }] };
     await shared.connection
-      .call(workerApi.releaseContainers, request, { deadlineMs: callTimeoutMs })
+      .call(workerApi.releaseBlockFiles, request, { deadlineMs: callTimeoutMs })
       .catch(() => undefined);
   }
 }
 
-/** A small container in memory is opened and closed at once: another thread would take longer to begin. */
+/** A small block file in memory is opened and closed at once: another thread would take longer to begin. */
 async function openIn(
   { inMemory, calls }: SharedDirectory,
   { path, length, fileId }: Address,
@@ -418,10 +418,10 @@ async function openIn(
   return inMemory && isSmall ? new MemoryFile(path) : await openGuarded(calls, path, "r");
 }
 
-type BlockName = Pick<BlockRead, "container" | "blockIndex">;
+type BlockName = Pick<BlockRead, "blockFile" | "blockIndex">;
 
-function blockName({ container, blockIndex }: BlockName): string {
-  return `${containerName(container)}.${String(blockIndex)}`;
+function blockName({ blockFile, blockIndex }: BlockName): string {
+  return `${blockFileName(blockFile)}.${String(blockIndex)}`;
 }
 
 function isBusy({ isOpening, growing, holds }: Entry): boolean {

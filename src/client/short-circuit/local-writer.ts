@@ -1,5 +1,5 @@
 /**
- * Writes a container on a worker whose storage this process shares: its bytes go into the worker's file at once, and the worker
+ * Writes a block file on a worker whose storage this process shares: its bytes go into the worker's file at once, and the worker
  * is told how far that is. Other workers of the chain get them at the same time, in another way.
  *
  * Invariants
@@ -10,7 +10,7 @@
  *    what is wrong with its disk.
  */
 import { GrowingBlocks } from "../../blocks/block-checksums.ts";
-import { type ContainerId, containerName, type ContainerWriter } from "../../blocks/types.ts";
+import { type BlockFileId, blockFileName, type BlockFileWriter } from "../../blocks/types.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
@@ -20,20 +20,20 @@ import { OwnFile } from "./tier-file.ts";
 import type { SharedWorker } from "./colocated-workers.ts";
 
 /** Room that is asked for ahead of need, at most; and not more than was written already. */
-const mostAheadBytes = 16 * 1024 * 1024;
+const maxAheadBytes = 16 * 1024 * 1024;
 /** The worker may have to sync all that was written, or to move it to another tier. That it is alive is asked beside that. */
-const patienceMs = 300_000;
+const attemptTimeoutMs = 300_000;
 
-/** What the worker says of a container that it begins for this process. */
-export type Begun = NonNullable<Infer<typeof workerApi.beginContainer.response>["begun"]>;
+/** What the worker says of a block file that it begins for this process. */
+export type Begun = NonNullable<Infer<typeof workerApi.beginBlockFile.response>["begun"]>;
 
 interface LocalWriterParts {
   readonly worker: WorkerId;
   readonly shared: SharedWorker;
-  readonly container: ContainerId;
+  readonly blockFile: BlockFileId;
   readonly begun: Begun;
   /** Of the other workers. */
-  readonly next: ContainerWriter | undefined;
+  readonly next: BlockFileWriter | undefined;
   /** Called once, with the first error of the worker or its file. */
   readonly onFailure: () => void;
   /** Called once, when the file is not held any more; `isClosed`: nothing of this writer comes to it any more. */
@@ -42,17 +42,17 @@ interface LocalWriterParts {
 
 const nothing = async (): Promise<void> => undefined;
 
-export class LocalWriter implements ContainerWriter {
+export class LocalWriter implements BlockFileWriter {
   readonly #parts: LocalWriterParts;
   readonly #blocks: GrowingBlocks;
-  #next: ContainerWriter | undefined;
+  #next: BlockFileWriter | undefined;
   #file: OwnFile;
   #length = 0;
   #flushedLength = 0;
   /** Bytes [0, #room) may be written. */
-  #room = 0;
+  #space = 0;
   /** What is being done to the file. */
-  #underWay: Promise<unknown> = Promise.resolve();
+  #inFlight: Promise<unknown> = Promise.resolve();
   #failure: WeirError | undefined;
   #isOver = false;
 
@@ -80,7 +80,7 @@ export class LocalWriter implements ContainerWriter {
     await this.#both(
       async () => {
         const end = chunks.reduce((sum, { length }) => sum + length, this.#length);
-        if (end > this.#room) await this.#makeRoom(end);
+        if (end > this.#space) await this.#makeSpace(end);
         this.#check();
         const written = this.#file.write(chunks, this.#length);
         // Another thread writes meanwhile; where that fails nobody asks for the sums any more.
@@ -116,33 +116,33 @@ export class LocalWriter implements ContainerWriter {
   }
 
   async abort(): Promise<void> {
-    this.#failure ??= new WeirError("Cancelled", `${this.#doing}: the writer let go`);
+    this.#failure ??= new WeirError("Cancelled", `${this.#operation}: the writer let go`);
     const gone = this.#next?.abort();
     // The worker may be gone, and learns of it in another way then.
     await Promise.all([gone, this.#end({ keep: true }).catch(() => undefined)]);
   }
 
-  get #doing(): string {
-    return `Cannot write container "${containerName(this.#parts.container)}"`;
+  get #operation(): string {
+    return `Cannot write block file "${blockFileName(this.#parts.blockFile)}"`;
   }
 
   /** In the file and at the other workers at once; a failure here ends the writer, one there ends only the rest of the chain. */
   async #both(
     here: () => Promise<void>,
-    there: (next: ContainerWriter) => Promise<void>,
+    there: (next: BlockFileWriter) => Promise<void>,
   ): Promise<void> {
     this.#check();
     const own = here().catch((error: unknown) => {
       if (this.#failure !== undefined) return;
-      this.#failure = toWeirError(error, this.#doing);
+      this.#failure = toWeirError(error, this.#operation);
       if (this.#failure.code !== "NoSpace") this.#parts.onFailure();
     });
-    this.#underWay = own;
+    this.#inFlight = own;
     await Promise.all([own, this.#withNext(there)]);
     this.#check();
   }
 
-  async #withNext(action: (next: ContainerWriter) => Promise<void>): Promise<void> {
+  async #withNext(action: (next: BlockFileWriter) => Promise<void>): Promise<void> {
     const next = this.#next;
     if (next === undefined) return;
     await action(next).catch(async () => {
@@ -155,14 +155,14 @@ export class LocalWriter implements ContainerWriter {
     if (this.#failure !== undefined) throw this.#failure;
   }
 
-  async #makeRoom(least: number): Promise<void> {
+  async #makeSpace(min: number): Promise<void> {
     const { shared, begun } = this.#parts;
-    const most = least + Math.min(this.#length, mostAheadBytes);
+    const max = min + Math.min(this.#length, maxAheadBytes);
     for (;;) {
-      const request = { writer: begun.writer, least, most };
-      const { end, ...place } = await this.#call(workerApi.growContainer, request);
+      const request = { writer: begun.writer, min, max };
+      const { end, ...place } = await this.#call(workerApi.growBlockFile, request);
       if (this.#file.isAt(place)) {
-        this.#room = end;
+        this.#space = end;
         return;
       }
       this.#check();
@@ -180,25 +180,25 @@ export class LocalWriter implements ContainerWriter {
       crcs: new Uint8Array(crcs.buffer, crcs.byteOffset, crcs.byteLength),
     }));
     const { writer } = this.#parts.begun;
-    await this.#call(workerApi.flushContainer, { writer, blocks, sync });
+    await this.#call(workerApi.flushBlockFile, { writer, blocks, sync });
     this.#blocks.settle(this.#length);
     this.#flushedLength = this.#length;
-    this.#room = this.#length;
+    this.#space = this.#length;
   }
 
   /** Lets the file go, and tells the worker. */
   async #end({ keep }: { keep: boolean }): Promise<void> {
     if (this.#isOver) return;
     this.#isOver = true;
-    this.#failure ??= new WeirError("InvalidArgument", `${this.#doing}: it is closed`);
-    await this.#underWay;
+    this.#failure ??= new WeirError("InvalidArgument", `${this.#operation}: it is closed`);
+    await this.#inFlight;
     const isClosed = await this.#file.close();
     this.#parts.onEnd({ isClosed });
     if (!isClosed) return;
-    await this.#call(workerApi.endContainer, { writer: this.#parts.begun.writer, keep });
+    await this.#call(workerApi.endBlockFile, { writer: this.#parts.begun.writer, keep });
   }
 
   #call<Request, Response>(method: Method<Request, Response>, request: Request): Promise<Response> {
-    return this.#parts.shared.connection.call(method, request, { deadlineMs: patienceMs });
+    return this.#parts.shared.connection.call(method, request, { deadlineMs: attemptTimeoutMs });
   }
 }

@@ -4,7 +4,7 @@
  * Invariants
  * 1. It lies in a directory that is proved to be shared, and is opened through no link.
  * 2. Every call has an end. A disk that hangs holds up some threads of this process, and nobody who waits here.
- * 3. The descriptor lives as long as anything is under way with it: what comes late never goes to another file.
+ * 3. The descriptor lives as long as anything is in flight with it: what comes late never goes to another file.
  */
 import { constants, fstatSync, writevSync } from "node:fs";
 import { normalize } from "node:path";
@@ -89,7 +89,7 @@ export class OwnFile {
     }
   }
 
-  /** False when something is still under way, which may come to the file at any time. */
+  /** False when something is still in flight, which may come to the file at any time. */
   async close(): Promise<boolean> {
     const isOver = this.#late === undefined;
     await this.#file.close().catch(() => undefined);
@@ -111,7 +111,7 @@ function behind(chunks: readonly Uint8Array[], count: number): Uint8Array[] {
 /** Whatever it is: to judge the disk is the worker's part. */
 function unavailable(path: string, why: string | Error): WeirError {
   if (why instanceof WeirError) return why;
-  const doing = `Cannot write "${path}"`;
-  if (typeof why === "string") return new WeirError("Unavailable", `${doing}: ${why}`);
-  return new WeirError("Unavailable", toWeirError(why, doing).message, { cause: why });
+  const operation = `Cannot write "${path}"`;
+  if (typeof why === "string") return new WeirError("Unavailable", `${operation}: ${why}`);
+  return new WeirError("Unavailable", toWeirError(why, operation).message, { cause: why });
 }

@@ -1,12 +1,12 @@
 /**
- * Opens containers on chains of workers. Those whose storage this process shares get the bytes in their own files, or small ones
+ * Opens block files on chains of workers. Those whose storage this process shares get the bytes in their own files, or small ones
  * in one message, the others over NATS, and so do all where the former is not to be had.
  */
 import {
   type BlockClient,
-  type ContainerId,
-  containerName,
-  type ContainerWriter,
+  type BlockFileId,
+  blockFileName,
+  type BlockFileWriter,
 } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -22,7 +22,7 @@ import {
   type SharedWorker,
   type SharedWorkers,
 } from "../short-circuit/colocated-workers.ts";
-import { type Whole, WholeContainer } from "./whole-block-file.ts";
+import { type Whole, WholeBlockFile } from "./whole-block-file.ts";
 
 /** The worker may have to sync it to a disk that is busy. */
 const wholeTimeoutMs = 30_000;
@@ -35,47 +35,47 @@ export interface OpeningOptions {
   /** Ends only the opening. */
   readonly signal: AbortSignal;
   /**
-   * What the container is to be, if that is known already. It may have all of it once it is open, as its `length` says; after a
+   * What the block file is to be, if that is known already. It may have all of it once it is open, as its `length` says; after a
    * failure, too.
    */
   readonly whole?: Whole | undefined;
 }
 
-export interface ContainerOpenerParts {
-  readonly blocks: Pick<BlockClient, "openContainer">;
+export interface BlockFileOpenerParts {
+  readonly blocks: Pick<BlockClient, "openBlockFile">;
   readonly sharing: SharedWorkers;
   readonly clock: Clock;
   readonly logger: Logger;
 }
 
-export class ContainerOpener {
-  readonly #parts: ContainerOpenerParts;
+export class BlockFileOpener {
+  readonly #parts: BlockFileOpenerParts;
   #machineRun: Promise<number> | undefined;
-  /** Workers that refused a whole container. */
+  /** Workers that refused a whole block file. */
   readonly #refusing = new WeakSet<SharedWorker>();
 
-  constructor(parts: ContainerOpenerParts) {
+  constructor(parts: BlockFileOpenerParts) {
     this.#parts = parts;
   }
 
   /**
-   * Opens a container for appending on all workers of `chain`. When one behind the first goes away the others go on; `workers`
+   * Opens a block file for appending on all workers of `chain`. When one behind the first goes away the others go on; `workers`
    * says who they are after each `flush`.
    * @throws WeirError `Unavailable` when the first worker is not there, and what it says
    */
-  async openContainer(
+  async openBlockFile(
     chain: readonly WorkerId[],
-    container: ContainerId,
+    blockFile: BlockFileId,
     options: OpeningOptions,
-  ): Promise<ContainerWriter> {
+  ): Promise<BlockFileWriter> {
     const { blocks } = this.#parts;
     // What others wrote before is gone on with by the worker alone.
     const local =
       options.resumeAt === 0
-        ? ((await this.#writeWhole(chain, container, options)) ??
-          (await this.#openLocally(chain, container, options)))
+        ? ((await this.#writeWhole(chain, blockFile, options)) ??
+          (await this.#openLocally(chain, blockFile, options)))
         : undefined;
-    return local ?? (await blocks.openContainer(chain, container, { ...options, degrade: true }));
+    return local ?? (await blocks.openBlockFile(chain, blockFile, { ...options, degrade: true }));
   }
 
   /**
@@ -84,46 +84,46 @@ export class ContainerOpener {
    */
   async #writeWhole(
     [worker, ...others]: readonly WorkerId[],
-    container: ContainerId,
+    blockFile: BlockFileId,
     options: OpeningOptions,
-  ): Promise<ContainerWriter | undefined> {
+  ): Promise<BlockFileWriter | undefined> {
     const { whole, signal } = options;
     if (whole === undefined || worker === undefined) return undefined;
     const shared = await this.#parts.sharing.prove(worker);
     if (shared === undefined || this.#refusing.has(shared)) return undefined;
     const [, further] = await Promise.all([
-      this.#handOver(shared, container, whole, signal),
-      others.length === 0 ? [] : this.#writeOthers(others, container, { ...options, whole }),
+      this.#handOver(shared, blockFile, whole, signal),
+      others.length === 0 ? [] : this.#writeOthers(others, blockFile, { ...options, whole }),
     ]);
-    return new WholeContainer([worker, ...further], whole);
+    return new WholeBlockFile([worker, ...further], whole);
   }
 
   async #handOver(
     shared: SharedWorker,
-    { inode, writeId }: ContainerId,
+    { inode, writeId }: BlockFileId,
     { content, sync }: Whole,
     signal: AbortSignal,
   ): Promise<void> {
-    const request = { container: { inode, writeId }, content, crc: sumOf(content), sync };
+    const request = { blockFile: { inode, writeId }, content, crc: sumOf(content), sync };
     const limits = { deadlineMs: wholeTimeoutMs, signal };
-    const { isWritten } = await shared.connection.call(workerApi.writeContainer, request, limits);
+    const { isWritten } = await shared.connection.call(workerApi.writeBlockFile, request, limits);
     if (isWritten) return;
     // Others may have it by now: it is written anew under another name, and to this worker in another way.
     this.#refusing.add(shared);
-    const name = containerName({ inode, writeId });
+    const name = blockFileName({ inode, writeId });
     throw new WeirError(
       "Unavailable",
-      `Cannot write container "${name}" in one: the worker does not know that we share its storage`,
+      `Cannot write block file "${name}" in one: the worker does not know that we share its storage`,
     );
   }
 
   /** Answers which workers behind the first have it. */
   async #writeOthers(
     chain: readonly WorkerId[],
-    container: ContainerId,
+    blockFile: BlockFileId,
     options: OpeningOptions & { readonly whole: Whole },
   ): Promise<readonly WorkerId[]> {
-    const writer = await this.#openOthers(chain, container, options);
+    const writer = await this.#openOthers(chain, blockFile, options);
     const { content, sync } = options.whole;
     if (writer === undefined || writer.length === content.length) return writer?.workers ?? [];
     try {
@@ -144,9 +144,9 @@ export class ContainerOpener {
    */
   async #openLocally(
     [worker, ...others]: readonly WorkerId[],
-    container: ContainerId,
+    blockFile: BlockFileId,
     options: OpeningOptions,
-  ): Promise<ContainerWriter | undefined> {
+  ): Promise<BlockFileWriter | undefined> {
     const { sharing, clock } = this.#parts;
     const shared = worker === undefined ? undefined : await sharing.prove(worker);
     if (worker === undefined || shared === undefined) return undefined;
@@ -154,7 +154,7 @@ export class ContainerOpener {
     const onFailure = (): void => {
       shared.unfitUntilMs = clock.monotonicMs() + unfitMs;
     };
-    const opened = await this.#begin(shared, container, options.signal);
+    const opened = await this.#begin(shared, blockFile, options.signal);
     if (opened === undefined) {
       onFailure();
       return undefined;
@@ -168,24 +168,24 @@ export class ContainerOpener {
       if (!isClosed) sharing.forget(shared.connection);
     };
     const alone = { ...options, whole: undefined };
-    const next = others.length === 0 ? undefined : await this.#openOthers(others, container, alone);
-    return new LocalWriter({ worker, shared, container, begun, next, onFailure, onEnd }, file);
+    const next = others.length === 0 ? undefined : await this.#openOthers(others, blockFile, alone);
+    return new LocalWriter({ worker, shared, blockFile, begun, next, onFailure, onEnd }, file);
   }
 
-  /** Has a worker begin a container, and opens its file. */
+  /** Has a worker begin a block file, and opens its file. */
   async #begin(
     shared: SharedWorker,
-    { inode, writeId }: ContainerId,
+    { inode, writeId }: BlockFileId,
     signal: AbortSignal,
   ): Promise<{ begun: Begun; file: OwnFile } | undefined> {
     const { connection } = shared;
     const { logger } = this.#parts;
     const limits = { deadlineMs: callTimeoutMs, signal };
     this.#machineRun ??= currentMachineRun();
-    const request = { container: { inode, writeId }, machineRun: await this.#machineRun };
+    const request = { blockFile: { inode, writeId }, machineRun: await this.#machineRun };
     let begun: Begun | undefined;
     try {
-      ({ begun } = await connection.call(workerApi.beginContainer, request, limits));
+      ({ begun } = await connection.call(workerApi.beginBlockFile, request, limits));
       if (begun === undefined) return undefined;
       return { begun, file: await OwnFile.open(shared, begun) };
     } catch (error) {
@@ -194,7 +194,7 @@ export class ContainerOpener {
         if (hasCode(error, "Unavailable", "DeadlineExceeded", "Cancelled")) throw error;
       } else {
         const ending = { writer: begun.writer, keep: false };
-        await connection.call(workerApi.endContainer, ending, limits).catch(() => undefined);
+        await connection.call(workerApi.endBlockFile, ending, limits).catch(() => undefined);
       }
       logger.debug({ error: String(error) }, "a worker's files cannot be written to");
       return undefined;
@@ -203,11 +203,11 @@ export class ContainerOpener {
 
   async #openOthers(
     chain: readonly WorkerId[],
-    container: ContainerId,
+    blockFile: BlockFileId,
     options: OpeningOptions,
-  ): Promise<ContainerWriter | undefined> {
+  ): Promise<BlockFileWriter | undefined> {
     try {
-      return await this.openContainer(chain, container, options);
+      return await this.openBlockFile(chain, blockFile, options);
     } catch (error) {
       this.#parts.logger.debug({ chain, error: String(error) }, "the rest of a chain is away");
       return undefined;

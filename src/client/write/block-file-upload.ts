@@ -1,5 +1,5 @@
 /**
- * Takes a writer's log to a container on a chain of workers, and gets over workers that fail.
+ * Takes a writer's log to a block file on a chain of workers, and gets over workers that fail.
  *
  * Invariants
  * 1. Bytes leave the log only when a commit published them, so a worker's death costs nothing but time: they are sent
@@ -9,7 +9,7 @@
  *    relied on (`isStrict`), nothing is committed.
  * 3. What workers hold for a commit is taken back only when that commit is certain never to be applied.
  */
-import type { ContainerWriter } from "../../blocks/types.ts";
+import type { BlockFileWriter } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
@@ -18,23 +18,23 @@ import { extentsOf, type Piece } from "./pending-extents.ts";
 import type { Whole } from "./whole-block-file.ts";
 import type { WriteLease } from "./lease.ts";
 import type { WriteLog } from "./log.ts";
-import { mostUnsentBytes, WritePace } from "./flow-control.ts";
+import { maxUnsentBytes, WriteFlowControl } from "./flow-control.ts";
 import type { WriteTargets } from "./targets.ts";
 import { SpaceWait } from "./space-wait.ts";
 
 /** How often it is looked for a further worker where there have to be more. */
 const othersPauseMs = 200;
-/** What is no longer is handed to a worker with the opening of the container, where nothing more is to follow. */
+/** What is no longer is handed to a worker with the opening of the block file, where nothing more is to follow. */
 const wholeBytes = 64 * 1024;
 /** So much of what waits is handed over at once. */
 const batchBytes = 4 * 1024 * 1024;
-/** No shorter container is left for being mostly overwritten: each costs a command, and a row. */
-const leastLeftBytes = 64 * 1024 * 1024;
-/** Of a large file it is not known how much is overwritten: no container gets longer that cannot become the whole file. */
-const mostScatteredBytes = 256 * 1024 * 1024;
+/** No shorter block file is left for being mostly overwritten: each costs a command, and a row. */
+const minLeftBytes = 64 * 1024 * 1024;
+/** Of a large file it is not known how much is overwritten: no block file gets longer that cannot become the whole file. */
+const maxScatteredBytes = 256 * 1024 * 1024;
 
-interface Container {
-  readonly writer: ContainerWriter;
+interface BlockFile {
+  readonly writer: BlockFileWriter;
   readonly chain: readonly WorkerId[];
   /** Log position of its byte 0. */
   readonly base: number;
@@ -62,43 +62,43 @@ interface UploadParts {
   readonly log: WriteLog;
   readonly lease: WriteLease;
   /** Workers that are to have what is written, now. */
-  readonly keepers: () => number;
+  readonly writeReplicas: () => number;
   /** Whether the write fails with fewer. */
   readonly isStrict: () => boolean;
   /** Whether a sync may leave the data in a memory tier. */
   readonly isMemoryOnly: () => boolean;
 }
 
-export class ContainerUpload {
+export class BlockFileUpload {
   readonly #inode: InodeId;
   readonly #targets: WriteTargets;
   readonly #log: WriteLog;
   readonly #lease: WriteLease;
-  readonly #keepers: () => number;
+  readonly #writeReplicas: () => number;
   readonly #isStrict: () => boolean;
   readonly #isMemoryOnly: () => boolean;
-  readonly #pace: WritePace;
-  #container: Container | undefined;
-  /** Log positions [0, #sent) were handed to the container, [0, #published) are published. */
+  readonly #rateLimit: WriteFlowControl;
+  #blockFile: BlockFile | undefined;
+  /** Log positions [0, #sent) were handed to the block file, [0, #published) are published. */
   #sent = 0;
   #published = 0;
-  /** A container that was never seen open may have bytes all the same: its name is not used again. */
+  /** A block file that was never seen open may have bytes all the same: its name is not used again. */
   #isNameSpent = false;
-  /** The container of the lease's write id is closed: the next one needs another. */
+  /** The block file of the lease's write id is closed: the next one needs another. */
   #isLeft = false;
   #leftUnsynced = false;
-  /** No container with committed bytes was sealed for its length, or for lack of space. */
+  /** No block file with committed bytes was sealed for its length, or for lack of space. */
   #isFirst = true;
 
-  constructor({ inode, targets, log, lease, keepers, isStrict, isMemoryOnly }: UploadParts) {
+  constructor({ inode, targets, log, lease, writeReplicas, isStrict, isMemoryOnly }: UploadParts) {
     this.#inode = inode;
     this.#targets = targets;
     this.#log = log;
     this.#lease = lease;
-    this.#keepers = keepers;
+    this.#writeReplicas = writeReplicas;
     this.#isStrict = isStrict;
     this.#isMemoryOnly = isMemoryOnly;
-    this.#pace = new WritePace(targets.clock);
+    this.#rateLimit = new WriteFlowControl(targets.clock);
   }
 
   get unsentBytes(): number {
@@ -107,7 +107,7 @@ export class ContainerUpload {
 
   /** Whether the writer is to wait for the workers. During a commit they get nothing, however fast they are. */
   isBehind({ isCommitting }: { readonly isCommitting: boolean }): boolean {
-    return this.unsentBytes > (isCommitting ? mostUnsentBytes : this.#pace.unsentLimitBytes);
+    return this.unsentBytes > (isCommitting ? maxUnsentBytes : this.#rateLimit.unsentLimitBytes);
   }
 
   get unpublishedBytes(): number {
@@ -116,7 +116,7 @@ export class ContainerUpload {
 
   /** Whether some published data may not be on disk. */
   get hasUnsynced(): boolean {
-    return this.#leftUnsynced || this.#container?.unsynced === true;
+    return this.#leftUnsynced || this.#blockFile?.unsynced === true;
   }
 
   /** All that was left is on disk, or of no use any more. */
@@ -131,12 +131,12 @@ export class ContainerUpload {
 
   /**
    * Sends all of the log up to `to`, and runs a commit that names `pieces` of it when the workers have it in files, with `sync`
-   * on disk. Where the masters refuse these workers as keepers (`Stale`), others get it, and it is committed anew.
+   * on disk. Where the masters refuse these workers as holders (`Stale`), others get it, and it is committed anew.
    */
   async publish<T>(
     pieces: readonly Piece[],
     { to, ...flush }: { readonly to: number } & Flush,
-    commit: (extents: readonly Extent[], keepers: readonly WorkerId[]) => Promise<T>,
+    commit: (extents: readonly Extent[], holders: readonly WorkerId[]) => Promise<T>,
   ): Promise<T> {
     const { clock, operationTimeoutMs } = this.#targets;
     let endMs = clock.monotonicMs() + operationTimeoutMs;
@@ -144,13 +144,13 @@ export class ContainerUpload {
       await this.#send(to, flush);
       const extents = await this.#extentsOf(pieces);
       try {
-        const container = this.#container!;
+        const blockFile = this.#blockFile!;
         // Before the commit, which may replace bytes that an earlier fsync made durable.
-        const isDurable = flush.sync && (await this.#makeDurable(container));
-        const result = await this.#name((keepers) => commit(extents, keepers));
-        container.unsynced = !isDurable;
-        container.isScattered ||= pieces.some(
-          (each) => each.fileOffset !== each.logOffset - container.base,
+        const isDurable = flush.sync && (await this.#makeDurable(blockFile));
+        const result = await this.#name((holders) => commit(extents, holders));
+        blockFile.unsynced = !isDurable;
+        blockFile.isScattered ||= pieces.some(
+          (each) => each.fileOffset !== each.logOffset - blockFile.base,
         );
         return result;
       } catch (error) {
@@ -177,9 +177,9 @@ export class ContainerUpload {
             this.#sent + first.length === to &&
             first.length <= wholeBytes;
           const whole = isWhole ? { content: first, sync: flush.sync } : undefined;
-          const { writer, base } = (this.#container ??= await this.#open(endMs, attempt, whole));
+          const { writer, base } = (this.#blockFile ??= await this.#open(endMs, attempt, whole));
           if (writer.length < end - base) await writeAll(writer, chunks);
-          this.#pace.taken(end - this.#sent);
+          this.#rateLimit.taken(end - this.#sent);
           this.#sent = end;
         }
         if (flush !== undefined) await this.#flushed(flush, endMs, spaceWait);
@@ -216,10 +216,10 @@ export class ContainerUpload {
 
   /** @throws WeirError `Unavailable` when there are too few workers in the chain, and others could take part */
   async #flushed(flush: Flush, endMs: number, spaceWait?: SpaceWait): Promise<void> {
-    if (this.#container === undefined) return;
-    const { writer, chain } = this.#container;
+    if (this.#blockFile === undefined) return;
+    const { writer, chain } = this.#blockFile;
     await writer.flush(flush);
-    const wanted = this.#keepers();
+    const wanted = this.#writeReplicas();
     if (writer.workers.length >= wanted) return;
     const targets = this.#targets;
     const { clock, operationTimeoutMs } = targets;
@@ -243,10 +243,10 @@ export class ContainerUpload {
     throw new WeirError("Unavailable", `Cannot write inode ${String(this.#inode)}: ${is}`);
   }
 
-  /** Where pieces of the log lie in the container. */
+  /** Where pieces of the log lie in the block file. */
   async #extentsOf(pieces: readonly Piece[]): Promise<Extent[]> {
     const blockSizeBytes = await this.#targets.blockSizeBytes(this.#inode);
-    const { base } = this.#container!;
+    const { base } = this.#blockFile!;
     return extentsOf(pieces, { writeId: this.#lease.held!.writeId, base, blockSizeBytes });
   }
 
@@ -256,16 +256,16 @@ export class ContainerUpload {
     this.#log.dropBefore(to);
   }
 
-  /** Runs a commit that names bytes of the container; `keepers` are the workers that have them. */
-  async #name<T>(commit: (keepers: readonly WorkerId[]) => Promise<T>): Promise<T> {
-    const container = this.#container!;
-    const namedBefore = container.named;
-    container.named = true;
+  /** Runs a commit that names bytes of the block file; `holders` are the workers that have them. */
+  async #name<T>(commit: (holders: readonly WorkerId[]) => Promise<T>): Promise<T> {
+    const blockFile = this.#blockFile!;
+    const namedBefore = blockFile.named;
+    blockFile.named = true;
     try {
-      return await commit(container.writer.workers);
+      return await commit(blockFile.writer.workers);
     } catch (error) {
       const refused = error instanceof WeirError && error.outcome === "notApplied";
-      if (refused) container.named = namedBefore;
+      if (refused) blockFile.named = namedBefore;
       throw error;
     }
   }
@@ -275,57 +275,57 @@ export class ContainerUpload {
    * that they, or the under storage, keep it.
    */
   async sync(): Promise<void> {
-    const container = this.#container;
-    if (container === undefined) return;
+    const blockFile = this.#blockFile;
+    if (blockFile === undefined) return;
     try {
-      await container.writer.flush({ sync: true });
+      await blockFile.writer.flush({ sync: true });
     } catch (error) {
-      if (!(await this.#syncHolders(container))) {
+      if (!(await this.#syncHolders(blockFile))) {
         const { persistence } = await this.#targets.getStatus(this.#inode);
         if (persistence !== "persisted") throw error;
       }
     }
-    const synced = this.#container;
+    const synced = this.#blockFile;
     if (synced !== undefined) synced.unsynced = !(await this.#makeDurable(synced));
   }
 
-  /** Moves a synced container out of memory tiers. Returns false if no replica is on disk. */
-  async #makeDurable(container: Container): Promise<boolean> {
-    const { writer, onDisk = [] } = container;
+  /** Moves a synced block file out of memory tiers. Returns false if no replica is on disk. */
+  async #makeDurable(blockFile: BlockFile): Promise<boolean> {
+    const { writer, onDisk = [] } = blockFile;
     if (this.#isMemoryOnly() || writer.workers.some((each) => onDisk.includes(each))) return true;
     const id = { inode: this.#inode, writeId: this.#lease.held!.writeId };
-    container.onDisk = await this.#targets.moveToDisk(id, writer.length, writer.workers);
-    return container.onDisk.length > 0;
+    blockFile.onDisk = await this.#targets.moveToDisk(id, writer.length, writer.workers);
+    return blockFile.onDisk.length > 0;
   }
 
-  /** After a commit that released the lease: the container is whole, closing it holds nobody up. */
+  /** After a commit that released the lease: the block file is whole, closing it holds nobody up. */
   end(): void {
-    const container = this.#container;
-    this.#container = undefined;
+    const blockFile = this.#blockFile;
+    this.#blockFile = undefined;
     this.#isLeft = false;
-    if (container === undefined) return;
-    this.#leftUnsynced ||= container.unsynced;
-    const closed = container.writer.close({ keep: true }).catch((error: unknown) => {
+    if (blockFile === undefined) return;
+    this.#leftUnsynced ||= blockFile.unsynced;
+    const closed = blockFile.writer.close({ keep: true }).catch((error: unknown) => {
       // Its bytes were flushed before the commit; the worker notices the end of the write by itself.
       const { logger } = this.#targets;
-      logger.debug({ inode: this.#inode, error: String(error) }, "container not closed");
+      logger.debug({ inode: this.#inode, error: String(error) }, "block file not closed");
     });
     this.#targets.inBackground(closed);
   }
 
   /**
-   * After a commit that kept the lease, of a file of `size` bytes. A container is reclaimed as a whole, and never while it is written
+   * After a commit that kept the lease, of a file of `size` bytes. A block file is reclaimed as a whole, and never while it is written
    * to: one that has twice what the file has is left, or a database that stays open would keep all that it ever wrote.
    * Nor can it be spilled, so one that takes a large part of a tier is left as well.
    */
   leaveIfLong(size: number): void {
-    if (this.#container === undefined) return;
-    const { base, isScattered } = this.#container;
-    const most = isScattered ? Math.min(2 * size, mostScatteredBytes) : 2 * size;
+    if (this.#blockFile === undefined) return;
+    const { base, isScattered } = this.#blockFile;
+    const max = isScattered ? Math.min(2 * size, maxScatteredBytes) : 2 * size;
     const length = this.#published - base;
-    if (length >= this.#targets.budget.containerBytes({ isFirst: this.#isFirst }))
+    if (length >= this.#targets.budget.blockFileBytes({ isFirst: this.#isFirst }))
       this.#isFirst = false;
-    else if (length < Math.max(leastLeftBytes, most)) return;
+    else if (length < Math.max(minLeftBytes, max)) return;
     this.end();
     this.#isLeft = true;
     this.#sent = this.#published;
@@ -334,21 +334,21 @@ export class ContainerUpload {
   /** Gives up all that is not published. */
   fail(): void {
     this.#log.dropBefore(this.#log.end);
-    const container = this.#container;
-    this.#container = undefined;
-    if (container !== undefined) discard(container);
+    const blockFile = this.#blockFile;
+    this.#blockFile = undefined;
+    if (blockFile !== undefined) discard(blockFile);
   }
 
   /** Lets the workers go; nothing is taken back. */
   abandon(): void {
-    void this.#container?.writer.abort().catch(() => undefined);
+    void this.#blockFile?.writer.abort().catch(() => undefined);
   }
 
-  async #open(endMs: number, attempt: number, whole?: Whole): Promise<Container> {
+  async #open(endMs: number, attempt: number, whole?: Whole): Promise<BlockFile> {
     if (this.#isLeft) await this.#lease.renew();
     this.#isLeft = false;
-    const keepers = this.#keepers();
-    const chain = await this.#targets.chain({ inode: this.#inode, keepers, attempt });
+    const writeReplicas = this.#writeReplicas();
+    const chain = await this.#targets.chain({ inode: this.#inode, writeReplicas, attempt });
     this.#isNameSpent = whole !== undefined;
     const writer = await this.#openOn(chain, { resumeAt: 0, endMs, whole });
     return { writer, chain, base: this.#sent, named: false, unsynced: false, isScattered: false };
@@ -357,15 +357,15 @@ export class ContainerUpload {
   async #openOn(
     chain: readonly WorkerId[],
     { resumeAt, endMs, whole }: { resumeAt: number; endMs: number; whole?: Whole | undefined },
-  ): Promise<ContainerWriter> {
-    const { clock, containers } = this.#targets;
+  ): Promise<BlockFileWriter> {
+    const { clock, blockFiles } = this.#targets;
     const { writeId } = this.#lease.held!;
     const abort = new AbortController();
     const cancelTimer = clock.after(Math.max(1, endMs - clock.monotonicMs()), () =>
       abort.abort(deadlineExceeded(this.#inode)),
     );
     try {
-      return await containers.openContainer(
+      return await blockFiles.openBlockFile(
         chain,
         { inode: this.#inode, writeId },
         { resumeAt, signal: abort.signal, whole },
@@ -396,8 +396,8 @@ export class ContainerUpload {
     const { clock, logger } = this.#targets;
     const failure = toWeirError(error, `Cannot write inode ${String(this.#inode)}`);
     if (!heals(failure) || clock.monotonicMs() >= endMs) throw failure;
-    const old = this.#container;
-    this.#container = undefined;
+    const old = this.#blockFile;
+    this.#blockFile = undefined;
     // At once: others may wait for its room.
     if (old !== undefined) discard(old);
     logger.warn(
@@ -405,7 +405,7 @@ export class ContainerUpload {
       "a chain of workers failed, writing goes on with another one",
     );
     await sleep(Math.min(20 * 2 ** attempt, 1000));
-    // A container that never opened has no bytes: its name may be used again.
+    // A block file that never opened has no bytes: its name may be used again.
     if (old === undefined && !this.#isNameSpent) return;
     if (old !== undefined) {
       this.#leftUnsynced ||= old.unsynced;
@@ -417,10 +417,10 @@ export class ContainerUpload {
     this.#sent = this.#published;
   }
 
-  /** Seals the container, so that its committed bytes can be spilled, and pauses. */
+  /** Seals the block file, so that its committed bytes can be spilled, and pauses. */
   async #waitForSpace(wait: SpaceWait, error: WeirError): Promise<void> {
-    const old = this.#container;
-    this.#container = undefined;
+    const old = this.#blockFile;
+    this.#blockFile = undefined;
     this.#sent = this.#published;
     if (old !== undefined) {
       discard(old);
@@ -434,18 +434,18 @@ export class ContainerUpload {
     this.#lease.used();
   }
 
-  /** Goes on with a container on the workers behind the first; answers whether one of them has it on disk now. */
-  async #syncHolders(container: Container): Promise<boolean> {
-    const [first, ...chain] = container.writer.workers;
+  /** Goes on with a block file on the workers behind the first; answers whether one of them has it on disk now. */
+  async #syncHolders(blockFile: BlockFile): Promise<boolean> {
+    const [first, ...chain] = blockFile.writer.workers;
     if (first === undefined || chain.length === 0) return false;
     const { clock, operationTimeoutMs, logger } = this.#targets;
     this.#targets.avoid([first]);
     const endMs = clock.monotonicMs() + operationTimeoutMs;
     try {
-      const resumeAt = this.#published - container.base;
+      const resumeAt = this.#published - blockFile.base;
       const writer = await this.#openOn(chain, { resumeAt, endMs });
-      void container.writer.abort().catch(() => undefined);
-      this.#container = { ...container, writer, chain };
+      void blockFile.writer.abort().catch(() => undefined);
+      this.#blockFile = { ...blockFile, writer, chain };
       this.#sent = this.#published;
       await writer.flush({ sync: true });
       return true;
@@ -456,13 +456,13 @@ export class ContainerUpload {
   }
 }
 
-async function writeAll(writer: ContainerWriter, chunks: readonly Uint8Array[]): Promise<void> {
+async function writeAll(writer: BlockFileWriter, chunks: readonly Uint8Array[]): Promise<void> {
   if (writer.writeAll !== undefined) await writer.writeAll(chunks);
   else for (const chunk of chunks) await writer.write(chunk);
 }
 
-/** Lets a container go without waiting. What no commit ever needs after all, the leader's sweep of orphans drops. */
-function discard({ writer, named }: Container): void {
+/** Lets a block file go without waiting. What no commit ever needs after all, the leader's sweep of orphans drops. */
+function discard({ writer, named }: BlockFile): void {
   const gone = named ? writer.abort() : writer.close({ keep: false });
   gone.catch(() => undefined);
 }

@@ -1,16 +1,16 @@
 /**
  * Limits on the writers of a client. Uncommitted bytes take the client's memory. They also take
- * tier space that cannot be spilled, as does a container until it is sealed.
+ * tier space that cannot be spilled, as does a block file until it is sealed.
  */
 import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
-import { roomOf } from "./placement.ts";
+import { spaceOf } from "./placement.ts";
 import type { Workers } from "../workers.ts";
 
 const totalBytes = 512 * 1024 * 1024;
 /** A commit costs the masters an entry: one writer alone makes no more of them than that takes. */
-const mostBytes = 64 * 1024 * 1024;
-const leastBytes = 1024 * 1024;
-const maxStreamedContainerBytes = 1024 ** 3;
+const maxBytes = 64 * 1024 * 1024;
+const minBytes = 1024 * 1024;
+const maxStreamedBlockFileBytes = 1024 ** 3;
 
 export class WriteBudget {
   readonly #holders = new Set<object>();
@@ -22,27 +22,27 @@ export class WriteBudget {
   /** Without `workers`, tiers are assumed to be unlimited. */
   constructor(workers?: Pick<Workers, "live">) {
     this.#workers = workers;
-    this.#uncommittedBytes = workers === undefined ? Number.POSITIVE_INFINITY : leastBytes;
+    this.#uncommittedBytes = workers === undefined ? Number.POSITIVE_INFINITY : minBytes;
   }
 
   /** What each of them may hold now, in bytes, before it waits for a commit. */
   get shareBytes(): number {
     const even = totalBytes / Math.max(1, this.#holders.size);
-    return Math.min(mostBytes, this.commitBytes, Math.max(leastBytes, even));
+    return Math.min(maxBytes, this.commitBytes, Math.max(minBytes, even));
   }
 
   /** The largest commit that the tiers can be expected to take from one writer. */
   get commitBytes(): number {
     const even = this.#uncommittedBytes / Math.max(1, this.#holders.size);
-    return Math.max(leastBytes, Math.floor(even));
+    return Math.max(minBytes, Math.floor(even));
   }
 
   /**
-   * Returns the length at which a writer seals its container. The first one is long, because only
-   * a file in a single container stays cached after write-back.
+   * Returns the length at which a writer seals its block file. The first one is long, because only
+   * a file in a single block file stays cached after write-back.
    */
-  containerBytes({ isFirst }: { readonly isFirst: boolean }): number {
-    return isFirst ? this.#tierBytes / 2 : Math.min(this.#tierBytes / 8, maxStreamedContainerBytes);
+  blockFileBytes({ isFirst }: { readonly isFirst: boolean }): number {
+    return isFirst ? this.#tierBytes / 2 : Math.min(this.#tierBytes / 8, maxStreamedBlockFileBytes);
   }
 
   /** Adapts the limits to the live workers. Keeps them if the masters do not answer. */
@@ -50,7 +50,7 @@ export class WriteBudget {
     const live = (await this.#workers?.live().catch(() => undefined)) ?? [];
     if (live.length === 0) return;
     this.#tierBytes = Math.min(...live.map(largestTierOf));
-    const freeBytes = Math.min(this.#tierBytes, ...live.map(roomOf));
+    const freeBytes = Math.min(this.#tierBytes, ...live.map(spaceOf));
     this.#uncommittedBytes = Math.max(freeBytes / 4, this.#tierBytes / 32);
   }
 
@@ -64,7 +64,7 @@ export class WriteBudget {
   }
 }
 
-/** A container lies in one tier as a whole. */
+/** A block file lies in one tier as a whole. */
 function largestTierOf({ tiers }: WorkerInfo): number {
   return Math.max(...tiers.map(({ quotaBytes }) => quotaBytes));
 }

@@ -4,14 +4,14 @@ import type { WorkerId } from "../../lib/ids.ts";
 import { type Candidate, inOrder, type Placed, turned } from "./placement.ts";
 
 export interface Wanted extends Placed {
-  readonly keepers: number;
-  /** Chains for this container that failed before. */
+  readonly writeReplicas: number;
+  /** Chains for this block file that failed before. */
   readonly attempt: number;
 }
 
 /**
- * The chain for a new container: of the workers that did not fail lately (of all, when all did) those first that come first
- * by the placement, on as many machines as there are; fewer than `keepers` when there are fewer. After two chains that failed
+ * The chain for a new block file: of the workers that did not fail lately (of all, when all did) those first that come first
+ * by the placement, on as many machines as there are; fewer than `holders` when there are fewer. After two chains that failed
  * each begins with another worker: only the first one can fail a chain.
  * @throws WeirError `Unavailable` when no worker is live
  */
@@ -26,7 +26,7 @@ export function chooseChain(candidates: readonly Candidate[], wanted: Wanted): W
   const ranked = inOrder(trusted.length > 0 ? trusted : candidates, wanted);
   const left = [...turned(ranked, Math.max(0, wanted.attempt - 1))];
   const chain: Candidate[] = [];
-  while (chain.length < wanted.keepers && left.length > 0) {
+  while (chain.length < wanted.writeReplicas && left.length > 0) {
     const hosts = chain.map(({ worker }) => worker.host);
     const elsewhere = left.findIndex(({ worker }) => !hosts.includes(worker.host));
     chain.push(...left.splice(Math.max(0, elsewhere), 1));

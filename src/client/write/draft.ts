@@ -59,8 +59,11 @@ export class Draft {
   check(): void {
     const required = this.requiredSession;
     if (required === undefined || required === this.#session.current) return;
-    const doing = `Cannot finish overwriting inode ${String(this.#inode)}`;
-    throw new WeirError("SessionExpired", `${doing}: the session expired; write the file again`);
+    const operation = `Cannot finish overwriting inode ${String(this.#inode)}`;
+    throw new WeirError(
+      "SessionExpired",
+      `${operation}: the session expired; write the file again`,
+    );
   }
 
   /**
@@ -73,8 +76,8 @@ export class Draft {
     const { session, kind } = this.#open;
     this.update({ draft: undefined });
     const command = { kind: "endDraft", inode: this.#inode, outcome, version } as const;
-    const doing = `Cannot finish writing inode ${String(this.#inode)}`;
-    const send = () => this.#session.execute(command, doing, { session });
+    const operation = `Cannot finish writing inode ${String(this.#inode)}`;
+    const send = () => this.#session.execute(command, operation, { session });
     try {
       return await send();
     } catch (error) {

@@ -4,12 +4,12 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 
-const leastBytes = 8 * 1024 * 1024;
+const minBytes = 8 * 1024 * 1024;
 /** Workers may become slow at any time. */
-export const mostUnsentBytes = 32 * 1024 * 1024;
+export const maxUnsentBytes = 32 * 1024 * 1024;
 const windowMs = 100;
 
-export class WritePace {
+export class WriteFlowControl {
   readonly #clock: Pick<Clock, "monotonicMs">;
   #window = 0;
   /** Bytes that the workers took in that window, and in the one before it. */
@@ -23,7 +23,7 @@ export class WritePace {
   /** As many as the workers have taken in the last tenth of a second or two: 8 to 32 MiB. */
   get unsentLimitBytes(): number {
     this.#advance();
-    return Math.min(mostUnsentBytes, Math.max(leastBytes, this.#takenBefore + this.#taken));
+    return Math.min(maxUnsentBytes, Math.max(minBytes, this.#takenBefore + this.#taken));
   }
 
   taken(bytes: number): void {

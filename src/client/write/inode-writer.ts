@@ -1,6 +1,6 @@
 /**
  * What this client writes to one file, for all handles of the file: takes the write lease at the first write, appends
- * all bytes to a container on a chain of workers, whatever their place in the file, and publishes them by commits.
+ * all bytes to a block file on a chain of workers, whatever their place in the file, and publishes them by commits.
  *
  * Invariants
  * 1. Lease, transfer, commit and truncation run one at a time. Writes only append to the log, which needs the lease but
@@ -14,7 +14,7 @@ import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import type { FileStatus, Timestamp } from "../../rpc/protocol/namespace.ts";
 import { laterOf } from "../../rpc/posix/relatime.ts";
-import { ContainerUpload } from "./block-file-upload.ts";
+import { BlockFileUpload } from "./block-file-upload.ts";
 import { Draft, type DraftOutcome } from "./draft.ts";
 import type { Loan } from "../file-system.ts";
 import { overlaid } from "../files/pending-overlay.ts";
@@ -54,22 +54,22 @@ export class InodeWriter {
   readonly #targets: WriteTargets;
   readonly #inode: InodeId;
   /** As the caller wants it; undefined: as a policy or the configuration has it. */
-  readonly #wantedKeepers: number | undefined;
+  readonly #wantedWriteReplicas: number | undefined;
   readonly #log = new WriteLog();
   readonly #lease: WriteLease;
-  readonly #upload: ContainerUpload;
+  readonly #upload: BlockFileUpload;
   #pending = new PendingExtents();
   /** Since when there are some; monotonic. */
   #pendingSinceMs = 0;
-  /** Pieces of the commit that is under way: older than those of `#pending`. */
+  /** Pieces of the commit that is in flight: older than those of `#pending`. */
   #committing: PendingExtents | undefined;
   #status: FileStatus;
   /** What the answer that gave the last lease said. */
-  #policy: Pick<FileStatus, "keepers" | "strictKeepers">;
+  #policy: Pick<FileStatus, "writeReplicas" | "strictWriteReplicas">;
   #size: number;
   /** Set behind the last write, whose commit would put its own time over it. It goes with one commit: others may set theirs then. */
   #mtime: Timestamp | undefined;
-  /** A commit that ends the lease is under way: writes wait for the next one. */
+  /** A commit that ends the lease is in flight: writes wait for the next one. */
   #ending = false;
   /** Nothing of what was in the file is wanted. */
   #isEmptied = false;
@@ -93,7 +93,7 @@ export class InodeWriter {
   constructor(
     targets: WriteTargets,
     status: FileStatus,
-    options: { keepers?: number | undefined; lease?: Lease | undefined } = {},
+    options: { writeReplicas?: number | undefined; lease?: Lease | undefined } = {},
   ) {
     const { inode } = status;
     this.#targets = targets;
@@ -102,7 +102,7 @@ export class InodeWriter {
     this.#size = status.size;
     this.#policy = status;
     this.#isBaseUnsynced = this.#mayBeUnsynced(status);
-    this.#wantedKeepers = options.keepers;
+    this.#wantedWriteReplicas = options.writeReplicas;
     this.draft = new Draft(inode, targets.session);
     const lease = new WriteLease(inode, targets, {
       requiredSession: () => this.draft.requiredSession,
@@ -118,12 +118,12 @@ export class InodeWriter {
       onIdle: () => this.recall(),
       onWatch: () => this.#commitOld(),
     });
-    const keepers = () => this.#keepers;
-    const isStrict = () => this.#policy.strictKeepers ?? targets.strictKeepers;
+    const writeReplicas = () => this.#writeReplicas;
+    const isStrict = () => this.#policy.strictWriteReplicas ?? targets.strictWriteReplicas;
     this.#lease = lease;
-    this.#upload = new ContainerUpload({
+    this.#upload = new BlockFileUpload({
       ...{ inode, targets, log: this.#log, lease },
-      keepers,
+      writeReplicas,
       isStrict,
       isMemoryOnly: () => isMemoryOnly(this.#status),
     });
@@ -322,11 +322,11 @@ export class InodeWriter {
   /** Makes a hole of the bytes [from, to), after publishing what was written before. */
   async punch(from: number, to: number): Promise<void> {
     const command = { kind: "punch", inode: this.#inode, from, to } as const;
-    const doing = `Cannot make a hole in inode ${String(this.#inode)}`;
+    const operation = `Cannot make a hole in inode ${String(this.#inode)}`;
     await this.#change(async () => {
       // Apart from it: of what is done in part nothing is to be taken back.
       if (this.#lease.held === undefined) await this.#lease.take();
-      return this.#targets.session.execute(command, doing);
+      return this.#targets.session.execute(command, operation);
     });
   }
 
@@ -394,9 +394,11 @@ export class InodeWriter {
     void this.#exclusively(() => this.#commit({ release: false, sync: false }));
   }
 
-  get #keepers(): number {
+  get #writeReplicas(): number {
     // Also of what goes to the store at once: a large file is committed in parts, and must not lose one of them on the way there.
-    return this.#wantedKeepers ?? this.#policy.keepers ?? this.#targets.defaultKeepers;
+    return (
+      this.#wantedWriteReplicas ?? this.#policy.writeReplicas ?? this.#targets.defaultWriteReplicas
+    );
   }
 
   #mayBeUnsynced({ size, persistence, version }: FileStatus): boolean {
@@ -523,12 +525,19 @@ export class InodeWriter {
       const staysDurable = this.#targets.synced.hasAny(this.#inode) && !isMemoryOnly(this.#status);
       const sync = options.sync || staysDurable;
       const { status, ...at } = nothing
-        ? await this.#sendCommit({ size, mtime, release, extents: [], keepers: [] })
+        ? await this.#sendCommit({ size, mtime, release, extents: [], holders: [] })
         : await this.#upload.publish(
             batch.pieces,
             { to: target, sync, isLast: release },
-            (extents, keepers) =>
-              this.#sendCommit({ size, mtime, release, extents, keepers, wanted: this.#keepers }),
+            (extents, holders) =>
+              this.#sendCommit({
+                size,
+                mtime,
+                release,
+                extents,
+                holders,
+                wanted: this.#writeReplicas,
+              }),
           );
       this.#committing = undefined;
       if (this.#mtime === mtime && !this.dirty) this.#mtime = undefined;
@@ -558,14 +567,14 @@ export class InodeWriter {
       ...{ kind: "commit", inode: this.#inode, writeId },
       baseVersion: this.#status.version,
       ...changes,
-      // The program runs on beside a commit in the background, and may look while it is under way.
+      // The program runs on beside a commit in the background, and may look while it is in flight.
       seenAt: this.#isSeen || this.#committingAhead !== undefined ? this.#writtenAt : undefined,
     };
-    const doing = `Cannot commit inode ${String(this.#inode)}`;
+    const operation = `Cannot commit inode ${String(this.#inode)}`;
     let mayBeInPart = false;
     const send = async () => {
       try {
-        return await this.#targets.session.execute(command, doing, { session });
+        return await this.#targets.session.execute(command, operation, { session });
       } catch (error) {
         // One over very many extents is done in parts, and asked for again after each.
         mayBeInPart ||= hasCode(error, "Busy") && changes.extents.length > 0;

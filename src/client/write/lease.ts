@@ -47,7 +47,7 @@ export class WriteLease {
   constructor(
     inode: InodeId,
     targets: WriteTargets,
-    of: {
+    options: {
       readonly held: Lease | undefined;
       readonly onTaken: (status: FileStatus) => void;
       /** The only session under which the lease may be taken; undefined: any. */
@@ -58,12 +58,12 @@ export class WriteLease {
   ) {
     this.#inode = inode;
     this.#targets = targets;
-    this.#onTaken = of.onTaken;
-    this.#onIdle = of.onIdle;
-    this.#onWatch = of.onWatch;
-    this.#requiredSession = of.requiredSession;
-    this.#held = of.held;
-    if (of.held !== undefined) this.#watch();
+    this.#onTaken = options.onTaken;
+    this.#onIdle = options.onIdle;
+    this.#onWatch = options.onWatch;
+    this.#requiredSession = options.requiredSession;
+    this.#held = options.held;
+    if (options.held !== undefined) this.#watch();
   }
 
   get held(): Lease | undefined {
@@ -75,15 +75,15 @@ export class WriteLease {
     const { session, spent } = this.#targets;
     await untilFree(this.#targets, async () => {
       const id = this.#requiredSession() ?? (await session.ensure());
-      const doing = `Cannot write inode ${String(this.#inode)}`;
+      const operation = `Cannot write inode ${String(this.#inode)}`;
       const options = { session: id };
       let taken: Done = await session.execute(
         { kind: "lease", inode: this.#inode, append },
-        doing,
+        operation,
         options,
       );
       if (taken.writeId !== undefined && spent.has(taken.writeId)) {
-        taken = await this.#exchange({ session: id, writeId: taken.writeId }, doing);
+        taken = await this.#exchange({ session: id, writeId: taken.writeId }, operation);
       }
       const { writeId, status } = taken;
       if (writeId === undefined) {
@@ -100,7 +100,7 @@ export class WriteLease {
   /** Takes it and executes `command` in the same entry, or neither. Answers both results. */
   async takeWith(
     command: ClientCommand,
-    doing: string,
+    operation: string,
   ): Promise<{ readonly leased: Done; readonly changed: Changed }> {
     const { session, spent, clock } = this.#targets;
     const id = this.#requiredSession() ?? (await session.ensure());
@@ -108,8 +108,8 @@ export class WriteLease {
       [{ kind: "lease", inode: this.#inode }, command],
       { atomic: true, session: id },
     );
-    const leased = unwrap(results[0]!, doing);
-    const { status } = unwrap(results[1]!, doing);
+    const leased = unwrap(results[0]!, operation);
+    const { status } = unwrap(results[1]!, operation);
     const { writeId } = leased;
     if (writeId !== undefined && !spent.has(writeId)) {
       this.#held = { session: id, writeId };
@@ -122,9 +122,9 @@ export class WriteLease {
   /** Goes on with it under another write id. */
   async renew(): Promise<void> {
     const { session } = this.#held!;
-    const doing = `Cannot go on writing inode ${String(this.#inode)}`;
-    const { writeId } = await this.#exchange(this.#held!, doing);
-    if (writeId === undefined) throw new WeirError("ProtocolError", `${doing}: no write id`);
+    const operation = `Cannot go on writing inode ${String(this.#inode)}`;
+    const { writeId } = await this.#exchange(this.#held!, operation);
+    if (writeId === undefined) throw new WeirError("ProtocolError", `${operation}: no write id`);
     this.#held = { session, writeId };
   }
 
@@ -163,7 +163,7 @@ export class WriteLease {
     this.#stopWatching = undefined;
   }
 
-  async #exchange({ session, writeId }: Lease, doing: string): Promise<Done> {
+  async #exchange({ session, writeId }: Lease, operation: string): Promise<Done> {
     const { results } = await this.#targets.session.mutate(
       [
         { kind: "releaseLease", inode: this.#inode, writeId, continues: true },
@@ -171,8 +171,8 @@ export class WriteLease {
       ],
       { atomic: true, session },
     );
-    unwrap(results[0]!, doing);
-    return unwrap(results[1]!, doing);
+    unwrap(results[0]!, operation);
+    return unwrap(results[1]!, operation);
   }
 
   #watch(): void {

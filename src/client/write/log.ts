@@ -12,13 +12,13 @@ import type { Loan } from "../file-system.ts";
 
 const chunkBytes = 1024 * 1024;
 /** So many at once stay where they are, if their memory is on loan: to copy them takes as long as to take them from the kernel. */
-const leastLentBytes = chunkBytes / 2;
+const minLentBytes = chunkBytes / 2;
 /** First allocation of a chunk: most files are small. */
 const firstAllocationBytes = 16 * 1024;
 /** Memory of whole chunks that is used again, for all logs: it is dear to make, and dearer to collect. */
 const spares: Uint8Array[] = [];
 /** As many as one file has before it is committed. */
-const mostSpares = 64;
+const maxSpares = 64;
 /** How long they are kept at most: then who writes on makes new ones. */
 const sparesMs = 10_000;
 let givingUp: NodeJS.Timeout | undefined;
@@ -48,7 +48,7 @@ export class WriteLog {
   /** Adds `data` to the end, as a copy or by its memory on loan, and answers the position of its first byte. */
   append(data: Uint8Array, loan?: Loan): number {
     const position = this.#end;
-    if (loan !== undefined && data.length >= leastLentBytes) {
+    if (loan !== undefined && data.length >= minLentBytes) {
       const last = this.#chunks.at(-1);
       if (last !== undefined) last.sealed = true;
       const { length } = data;
@@ -62,8 +62,8 @@ export class WriteLog {
       if (chunk === undefined || chunk.sealed || chunk.length === chunkBytes) {
         // What the kernel splits off a large write may be all that comes before the next loan.
         const mayStaySmall = chunk === undefined || chunk.giveBack !== undefined;
-        const least = Math.max(firstAllocationBytes, data.length - taken);
-        const allocation = mayStaySmall ? Math.min(chunkBytes, least) : chunkBytes;
+        const min = Math.max(firstAllocationBytes, data.length - taken);
+        const allocation = mayStaySmall ? Math.min(chunkBytes, min) : chunkBytes;
         chunk = {
           position: this.#end,
           bytes: (allocation === chunkBytes && spares.pop()) || new Uint8Array(allocation),
@@ -123,7 +123,7 @@ export class WriteLog {
       if (chunk.position + chunk.length > position) break;
       giveBack?.();
       const isSpare =
-        giveBack === undefined && bytes.length === chunkBytes && spares.length < mostSpares;
+        giveBack === undefined && bytes.length === chunkBytes && spares.length < maxSpares;
       // A disk that hangs may read it yet.
       if (isSpare && untilFree(bytes) === undefined) keepSpare(bytes);
       dropped++;

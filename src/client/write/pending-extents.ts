@@ -117,25 +117,25 @@ function follows(piece: Piece, fileOffset: number, logOffset: number): boolean {
 }
 
 /**
- * The extents of a commit: `pieces` lie in the container `writeId`, whose byte 0 is byte `containerBase` of the log, cut
+ * The extents of a commit: `pieces` lie in the block file `writeId`, whose byte 0 is byte `blockFileBase` of the log, cut
  * so that none crosses a block boundary.
  */
 export function extentsOf(
   pieces: readonly Piece[],
-  container: { writeId: WriteId; base: number; blockSizeBytes: number },
+  blockFile: { writeId: WriteId; base: number; blockSizeBytes: number },
 ): Extent[] {
   const extents: Extent[] = [];
   for (const piece of pieces) {
     let done = 0;
     while (done < piece.length) {
-      const position = piece.logOffset + done - container.base;
-      const offset = position % container.blockSizeBytes;
-      const length = Math.min(piece.length - done, container.blockSizeBytes - offset);
+      const position = piece.logOffset + done - blockFile.base;
+      const offset = position % blockFile.blockSizeBytes;
+      const length = Math.min(piece.length - done, blockFile.blockSizeBytes - offset);
       extents.push({
         fileOffset: piece.fileOffset + done,
         length,
-        writeId: container.writeId,
-        blockIndex: (position - offset) / container.blockSizeBytes,
+        writeId: blockFile.writeId,
+        blockIndex: (position - offset) / blockFile.blockSizeBytes,
         offset,
       });
       done += length;

@@ -3,10 +3,10 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
 
 /**
- * `local`: first one whose storage this process shares, then those with most room. `room`: those with most room. `hash`: as the
+ * `local`: first one whose storage this process shares, then those with most room. `space`: those with most room. `hash`: as the
  * number of the file says, more of them where a worker is larger, so that equal clients choose alike. `turns`: one after the other.
  */
-export type Placement = "local" | "room" | "hash" | "turns";
+export type Placement = "local" | "space" | "hash" | "turns";
 
 export interface Candidate {
   readonly worker: WorkerInfo;
@@ -19,7 +19,7 @@ export interface Candidate {
 export interface Placed {
   readonly placement: Placement;
   readonly inode: InodeId;
-  /** How many containers were placed before. */
+  /** How many block files were placed before. */
   readonly turn: number;
 }
 
@@ -29,12 +29,12 @@ export function inOrder(
   { placement, inode, turn }: Placed,
 ): readonly Candidate[] {
   const byId = candidates.toSorted((a, b) => a.worker.id - b.worker.id);
-  const byRoom = () => byId.toSorted((a, b) => roomOf(b.worker) - roomOf(a.worker));
+  const bySpace = () => byId.toSorted((a, b) => spaceOf(b.worker) - spaceOf(a.worker));
   switch (placement) {
     case "local":
-      return byRoom().toSorted((a, b) => Number(b.shared) - Number(a.shared));
-    case "room":
-      return byRoom();
+      return bySpace().toSorted((a, b) => Number(b.shared) - Number(a.shared));
+    case "space":
+      return bySpace();
     case "hash":
       return byId.toSorted((a, b) => lotOf(inode, a.worker) - lotOf(inode, b.worker));
     case "turns":
@@ -49,8 +49,8 @@ export function turned<T>(all: readonly T[], by: number): readonly T[] {
 }
 
 /** What it need not keep gives way. */
-export function roomOf({ tiers, keptBytes }: WorkerInfo): number {
-  return quotaOf(tiers) - (keptBytes ?? tiers.reduce((sum, { usedBytes }) => sum + usedBytes, 0));
+export function spaceOf({ tiers, dirtyBytes }: WorkerInfo): number {
+  return quotaOf(tiers) - (dirtyBytes ?? tiers.reduce((sum, { usedBytes }) => sum + usedBytes, 0));
 }
 
 function quotaOf(tiers: WorkerInfo["tiers"]): number {

@@ -2,7 +2,7 @@
 import { dropOldest } from "../../lib/collections/drop-oldest.ts";
 import type { InodeId } from "../../lib/ids.ts";
 
-const mostFiles = 10_000;
+const maxFiles = 10_000;
 
 export class SyncedVersions {
   readonly #versions = new Map<InodeId, number>();
@@ -19,6 +19,6 @@ export class SyncedVersions {
   note(inode: InodeId, version: number): void {
     this.#versions.delete(inode);
     this.#versions.set(inode, version);
-    dropOldest(this.#versions, mostFiles);
+    dropOldest(this.#versions, maxFiles);
   }
 }

@@ -1,12 +1,12 @@
 /** What a writer of a file needs of the client that it belongs to. */
-import type { ContainerId } from "../../blocks/types.ts";
+import type { BlockFileId } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import type { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { FileStatus, SpaceOutlook } from "../../rpc/protocol/namespace.ts";
 import type { Wanted } from "./chain.ts";
-import type { ContainerOpener } from "./block-file-opener.ts";
+import type { BlockFileOpener } from "./block-file-opener.ts";
 import type { AnswerTime } from "../metadata/cache.ts";
 import type { Session } from "../session.ts";
 import type { SyncedVersions } from "./synced-versions.ts";
@@ -14,17 +14,17 @@ import type { WriteBudget } from "./budget.ts";
 
 export interface WriteTargets {
   readonly session: Pick<Session, "current" | "ensure" | "mutate" | "execute">;
-  readonly containers: Pick<ContainerOpener, "openContainer">;
+  readonly blockFiles: Pick<BlockFileOpener, "openBlockFile">;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly operationTimeoutMs: number;
   readonly budget: WriteBudget;
   readonly synced: SyncedVersions;
-  readonly defaultKeepers: number;
+  readonly defaultWriteReplicas: number;
   /** Whether a write that has fewer fails. */
-  readonly strictKeepers: boolean;
-  /** Workers for a new container. */
-  chain(wanted: Pick<Wanted, "inode" | "keepers" | "attempt">): Promise<WorkerId[]>;
+  readonly strictWriteReplicas: boolean;
+  /** Workers for a new block file. */
+  chain(wanted: Pick<Wanted, "inode" | "writeReplicas" | "attempt">): Promise<WorkerId[]>;
   /** Finds out which workers of a chain that failed are to be avoided. */
   examine(chain: readonly WorkerId[]): Promise<void>;
   /** Workers that fell out of a chain: they are chosen last for a while. */
@@ -35,9 +35,9 @@ export interface WriteTargets {
   isAnyFull(workers: readonly WorkerId[]): Promise<boolean>;
   /** Asks the leader whether full workers will get space for this file. */
   spaceOutlook(inode: InodeId): Promise<SpaceOutlook>;
-  /** Asks workers to move a container of `length` bytes to a disk tier; returns those that did. */
+  /** Asks workers to move a block file of `length` bytes to a disk tier; returns those that did. */
   moveToDisk(
-    container: ContainerId,
+    blockFile: BlockFileId,
     length: number,
     workers: readonly WorkerId[],
   ): Promise<WorkerId[]>;

@@ -18,52 +18,55 @@ export type PersistProgress = Omit<
 
 /**
  * Resolves when the under storage holds a version of the file (absent: that which it has now), or a later one, however long that
- * takes. It ends when the store has refused the file, goes on failing, or ends nothing, for `patienceMs` and what the file's size
+ * takes. It ends when the store has refused the file, goes on failing, or ends nothing, for `attemptTimeoutMs` and what the file's size
  * takes.
  * @throws WeirError `Unavailable` with what the store said, `DeadlineExceeded`
  */
 export async function untilPersisted(
   inode: InodeId,
-  of: {
+  options: {
     readonly clock: Clock;
     readonly version?: number | undefined;
-    readonly patienceMs: number;
+    readonly attemptTimeoutMs: number;
     progress(inode: InodeId): Promise<PersistProgress>;
   },
 ): Promise<void> {
-  const { clock, patienceMs } = of;
+  const { clock, attemptTimeoutMs } = options;
   const never = new AbortController().signal;
   const beganMs = clock.monotonicMs();
-  let wanted = of.version;
+  let wanted = options.version;
   for (let pauseMs = firstPauseMs; ; pauseMs = Math.min(pauseMs * 2, longestPauseMs)) {
-    const now = await of.progress(inode).catch(ifGone);
+    const now = await options.progress(inode).catch(ifGone);
     if (now === undefined || now.status.nlink === 0) return;
     const { status, storedVersion, error, quietMs } = now;
     wanted ??= status.version;
     if (status.persistence === "persisted" || storedVersion >= wanted) return;
-    const doing = `Cannot persist inode ${String(inode)}`;
+    const operation = `Cannot persist inode ${String(inode)}`;
     const said = error === undefined ? "" : `: ${error}`;
     if (status.draft === "new" && status.size === 0) return;
     if (status.draft === "overwrite") {
-      if (clock.monotonicMs() - beganMs >= patienceMs) {
-        throw new WeirError("Busy", `${doing}: it is being overwritten; close or fsync it first`);
+      if (clock.monotonicMs() - beganMs >= attemptTimeoutMs) {
+        throw new WeirError(
+          "Busy",
+          `${operation}: it is being overwritten; close or fsync it first`,
+        );
       }
       await sleepOn(clock, pauseMs, never);
       continue;
     }
     // A later version is queued when its writer is done.
     if (status.persistence === "none" && status.version === wanted) {
-      const is = `its store refuses it, see \`weir fs effects\`${said}`;
-      throw new WeirError("Unavailable", `${doing}: ${is}`, { outcome: "unknown" });
+      const is = `its store refuses it, see \`weir writeback ls\`${said}`;
+      throw new WeirError("Unavailable", `${operation}: ${is}`, { outcome: "unknown" });
     }
     const waitedMs = clock.monotonicMs() - beganMs;
     const isStuck =
       error !== undefined ||
       status.persistence === "none" ||
-      quietMs > patienceMs + status.size / slowestBytesPerMs;
-    if (isStuck && waitedMs + pauseMs >= patienceMs) {
+      quietMs > attemptTimeoutMs + status.size / slowestBytesPerMs;
+    if (isStuck && waitedMs + pauseMs >= attemptTimeoutMs) {
       const is = `it is still queued after ${String(Math.round(waitedMs / 1000))} s${said}`;
-      throw new WeirError("DeadlineExceeded", `${doing}: ${is}`, { outcome: "unknown" });
+      throw new WeirError("DeadlineExceeded", `${operation}: ${is}`, { outcome: "unknown" });
     }
     await sleepOn(clock, pauseMs, never);
   }

@@ -1,20 +1,20 @@
 /**
- * A container that was written whole and closed when it was opened: for a small file that is one message to the worker, in the
+ * A block file that was written whole and closed when it was opened: for a small file that is one message to the worker, in the
  * place of four.
  *
  * Invariant: nothing more is written to it, and nobody has to be told that it is over.
  */
-import type { ContainerWriter } from "../../blocks/types.ts";
+import type { BlockFileWriter } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 
-/** All that a container is ever to have; `sync`: on disk, where the tier is one. */
+/** All that a block file is ever to have; `sync`: on disk, where the tier is one. */
 export interface Whole {
   readonly content: Uint8Array;
   readonly sync: boolean;
 }
 
-export class WholeContainer implements ContainerWriter {
+export class WholeBlockFile implements BlockFileWriter {
   readonly workers: readonly WorkerId[];
   readonly length: number;
 
@@ -24,7 +24,7 @@ export class WholeContainer implements ContainerWriter {
   }
 
   write(): Promise<void> {
-    const text = "Cannot write more to a container: it was closed with its first bytes";
+    const text = "Cannot write more to a block file: it was closed with its first bytes";
     return Promise.reject(new WeirError("InvalidArgument", text));
   }
 

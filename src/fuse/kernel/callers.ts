@@ -10,8 +10,8 @@ import type { PosixOperations } from "../operations.ts";
 import type { Header } from "./protocol/requests.ts";
 
 const groupsMs = 1000;
-const mostThreads = 4096;
-const mostCallers = 256;
+const maxThreads = 4096;
+const maxCallers = 256;
 
 export class Callers {
   readonly #operations: PosixOperations;
@@ -36,8 +36,8 @@ export class Callers {
     this.#callers.set(caller, by);
     this.#threads.delete(thread);
     this.#threads.set(thread, { by, untilMs: nowMs + groupsMs });
-    dropOldest(this.#callers, mostCallers);
-    dropOldest(this.#threads, mostThreads);
+    dropOldest(this.#callers, maxCallers);
+    dropOldest(this.#threads, maxThreads);
     return by;
   }
 }

@@ -4,7 +4,7 @@
  * The descriptor does not block, and the event loop waits for it as for a socket. No thread ever stands in a call that only the
  * kernel's next request, or our next answer, would end: so a process that ends, by whatever way, exits at once. Then the
  * supervisor replaces it, or the kernel ends the connection and fails all calls. That is also why no notices are sent
- * that invalidate names or pages (FUSE_NOTIFY_INVAL_…): they wait in the kernel for requests that are under way, out of the
+ * that invalidate names or pages (FUSE_NOTIFY_INVAL_…): they wait in the kernel for requests that are in flight, out of the
  * reach of SIGKILL, and hold the device open meanwhile. A process that was killed just then would leave all programs on the
  * mount hanging for ever.
  *
@@ -18,7 +18,7 @@ import type { Buffers } from "./buffers.ts";
 import type { Splicer } from "./splicer.ts";
 
 /** Most bytes that one request or answer carries. */
-export const mostBytes = 1024 * 1024;
+export const maxBytes = 1024 * 1024;
 
 /** libuv's stream on a descriptor, which Node itself makes for pipes and sockets alone. */
 interface StreamHandle {
@@ -51,7 +51,7 @@ export class Device {
   constructor(buffers: Buffers, splicer: Splicer | undefined, inherited?: number) {
     this.#buffers = buffers;
     this.#splicer = splicer;
-    this.#message = buffers.take(mostBytes);
+    this.#message = buffers.take(maxBytes);
     try {
       this.descriptor = inherited ?? openSync("/dev/fuse", constants.O_RDWR | constants.O_NONBLOCK);
     } catch (cause) {
@@ -60,9 +60,9 @@ export class Device {
   }
 
   /** What the kernel is to ask for at most: two answers from a file cost less than one that is too long for that. */
-  mostReadBytes(): number {
+  maxReadBytes(): number {
     const fromFiles = this.#splicer?.prepare() ?? 0;
-    return fromFiles < mostBytes && fromFiles >= mostBytes / 2 ? mostBytes / 2 : mostBytes;
+    return fromFiles < maxBytes && fromFiles >= maxBytes / 2 ? maxBytes / 2 : maxBytes;
   }
 
   /** Begins to take requests: once, when it is mounted. @throws WeirError `NotSupported` */
@@ -98,7 +98,7 @@ export class Device {
   /** Keeps the bytes of the request that is being handled, until the function is called that it answers. */
   keep(): () => void {
     const message = this.#message;
-    this.#message = this.#buffers.take(mostBytes);
+    this.#message = this.#buffers.take(maxBytes);
     return () => {
       this.#buffers.give(message);
     };

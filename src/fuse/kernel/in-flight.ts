@@ -1,5 +1,5 @@
 /**
- * Requests that are under way, and interrupts. A program that gets a signal while it waits is no reason to give up: on a local
+ * Requests that are in flight, and interrupts. A program that gets a signal while it waits is no reason to give up: on a local
  * disk it would go on waiting. One that is being killed is: it cannot end before it has its answer. And who waits for a lock gives up
  * at any signal.
  *

@@ -179,7 +179,7 @@ async function mount(device: Device, options: KernelMountOptions): Promise<void>
     "user_id=0",
     "group_id=0",
     "default_permissions",
-    `max_read=${String(device.mostReadBytes())}`,
+    `max_read=${String(device.maxReadBytes())}`,
     "subtype=weir",
     "nosuid",
     "nodev",
@@ -197,12 +197,12 @@ async function mount(device: Device, options: KernelMountOptions): Promise<void>
   child.stderr!.on("data", (chunk: Buffer) => {
     complaint += chunk.toString();
   });
-  const doing = `Cannot mount at "${mountPoint}"`;
+  const operation = `Cannot mount at "${mountPoint}"`;
   let status: unknown;
   try {
     [status] = (await once(child, "close")) as unknown[];
   } catch (cause) {
-    throw toWeirError(cause, `${doing} with mount(8)`);
+    throw toWeirError(cause, `${operation} with mount(8)`);
   }
-  if (status !== 0) throw new WeirError("Unavailable", `${doing}: ${complaint.trim()}`);
+  if (status !== 0) throw new WeirError("Unavailable", `${operation}: ${complaint.trim()}`);
 }

@@ -17,7 +17,7 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { openFlag } from "./protocol/structures.ts";
 
 /** Files whose pages are remembered; those of others are dropped when they are opened. */
-const mostFiles = 100_000;
+const maxFiles = 100_000;
 
 interface OpenFile {
   readonly inode: InodeId;
@@ -89,7 +89,7 @@ export class PageCache {
     const isKept = isPageless || this.has(status);
     this.#cached.delete(inode);
     this.#cached.set(inode, version);
-    dropOldest(this.#cached, mostFiles);
+    dropOldest(this.#cached, maxFiles);
     return isKept ? openFlag.keepCache : 0;
   }
 
@@ -130,7 +130,7 @@ export class PageCache {
     const wrotePast = file.writes === "past" || file.writes === "beside";
     if (wrotePast) this.forget(file.inode);
     if (file.isAlone) this.#pageless.set(file.inode, true);
-    dropOldest(this.#pageless, mostFiles);
+    dropOldest(this.#pageless, maxFiles);
     return wrotePast && open.size > 0;
   }
 

@@ -22,11 +22,11 @@ import type { BackingCalls } from "./backing-calls.ts";
 import { generations, type Node } from "./nodes.ts";
 
 /** Of a smaller file the kernel's pages are as good, and cost less to set up. */
-const leastBytes = 256 * 1024;
+const minBytes = 256 * 1024;
 /** For how long nobody reads a file so for whom the kernel was told to look again: he is to find the new node in the usual way. */
 const turningMs = 1000;
 /** Inodes whose generation, or locks, are remembered. */
-const mostInodes = 100_000;
+const maxInodes = 100_000;
 
 /** By which of its nodes an inode goes, and since when. */
 interface Turn {
@@ -98,7 +98,7 @@ export class Passthrough {
   suits({ inode, size, isImmutable }: FileStatus): boolean {
     if (isImmutable !== true && !this.#options.includesMutable) return false;
     const isSettled = !this.#isLate(inode, turningMs);
-    return !this.#isRefused && size >= leastBytes && !this.#locked.has(inode) && isSettled;
+    return !this.#isRefused && size >= minBytes && !this.#locked.has(inode) && isSettled;
   }
 
   /**
@@ -108,7 +108,7 @@ export class Passthrough {
    */
   enter(
     handle: number,
-    of: {
+    options: {
       readonly node: Node;
       readonly version: number;
       readonly isReader: boolean;
@@ -117,7 +117,7 @@ export class Passthrough {
       readonly local: LocalFile | undefined;
     },
   ): number | "cached" | "direct" {
-    const { node, version, isReader, isCached, local } = of;
+    const { node, version, isReader, isCached, local } = options;
     const key = keyOf(node);
     const standing = this.#backings.get(key);
     const isFormer = node.generation !== this.generationOf(node.inode);
@@ -158,7 +158,7 @@ export class Passthrough {
    */
   onLocked(handle: number, { inode, version }: FileStatus): void {
     this.#locked.set(inode, true);
-    dropOldest(this.#locked, mostInodes);
+    dropOldest(this.#locked, maxInodes);
     const backing = this.#byHandle.get(handle);
     if (backing === undefined || backing.local.version === version) return;
     const text = `Cannot read inode ${String(inode)} under a lock: it was written to since it was opened, open it again`;
@@ -212,7 +212,7 @@ export class Passthrough {
     this.#turns.delete(inode);
     this.#turns.set(inode, { generation: (generation + 1) % generations, atMs });
     this.#generations.set(inode, this.generationOf(inode));
-    dropOldest(this.#turns, mostInodes, (each) => {
+    dropOldest(this.#turns, maxInodes, (each) => {
       this.#generations.delete(each);
       this.#options.onNewNode(each);
     });

@@ -14,7 +14,7 @@ import { errnoFor } from "../failures.ts";
 import { isOwnFile } from "../control-files.ts";
 import { SavedState } from "../saved-state.ts";
 import { isDying } from "./callers.ts";
-import { type Device, type DeviceListener, mostBytes } from "./device.ts";
+import { type Device, type DeviceListener, maxBytes } from "./device.ts";
 import { isIdempotent, markRequests } from "./handover.ts";
 import { negotiate } from "./protocol/negotiation.ts";
 import { emptyReply, headerFor, initReply, seal } from "./protocol/replies.ts";
@@ -216,10 +216,10 @@ export class KernelServer implements DeviceListener {
 
   #init(unique: number, offered: Extract<Body, { kind: "init" }>): void {
     const { service, onReady, areLocksShared, isPassing } = this.#options;
-    const agreed = negotiate(offered, { mostBytes, areLocksShared, isPassing });
+    const agreed = negotiate(offered, { maxBytes, areLocksShared, isPassing });
     if (agreed === undefined) {
       const { major, minor } = offered;
-      const text = `Cannot serve the kernel: it speaks version ${major}.${minor} of the FUSE protocol, wanted ${protocol.major}.${protocol.leastMinor} or later`;
+      const text = `Cannot serve the kernel: it speaks version ${major}.${minor} of the FUSE protocol, wanted ${protocol.major}.${protocol.minMinor} or later`;
       this.#send(unique, { reply: emptyReply, errno: errnoOf.ProtocolError });
       onReady(new WeirError("NotSupported", text));
       return;

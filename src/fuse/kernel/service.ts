@@ -56,7 +56,7 @@ const truncates = 0o1000;
 const accessLists = "system.posix_acl_";
 
 /** ERANGE, ENXIO. */
-const notEnoughRoom = -34;
+const notEnoughSpace = -34;
 const notInFile = -6;
 
 /** An answer to be sealed and sent. */
@@ -365,9 +365,9 @@ export class Service {
   /** Has the kernel forget what it has of a file that is open, soon. */
   #dropPages(node: InodeId): void {
     this.#pages.forget(node);
-    const isUnderWay = this.#misplaced.has(node);
-    this.#misplaced.set(node, isUnderWay);
-    if (isUnderWay) return;
+    const isInFlight = this.#misplaced.has(node);
+    this.#misplaced.set(node, isInFlight);
+    if (isInFlight) return;
     // Where that fails, the next who opens the file makes it forget them.
     const dropped = this.#dropper.drop(node).catch(() => undefined);
     void dropped.then(() => {
@@ -647,6 +647,6 @@ export class Service {
 /** Bytes for a caller who has room for `size`, or with 0 asks how many there are. */
 function sized(bytes: Uint8Array, size: number): Answer {
   if (size === 0) return { reply: sizeReply(bytes.length) };
-  if (bytes.length > size) return { ...done, errno: notEnoughRoom };
+  if (bytes.length > size) return { ...done, errno: notEnoughSpace };
   return { reply: bytesReply(bytes) };
 }

@@ -12,18 +12,18 @@ import type { CLibrary } from "./libc.ts";
 /** O_CLOEXEC, F_SETPIPE_SZ. */
 const closesOnExec = 0o2000000;
 const setPipeBytes = 1031;
-/** The first is for an answer of 1 MiB, and takes CAP_SYS_RESOURCE, which root may lack in a container. */
+/** The first is for an answer of 1 MiB, and takes CAP_SYS_RESOURCE, which root may lack in a block file. */
 const pipeSizes = [2 * 1024 * 1024, 1024 * 1024];
 /** A pipe counts pages, of 64 KiB at most: the header has one, and the bytes may begin in the middle of another. */
 const spareBytes = 2 * 64 * 1024;
 
 /** So many failures in a row are not of single answers: a sandbox may forbid the calls. */
-const mostFailures = 1000;
+const maxFailures = 1000;
 
 interface Pipe {
   readonly from: number;
   readonly to: number;
-  readonly roomBytes: number;
+  readonly spaceBytes: number;
 }
 
 export class Splicer {
@@ -46,10 +46,10 @@ export class Splicer {
 
   /** Makes the pipe if there is none; answers how many bytes it can send behind a header, 0 where it gets no pipe. */
   prepare(): number {
-    if (this.#failures >= mostFailures) return 0;
+    if (this.#failures >= maxFailures) return 0;
     this.#pipe ??= this.#open();
     if (this.#pipe === undefined) this.#fail();
-    return this.#pipe?.roomBytes ?? 0;
+    return this.#pipe?.spaceBytes ?? 0;
   }
 
   /** Writes `header` and the bytes to `device` in one; false where that was not done, for whatever reason. Waits for nothing. */
@@ -77,7 +77,7 @@ export class Splicer {
 
   #fail(): void {
     this.close();
-    if (++this.#failures < mostFailures) return;
+    if (++this.#failures < maxFailures) return;
     this.#logger.warn({}, "answers cannot be spliced to the kernel: they are copied from now on");
   }
 
@@ -87,7 +87,7 @@ export class Splicer {
     if (pipe(ends, constants.O_NONBLOCK | closesOnExec) !== 0) return undefined;
     const [from, to] = [ends[0]!, ends[1]!];
     const size = pipeSizes.find((each) => control(to, setPipeBytes, "int", each) >= each);
-    if (size !== undefined) return { from, to, roomBytes: size - spareBytes };
+    if (size !== undefined) return { from, to, spaceBytes: size - spareBytes };
     closeSync(from);
     closeSync(to);
     return undefined;

@@ -4,7 +4,7 @@
  */
 import { closeSync, constants, openSync, readSync, writeSync } from "node:fs";
 import { errnoOf } from "../../lib/errors.ts";
-import { mostBytes } from "../kernel/device.ts";
+import { maxBytes } from "../kernel/device.ts";
 import { type Backlog, possiblyUnanswered } from "../kernel/handover.ts";
 import { emptyReply, seal } from "../kernel/protocol/replies.ts";
 import { decodeBody, decodeHeader } from "../kernel/protocol/requests.ts";
@@ -45,7 +45,7 @@ export class HeldDevice {
 
   /** Fails queued requests with EIO and notes the consequences. Returns false once unmounted. */
   refuseQueued(backlog: Backlog): boolean {
-    const buffer = (this.#buffer ??= Buffer.allocUnsafe(mostBytes + 4096));
+    const buffer = (this.#buffer ??= Buffer.allocUnsafe(maxBytes + 4096));
     for (let count = 0; count < maxRefusalsPerTurn; count++) {
       let message: Buffer;
       try {

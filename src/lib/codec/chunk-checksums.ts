@@ -11,19 +11,19 @@ export const unitBytes = 64 * 1024;
 const known = new WeakMap<Uint8Array, Uint32Array>();
 
 /** The sum of each started 64 KiB, from the first byte on. */
-export function unitSumsOf(bytes: Uint8Array): Uint32Array {
+export function chunkChecksumsOf(bytes: Uint8Array): Uint32Array {
   const remembered = known.get(bytes);
   if (remembered !== undefined) return remembered;
-  const sums = new Uint32Array(Math.ceil(bytes.length / unitBytes));
-  for (const i of sums.keys()) {
-    sums[i] = crc32(bytes.subarray(i * unitBytes, (i + 1) * unitBytes));
+  const checksums = new Uint32Array(Math.ceil(bytes.length / unitBytes));
+  for (const i of checksums.keys()) {
+    checksums[i] = crc32(bytes.subarray(i * unitBytes, (i + 1) * unitBytes));
   }
-  return sums;
+  return checksums;
 }
 
 /** Remembers the sums of bytes that do not change any more. */
-export function rememberUnitSums(bytes: Uint8Array, sums: Uint32Array): void {
-  known.set(bytes, sums);
+export function rememberChunkChecksums(bytes: Uint8Array, checksums: Uint32Array): void {
+  known.set(bytes, checksums);
 }
 
 /** Bytes [from, to): `bytes` itself where that is all of them, of which sums may be known. */
@@ -33,11 +33,11 @@ export function partOf(bytes: Uint8Array, from: number, to: number): Uint8Array 
 
 /** The crc32 of all of the bytes. */
 export function sumOf(bytes: Uint8Array): number {
-  const sums = known.get(bytes);
-  if (sums === undefined) return crc32(bytes);
+  const checksums = known.get(bytes);
+  if (checksums === undefined) return crc32(bytes);
   const units = Math.floor(bytes.length / unitBytes);
   let sum = 0;
-  for (let i = 0; i < units; i++) sum = (behindUnit(sum) ^ sums[i]!) >>> 0;
+  for (let i = 0; i < units; i++) sum = (behindUnit(sum) ^ checksums[i]!) >>> 0;
   const rest = bytes.subarray(units * unitBytes);
   return rest.length === 0 ? sum : crc32(rest, sum);
 }

@@ -19,7 +19,7 @@ interface Next<T> extends Node {
   readonly place: Place<T>;
 }
 
-export class Ranking<T> {
+export class IndexedHeap<T> {
   readonly #heap: Place<T>[] = [];
   readonly #places = new Map<T, Place<T>>();
   #sequence = 0;

@@ -1,5 +1,5 @@
 /**
- * A map of values that come and go by the thousand, such as calls that are under way: one that was deleted dies young.
+ * A map of values that come and go by the thousand, such as calls that are in flight: one that was deleted dies young.
  *
  * V8 gives a Map a new table whenever enough was deleted from it, and leaves the old one as it is. A Map that has lived for a while has its
  * tables in the old generation, where even a dead one counts as alive until the next full collection, and with it all that was in it. Here

@@ -8,36 +8,36 @@ import { toWeirError, WeirError } from "../errors.ts";
 
 export type ClusterSecret = KeyObject;
 
-const leastBytes = 32;
+const minBytes = 32;
 /** Longer ones are some other file. */
-const mostBytes = 4096;
+const maxBytes = 4096;
 
 /**
  * The secret in a file: its text without white space around it.
  * @throws WeirError `ConfigInvalid` when it cannot be read, others than its owner may read it, or it is too short or long
  */
 export function readClusterSecret(path: string): ClusterSecret {
-  const doing = `Cannot use "security.secretFile" "${path}"`;
+  const operation = `Cannot use "security.secretFile" "${path}"`;
   let text: string;
   let mode: number;
   try {
     mode = statSync(path).mode & 0o777;
     text = readFileSync(path, "utf8").trim();
   } catch (cause) {
-    throw new WeirError("ConfigInvalid", toWeirError(cause, doing).message, { cause });
+    throw new WeirError("ConfigInvalid", toWeirError(cause, operation).message, { cause });
   }
   if ((mode & 0o077) !== 0) {
     const is = mode.toString(8).padStart(4, "0");
     throw new WeirError(
       "ConfigInvalid",
-      `${doing}: its mode is ${is}, wanted 0600: masters and workers alone may read it. Cure: chmod 600 "${path}"`,
+      `${operation}: its mode is ${is}, wanted 0600: masters and workers alone may read it. Hint: chmod 600 "${path}"`,
     );
   }
   const bytes = Buffer.from(text);
-  if (bytes.length < leastBytes || bytes.length > mostBytes) {
+  if (bytes.length < minBytes || bytes.length > maxBytes) {
     throw new WeirError(
       "ConfigInvalid",
-      `${doing}: it has ${bytes.length} bytes of text, wanted ${leastBytes} to ${mostBytes}`,
+      `${operation}: it has ${bytes.length} bytes of text, wanted ${minBytes} to ${maxBytes}`,
     );
   }
   return createSecretKey(bytes);

@@ -114,7 +114,7 @@ const schema = z
          * A file that changes again within this time is written back once it has been quiet for as
          * long, and after six times as long at the latest. 0: every change is written back at once.
          */
-        writeBackDelayMs: z.number().int().min(0).max(600_000).default(5000),
+        writebackDelayMs: z.number().int().min(0).max(600_000).default(5000),
         /** Under storage of "/". Required where masters start an empty cluster. */
         rootUri: z
           .string()
@@ -151,7 +151,7 @@ const schema = z
             /** By the last use, or by all of them, of which each counts half as much after each half-life. */
             order: z.enum(["LRU", "LRFU"]).default("LRFU"),
             halfLifeMs: milliseconds.default(3_600_000),
-            /** Parts of a tier's quota: above the high one containers leave it until it is at the low one. */
+            /** Parts of a tier's quota: above the high one block files leave it until it is at the low one. */
             highWatermark: part.default(0.95),
             lowWatermark: part.default(0.85),
           })
@@ -217,14 +217,14 @@ const schema = z
         /** What reads leave in the tiers of workers: copies, copies in their fastest tiers, or none. */
         readType: z.enum(["CACHE", "CACHE_PROMOTE", "NO_CACHE"]).default("CACHE"),
         /** Copies of data that is not persisted, where there are as many workers. */
-        keepers: z.number().int().min(1).max(8).default(2),
+        writeReplicas: z.number().int().min(1).max(8).default(2),
         /** Whether fsync and close fail at their deadline rather than end with fewer copies than that. */
-        strictKeepers: z.boolean().default(false),
+        strictWriteReplicas: z.boolean().default(false),
         /**
          * Which workers get what is written: one on this machine first, those with most room, as a hash of the file says by
          * their sizes, or each in its turn. Further copies lie on other machines where there are any.
          */
-        placement: z.enum(["local", "room", "hash", "turns"]).default("local"),
+        placement: z.enum(["local", "space", "hash", "turns"]).default("local"),
         /** Read and write the tier's files directly where the storage is proved to be shared. */
         shortCircuit: z.boolean().default(true),
         /** Whom to ask for names and attributes: the leading master, or any, each client its own; equally consistent. */

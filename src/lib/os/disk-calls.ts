@@ -2,10 +2,10 @@
  * Calls of the file system about one directory. Each holds a thread of the process until the disk answers, and there are few.
  *
  * Invariants
- * 1. Every call has an end: when one takes too long the disk hangs, and all that are under way are given up.
+ * 1. Every call has an end: when one takes too long the disk hangs, and all that are in flight are given up.
  * 2. What was given up may happen yet, and the memory that it was given is in use for ever. None begins before all of it has come
  *    back: so nothing of it comes behind what is done later.
- * 3. At most `mostAtOnce` are under way, those included that were given up.
+ * 3. At most `maxAtOnce` are in flight, those included that were given up.
  */
 import { DeadlineSweep } from "../deadline-sweep.ts";
 import { WeirError } from "../errors.ts";
@@ -14,10 +14,10 @@ export interface DiskLimits {
   /** Of a call that does a bounded piece of work. */
   readonly callMs: number;
   /** The disk gets no more calls at once. */
-  readonly mostAtOnce: number;
+  readonly maxAtOnce: number;
 }
 
-export const usualDiskLimits: DiskLimits = { callMs: 30_000, mostAtOnce: 3 };
+export const usualDiskLimits: DiskLimits = { callMs: 30_000, maxAtOnce: 3 };
 
 /** To sync may mean to write all that the system had put off. */
 const syncFactor = 10;
@@ -40,7 +40,7 @@ export class DiskCalls {
   readonly #path: string;
   readonly #limits: DiskLimits;
   readonly #sweep: DeadlineSweep<Call>;
-  readonly #underWay = new Set<Call>();
+  readonly #inFlight = new Set<Call>();
   readonly #waiting: { begin(): void; giveUp(error: WeirError): void }[] = [];
   /** Calls that have a thread, or are about to get it. */
   #count = 0;
@@ -52,7 +52,7 @@ export class DiskCalls {
     this.#path = path;
     this.#limits = limits;
     this.#sweep = new DeadlineSweep({
-      open: () => this.#underWay,
+      open: () => this.#inFlight,
       deadlineMs: ({ dueMs }) => dueMs,
       onLate: (call) => this.#late(call),
     });
@@ -66,7 +66,7 @@ export class DiskCalls {
   /** @throws WeirError `Unavailable` when the disk hangs, and what the call says */
   async run<T>(call: () => Promise<T>, options: CallOptions<T> = {}): Promise<T> {
     if (this.hangs) throw this.#refusal();
-    if (this.#count >= this.#limits.mostAtOnce) {
+    if (this.#count >= this.#limits.maxAtOnce) {
       await new Promise<void>((begin, giveUp) => this.#waiting.push({ begin, giveUp }));
       if (this.hangs) {
         this.#count -= 1;
@@ -87,7 +87,7 @@ export class DiskCalls {
       const giveUp: (error: Error) => void = reject;
       const limitMs = this.#limits.callMs * (syncs ? syncFactor : 1);
       const call = { dueMs: performance.now() + limitMs, wasLate: false, giveUp };
-      this.#underWay.add(call);
+      this.#inFlight.add(call);
       this.#sweep.watch(call.dueMs);
       action().then(
         (value) => {
@@ -104,7 +104,7 @@ export class DiskCalls {
 
   /** Whether somebody waits for the call. */
   #ended(call: Call): boolean {
-    const isWaitedFor = this.#underWay.delete(call);
+    const isWaitedFor = this.#inFlight.delete(call);
     if (!isWaitedFor) this.#lost -= 1;
     const next = this.#waiting.shift();
     if (next === undefined) this.#count -= 1;
@@ -124,8 +124,8 @@ export class DiskCalls {
     }
     // The others are behind it, or would be soon.
     const error = this.#refusal();
-    const given = [...this.#underWay];
-    this.#underWay.clear();
+    const given = [...this.#inFlight];
+    this.#inFlight.clear();
     this.#lost += given.length;
     for (const each of [...given, ...this.#waiting.splice(0)]) each.giveUp(error);
   }

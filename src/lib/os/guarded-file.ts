@@ -96,12 +96,12 @@ class GuardedFile implements TierFile {
   }
 
   async #with<T>(memory: readonly Uint8Array[], call: () => Promise<T>): Promise<T> {
-    let underWay: Promise<T> | undefined;
+    let inFlight: Promise<T> | undefined;
     try {
-      return await this.#calls.run(() => (underWay = call()));
+      return await this.#calls.run(() => (inFlight = call()));
     } catch (error) {
-      if (underWay === undefined || !this.#calls.hangs) throw error;
-      for (const each of memory) noteHeld(each, underWay);
+      if (inFlight === undefined || !this.#calls.hangs) throw error;
+      for (const each of memory) noteHeld(each, inFlight);
       throw error;
     }
   }

@@ -18,7 +18,7 @@ export interface MountPresence {
 
 /** All that an abstract name has room for: versions of Node differ in what they make of a shorter one. */
 const nameBytes = 107;
-const mostPresenceBytes = 4096;
+const maxPresenceBytes = 4096;
 
 function socketName(device: string, pid: number): string {
   return `\0${`weir-mount-${device}-${String(pid)}.`.padEnd(nameBytes, ".")}`;
@@ -74,19 +74,19 @@ async function mayServe(pid: number, socket: string, user: number | undefined): 
   }
 }
 
-/** What the process says of its mount; undefined when it says nothing within `patienceMs`. */
+/** What the process says of its mount; undefined when it says nothing within `attemptTimeoutMs`. */
 export function askAboutMount(
   device: string,
   pid: number,
-  patienceMs: number,
+  attemptTimeoutMs: number,
 ): Promise<MountPresence | undefined> {
   return new Promise((resolve) => {
     let text = "";
     const socket = connect(socketName(device, pid));
-    const timer = setTimeout(() => socket.destroy(), patienceMs);
+    const timer = setTimeout(() => socket.destroy(), attemptTimeoutMs);
     socket.on("data", (chunk) => {
       text += chunk.toString();
-      if (text.length > mostPresenceBytes) socket.destroy();
+      if (text.length > maxPresenceBytes) socket.destroy();
     });
     socket.on("error", () => undefined);
     socket.on("close", () => {

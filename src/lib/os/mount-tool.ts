@@ -8,7 +8,7 @@ import { spawn, type StdioOptions } from "node:child_process";
 import { readdirSync, readlinkSync } from "node:fs";
 import { timeoutSignal } from "../clock.ts";
 
-const patienceMs = 5000;
+const attemptTimeoutMs = 5000;
 const ownDescriptors = "/proc/self/fd";
 
 /** Its exit status, 1 where it was killed; undefined when there is no such program. */
@@ -18,7 +18,7 @@ export function runMountTool(
 ): Promise<number | undefined> {
   return new Promise((resolve) => {
     // Not `timeout`: where there is no such program, its timer would keep this process from ending.
-    const signal = timeoutSignal(patienceMs);
+    const signal = timeoutSignal(attemptTimeoutMs);
     spawn(program, args, { stdio: coveringDevices(), signal, killSignal: "SIGKILL" })
       .on("error", ({ code }: NodeJS.ErrnoException) => resolve(code === "ENOENT" ? undefined : 1))
       .on("exit", (status) => resolve(status ?? 1));

@@ -2,7 +2,7 @@
  * What a long-lived process writes to its standard output and standard error. Where that goes is not in its hands: a full
  * disk, a pipe whose reader went or stalls.
  *
- * 1. Nothing here throws, emits an error, or waits longer than `patienceMs`: text that is not taken is lost.
+ * 1. Nothing here throws, emits an error, or waits longer than `attemptTimeoutMs`: text that is not taken is lost.
  * 2. What waits to be written is bounded.
  */
 import { write, writeSync } from "node:fs";
@@ -10,7 +10,7 @@ import { write, writeSync } from "node:fs";
 /** What waits beyond that is lost. */
 const waitingLimitBytes = 1024 * 1024;
 /** How long an end of the process waits for a reader. */
-const patienceMs = 200;
+const attemptTimeoutMs = 200;
 const retryMs = 20;
 const newline = 0x0a;
 
@@ -30,7 +30,7 @@ export function writeOrLose({ fd }: Descriptor, text: string): void {
 function writeBytesOrLose(fd: number, bytes: Buffer): void {
   const clock = new Int32Array(new SharedArrayBuffer(4));
   let rest = bytes;
-  for (let waitedMs = 0; rest.length > 0 && waitedMs < patienceMs; ) {
+  for (let waitedMs = 0; rest.length > 0 && waitedMs < attemptTimeoutMs; ) {
     try {
       rest = rest.subarray(writeSync(fd, rest));
     } catch (error) {
@@ -51,7 +51,7 @@ export class LineOutput {
   readonly #onLost: (lines: number) => void;
   #waiting: string[] = [];
   #waitingBytes = 0;
-  /** What the write under way, or the next try, is to write. */
+  /** What the write in flight, or the next try, is to write. */
   #rest: Buffer = Buffer.alloc(0);
   #writing = false;
   /** A line was begun and lost: the next one must not go on in it. */
@@ -118,7 +118,7 @@ export class LineOutput {
     this.#next();
   }
 
-  /** What is under way is left to its write: it ends with the process. */
+  /** What is in flight is left to its write: it ends with the process. */
   #writeLast(): void {
     const rest = this.#writing ? Buffer.alloc(0) : this.#rest;
     writeBytesOrLose(this.#fd, Buffer.concat([rest, this.#takeWaiting()]));

@@ -30,8 +30,8 @@ async function readText(path: string): Promise<string> {
 }
 
 /** Ends the process with one line on standard error and the exit status of the error's code. */
-export function die(thrown: unknown, doing: string): never {
-  const error = toWeirError(thrown, doing);
+export function die(thrown: unknown, operation: string): never {
+  const error = toWeirError(thrown, operation);
   complain(error.message);
   process.exit(exitCodeOf[error.code]);
 }
@@ -52,7 +52,7 @@ export function stopOnSignals(options: {
   /** Time limit of `stop`; 4.5 s by default. */
   limitMs?: number;
   logger: Logger;
-  doing: string;
+  operation: string;
 }): (exitCode: number) => void {
   let stopping = false;
   const end = (exitCode: number): void => {
@@ -69,7 +69,7 @@ export function stopOnSignals(options: {
     };
     stop().then(
       () => process.exit(exitCode),
-      (error: unknown) => die(error, options.doing),
+      (error: unknown) => die(error, options.operation),
     );
   };
   process.on("SIGTERM", () => end(0));

@@ -12,10 +12,10 @@ export const runningRelease = packageVersion();
  * writes other messages and rows.
  * @throws WeirError `Unavailable` unless `release`, of who began it, is this thread's
  */
-export function assertRelease(release: string, doing: string): void {
+export function assertRelease(release: string, operation: string): void {
   if (release === runningRelease) return;
   const reason = `this process runs release ${release}, and ${runningRelease} is installed; restart it`;
-  throw new WeirError("Unavailable", `${doing}: ${reason}`);
+  throw new WeirError("Unavailable", `${operation}: ${reason}`);
 }
 
 /** Starts the thread of a module, named as for `programFile`; the module does not `await` at its top level. */

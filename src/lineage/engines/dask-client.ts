@@ -43,7 +43,7 @@ def state(name):
         return dict(kind="exited", exitCode=future.result(timeout=10))
     if future.status == "error":
         return dict(kind="lost", detail=repr(future.exception(timeout=10)))
-    return dict(kind="underWay" if future.status == "pending" else "lost", detail="it is " + future.status)
+    return dict(kind="inFlight" if future.status == "pending" else "lost", detail="it is " + future.status)
 
 def remove(name):
     if name in futures:

@@ -26,7 +26,7 @@ export interface EngineOwner {
 
 export type EngineState =
   /** It waits or runs; `detail` is what the engine says of that, for people. */
-  | { readonly kind: "underWay"; readonly detail: string }
+  | { readonly kind: "inFlight"; readonly detail: string }
   /** The command has ended by itself. */
   | { readonly kind: "exited"; readonly exitCode: number }
   | { readonly kind: "outOfMemory" }

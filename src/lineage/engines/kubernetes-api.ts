@@ -27,7 +27,7 @@ export interface ApiCall {
 const groups = { jobs: "apis/batch/v1", pods: "api/v1" } as const;
 
 /** By the status of an answer that no waiting changes. */
-const cures: Readonly<Record<number, string>> = {
+const hints: Readonly<Record<number, string>> = {
   400: "settings that make a valid Job",
   401: "a valid token in worker.engine.accountDir",
   403: "an account that may create, list and deletecollection jobs, and list pods, within its quota",
@@ -77,10 +77,10 @@ export async function callApi(
   }
   if (status < 300) return answer;
   const said = answer.message ?? `status ${status}`;
-  const cure = cures[status];
-  throw cure === undefined
+  const hint = hints[status];
+  throw hint === undefined
     ? failure("Unavailable", said)
-    : failure("ConfigInvalid", `${said}; wanted ${cure}`);
+    : failure("ConfigInvalid", `${said}; wanted ${hint}`);
 }
 
 function serverOfPod(): string {

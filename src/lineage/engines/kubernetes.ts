@@ -68,7 +68,7 @@ export class Kubernetes implements Engine {
     if (job === undefined) return { kind: "lost", detail: "its Job was deleted" };
     const end = job.conditions?.find(({ type, status }) => status === "True" && type === "Failed");
     if (end !== undefined) return { kind: "lost", detail: `its pod is gone${because(end)}` };
-    return { kind: "underWay", detail: `it has no pod; the events of the Job "${name}" say why` };
+    return { kind: "inFlight", detail: `it has no pod; the events of the Job "${name}" say why` };
   }
 
   remove(name: string): Promise<void> {
@@ -109,7 +109,7 @@ function stateOfPod(pod: Status): EngineState {
   const unmet = pod.conditions?.find(({ status }) => status === "False");
   const why = [pod, terminated, waiting, unmet].find((each) => each?.reason !== undefined);
   const detail = `its pod is ${pod.phase ?? "Pending"}${because(why)}`;
-  return { kind: pod.phase === "Failed" ? "lost" : "underWay", detail };
+  return { kind: pod.phase === "Failed" ? "lost" : "inFlight", detail };
 }
 
 function because({ reason, message }: Reasoned = {}): string {

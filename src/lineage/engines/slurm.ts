@@ -127,7 +127,7 @@ export function stateIn(line: string): EngineState {
       ? { kind: "exited", exitCode }
       : { kind: "lost", detail };
   }
-  return { kind: lostStates.includes(state) ? "lost" : "underWay", detail };
+  return { kind: lostStates.includes(state) ? "lost" : "inFlight", detail };
 }
 
 /**

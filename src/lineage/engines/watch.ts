@@ -13,7 +13,7 @@ export interface EngineTimes extends NodeTimes {
   readonly queueMs: number;
 }
 
-export type EngineEnd = Exclude<EngineState, { kind: "underWay" }>;
+export type EngineEnd = Exclude<EngineState, { kind: "inFlight" }>;
 
 export interface Watched {
   readonly mailbox: Mailbox;
@@ -43,8 +43,8 @@ export async function untilEnd(
     const silentMs = Math.min(phaseMs, pulse.forMs(report.pulse));
     const pauseMs = Math.max(report.isOver ? 0 : beatMs, Math.min(phaseMs / 2, longestPauseMs));
     if (performance.now() - askedMs >= pauseMs) {
-      const state = await stateOf().catch(asUnderWay);
-      if (state.kind !== "underWay") return state;
+      const state = await stateOf().catch(asInFlight);
+      if (state.kind !== "inFlight") return state;
       [askedMs, detail] = [performance.now(), state.detail];
     }
     if (!hasBegun) {
@@ -65,18 +65,18 @@ export async function untilQuiet(
   mailbox: Mailbox,
   { beatMs, killGraceMs }: NodeTimes,
 ): Promise<void> {
-  const patience = timeoutSignal(killGraceMs + 5 * beatMs);
-  while (!patience.aborted) {
+  const attemptTimeout = timeoutSignal(killGraceMs + 5 * beatMs);
+  while (!attemptTimeout.aborted) {
     const { runCount, isOver } = await mailbox.report();
     if (runCount === 0 || isOver) return;
-    await sleepOn(systemClock, shortestPauseMs, patience);
+    await sleepOn(systemClock, shortestPauseMs, attemptTimeout);
   }
 }
 
 /** A job goes on while its engine is away, or takes no credentials that are being renewed. */
-function asUnderWay(thrown: unknown): EngineState {
+function asInFlight(thrown: unknown): EngineState {
   if (!hasCode(thrown, "Unavailable", "ConfigInvalid")) throw thrown;
-  return { kind: "underWay", detail: thrown.message };
+  return { kind: "inFlight", detail: thrown.message };
 }
 
 /** Tells for how long it has been shown the same value. */

@@ -14,39 +14,39 @@ const names = [
   [permission.execute, "execute or search"],
 ] as const;
 
-/** Refuses who has not all of `wanted`, a sum of `permission`; `doing` opens the message. */
+/** Refuses who has not all of `wanted`, a sum of `permission`; `operation` opens the message. */
 export function needRight(
   reader: PointReader,
   caller: Caller | undefined,
-  of: Inode,
+  inode: Inode,
   wanted: number,
-  doing: string,
+  operation: string,
 ): void {
-  if (may(reader, caller, of, wanted)) return;
-  const lacking = names.filter(([bit]) => (wanted & bit) !== 0 && !may(reader, caller, of, bit));
+  if (may(reader, caller, inode, wanted)) return;
+  const lacking = names.filter(([bit]) => (wanted & bit) !== 0 && !may(reader, caller, inode, bit));
   // What each class of a list grants for itself need not be granted together.
   const what = (lacking.length > 0 ? lacking : names.filter(([bit]) => (wanted & bit) !== 0))
     .map(([, name]) => name)
     .join(" and ");
-  throw new WeirError("PermissionDenied", `${doing}: ${nameOf(caller)} may not ${what} it`);
+  throw new WeirError("PermissionDenied", `${operation}: ${nameOf(caller)} may not ${what} it`);
 }
 
 /** As `needRight`, of who opens a file so: nobody may write where a mount is read-only. */
 export function needOpenable(
   reader: PointReader,
   caller: Caller | undefined,
-  of: Inode,
+  inode: Inode,
   wanted: number,
 ): void {
-  const doing = `Cannot open inode ${of.id}`;
-  const writes = of.kind === "file" && (wanted & permission.write) !== 0;
-  if (writes && mountOf(reader, of.mountId)?.readOnly === true) {
-    throw new WeirError("ReadOnly", `${doing}: its mount is read-only`);
+  const operation = `Cannot open inode ${inode.id}`;
+  const writes = inode.kind === "file" && (wanted & permission.write) !== 0;
+  if (writes && mountOf(reader, inode.mountId)?.readOnly === true) {
+    throw new WeirError("ReadOnly", `${operation}: its mount is read-only`);
   }
-  if (writes && isMarkedImmutable(reader, of)) {
-    throw new WeirError("NotPermitted", `${doing}: ${immutableHint}`);
+  if (writes && isMarkedImmutable(reader, inode)) {
+    throw new WeirError("NotPermitted", `${operation}: ${immutableHint}`);
   }
-  needRight(reader, caller, of, wanted, doing);
+  needRight(reader, caller, inode, wanted, operation);
 }
 
 /**
@@ -60,9 +60,9 @@ export function needReadable(
   opened: boolean,
 ): void {
   if (caller === undefined) return;
-  const of = inodeOf(reader, inode);
-  if (of === undefined || (opened && isOwner(caller, of))) return;
-  needRight(reader, caller, of, permission.read, `Cannot read inode ${inode}`);
+  const node = inodeOf(reader, inode);
+  if (node === undefined || (opened && isOwner(caller, node))) return;
+  needRight(reader, caller, node, permission.read, `Cannot read inode ${inode}`);
 }
 
 /**
@@ -85,11 +85,11 @@ export function needReachable(
 }
 
 /** Refuses everybody but the superuser. */
-export function needSuperuser(caller: Caller | undefined, doing: string): void {
+export function needSuperuser(caller: Caller | undefined, operation: string): void {
   if (caller === undefined) return;
   throw new WeirError(
     "NotPermitted",
-    `${doing}: ${nameOf(caller)} is not the superuser (security.superusers)`,
+    `${operation}: ${nameOf(caller)} is not the superuser (security.superusers)`,
   );
 }
 

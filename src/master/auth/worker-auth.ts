@@ -15,8 +15,8 @@ import { isProof, newNonce } from "../../rpc/protocol/worker-auth.ts";
 type Connection = CallContext["connection"];
 type Handler<Q, S> = (request: Q, call: CallContext) => S | Promise<S>;
 
-const cure =
-  'Cure: give the worker the masters\' file as "security.secretFile" (WEIR_SECURITY_SECRET_FILE), and start it again';
+const hint =
+  'Hint: give the worker the masters\' file as "security.secretFile" (WEIR_SECURITY_SECRET_FILE), and start it again';
 
 export class WorkerProofs {
   readonly #secret: ClusterSecret | undefined;
@@ -50,7 +50,7 @@ export class WorkerProofs {
     if (known === undefined || nonce === undefined || !isProof(this.#secret, nonce, proof)) {
       throw new WeirError(
         "PermissionDenied",
-        `Cannot take the proof of a worker: it was not made with this master's secret. ${cure}`,
+        `Cannot take the proof of a worker: it was not made with this master's secret. ${hint}`,
       );
     }
     known.isProved = true;
@@ -65,7 +65,7 @@ export class WorkerProofs {
       ) {
         throw new WeirError(
           "PermissionDenied",
-          `Cannot call "${name}": it is for workers, and this connection has not proved the secret of the cluster. ${cure}`,
+          `Cannot call "${name}": it is for workers, and this connection has not proved the secret of the cluster. ${hint}`,
         );
       }
       return handler(request, call);

@@ -30,8 +30,8 @@ import { type Command, entryPayload } from "../../rpc/protocol/commands.ts";
 import { MachineHost } from "../runtime/machine-host.ts";
 import { sessionsPage } from "../reads/listings.ts";
 import { clockOf } from "../state/core/queries.ts";
-import { openStateStore } from "../metastore/level-store.ts";
-import type { StateStore } from "../metastore/types.ts";
+import { openMetastore } from "../metastore/level-store.ts";
+import type { Metastore } from "../metastore/types.ts";
 import { restoringName } from "./format.ts";
 import { rowsOfBackup, type VerifiedBackup, verifyBackup } from "./read.ts";
 
@@ -127,7 +127,7 @@ export function checkRestored(dataDir: string): void {
   if (!existsSync(join(dataDir, restoringName))) return;
   throw new WeirError(
     "Corrupt",
-    `Cannot start on "${dataDir}": a restore into it is under way, or was interrupted: run it again ` +
+    `Cannot start on "${dataDir}": a restore into it is in flight, or was interrupted: run it again ` +
       "(weir backup restore FILE), it begins anew",
   );
 }
@@ -161,7 +161,7 @@ async function seedState(
   member: Member,
   logger: Logger,
 ): Promise<Seeded> {
-  const store = await openStateStore({
+  const metastore = await openMetastore({
     directory: join(directory, "state"),
     clock: systemClock,
     logger,
@@ -169,53 +169,57 @@ async function seedState(
   try {
     const { header } = backup;
     const term = header.term + 1;
-    await store.install(header.index + restoredGap, term, rowsOfBackup(backup.path));
+    await metastore.install(header.index + restoredGap, term, rowsOfBackup(backup.path));
     const machine = new MachineHost({
-      store,
+      metastore,
       onApplied: () => undefined,
       onInstalled: () => undefined,
     });
-    const sessions = await endSessions(store, machine, term);
+    const sessions = await endSessions(metastore, machine, term);
     // Cluster time stood still since the backup, but the UFS did not.
-    await machine.apply([commandEntry(store, term, [{ kind: "expireUfsMetadata" }])]);
+    await machine.apply([commandEntry(metastore, term, [{ kind: "expireUfsMetadata" }])]);
     const voters = [member.nodeId];
     const configuration = { voters, outgoing: [], learners: [], members: [member] };
     const payload = encodeConfiguration(configuration);
-    await machine.apply([nextEntry(store, term, "configuration", payload)]);
-    const flushed = await store.flush();
+    await machine.apply([nextEntry(metastore, term, "configuration", payload)]);
+    const flushed = await metastore.flush();
     return { ...flushed, sessions };
   } finally {
-    await store.close();
+    await metastore.close();
   }
 }
 
 /** Ends all sessions by the commands by which a leader ends expired ones; their number. */
-async function endSessions(store: StateStore, machine: MachineHost, term: number): Promise<number> {
+async function endSessions(
+  metastore: Metastore,
+  machine: MachineHost,
+  term: number,
+): Promise<number> {
   const ended = new Set<SessionId>();
   for (;;) {
-    const page = await sessionsPage(store, { after: undefined, limit: maxCommandsPerEntry });
+    const page = await sessionsPage(metastore, { after: undefined, limit: maxCommandsPerEntry });
     if (page.length === 0) return ended.size;
     for (const { id } of page) ended.add(id);
     const commands = page.map(({ id }): Command => ({ kind: "closeSession", session: id }));
-    await machine.apply([commandEntry(store, term, commands)]);
+    await machine.apply([commandEntry(metastore, term, commands)]);
   }
 }
 
-function commandEntry(store: StateStore, term: number, commands: readonly Command[]): Entry {
-  const { clusterTimeMs, wallTime } = clockOf(store);
+function commandEntry(metastore: Metastore, term: number, commands: readonly Command[]): Entry {
+  const { clusterTimeMs, wallTime } = clockOf(metastore);
   const session = 0 as SessionId;
   const request = { session, sequence: 0, acknowledgedBelow: 0, atomic: false, commands };
   const payload = encode(entryPayload, { clusterTimeMs, wallTime, requests: [request] });
-  return nextEntry(store, term, "command", payload);
+  return nextEntry(metastore, term, "command", payload);
 }
 
 function nextEntry(
-  store: StateStore,
+  metastore: Metastore,
   term: number,
   kind: Entry["kind"],
   payload: Uint8Array,
 ): Entry {
-  return { index: (store.appliedIndex + 1) as Index, term: term as Term, kind, payload };
+  return { index: (metastore.appliedIndex + 1) as Index, term: term as Term, kind, payload };
 }
 
 async function seedJournal(

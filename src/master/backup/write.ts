@@ -100,10 +100,10 @@ async function writePartial(
   }
 }
 
-type Sums = Readonly<Record<"chunks" | "rows" | "hash", string | number>>;
+type Checksums = Readonly<Record<"chunks" | "rows" | "hash", string | number>>;
 
 /** What was written is compared with what the master says of it: a backup that cannot be restored is none. */
-function check(stated: Sums, found: Sums): void {
+function check(stated: Checksums, found: Checksums): void {
   for (const what of ["chunks", "rows", "hash"] as const) {
     if (stated[what] === found[what]) continue;
     throw new WeirError(

@@ -20,7 +20,7 @@ export interface SmallTables {
   /** Ids of the operations on trees that are remembered, as their list has them. */
   treeOps: readonly TreeOpId[];
   /** Files that are on their way between stores, of each operation on a tree. */
-  readonly filesOnTheWay: Map<TreeOpId, number>;
+  readonly filesInTransit: Map<TreeOpId, number>;
   tree: Tree | undefined;
 }
 
@@ -77,9 +77,9 @@ export const facts = {
     `name\0${child}\0${parent}\0${kind}\0${mount}\0${name}`,
   kept: (worker: WorkerId, inode: InodeId, writeId: WriteId) =>
     `kept\0${inode}\0${worker}\0${writeId}`,
-  /** The container has so many keepers, and that is too few. */
-  short: (keepers: number, inode: InodeId, writeId: WriteId) =>
-    `short\0${inode}\0${keepers}\0${writeId}`,
+  /** The block file has so many holders, and that is too few. */
+  short: (writeReplicas: number, inode: InodeId, writeId: WriteId) =>
+    `short\0${inode}\0${writeReplicas}\0${writeId}`,
   staging: (inode: InodeId, writeId: WriteId, path: string) =>
     `staging\0${inode}\0${writeId}\0${path}`,
   lease: (session: SessionId, inode: InodeId) => `lease\0${inode}\0${session}`,
@@ -92,8 +92,9 @@ export const facts = {
   hold: (inode: InodeId) => `hold\0${inode}`,
   garbage: (inode: InodeId, writeId: WriteId) => `garbage\0${inode}\0${writeId}`,
   /** A name is hidden by some operation; by this one. */
-  tomb: (directory: InodeId, name: string) => `tomb\0${directory}\0${name}`,
-  tombOf: (op: number, directory: InodeId, name: string) => `tombOf\0${op}\0${directory}\0${name}`,
+  tombstone: (directory: InodeId, name: string) => `tombstone\0${directory}\0${name}`,
+  tombstoneOf: (op: number, directory: InodeId, name: string) =>
+    `tombstoneOf\0${op}\0${directory}\0${name}`,
   /** A name is brought into its store by some operation; by this one. */
   arrival: (directory: InodeId, name: string) => `arrival\0${directory}\0${name}`,
   arrivalOf: (op: number, directory: InodeId, name: string) =>

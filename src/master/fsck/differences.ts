@@ -35,22 +35,22 @@ function describe(
     const [worker, writeId] = rest as [string, string];
     const who = `worker ${worker}`;
     return {
-      check: "keepers",
+      check: "holders",
       is:
         excess > 0
-          ? `container ${writeId} is kept by ${who}, and does not say so`
-          : `container ${writeId} names keeper ${who}, who has no such duty`,
+          ? `block file ${writeId} is kept by ${who}, and does not say so`
+          : `block file ${writeId} names holder ${who}, who has no such duty`,
       wanted: "both say the same",
     };
   }
   if (kind === "short") {
     const [count, writeId] = rest as [string, string];
     return {
-      check: "keepers",
+      check: "holders",
       is:
         excess > 0
-          ? `container ${writeId} is to get more keepers than ${count}, and does not say so`
-          : `container ${writeId} has ${count} keepers, too few, and nobody is told`,
+          ? `block file ${writeId} is to get more holders than ${count}, and does not say so`
+          : `block file ${writeId} has ${count} holders, too few, and nobody is told`,
       wanted: "both say the same",
     };
   }

@@ -2,9 +2,9 @@
 import type { CheckName, Finding } from "../../rpc/protocol/fsck-items.ts";
 
 /** As a check reports it: the path is looked for later, and the cure is that of its kind unless it has one. */
-export type Found = Omit<Finding, "path" | "cure"> & { readonly cure?: string };
+export type Found = Omit<Finding, "path" | "hint"> & { readonly hint?: string };
 
-export const cureOfOwnDamage =
+export const hintOfOwnDamage =
   "the disk of this master does not hold what was written: replace it (weir cluster replace NAME)";
 
 const replicated =
@@ -13,17 +13,17 @@ const replicated =
   "restore one from before, or go on with what is shown here in mind";
 
 /** What to do about a finding of a kind. Nothing is mended here: state changes by committed commands alone. */
-export const cures: Readonly<Record<CheckName, string>> = {
+export const hints: Readonly<Record<CheckName, string>> = {
   row: replicated,
   names: replicated,
   links: replicated,
   tree: replicated,
   content: replicated,
-  keepers: replicated,
+  holders: replicated,
   leases: `close the session's client, which ends its leases; if that changes nothing, ${replicated}`,
   holds: `close the session's client, which ends its holds; if that changes nothing, ${replicated}`,
   garbage: `it takes room and does no other harm; ${replicated}`,
-  effects: replicated,
+  writeback: replicated,
   attributes: replicated,
   usage: replicated,
   policies: replicated,

@@ -1,6 +1,6 @@
 /**
  * Looks at one inode after the other, with all rows whose keys begin with its id: its names if it has several, its extents,
- * its containers, the edges of a directory. What leads to other inodes becomes facts. Pure.
+ * its block files, the edges of a directory. What leads to other inodes becomes facts. Pure.
  */
 import {
   type InodeId,
@@ -19,7 +19,7 @@ import {
   inodeKey,
   nameOfEdge,
   wholeInode,
-  writeIdOfContainer,
+  writeIdOfBlockFile,
 } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { namedSource } from "../state/core/queries.ts";
@@ -42,15 +42,15 @@ export const inodeTables = [
   "sparse/",
   "extent/",
   "extents/",
-  "container/",
+  "blockFile/",
   "edge/",
   "xattr/",
   "policy/",
 ] as const;
 
-/** Whether anybody can give the bytes of a container with these keepers, of which `live` are not lost. */
+/** Whether anybody can give the bytes of a block file with these holders, of which `live` are not lost. */
 export type Holders = (
-  of: { readonly inode: InodeId; readonly writeId: WriteId },
+  options: { readonly inode: InodeId; readonly writeId: WriteId },
   live: readonly WorkerId[],
 ) => boolean;
 
@@ -68,10 +68,10 @@ export class InodeRows {
   readonly #clearings = new Map<number, number>();
   #isRecalled = false;
   #isToCompact = false;
-  #isToEvacuate = false;
+  #needsBlockFileGc = false;
   #locks: model.Locks | undefined;
   #readings: model.Readings = [];
-  /** Of the extents, by write: their number, how far they reach in the container, and whether any is not to be taken away. */
+  /** Of the extents, by write: their number, how far they reach in the block file, and whether any is not to be taken away. */
   readonly #uses = new Map<WriteId, { count: number; reach: number; counts: boolean }>();
   #edgeCount = 0;
   #directoryCount = 0;
@@ -134,7 +134,7 @@ export class InodeRows {
   }
 
   #rowOf(
-    of: model.Inode,
+    inode: model.Inode,
     word: Exclude<(typeof inodeTables)[number], "inode/">,
     key: string,
     value: Uint8Array,
@@ -153,7 +153,7 @@ export class InodeRows {
         this.#isToCompact = true;
         break;
       case "sparse/":
-        this.#isToEvacuate = true;
+        this.#needsBlockFileGc = true;
         break;
       case "lock/":
         this.#locks = recordOf(this.#context, model.locks, key, value);
@@ -167,13 +167,13 @@ export class InodeRows {
       }
       case "extent/":
       case "extents/":
-        this.#extent(of, key, value);
+        this.#extent(inode, key, value);
         break;
-      case "container/":
-        this.#container(of, key, value);
+      case "blockFile/":
+        this.#blockFile(inode, key, value);
         break;
       case "edge/":
-        this.#edge(of, key, value);
+        this.#edge(inode, key, value);
         break;
       case "xattr/":
         this.#xattrs.row(key, value);
@@ -186,7 +186,7 @@ export class InodeRows {
 
   /** After the last row of an inode. */
   end(): void {
-    const of = this.#inode;
+    const inode = this.#inode;
     for (const table of this.#ownerless) {
       this.#report(
         "row",
@@ -195,53 +195,53 @@ export class InodeRows {
         "an inode that has them",
       );
     }
-    if (of !== undefined) {
-      this.#names(of);
-      this.#content(of);
-      this.#others(of);
-      for (const [is, wanted] of this.#xattrs.end(of)) {
-        this.#report("attributes", `inode ${of.id}`, is, wanted);
+    if (inode !== undefined) {
+      this.#names(inode);
+      this.#content(inode);
+      this.#others(inode);
+      for (const [is, wanted] of this.#xattrs.end(inode)) {
+        this.#report("attributes", `inode ${inode.id}`, is, wanted);
       }
-      const parent = (of.link ?? this.#links?.[0])?.parent;
-      for (const [check, is, wanted] of this.#usage.end(of, parent)) {
-        this.#report(check, `inode ${of.id}`, is, wanted);
+      const parent = (inode.link ?? this.#links?.[0])?.parent;
+      for (const [check, is, wanted] of this.#usage.end(inode, parent)) {
+        this.#report(check, `inode ${inode.id}`, is, wanted);
       }
     }
     this.#inode = this.#links = undefined;
     this.#extentCount = this.#contentEnd = this.#edgeCount = this.#directoryCount = 0;
     this.#uses.clear();
     this.#clearings.clear();
-    this.#isRecalled = this.#isToCompact = this.#isToEvacuate = false;
+    this.#isRecalled = this.#isToCompact = this.#needsBlockFileGc = false;
     this.#readings = [];
     this.#locks = undefined;
     this.#ownerless.clear();
   }
 
   #begin(key: string, value: Uint8Array): void {
-    const of = recordOf(this.#context, model.inode, key, value);
-    if (of === undefined) return;
-    if (inodeKey(of.id) !== key) {
-      this.#report("row", `inode ${this.#id}`, `says that it is inode ${of.id}`, "its own id");
+    const inode = recordOf(this.#context, model.inode, key, value);
+    if (inode === undefined) return;
+    if (inodeKey(inode.id) !== key) {
+      this.#report("row", `inode ${this.#id}`, `says that it is inode ${inode.id}`, "its own id");
       return;
     }
-    this.#inode = of;
+    this.#inode = inode;
     if (this.#context.mode !== "check") return;
     this.#inodeCount++;
-    this.#greatestId = of.id;
+    this.#greatestId = inode.id;
   }
 
-  #extent(of: model.Inode, key: string, value: Uint8Array): void {
+  #extent(inode: model.Inode, key: string, value: Uint8Array): void {
     if (recordOf(this.#context, model.storedExtent, key, value) === undefined) return;
     const extent = decodeExtent([key, value]);
     const { fileOffset, length, writeId } = extent;
     const { blockSizeBytes } = this.#context.tables;
-    const subject = `extent at ${fileOffset} of inode ${of.id}`;
+    const subject = `extent at ${fileOffset} of inode ${inode.id}`;
     const end = fileOffset + length;
     const generation = generationOfExtent(key);
-    const isPresent = generation === (of.cleared?.generation ?? 0);
+    const isPresent = generation === (inode.cleared?.generation ?? 0);
     if (isPresent) this.#extentCount++;
-    // What waits to be taken away names its container, and counts for nothing else.
-    const counts = isPresent && fileOffset < (of.cleared?.tailFrom ?? Number.MAX_SAFE_INTEGER);
+    // What waits to be taken away names its block file, and counts for nothing else.
+    const counts = isPresent && fileOffset < (inode.cleared?.tailFrom ?? Number.MAX_SAFE_INTEGER);
     if (!counts && fileOffset < (this.#clearings.get(generation) ?? Number.MAX_SAFE_INTEGER)) {
       const wanted = "a row that has it taken away";
       this.#report("content", subject, `is of generation ${generation}, and leaks`, wanted);
@@ -260,7 +260,7 @@ export class InodeRows {
       this.#report("content", subject, is, `1 to ${blockSizeBytes} bytes of one block`);
     }
     const begin = extent.blockIndex * blockSizeBytes + extent.offset;
-    if (of.source === undefined || writeId !== namedSource(of)) {
+    if (inode.source === undefined || writeId !== namedSource(inode)) {
       const use = this.#uses.get(writeId);
       const reach = begin + length;
       if (use === undefined) this.#uses.set(writeId, { count: 1, reach, counts });
@@ -269,34 +269,34 @@ export class InodeRows {
         use.reach = Math.max(use.reach, reach);
         use.counts ||= counts;
       }
-    } else if (begin !== fileOffset || end > of.source.size) {
-      const is = `names bytes ${begin} to ${begin + length} of the store's object of ${of.source.size}`;
+    } else if (begin !== fileOffset || end > inode.source.size) {
+      const is = `names bytes ${begin} to ${begin + length} of the store's object of ${inode.source.size}`;
       this.#report("content", subject, is, "bytes that lie where they lie in the file");
     }
   }
 
-  #container(of: model.Inode, key: string, value: Uint8Array): void {
-    const container = recordOf(this.#context, model.container, key, value);
-    if (container === undefined) return;
-    const writeId = writeIdOfContainer(key);
+  #blockFile(inode: model.Inode, key: string, value: Uint8Array): void {
+    const blockFile = recordOf(this.#context, model.blockFile, key, value);
+    if (blockFile === undefined) return;
+    const writeId = writeIdOfBlockFile(key);
     const { relation, tables, index, mode } = this.#context;
-    const subject = `container ${of.id}.${writeId}`;
+    const subject = `block file ${inode.id}.${writeId}`;
     const use = this.#uses.get(writeId);
     this.#uses.delete(writeId);
-    const isUnused = container.references === 0 && of.lease?.writeId !== writeId;
+    const isUnused = blockFile.references === 0 && inode.lease?.writeId !== writeId;
     if (isUnused && this.#leaks(writeId)) {
       this.#report("garbage", subject, "is used by nothing and leaks", "a garbage row");
     }
     if (mode === "garbage") return;
-    if (container.references !== (use?.count ?? 0)) {
-      const is = `says that ${container.references} extents name it`;
+    if (blockFile.references !== (use?.count ?? 0)) {
+      const is = `says that ${blockFile.references} extents name it`;
       this.#report("content", subject, is, `${use?.count ?? 0}`);
     }
-    if (use !== undefined && use.reach > container.size) {
+    if (use !== undefined && use.reach > blockFile.size) {
       this.#report(
         "content",
         subject,
-        `has ${container.size} bytes`,
+        `has ${blockFile.size} bytes`,
         `${use.reach}, which extents name`,
       );
     }
@@ -308,72 +308,82 @@ export class InodeRows {
         `index ${index} or less`,
       );
     }
-    for (const worker of container.keepers) {
-      relation.add(facts.kept(worker, of.id, writeId), -1);
+    for (const worker of blockFile.holders) {
+      relation.add(facts.kept(worker, inode.id, writeId), -1);
       if (tables.workers.has(worker)) continue;
-      this.#report("keepers", subject, `is kept by worker ${worker}`, "a registered worker");
+      this.#report("holders", subject, `is kept by worker ${worker}`, "a registered worker");
     }
-    if (container.staged !== undefined) {
-      if (this.#context.known.has(facts.staging(of.id, writeId, container.staged.path))) return;
+    if (blockFile.staged !== undefined) {
+      if (this.#context.known.has(facts.staging(inode.id, writeId, blockFile.staged.path))) return;
       this.#report("content", subject, "is staged, and has no row in staging/", "such a row");
       return;
     }
-    const { length: count } = container.keepers;
-    if (count < (container.wanted ?? 1)) relation.add(facts.short(count, of.id, writeId), -1);
-    const live = container.keepers.filter((keeper) => tables.live.has(keeper));
-    if (container.references > 0 && !this.#holders({ inode: of.id, writeId }, live)) {
+    const { length: count } = blockFile.holders;
+    if (count < (blockFile.wanted ?? 1)) relation.add(facts.short(count, inode.id, writeId), -1);
+    const live = blockFile.holders.filter((holder) => tables.live.has(holder));
+    if (blockFile.references > 0 && !this.#holders({ inode: inode.id, writeId }, live)) {
       const is = "is named by the file, and no live worker has it";
-      this.#report("lost", subject, is, "a copy at one of its keepers");
+      this.#report("lost", subject, is, "a copy at one of its holders");
     }
   }
 
-  #edge(of: model.Inode, key: string, value: Uint8Array): void {
+  #edge(inode: model.Inode, key: string, value: Uint8Array): void {
     const edge = recordOf(this.#context, model.edge, key, value);
     if (edge === undefined) return;
     const name = nameOfEdge(key);
-    if (of.kind !== "directory" && this.#edgeCount === 0) {
-      this.#report("names", `inode ${of.id}`, `is a ${of.kind} and has names below`, "a directory");
+    if (inode.kind !== "directory" && this.#edgeCount === 0) {
+      this.#report(
+        "names",
+        `inode ${inode.id}`,
+        `is a ${inode.kind} and has names below`,
+        "a directory",
+      );
     }
     this.#edgeCount++;
     if (edge.kind === "directory") this.#directoryCount++;
     const { relation, tables } = this.#context;
-    const isElsewhere = of.id === model.trashInodeId || tables.mountRoots.has(edge.child);
-    const mount = isElsewhere ? 0 : of.mountId;
-    relation.add(facts.name(edge.child, of.id, edge.kind, mount, name), 1);
+    const isElsewhere = inode.id === model.trashInodeId || tables.mountRoots.has(edge.child);
+    const mount = isElsewhere ? 0 : inode.mountId;
+    relation.add(facts.name(edge.child, inode.id, edge.kind, mount, name), 1);
   }
 
-  #names(of: model.Inode): void {
+  #names(inode: model.Inode): void {
     if (this.#context.mode === "garbage") return;
-    const links = of.link === undefined ? (this.#links ?? []) : [of.link];
-    const subject = `inode ${of.id}`;
-    if (of.link !== undefined && this.#links !== undefined) {
+    const links = inode.link === undefined ? (this.#links ?? []) : [inode.link];
+    const subject = `inode ${inode.id}`;
+    if (inode.link !== undefined && this.#links !== undefined) {
       this.#report("names", subject, "has its names in two places", "one");
     }
     if (links.length > 1) {
-      this.#hardLinks.set(of.mountId, (this.#hardLinks.get(of.mountId) ?? 0) + links.length - 1);
+      this.#hardLinks.set(
+        inode.mountId,
+        (this.#hardLinks.get(inode.mountId) ?? 0) + links.length - 1,
+      );
     }
-    const isElsewhere = this.#context.tables.mountRoots.has(of.id);
+    const isElsewhere = this.#context.tables.mountRoots.has(inode.id);
     for (const { parent, name } of links) {
-      const mount = isElsewhere || parent === model.trashInodeId ? 0 : of.mountId;
-      this.#context.relation.add(facts.name(of.id, parent, of.kind, mount, name), -1);
+      const mount = isElsewhere || parent === model.trashInodeId ? 0 : inode.mountId;
+      this.#context.relation.add(facts.name(inode.id, parent, inode.kind, mount, name), -1);
     }
-    if (of.kind === "directory") {
-      this.#directory(of, links);
-    } else if (of.nlink !== links.length) {
-      this.#report("links", subject, `has nlink ${of.nlink}`, `${links.length}, its names`);
+    if (inode.kind === "directory") {
+      this.#directory(inode, links);
+    } else if (inode.nlink !== links.length) {
+      this.#report("links", subject, `has nlink ${inode.nlink}`, `${links.length}, its names`);
     }
   }
 
-  #directory(of: model.Inode, links: model.Links): void {
-    const subject = `directory ${of.id}`;
+  #directory(inode: model.Inode, links: model.Links): void {
+    const subject = `directory ${inode.id}`;
     const { covered } = this.#context.tables;
-    const isRoot = of.id === rootInodeId || of.id === model.trashInodeId || covered.has(of.id);
+    const isRoot =
+      inode.id === rootInodeId || inode.id === model.trashInodeId || covered.has(inode.id);
     // Without a name it was removed, and somebody holds it.
-    const isRemoved = !isRoot && links.length === 0 && of.nlink === 0;
+    const isRemoved = !isRoot && links.length === 0 && inode.nlink === 0;
     const nlink = isRemoved ? 0 : 2 + this.#directoryCount;
-    if (of.nlink !== nlink) this.#report("links", subject, `has nlink ${of.nlink}`, `${nlink}`);
-    if (of.childCount !== this.#edgeCount) {
-      this.#report("links", subject, `says ${of.childCount} names`, `${this.#edgeCount}`);
+    if (inode.nlink !== nlink)
+      this.#report("links", subject, `has nlink ${inode.nlink}`, `${nlink}`);
+    if (inode.childCount !== this.#edgeCount) {
+      this.#report("links", subject, `says ${inode.childCount} names`, `${this.#edgeCount}`);
     }
     const wanted = isRoot || isRemoved ? 0 : 1;
     if (links.length !== wanted) {
@@ -381,69 +391,69 @@ export class InodeRows {
     }
     if (this.#context.mode !== "check") return;
     const link = wanted === 0 ? undefined : links[0];
-    const height = of.height ?? 0;
+    const height = inode.height ?? 0;
     const reach = link !== undefined ? height + depthOfName(link.name) : 0;
-    this.#tree.add(of.id, wanted === 0 ? 0 : (link?.parent ?? of.id), { height, reach });
+    this.#tree.add(inode.id, wanted === 0 ? 0 : (link?.parent ?? inode.id), { height, reach });
   }
 
-  #content(of: model.Inode): void {
+  #content(inode: model.Inode): void {
     if (this.#context.mode === "garbage") return;
-    const subject = `inode ${of.id}`;
+    const subject = `inode ${inode.id}`;
     for (const [writeId, { counts }] of this.#uses) {
       // What waits to be taken away may name a store's object that is gone.
       if (!counts) continue;
       this.#report(
         "content",
         subject,
-        `has extents of container ${writeId}`,
-        "a record of that container",
+        `has extents of block file ${writeId}`,
+        "a record of that block file",
       );
     }
-    if (of.extentCount !== this.#extentCount) {
-      this.#report("content", subject, `says ${of.extentCount} extents`, `${this.#extentCount}`);
+    if (inode.extentCount !== this.#extentCount) {
+      this.#report("content", subject, `says ${inode.extentCount} extents`, `${this.#extentCount}`);
     }
-    const pending = of.cleared?.pending ?? 0;
+    const pending = inode.cleared?.pending ?? 0;
     if (pending !== this.#clearings.size) {
       const is = `says that extents of ${pending} generations are taken away`;
       this.#report("content", subject, is, `${this.#clearings.size}`);
     }
-    const isCut = this.#clearings.has(of.cleared?.generation ?? 0);
-    if (isCut !== (of.cleared?.tailFrom !== undefined)) {
+    const isCut = this.#clearings.has(inode.cleared?.generation ?? 0);
+    if (isCut !== (inode.cleared?.tailFrom !== undefined)) {
       const is = isCut ? "has extents taken away that count" : "has a tail that is not taken away";
       this.#report("content", subject, is, "what its inode says of the tail");
     }
-    this.#compaction(of);
-    this.#evacuation(of);
-    const shown = of.source?.shown ?? 0;
-    if (shown > of.size || shown > (of.source?.size ?? 0)) {
-      const is = `shows ${shown} bytes of a store's object of ${of.source?.size ?? 0}`;
+    this.#compaction(inode);
+    this.#blockFileGc(inode);
+    const shown = inode.source?.shown ?? 0;
+    if (shown > inode.size || shown > (inode.source?.size ?? 0)) {
+      const is = `shows ${shown} bytes of a store's object of ${inode.source?.size ?? 0}`;
       this.#report("content", subject, is, "no more than there are, and than the file has");
     }
-    if (this.#contentEnd > of.size) {
-      const is = `has ${of.size} bytes, and extents up to ${this.#contentEnd}`;
+    if (this.#contentEnd > inode.size) {
+      const is = `has ${inode.size} bytes, and extents up to ${this.#contentEnd}`;
       this.#report("content", subject, is, "extents within its size");
     }
-    if (of.form !== "source") return;
+    if (inode.form !== "source") return;
     if (this.#extentCount > 0) {
       this.#report("content", subject, "is a store's object as it is, and has extents", "none");
     }
-    if (of.source?.size !== of.size) {
-      const is = `has ${of.size} bytes of a store's object of ${of.source?.size ?? "none"}`;
+    if (inode.source?.size !== inode.size) {
+      const is = `has ${inode.size} bytes of a store's object of ${inode.source?.size ?? "none"}`;
       this.#report("content", subject, is, "all of the object");
     }
   }
 
-  #compaction(of: model.Inode): void {
-    const { isWanted = false, running } = of.compaction ?? {};
-    const subject = `inode ${of.id}`;
+  #compaction(inode: model.Inode): void {
+    const { isWanted = false, running } = inode.compaction ?? {};
+    const subject = `inode ${inode.id}`;
     if (this.#isToCompact !== isWanted) {
       const is = isWanted ? "wants compaction without a row for it" : "has a row of no compaction";
       this.#report("content", subject, is, "both or none");
     }
     if (running === undefined) return;
     const { from, to, writeId } = running;
-    const end = Math.min(of.size, of.cleared?.tailFrom ?? of.size);
-    if (!isWanted || of.form !== "extents" || from >= to || to > end) {
+    const end = Math.min(inode.size, inode.cleared?.tailFrom ?? inode.size);
+    if (!isWanted || inode.form !== "extents" || from >= to || to > end) {
       const is = `has bytes ${from} to ${to} put together, of ${end} in extents`;
       this.#report("content", subject, is, "a range that it has, where that is wanted");
     }
@@ -452,28 +462,28 @@ export class InodeRows {
     }
   }
 
-  #evacuation({ id, evacuation }: model.Inode): void {
-    const isWanted = evacuation?.isWanted === true;
-    if (this.#isToEvacuate === isWanted) return;
+  #blockFileGc({ id, blockFileGc }: model.Inode): void {
+    const isWanted = blockFileGc?.isWanted === true;
+    if (this.#needsBlockFileGc === isWanted) return;
     const is = isWanted ? "wants evacuation without a row for it" : "has a row of no evacuation";
     this.#report("content", `inode ${id}`, is, "both or none");
   }
 
-  #others(of: model.Inode): void {
+  #others(inode: model.Inode): void {
     const { relation, known, tables, mode } = this.#context;
-    const subject = `inode ${of.id}`;
-    const isKept = of.isHollow === true && of.readers !== undefined;
-    const isUnused = isInodeUnused(of) && !isKept;
+    const subject = `inode ${inode.id}`;
+    const isKept = inode.isHollow === true && inode.readers !== undefined;
+    const isUnused = isInodeUnused(inode) && !isKept;
     if (isUnused && this.#leaks(wholeInode)) {
       this.#report("garbage", subject, "has no name, hold or lease, and leaks", "a garbage row");
     }
     if (mode === "garbage") return;
     const readers = new Set(this.#readings.map(({ session }) => session)).size;
-    if (readers > of.holds || this.#readings.some(({ version }) => version > of.version)) {
-      const is = `has version ${of.version} and ${of.holds} holds, and ${readers} sessions read versions of it`;
+    if (readers > inode.holds || this.#readings.some(({ version }) => version > inode.version)) {
+      const is = `has version ${inode.version} and ${inode.holds} holds, and ${readers} sessions read versions of it`;
       this.#report("holds", subject, is, "a hold for each, and no later version");
     }
-    if (this.#isRecalled !== (of.lease?.recalledAtMs !== undefined)) {
+    if (this.#isRecalled !== (inode.lease?.recalledAtMs !== undefined)) {
       const is = this.#isRecalled
         ? "has a recall of a lease that does not say so"
         : "has a recalled lease without a row for it";
@@ -482,34 +492,45 @@ export class InodeRows {
     const { held = [], waiting = [] } = this.#locks ?? {};
     const lockers = [...held, ...waiting.map(({ lock }) => lock)];
     for (const session of new Set(lockers.map((each) => each.session))) {
-      relation.add(facts.locker(session, of.id), -1);
+      relation.add(facts.locker(session, inode.id), -1);
     }
     for (const { lock } of waiting) {
-      if (lock.family === "fcntl") relation.add(facts.lockWait(lock.session, of.id), -1);
+      if (lock.family === "fcntl") relation.add(facts.lockWait(lock.session, inode.id), -1);
     }
-    if (of.draft !== undefined) relation.add(facts.draft(of.draft.session, of.id), -1);
-    if (of.lease !== undefined) relation.add(facts.lease(of.lease.session, of.id), -1);
-    if (of.holds > 0) relation.add(facts.hold(of.id), -of.holds);
-    if (of.readers !== undefined) relation.add(facts.reader(of.id), -of.readers);
-    if (of.mountPoint !== tables.mountRoots.has(of.id)) {
-      const is = of.mountPoint ? "says that it is a mount's root" : "is a mount's root unknowingly";
+    if (inode.draft !== undefined) relation.add(facts.draft(inode.draft.session, inode.id), -1);
+    if (inode.lease !== undefined) relation.add(facts.lease(inode.lease.session, inode.id), -1);
+    if (inode.holds > 0) relation.add(facts.hold(inode.id), -inode.holds);
+    if (inode.readers !== undefined) relation.add(facts.reader(inode.id), -inode.readers);
+    if (inode.mountPoint !== tables.mountRoots.has(inode.id)) {
+      const is = inode.mountPoint
+        ? "says that it is a mount's root"
+        : "is a mount's root unknowingly";
       this.#report("mounts", subject, is, "what the mount table says");
     }
-    if (of.persistOp !== undefined && of.nlink > 0 && !known.has(facts.op(of.persistOp, of.id))) {
-      this.#report("effects", subject, `waits for operation ${of.persistOp}`, "that it is queued");
+    if (
+      inode.persistOp !== undefined &&
+      inode.nlink > 0 &&
+      !known.has(facts.op(inode.persistOp, inode.id))
+    ) {
+      this.#report(
+        "writeback",
+        subject,
+        `waits for operation ${inode.persistOp}`,
+        "that it is queued",
+      );
     }
-    if (of.removeOp !== undefined && !known.has(facts.op(of.removeOp, of.id))) {
-      const is = `leaves its object to operation ${of.removeOp}`;
-      this.#report("effects", subject, is, "that it is queued");
+    if (inode.removeOp !== undefined && !known.has(facts.op(inode.removeOp, inode.id))) {
+      const is = `leaves its object to operation ${inode.removeOp}`;
+      this.#report("writeback", subject, is, "that it is queued");
     }
-    if (of.aside === true && of.nlink > 0) {
-      this.#report("effects", subject, "has names, and its object lies aside", "it under a name");
+    if (inode.aside === true && inode.nlink > 0) {
+      this.#report("writeback", subject, "has names, and its object lies aside", "it under a name");
     }
-    if (of.lineageId !== undefined && !known.has(facts.lineage(of.lineageId))) {
+    if (inode.lineageId !== undefined && !known.has(facts.lineage(inode.lineageId))) {
       this.#report(
         "lineages",
         subject,
-        `is made by lineage ${of.lineageId}`,
+        `is made by lineage ${inode.lineageId}`,
         "that it is recorded",
       );
     }

@@ -6,7 +6,7 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import type { FsckEnd } from "../../rpc/protocol/fsck-items.ts";
 import { indexBackup } from "../backup/indexed.ts";
-import { openStateStore } from "../metastore/level-store.ts";
+import { openMetastore } from "../metastore/level-store.ts";
 import { type RowSource, runCheck } from "./run-check.ts";
 
 /**
@@ -30,12 +30,12 @@ export async function checkOffline(
     const wanted = "wanted a backup, or the data directory of a master";
     throw new WeirError("NotFound", `Cannot check "${path}": it holds no "state", ${wanted}`);
   }
-  const store = await openStateStore({ directory, clock: systemClock, logger: silentLogger });
+  const metastore = await openMetastore({ directory, clock: systemClock, logger: silentLogger });
   try {
-    const snapshot = await store.snapshot();
+    const snapshot = await metastore.snapshot();
     return await check(snapshot, path, options).finally(() => snapshot.close());
   } finally {
-    await store.close();
+    await metastore.close();
   }
 }
 
@@ -44,7 +44,7 @@ async function check(
   master: string,
   { limit, told }: { readonly limit: number; readonly told: (rows: number) => void },
 ): Promise<FsckEnd> {
-  const run = runCheck({ source, limit, pace: () => Promise.resolve() });
+  const run = runCheck({ source, limit, rateLimit: () => Promise.resolve() });
   let step = await run.next();
   for (; step.done !== true; step = await run.next()) told(step.value);
   return { master, index: source.index, ...step.value };

@@ -10,7 +10,7 @@ import { hashRow, type RowHash } from "../metastore/state-hash.ts";
 
 const usualBuckets = 65_536;
 /** Facts that the second reading may hold at once, roughly. */
-const mostCollected = 200_000;
+const maxCollected = 200_000;
 const noBytes = new Uint8Array();
 
 /** A fact that one side has more often than the other. */
@@ -77,7 +77,7 @@ export class Relation {
       if (this.#low[bucket] !== 0 || this.#high[bucket] !== 0) differing.push(bucket);
     }
     const perBucket = Math.max(1, this.#facts / this.#low.length);
-    const fitting = Math.max(1, Math.floor(mostCollected / perBucket));
+    const fitting = Math.max(1, Math.floor(maxCollected / perBucket));
     this.#wanted = new Set(differing.slice(0, fitting));
     return { differing: differing.length, left: differing.length - this.#wanted.size };
   }

@@ -6,7 +6,7 @@ import { inodeKey, parentKey } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import type { KeyRange, KeyValue } from "../metastore/types.ts";
 import type { Finding } from "../../rpc/protocol/fsck-items.ts";
-import { cureOfOwnDamage, cures, type Found } from "./finding.ts";
+import { hintOfOwnDamage, hints, type Found } from "./finding.ts";
 import { groupOf, type Reading, StateCheck, type StateCheckOptions } from "./state-check.ts";
 
 /** The rows of one state, which does not change while they are read. */
@@ -22,7 +22,7 @@ export interface RowSource {
 export interface RunOptions {
   readonly source: RowSource;
   /** Called after so many rows more were read: resolves when the next ones may be. */
-  readonly pace: (rows: number) => Promise<void>;
+  readonly rateLimit: (rows: number) => Promise<void>;
   readonly holders?: StateCheckOptions["holders"];
   /** Findings that are given; of more, only the number. */
   readonly limit: number;
@@ -37,7 +37,7 @@ export interface CheckResult {
   readonly rows: number;
 }
 
-/** Rows between two calls of `pace`: a millisecond or so. */
+/** Rows between two calls of `rateLimit`: a millisecond or so. */
 const rowsPerStep = 250;
 /** Between two tellings of how far it is. */
 const rowsPerProgress = 50_000;
@@ -59,36 +59,36 @@ export async function* runCheck(options: RunOptions): AsyncGenerator<number, Che
   let told = 0;
   for (const reading of check.readings()) {
     if (reading === undefined) {
-      await options.pace(0);
+      await options.rateLimit(0);
       continue;
     }
     for await (const count of read(source, reading)) {
       rows += count;
-      await options.pace(count);
+      await options.rateLimit(count);
       if (rows - told < rowsPerProgress) continue;
       told = rows;
       yield rows;
     }
   }
-  yield* checkSum(options, report, rows);
+  yield* verifyChecksum(options, report, rows);
   const findings: Finding[] = [];
   for (const each of kept) {
     const path = each.inode === undefined ? undefined : await pathOf(source, each.inode);
-    findings.push({ ...each, path, cure: each.cure ?? cures[each.check] });
+    findings.push({ ...each, path, hint: each.hint ?? hints[each.check] });
   }
   return { findings, found, inodes: check.inodeCount, rows };
 }
 
 /** Finds rows that are lost, or have an older value again, of which no other row tells. Yields `rows` as a sign of life. */
-async function* checkSum(
-  { source, pace }: RunOptions,
+async function* verifyChecksum(
+  { source, rateLimit }: RunOptions,
   report: (found: Found) => void,
   rows: number,
 ): AsyncGenerator<number, void> {
   let untoldBytes = 0;
   try {
     for await (const chunk of source.chunks?.() ?? []) {
-      await pace(0);
+      await rateLimit(0);
       untoldBytes += chunk.length;
       if (untoldBytes < bytesPerProgress) continue;
       untoldBytes = 0;
@@ -104,7 +104,7 @@ async function* checkSum(
       subject: "the state",
       is,
       wanted,
-      cure: cureOfOwnDamage,
+      hint: hintOfOwnDamage,
     });
   }
 }
@@ -129,13 +129,13 @@ async function* read(source: RowSource, reading: Reading): AsyncGenerator<number
   let count = 0;
   try {
     while (heads.length > 0) {
-      let least = heads[0]!;
-      for (const head of heads) if (head.group < least.group) least = head;
-      const [key, value] = least.page[least.place]!;
-      reading.row(least.range, key, value);
-      least.place++;
-      if (least.place < least.page.length) least.group = groupOf(least.page[least.place]![0]);
-      else if (!(await advance(least))) heads = heads.filter((head) => head !== least);
+      let min = heads[0]!;
+      for (const head of heads) if (head.group < min.group) min = head;
+      const [key, value] = min.page[min.place]!;
+      reading.row(min.range, key, value);
+      min.place++;
+      if (min.place < min.page.length) min.group = groupOf(min.page[min.place]![0]);
+      else if (!(await advance(min))) heads = heads.filter((head) => head !== min);
       if (++count < rowsPerStep) continue;
       yield count;
       count = 0;

@@ -31,10 +31,10 @@ export interface StateCheckOptions {
   /** Log index that the state is of. */
   readonly index: number;
   readonly report: (found: Found) => void;
-  /** What is known of who has copies; without it, keepers that are not lost are believed to have theirs. */
+  /** What is known of who has copies; without it, holders that are not lost are believed to have theirs. */
   readonly holders?: Holders | undefined;
   /** Garbage rows that are held at once: 4,000,000. */
-  readonly mostGarbage?: number;
+  readonly maxGarbage?: number;
   /** Of `Relation`. */
   readonly buckets?: number;
 }
@@ -47,7 +47,7 @@ const words = [
   "clearing/",
   "compact/",
   "conflict/",
-  "container/",
+  "blockFile/",
   "datapolicy/",
   "draft/",
   "edge/",
@@ -72,7 +72,7 @@ const words = [
   "short/",
   "sparse/",
   "staging/",
-  "tomb/",
+  "tombstone/",
   "treedir/",
   "treeop/",
   "ufsmove/",
@@ -103,7 +103,7 @@ export class StateCheck {
         workers: new Set(),
         live: new Set(),
         treeOps: [],
-        filesOnTheWay: new Map(),
+        filesInTransit: new Map(),
         tree: undefined,
       },
       relation: new Relation(options.buckets),
@@ -141,11 +141,11 @@ export class StateCheck {
       tables.small(table, key, value);
     });
     tables.endSmall();
-    yield reading(["lineage/", "ufsop/", "tomb/", "arrival/"], (table, key, value) => {
+    yield reading(["lineage/", "ufsop/", "tombstone/", "arrival/"], (table, key, value) => {
       tables.queue(table, key, value);
     });
     yield reading(["ufsmove/"], (_table, key) => tables.moveIndexRow(key));
-    yield reading(["ufsop/", "tomb/", "arrival/"], (table, key, value) => {
+    yield reading(["ufsop/", "tombstone/", "arrival/"], (table, key, value) => {
       tables.queueAgain(table, key, value);
     });
     tables.endQueues();
@@ -188,12 +188,12 @@ export class StateCheck {
   /** Of the inodes with all that is theirs, once for every part of the garbage that can be held. */
   *#inodeReadings(): Generator<Reading, void> {
     const context = this.#context;
-    const { mostGarbage = 4_000_000 } = this.#options;
+    const { maxGarbage = 4_000_000 } = this.#options;
     let count = 0;
     yield reading(["garbage/"], () => {
       count++;
     });
-    context.parts = Math.max(1, Math.ceil(count / mostGarbage));
+    context.parts = Math.max(1, Math.ceil(count / maxGarbage));
     for (context.part = 0; context.part < context.parts; context.part++) {
       context.mode = context.part === 0 ? "check" : "garbage";
       if (context.part > 0) context.known = new FactSet();
@@ -267,7 +267,7 @@ export class StateCheck {
     this.#report({
       check: "names",
       inode: undefined,
-      subject: "names, keepers, leases, holds and totals",
+      subject: "names, holders, leases, holds and totals",
       is: `differ in ${left} more places or so`,
       wanted: "none: mend what is shown first",
     });

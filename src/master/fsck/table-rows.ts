@@ -5,7 +5,7 @@ import {
   clockKey,
   clusterKey,
   configurationKey,
-  containerOfKept,
+  blockFileOfKept,
   type CounterName,
   counterKey,
   dataPolicyIdsKey,
@@ -16,14 +16,14 @@ import {
   mountIdsKey,
   mountKey,
   nameOfArrival,
-  nameOfTomb,
+  nameOfTombstone,
   parseGarbageKey,
   syncIntervalsKey,
   treeKey,
   ttlClockKey,
   treeOpIdsKey,
   ufsMoveKey,
-  ufsOpKey,
+  writebackOpKey,
   workerKey,
   workerUuidKey,
 } from "../state/core/keys.ts";
@@ -38,7 +38,7 @@ const counterNames: readonly CounterName[] = [
   "Mount",
   "Worker",
   "Lineage",
-  "UfsOp",
+  "WritebackOp",
   "TreeOp",
   "DataPolicy",
 ];
@@ -100,31 +100,46 @@ export class TableRows {
   }
 
   #mountRow(key: string, value: Uint8Array): void {
-    const of = recordOf(this.#context, model.mount, key, value);
-    if (of === undefined) return;
+    const mount = recordOf(this.#context, model.mount, key, value);
+    if (mount === undefined) return;
     const { mounts, mountRoots, covered } = this.#context.tables;
-    this.#see("Mount", of.id);
-    if (mountKey(of.id) !== key) {
-      this.#report("row", `row ${shownKey(key)}`, `says that it is mount ${of.id}`, "its own id");
+    this.#see("Mount", mount.id);
+    if (mountKey(mount.id) !== key) {
+      this.#report(
+        "row",
+        `row ${shownKey(key)}`,
+        `says that it is mount ${mount.id}`,
+        "its own id",
+      );
     }
-    if (mountRoots.has(of.root)) {
-      this.#report("mounts", `mount ${of.id}`, `has the root ${of.root} of another one`, "its own");
+    if (mountRoots.has(mount.root)) {
+      this.#report(
+        "mounts",
+        `mount ${mount.id}`,
+        `has the root ${mount.root} of another one`,
+        "its own",
+      );
     }
-    mounts.set(of.id, of);
-    mountRoots.add(of.root);
-    if (of.covered !== undefined) covered.add(of.covered);
+    mounts.set(mount.id, mount);
+    mountRoots.add(mount.root);
+    if (mount.covered !== undefined) covered.add(mount.covered);
   }
 
   #workerRow(key: string, value: Uint8Array): void {
-    const of = recordOf(this.#context, model.worker, key, value);
-    if (of === undefined) return;
-    this.#see("Worker", of.id);
-    this.#context.tables.workers.add(of.id);
-    if (of.state === "live") this.#context.tables.live.add(of.id);
-    if (workerKey(of.id) !== key) {
-      this.#report("row", `row ${shownKey(key)}`, `says that it is worker ${of.id}`, "its own id");
+    const worker = recordOf(this.#context, model.worker, key, value);
+    if (worker === undefined) return;
+    this.#see("Worker", worker.id);
+    this.#context.tables.workers.add(worker.id);
+    if (worker.state === "live") this.#context.tables.live.add(worker.id);
+    if (workerKey(worker.id) !== key) {
+      this.#report(
+        "row",
+        `row ${shownKey(key)}`,
+        `says that it is worker ${worker.id}`,
+        "its own id",
+      );
     }
-    if (of.state !== "gone") this.#addUuid(workerUuidKey(of.uuid), 0 - of.id);
+    if (worker.state !== "gone") this.#addUuid(workerUuidKey(worker.uuid), 0 - worker.id);
   }
 
   #policyRow(key: string, value: Uint8Array): void {
@@ -161,23 +176,23 @@ export class TableRows {
     }
   }
 
-  /** Rows of lineage/, ufsop/, tomb/ and arrival/. */
+  /** Rows of lineage/, ufsop/, tombstone/ and arrival/. */
   queue(table: number, key: string, value: Uint8Array): void {
     const { known, relation } = this.#context;
     if (table === 0) {
       const id = lineageOfKey(key);
       this.#see("Lineage", id);
-      const of = recordOf(this.#context, model.lineage, key, value);
-      if (of === undefined) return;
+      const lineage = recordOf(this.#context, model.lineage, key, value);
+      if (lineage === undefined) return;
       known.add(facts.lineage(id));
-      for (const inode of new Set(of.inputs.map((input) => input.inode))) {
+      for (const inode of new Set(lineage.inputs.map((input) => input.inode))) {
         relation.add(facts.reader(inode), 1);
       }
     } else if (table === 1) {
-      const op = recordOf(this.#context, model.ufsOp, key, value);
+      const op = recordOf(this.#context, model.writebackOp, key, value);
       if (op !== undefined) this.#operation(key, op);
     } else if (table === 2) {
-      known.add(facts.tomb(firstIdOf(key) as InodeId, nameOfTomb(key)));
+      known.add(facts.tombstone(firstIdOf(key) as InodeId, nameOfTombstone(key)));
     } else {
       known.add(facts.arrival(firstIdOf(key) as InodeId, nameOfArrival(key)));
     }
@@ -189,11 +204,11 @@ export class TableRows {
     else recordOf(this.#context, model.conflict, key, value);
   }
 
-  #operation(key: string, op: model.UfsOp): void {
+  #operation(key: string, op: model.WritebackOp): void {
     const { known } = this.#context;
-    this.#see("UfsOp", op.id);
+    this.#see("WritebackOp", op.id);
     this.#queued.set(op.mountId, (this.#queued.get(op.mountId) ?? 0) + 1);
-    if (ufsOpKey(op.mountId, op.id) !== key) {
+    if (writebackOpKey(op.mountId, op.id) !== key) {
       this.#report(
         "row",
         `row ${shownKey(key)}`,
@@ -203,16 +218,17 @@ export class TableRows {
     }
     const { action } = op;
     if (action.kind === "migrate") {
-      const { filesOnTheWay } = this.#context.tables;
-      filesOnTheWay.set(action.treeOp, (filesOnTheWay.get(action.treeOp) ?? 0) + 1);
+      const { filesInTransit } = this.#context.tables;
+      filesInTransit.set(action.treeOp, (filesInTransit.get(action.treeOp) ?? 0) + 1);
     }
     if (action.inode !== undefined) known.add(facts.op(op.id, action.inode));
     if (action.kind === "rename" && action.replaces !== undefined) {
       known.add(facts.op(op.id, action.replaces));
     }
     if (isMove(op)) known.add(facts.queuedMove(ufsMoveKey(op.mountId, op.id)));
-    const { tomb, arrival } = op;
-    if (tomb !== undefined) known.add(facts.tombOf(op.id, tomb.directory, tomb.name));
+    const { tombstone, arrival } = op;
+    if (tombstone !== undefined)
+      known.add(facts.tombstoneOf(op.id, tombstone.directory, tombstone.name));
     if (arrival !== undefined) known.add(facts.arrivalOf(op.id, arrival.directory, arrival.name));
   }
 
@@ -221,27 +237,30 @@ export class TableRows {
     const { known } = this.#context;
     known.add(facts.indexedMove(key));
     if (known.has(facts.queuedMove(key))) return;
-    this.#report("effects", `row ${shownKey(key)}`, "indexes no queued move", "no such row");
+    this.#report("writeback", `row ${shownKey(key)}`, "indexes no queued move", "no such row");
   }
 
-  /** Rows of ufsop/, tomb/ and arrival/ again: each needs its counterpart. */
+  /** Rows of ufsop/, tombstone/ and arrival/ again: each needs its counterpart. */
   queueAgain(table: number, key: string, value: Uint8Array): void {
     const { known } = this.#context;
     if (table === 0) {
-      const op = recordOf(this.#context, model.ufsOp, key, value);
+      const op = recordOf(this.#context, model.writebackOp, key, value);
       const subject = `operation ${shownKey(key)}`;
       const indexKey = op !== undefined && isMove(op) ? ufsMoveKey(op.mountId, op.id) : undefined;
       if (indexKey !== undefined && !known.has(facts.indexedMove(indexKey))) {
-        this.#report("effects", subject, "is missing from the index of moves", "an index row");
+        this.#report("writeback", subject, "is missing from the index of moves", "an index row");
       }
-      const { tomb, arrival } = op ?? {};
-      if (tomb !== undefined && !known.has(facts.tomb(tomb.directory, tomb.name))) {
-        const is = `takes ${shownKey(tomb.name)} from the store, and nothing hides it`;
-        this.#report("effects", subject, is, "a tomb", tomb.directory);
+      const { tombstone, arrival } = op ?? {};
+      if (
+        tombstone !== undefined &&
+        !known.has(facts.tombstone(tombstone.directory, tombstone.name))
+      ) {
+        const is = `takes ${shownKey(tombstone.name)} from the store, and nothing hides it`;
+        this.#report("writeback", subject, is, "a tombstone", tombstone.directory);
       }
       if (arrival !== undefined && !known.has(facts.arrival(arrival.directory, arrival.name))) {
         const is = `brings ${shownKey(arrival.name)} into the store, and nothing says so`;
-        this.#report("effects", subject, is, "an arrival", arrival.directory);
+        this.#report("writeback", subject, is, "an arrival", arrival.directory);
       }
       return;
     }
@@ -252,13 +271,19 @@ export class TableRows {
       if (op === undefined || known.has(facts.arrivalOf(op, directory, name))) return;
       const is = `is awaited from operation ${op}`;
       const wanted = "an operation that is queued";
-      this.#report("effects", `name ${shownKey(name)}`, is, wanted, directory);
+      this.#report("writeback", `name ${shownKey(name)}`, is, wanted, directory);
       return;
     }
-    const name = nameOfTomb(key);
-    if (op === undefined || known.has(facts.tombOf(op, directory, name))) return;
+    const name = nameOfTombstone(key);
+    if (op === undefined || known.has(facts.tombstoneOf(op, directory, name))) return;
     const is = `is hidden by operation ${op}`;
-    this.#report("effects", `name ${shownKey(name)}`, is, "an operation that is queued", directory);
+    this.#report(
+      "writeback",
+      `name ${shownKey(name)}`,
+      is,
+      "an operation that is queued",
+      directory,
+    );
   }
 
   /** After all rows of `queueAgain`. */
@@ -267,11 +292,16 @@ export class TableRows {
     for (const { id, pendingOps } of mounts.values()) {
       const queued = this.#queued.get(id) ?? 0;
       if (pendingOps === queued) continue;
-      this.#report("effects", `mount ${id}`, `says ${pendingOps} pending operations`, `${queued}`);
+      this.#report(
+        "writeback",
+        `mount ${id}`,
+        `says ${pendingOps} pending operations`,
+        `${queued}`,
+      );
     }
     for (const [id, count] of this.#queued) {
       if (mounts.has(id)) continue;
-      this.#report("effects", `mount ${id}`, `is gone, and has ${count} operations`, "none");
+      this.#report("writeback", `mount ${id}`, `is gone, and has ${count} operations`, "none");
     }
   }
 
@@ -286,16 +316,16 @@ export class TableRows {
     }
   }
 
-  /** A row of staging/, which may outlive its container. */
+  /** A row of staging/, which may outlive its block file. */
   staging(key: string, value: Uint8Array): void {
-    const { inode, writeId } = containerOfKept(key);
+    const { inode, writeId } = blockFileOfKept(key);
     const row = recordOf(this.#context, model.staging, key, value);
     if (row !== undefined) this.#context.known.add(facts.staging(inode, writeId, row.path));
   }
 
   /** A row of kept/, or of short/. */
   duty(kind: "kept" | "short", key: string): void {
-    const { inode, writeId } = containerOfKept(key);
+    const { inode, writeId } = blockFileOfKept(key);
     this.#context.relation.add(facts[kind](firstIdOf(key) as WorkerId, inode, writeId), 1);
   }
 

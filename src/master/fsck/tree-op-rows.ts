@@ -41,26 +41,26 @@ export class TreeOpRows {
 
   /** After the last row of an operation. */
   end(): void {
-    const of = this.#operation;
+    const treeOp = this.#operation;
     const directories = this.#directories;
     this.#operation = undefined;
     this.#directories = 0;
-    if (of === undefined) {
+    if (treeOp === undefined) {
       if (directories > 0) this.#report(`is gone, and has ${directories} directories`, "none");
       return;
     }
-    if (of.openDirectories !== directories) {
-      this.#report(`says ${of.openDirectories} directories`, `${directories}`);
+    if (treeOp.openDirectories !== directories) {
+      this.#report(`says ${treeOp.openDirectories} directories`, `${directories}`);
     }
-    const files = this.#context.tables.filesOnTheWay.get(this.#id) ?? 0;
-    if (of.pendingFiles !== files) {
-      this.#report(`says ${of.pendingFiles} files on their way`, `${files}`);
+    const files = this.#context.tables.filesInTransit.get(this.#id) ?? 0;
+    if (treeOp.pendingFiles !== files) {
+      this.#report(`says ${treeOp.pendingFiles} files on their way`, `${files}`);
     }
     // One that was cancelled gives its directories up step by step.
     const left = directories + files;
-    if (of.state !== "cancelled" && (of.state === "running") !== left > 0) {
+    if (treeOp.state !== "cancelled" && (treeOp.state === "running") !== left > 0) {
       this.#report(
-        `is ${of.state} and has ${directories} directories and ${files} files left`,
+        `is ${treeOp.state} and has ${directories} directories and ${files} files left`,
         "none once it is over",
       );
     }
@@ -69,14 +69,14 @@ export class TreeOpRows {
   /** After the last row of all. */
   endAll(): void {
     this.end();
-    const { treeOps, filesOnTheWay } = this.#context.tables;
+    const { treeOps, filesInTransit } = this.#context.tables;
     if (treeOps.join() !== this.#known.join()) {
       const subject = "the list of operations on trees";
       const is = `is ${treeOps.join(", ")}`;
       const wanted = this.#known.join(", ");
       this.#context.report({ check: "operations", inode: undefined, subject, is, wanted });
     }
-    for (const [id, files] of filesOnTheWay) {
+    for (const [id, files] of filesInTransit) {
       if (this.#known.includes(id)) continue;
       this.#id = id;
       this.#report(`is gone, and has ${files} files on their way`, "none");

@@ -31,18 +31,18 @@ export class UsageRows {
   }
 
   /** What does not fit to the inode, whose first name is in `parent`; begins anew. */
-  end(of: model.Inode, parent: InodeId | undefined): readonly Problem[] {
+  end(inode: model.Inode, parent: InodeId | undefined): readonly Problem[] {
     const { mode } = this.#context;
-    if (mode !== "garbage") this.#charge(of, parent);
+    if (mode !== "garbage") this.#charge(inode, parent);
     const policy = this.#policy;
     this.#policy = undefined;
     const problems: Problem[] = [];
     const bits = policy === undefined ? undefined : bitsOf(policy);
-    if (bits !== of.policies) {
-      const is = `says ${of.policies ?? 0} as the bits of its policy`;
+    if (bits !== inode.policies) {
+      const is = `says ${inode.policies ?? 0} as the bits of its policy`;
       problems.push(["policies", is, `${bits ?? 0}, as its row has`]);
     }
-    if (of.kind !== "directory" && of.usage !== undefined) {
+    if (inode.kind !== "directory" && inode.usage !== undefined) {
       problems.push(["usage", "is no directory and has a total", "none"]);
     }
     if (mode !== "check") return problems;
@@ -53,7 +53,7 @@ export class UsageRows {
     return problems;
   }
 
-  #charge(of: model.Inode, parent: InodeId | undefined): void {
+  #charge(inode: model.Inode, parent: InodeId | undefined): void {
     const { relation } = this.#context;
     const add = (directory: InodeId, usage: Usage, sign: 1 | -1) => {
       const { bytesAbove = 0, unpersistedBytesAbove = 0, ...exact } = usage;
@@ -65,10 +65,10 @@ export class UsageRows {
       say("bytes", bytesAbove * usageCarryBytes);
       say("unpersistedBytes", unpersistedBytesAbove * usageCarryBytes);
     };
-    const { usage } = of;
-    if (usage !== undefined) add(of.id, usage, 1);
+    const { usage } = inode;
+    if (usage !== undefined) add(inode.id, usage, 1);
     if (parent === undefined) return;
-    add(parent, weightOf(of), -1);
+    add(parent, weightOf(inode), -1);
     if (usage !== undefined) add(parent, usage, -1);
   }
 

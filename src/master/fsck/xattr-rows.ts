@@ -53,17 +53,20 @@ export class XattrRows {
   }
 
   /** What does not fit to the inode; begins anew. */
-  end(of: model.Inode): readonly Problem[] {
+  end(inode: model.Inode): readonly Problem[] {
     const problems = this.#problems;
     const says = (field: string, said: number | undefined, found: number) => {
       if ((said ?? 0) !== found) problems.push([`says ${said ?? 0} ${field}`, `${found}`]);
     };
-    says("attributes", of.xattrCount, this.#count);
-    says("bytes of attributes", of.xattrBytes, this.#bytes);
-    says("as the bits of its lists", of.acl, this.#lists);
-    const mode = this.#modeOf?.(of.mode) ?? of.mode;
-    if (mode !== of.mode) {
-      problems.push([`has mode ${of.mode.toString(8)}`, `${mode.toString(8)}, as its list says`]);
+    says("attributes", inode.xattrCount, this.#count);
+    says("bytes of attributes", inode.xattrBytes, this.#bytes);
+    says("as the bits of its lists", inode.acl, this.#lists);
+    const mode = this.#modeOf?.(inode.mode) ?? inode.mode;
+    if (mode !== inode.mode) {
+      problems.push([
+        `has mode ${inode.mode.toString(8)}`,
+        `${mode.toString(8)}, as its list says`,
+      ]);
     }
     this.#count = this.#bytes = this.#lists = 0;
     this.#problems = [];

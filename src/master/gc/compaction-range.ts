@@ -12,10 +12,10 @@ export interface Range {
   readonly extentCount: number;
 }
 
-/** What lies between extents, a hole or what shows of the store's object, becomes a part of the container up to so much. */
+/** What lies between extents, a hole or what shows of the store's object, becomes a part of the block file up to so much. */
 const longestGapBytes = 64 * 1024;
-/** Most blocks of a container, and fewest extents for each of them. */
-const mostBlocks = 4;
+/** Most blocks of a block file, and fewest extents for each of them. */
+const maxBlocks = 4;
 const fewestPerBlock = 8;
 /** Extents of such a part of a block are large ones, and stay. */
 const largePart = 16;
@@ -26,13 +26,13 @@ const largePart = 16;
  */
 export async function nextRange(
   reader: StateReader,
-  of: Inode,
+  inode: Inode,
   wanted: { readonly from: number; readonly limit: number; readonly blockSizeBytes: number },
 ): Promise<Range | undefined> {
   const { limit, blockSizeBytes } = wanted;
-  for (let at = wanted.from; at < of.size; ) {
-    const page = { from: at, to: of.size, limit };
-    const extents = await extentsOf(reader, of.id, page);
+  for (let at = wanted.from; at < inode.size; ) {
+    const page = { from: at, to: inode.size, limit };
+    const extents = await extentsOf(reader, inode.id, page);
     const found = firstRange(extents, blockSizeBytes);
     if (found !== undefined || extents.length < limit) return found;
     at = endOf(extents[extents.length - 1]!);
@@ -51,7 +51,7 @@ export function firstRange(extents: readonly Extent[], blockSizeBytes: number): 
       run !== undefined &&
       !isLarge &&
       begin - run.to <= longestGapBytes &&
-      end - run.from <= mostBlocks * blockSizeBytes;
+      end - run.from <= maxBlocks * blockSizeBytes;
     if (run !== undefined && goesOn) {
       run = { from: run.from, to: end, extentCount: run.extentCount + 1 };
       continue;

@@ -1,8 +1,8 @@
 /**
- * Has workers put the many small extents of a file together, a range at a time. Lives as long as one reign.
+ * Has workers put the many small extents of a file together, a range at a time. Lives as long as one leader term.
  *
  * Invariants
- * 1. One range is under way at a time. What is under way in the state and not here is of an earlier attempt: it is ended.
+ * 1. One range is in flight at a time. What is in flight in the state and not here is of an earlier attempt: it is ended.
  * 2. What did not come to its end is tried again, later each time; where a range was written meanwhile, those behind it
  *    come first.
  */
@@ -17,7 +17,7 @@ import { replaceLimit } from "../state/content/extent-rows.ts";
 import type { Inode } from "../state/core/model.ts";
 import { clusterOf, inodeOf, isOpen } from "../state/core/queries.ts";
 import { nextRange, type Range } from "./compaction-range.ts";
-import { type ContainerMaker, makeContainer } from "./rewriter.ts";
+import { type BlockFileRewriter, makeBlockFile } from "./rewriter.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { inodesToCompact } from "../reads/listings.ts";
 
@@ -32,7 +32,7 @@ const writeEndMs = 30_000;
 const firstPauseMs = 1000;
 const longestPauseMs = 60_000;
 
-export interface CompactorOptions extends ContainerMaker {
+export interface CompactorOptions extends BlockFileRewriter {
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   readonly layoutOf: (inode: InodeId, offset: number, length: number) => Promise<FileLayout>;
   readonly clock: Clock;
@@ -60,7 +60,7 @@ export class Compactor {
   constructor(options: CompactorOptions) {
     this.#options = options;
     void repeatWhileLeading(options, {
-      doing: "Cannot look for files to compact",
+      operation: "Cannot look for files to compact",
       pauseMs: everyMs,
       step: () => this.#step(),
     });
@@ -68,7 +68,7 @@ export class Compactor {
 
   /** The next files of those that are to be compacted, each a bounded number of ranges. */
   async #step(): Promise<void> {
-    const { reader, clock, reign, logger } = this.#options;
+    const { reader, clock, leaderTerm, logger } = this.#options;
     const page = { after: this.#after, limit: filesPerStep };
     const inodes = await inodesToCompact(reader, page);
     this.#after = inodes.length < filesPerStep ? undefined : inodes[inodes.length - 1];
@@ -80,7 +80,7 @@ export class Compactor {
           if (!(await this.#turn(inode, progress))) break;
         }
       } catch (thrown) {
-        if (reign.signal.aborted) throw thrown;
+        if (leaderTerm.signal.aborted) throw thrown;
         const { message } = toWeirError(thrown, "Cannot compact a file");
         logger.info({ inode, error: message }, "the compaction of a file is put off");
         this.#putOff(progress);
@@ -113,20 +113,20 @@ export class Compactor {
   /** One range of a file; answers whether it is worth going on at once. */
   async #turn(inode: InodeId, progress: Progress): Promise<boolean> {
     const { reader } = this.#options;
-    const of = inodeOf(reader, inode);
-    const running = of?.compaction?.running;
+    const node = inodeOf(reader, inode);
+    const running = node?.compaction?.running;
     if (running !== undefined) await this.#end(inode, running.writeId);
-    if (of === undefined || isOver(of)) {
+    if (node === undefined || isOver(node)) {
       await this.#end(inode, undefined);
       return false;
     }
-    if (this.#isToWait(of, progress)) {
+    if (this.#isToWait(node, progress)) {
       this.#putOff(progress);
       return false;
     }
     const { blockSizeBytes } = clusterOf(reader)!;
     const { doneTo: from, limit } = progress;
-    const range = await nextRange(reader, of, { from, limit, blockSizeBytes });
+    const range = await nextRange(reader, node, { from, limit, blockSizeBytes });
     if (range === undefined && progress.isRestLeft) {
       progress.doneTo = 0;
       progress.isRestLeft = false;
@@ -136,7 +136,7 @@ export class Compactor {
     }
     if (range === undefined) {
       // What was written while it was looked at may be worth it: it is looked at again, later each time.
-      if (!(await this.#end(inode, undefined, of.version))) {
+      if (!(await this.#end(inode, undefined, node.version))) {
         progress.doneTo = 0;
         this.#putOff(progress);
       }
@@ -150,33 +150,33 @@ export class Compactor {
   }
 
   /** Whether it will be persisted soon: then its extents go by themselves. */
-  #isToWait(of: Inode, { sinceMs }: Progress): boolean {
+  #isToWait(inode: Inode, { sinceMs }: Progress): boolean {
     const { reader, clock } = this.#options;
-    if (of.persistOp !== undefined) return true;
-    const isWritten = of.lease !== undefined && isOpen(reader, of.lease.session);
-    const isPersistedThen = of.writeType !== "MUST_CACHE";
+    if (inode.persistOp !== undefined) return true;
+    const isWritten = inode.lease !== undefined && isOpen(reader, inode.lease.session);
+    const isPersistedThen = inode.writeType !== "MUST_CACHE";
     return isWritten && isPersistedThen && clock.monotonicMs() - sinceMs < writeEndMs;
   }
 
   /** False when somebody has written the range meanwhile. */
   async #compact(inode: InodeId, range: Range): Promise<boolean> {
-    const { reader, layoutOf, reign, logger } = this.#options;
-    const doing = `Cannot compact inode ${inode}`;
+    const { reader, layoutOf, leaderTerm, logger } = this.#options;
+    const operation = `Cannot compact inode ${inode}`;
     const { from, to } = range;
-    const started = await this.#propose({ kind: "startCompaction", inode, from, to }, doing);
+    const started = await this.#propose({ kind: "startCompaction", inode, from, to }, operation);
     const writeId = started.writeId!;
     try {
       const layout = await layoutOf(inode, from, to - from);
-      const keepers = await makeContainer(this.#options, { writeId, from, to, layout }, doing);
+      const holders = await makeBlockFile(this.#options, { writeId, from, to, layout }, operation);
       if (inodeOf(reader, inode)?.persistOp !== undefined) {
-        throw new WeirError("Unavailable", `${doing}: it is being persisted`);
+        throw new WeirError("Unavailable", `${operation}: it is being persisted`);
       }
-      await this.#propose({ kind: "compactContent", inode, writeId, keepers }, doing);
+      await this.#propose({ kind: "compactContent", inode, writeId, holders }, operation);
       logger.debug({ inode, from, to, extents: range.extentCount }, "extents were put together");
       return true;
     } catch (error) {
       if (inodeOf(reader, inode)?.compaction?.running?.writeId !== writeId) return false;
-      if (!reign.signal.aborted) await this.#end(inode, writeId);
+      if (!leaderTerm.signal.aborted) await this.#end(inode, writeId);
       throw error;
     }
   }
@@ -184,15 +184,15 @@ export class Compactor {
   /** `writeId` undefined: nothing of the file is to be done for now, as it was at `version`. Answers whether that is so. */
   async #end(inode: InodeId, writeId: WriteId | undefined, version?: number): Promise<boolean> {
     const command = { kind: "endCompaction", inode, writeId, version } as const;
-    const [result] = await this.#options.propose([command], this.#options.reign.signal);
+    const [result] = await this.#options.propose([command], this.#options.leaderTerm.signal);
     const isEnded = result?.ok === true;
     if (writeId === undefined && isEnded) this.#progress.delete(inode);
     return isEnded;
   }
 
-  async #propose(command: Command, doing: string) {
-    const [result] = await this.#options.propose([command], this.#options.reign.signal);
-    return unwrap(result!, doing);
+  async #propose(command: Command, operation: string) {
+    const [result] = await this.#options.propose([command], this.#options.leaderTerm.signal);
+    return unwrap(result!, operation);
   }
 }
 

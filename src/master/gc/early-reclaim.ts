@@ -17,12 +17,12 @@ import {
   parseGarbageKey,
   wholeInode,
 } from "../state/core/keys.ts";
-import type { Container } from "../state/core/model.ts";
-import { containerOf, inodeOf } from "../state/core/queries.ts";
+import type { BlockFile } from "../state/core/model.ts";
+import { blockFileOf, inodeOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { Reign } from "../runtime/leadership.ts";
-import { containersOf } from "../reads/listings.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
+import { blockFilesOf } from "../reads/listings.ts";
 import { RangeWalk } from "../reads/range-walk.ts";
 
 /** Time for a client to hear of a change and to retain the version that it has open. */
@@ -40,14 +40,14 @@ export interface EarlyReclaimOptions {
   readonly persistingMs: (inode: InodeId) => number;
   /** Whether recorded jobs need the file's content. */
   readonly isRetained: (inode: InodeId) => boolean;
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
 }
 
 /** Resolves when the leader's term ends. */
 export function reclaimEarly(options: EarlyReclaimOptions): Promise<void> {
-  const { reader, propose, clusterTimeMs, reign } = options;
+  const { reader, propose, clusterTimeMs, leaderTerm } = options;
   const walk = new RangeWalk(reader);
   const electedMs = clusterTimeMs();
   const step = async () => {
@@ -56,8 +56,8 @@ export function reclaimEarly(options: EarlyReclaimOptions): Promise<void> {
     if (beforeMs < electedMs) return;
     const workers = options.shortOfSpace();
     if (workers.length === 0 && (await reader.iterate(allStagingRange, 1)).length === 0) return;
-    const isCostly = ({ staged, keepers }: Container) =>
-      staged !== undefined || keepers.some((keeper) => workers.includes(keeper));
+    const isCostly = ({ staged, holders }: BlockFile) =>
+      staged !== undefined || holders.some((holder) => workers.includes(holder));
     const page = await walk.next(garbageRange(beforeMs));
     await reader.readAhead(page.map((key) => inodeKey(parseGarbageKey(key)!.inode)));
     const keys: string[] = [];
@@ -65,26 +65,29 @@ export function reclaimEarly(options: EarlyReclaimOptions): Promise<void> {
       if ((await reclaimable(options, parseGarbageKey(key)!)).some(isCostly)) keys.push(key);
     }
     while (keys.length > 0) {
-      await propose([{ kind: "reapGarbage", keys: keys.splice(0, keysPerEntry) }], reign.signal);
+      await propose(
+        [{ kind: "reapGarbage", keys: keys.splice(0, keysPerEntry) }],
+        leaderTerm.signal,
+      );
     }
   };
-  const doing = "Cannot reclaim superseded content";
-  return repeatWhileLeading(options, { doing, pauseMs: everyMs, step });
+  const operation = "Cannot reclaim superseded content";
+  return repeatWhileLeading(options, { operation, pauseMs: everyMs, step });
 }
 
-/** Returns the containers that reaping this garbage would free; none while it is still needed. */
+/** Returns the block files that reaping this garbage would free; none while it is still needed. */
 async function reclaimable(
   { reader, persistingMs, isRetained, clusterTimeMs }: EarlyReclaimOptions,
   { inode, writeId, retiredAtMs }: GarbageId,
-): Promise<readonly Container[]> {
+): Promise<readonly BlockFile[]> {
   const file = inodeOf(reader, inode);
   if (file?.kind !== "file" || isRetained(inode)) return [];
   // A write-back that began well after the content was superseded does not read it.
   if (persistingMs(inode) > clusterTimeMs() - retiredAtMs - earlyGraceMs) return [];
   if (writeId === wholeInode) {
     const isGarbage = isInodeUnused(file) && file.removeOp === undefined;
-    return isGarbage && file.form === "extents" ? containersOf(reader, inode) : [];
+    return isGarbage && file.form === "extents" ? blockFilesOf(reader, inode) : [];
   }
-  const container = containerOf(reader, inode, writeId);
-  return container === undefined || isRead(reader, file, container) ? [] : [container];
+  const blockFile = blockFileOf(reader, inode, writeId);
+  return blockFile === undefined || isRead(reader, file, blockFile) ? [] : [blockFile];
 }

@@ -1,6 +1,6 @@
 /**
  * Reclaims what has left the namespace: empties the trash, and takes away for good what has been garbage for its grace. Lives as
- * long as one reign.
+ * long as one leader term.
  *
  * Invariants
  * 1. It goes on as long as there is something, one small entry at a time, and rests after each as long as this process was busy
@@ -19,7 +19,7 @@ import { trashInodeId } from "../state/core/model.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { Leadership, Reign } from "../runtime/leadership.ts";
+import type { Leadership, LeaderTerm } from "../runtime/leadership.ts";
 import { garbageBefore, namesBelow } from "../reads/listings.ts";
 
 /** Between two looks when there was nothing to do. */
@@ -38,7 +38,7 @@ export interface ReaperOptions {
   readonly reader: StateReader;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   readonly leadership: Pick<Leadership, "clusterTimeMs">;
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
   /** For how long garbage stays, as things are now. */
@@ -55,7 +55,7 @@ export interface ReaperOptions {
  * The grace of garbage, in which who reads it has to say so. Where tiers are crowded it is two timeouts of a session at most: who
  * overwrites a small file all the time would else fill them with its former versions. A client that stays silent for so long has lost its session,
  * and with that what it holds, in any case. Nothing holds what a persist reads: the `persistingMs` for which the oldest one has been
- * under way come on top.
+ * in flight come on top.
  */
 export function graceMs(
   {
@@ -73,14 +73,14 @@ export class Reaper {
   constructor(options: ReaperOptions) {
     this.#options = options;
     void repeatWhileLeading(options, {
-      doing: "Cannot reclaim what was removed",
+      operation: "Cannot reclaim what was removed",
       pauseMs: everyMs,
       step: () => this.#step(),
     });
   }
 
   async #step(): Promise<void> {
-    const { signal } = this.#options.reign;
+    const { signal } = this.#options.leaderTerm;
     for (let isLeft = true; isLeft && !signal.aborted; ) {
       // Both in turn: a large tree must not keep what others have removed, nor the other way round.
       const isGarbageLeft = await this.#reapGarbage();
@@ -108,8 +108,8 @@ export class Reaper {
     const garbage = parseGarbageKey(key);
     if (garbage?.writeId !== wholeInode) return undefined;
     const { reader, isRetained } = this.#options;
-    const of = inodeOf(reader, garbage.inode);
-    const isBeingRemoved = of?.removeOp !== undefined && of.source !== undefined;
+    const inode = inodeOf(reader, garbage.inode);
+    const isBeingRemoved = inode?.removeOp !== undefined && inode.source !== undefined;
     return isBeingRemoved || isRetained(garbage.inode) ? garbage.inode : undefined;
   }
 
@@ -139,13 +139,13 @@ export class Reaper {
 
   /** Whether any of them was not refused. */
   async #propose(commands: readonly Command[]): Promise<boolean> {
-    const { propose, reign, clock, busyMs, requestsTaken } = this.#options;
+    const { propose, leaderTerm, clock, busyMs, requestsTaken } = this.#options;
     const beganMs = busyMs();
     const taken = requestsTaken();
-    const results = await propose(commands, reign.signal);
+    const results = await propose(commands, leaderTerm.signal);
     const tookMs = busyMs() - beganMs;
     const factor = requestsTaken() > taken ? restFactors.beside : restFactors.alone;
-    if (tookMs > 0) await sleepOn(clock, factor * tookMs, reign.signal);
+    if (tookMs > 0) await sleepOn(clock, factor * tookMs, leaderTerm.signal);
     return results.some(({ ok }) => ok);
   }
 }

@@ -1,48 +1,48 @@
-/** Which containers of a file are worth to be evacuated, and what is left in them. */
+/** Which block files of a file are worth to be evacuated, and what is left in them. */
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
 import { isOfSource, moveLimit } from "../state/content/block-file-gc.ts";
 import { endOf } from "../state/content/extents.ts";
-import type { Container } from "../state/core/model.ts";
+import type { BlockFile } from "../state/core/model.ts";
 import { clusterOf, inodeOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
-import { containersOf, extentsOf } from "../reads/listings.ts";
+import { blockFilesOf, extentsOf } from "../reads/listings.ts";
 
 const pageExtents = 1000;
 
 /**
- * Containers that somebody keeps, and of which extents name half at most: so no more is copied than is given back. The file may be written meanwhile; then
+ * Block files that somebody keeps, and of which extents name half at most: so no more is copied than is given back. The file may be written meanwhile; then
  * this is an estimate.
  */
-export async function sparseContainers(
+export async function sparseBlockFiles(
   reader: StateReader,
   inode: InodeId,
-): Promise<(Container & { readonly writeId: WriteId })[]> {
+): Promise<(BlockFile & { readonly writeId: WriteId })[]> {
   const named = new Map<WriteId, number>();
   for await (const { writeId, length } of everyExtent(reader, inode)) {
     named.set(writeId, (named.get(writeId) ?? 0) + length);
   }
-  const containers = await containersOf(reader, inode);
-  const of = inodeOf(reader, inode);
-  if (of === undefined) return [];
-  return containers.filter(({ writeId, size, keepers }) => {
+  const blockFiles = await blockFilesOf(reader, inode);
+  const node = inodeOf(reader, inode);
+  if (node === undefined) return [];
+  return blockFiles.filter(({ writeId, size, holders }) => {
     const bytes = named.get(writeId) ?? Number.POSITIVE_INFINITY;
-    return 2 * bytes <= size && keepers.length > 0 && !isOfSource(of, writeId);
+    return 2 * bytes <= size && holders.length > 0 && !isOfSource(node, writeId);
   });
 }
 
-/** The extents that name these containers, in the order of the file, as many at a time as one command moves. */
+/** The extents that name these block files, in the order of the file, as many at a time as one command moves. */
 export async function* extentsToMove(
   reader: StateReader,
   inode: InodeId,
-  containers: ReadonlySet<WriteId>,
+  blockFiles: ReadonlySet<WriteId>,
 ): AsyncGenerator<readonly Extent[], void> {
-  if (containers.size === 0) return;
+  if (blockFiles.size === 0) return;
   const { blockSizeBytes } = clusterOf(reader)!;
   let some: Extent[] = [];
   let bytes = 0;
   for await (const extent of everyExtent(reader, inode)) {
-    if (!containers.has(extent.writeId)) continue;
+    if (!blockFiles.has(extent.writeId)) continue;
     if (some.length === moveLimit || bytes + extent.length > blockSizeBytes) {
       yield some;
       some = [];

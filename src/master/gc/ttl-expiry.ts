@@ -1,6 +1,6 @@
 /**
  * Ends what its time to live is over for: cached copies of persisted files go (`free`), or files and directories that have
- * become empty go, in their store too (`delete`). Lives as long as one reign, and keeps nothing that the next one would
+ * become empty go, in their store too (`delete`). Lives as long as one leader term, and keeps nothing that the next one would
  * need: it walks again and again what lies below each time to live, a bounded number of names at a time.
  *
  * So nothing is stored for a file that inherits its time to live, and neither setting one above a million files nor moving
@@ -26,12 +26,12 @@ import { bitOf, nearestValue, type Ttl } from "../state/policies/path-policies.t
 import { firstLinkOf, inodeOf, isReachable, treeOf } from "../state/core/queries.ts";
 import { clockToleranceMs, isClockTrusted } from "../state/policies/ttl.ts";
 import type { StateReader } from "../metastore/types.ts";
-import { type Copy, copiesToFree } from "../replication/cached-replicas.ts";
+import { type Copy, replicasToFree } from "../replication/cached-replicas.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { Reign } from "../runtime/leadership.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
 import { policiesPage } from "../reads/listings.ts";
 import type { Locations } from "../workers/locations.ts";
-import { type BacklogOptions, isStoreBehind } from "../writeback/backlog.ts";
+import { type BacklogOptions, isUfsBehind } from "../writeback/backlog.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
 
 const everyMs = 1000;
@@ -44,8 +44,8 @@ const restFactor = 4;
 const policiesPerPage = 500;
 /** From one walk below a time to live to the next, as a part of it. */
 const walksPerTtl = 8;
-const mostOftenMs = 1000;
-const leastOftenMs = 600_000;
+const minIntervalMs = 1000;
+const maxIntervalMs = 600_000;
 /** How often the clock is looked at, and it is said that it is not trusted. */
 const clockEveryMs = 600_000;
 
@@ -54,10 +54,10 @@ export interface TimeToLiveOptions extends BacklogOptions {
   readonly locations: Locations;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   /** Has workers drop copies. */
-  readonly drop: (copies: readonly Copy[], signal: AbortSignal) => Promise<number>;
+  readonly drop: (replicas: readonly Copy[], signal: AbortSignal) => Promise<number>;
   /** As an entry that is proposed now would have them. */
   readonly now: () => StateClock;
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
 }
@@ -92,33 +92,33 @@ export class TimeToLive {
   constructor(options: TimeToLiveOptions) {
     this.#options = options;
     void repeatWhileLeading(options, {
-      doing: "Cannot end what is over",
+      operation: "Cannot end what is over",
       pauseMs: everyMs,
       step: () => this.#step(),
     });
   }
 
   async #step(): Promise<void> {
-    const { reader, reign, clock } = this.#options;
+    const { reader, leaderTerm, clock } = this.#options;
     if ((treeOf(reader)?.ttls ?? 0) === 0) {
       this.#walk = undefined;
       this.#aside.clear();
       return;
     }
-    while (!reign.signal.aborted) {
+    while (!leaderTerm.signal.aborted) {
       await this.#lookAtClock();
       this.#walk ??= await this.#nextWalk();
       if (this.#walk === undefined) return;
       const beganMs = clock.monotonicMs();
       await this.#advance(this.#walk);
       const tookMs = clock.monotonicMs() - beganMs;
-      if (tookMs > 0) await sleepOn(clock, restFactor * tookMs, reign.signal);
+      if (tookMs > 0) await sleepOn(clock, restFactor * tookMs, leaderTerm.signal);
     }
   }
 
   /** Keeps the two times together that the state remembers, as long as they have moved alike. */
   async #lookAtClock(): Promise<void> {
-    const { reader, propose, now, reign, clock, logger } = this.#options;
+    const { reader, propose, now, leaderTerm, clock, logger } = this.#options;
     const before = reader.read(stateClock, ttlClockKey);
     this.#isTrusted = isClockTrusted(before, now());
     const isDue = before === undefined || clock.monotonicMs() >= this.#clockLookMs;
@@ -131,7 +131,7 @@ export class TimeToLive {
       );
       return;
     }
-    await propose([{ kind: "setTtlClock", accept: false }], reign.signal);
+    await propose([{ kind: "setTtlClock", accept: false }], leaderTerm.signal);
     this.#isTrusted = true;
   }
 
@@ -146,17 +146,17 @@ export class TimeToLive {
       }
       const { inode, ttl } = next;
       const now = clock.monotonicMs();
-      const pauseMs = Math.max((ttl.seconds * 1000) / walksPerTtl, mostOftenMs);
-      const again = now + Math.min(pauseMs, leastOftenMs);
+      const pauseMs = Math.max((ttl.seconds * 1000) / walksPerTtl, minIntervalMs);
+      const again = now + Math.min(pauseMs, maxIntervalMs);
       const due = this.#due.get(inode) ?? 0;
       const isHeldUp = this.#isHeldUp(next);
       this.#nextDue.set(inode, due <= now && !isHeldUp ? again : Math.min(due, again));
       const begun = this.#aside.get(inode);
       if (isHeldUp || (due > now && begun === undefined)) continue;
       this.#aside.delete(inode);
-      const of = inodeOf(reader, inode);
-      if (of === undefined || of.nlink === 0) continue;
-      if (of.kind !== "directory") await this.#endFile(of, ttl);
+      const node = inodeOf(reader, inode);
+      if (node === undefined || node.nlink === 0) continue;
+      if (node.kind !== "directory") await this.#endFile(node, ttl);
       else if (isReachable(reader, inode)) {
         // One that has a time to live of its own is walked for that; other stores are none of one that deletes.
         const isOthers = ({ policies = 0, mountPoint }: Inode) =>
@@ -167,7 +167,7 @@ export class TimeToLive {
   }
 
   #isHeldUp({ inode, ttl }: Found): boolean {
-    return ttl.action === "delete" && isStoreBehind(this.#options, inode);
+    return ttl.action === "delete" && isUfsBehind(this.#options, inode);
   }
 
   /** Takes the next page of policies; false at the end of a round, which the next call begins anew. */
@@ -204,7 +204,7 @@ export class TimeToLive {
       return;
     }
     const over: string[] = [];
-    const copies: Copy[] = [];
+    const replicas: Copy[] = [];
     const { reader } = this.#options;
     const above = inodeOf(reader, page.directory);
     const lifetime = lifetimeIn(reader, page.directory);
@@ -214,9 +214,9 @@ export class TimeToLive {
       if (lifetime.ttl.action === "delete") {
         const isOver = isEmpty(of) && endsWhenEmpty(of, above, lifetime);
         if (of.kind !== "directory" || isOver) over.push(name);
-      } else copies.push(...this.#copiesOf(of));
+      } else replicas.push(...this.#replicasOf(of));
     }
-    await this.#end(page.directory, over, copies);
+    await this.#end(page.directory, over, replicas);
   }
 
   get #wallTime(): StateClock["wallTime"] {
@@ -224,37 +224,41 @@ export class TimeToLive {
   }
 
   /** A file that has a time to live of its own. */
-  async #endFile(of: Inode, ttl: Ttl): Promise<void> {
+  async #endFile(inode: Inode, ttl: Ttl): Promise<void> {
     const { reader } = this.#options;
-    if (!hasEnded(of, lifetimeOf(of, ttl), this.#wallTime)) return;
-    const link = firstLinkOf(reader, of.id);
+    if (!hasEnded(inode, lifetimeOf(inode, ttl), this.#wallTime)) return;
+    const link = firstLinkOf(reader, inode.id);
     if (link === undefined) return;
     if (ttl.action === "delete") await this.#end(link.parent, [link.name], []);
-    else await this.#end(link.parent, [], this.#copiesOf(of));
+    else await this.#end(link.parent, [], this.#replicasOf(inode));
   }
 
-  #copiesOf(of: Inode): readonly Copy[] {
+  #replicasOf(inode: Inode): readonly Copy[] {
     const { reader, locations } = this.#options;
-    const copies = copiesToFree(reader, locations, of);
-    if (copies.length === 0 || (treeOf(reader)?.pins ?? 0) === 0) return copies;
-    const isPinned = nearestValue(reader, of.id, "pin") !== undefined;
-    return isPinned ? [] : copies;
+    const replicas = replicasToFree(reader, locations, inode);
+    if (replicas.length === 0 || (treeOf(reader)?.pins ?? 0) === 0) return replicas;
+    const isPinned = nearestValue(reader, inode.id, "pin") !== undefined;
+    return isPinned ? [] : replicas;
   }
 
-  async #end(directory: InodeId, names: readonly string[], copies: readonly Copy[]): Promise<void> {
-    const { propose, drop, reign } = this.#options;
-    if (copies.length > 0) await drop(copies, reign.signal);
+  async #end(
+    directory: InodeId,
+    names: readonly string[],
+    replicas: readonly Copy[],
+  ): Promise<void> {
+    const { propose, drop, leaderTerm } = this.#options;
+    if (replicas.length > 0) await drop(replicas, leaderTerm.signal);
     if (names.length === 0 || !this.#isTrusted) return;
     // The walk may have begun for a time to live that frees. The next one finds these names again.
-    if (isStoreBehind(this.#options, directory)) return;
+    if (isUfsBehind(this.#options, directory)) return;
     const commands: Command[] = [];
     for (let from = 0; from < names.length; from += maxExpired) {
       commands.push({ kind: "expire", directory, names: names.slice(from, from + maxExpired) });
     }
-    await propose(commands, reign.signal);
+    await propose(commands, leaderTerm.signal);
   }
 }
 
-function isEmpty(of: Inode): boolean {
-  return of.childCount === 0 && of.loaded && !of.mountPoint;
+function isEmpty(inode: Inode): boolean {
+  return inode.childCount === 0 && inode.loaded && !inode.mountPoint;
 }

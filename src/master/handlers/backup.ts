@@ -30,10 +30,10 @@ export function serveBackup(server: RpcServer, parts: MasterParts): void {
 }
 
 async function* backupOf(parts: MasterParts): AsyncGenerator<BackupItem, void, undefined> {
-  const { store, clock, name, version } = parts;
-  const snapshot = await store.snapshot();
+  const { metastore, clock, name, version } = parts;
+  const snapshot = await metastore.snapshot();
   try {
-    const cluster = clusterOf(store);
+    const cluster = clusterOf(metastore);
     if (cluster === undefined) {
       throw new WeirError("Unavailable", `Cannot back up from "${name}": it has no state yet`);
     }

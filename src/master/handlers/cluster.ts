@@ -9,18 +9,18 @@ import type { MasterParts } from "./context.ts";
 import { needSuperuser } from "../auth/read-permissions.ts";
 
 export function serveCluster(server: RpcServer, parts: MasterParts): void {
-  const { store, config, raft, leadership } = parts;
+  const { metastore, config, raft, leadership } = parts;
 
   server.handle(masterApi.status, async ({ exact }) => {
     // In slices, as every flush. To sum up all that is not flushed in this turn would hold up heartbeats.
-    if (exact === true) await store.flush();
+    if (exact === true) await metastore.flush();
     const { nodeId, role, term, leaderName, commitIndex } = raft.status;
     const members = raft.members();
     const isLearner = members.some((each) => each.nodeId === nodeId && each.role === "learner");
     // Before there is a cluster, those that are to begin it.
     const masters = members.length > 0 ? members : config.masters;
     return {
-      clusterId: clusterOf(store)?.clusterId ?? "",
+      clusterId: clusterOf(metastore)?.clusterId ?? "",
       clusterName: config.clusterName,
       nodeId,
       role: isLearner
@@ -32,17 +32,17 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
       leaderAddress: leadership.leaderAddress,
       term,
       commitIndex,
-      appliedIndex: store.appliedIndex,
-      flushedIndex: store.flushedIndex,
-      stateHash: store.flushedHash,
-      inodes: inodeCount(store),
+      appliedIndex: metastore.appliedIndex,
+      flushedIndex: metastore.flushedIndex,
+      stateHash: metastore.flushedHash,
+      inodes: inodeCount(metastore),
       masters: masters.map(({ name, host, rpcPort }) => ({
         name,
         address: `${host}:${String(rpcPort)}`,
       })),
       natsUrl: withoutCredentials(config.nats.urls[0]!),
       version: parts.version,
-      hashIndex: store.flushedIndex,
+      hashIndex: metastore.flushedIndex,
       longestPauseMs: parts.pauses.longestMs,
       longestTurnMs: parts.pauses.longestTurnMs,
     };
@@ -54,7 +54,7 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
 
   /** Does what only the leader can; elsewhere, and where the lead is lost, the answer says who leads. */
   const leading = async <T>(signal: AbortSignal, act: () => T | Promise<T>): Promise<T> => {
-    await leadership.whenReigning(signal);
+    await leadership.whenLeading(signal);
     try {
       return await act();
     } catch (thrown) {

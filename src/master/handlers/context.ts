@@ -8,7 +8,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import { syncIntervalsKey } from "../state/core/keys.ts";
 import { clusterOf, inodeOf } from "../state/core/queries.ts";
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
-import type { StateStore } from "../metastore/types.ts";
+import type { Metastore } from "../metastore/types.ts";
 import type { ChangeFeed } from "../reads/change-feed.ts";
 import type { LeaderServices } from "../runtime/leader-services.ts";
 import type { Leadership } from "../runtime/leadership.ts";
@@ -29,7 +29,7 @@ export interface MasterParts {
   /** Of the software. */
   readonly version: string;
   readonly config: Config;
-  readonly store: StateStore;
+  readonly metastore: Metastore;
   readonly machine: MachineHost;
   readonly raft: RaftNode;
   readonly leadership: Leadership;
@@ -65,7 +65,7 @@ export async function readPoint(
   if (consistency === "stale") return;
   const { signal } = call;
   const { leadership, raft, machine } = parts;
-  if (leadership.status?.role === "leader") await leadership.whenReigning(signal);
+  if (leadership.status?.role === "leader") await leadership.whenLeading(signal);
   const confirmed = raft.readIndex().catch(() => Promise.reject(leadership.error()));
   await machine.waitApplied(await abortable(confirmed, signal, "Cannot confirm the lead"), signal);
   needCluster(parts);
@@ -84,7 +84,7 @@ export function answerFrom<T>(
 ): T | Promise<T> {
   if (consistency === "stale") return read();
   const { leadership, raft, machine } = parts;
-  if (leadership.reign === undefined && leadership.status?.role === "leader") {
+  if (leadership.leaderTerm === undefined && leadership.status?.role === "leader") {
     return readPoint(parts, consistency, call).then(read);
   }
   return raft.readIndex().then(
@@ -103,13 +103,14 @@ export function answerFrom<T>(
 }
 
 /** Before the first command there is nothing to read: the leader, which makes it, is the one to wait for. */
-function needCluster({ leadership, store }: MasterParts): void {
-  if (leadership.reign === undefined && clusterOf(store) === undefined) throw leadership.error();
+function needCluster({ leadership, metastore }: MasterParts): void {
+  if (leadership.leaderTerm === undefined && clusterOf(metastore) === undefined)
+    throw leadership.error();
 }
 
 /** Whether nothing that is loaded is ever looked at again, wherever it lies. */
-export function isNeverSynced({ store, config }: MasterParts): boolean {
-  return config.master.syncIntervalMs < 0 && store.get(syncIntervalsKey) === undefined;
+export function isNeverSynced({ metastore, config }: MasterParts): boolean {
+  return config.master.syncIntervalMs < 0 && metastore.get(syncIntervalsKey) === undefined;
 }
 
 /**
@@ -135,10 +136,15 @@ export function isFresh(parts: MasterParts, directory: InodeId): boolean {
 }
 
 function syncNeededSinceMs(parts: MasterParts, directory: InodeId): number | undefined {
-  const { store, config, leadership } = parts;
-  const of = inodeOf(store, directory);
-  if (of?.kind !== "directory" || !of.loaded) return undefined;
-  if (!of.mountPoint && of.persistence !== "persisted") return undefined;
-  const sinceMs = freshSinceMs(store, of, config.master.syncIntervalMs, leadership.clusterTimeMs());
-  return (of.syncedAtMs ?? of.createdAtMs ?? -1) >= sinceMs ? undefined : sinceMs;
+  const { metastore, config, leadership } = parts;
+  const inode = inodeOf(metastore, directory);
+  if (inode?.kind !== "directory" || !inode.loaded) return undefined;
+  if (!inode.mountPoint && inode.persistence !== "persisted") return undefined;
+  const sinceMs = freshSinceMs(
+    metastore,
+    inode,
+    config.master.syncIntervalMs,
+    leadership.clusterTimeMs(),
+  );
+  return (inode.syncedAtMs ?? inode.createdAtMs ?? -1) >= sinceMs ? undefined : sinceMs;
 }

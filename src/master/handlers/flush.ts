@@ -15,7 +15,7 @@ import type { LeaderServices } from "../runtime/leader-services.ts";
 import {
   countObsoleteStaging,
   filesKeptBy,
-  pendingUfsOpsPage,
+  pendingWritebackOpsPage,
   sessionsPage,
   stagedFiles,
 } from "../reads/listings.ts";
@@ -29,7 +29,7 @@ const maxExamples = 5;
 const sessionsPerPage = 1000;
 
 export function serveFlush(server: RpcServer, parts: MasterParts): void {
-  const { store, proofs, proposer, registry, locations } = parts;
+  const { metastore, proofs, proposer, registry, locations } = parts;
   const currentLeader = async (signal: AbortSignal) => {
     await readPoint(parts, "linearizable", { signal });
     return await parts.leader(signal);
@@ -39,9 +39,9 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
     masterApi.beginFlush,
     proofs.only("beginFlush", async ({ worker }, { signal }) => {
       const leader = await currentLeader(signal);
-      await untilSessionsClosed(store, signal);
+      await untilSessionsClosed(metastore, signal);
       const batch: { kind: "persist"; inode: InodeId }[] = [];
-      for await (const file of dirtyFilesOf(store, worker, signal)) {
+      for await (const file of dirtyFilesOf(metastore, worker, signal)) {
         // The end of a write has already queued the latest version.
         const isQueued = file.persistence === "pending" && file.lease === undefined;
         if (!isMemoryOnly(file) && !isQueued) batch.push({ kind: "persist", inode: file.id });
@@ -50,8 +50,8 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
       // A file whose command is refused stays dirty, and is reported as such.
       if (batch.length > 0) await proposer.propose(batch, signal);
       // Ends the back-off of operations that failed earlier.
-      for (const { id } of mountsOf(store)) leader.effects.answers(id);
-      return { lastOp: nextId(store, "UfsOp") - 1 };
+      for (const { id } of mountsOf(metastore)) leader.writeback.answers(id);
+      return { lastOp: nextId(metastore, "WritebackOp") - 1 };
     }),
   );
 
@@ -59,8 +59,8 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
     masterApi.flushProgress,
     proofs.only("flushProgress", async ({ lastOp = Infinity }, { signal }) => {
       const leader = await currentLeader(signal);
-      leader.writeBackDelay.flush();
-      return await progressOf(store, leader, lastOp);
+      leader.writebackDelay.flush();
+      return await progressOf(metastore, leader, lastOp);
     }),
   );
 
@@ -68,9 +68,9 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
     masterApi.dirtyFiles,
     proofs.only("dirtyFiles", async ({ worker }, { signal }) => {
       await currentLeader(signal);
-      // Workers learn now which containers are persisted, and need not move those to disk.
+      // Workers learn now which block files are persisted, and need not move those to disk.
       registry.releasePolls();
-      return await summarize(store, dirtyFilesOf(store, worker, signal));
+      return await summarize(metastore, dirtyFilesOf(metastore, worker, signal));
     }),
   );
 
@@ -78,19 +78,19 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
     masterApi.obsoleteStaging,
     proofs.only("obsoleteStaging", async (_request, { signal }) => {
       await currentLeader(signal);
-      return { count: await countObsoleteStaging(store) };
+      return { count: await countObsoleteStaging(metastore) };
     }),
   );
 
   server.handle(
     masterApi.handOff,
     proofs.only("handOff", async ({ worker }, { signal }) => {
-      const { copies } = await currentLeader(signal);
+      const { replicas } = await currentLeader(signal);
       const result = { copied: 0, failed: 0 };
-      for await (const { id } of dirtyFilesOf(store, worker, signal)) {
-        for (const part of await partsOf(store, locations, id)) {
+      for await (const { id } of dirtyFilesOf(metastore, worker, signal)) {
+        for (const part of await partsOf(metastore, locations, id)) {
           if (part.isStored || part.holders.some((holder) => holder !== worker)) continue;
-          await copies.keep(id, part, { bytesPerSecond: undefined, signal }).then(
+          await replicas.keep(id, part, { bytesPerSecond: undefined, signal }).then(
             () => result.copied++,
             () => result.failed++,
           );
@@ -148,21 +148,24 @@ async function summarize(reader: StateReader, files: AsyncIterable<Inode>): Prom
 
 async function progressOf(
   reader: StateReader,
-  { effects }: LeaderServices,
+  { writeback }: LeaderServices,
   lastOp: number,
 ): Promise<FlushProgress> {
   const total = { operations: 0, bytes: 0, more: false, isActive: false };
   let error: string | undefined;
   for (const mount of mountsOf(reader)) {
     if (mount.pendingOps === 0) continue;
-    const page = await pendingUfsOpsPage(reader, mount.id, { after: undefined, limit: maxCounted });
+    const page = await pendingWritebackOpsPage(reader, mount.id, {
+      after: undefined,
+      limit: maxCounted,
+    });
     const ops = page.filter(({ id }) => id <= lastOp);
     total.more ||= ops.length === maxCounted;
     total.operations += ops.length === maxCounted ? mount.pendingOps : ops.length;
     for (const { id, action, failed } of ops) {
-      const progress = effects.progressOf(mount.id, id);
+      const progress = writeback.progressOf(mount.id, id);
       if (action.kind === "persist") total.bytes += action.size;
-      total.isActive ||= progress?.isUnderWay === true;
+      total.isActive ||= progress?.isInFlight === true;
       error ??= failed?.error ?? progress?.error;
     }
   }

@@ -5,7 +5,7 @@ import type { WriteType } from "../../rpc/protocol/namespace.ts";
 import type { Mount } from "../state/core/model.ts";
 import { nearestValue } from "../state/policies/path-policies.ts";
 import { inodeOf, mountOf, workersOf } from "../state/core/queries.ts";
-import type { Reign } from "../runtime/leadership.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
 import type { MasterParts } from "./context.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
@@ -27,19 +27,19 @@ export async function spaceAt(
   }: { readonly inode: InodeId | undefined; readonly writeType: WriteType | undefined },
   signal: AbortSignal,
 ): Promise<{ capacityBytes: number; usedBytes: number }> {
-  const { store, registry } = parts;
+  const { metastore, registry } = parts;
   const tiers = { capacityBytes: 0, usedBytes: 0 };
-  for (const worker of workersOf(store).filter(({ state }) => state === "live")) {
+  for (const worker of workersOf(metastore).filter(({ state }) => state === "live")) {
     for (const { quotaBytes } of worker.tiers) tiers.capacityBytes += quotaBytes;
-    tiers.usedBytes += registry.keptBytes(worker.id);
+    tiers.usedBytes += registry.dirtyBytes(worker.id);
   }
   // Workers also keep superseded versions, which are reclaimed on demand.
-  const dirtyBytes = inodeOf(store, rootInodeId)?.usage?.unpersistedBytes ?? 0;
+  const dirtyBytes = inodeOf(metastore, rootInodeId)?.usage?.unpersistedBytes ?? 0;
   if (dirtyBytes === 0) tiers.usedBytes = 0;
-  const at = inode === undefined ? undefined : inodeOf(store, inode);
-  const mount = at && mountOf(store, at.mountId);
+  const at = inode === undefined ? undefined : inodeOf(metastore, inode);
+  const mount = at && mountOf(metastore, at.mountId);
   if (at === undefined || mount === undefined) return tiers;
-  if ((nearestValue(store, at.id, "writeType") ?? writeType) === "MUST_CACHE") return tiers;
+  if ((nearestValue(metastore, at.id, "writeType") ?? writeType) === "MUST_CACHE") return tiers;
   const usedBytes = Math.min(tiers.usedBytes, dirtyBytes);
   const { ufsFreeSpace } = await parts.leader(signal);
   return { capacityBytes: Math.max(usedBytes, await ufsFreeSpace.bytesOf(mount)), usedBytes };
@@ -54,7 +54,7 @@ interface Measurement {
 
 interface UfsFreeSpaceOptions {
   readonly run: TaskDispatcher["run"];
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
 }
 
@@ -69,7 +69,7 @@ export class UfsFreeSpace {
 
   /** Returns the bytes that a mount's UFS can still take; the last known number if it is slow. */
   async bytesOf(mount: Mount): Promise<number> {
-    const { clock, reign } = this.#options;
+    const { clock, leaderTerm } = this.#options;
     const { uri } = mount.layers?.find(({ name }) => name === mount.writeLayer) ?? mount;
     if (!uri.startsWith("file:")) return unlimitedBytes;
     const known = this.#known.get(mount.id) ?? {
@@ -81,7 +81,7 @@ export class UfsFreeSpace {
     if (clock.monotonicMs() >= known.expiresAtMs) {
       known.done = Promise.race([
         this.#measure(uri, known),
-        sleepOn(clock, timeoutMs, reign.signal),
+        sleepOn(clock, timeoutMs, leaderTerm.signal),
       ]);
     }
     await known.done;
@@ -89,9 +89,9 @@ export class UfsFreeSpace {
   }
 
   async #measure(uri: string, into: Measurement): Promise<void> {
-    const { run, reign, clock } = this.#options;
+    const { run, leaderTerm, clock } = this.#options;
     into.expiresAtMs = Number.POSITIVE_INFINITY;
-    const asking = run({ kind: "freeSpace", uri }, { urgent: true }, reign.signal);
+    const asking = run({ kind: "freeSpace", uri }, { urgent: true }, leaderTerm.signal);
     const result = await asking.catch(() => undefined);
     if (result?.kind === "freeSpace") into.freeBytes = Math.min(result.bytes, unlimitedBytes);
     into.expiresAtMs = clock.monotonicMs() + maxAgeMs;

@@ -8,17 +8,17 @@ import { type InodeId, indexOfPosition, type WorkerId, type WriteId } from "../.
 import type { Finding, FsckItem } from "../../rpc/protocol/fsck-items.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
-import { cures } from "../fsck/finding.ts";
+import { hints } from "../fsck/finding.ts";
 import { runCheck } from "../fsck/run-check.ts";
-import { containerUse, workersOf } from "../state/core/queries.ts";
-import { MissingCopies } from "./missing-replicas.ts";
+import { blockFileUse, workersOf } from "../state/core/queries.ts";
+import { MissingReplicas } from "./missing-replicas.ts";
 import type { MasterParts } from "./context.ts";
 import { needSuperuser } from "../auth/read-permissions.ts";
 
 /** Copies that are looked at in one go. */
-const copiesPerStep = 100;
+const replicasPerStep = 100;
 
-type Pace = (rows: number) => Promise<void>;
+type RateLimiter = (rows: number) => Promise<void>;
 
 /** Findings of one kind: all are counted, some are kept. */
 interface Several {
@@ -34,7 +34,7 @@ export function serveFsck(server: RpcServer, parts: MasterParts): void {
 }
 
 /** What a check of a live master looks at. */
-type CheckedParts = Pick<MasterParts, "name" | "store" | "locations" | "registry" | "clock">;
+type CheckedParts = Pick<MasterParts, "name" | "metastore" | "locations" | "registry" | "clock">;
 
 /** Checks the state as it is on disk now, and what the workers told. */
 export async function* checkLive(
@@ -42,19 +42,19 @@ export async function* checkLive(
   request: { readonly rowsPerSecond: number; readonly limit: number },
   signal: AbortSignal,
 ): AsyncGenerator<FsckItem, void> {
-  const { store, name } = parts;
+  const { metastore, name } = parts;
   const { limit } = request;
-  const pace = paceOf(request.rowsPerSecond, parts, signal);
-  const snapshot = await store.snapshot();
+  const rateLimit = rateLimitOf(request.rowsPerSecond, parts, signal);
+  const snapshot = await metastore.snapshot();
   try {
-    const missing = new MissingCopies(parts, limit);
-    const run = runCheck({ source: snapshot, pace, limit, holders: missing.holders });
+    const missing = new MissingReplicas(parts, limit);
+    const run = runCheck({ source: snapshot, rateLimit, limit, holders: missing.holders });
     let step = await run.next();
     for (; step.done !== true; step = await run.next())
       yield { kind: "progress", rows: step.value };
     const { findings, found, inodes, rows } = step.value;
     const lost = await missing.decided(signal);
-    const orphans = await orphansOf(parts, pace, limit);
+    const orphans = await orphansOf(parts, rateLimit, limit);
     yield {
       kind: "end",
       master: name,
@@ -70,7 +70,11 @@ export async function* checkLive(
 }
 
 /** Lets other work in after each step, and waits where the rate says so. */
-function paceOf(rowsPerSecond: number, { clock }: CheckedParts, signal: AbortSignal): Pace {
+function rateLimitOf(
+  rowsPerSecond: number,
+  { clock }: CheckedParts,
+  signal: AbortSignal,
+): RateLimiter {
   const startMs = clock.monotonicMs();
   let rows = 0;
   return async (count) => {
@@ -85,20 +89,20 @@ function paceOf(rowsPerSecond: number, { clock }: CheckedParts, signal: AbortSig
 
 /** Copies that the workers told of and nothing in the state names. */
 async function orphansOf(
-  { store, locations }: CheckedParts,
-  pace: Pace,
+  { metastore, locations }: CheckedParts,
+  rateLimit: RateLimiter,
   limit: number,
 ): Promise<Several> {
   const findings: Finding[] = [];
   let count = 0;
   let looked = 0;
-  const known = new Set(workersOf(store).map(({ id }) => id));
+  const known = new Set(workersOf(metastore).map(({ id }) => id));
   for (const inode of locations.inodes()) {
-    if (inode === undefined || ++looked % copiesPerStep === 0) await pace(0);
+    if (inode === undefined || ++looked % replicasPerStep === 0) await rateLimit(0);
     if (inode === undefined) continue;
-    for (const { worker, writeId } of locations.containersOf(inode)) {
-      if (indexOfPosition(writeId) > store.appliedIndex || !known.has(worker)) continue;
-      if (containerUse(store, { inode, writeId }) !== "unknown") continue;
+    for (const { worker, writeId } of locations.blockFilesOf(inode)) {
+      if (indexOfPosition(writeId) > metastore.appliedIndex || !known.has(worker)) continue;
+      if (blockFileUse(metastore, { inode, writeId }) !== "unknown") continue;
       count++;
       if (findings.length < limit) findings.push(orphan(inode, writeId, worker));
     }
@@ -111,9 +115,9 @@ function orphan(inode: InodeId, writeId: WriteId, worker: WorkerId): Finding {
     check: "orphan",
     inode,
     path: undefined,
-    subject: `container ${inode}.${writeId}`,
+    subject: `block file ${inode}.${writeId}`,
     is: `lies at worker ${worker}, and nothing names it`,
     wanted: "none",
-    cure: cures.orphan,
+    hint: hints.orphan,
   };
 }

@@ -14,10 +14,10 @@ import { needReadable, needSuperuser } from "../auth/read-permissions.ts";
 const longestPage = 1000;
 
 export function serveLineage(server: RpcServer, parts: MasterParts): void {
-  const { store } = parts;
+  const { metastore } = parts;
 
   const infoOf = (id: LineageId): LineageInfo => {
-    const record = lineageOf(store, id);
+    const record = lineageOf(metastore, id);
     if (record === undefined) {
       throw new WeirError("NotFound", `Cannot find lineage ${String(id)}: it does not exist`);
     }
@@ -27,28 +27,28 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.lineageOf, async ({ lineage, caller }, { signal }) => {
     needSuperuser(caller, `Cannot show lineage ${String(lineage)}`);
     await readPoint(parts, "linearizable", { signal });
-    return { appliedIndex: store.appliedIndex, lineage: infoOf(lineage) };
+    return { appliedIndex: metastore.appliedIndex, lineage: infoOf(lineage) };
   });
 
   server.handle(masterApi.lineages, async (request, { signal }) => {
     needSuperuser(request.caller, "Cannot list lineages");
     await readPoint(parts, "linearizable", { signal });
     const limit = Math.min(Math.max(request.limit, 1), longestPage);
-    const reflects = store.appliedIndex;
+    const reflects = metastore.appliedIndex;
     const { after, labels } = request;
-    const page = await lineagesPage(store, { after, limit, labels });
+    const page = await lineagesPage(metastore, { after, limit, labels });
     return { appliedIndex: reflects, ...page };
   });
 
   server.handle(masterApi.lineageGraph, async ({ inode, lineage, caller }, { signal }) => {
     needSuperuser(caller, "Cannot show how lineages hang together");
     await readPoint(parts, "linearizable", { signal });
-    const reflects = store.appliedIndex;
+    const reflects = metastore.appliedIndex;
     if (lineage !== undefined) infoOf(lineage);
     else if (inode === undefined) {
       throw new WeirError("InvalidArgument", "Cannot show a graph: wanted a file or a lineage");
     }
-    const nodes = await graphOf(store, lineage === undefined ? { inode: inode! } : { lineage });
+    const nodes = await graphOf(metastore, lineage === undefined ? { inode: inode! } : { lineage });
     return { appliedIndex: reflects, nodes };
   });
 
@@ -56,10 +56,10 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     needSuperuser(caller, `Cannot plan the recovery of inode ${String(inode)}`);
     await readPoint(parts, "linearizable", { signal });
     const leader = await parts.leader(signal);
-    const reflects = store.appliedIndex;
+    const reflects = metastore.appliedIndex;
     const steps = (await leader.recovery.plan(inode)).flatMap(({ lineage, after }) => {
-      const record = lineageOf(store, lineage);
-      return record === undefined ? [] : nodeOf(store, lineage, record, after);
+      const record = lineageOf(metastore, lineage);
+      return record === undefined ? [] : nodeOf(metastore, lineage, record, after);
     });
     return { appliedIndex: reflects, steps };
   });
@@ -68,7 +68,7 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     needSuperuser(caller, "Cannot tell how long recoveries take");
     await readPoint(parts, "linearizable", { signal });
     const leader = await parts.leader(signal);
-    return { appliedIndex: store.appliedIndex, bound: leader.checkpoints.bound };
+    return { appliedIndex: metastore.appliedIndex, bound: leader.checkpoints.bound };
   });
 
   server.handle(masterApi.runLineage, async ({ lineage, caller }, { signal }) => {
@@ -82,12 +82,13 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.recover, async ({ inode, caller }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
-    const of = inodeOf(store, inode);
-    if (of === undefined) {
+    const node = inodeOf(metastore, inode);
+    if (node === undefined) {
       throw new WeirError("NotFound", `Cannot recover inode ${String(inode)}: it does not exist`);
     }
     // Who changes a part of it needs the rest as it was, though he may not see it.
-    if (!may(store, caller, of, permission.write)) needReadable(store, caller, inode, false);
+    if (!may(metastore, caller, node, permission.write))
+      needReadable(metastore, caller, inode, false);
     const leader = await parts.leader(signal);
     const { jobs } = await leader.recovery.recover(inode, signal);
     return { jobs };

@@ -1,33 +1,33 @@
 /**
- * Bytes that a file has and no live worker: looked for while the state is gone through, and decided when each keeper has
+ * Bytes that a file has and no live worker: looked for while the state is gone through, and decided when each holder has
  * told again what it holds, since a report may be younger or older than the state that was looked at.
  */
 import { sleep } from "../../lib/clock.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Finding } from "../../rpc/protocol/fsck-items.ts";
-import { cures } from "../fsck/finding.ts";
-import { containerOf, inodeOf, liveKeepersOf, pathOf } from "../state/core/queries.ts";
+import { hints } from "../fsck/finding.ts";
+import { blockFileOf, inodeOf, liveHoldersOf, pathOf } from "../state/core/queries.ts";
 import type { MasterParts } from "./context.ts";
 
-/** Longest wait for the next reports of the keepers; they come every few seconds. */
+/** Longest wait for the next reports of the holders; they come every few seconds. */
 const longestWaitMs = 15_000;
 const lookEveryMs = 100;
 
 interface Suspect {
   readonly inode: InodeId;
   readonly writeId: WriteId;
-  /** Keepers, each with the report of it that decides. */
+  /** Holders, each with the report of it that decides. */
   readonly decidedBy: readonly { readonly worker: WorkerId; readonly sequence: number }[];
 }
 
-export class MissingCopies {
-  readonly #parts: Pick<MasterParts, "store" | "locations" | "registry" | "clock">;
+export class MissingReplicas {
+  readonly #parts: Pick<MasterParts, "metastore" | "locations" | "registry" | "clock">;
   readonly #limit: number;
   readonly #suspects: Suspect[] = [];
 
   /** At most `limit` are looked into. */
   constructor(
-    parts: Pick<MasterParts, "store" | "locations" | "registry" | "clock">,
+    parts: Pick<MasterParts, "metastore" | "locations" | "registry" | "clock">,
     limit: number,
   ) {
     this.#parts = parts;
@@ -59,7 +59,7 @@ export class MissingCopies {
     return this.#parts.locations.workersOf({ inode, writeId }).length > 0;
   }
 
-  /** What turns out to be missing, once the keepers have reported again. */
+  /** What turns out to be missing, once the holders have reported again. */
   async decided(signal: AbortSignal): Promise<Finding[]> {
     const { registry, clock } = this.#parts;
     const endMs = clock.monotonicMs() + longestWaitMs;
@@ -78,21 +78,21 @@ export class MissingCopies {
   }
 
   #findingOf({ inode, writeId }: Suspect): Finding[] {
-    const { store } = this.#parts;
-    const now = containerOf(store, inode, writeId);
+    const { metastore } = this.#parts;
+    const now = blockFileOf(metastore, inode, writeId);
     const isNeeded = now !== undefined && now.references > 0 && now.staged === undefined;
-    const isWritten = inodeOf(store, inode)?.lease?.writeId === writeId;
+    const isWritten = inodeOf(metastore, inode)?.lease?.writeId === writeId;
     if (!isNeeded || isWritten || this.#isHeld(inode, writeId)) return [];
-    const keepers = liveKeepersOf(store, now).join(", ");
+    const writeReplicas = liveHoldersOf(metastore, now).join(", ");
     return [
       {
         check: "lost",
         inode,
-        path: pathOf(store, inode),
-        subject: `container ${inode}.${writeId}`,
-        is: `is named by the file, and its keepers (${keepers}) do not have it`,
-        wanted: "a copy at one of its keepers",
-        cure: cures.lost,
+        path: pathOf(metastore, inode),
+        subject: `block file ${inode}.${writeId}`,
+        is: `is named by the file, and its holders (${writeReplicas}) do not have it`,
+        wanted: "a copy at one of its holders",
+        hint: hints.lost,
       },
     ];
   }

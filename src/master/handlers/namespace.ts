@@ -29,10 +29,10 @@ import { type PathOptions, pathSteps, resolvePath } from "../state/namespace/pat
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import { tightestQuotas } from "../state/quotas/quotas.ts";
 import { treeOpInfoOf } from "../state/tree-ops/info.ts";
-import { copiesToSpare } from "../replication/target-replicas.ts";
+import { replicasToSpare } from "../replication/target-replicas.ts";
 import { isListed, xattrRefusal } from "../state/access/xattr-permissions.ts";
 import {
-  countUfsOpsAt,
+  countWritebackOpsAt,
   listDirectory,
   treeOpsPage,
   turnToList,
@@ -46,7 +46,7 @@ import {
   type MasterParts,
   readPoint,
 } from "./context.ts";
-import { dropCopies } from "../replication/cached-replicas.ts";
+import { dropReplicas } from "../replication/cached-replicas.ts";
 import {
   nameOf,
   needOpenable,
@@ -67,8 +67,8 @@ const lostAgainMs = 5;
 const longestPathBytes = 65_536;
 
 export function serveNamespace(server: RpcServer, parts: MasterParts): void {
-  const { store, config, clock } = parts;
-  const appliedIndex = () => store.appliedIndex;
+  const { metastore, config, clock } = parts;
+  const appliedIndex = () => metastore.appliedIndex;
 
   server.handle(masterApi.lookup, ({ parent, name, consistency, caller }, call) => {
     const answer = (found: Found) => {
@@ -76,7 +76,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       return { appliedIndex: appliedIndex(), status: statusOf(found.inode) };
     };
     checkLength(name);
-    const find = () => lookup(store, parent, name, caller);
+    const find = () => lookup(metastore, parent, name, caller);
     const read = () => whenLoaded(parts, find, call, answer);
     return answerFrom(parts, consistency, call, () =>
       consistency === "stale" || isFresh(parts, parent)
@@ -93,7 +93,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       return { appliedIndex: appliedIndex(), status: statusOf(inode), parent };
     };
     checkLength(path);
-    const find = () => resolvePath(store, path, { caller, follow });
+    const find = () => resolvePath(metastore, path, { caller, follow });
     const read = () => whenLoaded(parts, find, call, answer);
     return answerFrom(parts, consistency, call, () =>
       isNeverSynced(parts) || consistency === "stale"
@@ -104,20 +104,20 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.getStatus, ({ inode, consistency, caller, access }, call) => {
     const read = () =>
-      hasPendingAttributes(store, inode)
+      hasPendingAttributes(metastore, inode)
         ? loadAttributes(parts, [inode], call.signal).then(answer)
         : answer();
     const answer = () => {
-      const of = inodeOf(store, inode);
-      if (of === undefined) throw noInode(inode);
-      if (access !== undefined) needOpenable(store, caller, of, access);
-      const status = statusForOpen(store, of);
+      const node = inodeOf(metastore, inode);
+      if (node === undefined) throw noInode(inode);
+      if (access !== undefined) needOpenable(metastore, caller, node, access);
+      const status = statusForOpen(metastore, node);
       return { appliedIndex: appliedIndex(), status, feedIndex: parts.feed.lastTold };
     };
     return answerFrom(parts, consistency, call, () => {
       if (isForWriting(access)) return revalidateOpened(parts, inode, call.signal).then(read);
       if (isNeverSynced(parts) || consistency === "stale") return read();
-      const link = firstLinkOf(store, inode);
+      const link = firstLinkOf(metastore, inode);
       if (link === undefined || isFresh(parts, link.parent)) return read();
       return freshen(parts, link.parent, link.name, call.signal).then(read);
     });
@@ -126,24 +126,26 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.getXattr, ({ inode, name, consistency, caller }, call) => {
     checkLength(name);
     return answerFrom(parts, consistency, call, () => {
-      const of = inodeOf(store, inode);
-      if (of === undefined) throw noInode(inode);
-      const doing = `Cannot read attribute ${quoted(name)} of inode ${inode}`;
-      const refusal = xattrRefusal(store, caller, of, { name, isWrite: false });
-      if (refusal !== undefined) throw new WeirError(refusal.code, `${doing}: ${refusal.detail}`);
-      const value = xattrOf(store, inode, name);
-      if (value === undefined) throw new WeirError("NoData", `${doing}: it has no such attribute`);
+      const node = inodeOf(metastore, inode);
+      if (node === undefined) throw noInode(inode);
+      const operation = `Cannot read attribute ${quoted(name)} of inode ${inode}`;
+      const refusal = xattrRefusal(metastore, caller, node, { name, isWrite: false });
+      if (refusal !== undefined)
+        throw new WeirError(refusal.code, `${operation}: ${refusal.detail}`);
+      const value = xattrOf(metastore, inode, name);
+      if (value === undefined)
+        throw new WeirError("NoData", `${operation}: it has no such attribute`);
       return { appliedIndex: appliedIndex(), value };
     });
   });
 
   server.handle(masterApi.testLock, ({ inode, lock, wait }, call) =>
     answerFrom(parts, "linearizable", call, () => {
-      const of = inodeOf(store, inode);
-      if (of === undefined) throw noInode(inode);
-      const { held, waiting } = locksOf(store, inode);
+      const node = inodeOf(metastore, inode);
+      if (node === undefined) throw noInode(inode);
+      const { held, waiting } = locksOf(metastore, inode);
       return {
-        ...{ appliedIndex: appliedIndex(), status: statusOf(of) },
+        ...{ appliedIndex: appliedIndex(), status: statusOf(node) },
         ...{ obstacle: obstacleTo(lock, held), isHeld: isHeld(lock, held) },
         isWaiting: waiting.some(({ position }) => position === wait),
       };
@@ -152,7 +154,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.sessionLocks, ({ inode, session }, call) =>
     answerFrom(parts, "linearizable", call, () => {
-      const { held, waiting } = locksOf(store, inode);
+      const { held, waiting } = locksOf(metastore, inode);
       return {
         appliedIndex: appliedIndex(),
         held: held.filter((lock) => lock.session === session),
@@ -163,10 +165,10 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.listXattrs, async ({ inode, consistency, caller }, { signal }) => {
     await readPoint(parts, consistency, { signal });
-    const of = inodeOf(store, inode);
-    if (of === undefined) throw noInode(inode);
+    const node = inodeOf(metastore, inode);
+    if (node === undefined) throw noInode(inode);
     const reflects = appliedIndex();
-    const names = of.xattrCount === undefined ? [] : await xattrNames(store, inode);
+    const names = node.xattrCount === undefined ? [] : await xattrNames(metastore, inode);
     return { appliedIndex: reflects, names: names.filter((name) => isListed(caller, name)) };
   });
 
@@ -174,7 +176,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const { directory, after, consistency, caller } = request;
     await readPoint(parts, consistency, { signal });
     if (caller !== undefined) await loadAttributes(parts, [directory], signal);
-    const found = inodeOf(store, directory);
+    const found = inodeOf(metastore, directory);
     if (found === undefined) throw noInode(directory);
     if (found.kind !== "directory") {
       throw new WeirError(
@@ -184,7 +186,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     }
     // Each name comes with what stat(2) says of it, for which one has to search.
     const needed = permission.read | permission.execute;
-    needRight(store, caller, found, needed, `Cannot list inode ${String(directory)}`);
+    needRight(metastore, caller, found, needed, `Cannot list inode ${String(directory)}`);
     // The pages of one listing are read one after the other: only the first looks at its age.
     if (found.loaded && after === undefined && consistency !== "stale" && !isNeverSynced(parts)) {
       await freshen(parts, directory, undefined, signal);
@@ -193,12 +195,12 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     for (;;) {
       // While it is being loaded, what comes is answered as it comes.
       const upTo =
-        inodeOf(store, directory)?.loaded === false
+        inodeOf(metastore, directory)?.loaded === false
           ? await (await parts.leader(signal)).loader.reach(directory, after, signal)
           : undefined;
-      await turnToList(store, directory, limit);
+      await turnToList(metastore, directory, limit);
       const reflects = appliedIndex();
-      const { entries, more } = await listDirectory(store, directory, { after, limit, upTo });
+      const { entries, more } = await listDirectory(metastore, directory, { after, limit, upTo });
       const pending = entries.filter(({ status }) => status.attributesPending === true);
       if (pending.length > 0 && request.namesOnly !== true) {
         await loadAttributes(
@@ -215,50 +217,50 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.layout, async (request, { signal }) => {
-    const { inode, offset, length, consistency, caller, opened, changed, most, access } = request;
-    const { patienceMs } = request;
+    const { inode, offset, length, consistency, caller, opened, changed, max, access } = request;
+    const { attemptTimeoutMs } = request;
     await readPoint(parts, consistency, { signal });
     if (isForWriting(access)) await revalidateOpened(parts, inode, signal);
     await loadAttributes(parts, [inode], signal);
-    const of = access === undefined ? undefined : inodeOf(store, inode);
-    if (of !== undefined) needOpenable(store, caller, of, access!);
-    if (length > 0) needReadable(store, caller, inode, opened ?? false);
+    const node = access === undefined ? undefined : inodeOf(metastore, inode);
+    if (node !== undefined) needOpenable(metastore, caller, node, access!);
+    if (length > 0) needReadable(metastore, caller, inode, opened ?? false);
     const leader = await parts.leader(signal);
     if (changed !== undefined) await lookAgain(parts, inode, changed, signal);
     const longestMs = config.master.recoveryWaitMs;
-    const untilMs = clock.monotonicMs() + Math.min(patienceMs ?? longestMs, longestMs);
+    const untilMs = clock.monotonicMs() + Math.min(attemptTimeoutMs ?? longestMs, longestMs);
     for (let isAgain = false; ; isAgain = true) {
       if (isAgain) await sleepOn(clock, lostAgainMs, signal);
       const reflects = appliedIndex();
-      const layout = await leader.layouts.layoutOf(inode, offset, length, most);
+      const layout = await leader.layouts.layoutOf(inode, offset, length, max);
       if (length === 0 || !leader.layouts.isLost(layout)) {
         return { appliedIndex: reflects, layout };
       }
       const leftMs = untilMs - clock.monotonicMs();
       const waitsFor =
         leftMs > 0
-          ? await leader.recovery.untilReadable(inode, { patienceMs: leftMs, signal })
+          ? await leader.recovery.untilReadable(inode, { attemptTimeoutMs: leftMs, signal })
           : "it is lost as fast as it is made";
       if (waitsFor === undefined) continue;
-      if (patienceMs !== undefined) return { appliedIndex: reflects, layout, waitsFor };
+      if (attemptTimeoutMs !== undefined) return { appliedIndex: reflects, layout, waitsFor };
       // A caller that sets no timeout takes any layout for one to read by.
-      const file = quoted(pathOf(store, inode) ?? "");
+      const file = quoted(pathOf(metastore, inode) ?? "");
       throw new WeirError("DeadlineExceeded", `Cannot read ${file} yet: ${waitsFor}`);
     }
   });
 
   server.handle(masterApi.pathOf, async ({ inode, caller }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
-    needReachable(store, caller, inode, "first");
-    const path = pathOf(store, inode);
+    needReachable(metastore, caller, inode, "first");
+    const path = pathOf(metastore, inode);
     if (path === undefined) throw noInode(inode);
     return { path };
   });
 
   server.handle(masterApi.mounts, async (_request, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
-    const mounts = mountsOf(store).map((mount) => ({
-      ...mountInfoOf(store, mount),
+    const mounts = mountsOf(metastore).map((mount) => ({
+      ...mountInfoOf(metastore, mount),
       unhealthy: parts.registry.unhealthyAt(mount.id, config.master.workerTimeoutMs),
     }));
     return { mounts };
@@ -268,61 +270,61 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     masterApi.mountTargets,
     parts.proofs.only("mountTargets", async (_request, { signal }) => {
       await readPoint(parts, "linearizable", { signal });
-      return { mounts: mountsOf(store).map(mountTargetOf) };
+      return { mounts: mountsOf(metastore).map(mountTargetOf) };
     }),
   );
 
   server.handle(masterApi.free, async ({ inode, caller }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
     if (caller !== undefined) await loadAttributes(parts, [inode], signal);
-    const of = inodeOf(store, inode);
-    if (of === undefined) throw noInode(inode);
-    needRight(store, caller, of, permission.write, `Cannot free inode ${String(inode)}`);
-    const containers = await dropCached(parts, inode, signal);
-    return { containers };
+    const node = inodeOf(metastore, inode);
+    if (node === undefined) throw noInode(inode);
+    needRight(metastore, caller, node, permission.write, `Cannot free inode ${String(inode)}`);
+    const blockFiles = await dropCached(parts, inode, signal);
+    return { blockFiles };
   });
 
-  server.handle(masterApi.pendingUfsOps, async ({ inode }, { signal }) => {
+  server.handle(masterApi.pendingWritebackOps, async ({ inode }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
     // Callers wait for this count to fall.
-    parts.leading()?.writeBackDelay.flush();
+    parts.leading()?.writebackDelay.flush();
     if (inode === undefined) {
-      const count = mountsOf(store).reduce((sum, mount) => sum + mount.pendingOps, 0);
+      const count = mountsOf(metastore).reduce((sum, mount) => sum + mount.pendingOps, 0);
       return { count };
     }
-    const of = inodeOf(store, inode);
-    return { count: of === undefined ? 0 : await countUfsOpsAt(store, of) };
+    const node = inodeOf(metastore, inode);
+    return { count: node === undefined ? 0 : await countWritebackOpsAt(metastore, node) };
   });
 
   server.handle(masterApi.treeOps, async ({ caller }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
     const reflects = appliedIndex();
-    const page = await treeOpsPage(store);
+    const page = await treeOpsPage(metastore);
     const shown =
       caller === undefined ? page : page.filter(({ of }) => of.caller?.uid === caller.uid);
     return {
       appliedIndex: reflects,
-      treeOps: shown.map(({ id, of }) => treeOpInfoOf(store, id, of)),
+      treeOps: shown.map(({ id, of }) => treeOpInfoOf(metastore, id, of)),
     };
   });
 
   server.handle(masterApi.dataPolicies, async ({ caller }, { signal }) => {
     needSuperuser(caller, "Cannot show data policies");
     await readPoint(parts, "linearizable", { signal });
-    return { appliedIndex: appliedIndex(), policies: dataPoliciesOf(store) };
+    return { appliedIndex: appliedIndex(), policies: dataPoliciesOf(metastore) };
   });
 
   server.handle(masterApi.statFs, async ({ inode, caller, writeType }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
-    if (inode !== undefined) needReachable(store, caller, inode, "any");
-    const { bytes, inodes } = inode === undefined ? noQuotas : tightestQuotas(store, inode);
+    if (inode !== undefined) needReachable(metastore, caller, inode, "any");
+    const { bytes, inodes } = inode === undefined ? noQuotas : tightestQuotas(metastore, inode);
     const space =
       bytes === undefined
         ? await spaceAt(parts, { inode, writeType }, signal)
         : { capacityBytes: bytes.limit, usedBytes: bytes.used };
     return {
       ...space,
-      inodes: inodes?.used ?? inodeCount(store),
+      inodes: inodes?.used ?? inodeCount(metastore),
       freeInodes: inodes && Math.max(0, inodes.limit - inodes.used),
     };
   });
@@ -340,9 +342,9 @@ async function lookAgain(
   known: string,
   signal: AbortSignal,
 ): Promise<void> {
-  const { store, logger } = parts;
-  const link = firstLinkOf(store, inode);
-  if (link === undefined || inodeOf(store, inode)?.source?.fingerprint !== known) return;
+  const { metastore, logger } = parts;
+  const link = firstLinkOf(metastore, inode);
+  if (link === undefined || inodeOf(metastore, inode)?.source?.fingerprint !== known) return;
   const { loader } = await parts.leader(signal);
   try {
     await loader.syncName(link.parent, link.name, signal);
@@ -351,7 +353,7 @@ async function lookAgain(
     const { message } = toWeirError(thrown, "Cannot ask the store");
     logger.warn({ inode, error: message }, "a changed object is shown as it was known");
   }
-  if (firstLinkOf(store, inode) === undefined) {
+  if (firstLinkOf(metastore, inode) === undefined) {
     throw new WeirError("NotFound", `Cannot read ${quoted(link.name)}: it is gone from its store`);
   }
 }
@@ -369,7 +371,7 @@ async function revalidateOpened(
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<void> {
-  if (nameOfCleanFile(parts.store, inode) === undefined) return;
+  if (nameOfCleanFile(parts.metastore, inode) === undefined) return;
   const { revalidation } = await parts.leader(signal);
   if (!(await revalidation.checkOpened(inode, signal))) throw noInode(inode);
 }
@@ -381,7 +383,7 @@ async function freshenAlong(
   options: PathOptions,
   signal: AbortSignal,
 ): Promise<void> {
-  for (const { directory, name } of pathSteps(parts.store, path, options)) {
+  for (const { directory, name } of pathSteps(parts.metastore, path, options)) {
     if (name !== "." && name !== ".." && !isFresh(parts, directory)) {
       await freshen(parts, directory, name, signal);
     }
@@ -429,7 +431,7 @@ async function loadAttributes(
   inodes: readonly InodeId[],
   signal: AbortSignal,
 ): Promise<void> {
-  if (!inodes.some((inode) => hasPendingAttributes(parts.store, inode))) return;
+  if (!inodes.some((inode) => hasPendingAttributes(parts.metastore, inode))) return;
   await (await parts.leader(signal)).attributes.load(inodes, signal);
 }
 
@@ -439,19 +441,19 @@ async function dropCached(
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<number> {
-  const { store, locations } = parts;
-  const file = inodeOf(store, inode);
+  const { metastore, locations } = parts;
+  const file = inodeOf(metastore, inode);
   if (file === undefined) throw noInode(inode);
   if (file.kind !== "file") return 0;
   if (file.persistence !== "persisted") {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot free ${quoted(pathOf(store, inode) ?? "")}: its content is not in the under storage yet`,
+      `Cannot free ${quoted(pathOf(metastore, inode) ?? "")}: its content is not in the under storage yet`,
     );
   }
   const leader = await parts.leader(signal);
-  const copies = copiesToSpare(store, locations, file);
-  return await dropCopies(leader.dispatcher, locations, copies, signal);
+  const replicas = replicasToSpare(metastore, locations, file);
+  return await dropReplicas(leader.dispatcher, locations, replicas, signal);
 }
 
 /** Refuses a path, or a name, that nothing can have. */
@@ -480,12 +482,12 @@ function checkEnd(path: string, { kind }: { readonly kind: FileKind }): void {
 
 type Missing = Extract<Found, { found: false }>["code"];
 
-function missing(code: Missing, doing: string, caller: Caller | undefined): WeirError {
+function missing(code: Missing, operation: string, caller: Caller | undefined): WeirError {
   const why = {
     NotFound: "no such file or directory",
     NotDirectory: "a part of the path is no directory",
     PermissionDenied: `${nameOf(caller)} may not search a directory of the path, or follow a link in it`,
     InvalidArgument: "it leads through too many symbolic links",
   };
-  return new WeirError(code, `${doing}: ${why[code]}`);
+  return new WeirError(code, `${operation}: ${why[code]}`);
 }

@@ -2,7 +2,7 @@
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { FileCopies } from "../../rpc/protocol/namespace.ts";
+import type { FileReplicas } from "../../rpc/protocol/namespace.ts";
 import { noPolicy } from "../../rpc/protocol/path-policy.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import { ttlClockKey } from "../state/core/keys.ts";
@@ -20,55 +20,55 @@ import {
 import { policiesPage } from "../reads/listings.ts";
 import { answerFrom, type MasterParts, readPoint } from "./context.ts";
 import { needReachable, needSuperuser } from "../auth/read-permissions.ts";
-import { fileCopies, pinOf } from "../replication/target-replicas.ts";
+import { fileReplicas, pinOf } from "../replication/target-replicas.ts";
 
 /** Most inodes that are asked for at once, and most policies in one page. */
 const longestPage = 1000;
 
 export function servePaths(server: RpcServer, parts: MasterParts): void {
-  const { store, locations } = parts;
+  const { metastore, locations } = parts;
 
   server.handle(masterApi.usageOf, ({ inodes, consistency, caller }, call) =>
     answerFrom(parts, consistency, call, () => {
       needFew(inodes.length);
-      for (const id of inodes) needReachable(store, caller, id, "any");
-      const usages = inodes.flatMap((id) => inodeUsageOf(store, id) ?? []);
-      return { appliedIndex: store.appliedIndex, usages };
+      for (const id of inodes) needReachable(metastore, caller, id, "any");
+      const usages = inodes.flatMap((id) => inodeUsageOf(metastore, id) ?? []);
+      return { appliedIndex: metastore.appliedIndex, usages };
     }),
   );
 
   server.handle(masterApi.policyOf, ({ inode, consistency, caller }, call) =>
     answerFrom(parts, consistency, call, async () => {
-      const of = inodeOf(store, inode);
-      if (of === undefined) throw noInode(inode);
-      needReachable(store, caller, inode, "first");
+      const node = inodeOf(metastore, inode);
+      if (node === undefined) throw noInode(inode);
+      needReachable(metastore, caller, inode, "first");
       const said = {
-        appliedIndex: store.appliedIndex,
-        own: ownPolicy(store, of) ?? noPolicy,
-        effective: effectiveOf(store, inode),
+        appliedIndex: metastore.appliedIndex,
+        own: ownPolicy(metastore, node) ?? noPolicy,
+        effective: effectiveOf(metastore, inode),
       };
-      const refusal = refusalOf(store, of);
-      return { ...said, copies: await fileCopies(store, locations, of), refusal };
+      const refusal = refusalOf(metastore, node);
+      return { ...said, replicas: await fileReplicas(metastore, locations, node), refusal };
     }),
   );
 
-  server.handle(masterApi.shortCopies, async ({ limit, caller }, { signal }) => {
-    const { short } = (await parts.leader(signal)).copies;
-    const files: { path: string; copies: FileCopies; reason: string }[] = [];
+  server.handle(masterApi.underReplicatedPaths, async ({ limit, caller }, { signal }) => {
+    const { short } = (await parts.leader(signal)).replicas;
+    const files: { path: string; replicas: FileReplicas; reason: string }[] = [];
     if (caller !== undefined) return { count: short.length, files };
     for (const { inode, reason } of short.slice(0, Math.min(limit, longestPage))) {
-      const of = inodeOf(store, inode);
-      const path = pathOf(store, inode);
-      const copies = of && (await fileCopies(store, locations, of));
-      if (path !== undefined && copies !== undefined) files.push({ path, copies, reason });
+      const node = inodeOf(metastore, inode);
+      const path = pathOf(metastore, inode);
+      const replicas = node && (await fileReplicas(metastore, locations, node));
+      if (path !== undefined && replicas !== undefined) files.push({ path, replicas, reason });
     }
     return { count: short.length, files };
   });
 
   server.handle(masterApi.ttlClock, async (_request, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
-    const from = store.read(stateClock, ttlClockKey);
-    const now = clockOf(store);
+    const from = metastore.read(stateClock, ttlClockKey);
+    const now = clockOf(metastore);
     const driftMs = from === undefined ? 0 : clockDriftMs(from, now);
     const trusted = from === undefined || isClockTrusted(from, now);
     return { trusted, driftMs, toleranceMs: clockToleranceMs };
@@ -76,10 +76,10 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.pinned, ({ inodes }) => {
     needFew(inodes.length);
-    const { pins = 0, replications = 0 } = treeOf(store) ?? {};
+    const { pins = 0, replications = 0 } = treeOf(metastore) ?? {};
     const any = pins + replications > 0;
     const found = (any ? inodes : []).flatMap((inode) => {
-      const pin = pinOf(store, locations, inode);
+      const pin = pinOf(metastore, locations, inode);
       return pin === undefined ? [] : [{ inode, medium: pin.medium }];
     });
     const pinned = found.map(({ inode }) => inode);
@@ -89,8 +89,8 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.policies, async ({ after, limit, caller }, { signal }) => {
     needSuperuser(caller, "Cannot list policies");
     await readPoint(parts, "linearizable", { signal });
-    const { appliedIndex } = store;
-    const page = await policiesPage(store, {
+    const { appliedIndex } = metastore;
+    const page = await policiesPage(metastore, {
       after,
       limit: Math.min(Math.max(limit, 1), longestPage),
     });

@@ -13,7 +13,7 @@ import { findConflicts, serveConflicts } from "../writeback/conflicts.ts";
 import { lostFiles } from "../reads/listings.ts";
 import { pathsOf } from "../writeback/mount-queue.ts";
 import { type MasterParts, readPoint } from "./context.ts";
-import type { UfsOpQueue } from "../writeback/queue.ts";
+import type { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { StagingObjects } from "../writeback/staging-objects.ts";
 
@@ -23,7 +23,7 @@ const maxLostFiles = 10_000;
 export interface ProblemSources {
   readonly reader: StateReader;
   readonly registry: WorkerRegistry;
-  readonly writeBack: UfsOpQueue;
+  readonly writeback: WritebackQueue;
   readonly staging: Pick<StagingObjects, "errorOf">;
   readonly workerTimeoutMs: number;
 }
@@ -35,19 +35,19 @@ const finders: readonly Finder[] = [
   findMissingWorkers,
   findLostFiles,
   findUnreachableUfs,
-  findStuckWriteBack,
+  findStuckWriteback,
   findConflicts,
   findFailingSpills,
 ];
 
 export function serveProblems(server: RpcServer, parts: MasterParts): void {
-  const { store: reader, registry, config } = parts;
+  const { metastore: reader, registry, config } = parts;
   const { workerTimeoutMs } = config.master;
   serveConflicts(server, parts);
   server.handle(masterApi.problems, async ({ caller }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
-    const { effects: writeBack, staging } = await parts.leader(signal);
-    const problems = await findProblems({ reader, registry, writeBack, staging, workerTimeoutMs });
+    const { writeback, staging } = await parts.leader(signal);
+    const problems = await findProblems({ reader, registry, writeback, staging, workerTimeoutMs });
     if (caller === undefined) return { problems };
     return { problems: problems.map((problem) => ({ ...problem, examples: [] })) };
   });
@@ -121,20 +121,20 @@ function findUnreachableUfs({ reader, registry, workerTimeoutMs }: ProblemSource
   });
 }
 
-function findStuckWriteBack({ reader, writeBack }: ProblemSources): Problem[] {
+function findStuckWriteback({ reader, writeback }: ProblemSources): Problem[] {
   return mountsOf(reader).flatMap((mount) => {
-    const { count, examples } = writeBack.stuck(mount.id);
+    const { count, examples } = writeback.stuck(mount.id);
     if (count === 0) return [];
     const root = (pathOf(reader, mount.root) ?? "").replace(/\/$/, "");
     const failing = `${count} of ${mount.pendingOps} queued operations failed`;
     return newProblem({
-      kind: "stuckWriteBack",
+      kind: "stuckWriteback",
       mountId: mount.id,
       count,
       message: `Write-back to ${mountLabel(reader, mount)} is stuck: ${failing}`,
       hint:
-        "Fix the cause that weir fs effects shows. Retries follow within a minute; " +
-        'for operations in state "failed" run: weir fs effects-retry --all',
+        "Fix the cause that weir writeback ls shows. Retries follow within a minute; " +
+        'for operations in state "failed" run: weir writeback retry --all',
       examples: examples.map(({ op, error }) => ({
         path: `${root}/${pathsOf(op)[0]!}`,
         detail: error,

@@ -14,10 +14,10 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import { pendingAttributesOf } from "../state/mounts/pending-attributes.ts";
 import { directoriesToLoad, unknownNames } from "../state/mounts/preload.ts";
-import { firstLinkOf, sessionOf, ufsOpOf } from "../state/core/queries.ts";
+import { firstLinkOf, sessionOf, writebackOpOf } from "../state/core/queries.ts";
 import { isDecided, sequenceWindow } from "../state/sessions/session-table.ts";
-import { aftermathOf } from "../reads/post-op-attributes.ts";
-import { checkStore, storeToCheck } from "../ufs-sync/mount-check.ts";
+import { postOpAttributesOf } from "../reads/post-op-attributes.ts";
+import { checkUfs, ufsToCheck } from "../ufs-sync/mount-check.ts";
 import { isFresh, type MasterParts, readPoint } from "./context.ts";
 import type { Outcome } from "../runtime/proposer.ts";
 import { checkDescendantKeys, lengthenedDirectories } from "./rename-check.ts";
@@ -29,7 +29,7 @@ const uploadPollMs = 20;
 const sequencesEnd = 2 ** 53 - 2 * sequenceWindow;
 
 export function serveSessions(server: RpcServer, parts: MasterParts): void {
-  const { proposer, config, store } = parts;
+  const { proposer, config, metastore } = parts;
 
   server.handle(masterApi.openSession, async ({ clientName }, { signal }) => {
     const timeoutMs = config.master.sessionTimeoutMs;
@@ -52,7 +52,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.closeSession, async ({ session, clientName }, { signal }) => {
     if (clientName !== undefined) {
       await readPoint(parts, "linearizable", { signal });
-      if (sessionOf(store, session)?.clientName !== clientName) return {};
+      if (sessionOf(metastore, session)?.clientName !== clientName) return {};
     }
     for (;;) {
       const [result] = await proposer.propose([{ kind: "closeSession", session }], signal);
@@ -74,44 +74,48 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
     }
     const isReady =
       parts.leading()?.revalidation.namesFor(request.commands).length === 0 &&
-      !endsWriteBack(request) &&
+      !endsWriteback(request) &&
       directoriesOf(parts, request.commands).length === 0 &&
-      pendingAttributesOf(store, request.commands).length === 0 &&
-      !asksStores(parts, request);
+      pendingAttributesOf(metastore, request.commands).length === 0 &&
+      !queriesUfs(parts, request);
     const outcome = isReady
       ? proposer.enqueue(request, call)
       : mutateWhenReady(parts, request, call.signal);
     return outcome.then(({ position, results }) => {
-      const aftermath = aftermathOf(store, request.commands, results);
+      const postOpAttributes = postOpAttributesOf(metastore, request.commands, results);
       // Clients cache these statuses, and would not ask for one that is due for a sync.
-      const isCacheable = aftermath?.statuses.every(({ inode }) => {
-        const link = firstLinkOf(store, inode);
+      const isCacheable = postOpAttributes?.statuses.every(({ inode }) => {
+        const link = firstLinkOf(metastore, inode);
         return link === undefined || isFresh(parts, link.parent);
       });
-      return { position, results, aftermath: isCacheable === true ? aftermath : undefined };
+      return {
+        position,
+        results,
+        postOpAttributes: isCacheable === true ? postOpAttributes : undefined,
+      };
     });
   });
 }
 
 /** Whether the request needs a check against a UFS. Only the superuser's mounts are worth one. */
-function asksStores({ store }: MasterParts, { caller, commands }: Request): boolean {
-  if (caller === undefined && commands.some(changesStores)) return true;
-  return commands.some((command) => lengthenedDirectories(store, command, caller).length > 0);
+function queriesUfs({ metastore }: MasterParts, { caller, commands }: Request): boolean {
+  if (caller === undefined && commands.some(changesUfs)) return true;
+  return commands.some((command) => lengthenedDirectories(metastore, command, caller).length > 0);
 }
 
 /** The request without credentials in the clear, if there is a secret to seal them with. */
 function sealed({ secret }: MasterParts, request: Request): Request {
-  if (secret === undefined || !request.commands.some(changesStores)) return request;
+  if (secret === undefined || !request.commands.some(changesUfs)) return request;
   const commands = request.commands.map((command) => withSealedCredentials(command, secret));
   return { ...request, commands };
 }
 
-function changesStores({ kind }: Command): boolean {
+function changesUfs({ kind }: Command): boolean {
   return kind === "mount" || kind === "updateMount";
 }
 
 /** Whether the request needs a mount's write-back to be finished. */
-function endsWriteBack({ commands }: Request): boolean {
+function endsWriteback({ commands }: Request): boolean {
   return commands.some(
     (each) => each.kind === "unmount" || (each.kind === "updateMount" && each.readOnly === true),
   );
@@ -119,10 +123,14 @@ function endsWriteBack({ commands }: Request): boolean {
 
 /** Starts the uploads that coalescing holds back, and waits up to `syncWaitMs` for them. */
 async function finishDelayedUploads(parts: MasterParts, signal: AbortSignal): Promise<void> {
-  const { store, clock, config } = parts;
+  const { metastore, clock, config } = parts;
   const untilMs = clock.monotonicMs() + config.master.syncWaitMs;
-  for (const { id } of (await parts.leader(signal)).writeBackDelay.flush()) {
-    while (ufsOpOf(store, id) !== undefined && clock.monotonicMs() < untilMs && !signal.aborted) {
+  for (const { id } of (await parts.leader(signal)).writebackDelay.flush()) {
+    while (
+      writebackOpOf(metastore, id) !== undefined &&
+      clock.monotonicMs() < untilMs &&
+      !signal.aborted
+    ) {
       await sleepOn(clock, uploadPollMs, signal);
     }
   }
@@ -134,20 +142,20 @@ async function mutateWhenReady(
   received: Request,
   signal: AbortSignal,
 ): Promise<Outcome> {
-  const { leadership, proposer, store } = parts;
-  const reign = await leadership.whenReigning(signal);
-  if (isDecided(store, received)) return await proposer.submit(received, signal);
+  const { leadership, proposer, metastore } = parts;
+  const leaderTerm = await leadership.whenLeading(signal);
+  if (isDecided(metastore, received)) return await proposer.submit(received, signal);
   const { revalidation } = await parts.leader(signal);
   const names = revalidation.namesFor(received.commands);
   await Promise.all(names.map((name) => revalidation.check(name, signal)));
-  if (endsWriteBack(received)) await finishDelayedUploads(parts, signal);
+  if (endsWriteback(received)) await finishDelayedUploads(parts, signal);
   const absent = await loadForCommands(parts, received.commands, signal);
   const request = absent.length === 0 ? received : { ...received, absent };
-  const refusal = asksStores(parts, request)
+  const refusal = queriesUfs(parts, request)
     ? await checkAgainstUfs(parts, request, signal)
     : undefined;
   // Another leader may have moved, meanwhile, the directories that stores were asked about.
-  if (absent.length > 0 && leadership.reign !== reign) throw leadership.error();
+  if (absent.length > 0 && leadership.leaderTerm !== leaderTerm) throw leadership.error();
   if (refusal === undefined) return await proposer.submit(request, signal);
   return await proposer.submit(refused(request, refusal), signal);
 }
@@ -166,7 +174,7 @@ function directoriesOf(
 ): readonly InodeId[] {
   let wanted: Set<InodeId> | undefined;
   for (const command of commands) {
-    for (const directory of directoriesToLoad(parts.store, command, absent)) {
+    for (const directory of directoriesToLoad(parts.metastore, command, absent)) {
       wanted ??= new Set();
       wanted.add(directory);
     }
@@ -184,9 +192,9 @@ async function loadForCommands(
   commands: readonly Command[],
   signal: AbortSignal,
 ): Promise<Absent> {
-  const { store } = parts;
+  const { metastore } = parts;
   const { loader, attributes } = await parts.leader(signal);
-  const unknown = commands.flatMap((command) => unknownNames(store, command));
+  const unknown = commands.flatMap((command) => unknownNames(metastore, command));
   const areLacking = await Promise.all(
     unknown.map(({ directory, name }) => loader.lacks(directory, name, signal)),
   );
@@ -196,7 +204,7 @@ async function loadForCommands(
     if (wanted.length === 0) break;
     await Promise.all(wanted.map((directory) => loader.load(directory, signal)));
   }
-  await attributes.load(pendingAttributesOf(store, commands), signal);
+  await attributes.load(pendingAttributesOf(metastore, commands), signal);
   return absent;
 }
 
@@ -217,13 +225,13 @@ async function checkAgainstUfs(
   signal: AbortSignal,
 ): Promise<UfsRefusal | undefined> {
   for (const [place, command] of commands.entries()) {
-    const wanted = caller === undefined ? storeToCheck(parts.store, command) : undefined;
-    const moved = lengthenedDirectories(parts.store, command, caller);
+    const wanted = caller === undefined ? ufsToCheck(parts.metastore, command) : undefined;
+    const moved = lengthenedDirectories(parts.metastore, command, caller);
     const { dispatcher, loader } = await parts.leader(signal);
     try {
-      await checkDescendantKeys({ reader: parts.store, loader }, moved);
+      await checkDescendantKeys({ reader: parts.metastore, loader }, moved);
       if (wanted === undefined) continue;
-      await checkStore({ reader: parts.store, dispatcher }, wanted, signal);
+      await checkUfs({ reader: parts.metastore, dispatcher }, wanted, signal);
     } catch (thrown) {
       if (signal.aborted || hasCode(thrown, "NotLeader")) throw thrown;
       const { code, message: detail } = toWeirError(thrown, "Cannot look at the store");

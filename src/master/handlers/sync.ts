@@ -21,7 +21,7 @@ const longestScan = 10_000;
 const longestWaitMs = 10_000;
 
 export function serveSync(server: RpcServer, parts: MasterParts): void {
-  const { store, config, leadership } = parts;
+  const { metastore, config, leadership } = parts;
 
   server.handle(masterApi.syncDirectory, async (request, { signal }) => {
     const { directory, caller } = request;
@@ -48,7 +48,7 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
     const { directory, after, limit, caller } = request;
     await readPoint(parts, "linearizable", { signal });
     directoryFor(parts, caller, directory);
-    const below = await directoriesBelow(store, directory, longestScan, after);
+    const below = await directoriesBelow(metastore, directory, longestScan, after);
     const entries = below.directories.slice(0, Math.max(limit, 1)).map((each) => {
       return { name: each.name, inode: each.child };
     });
@@ -59,7 +59,7 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.syncInterval, async ({ directory, caller }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
     const { syncedAtMs } = directoryFor(parts, caller, directory);
-    const interval = syncIntervalOf(store, directory, config.master.syncIntervalMs);
+    const interval = syncIntervalOf(metastore, directory, config.master.syncIntervalMs);
     const nowMs = leadership.clusterTimeMs();
     const ageMs = syncedAtMs === undefined ? undefined : Math.max(0, nowMs - syncedAtMs);
     return { ...interval, ageMs };
@@ -67,8 +67,8 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
 }
 
 /** A directory that the caller may list. */
-function directoryFor({ store }: MasterParts, caller: Caller | undefined, id: InodeId): Inode {
-  const found = inodeOf(store, id);
+function directoryFor({ metastore }: MasterParts, caller: Caller | undefined, id: InodeId): Inode {
+  const found = inodeOf(metastore, id);
   if (found === undefined) {
     throw new WeirError("NotFound", `Cannot find inode ${String(id)}: it does not exist`);
   }
@@ -76,6 +76,6 @@ function directoryFor({ store }: MasterParts, caller: Caller | undefined, id: In
     throw new WeirError("NotDirectory", `Cannot use inode ${String(id)}: it is a ${found.kind}`);
   }
   const needed = permission.read | permission.execute;
-  needRight(store, caller, found, needed, `Cannot list inode ${String(id)}`);
+  needRight(metastore, caller, found, needed, `Cannot list inode ${String(id)}`);
   return found;
 }

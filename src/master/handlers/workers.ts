@@ -4,39 +4,39 @@ import { type InodeId, indexOfPosition, type WorkerId, type WriteId } from "../.
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
-import { effectLeasePart } from "../../rpc/protocol/tasks.ts";
-import { containerKey, inodeKey } from "../state/core/keys.ts";
+import { writebackLeasePart } from "../../rpc/protocol/tasks.ts";
+import { blockFileKey, inodeKey } from "../state/core/keys.ts";
 import {
   clusterOf,
-  containerOf,
-  containerUse,
+  blockFileOf,
+  blockFileUse,
   inodeOf,
   workerOf,
   workersOf,
 } from "../state/core/queries.ts";
 import { dutiesOf } from "../reads/listings.ts";
 import { type MasterParts, readPoint } from "./context.ts";
-import { wholeCopies } from "../replication/target-replicas.ts";
+import { wholeReplicas } from "../replication/target-replicas.ts";
 import type { Heartbeat } from "../workers/registry.ts";
 import { stagingOf } from "../state/writeback/staging.ts";
 
 /** Longest that a heartbeat is held back, whatever the worker asks for: silence must not look like death. */
 const longestWaitMs = 5000;
 
-interface ContainerName {
+interface BlockFileName {
   readonly inode: InodeId;
   readonly writeId: WriteId;
 }
 
 export function serveWorkers(server: RpcServer, parts: MasterParts): void {
-  const { store, registry, leadership, proposer, raft, config, proofs } = parts;
+  const { metastore, registry, leadership, proposer, raft, config, proofs } = parts;
 
   server.handle(
     masterApi.registerWorker,
     proofs.only("registerWorker", async (request, { signal }) => {
       const { blockSizeBytes: own, ...command } = request;
-      await leadership.whenReigning(signal);
-      const { clusterId, blockSizeBytes } = clusterOf(store)!;
+      await leadership.whenLeading(signal);
+      const { clusterId, blockSizeBytes } = clusterOf(metastore)!;
       if (own !== undefined && own !== blockSizeBytes) {
         throw new WeirError(
           "ConfigInvalid",
@@ -46,7 +46,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       const [result] = await proposer.propose([{ kind: "registerWorker", ...command }], signal);
       const worker = unwrap(result!, `Cannot register worker "${request.uuid}"`).id as WorkerId;
       // All that the worker was ever given to keep was committed by this term: a leader of before may not know of it.
-      const term = leadership.reign?.term;
+      const term = leadership.leaderTerm?.term;
       if (term === undefined) {
         const is = "this master leads no more";
         throw new WeirError("NotLeader", `Cannot register worker "${request.uuid}": ${is}`);
@@ -59,18 +59,18 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     masterApi.heartbeat,
     proofs.only("heartbeat", async (beat, { signal, connection }) => {
       const resync = !registry.report(beat);
-      const reading = leadership.reign && store.readAhead(rowsOfKept(beat));
+      const reading = leadership.leaderTerm && metastore.readAhead(rowsOfKept(beat));
       if (reading !== undefined) await reading;
       // Only a reigning leader knows for sure who is registered.
-      const state = workerOf(store, beat.worker)?.state;
-      const register = leadership.reign !== undefined && state !== "live";
-      const { reign } = leadership;
-      const released = reign === undefined ? [] : releasedOf(parts, beat);
+      const state = workerOf(metastore, beat.worker)?.state;
+      const register = leadership.leaderTerm !== undefined && state !== "live";
+      const { leaderTerm } = leadership;
+      const released = leaderTerm === undefined ? [] : releasedOf(parts, beat);
       const waitMs = Math.min(beat.waitMs, longestWaitMs);
       // What it does for the leader before, it ends when it hears of this one: side effects wait for that. Who follows a later
       // one takes no tasks here.
       const followsOther =
-        reign !== undefined && beat.term !== undefined && beat.term !== reign.term;
+        leaderTerm !== undefined && beat.term !== undefined && beat.term !== leaderTerm.term;
       const hasSlot = registry.takeSlot(beat) === true;
       const tasks =
         hasSlot || resync || register || released.length > 0 || followsOther || waitMs === 0
@@ -78,15 +78,15 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
           : await registry.poll({ ...beat, waitMs }, connection.id, signal);
       return {
         term: leadership.status?.term ?? 0,
-        leader: leadership.reign !== undefined,
-        appliedIndex: store.appliedIndex,
+        leader: leadership.leaderTerm !== undefined,
+        appliedIndex: metastore.appliedIndex,
         tasks,
         resync,
         register,
         released: [...released, ...newlyReleased(parts, beat.worker)],
         // One may have come free meanwhile.
         slot: hasSlot || registry.takeSlot(beat),
-        effectLeaseMs: Math.floor(config.master.workerTimeoutMs * effectLeasePart),
+        writebackLeaseMs: Math.floor(config.master.workerTimeoutMs * writebackLeasePart),
         cancelled: parts.leading()?.dispatcher.cancelledOf(beat.worker) ?? [],
         ...mastersOf(raft),
       };
@@ -106,29 +106,29 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     masterApi.stagedObject,
     proofs.only("stagedObject", async ({ inode, writeId }, { signal }) => {
       await readPoint(parts, "linearizable", { signal });
-      return { staged: containerOf(store, inode, writeId)?.staged };
+      return { staged: blockFileOf(metastore, inode, writeId)?.staged };
     }),
   );
 
   server.handle(
     masterApi.stageOutput,
     proofs.only("stageOutput", async (object, { signal }) => {
-      await leadership.whenReigning(signal);
+      await leadership.whenLeading(signal);
       const [result] = await proposer.propose([{ kind: "startStaging", ...object }], signal);
       unwrap(result!, `Cannot spill inode ${object.inode}, which is larger than the tiers`);
-      return { mount: stagingOf(store, object)!.mount };
+      return { mount: stagingOf(metastore, object)!.mount };
     }),
   );
 
   server.handle(masterApi.spaceOutlook, async ({ inode }, { signal }) => {
-    const { spiller, writeBackDelay } = await parts.leader(signal);
-    writeBackDelay.flush();
+    const { spiller, writebackDelay } = await parts.leader(signal);
+    writebackDelay.flush();
     return spiller.outlook(inode);
   });
 
   server.handle(masterApi.workers, async ({ consistency }, { signal }) => {
     await readPoint(parts, consistency, { signal });
-    const known = workersOf(store).filter(({ state }) => state !== "gone");
+    const known = workersOf(metastore).filter(({ state }) => state !== "gone");
     const workers = known.map(({ id, uuid, host, address, state, tiers, ...drain }) => {
       const used = registry.usedBytes(id);
       return {
@@ -141,16 +141,16 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
         silentMs: registry.silentMs(id),
         disks: registry.disks(id),
         misplaced: registry.misplaced(id),
-        keptBytes: registry.keptBytes(id),
+        dirtyBytes: registry.dirtyBytes(id),
         ...drain,
       };
     });
-    return { appliedIndex: store.appliedIndex, workers };
+    return { appliedIndex: metastore.appliedIndex, workers };
   });
 
   server.handle(masterApi.dutiesOf, async ({ worker }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
-    return await dutiesOf(store, worker);
+    return await dutiesOf(metastore, worker);
   });
 }
 
@@ -169,39 +169,39 @@ function mastersOf(raft: MasterParts["raft"]): {
 function rowsOfKept({ changed }: Heartbeat): string[] {
   return changed
     .filter(({ kept }) => kept === true)
-    .flatMap(({ inode, writeId }) => [containerKey(inode, writeId), inodeKey(inode)]);
+    .flatMap(({ inode, writeId }) => [blockFileKey(inode, writeId), inodeKey(inode)]);
 }
 
 /** What the worker says it keeps, and need not. */
-function releasedOf(parts: MasterParts, { worker, changed }: Heartbeat): ContainerName[] {
+function releasedOf(parts: MasterParts, { worker, changed }: Heartbeat): BlockFileName[] {
   return changed
     .filter((each) => each.kept === true && isReleased(parts, worker, each))
     .map(({ inode, writeId }) => ({ inode, writeId }));
 }
 
 /** What the worker need not keep since its last heartbeat, as far as it is known. */
-function newlyReleased(parts: MasterParts, worker: WorkerId): ContainerName[] {
+function newlyReleased(parts: MasterParts, worker: WorkerId): BlockFileName[] {
   const released = parts.leading()?.releases.take(worker) ?? [];
   return released.filter((each) => isReleased(parts, worker, each));
 }
 
-/** Whether a worker need not keep a container: the UFS has it, others keep it, or it was reclaimed. */
+/** Whether a worker need not keep a block file: the UFS has it, others keep it, or it was reclaimed. */
 function isReleased(
   parts: MasterParts,
   worker: WorkerId,
-  { inode, writeId }: ContainerName,
+  { inode, writeId }: BlockFileName,
 ): boolean {
-  const { store, locations } = parts;
-  if (indexOfPosition(writeId) > store.appliedIndex) return false;
-  const container = { inode, writeId };
-  const use = containerUse(store, container);
+  const { metastore, locations } = parts;
+  if (indexOfPosition(writeId) > metastore.appliedIndex) return false;
+  const blockFile = { inode, writeId };
+  const use = blockFileUse(metastore, blockFile);
   if (use !== "kept") return use !== "writing";
-  if (inodeOf(store, inode)?.lease?.writeId === writeId) return false;
-  const of = containerOf(store, inode, writeId);
-  if (of === undefined || of.keepers.includes(worker)) return false;
-  if (of.staged !== undefined) return true;
-  if (parts.leading()?.copies.isBeingCopied(worker, inode, writeId) === true) return false;
-  // A keeper that has lost its copy may not be known as such yet.
-  const others = wholeCopies(store, locations, { ...container, size: of.size });
-  return of.references === 0 || others.some((other) => of.keepers.includes(other));
+  if (inodeOf(metastore, inode)?.lease?.writeId === writeId) return false;
+  const usage = blockFileOf(metastore, inode, writeId);
+  if (usage === undefined || usage.holders.includes(worker)) return false;
+  if (usage.staged !== undefined) return true;
+  if (parts.leading()?.replicas.isBeingCopied(worker, inode, writeId) === true) return false;
+  // A holder that has lost its copy may not be known as such yet.
+  const others = wholeReplicas(metastore, locations, { ...blockFile, size: usage.size });
+  return usage.references === 0 || others.some((other) => usage.holders.includes(other));
 }

@@ -1,12 +1,12 @@
 /** RPC: side effects on stores that are not done, for operators. The leader alone knows how far it has come with them. */
-import type { MountId, UfsOpId } from "../../lib/ids.ts";
-import { type Effect, masterApi } from "../../rpc/protocol/master-api.ts";
+import type { MountId, WritebackOpId } from "../../lib/ids.ts";
+import { type WritebackEntry, masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
-import { ufsOpKey } from "../state/core/keys.ts";
-import { type Mount, type UfsOp, ufsOp } from "../state/core/model.ts";
+import { writebackOpKey } from "../state/core/keys.ts";
+import { type Mount, type WritebackOp, writebackOp } from "../state/core/model.ts";
 import { inodeOf, mountsOf, pathOf, statusOf, ufsPathOf } from "../state/core/queries.ts";
-import { pendingUfsOpsPage } from "../reads/listings.ts";
-import type { EffectProgress } from "../writeback/queue.ts";
+import { pendingWritebackOpsPage } from "../reads/listings.ts";
+import type { WritebackProgress } from "../writeback/queue.ts";
 import { type MasterParts, readPoint } from "./context.ts";
 import { needSuperuser } from "../auth/read-permissions.ts";
 import { noInode } from "./paths.ts";
@@ -14,75 +14,81 @@ import { noInode } from "./paths.ts";
 /** Most operations in one answer, in one read of the state, and most that are looked through for one answer. */
 const longestPage = 1000;
 const pageLength = 500;
-const mostLookedThrough = 20_000;
+const maxLookedThrough = 20_000;
 
-export function serveEffects(server: RpcServer, parts: MasterParts): void {
-  const { store, leadership } = parts;
+export function serveWriteback(server: RpcServer, parts: MasterParts): void {
+  const { metastore, leadership } = parts;
 
-  server.handle(masterApi.effects, async (request, { signal }) => {
+  server.handle(masterApi.writeback, async (request, { signal }) => {
     const { after, onlyFailed, limit, caller } = request;
     needSuperuser(caller, "Cannot list changes of stores");
     await readPoint(parts, "linearizable", { signal });
-    const { effects: queue } = await parts.leader(signal);
+    const { writeback: queue } = await parts.leader(signal);
     const now = leadership.clusterTimeMs();
-    const effects: Effect[] = [];
-    const most = Math.min(limit, longestPage);
-    let left = mostLookedThrough;
+    const writeback: WritebackEntry[] = [];
+    const max = Math.min(limit, longestPage);
+    let left = maxLookedThrough;
     // By id: mounts that come meanwhile come behind.
-    const mounts = mountsOf(store).sort((a, b) => a.id - b.id);
+    const mounts = mountsOf(metastore).sort((a, b) => a.id - b.id);
     for (const mount of mounts) {
       if (after !== undefined && mount.id < after.mountId) continue;
       let last = after?.mountId === mount.id ? after.op : undefined;
       for (;;) {
-        const page = await pendingUfsOpsPage(store, mount.id, { after: last, limit: pageLength });
+        const page = await pendingWritebackOpsPage(metastore, mount.id, {
+          after: last,
+          limit: pageLength,
+        });
         for (const op of page) {
-          if (effects.length >= most || left-- <= 0)
-            return { effects, next: place(mount.id, last) };
+          if (writeback.length >= max || left-- <= 0)
+            return { writeback, next: place(mount.id, last) };
           last = op.id;
           if (onlyFailed && op.failed === undefined) continue;
-          const at = pathOf(store, mount.root) ?? "/";
-          effects.push(
-            effectOf(op, { mount, at, now, progress: queue.progressOf(mount.id, op.id) }),
+          const at = pathOf(metastore, mount.root) ?? "/";
+          writeback.push(
+            pendingWritebackOf(op, { mount, at, now, progress: queue.progressOf(mount.id, op.id) }),
           );
         }
         if (page.length < pageLength) break;
       }
     }
-    return { effects, next: undefined };
+    return { writeback, next: undefined };
   });
 
   server.handle(masterApi.persistProgress, async ({ inode }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
-    const { effects: queue, writeBackDelay } = await parts.leader(signal);
-    writeBackDelay.flush(inode);
-    const of = inodeOf(store, inode);
+    const { writeback: queue, writebackDelay } = await parts.leader(signal);
+    writebackDelay.flush(inode);
+    const node = inodeOf(metastore, inode);
     // What was removed with its directory may be there yet, and is of no store any more.
-    if (of === undefined || ufsPathOf(store, of) === undefined) throw noInode(inode);
-    const { mountId, persistOp, persistedVersion: storedVersion } = of;
-    const op = persistOp && store.read(ufsOp, ufsOpKey(mountId, persistOp));
+    if (node === undefined || ufsPathOf(metastore, node) === undefined) throw noInode(inode);
+    const { mountId, persistOp, persistedVersion: storedVersion } = node;
+    const op = persistOp && metastore.read(writebackOp, writebackOpKey(mountId, persistOp));
     const progress = op && queue.progressOf(mountId, op.id);
     const ageMs = Math.max(0, leadership.clusterTimeMs() - (op?.queuedMs ?? 0));
     return {
-      ...{ appliedIndex: store.appliedIndex, status: statusOf(of), storedVersion },
-      error: op?.failed?.error ?? (progress?.isUnderWay === true ? undefined : progress?.error),
+      ...{ appliedIndex: metastore.appliedIndex, status: statusOf(node), storedVersion },
+      error: op?.failed?.error ?? (progress?.isInFlight === true ? undefined : progress?.error),
       quietMs: op === undefined ? 0 : Math.min(ageMs, queue.quietMs(mountId)),
     };
   });
 }
 
-function place(mountId: MountId, op: UfsOpId | undefined): { mountId: MountId; op: UfsOpId } {
-  return { mountId, op: op ?? (0 as UfsOpId) };
+function place(
+  mountId: MountId,
+  op: WritebackOpId | undefined,
+): { mountId: MountId; op: WritebackOpId } {
+  return { mountId, op: op ?? (0 as WritebackOpId) };
 }
 
-function effectOf(
-  { id, action, failed, queuedMs }: UfsOp,
+function pendingWritebackOf(
+  { id, action, failed, queuedMs }: WritebackOp,
   at: {
     readonly mount: Mount;
     readonly at: string;
     readonly now: number;
-    readonly progress: EffectProgress | undefined;
+    readonly progress: WritebackProgress | undefined;
   },
-): Effect {
+): WritebackEntry {
   const { progress } = at;
   return {
     op: id,
@@ -91,7 +97,7 @@ function effectOf(
     kind: action.kind,
     path: action.kind === "rename" ? action.from : action.path,
     to: action.kind === "rename" ? action.to : undefined,
-    state: failed !== undefined ? "failed" : progress?.isUnderWay === true ? "underWay" : "waiting",
+    state: failed !== undefined ? "failed" : progress?.isInFlight === true ? "inFlight" : "waiting",
     attempts: failed?.attempts ?? progress?.attempts ?? 0,
     error: failed?.error ?? progress?.error,
     ageMs: queuedMs === undefined ? undefined : Math.max(0, at.now - queuedMs),

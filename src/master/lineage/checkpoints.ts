@@ -1,6 +1,6 @@
 /**
  * Has outputs of recorded jobs go to their stores, as `lineage/checkpoint.ts` chooses them, so that making lost ones again never
- * takes longer than `master.recoveryTimeMaxMs`. Lives as long as one reign.
+ * takes longer than `master.recoveryTimeMaxMs`. Lives as long as one leader term.
  *
  * Invariants
  * 1. What it knows is read from the state: a new leader goes through all recorded jobs once, and then follows what changes. Files
@@ -16,7 +16,7 @@ import {
   type EdgeChoice,
   EdgeSurvey,
   mayRun,
-  nearestToStore,
+  nearestToUfs,
 } from "../../lineage/checkpoint.ts";
 import { recoveryOf, recoveryTimeMs } from "../../lineage/recovery-time.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -24,13 +24,13 @@ import type { Command } from "../../rpc/protocol/commands.ts";
 import type { RecoveryBound } from "../../rpc/protocol/recovery-bound.ts";
 import type { StateEvent } from "../state/core/context.ts";
 import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
-import type { UfsOp } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/model.ts";
 import { canBeMadeAgain, hasFormer, inodeOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { KnownJobs } from "./known-jobs.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { Reign } from "../runtime/leadership.ts";
-import { Pace } from "../runtime/rate-limit.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
+import { RateLimiter } from "../runtime/rate-limit.ts";
 import { PersistHolds } from "../writeback/persist-holds.ts";
 import { TurnTime } from "../runtime/time-slice.ts";
 import { outputsToStore } from "./unpersisted-jobs.ts";
@@ -45,13 +45,13 @@ const surveyTurns = 4;
 /** What is younger is not stored for being a leaf, or read by many: it may soon be deleted, or have readers. */
 const settleMs = 30_000;
 /** Jobs whose outputs are on their way to one mount, beyond which no more are asked for: others do not wait for its store. */
-const mostOnTheirWay = 64;
+const maxInTransit = 64;
 const filesPerEntry = 64;
 /** What one turn of the event loop spends on looking at jobs, and how many such turns it takes at most to look at what has changed. */
 const turnMs = 5;
-const mostTurns = 30;
+const maxTurns = 30;
 /** How many times the bound a job waits at most until what is behind it is stored. */
-const patience = 10;
+const attemptTimeout = 10;
 
 export interface CheckpointsOptions {
   readonly reader: StateReader;
@@ -63,7 +63,7 @@ export interface CheckpointsOptions {
   /** Jobs whose outputs were lost on their way to a mount. */
   readonly lostJobs: (mount: MountId) => number;
   readonly clusterTimeMs: () => number;
-  readonly reign: Pick<Reign, "signal">;
+  readonly leaderTerm: Pick<LeaderTerm, "signal">;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly recoveryTimeMaxMs: number;
@@ -72,7 +72,7 @@ export interface CheckpointsOptions {
 
 export class Checkpoints {
   readonly #options: CheckpointsOptions;
-  readonly #pace: Pace;
+  readonly #rateLimit: RateLimiter;
   readonly #time: TurnTime;
   readonly #known: KnownJobs;
   readonly #holds = new PersistHolds();
@@ -88,11 +88,11 @@ export class Checkpoints {
 
   constructor(options: CheckpointsOptions) {
     this.#options = options;
-    this.#pace = new Pace(options.clock);
+    this.#rateLimit = new RateLimiter(options.clock);
     this.#time = new TurnTime(options.clock, turnMs);
     this.#known = new KnownJobs(options.reader, this.#time);
     void repeatWhileLeading(options, {
-      doing: "Cannot choose checkpoints",
+      operation: "Cannot choose checkpoints",
       pauseMs: everyMs,
       step: () => this.#step(),
     });
@@ -107,7 +107,7 @@ export class Checkpoints {
    * Whether the operation would replace what jobs read whose outputs are in no store, and can go there: these go first. Not for
    * ever, nor for many files at once: then the former content is given up.
    */
-  isAwaited({ action, queuedMs = 0 }: UfsOp): boolean {
+  isAwaited({ action, queuedMs = 0 }: WritebackOp): boolean {
     if (action.kind !== "persist" || !action.primary) return false;
     const { reader, clusterTimeMs } = this.#options;
     const file = inodeOf(reader, action.inode);
@@ -138,7 +138,7 @@ export class Checkpoints {
   }
 
   /** Whether outputs take room in the tiers that will be free once they are stored. */
-  mayMakeRoom(): boolean {
+  mayMakeSpace(): boolean {
     this.#known.catchUp();
     for (const { bytes, isStorable } of this.#known.all.values()) {
       if (bytes > 0 && isStorable) return true;
@@ -151,13 +151,13 @@ export class Checkpoints {
     const { longest, beyondBound } = this.#choice;
     const { recoveryTimeMaxMs } = this.#options;
     return {
-      ...{ mostMs: recoveryTimeMaxMs, slots: this.#bound.slots, isComplete: this.#isComplete },
+      ...{ maxMs: recoveryTimeMaxMs, slots: this.#bound.slots, isComplete: this.#isComplete },
       ...{
         longestMs: Math.min(longest?.timeMs ?? 0, Number.MAX_SAFE_INTEGER),
         lineage: longest?.id,
         beyondBound,
       },
-      ...{ unstoredJobs: this.#known.all.size, onTheirWay: this.#known.onTheirWay.size },
+      ...{ unstoredJobs: this.#known.all.size, inTransit: this.#known.inTransit.size },
     };
   }
 
@@ -180,50 +180,50 @@ export class Checkpoints {
   }
 
   async #isStoredInTime(id: LineageId): Promise<boolean> {
-    const { clock, reign, recoveryTimeMaxMs } = this.#options;
-    const endMs = clock.monotonicMs() + patience * recoveryTimeMaxMs;
+    const { clock, leaderTerm, recoveryTimeMaxMs } = this.#options;
+    const endMs = clock.monotonicMs() + attemptTimeout * recoveryTimeMaxMs;
     const { all } = this.#known;
     for (;;) {
       const beganMs = clock.monotonicMs();
       if (mayRun(all, id, this.#bound)) return true;
-      const [next] = nearestToStore(all, id);
+      const [next] = nearestToUfs(all, id);
       if (next === undefined || beganMs >= endMs) return false;
       const tookMs = clock.monotonicMs() - beganMs;
       // All that wait together look for a tenth of the time at most.
-      await sleepOn(clock, Math.max(everyMs, 10 * this.#waiting * tookMs), reign.signal);
-      await this.#time.rest(reign.signal);
+      await sleepOn(clock, Math.max(everyMs, 10 * this.#waiting * tookMs), leaderTerm.signal);
+      await this.#time.rest(leaderTerm.signal);
     }
   }
 
   /** How many workers are to keep what a job of such a duration made: two, where making it again would take too long, or may. */
-  keepersFor(id: LineageId, durationMs: number): number {
+  writeReplicasFor(id: LineageId, durationMs: number): number {
     this.#known.catchUp();
-    // Where many end at once, a second keeper costs less than to look behind all of them.
+    // Where many end at once, a second holder costs less than to look behind all of them.
     if (this.#time.isSpent) return 2;
     const behindMs = recoveryTimeMs(recoveryOf(this.#known.all, id), this.#bound.slots);
     return behindMs + durationMs > this.#options.recoveryTimeMaxMs ? 2 : 1;
   }
 
   get #bound(): Bound {
-    const { recoveryTimeMaxMs: mostMs, slots } = this.#options;
-    return { mostMs, slots: Math.max(1, slots() ?? 1) };
+    const { recoveryTimeMaxMs: maxMs, slots } = this.#options;
+    return { maxMs, slots: Math.max(1, slots() ?? 1) };
   }
 
   async #step(): Promise<void> {
-    const { reader, reign } = this.#options;
+    const { reader, leaderTerm } = this.#options;
     this.#known.noteChangedInputs();
     await this.#catchUp();
     this.#holds.forgetStored(reader);
     this.#lostTo.clear();
-    for (const id of [...this.#known.onTheirWay]) {
-      await this.#time.rest(reign.signal);
+    for (const id of [...this.#known.inTransit]) {
+      await this.#time.rest(leaderTerm.signal);
       this.#known.refresh(id);
     }
     await this.#goThrough();
     // With fewer slots all would seem to take longer, and go to its store for nothing.
     if (this.#options.slots() === undefined) return;
     for (let turns = 0; turns < surveyTurns; turns++) {
-      await this.#time.rest(reign.signal);
+      await this.#time.rest(leaderTerm.signal);
       this.#survey ??= this.#newSurvey();
       const choice = this.#survey.step(visitsPerTurn);
       if (choice === undefined) continue;
@@ -236,9 +236,9 @@ export class Checkpoints {
 
   /** Looks at what has changed in as many turns as that takes, though not for ever while more and more changes. */
   async #catchUp(): Promise<void> {
-    const { signal } = this.#options.reign;
+    const { signal } = this.#options.leaderTerm;
     await this.#time.rest(signal);
-    for (let turns = 0; turns < mostTurns && !this.#known.catchUp(); turns++) {
+    for (let turns = 0; turns < maxTurns && !this.#known.catchUp(); turns++) {
       await this.#time.rest(signal);
     }
   }
@@ -246,30 +246,30 @@ export class Checkpoints {
   #newSurvey(): EdgeSurvey {
     const { all } = this.#known;
     // Else those of a store that takes nothing would be all that is chosen.
-    const hasRoom = (id: LineageId) => all.get(id)?.mounts.some((each) => this.#hasRoom(each));
+    const hasSpace = (id: LineageId) => all.get(id)?.mounts.some((each) => this.#hasSpace(each));
     const isCrowded = this.#options.isCrowded();
     return new EdgeSurvey(all, {
       ...this.#bound,
-      isOnItsWay: (id) => all.get(id)?.isOnItsWay === true,
-      isUrgent: (id) => hasRoom(id) === true && this.#known.isUrgent(id),
-      isInTheWay: (id) => isCrowded && hasRoom(id) === true,
+      isInTransit: (id) => all.get(id)?.isInTransit === true,
+      isUrgent: (id) => hasSpace(id) === true && this.#known.isUrgent(id),
+      isInTheWay: (id) => isCrowded && hasSpace(id) === true,
       isSettled: (id) => {
         const madeAtMs = all.get(id)?.madeAtMs ?? 0;
-        return hasRoom(id) === true && madeAtMs + settleMs <= this.#options.clusterTimeMs();
+        return hasSpace(id) === true && madeAtMs + settleMs <= this.#options.clusterTimeMs();
       },
     });
   }
 
   async #goThrough(): Promise<void> {
-    const { reader, reign } = this.#options;
+    const { reader, leaderTerm } = this.#options;
     const limit = this.#isComplete ? laterPage : firstPage;
     const rows = await reader.iterate(lineageRange(this.#after), limit);
-    await this.#time.rest(reign.signal);
+    await this.#time.rest(leaderTerm.signal);
     for (const [key] of rows) {
       if (this.#time.isSpent) {
         // There is no haste later: the next step goes on from there.
         if (this.#isComplete) return;
-        await this.#time.rest(reign.signal);
+        await this.#time.rest(leaderTerm.signal);
       }
       this.#after = lineageOfKey(key);
       this.#known.refresh(this.#after);
@@ -281,36 +281,36 @@ export class Checkpoints {
 
   /** What was chosen, in its order; what is not needed for the bound only as far as there is time for its bytes. */
   async #store(): Promise<void> {
-    const { reader, propose, reign, logger, checkpointBytesPerSecond } = this.#options;
+    const { reader, propose, leaderTerm, logger, checkpointBytesPerSecond } = this.#options;
     const { next, needed } = this.#choice;
-    const hasRoom = (mount: MountId) => this.#hasRoom(mount);
+    const hasSpace = (mount: MountId) => this.#hasSpace(mount);
     for (const [place, id] of next.entries()) {
       // Until the next step there is time for that much.
-      if (place >= needed && this.#pace.restMs >= everyMs) return;
+      if (place >= needed && this.#rateLimit.restMs >= everyMs) return;
       const job = this.#known.all.get(id);
-      if (job === undefined || job.isOnItsWay || !job.mounts.some(hasRoom)) continue;
-      await this.#time.rest(reign.signal);
-      const files = outputsToStore(reader, id).filter(({ mountId }) => hasRoom(mountId));
+      if (job === undefined || job.isInTransit || !job.mounts.some(hasSpace)) continue;
+      await this.#time.rest(leaderTerm.signal);
+      const files = outputsToStore(reader, id).filter(({ mountId }) => hasSpace(mountId));
       if (files.length === 0) continue;
       let bytes = 0;
       for (const { size } of files) bytes += size;
       logger.debug({ lineage: id, files: files.length, bytes }, "checkpointing");
-      this.#pace.take(bytes, checkpointBytesPerSecond);
+      this.#rateLimit.take(bytes, checkpointBytesPerSecond);
       for (let from = 0; from < files.length; from += filesPerEntry) {
         const some = files.slice(from, from + filesPerEntry);
         const commands = some.map(({ id: inode }) => ({ kind: "persist" as const, inode }));
-        await propose(commands, reign.signal);
+        await propose(commands, leaderTerm.signal);
       }
       this.#known.refresh(id);
     }
   }
 
-  #hasRoom(mount: MountId): boolean {
-    const onTheirWay = this.#known.onTheirWayTo(mount);
-    if (onTheirWay < mostOnTheirWay) return true;
+  #hasSpace(mount: MountId): boolean {
+    const inTransit = this.#known.inTransitTo(mount);
+    if (inTransit < maxInTransit) return true;
     // These wait for their jobs, if any can make them again, and not for the store.
     const lost = this.#lostTo.get(mount) ?? this.#options.lostJobs(mount);
     this.#lostTo.set(mount, lost);
-    return onTheirWay - lost < mostOnTheirWay;
+    return inTransit - lost < maxInTransit;
   }
 }

@@ -8,7 +8,7 @@ import type { StateReader } from "../metastore/types.ts";
 import { lineagesPage } from "../reads/listings.ts";
 
 /** Some MB in an answer. */
-const mostNodes = 10_000;
+const maxNodes = 10_000;
 const pageLimit = 500;
 
 /**
@@ -18,16 +18,16 @@ const pageLimit = 500;
  */
 export async function graphOf(
   reader: StateReader,
-  of: { readonly inode: InodeId } | { readonly lineage: LineageId },
+  options: { readonly inode: InodeId } | { readonly lineage: LineageId },
 ): Promise<LineageNode[]> {
-  const maker = "lineage" in of ? of.lineage : inodeOf(reader, of.inode)?.lineageId;
-  const made = new Set("inode" in of ? [of.inode] : []);
+  const maker = "lineage" in options ? options.lineage : inodeOf(reader, options.inode)?.lineageId;
+  const made = new Set("inode" in options ? [options.inode] : []);
   const found = new Map<LineageId, LineageNode>();
   const add = (id: LineageId, record: Lineage | LineageInfo) => {
-    if (found.size >= mostNodes) {
+    if (found.size >= maxNodes) {
       throw new WeirError(
         "TooLarge",
-        `Cannot show the graph: it has more than ${mostNodes} jobs; that of a file which fewer read is smaller`,
+        `Cannot show the graph: it has more than ${maxNodes} jobs; that of a file which fewer read is smaller`,
       );
     }
     found.set(id, nodeOf(reader, id, record));
@@ -37,7 +37,8 @@ export async function graphOf(
     const record = found.has(id) ? undefined : lineageOf(reader, id);
     if (record === undefined) continue;
     add(id, record);
-    if (id === maker && "lineage" in of) for (const { inode } of record.outputs) made.add(inode);
+    if (id === maker && "lineage" in options)
+      for (const { inode } of record.outputs) made.add(inode);
     open.push(...found.get(id)!.parents);
   }
   for (let after = maker; ; ) {

@@ -4,7 +4,7 @@
  * Invariants
  * 1. Every attempt that this leader starts or takes over is ended by it: committed, failed, or left to the next leader.
  * 2. What a worker runs for a leader of before goes on under its epoch; one that does not know it has lost it, by nobody's fault.
- *    What an attempt that was given up still writes goes to other containers, and its late result is refused by the state.
+ *    What an attempt that was given up still writes goes to other block files, and its late result is refused by the state.
  * 3. An attempt that others have ended, since its lineage was deleted or invalidated, is ended at its worker as well.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -44,7 +44,7 @@ export interface JobAttemptsOptions {
   /** Whether the worker may still run what a leader of before had it run. */
   readonly mayResume: (worker: WorkerId) => Promise<boolean>;
   /** How many workers are to keep what a job of such a duration made, until a store has it. */
-  readonly keepersFor: (lineage: LineageId, durationMs: number) => number;
+  readonly writeReplicasFor: (lineage: LineageId, durationMs: number) => number;
   /** Rejects `NotLeader` when this leader ends. */
   readonly pause: (delayMs: number) => Promise<void>;
   readonly clock: Clock;
@@ -70,7 +70,7 @@ const longestPauseMs = 2000;
 export class JobAttempts {
   readonly #options: JobAttemptsOptions;
   /** What workers run now. */
-  readonly #underWay = new Map<LineageId, { epoch: WriteId; cancel: AbortController }>();
+  readonly #inFlight = new Map<LineageId, { epoch: WriteId; cancel: AbortController }>();
 
   constructor(options: JobAttemptsOptions) {
     this.#options = options;
@@ -78,12 +78,12 @@ export class JobAttempts {
 
   /** The lineage is not what it was: its attempt may be over. */
   changed(lineage: LineageId): void {
-    const attempt = this.#underWay.get(lineage);
-    if (attempt === undefined || this.#isUnderWay(lineage, attempt.epoch)) return;
+    const attempt = this.#inFlight.get(lineage);
+    if (attempt === undefined || this.#isInFlight(lineage, attempt.epoch)) return;
     attempt.cancel.abort(endedByOthers(lineage));
   }
 
-  #isUnderWay(lineage: LineageId, epoch: WriteId): boolean {
+  #isInFlight(lineage: LineageId, epoch: WriteId): boolean {
     return lineageOf(this.#options.reader, lineage)?.running?.epoch === epoch;
   }
 
@@ -104,7 +104,7 @@ export class JobAttempts {
     return this.#end({ id, record, epoch, worker }, { inputs, resume: false });
   }
 
-  /** The attempt that is under way, begun by a leader of before. @throws WeirError `NotLeader` */
+  /** The attempt that is in flight, begun by a leader of before. @throws WeirError `NotLeader` */
   async resume(
     id: LineageId,
     record: Lineage,
@@ -124,10 +124,10 @@ export class JobAttempts {
     const { clock, runJob } = this.#options;
     const { id: lineage, record, epoch, worker } = started;
     const { job, outputs } = record;
-    if (!this.#isUnderWay(lineage, epoch)) return endedByOthers(lineage);
+    if (!this.#isInFlight(lineage, epoch)) return endedByOthers(lineage);
     const startedMs = clock.monotonicMs();
     const cancel = new AbortController();
-    this.#underWay.set(lineage, { epoch, cancel });
+    this.#inFlight.set(lineage, { epoch, cancel });
     let fault: Fault;
     try {
       const assignment = { lineage, epoch, job, outputs, worker, ...how };
@@ -141,9 +141,9 @@ export class JobAttempts {
       if (error.code === "NotLeader") throw error;
       fault = faultOf(error);
     } finally {
-      this.#underWay.delete(lineage);
+      this.#inFlight.delete(lineage);
     }
-    if (!this.#isUnderWay(lineage, epoch)) return endedByOthers(lineage);
+    if (!this.#isInFlight(lineage, epoch)) return endedByOthers(lineage);
     await this.#fail(started, fault, Math.round(clock.monotonicMs() - startedMs));
     return fault.blameless ? new WeirError(fault.code, fault.error) : "failed";
   }
@@ -153,9 +153,9 @@ export class JobAttempts {
     { id: lineage, epoch, worker }: Started,
     { outputs, durationMs, log }: Made,
   ): Promise<"committed" | "failed" | Fault> {
-    const { logger, propose, reader, keepersFor, pause } = this.#options;
-    const keepers = keepersFor(lineage, durationMs);
-    const wanted = keepers > 1 ? { wanted: keepers } : {};
+    const { logger, propose, reader, writeReplicasFor, pause } = this.#options;
+    const writeReplicas = writeReplicasFor(lineage, durationMs);
+    const wanted = writeReplicas > 1 ? { wanted: writeReplicas } : {};
     const logged = log !== "" ? { log } : {};
     const attempt = { lineage, epoch, worker, outputs, durationMs, ...wanted, ...logged };
     for (let pauseMs = firstPauseMs; ; pauseMs = Math.min(2 * pauseMs, longestPauseMs)) {
@@ -180,8 +180,8 @@ export class JobAttempts {
 
   async #fail({ id, record, epoch, worker }: Started, fault: Fault, tookMs: number): Promise<void> {
     const { jobAttempts, logger, propose } = this.#options;
-    const most = record.job.attempts ?? jobAttempts;
-    const final = !fault.blameless && record.failures + 1 >= most;
+    const max = record.job.attempts ?? jobAttempts;
+    const final = !fault.blameless && record.failures + 1 >= max;
     logger.warn({ lineage: id, epoch, worker, ...fault, final }, "attempt failed");
     const { durationMs = tookMs, error, exitCode, blameless } = fault;
     const how = { error, exitCode, blameless, durationMs, final };

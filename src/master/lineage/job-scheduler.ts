@@ -10,7 +10,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
-import type { Reign } from "../runtime/leadership.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
 import { abortError } from "../runtime/signals.ts";
 
 /** A worker that runs jobs, and can be reached now. */
@@ -55,7 +55,7 @@ export class JobScheduler {
   readonly #hosts: () => readonly JobHost[];
   readonly #expectsLimits: () => boolean;
   readonly #clock: Clock;
-  readonly #reign: Pick<Reign, "signal">;
+  readonly #leaderTerm: Pick<LeaderTerm, "signal">;
   #waiting: Waiting[] = [];
   readonly #running = new Map<WorkerId, number>();
   /** When there was a worker for jobs the last time. */
@@ -68,15 +68,15 @@ export class JobScheduler {
     /** Whether a worker that can hold jobs to limits may soon be back. */
     expectsLimits: () => boolean;
     clock: Clock;
-    reign: Pick<Reign, "signal">;
+    leaderTerm: Pick<LeaderTerm, "signal">;
   }) {
     this.#hosts = options.hosts;
     this.#expectsLimits = options.expectsLimits;
     this.#clock = options.clock;
-    this.#reign = options.reign;
-    this.#reign.signal.addEventListener("abort", () => {
+    this.#leaderTerm = options.leaderTerm;
+    this.#leaderTerm.signal.addEventListener("abort", () => {
       this.#cancelTimer();
-      const error = abortError(this.#reign.signal, "Cannot wait for a worker");
+      const error = abortError(this.#leaderTerm.signal, "Cannot wait for a worker");
       for (const each of this.#waiting.splice(0)) each.reject(error);
     });
   }
@@ -88,7 +88,7 @@ export class JobScheduler {
 
   /**
    * A slot for a job, as soon as one is free; undefined when no worker has run jobs for half a minute.
-   * @throws WeirError `NotLeader` when the reign is over
+   * @throws WeirError `NotLeader` when the leader term is over
    */
   take(wish: JobWish): Promise<JobSlot | undefined> {
     return new Promise((resolve, reject) => {
@@ -118,13 +118,13 @@ export class JobScheduler {
     this.#isRoundPlanned = true;
     setImmediate(() => {
       this.#isRoundPlanned = false;
-      if (!this.#reign.signal.aborted && this.#waiting.length > 0) this.#round();
+      if (!this.#leaderTerm.signal.aborted && this.#waiting.length > 0) this.#round();
     });
   }
 
   #round(): void {
     const nowMs = this.#clock.monotonicMs();
-    const rooms = this.#hosts().map((host): Room => {
+    const rooms = this.#hosts().map((host): Capacity => {
       return { ...host, free: host.slots - (this.#running.get(host.id) ?? 0) };
     });
     if (rooms.length > 0) this.#servedMs = nowMs;
@@ -138,11 +138,11 @@ export class JobScheduler {
       const waitedMs = nowMs - each.sinceMs;
       const isHeld = !isLimited(each.wish) || rooms.some(({ limitsJobs }) => limitsJobs);
       if (!isHeld && waitedMs < hostWaitMs && this.#expectsLimits()) continue;
-      const room = roomFor(each.wish, rooms, waitedMs < preferenceMs);
-      if (room !== undefined) room.free--;
+      const space = spaceFor(each.wish, rooms, waitedMs < preferenceMs);
+      if (space !== undefined) space.free--;
       else if (nowMs - Math.max(each.sinceMs, this.#servedMs) < hostWaitMs) continue;
       served.add(each);
-      each.resolve(room && this.occupy(room.id));
+      each.resolve(space && this.occupy(space.id));
     }
     this.#waiting = this.#waiting.filter((each) => !served.has(each));
     // That a slot is free starts the next round; workers that come, and the end of a preference, have no event of their own.
@@ -152,7 +152,7 @@ export class JobScheduler {
   }
 }
 
-interface Room extends JobHost {
+interface Capacity extends JobHost {
   free: number;
 }
 
@@ -161,7 +161,7 @@ function isLimited({ job }: JobWish): boolean {
 }
 
 /** Those that can run the job. */
-function ableOf(rooms: readonly Room[], wish: JobWish): readonly Room[] {
+function ableOf(rooms: readonly Capacity[], wish: JobWish): readonly Capacity[] {
   const { job } = wish;
   const fitting = rooms.filter(({ limitsJobs, mountPoint }) => {
     if (job.mount !== undefined && job.mount.point !== mountPoint) return false;
@@ -172,7 +172,11 @@ function ableOf(rooms: readonly Room[], wish: JobWish): readonly Room[] {
 }
 
 /** The room that a job gets now, if any. */
-function roomFor(wish: JobWish, rooms: readonly Room[], mayWait: boolean): Room | undefined {
+function spaceFor(
+  wish: JobWish,
+  rooms: readonly Capacity[],
+  mayWait: boolean,
+): Capacity | undefined {
   const { prefer, avoid } = wish;
   const able = ableOf(rooms, wish);
   const open = able.filter(({ free }) => free > 0);
@@ -182,8 +186,8 @@ function roomFor(wish: JobWish, rooms: readonly Room[], mayWait: boolean): Room 
   }
   if (mayWait && able.some(({ id }) => prefer.includes(id))) return undefined;
   const others = open.filter(({ id }) => id !== avoid);
-  return (others.length > 0 ? others : open).reduce<Room | undefined>(
-    (best, room) => (best === undefined || room.free > best.free ? room : best),
+  return (others.length > 0 ? others : open).reduce<Capacity | undefined>(
+    (best, space) => (best === undefined || space.free > best.free ? space : best),
     undefined,
   );
 }

@@ -10,7 +10,7 @@ import type { TurnTime } from "../runtime/time-slice.ts";
 import { type KnownJob, unstoredJobOf } from "./unpersisted-jobs.ts";
 
 /** Jobs behind one that are looked at to see whether it is urgent. */
-const mostBehind = 20;
+const maxBehind = 20;
 
 export class KnownJobs {
   readonly #reader: PointReader;
@@ -20,8 +20,8 @@ export class KnownJobs {
   readonly #readers = new Map<InodeId, Set<LineageId>>();
   readonly #changed = new Set<LineageId>();
   readonly #changedInputs = new Set<InodeId>();
-  readonly #onTheirWay = new Set<LineageId>();
-  readonly #onTheirWayTo = new Map<MountId, number>();
+  readonly #inTransit = new Set<LineageId>();
+  readonly #inTransitTo = new Map<MountId, number>();
 
   constructor(reader: PointReader, time: TurnTime) {
     this.#reader = reader;
@@ -33,13 +33,13 @@ export class KnownJobs {
   }
 
   /** Those whose outputs are on their way to a store. */
-  get onTheirWay(): ReadonlySet<LineageId> {
-    return this.#onTheirWay;
+  get inTransit(): ReadonlySet<LineageId> {
+    return this.#inTransit;
   }
 
   /** How many jobs have outputs on their way to the mount. */
-  onTheirWayTo(mount: MountId): number {
-    return this.#onTheirWayTo.get(mount) ?? 0;
+  inTransitTo(mount: MountId): number {
+    return this.#inTransitTo.get(mount) ?? 0;
   }
 
   /** Takes what an entry did. */
@@ -89,10 +89,10 @@ export class KnownJobs {
       if (readers === undefined) this.#readers.set(inode, new Set([id]));
       else readers.add(id);
     }
-    if (before?.isOnItsWay === true) this.#count(before, -1);
-    if (job?.isOnItsWay === true) this.#count(job, 1);
-    if (job?.isOnItsWay === true) this.#onTheirWay.add(id);
-    else this.#onTheirWay.delete(id);
+    if (before?.isInTransit === true) this.#count(before, -1);
+    if (job?.isInTransit === true) this.#count(job, 1);
+    if (job?.isInTransit === true) this.#inTransit.add(id);
+    else this.#inTransit.delete(id);
   }
 
   /** Whether one of them reads the file. */
@@ -125,7 +125,7 @@ export class KnownJobs {
     for (const each of seen) {
       const job = this.#jobs.get(each);
       if (job?.isUrgent === true) return true;
-      if (seen.size > mostBehind) return false;
+      if (seen.size > maxBehind) return false;
       for (const parent of job?.parents ?? []) {
         if ((this.#jobs.get(parent)?.deleted.length ?? 0) > 0) seen.add(parent);
       }
@@ -135,9 +135,9 @@ export class KnownJobs {
 
   #count({ mounts }: KnownJob, more: 1 | -1): void {
     for (const mount of mounts) {
-      const now = this.onTheirWayTo(mount) + more;
-      if (now === 0) this.#onTheirWayTo.delete(mount);
-      else this.#onTheirWayTo.set(mount, now);
+      const now = this.inTransitTo(mount) + more;
+      if (now === 0) this.#inTransitTo.delete(mount);
+      else this.#inTransitTo.set(mount, now);
     }
   }
 

@@ -1,6 +1,6 @@
 /**
  * What it takes to have files again: walks back from them through what is missing, until it comes to data that is there or to jobs
- * that are under way for others, and plans on what it found.
+ * that are in flight for others, and plans on what it found.
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../lib/ids.ts";
@@ -14,13 +14,13 @@ import { shownPath } from "./attempt-verdict.ts";
 
 export interface RecoverySurveyOptions {
   readonly reader: StateReader;
-  /** Whether bytes of the file's content are nowhere: with no live keeper, in no cache, in no store. */
+  /** Whether bytes of the file's content are nowhere: with no live holder, in no cache, in no store. */
   readonly isMissing: (inode: InodeId, first?: FileLayout) => Promise<boolean>;
   /** Where the content is that a job was recorded with, of a file that has moved on: undefined where a job could not be given it. */
   readonly formerLayoutOf: (
     inode: InodeId,
     input: { readonly version: number },
-    most: number,
+    max: number,
   ) => FileLayout | undefined;
 }
 
@@ -33,9 +33,9 @@ export function extentsPerInput({ inputs }: Pick<Lineage, "inputs">): number {
 export interface Survey {
   /** Nothing of them is missing. */
   readonly isWhole: boolean;
-  /** In topological order; each is also behind jobs that are under way and make its inputs. */
+  /** In topological order; each is also behind jobs that are in flight and make its inputs. */
   readonly steps: readonly PlanStep[];
-  /** Jobs that are under way and make wanted files. */
+  /** Jobs that are in flight and make wanted files. */
   readonly joined: readonly LineageId[];
 }
 
@@ -53,14 +53,14 @@ export class RecoverySurvey {
   }
 
   /**
-   * `isUnderWay`: of a lineage whose job runs, or waits for its inputs; the walk goes no further there.
+   * `isInFlight`: of a lineage whose job runs, or waits for its inputs; the walk goes no further there.
    * @throws WeirError `Lost`, with the reason
    */
   async of(
     wanted: readonly InodeId[],
-    isUnderWay: (lineage: LineageId) => boolean = nothing,
+    isInFlight: (lineage: LineageId) => boolean = nothing,
   ): Promise<Survey> {
-    const { plan, why, awaited } = await this.#plan(wanted, isUnderWay);
+    const { plan, why, awaited } = await this.#plan(wanted, isInFlight);
     if (!plan.ok) throw this.#cannotRebuild(plan, why);
     const makersOf = (inodes: readonly InodeId[]) =>
       new Set(inodes.flatMap((inode) => awaited.get(inode) ?? []));
@@ -85,10 +85,10 @@ export class RecoverySurvey {
     return path === undefined ? `file ${inode}` : shownPath(path);
   }
 
-  /** `why` is said of files without maker; `awaited` are files that are missing, with those under way that make them. */
+  /** `why` is said of files without maker; `awaited` are files that are missing, with those in flight that make them. */
   async #plan(
     wanted: readonly InodeId[],
-    isUnderWay: (lineage: LineageId) => boolean,
+    isInFlight: (lineage: LineageId) => boolean,
   ): Promise<{
     plan: Plan;
     why: ReadonlyMap<InodeId, string>;
@@ -106,7 +106,7 @@ export class RecoverySurvey {
       seen.add(inode);
       if (!(await this.isMissing(inode))) continue;
       const id = inodeOf(reader, inode)?.lineageId;
-      if (id !== undefined && isUnderWay(id)) {
+      if (id !== undefined && isInFlight(id)) {
         awaited.set(inode, id);
         continue;
       }
@@ -121,7 +121,7 @@ export class RecoverySurvey {
         continue;
       }
       if (nodes.has(id)) continue;
-      // An attempt that is under way has its inputs already.
+      // An attempt that is in flight has its inputs already.
       const inputs = record.running === undefined ? record.inputs : [];
       nodes.set(id, {
         id,
@@ -134,8 +134,8 @@ export class RecoverySurvey {
         const found = inodeOf(reader, input.inode);
         if (found !== undefined && !isAsRecorded(found, input)) {
           // As the job will ask: what it is not given then would be planned again and again.
-          const most = extentsPerInput(record);
-          if (this.#formerLayoutOf(input.inode, input, most) !== undefined) continue;
+          const max = extentsPerInput(record);
+          if (this.#formerLayoutOf(input.inode, input, max) !== undefined) continue;
           missing.add(input.inode);
           seen.add(input.inode);
           why.set(

@@ -28,7 +28,7 @@ import { shownPath } from "./attempt-verdict.ts";
 import { type AttemptEnd, type JobAssignment, JobAttempts } from "./job-attempts.ts";
 import { type JobHost, JobScheduler, type JobSlot, type JobWish } from "./job-scheduler.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { Reign } from "../runtime/leadership.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
 import { lineagesPage } from "../reads/listings.ts";
 import { extentsPerInput, RecoverySurvey } from "./recovery-survey.ts";
 import { abortable } from "../runtime/signals.ts";
@@ -48,23 +48,23 @@ export interface RecoveryOptions {
   hosts(): readonly JobHost[];
   /** Whether a worker that can hold jobs to limits is there, or may soon be back. */
   expectsLimits(): boolean;
-  /** The first `most` extents of a file's layout; the worker asks for the rest. */
-  layoutOf(inode: InodeId, most: number): Promise<FileLayout>;
+  /** The first `max` extents of a file's layout; the worker asks for the rest. */
+  layoutOf(inode: InodeId, max: number): Promise<FileLayout>;
   /** The layout of what a job was recorded with, of a file that has moved on; undefined where that is not to be had, or needless. */
   formerLayoutOf(
     inode: InodeId,
     input: { readonly version: number },
-    most: number,
+    max: number,
   ): FileLayout | undefined;
-  /** Whether bytes of the file's content are nowhere: with no live keeper, in no cache, in no store. `first`: its first page, of now. */
+  /** Whether bytes of the file's content are nowhere: with no live holder, in no cache, in no store. `first`: its first page, of now. */
   isMissing(inode: InodeId, first?: FileLayout): Promise<boolean>;
   /** Resolves when a job may run that never did: not before what it reads can be made again soon enough. */
   untilMayRun(lineage: LineageId): Promise<void>;
   /** Whether full tiers may soon have room, by checkpoints. */
-  readonly mayGetRoom: () => boolean;
+  readonly mayGetSpace: () => boolean;
   /** How many workers are to keep what a job of such a duration made, until a store has it. */
-  keepersFor(lineage: LineageId, durationMs: number): number;
-  readonly reign: Pick<Reign, "signal">;
+  writeReplicasFor(lineage: LineageId, durationMs: number): number;
+  readonly leaderTerm: Pick<LeaderTerm, "signal">;
   readonly clock: Clock;
   readonly logger: Logger;
   /** Failures of a job in a row, by its own fault, after which its lineage is failed. */
@@ -98,7 +98,7 @@ const passing: readonly ErrorCode[] = [
 ];
 const firstPauseMs = 200;
 const longestPauseMs = 5000;
-/** Between pages of lineages, of which one after the other is looked at when the reign begins. */
+/** Between pages of lineages, of which one after the other is looked at when the leader term begins. */
 const pagePauseMs = 20;
 const pageLimit = 500;
 
@@ -122,7 +122,7 @@ export class RecoveryService {
       propose: (command) => this.#propose(command),
       runJob: (assignment, cancel) => options.runJob(assignment, cancel),
       mayResume: (worker) => options.mayResume(worker),
-      keepersFor: (lineage, durationMs) => options.keepersFor(lineage, durationMs),
+      writeReplicasFor: (lineage, durationMs) => options.writeReplicasFor(lineage, durationMs),
       pause: (delayMs) => this.#pause(delayMs),
     });
   }
@@ -151,23 +151,26 @@ export class RecoveryService {
 
   /**
    * The same for a reader, who has a deadline of his own: he waits for workers as well. Undefined when the file is whole, what
-   * that waits for when `patienceMs` are over before.
+   * that waits for when `attemptTimeoutMs` are over before.
    * @throws WeirError as `recover`, but for what is the matter with the workers
    */
   async untilReadable(
     inode: InodeId,
-    { patienceMs, signal }: { readonly patienceMs: number; readonly signal: AbortSignal },
+    {
+      attemptTimeoutMs,
+      signal,
+    }: { readonly attemptTimeoutMs: number; readonly signal: AbortSignal },
   ): Promise<string | undefined> {
-    const patience = new AbortController();
-    const cancel = this.#options.clock.after(patienceMs, () => {
-      patience.abort(new WeirError("DeadlineExceeded", "The reader is to ask again"));
+    const attemptTimeout = new AbortController();
+    const cancel = this.#options.clock.after(attemptTimeoutMs, () => {
+      attemptTimeout.abort(new WeirError("DeadlineExceeded", "The reader is to ask again"));
     });
     try {
-      const waiting = AbortSignal.any([signal, patience.signal]);
+      const waiting = AbortSignal.any([signal, attemptTimeout.signal]);
       await this.#restore([inode], waiting, { isRead: true });
       return undefined;
     } catch (error) {
-      if (error !== patience.signal.reason) throw error;
+      if (error !== attemptTimeout.signal.reason) throw error;
       return this.#scheduler.hasHost ? this.#progressOf(inode) : "no live worker takes jobs";
     } finally {
       cancel();
@@ -200,17 +203,17 @@ export class RecoveryService {
     return this.#restore(outputs, signal, { isRead: false });
   }
 
-  /** What `recover` would run, were nothing under way. @throws WeirError `Lost` */
+  /** What `recover` would run, were nothing in flight. @throws WeirError `Lost` */
   async plan(inode: InodeId): Promise<readonly PlanStep[]> {
     return (await this.#survey.of([inode])).steps;
   }
 
-  /** Goes on with all that leaders of before had under way, whoever waits for it; resolves when each of these has a flight. */
+  /** Goes on with all that leaders of before had in flight, whoever waits for it; resolves when each of these has a flight. */
   takeOver(): Promise<void> {
     let after: LineageId | undefined;
     let isDone = false;
     return repeatWhileLeading(this.#options, {
-      doing: "Cannot look for jobs that are under way",
+      operation: "Cannot look for jobs that are in flight",
       pauseMs: pagePauseMs,
       beginsAtOnce: true,
       isDone: () => isDone,
@@ -231,19 +234,19 @@ export class RecoveryService {
     { isRead }: { readonly isRead: boolean },
   ): Promise<{ jobs: number }> {
     const file = this.#survey.shownFile(wanted[0]!);
-    const doing = `Cannot wait for the recovery of ${file} any longer`;
-    const waiting = AbortSignal.any([this.#options.reign.signal, signal]);
+    const operation = `Cannot wait for the recovery of ${file} any longer`;
+    const waiting = AbortSignal.any([this.#options.leaderTerm.signal, signal]);
     const flown = new Set<Flight>();
     let wasDone = false;
     for (let pauseMs = firstPauseMs; ; ) {
-      const flights = await abortable(this.#flightsFor(wanted), waiting, doing);
+      const flights = await abortable(this.#flightsFor(wanted), waiting, operation);
       if (flights === undefined) {
         return { jobs: [...flown].filter(({ result }) => result === "done").length };
       }
       if (isRead) for (const flight of flights) markRead(flight);
       else addWithParents(flown, flights);
       const ended = Promise.all(flights.map((flight) => flight.ended));
-      const results = await abortable(ended, waiting, doing);
+      const results = await abortable(ended, waiting, operation);
       if (!isRead && results.includes("noWorker")) {
         throw new WeirError("Unavailable", `Cannot rebuild ${file}: no live worker takes jobs`);
       }
@@ -255,14 +258,14 @@ export class RecoveryService {
       const isDone = results.every((result) => result === "done");
       // What was made just now is there, unless it was lost at once.
       if (!isDone || wasDone) {
-        await abortable(this.#pause(pauseMs), waiting, doing);
+        await abortable(this.#pause(pauseMs), waiting, operation);
         pauseMs = Math.min(2 * pauseMs, longestPauseMs);
       }
       wasDone = isDone;
     }
   }
 
-  /** The flights that the files wait for, new or under way; undefined when nothing of them is missing. */
+  /** The flights that the files wait for, new or in flight; undefined when nothing of them is missing. */
   #flightsFor(wanted: readonly InodeId[]): Promise<readonly Flight[] | undefined> {
     // One at a time: the next one finds these flights, and goes no further.
     const flights = this.#surveyed.then(async () => {
@@ -294,7 +297,7 @@ export class RecoveryService {
       const flight: Flight = { ended, parents, ...start };
       // Whoever waits gets the error from the flight itself; nobody may be waiting any more.
       ended.catch((thrown: unknown) => {
-        if (this.#options.reign.signal.aborted) return;
+        if (this.#options.leaderTerm.signal.aborted) return;
         const { message } = toWeirError(thrown, `Cannot run lineage ${lineage}`);
         this.#options.logger.warn({ lineage, reason: message }, "a lineage could not be run");
       });
@@ -352,8 +355,8 @@ export class RecoveryService {
       if (end === "committed") return "done";
       if (end !== "failed") {
         own().setback = end;
-        const isRoomComing = end.code === "NoSpace" && this.#options.mayGetRoom();
-        if (!passing.includes(end.code) && !isRoomComing) lasting++;
+        const isSpaceComing = end.code === "NoSpace" && this.#options.mayGetSpace();
+        if (!passing.includes(end.code) && !isSpaceComing) lasting++;
         // A reader goes on waiting, and would only begin anew.
         const isInVain = lasting >= this.#options.jobAttempts && !own().isRead;
         if (++blameless >= maxBlameless || isInVain) return "cutShort";
@@ -406,14 +409,14 @@ export class RecoveryService {
 
   /** Paths and layouts of the inputs, together no larger than a page, or undefined when one is not there as it was recorded. */
   async #inputsOf(record: Lineage): Promise<JobAssignment["inputs"] | undefined> {
-    const most = extentsPerInput(record);
+    const max = extentsPerInput(record);
     const inputs = await Promise.all(
       record.inputs.map(async (input) => {
         const { path, inode } = input;
-        const former = this.#options.formerLayoutOf(inode, input, most);
+        const former = this.#options.formerLayoutOf(inode, input, max);
         if (former !== undefined) return { path, layout: former };
         if (inodeOf(this.#options.reader, inode) === undefined) return undefined;
-        const layout = await this.#options.layoutOf(inode, most);
+        const layout = await this.#options.layoutOf(inode, max);
         if (await this.#survey.isMissing(inode, layout)) return undefined;
         // The layout may be of a later version than what was looked at before.
         const file = inodeOf(this.#options.reader, inode);
@@ -451,9 +454,9 @@ export class RecoveryService {
     }
   }
 
-  /** @throws WeirError `NotLeader` when the reign is over */
+  /** @throws WeirError `NotLeader` when the leader term is over */
   async #pause(delayMs: number): Promise<void> {
-    const { signal } = this.#options.reign;
+    const { signal } = this.#options.leaderTerm;
     await sleepOn(this.#options.clock, delayMs, signal);
     signal.throwIfAborted();
   }

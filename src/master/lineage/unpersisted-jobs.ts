@@ -9,7 +9,7 @@ export interface KnownJob extends UnstoredJob {
   /** Cluster time at which its last run had ended; 0 before. */
   readonly madeAtMs: number;
   /** All that can go to a store is on its way there. */
-  readonly isOnItsWay: boolean;
+  readonly isInTransit: boolean;
   /** Each with the version that the job was recorded with. */
   readonly inputs: readonly { readonly inode: InodeId; readonly version: number }[];
   /** Outputs that were deleted, and that other jobs read. */
@@ -24,7 +24,7 @@ export interface KnownJob extends UnstoredJob {
 export function unstoredJobOf(reader: PointReader, id: LineageId): KnownJob | undefined {
   const record = lineageOf(reader, id);
   if (record === undefined) return undefined;
-  const found = { bytes: 0, readers: 0, isStorable: true, isOnItsWay: record.committed };
+  const found = { bytes: 0, readers: 0, isStorable: true, isInTransit: record.committed };
   const mounts = new Set<MountId>();
   const deleted: InodeId[] = [];
   let isNeeded = false;
@@ -40,12 +40,12 @@ export function unstoredJobOf(reader: PointReader, id: LineageId): KnownJob | un
       found.isStorable = false;
     } else {
       if (record.committed) mounts.add(file.mountId);
-      if (file.persistence !== "pending") found.isOnItsWay = false;
+      if (file.persistence !== "pending") found.isInTransit = false;
     }
     if (record.committed && !isDeleted) found.bytes += file.size;
   }
   if (!isNeeded) return undefined;
-  if (mounts.size === 0) found.isOnItsWay = false;
+  if (mounts.size === 0) found.isInTransit = false;
   const makers: LineageId[] = [];
   // Until a store has it, nothing that is made of it can be promised.
   const isUnique = record.committed && record.job.deterministic === false;

@@ -8,7 +8,7 @@ import type { KeyValue, ReachingRange, ScanRange } from "./types.ts";
 /** Of so many ranges in a row one at least is where a reading begins; fewer are read one by one. */
 const stride = 16;
 /** Of one reading: where rows are many, it is of no use. */
-const mostRows = 64;
+const maxRows = 64;
 
 /** The first `limit` rows of a range, behind the one that reaches into it. */
 type Read = (range: ReachingRange, limit: number) => Promise<readonly KeyValue[]>;
@@ -25,8 +25,8 @@ export async function survey(
   const to = wanted.reduce((last, each) => (each.to > last ? each.to : last), "");
   for (let first = 0; first + stride <= wanted.length; ) {
     const { since, from } = wanted[first]!;
-    const rows = await read({ since, from, to }, mostRows);
-    const end = rows.length < mostRows ? to : rows.at(-1)![0];
+    const rows = await read({ since, from, to }, maxRows);
+    const end = rows.length < maxRows ? to : rows.at(-1)![0];
     let next = first;
     for (; next < wanted.length; next++) {
       const range = wanted[next]!;

@@ -31,9 +31,9 @@ import {
   type Place,
   StoredRows,
 } from "./stored-rows.ts";
-import { summedRow } from "./row-checksum.ts";
+import { rowWithChecksum } from "./row-checksum.ts";
 import { TableScrub } from "./leveldb/table-scrub.ts";
-import { everything, type KeyRange, type StoreSnapshot } from "./types.ts";
+import { everything, type KeyRange, type MetastoreSnapshot } from "./types.ts";
 import { currentBoot, VerifiedTables } from "./leveldb/verified-tables.ts";
 import { WriteBatches } from "./leveldb/write-batches.ts";
 import { WriteOrder } from "./leveldb/write-order.ts";
@@ -153,11 +153,11 @@ export class Database {
     const batch = this.#batches.take();
     const putOwn = (key: string, value: Uint8Array) => {
       hashRow(key, value, scratchHash);
-      batch.put(keyBytes(key), summedRow(value, scratchHash));
+      batch.put(keyBytes(key), rowWithChecksum(value, scratchHash));
     };
     return {
       put: (key, value, hash) => {
-        batch.put(keyBytes(key), summedRow(value, hash));
+        batch.put(keyBytes(key), rowWithChecksum(value, hash));
       },
       delete: (key) => {
         batch.delete(keyBytes(key));
@@ -191,7 +191,7 @@ export class Database {
   }
 
   /** The state as it is now; its rows are read by a thread of its own where things are done in the background. */
-  async snapshot(): Promise<Required<StoreSnapshot>> {
+  async snapshot(): Promise<Required<MetastoreSnapshot>> {
     this.#enter();
     try {
       const { checkpoint, place, source } = await this.#checkpoint();
@@ -219,7 +219,7 @@ export class Database {
    * Reads all rows in one turn.
    * @throws WeirError `Corrupt` where one is damaged, or they do not sum up to what the last batch has said
    */
-  async assertSum(): Promise<void> {
+  async assertChecksum(): Promise<void> {
     const { checkpoint, source } = await this.#checkpoint();
     try {
       const rows = new SnapshotRows(source).rows(everything);

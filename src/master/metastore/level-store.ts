@@ -44,7 +44,7 @@ import {
   type ReachingRange,
   type ScanRange,
 } from "./types.ts";
-import type { StateStore, StoreSnapshot } from "./types.ts";
+import type { Metastore, MetastoreSnapshot } from "./types.ts";
 
 /** Fewer rows are read sooner than another thread is asked for them. */
 const fewRows = 8;
@@ -52,7 +52,7 @@ const fewRows = 8;
 /** Ranges that are being read at once: one that begins takes some of this turn. */
 const loadLanes = 32;
 
-export interface StateStoreOptions {
+export interface MetastoreOptions {
   /** Made with its parents when it is missing. */
   readonly directory: string;
   readonly clock: Clock;
@@ -82,25 +82,25 @@ export interface StateStoreOptions {
  * @throws WeirError `Busy`: another process has it open
  * @throws WeirError `Corrupt`: it cannot be read; the message says the ways back
  */
-export async function openStateStore(options: StateStoreOptions): Promise<StateStore> {
+export async function openMetastore(options: MetastoreOptions): Promise<Metastore> {
   const directory = resolvePath(options.directory);
   const { cacheBytes = 128 * 1024 * 1024, logger } = options;
   const databaseOptions = databaseOptionsOf({ ...options, cacheBytes });
   const { name, database } = await openCurrent(directory, databaseOptions);
   logger.info({ index: database.place.index, database: name }, "state opened");
-  return new LevelStore({ ...options, directory, cacheBytes }, name, database);
+  return new LevelMetastore({ ...options, directory, cacheBytes }, name, database);
 }
 
 function databaseOptionsOf(
-  options: StateStoreOptions & { readonly cacheBytes: number },
+  options: MetastoreOptions & { readonly cacheBytes: number },
 ): DatabaseOptions {
   const { cacheBytes, clock, logger, scrubs = false } = options;
   return { cacheBytes: cacheBytes / 2, logger, clock: scrubs ? clock : undefined };
 }
 
-class LevelStore implements StateStore {
+class LevelMetastore implements Metastore {
   readonly #directory: string;
-  readonly #options: StateStoreOptions & { readonly cacheBytes: number };
+  readonly #options: MetastoreOptions & { readonly cacheBytes: number };
   readonly #logger: Logger;
   readonly #maxOverlayBytes: number;
   #name: string;
@@ -120,7 +120,7 @@ class LevelStore implements StateStore {
   readonly #retiring = new Set<Promise<void>>();
 
   constructor(
-    options: StateStoreOptions & { cacheBytes: number },
+    options: MetastoreOptions & { cacheBytes: number },
     name: string,
     database: Database,
   ) {
@@ -309,12 +309,12 @@ class LevelStore implements StateStore {
 
   /**
    * The rows of a range as they are on disk, from the last one in [since, from) that lives on. They are read from the end:
-   * undefined where there are more than `most`.
+   * undefined where there are more than `max`.
    */
   async #withTheRowBefore(
     { from, to }: KeyRange,
     since: string,
-    most = Number.MAX_SAFE_INTEGER,
+    max = Number.MAX_SAFE_INTEGER,
   ): Promise<KeyValue[] | undefined> {
     // What hides rows on disk is looked at in the turn in which their reading begins.
     const generations = this.#overlay.generations();
@@ -332,7 +332,7 @@ class LevelStore implements StateStore {
           else if (!hidden.has(row[0])) return [...rows, row].reverse();
         }
         if (page.length === 0) break;
-        if (rows.length > most) return undefined;
+        if (rows.length > max) return undefined;
       }
     } finally {
       await cursor.close();
@@ -382,7 +382,7 @@ class LevelStore implements StateStore {
     return { index: this.#flusher.index, term: this.#flusher.term };
   }
 
-  async snapshot(): Promise<StoreSnapshot> {
+  async snapshot(): Promise<MetastoreSnapshot> {
     await this.flush();
     // It may be closing by now.
     this.#assertOpen();

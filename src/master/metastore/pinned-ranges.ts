@@ -26,7 +26,7 @@ interface LoadedPin {
 }
 
 /** Pins that are looked at for one key: a whole range and parts of it may lie over each other. */
-const mostOverlapping = 8;
+const maxOverlapping = 8;
 
 export class PinnedRanges {
   /** Those of each range, by its name: an entry may have very many. */
@@ -93,7 +93,7 @@ export class PinnedRanges {
   valueOf(key: string): Uint8Array | undefined {
     if (this.#asOnDisk.length === 0) return undefined;
     const end = this.#countBefore(`${key}\0`);
-    for (let i = end - 1; i >= 0 && i >= end - mostOverlapping; i--) {
+    for (let i = end - 1; i >= 0 && i >= end - maxOverlapping; i--) {
       const { rows } = this.#asOnDisk[i]!;
       const row = rows[placeOf(rows, key)];
       if (row?.[0] === key) return row[1];
@@ -134,8 +134,8 @@ export class PinnedRanges {
     const before =
       since === undefined ? undefined : lastBefore(range.from, since, rows, all, known);
     const from = before ?? range.from;
-    const most = limit + (before === undefined ? 0 : 1);
-    const merge = new Merge(changesIn(all, known, { from, to }, most), most);
+    const max = limit + (before === undefined ? 0 : 1);
+    const merge = new Merge(changesIn(all, known, { from, to }, max), max);
     for (let i = placeOf(rows, from); i < rows.length && !merge.isFull; i++) {
       const row = rows[i]!;
       if (row[0] >= to) break;

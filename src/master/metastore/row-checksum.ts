@@ -5,14 +5,14 @@
  */
 import { hashRow, type RowHash } from "./state-hash.ts";
 
-const sumBytes = 4;
+const checksumBytes = 4;
 const scratch = Buffer.allocUnsafeSlow(1024);
 /** Views of the scratch by length. */
 const views: Buffer[] = [];
 
 /** A row whose hash is `hash`, until the next call: for calls into LevelDB that copy it at once. */
-export function summedRow(value: Uint8Array, hash: RowHash): Uint8Array {
-  const size = value.length + sumBytes;
+export function rowWithChecksum(value: Uint8Array, hash: RowHash): Uint8Array {
+  const size = value.length + checksumBytes;
   const row =
     size > scratch.length ? Buffer.allocUnsafe(size) : (views[size] ??= scratch.subarray(0, size));
   const end = value.length;
@@ -26,7 +26,7 @@ export function summedRow(value: Uint8Array, hash: RowHash): Uint8Array {
 
 /** The value of a row, with its hash in `hash`; undefined when it is not what was written under the key. */
 export function checkedValue(key: string, row: Uint8Array, hash: RowHash): Uint8Array | undefined {
-  const end = row.length - sumBytes;
+  const end = row.length - checksumBytes;
   if (end < 0) return undefined;
   const value = row.subarray(0, end);
   hashRow(key, value, hash);

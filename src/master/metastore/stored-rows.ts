@@ -155,9 +155,9 @@ export class StoredRows {
     const iterator = this.#level.iterator({ gte: bytesOf(from), lt: bytesOf(to), ...ofLevel });
     let pageRows = firstRows;
     let keptRows = 0;
-    const read = async (most: number) => {
-      if (most === 0) return [];
-      const found = await iterator.nextv(most).catch((thrown: unknown) => {
+    const read = async (max: number) => {
+      if (max === 0) return [];
+      const found = await iterator.nextv(max).catch((thrown: unknown) => {
         throw this.damaged(String(thrown), thrown);
       });
       keptRows = found.length;

@@ -75,7 +75,7 @@ export interface StateWriter extends PointReader {
   scan(range: ScanRange): readonly KeyValue[];
 }
 
-export interface StateStore extends StateReader, StateWriter {
+export interface Metastore extends StateReader, StateWriter {
   /** Log position on disk, as it moves; 0 for an empty store. */
   readonly flushedIndex: number;
   readonly flushedTerm: number;
@@ -102,7 +102,7 @@ export interface StateStore extends StateReader, StateWriter {
   /** Waits until everything applied so far is on disk; resolves with that index. */
   flush(): Promise<{ index: number; term: number }>;
   /** The whole state at one flushed index, in chunks. */
-  snapshot(): Promise<StoreSnapshot>;
+  snapshot(): Promise<MetastoreSnapshot>;
   /**
    * Replaces everything by a snapshot; the store on disk changes over atomically. Rejects with `Corrupt`, the state
    * unchanged, where the rows do not sum to `hash`, if that is given.
@@ -113,7 +113,7 @@ export interface StateStore extends StateReader, StateWriter {
     chunks: AsyncIterable<readonly KeyValue[]>,
     hash?: string,
   ): Promise<void>;
-  /** The same from what `StoreSnapshot.files` gave; also `Corrupt` where those are damaged, and `Unavailable` where they cannot be checked. */
+  /** The same from what `MetastoreSnapshot.files` gave; also `Corrupt` where those are damaged, and `Unavailable` where they cannot be checked. */
   installFiles(
     index: number,
     term: number,
@@ -123,7 +123,7 @@ export interface StateStore extends StateReader, StateWriter {
   close(): Promise<void>;
 }
 
-export interface StoreSnapshot {
+export interface MetastoreSnapshot {
   readonly index: number;
   readonly term: number;
   /** `hash()` as of the index: what the rows must sum up to. */

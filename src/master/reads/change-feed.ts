@@ -10,7 +10,7 @@
  *    are told more at once.
  */
 import type { InodeId, Position } from "../../lib/ids.ts";
-import { PacedCalls } from "../../lib/turns.ts";
+import { RateLimitedCalls } from "../../lib/turns.ts";
 import type { Changes } from "../state/core/context.ts";
 
 export interface Change {
@@ -45,7 +45,7 @@ export class ChangeFeed {
   #lastIndex: number;
   #lastTold: number;
   readonly #waiting = new Set<() => void>();
-  readonly #woken = new PacedCalls();
+  readonly #woken = new RateLimitedCalls();
 
   /** Follows on state that stands at `appliedIndex`. */
   constructor(appliedIndex: number) {

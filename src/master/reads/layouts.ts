@@ -11,16 +11,16 @@ import {
 } from "../../rpc/protocol/namespace.ts";
 import { type ByteRange, endOf, wholeBlocks, withSource } from "../state/content/extents.ts";
 import { statusForOpen } from "../state/policies/immutable.ts";
-import { ufsOpKey } from "../state/core/keys.ts";
-import { type Inode, type UfsOp, ufsOp } from "../state/core/model.ts";
+import { writebackOpKey } from "../state/core/keys.ts";
+import { type Inode, type WritebackOp, writebackOp } from "../state/core/model.ts";
 import { nearestValue } from "../state/policies/path-policies.ts";
 import {
   clusterOf,
-  containerOf,
+  blockFileOf,
   hasFormer,
   inodeOf,
   isUnmade,
-  pathInStore,
+  pathInUfs,
   shownSource,
   statusOf,
   ufsPathOf,
@@ -37,14 +37,14 @@ const fewestExtents = 500;
 export class Layouts {
   readonly #reader: StateReader;
   readonly #locations: Locations;
-  readonly #pendingRenames: (of: Inode) => readonly UfsOp[];
+  readonly #pendingRenames: (inode: Inode) => readonly WritebackOp[];
   readonly #silentMs: (worker: WorkerId) => number;
 
   constructor(options: {
     reader: StateReader;
     locations: Locations;
     /** Renames of the inode's mount that the store has not seen yet, in order. */
-    pendingRenames: (of: Inode) => readonly UfsOp[];
+    pendingRenames: (inode: Inode) => readonly WritebackOp[];
     silentMs: (worker: WorkerId) => number;
   }) {
     this.#reader = options.reader;
@@ -54,7 +54,7 @@ export class Layouts {
   }
 
   /**
-   * The layout of bytes [offset, offset + length) of a file, cut at its end, and where it would have more than `most`
+   * The layout of bytes [offset, offset + length) of a file, cut at its end, and where it would have more than `max`
    * extents, or as many blocks of the store's object, behind these.
    * @throws WeirError `NotFound`, `IsDirectory`, `InvalidArgument` (no file)
    */
@@ -62,7 +62,7 @@ export class Layouts {
     inode: InodeId,
     offset = 0,
     length = Number.MAX_SAFE_INTEGER,
-    most?: number,
+    max?: number,
   ): Promise<FileLayout> {
     const file = this.#fileOf(inode);
     const { blockSizeBytes } = clusterOf(this.#reader)!;
@@ -71,15 +71,15 @@ export class Layouts {
     const ufs = this.#objectOf(file);
     // Everything below but the extents is read in one turn: the answer is of one version.
     const reach =
-      most === undefined ? asked : Math.min(asked, from + Math.max(1, most) * blockSizeBytes);
-    const range = { from, to: reach, limit: most };
+      max === undefined ? asked : Math.min(asked, from + Math.max(1, max) * blockSizeBytes);
+    const range = { from, to: reach, limit: max };
     const stored = file.form === "source" ? [] : await this.#extentStretches(file, range);
     const last = stored[stored.length - 1];
-    const to = last !== undefined && stored.length === most ? endOf(last) : reach;
+    const to = last !== undefined && stored.length === max ? endOf(last) : reach;
     const stretches = withSource(stored, shownSource(file), { from, to, blockSizeBytes });
     if (!isSameContent(inodeOf(this.#reader, inode), file)) {
       // Of a file that is written all the time less can be told at once.
-      const fewer = most === undefined ? undefined : Math.max(Math.ceil(most / 2), fewestExtents);
+      const fewer = max === undefined ? undefined : Math.max(Math.ceil(max / 2), fewestExtents);
       return this.layoutOf(inode, offset, length, fewer);
     }
     return {
@@ -92,7 +92,7 @@ export class Layouts {
     };
   }
 
-  /** The layout of a file that would consist of some extents of this one, in containers, one behind the other. @throws WeirError `NotFound` */
+  /** The layout of a file that would consist of some extents of this one, in block files, one behind the other. @throws WeirError `NotFound` */
   packedLayoutOf(inode: InodeId, extents: readonly Extent[]): FileLayout {
     const file = this.#fileOf(inode);
     let size = 0;
@@ -110,19 +110,19 @@ export class Layouts {
 
   /**
    * Where the content is that a job was recorded with, of a file that has moved on: in its store, until the new content comes
-   * there. Undefined where it is not, or has more than `most` blocks.
+   * there. Undefined where it is not, or has more than `max` blocks.
    */
   formerLayoutOf(
     inode: InodeId,
     input: { readonly version: number },
-    most: number,
+    max: number,
   ): FileLayout | undefined {
     const file = inodeOf(this.#reader, inode);
     if (file?.former === undefined || !hasFormer(file, input)) return undefined;
     const { writeId, fingerprint, size } = file.former;
     const { blockSizeBytes } = clusterOf(this.#reader)!;
-    const path = this.#placeInStore(file);
-    if (path === undefined || size > most * blockSizeBytes) return undefined;
+    const path = this.#locationInUfs(file);
+    if (path === undefined || size > max * blockSizeBytes) return undefined;
     return {
       status: { ...statusOf(file), size, version: input.version },
       blockSizeBytes,
@@ -142,7 +142,7 @@ export class Layouts {
    * says: later renames wait for it.
    * @throws WeirError `Lost` where bytes of it can be read nowhere
    */
-  async layoutToPersist({ action, arrival }: UfsOp): Promise<FileLayout | undefined> {
+  async layoutToPersist({ action, arrival }: WritebackOp): Promise<FileLayout | undefined> {
     if (action.kind !== "persist") return undefined;
     if (inodeOf(this.#reader, action.inode)?.kind !== "file") return undefined;
     // What is no further name has the former content itself.
@@ -217,16 +217,16 @@ export class Layouts {
   /** Bytes [from, to) of a file, of which `stretches` are no holes. */
   #segmentsOf(file: Inode, stretches: readonly Extent[], { from, to }: ByteRange): Segment[] {
     const { blockSizeBytes } = clusterOf(this.#reader)!;
-    const containerSizes = new Map<WriteId, number>();
+    const blockFileSizes = new Map<WriteId, number>();
     const segments: Segment[] = [];
     let at = from;
     for (const stretch of stretches) {
       if (stretch.fileOffset > at) segments.push(hole(at, stretch.fileOffset));
       const { writeId, blockIndex } = stretch;
-      const size = containerSizes.get(writeId) ?? this.#sizeOf(file, writeId);
-      containerSizes.set(writeId, size);
+      const size = blockFileSizes.get(writeId) ?? this.#sizeOf(file, writeId);
+      blockFileSizes.set(writeId, size);
       const blockStart = blockIndex * blockSizeBytes;
-      const staged = containerOf(this.#reader, file.id, writeId)?.staged;
+      const staged = blockFileOf(this.#reader, file.id, writeId)?.staged;
       segments.push({
         fileOffset: stretch.fileOffset,
         length: stretch.length,
@@ -272,7 +272,7 @@ export class Layouts {
 
   #objectOf(file: Inode): UfsObject | undefined {
     if (file.source === undefined) return undefined;
-    const path = this.#placeInStore(file);
+    const path = this.#locationInUfs(file);
     if (path === undefined) return undefined;
     return {
       mountId: file.mountId,
@@ -282,33 +282,33 @@ export class Layouts {
     };
   }
 
-  #placeInStore(file: Inode): string | undefined {
+  #locationInUfs(file: Inode): string | undefined {
     if (file.aside === true) return unlinkedPath(file.id);
     const pending = this.#pendingRenames(file);
     const path = ufsPathOf(this.#reader, file);
     if (path !== undefined || file.removeOp === undefined) {
-      return path === undefined ? undefined : pathInStore(path, pending);
+      return path === undefined ? undefined : pathInUfs(path, pending);
     }
     // No name leads to it any more, and the store has yet to hear of that.
-    const removal = this.#reader.read(ufsOp, ufsOpKey(file.mountId, file.removeOp));
+    const removal = this.#reader.read(writebackOp, writebackOpKey(file.mountId, file.removeOp));
     if (removal === undefined) return undefined;
     const { action } = removal;
     const before = pending.filter(({ id }) => id < removal.id);
-    return pathInStore(action.kind === "rename" ? action.to : action.path, before);
+    return pathInUfs(action.kind === "rename" ? action.to : action.path, before);
   }
 
   #sizeOf(file: Inode, writeId: WriteId): number {
     if (file.source?.writeId === writeId) return file.source.size;
-    return containerOf(this.#reader, file.id, writeId)?.size ?? 0;
+    return blockFileOf(this.#reader, file.id, writeId)?.size ?? 0;
   }
 
-  /** Keepers first, then cached copies; those not heard of lately last. */
+  /** Holders first, then cached copies; those not heard of lately last. */
   #workersWith(inode: InodeId, stretch: Extent, blockStart: number): WorkerId[] {
     const { writeId, blockIndex, offset, length } = stretch;
     const reach = blockStart + offset + length;
-    const keepers = containerOf(this.#reader, inode, writeId)?.keepers ?? [];
+    const holders = blockFileOf(this.#reader, inode, writeId)?.holders ?? [];
     const cached = this.#locations.workersWith(inode, writeId, blockIndex, reach);
-    const live = [...new Set([...keepers, ...cached])].filter(
+    const live = [...new Set([...holders, ...cached])].filter(
       (worker) => workerOf(this.#reader, worker)?.state === "live",
     );
     const isSilent = (worker: WorkerId) => this.#silentMs(worker) > 3000;

@@ -8,7 +8,7 @@ import type {
   MountId,
   SessionId,
   TreeOpId,
-  UfsOpId,
+  WritebackOpId,
   WorkerId,
   WriteId,
 } from "../../lib/ids.ts";
@@ -28,9 +28,9 @@ import {
   clearingRange,
   compactKey,
   compactRange,
-  containerKey,
-  containerOfKept,
-  containerRange,
+  blockFileKey,
+  blockFileOfKept,
+  blockFileRange,
   edgeKey,
   edgeRange,
   extentRange,
@@ -54,13 +54,13 @@ import {
   treeDirectoryRange,
   treeOpOfKey,
   treeOpRange,
-  ufsOpRange,
-  writeIdOfContainer,
+  writebackOpRange,
+  writeIdOfBlockFile,
   xattrRange,
 } from "../state/core/keys.ts";
 import {
-  type Container,
-  container,
+  type BlockFile,
+  blockFile,
   edge,
   type Inode,
   lineage,
@@ -70,18 +70,18 @@ import {
   type TreeDirectory,
   treeDirectory,
   treeOp,
-  type UfsOp,
-  ufsOp,
+  type WritebackOp,
+  writebackOp,
 } from "../state/core/model.ts";
 import {
   clusterOf,
-  containerOf,
+  blockFileOf,
   inodeOf,
   inodeStatus,
-  isContainerLost,
+  isBlockFileLost,
   lineageInfoOf,
   mountsOf,
-  liveKeepersOf,
+  liveHoldersOf,
   pathOf,
   ufsPathOf,
   workersOf,
@@ -224,44 +224,44 @@ export async function extentsOf(
   range: { readonly from: number; readonly to: number; readonly limit?: number | undefined },
 ): Promise<Extent[]> {
   const { blockSizeBytes } = clusterOf(reader)!;
-  const of = inodeOf(reader, inode);
-  if (of === undefined) return [];
+  const node = inodeOf(reader, inode);
+  if (node === undefined) return [];
   const { from, limit = Number.MAX_SAFE_INTEGER } = range;
-  const end = Math.min(range.to, of.cleared?.tailFrom ?? range.to);
+  const end = Math.min(range.to, node.cleared?.tailFrom ?? range.to);
   if (end <= from) return [];
   // No extent begins before the file does, and looking for one takes a cursor of its own.
-  const before = from === 0 ? {} : { since: extentsFrom(of, from, blockSizeBytes).from };
+  const before = from === 0 ? {} : { since: extentsFrom(node, from, blockSizeBytes).from };
   const extents: Extent[] = [];
-  for await (const stored of keysOf(reader, { ...extentRange(of, from, end), ...before })) {
+  for await (const stored of keysOf(reader, { ...extentRange(node, from, end), ...before })) {
     const extent = decodeExtent(stored);
-    const isOfFormer = extent.writeId === of.source?.named;
+    const isOfFormer = extent.writeId === node.source?.named;
     if (endOf(extent) > from) {
-      extents.push(isOfFormer ? { ...extent, writeId: of.source.writeId } : extent);
+      extents.push(isOfFormer ? { ...extent, writeId: node.source.writeId } : extent);
     }
     if (extents.length >= limit) break;
   }
   return extents;
 }
 
-/** Containers of a file that are in no store, garbage included. */
-export async function containersOf(
+/** Block files of a file that are in no store, garbage included. */
+export async function blockFilesOf(
   reader: StateReader,
   inode: InodeId,
-): Promise<(Container & { writeId: WriteId })[]> {
-  const containers: (Container & { writeId: WriteId })[] = [];
-  for await (const [key, value] of keysOf(reader, containerRange(inode))) {
-    containers.push({ writeId: writeIdOfContainer(key), ...decode(container, value, key) });
+): Promise<(BlockFile & { writeId: WriteId })[]> {
+  const blockFiles: (BlockFile & { writeId: WriteId })[] = [];
+  for await (const [key, value] of keysOf(reader, blockFileRange(inode))) {
+    blockFiles.push({ writeId: writeIdOfBlockFile(key), ...decode(blockFile, value, key) });
   }
-  return containers;
+  return blockFiles;
 }
 
-/** Whether some of the file's bytes have lost all their keepers. */
+/** Whether some of the file's bytes have lost all their holders. */
 export async function isLost(reader: StateReader, inode: InodeId): Promise<boolean> {
-  const containers = await containersOf(reader, inode);
-  return containers.some((each) => isContainerLost(reader, each));
+  const blockFiles = await blockFilesOf(reader, inode);
+  return blockFiles.some((each) => isBlockFileLost(reader, each));
 }
 
-/** Containers that a worker must keep, in the order of their inodes. */
+/** Block files that a worker must keep, in the order of their inodes. */
 export async function keptPage(
   reader: StateReader,
   worker: WorkerId,
@@ -273,35 +273,36 @@ export async function keptPage(
   const last =
     page.after === undefined ? undefined : keptKey(worker, page.after.inode, page.after.writeId);
   const keys = await reader.iterate(after(keptRange(worker), last), page.limit);
-  return keys.map(([key]) => containerOfKept(key));
+  return keys.map(([key]) => blockFileOfKept(key));
 }
 
 /** Most duties of a worker that are counted. */
-const mostDuties = 100_000;
+const maxDuties = 100_000;
 
-/** What a worker must keep of what files still have; `alone`: how many containers no other live worker keeps. */
+/** What a worker must keep of what files still have; `alone`: how many block files no other live worker keeps. */
 export async function dutiesOf(
   reader: StateReader,
   worker: WorkerId,
-): Promise<{ containers: number; bytes: number; alone: number; more: boolean }> {
-  const duties = { containers: 0, bytes: 0, alone: 0, more: false };
+): Promise<{ blockFiles: number; bytes: number; alone: number; more: boolean }> {
+  const duties = { blockFiles: 0, bytes: 0, alone: 0, more: false };
   const rowsFor = (key: string) => {
-    const { inode, writeId } = containerOfKept(key);
-    return [containerKey(inode, writeId), inodeKey(inode)];
+    const { inode, writeId } = blockFileOfKept(key);
+    return [blockFileKey(inode, writeId), inodeKey(inode)];
   };
   for await (const [key] of keysOf(reader, keptRange(worker), rowsFor)) {
-    if (duties.containers === mostDuties) return { ...duties, more: true };
-    const { inode, writeId } = containerOfKept(key);
-    const of = containerOf(reader, inode, writeId);
-    if (of === undefined || of.references === 0 || isInodeUnused(inodeOf(reader, inode))) continue;
-    duties.containers++;
-    duties.bytes += of.size;
-    if (liveKeepersOf(reader, of).every((each) => each === worker)) duties.alone++;
+    if (duties.blockFiles === maxDuties) return { ...duties, more: true };
+    const { inode, writeId } = blockFileOfKept(key);
+    const usage = blockFileOf(reader, inode, writeId);
+    if (usage === undefined || usage.references === 0 || isInodeUnused(inodeOf(reader, inode)))
+      continue;
+    duties.blockFiles++;
+    duties.bytes += usage.size;
+    if (liveHoldersOf(reader, usage).every((each) => each === worker)) duties.alone++;
   }
   return duties;
 }
 
-/** Files with containers that the worker must keep. */
+/** Files with block files that the worker must keep. */
 export function filesKeptBy(reader: StateReader, worker: WorkerId): AsyncGenerator<InodeId, void> {
   return filesOf(reader, keptRange(worker));
 }
@@ -315,32 +316,32 @@ export function stagedFiles(reader: StateReader): AsyncGenerator<InodeId, void> 
 export async function countObsoleteStaging(reader: StateReader): Promise<number> {
   let count = 0;
   for await (const [key] of keysOf(reader, allStagingRange)) {
-    const { inode, writeId } = containerOfKept(key);
+    const { inode, writeId } = blockFileOfKept(key);
     const file = inodeOf(reader, inode);
     const isLive = file?.form === "extents" && !isInodeUnused(file);
-    if (!isLive || (containerOf(reader, inode, writeId)?.references ?? 0) === 0) count++;
+    if (!isLive || (blockFileOf(reader, inode, writeId)?.references ?? 0) === 0) count++;
   }
   return count;
 }
 
-/** Files with containers that have fewer than `keepers` of them, and than their writers wanted. */
-export function filesShortOfKeepers(
+/** Files with block files that have fewer than `holders` of them, and than their writers wanted. */
+export function underReplicatedFiles(
   reader: StateReader,
-  keepers: number,
+  writeReplicas: number,
 ): AsyncGenerator<InodeId, void> {
-  return filesOf(reader, shortRange(keepers));
+  return filesOf(reader, shortRange(writeReplicas));
 }
 
 async function* filesOf(reader: StateReader, range: ReachingRange): AsyncGenerator<InodeId, void> {
   let previous: InodeId | undefined;
   for await (const [key] of keysOf(reader, range)) {
-    const { inode } = containerOfKept(key);
+    const { inode } = blockFileOfKept(key);
     if (inode !== previous) yield inode;
     previous = inode;
   }
 }
 
-/** Files that have lost bytes because this worker and all other keepers of them are lost. */
+/** Files that have lost bytes because this worker and all other holders of them are lost. */
 export function lostFilesOf(reader: StateReader, worker: WorkerId): AsyncGenerator<InodeId, void> {
   return lostFilesIn(reader, keptRange(worker));
 }
@@ -359,9 +360,9 @@ async function* lostFilesIn(
 ): AsyncGenerator<InodeId, void> {
   let previous: InodeId | undefined;
   for await (const [key] of keysOf(reader, range)) {
-    const { inode, writeId } = containerOfKept(key);
-    const kept = containerOf(reader, inode, writeId);
-    if (inode === previous || kept === undefined || !isContainerLost(reader, kept)) continue;
+    const { inode, writeId } = blockFileOfKept(key);
+    const kept = blockFileOf(reader, inode, writeId);
+    if (inode === previous || kept === undefined || !isBlockFileLost(reader, kept)) continue;
     previous = inode;
     yield inode;
   }
@@ -392,8 +393,8 @@ interface InodePage {
   readonly limit: number;
 }
 
-/** Files of which containers are to be evacuated. */
-export async function inodesToEvacuate(reader: StateReader, page: InodePage): Promise<InodeId[]> {
+/** Files of which block files are to be evacuated. */
+export async function inodesNeedingGc(reader: StateReader, page: InodePage): Promise<InodeId[]> {
   const last = page.after === undefined ? undefined : sparseKey(page.after);
   const found = await reader.iterate(after(sparseRange, last), page.limit);
   return found.map(([key]) => inodeAtEnd(key));
@@ -431,22 +432,22 @@ export async function sessionsPage(
 }
 
 /** The first `limit` queued operations of a mount after `after`, in the order of their ids. */
-export async function pendingUfsOpsPage(
+export async function pendingWritebackOpsPage(
   reader: StateReader,
   mount: MountId,
-  page: { readonly after: UfsOpId | undefined; readonly limit: number },
-): Promise<UfsOp[]> {
-  const found = await reader.iterate(ufsOpRange(mount, page.after), page.limit);
-  return found.map(([key, value]) => decode(ufsOp, value, key));
+  page: { readonly after: WritebackOpId | undefined; readonly limit: number },
+): Promise<WritebackOp[]> {
+  const found = await reader.iterate(writebackOpRange(mount, page.after), page.limit);
+  return found.map(([key, value]) => decode(writebackOp, value, key));
 }
 
 /** All queued operations of a mount, in the order of their ids. */
-export async function* pendingUfsOps(
+export async function* pendingWritebackOps(
   reader: StateReader,
   mount: MountId,
-): AsyncGenerator<UfsOp, void> {
-  for await (const [key, value] of keysOf(reader, ufsOpRange(mount))) {
-    yield decode(ufsOp, value, key);
+): AsyncGenerator<WritebackOp, void> {
+  for await (const [key, value] of keysOf(reader, writebackOpRange(mount))) {
+    yield decode(writebackOp, value, key);
   }
 }
 
@@ -454,18 +455,18 @@ export async function* pendingUfsOps(
  * How many operations are queued for an inode and for what lies below it, in whichever mount. The move of a directory above it counts
  * too: what was queued before has another path, and is over when the move is.
  */
-export async function countUfsOpsAt(reader: StateReader, of: Inode): Promise<number> {
-  const [path, shown] = [ufsPathOf(reader, of), pathOf(reader, of.id)];
+export async function countWritebackOpsAt(reader: StateReader, inode: Inode): Promise<number> {
+  const [path, shown] = [ufsPathOf(reader, inode), pathOf(reader, inode.id)];
   if (path === undefined || shown === undefined) return 0;
   const isBelow = (one: string, other: string) => one.startsWith(`${other}/`);
   let count = 0;
   for (const { id, root, pendingOps } of mountsOf(reader)) {
     if (pendingOps === 0) continue;
-    if (id !== of.mountId) {
+    if (id !== inode.mountId) {
       if (shown === "/" || isBelow(pathOf(reader, root) ?? "", shown)) count += pendingOps;
       continue;
     }
-    for await (const { action } of pendingUfsOps(reader, id)) {
+    for await (const { action } of pendingWritebackOps(reader, id)) {
       const at = action.kind === "rename" ? action.to : action.path;
       const bringsIt = action.kind === "rename" && isBelow(path, at);
       if (path === "" || at === path || isBelow(at, path) || bringsIt) count++;
@@ -475,14 +476,14 @@ export async function countUfsOpsAt(reader: StateReader, of: Inode): Promise<num
 }
 
 /** Most operations that are looked through for one that was not given up. */
-const mostGivenUp = 20_000;
+const maxGivenUp = 20_000;
 
 /** Whether some store is to get a change yet: those that were given up wait for people. Where there are very many of these, true. */
-export async function isAnyUfsOpAlive(reader: StateReader): Promise<boolean> {
-  let left = mostGivenUp;
+export async function isAnyWritebackOpAlive(reader: StateReader): Promise<boolean> {
+  let left = maxGivenUp;
   for (const { id, pendingOps } of mountsOf(reader)) {
     if (pendingOps === 0) continue;
-    for await (const { failed } of pendingUfsOps(reader, id)) {
+    for await (const { failed } of pendingWritebackOps(reader, id)) {
       if (failed === undefined || left-- === 0) return true;
     }
   }

@@ -15,12 +15,12 @@ interface Page {
 
 export class TreeWalk {
   readonly #reader: StateReader;
-  readonly #isPassedOver: (of: Inode) => boolean;
+  readonly #isPassedOver: (inode: Inode) => boolean;
   /** Directories that are open, the last one first. */
   readonly #open: { readonly directory: InodeId; after: string | undefined }[];
 
   /** What `isPassedOver` says is left out, with all below it. */
-  constructor(reader: StateReader, root: InodeId, isPassedOver: (of: Inode) => boolean) {
+  constructor(reader: StateReader, root: InodeId, isPassedOver: (inode: Inode) => boolean) {
     this.#reader = reader;
     this.#isPassedOver = isPassedOver;
     this.#open = [{ directory: root, after: undefined }];
@@ -37,10 +37,10 @@ export class TreeWalk {
     await this.#reader.readAhead(keys);
     const found: { name: string; of: Inode }[] = [];
     for (const { name, child } of page) {
-      const of = inodeOf(this.#reader, child);
-      if (of === undefined || this.#isPassedOver(of)) continue;
-      if (of.kind === "directory") this.#open.push({ directory: child, after: undefined });
-      found.push({ name, of });
+      const inode = inodeOf(this.#reader, child);
+      if (inode === undefined || this.#isPassedOver(inode)) continue;
+      if (inode.kind === "directory") this.#open.push({ directory: child, after: undefined });
+      found.push({ name, of: inode });
     }
     this.#reader.leaveBehind(keys);
     return { directory: at.directory, found, seen: page.length };

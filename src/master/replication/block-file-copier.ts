@@ -1,11 +1,11 @@
 /**
- * Has containers copied to further workers, a few at once: from workers that have them, else from their store. Lives as long
- * as one reign.
+ * Has block files copied to further workers, a few at once: from workers that have them, else from their store. Lives as long
+ * as one leader term.
  *
  * Invariants
- * 1. A worker becomes a keeper only when its copy is there for good, and until that is decided nobody tells it that it need
+ * 1. A worker becomes a holder only when its copy is there for good, and until that is decided nobody tells it that it need
  *    not keep it (`isBeingCopied`).
- * 2. A container that could not be copied is tried again, later each time.
+ * 2. A block file that could not be copied is tried again, later each time.
  * 3. No copy is waited for without an end: a worker whose disk hangs while it goes on answering holds up others for a while only.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -16,27 +16,27 @@ import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { Medium, UfsObject } from "../../rpc/protocol/namespace.ts";
 import type { BlockSpan, TaskResult } from "../../rpc/protocol/tasks.ts";
-import { clusterOf, containerOf, workerOf } from "../state/core/queries.ts";
+import { clusterOf, blockFileOf, workerOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { Reign } from "../runtime/leadership.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
 import type { Locations } from "../workers/locations.ts";
 import { type BlockRange, blocksInRange } from "./under-replicated-ranges.ts";
 import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
-import { type Part, wholeCopies } from "./target-replicas.ts";
+import { type Part, wholeReplicas } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";
 
-const mostAtOnce = 8;
+const maxAtOnce = 8;
 const firstPauseMs = 1000;
 const longestPauseMs = 60_000;
 /** A repair that failed so often that it would wait for so long is given up. */
 const lastRepairPauseMs = 4 * firstPauseMs;
 /** How long a copy may take: so long, and as long as its bytes take at a slow pace. */
-const leastLimitMs = 120_000;
+const minLimitMs = 120_000;
 const slowBytesPerMs = 1024;
 /** So long a worker is asked for no copies that did not come to an end with one. */
 const lateRestMs = 10 * 60_000;
-/** Containers of which it is known that they could not be copied. */
-const mostFailures = 10_000;
+/** Block files of which it is known that they could not be copied. */
+const maxFailures = 10_000;
 
 /** A worker that answers and can be asked for copies. */
 export interface CopyTarget {
@@ -58,12 +58,12 @@ export interface CopierOptions {
   readonly objectOf: (inode: InodeId) => Promise<UfsObject | undefined>;
   readonly run: (task: NewTask, placement: Placement, signal: AbortSignal) => Promise<TaskResult>;
   readonly targets: () => readonly CopyTarget[];
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
 }
 
-export interface ContainerOfSize {
+export interface BlockFileOfSize {
   readonly inode: InodeId;
   readonly writeId: WriteId;
   readonly size: number;
@@ -79,7 +79,7 @@ export interface CopyTerms {
 
 const nobody: ReadonlySet<WorkerId> = new Set();
 
-type NewCopyTask = Extract<NewTask, { kind: "copyContainer" }>;
+type NewCopyTask = Extract<NewTask, { kind: "copyBlockFile" }>;
 
 interface Destination {
   readonly target: WorkerId;
@@ -99,16 +99,16 @@ interface Failure {
   readonly untilMs: number;
 }
 
-export class ContainerCopier {
+export class BlockFileCopier {
   readonly #options: CopierOptions;
-  /** Copies under way, by container and worker. */
-  readonly #underWay = new Map<string, Map<WorkerId, Promise<void>>>();
+  /** Copies in flight, by block file and worker. */
+  readonly #inFlight = new Map<string, Map<WorkerId, Promise<void>>>();
   readonly #failures = new Map<string, Failure>();
   /** Workers that did not come to an end with a copy, and when they are asked again. */
   readonly #late = new Map<WorkerId, number>();
   /** What each was asked to load. */
   readonly #loadedBytes = new Map<WorkerId, number>();
-  /** Of those under way, the ones that nobody waits for. */
+  /** Of those in flight, the ones that nobody waits for. */
   #count = 0;
 
   constructor(options: CopierOptions) {
@@ -117,31 +117,31 @@ export class ContainerCopier {
 
   /** Whether the worker is getting a copy that it may have to keep. */
   isBeingCopied(worker: WorkerId, inode: InodeId, writeId: WriteId): boolean {
-    return this.#underWay.get(nameOf(inode, writeId))?.has(worker) === true;
+    return this.#inFlight.get(nameOf(inode, writeId))?.has(worker) === true;
   }
 
   /**
-   * Sees to it that `least` workers get a part of a file, in `medium` if one is said; waits while many others are being copied, not
+   * Sees to it that `min` workers get a part of a file, in `medium` if one is said; waits while many others are being copied, not
    * for the copies. Answers why there will be fewer for now.
    */
   async copy(
     inode: InodeId,
     part: Part,
-    { least, medium }: { readonly least: number; readonly medium: Medium | undefined },
+    { min, medium }: { readonly min: number; readonly medium: Medium | undefined },
   ): Promise<string | undefined> {
-    const { clock, reign } = this.#options;
+    const { clock, leaderTerm } = this.#options;
     const name = nameOf(inode, part.writeId);
     const failure = this.#failures.get(name);
     if (failure !== undefined && clock.monotonicMs() < failure.untilMs) return failure.reason;
     if (!part.isStored && this.#sourcesOf(inode, part).length === 0) {
       return "no worker that answers has it";
     }
-    const coming = this.#underWay.get(name)?.size ?? 0;
-    const missing = least - part.holders.length - coming;
+    const coming = this.#inFlight.get(name)?.size ?? 0;
+    const missing = min - part.holders.length - coming;
     const targets = this.#targetsFor(inode, part, medium);
     for (const target of targets.slice(0, Math.max(0, missing))) {
-      while (this.#count >= mostAtOnce) await Promise.race(this.#all());
-      if (reign.signal.aborted) return undefined;
+      while (this.#count >= maxAtOnce) await Promise.race(this.#all());
+      if (leaderTerm.signal.aborted) return undefined;
       if (!this.#isLate(target)) this.#start(inode, part, { target, medium });
     }
     return targets.length < missing ? "no further worker answers" : failure?.reason;
@@ -201,16 +201,16 @@ export class ContainerCopier {
   }
 
   /**
-   * Has the bytes of others put in the place of those that a keeper has lost of its copy; does not wait for it. False when that
+   * Has the bytes of others put in the place of those that a holder has lost of its copy; does not wait for it. False when that
    * does not come about: it has nothing of it, nobody else has, it cannot be asked, or it has failed again and again.
    */
-  repair(worker: WorkerId, of: ContainerOfSize): boolean {
+  repair(worker: WorkerId, blockFile: BlockFileOfSize): boolean {
     const { clock, targets } = this.#options;
-    const { inode, writeId, size } = of;
+    const { inode, writeId, size } = blockFile;
     if (this.isBeingCopied(worker, inode, writeId)) return true;
     const name = nameOf(inode, writeId);
     const failure = this.#failures.get(name);
-    const holders = this.#holdersOf(of);
+    const holders = this.#holdersOf(blockFile);
     const isHopeless =
       (failure !== undefined && failure.pauseMs >= lastRepairPauseMs) ||
       this.#isLate(worker) ||
@@ -222,22 +222,24 @@ export class ContainerCopier {
       return false;
     }
     const isToWait = failure !== undefined && clock.monotonicMs() < failure.untilMs;
-    if (isToWait || this.#count >= mostAtOnce) return true;
+    if (isToWait || this.#count >= maxAtOnce) return true;
     const part = { writeId, size, isStored: false, holders: [], leaving: [], wanted: 0 };
     this.#start(inode, part, { target: worker, medium: undefined });
     return true;
   }
 
-  /** Workers that have bytes of a container, those first that have all. */
-  #holdersOf(of: ContainerOfSize): WorkerId[] {
+  /** Workers that have bytes of a block file, those first that have all. */
+  #holdersOf(blockFile: BlockFileOfSize): WorkerId[] {
     const { reader, locations } = this.#options;
-    const some = locations.workersOf(of).filter((each) => workerOf(reader, each)?.state === "live");
-    const whole = wholeCopies(reader, locations, of);
+    const some = locations
+      .workersOf(blockFile)
+      .filter((each) => workerOf(reader, each)?.state === "live");
+    const whole = wholeReplicas(reader, locations, blockFile);
     return [...new Set([...whole, ...some])];
   }
 
   #all(): Promise<void>[] {
-    return [...this.#underWay.values()].flatMap((each) => [...each.values()]);
+    return [...this.#inFlight.values()].flatMap((each) => [...each.values()]);
   }
 
   #isLate(worker: WorkerId): boolean {
@@ -269,14 +271,14 @@ export class ContainerCopier {
       .map(({ id }) => id);
   }
 
-  /** Workers that have some of a container. */
+  /** Workers that have some of a block file. */
   #begunBy(inode: InodeId, writeId: WriteId): ReadonlySet<WorkerId> {
     return new Set(this.#options.locations.workersOf({ inode, writeId }));
   }
 
   /** As `#begin`; does not wait, and remembers why it failed. */
   #start(inode: InodeId, part: Part, to: Destination): void {
-    const { clock, reign, logger } = this.#options;
+    const { clock, leaderTerm, logger } = this.#options;
     const name = nameOf(inode, part.writeId);
     const { target } = to;
     this.#count++;
@@ -288,64 +290,64 @@ export class ContainerCopier {
         this.#failures.delete(name);
       })
       .catch((thrown: unknown) => {
-        if (reign.signal.aborted) return;
-        const { message: reason } = toWeirError(thrown, "Cannot copy a container");
-        logger.info({ container: name, worker: target, error: reason }, "a copy is put off");
+        if (leaderTerm.signal.aborted) return;
+        const { message: reason } = toWeirError(thrown, "Cannot copy a block file");
+        logger.info({ blockFile: name, worker: target, error: reason }, "a copy is put off");
         const pauseMs = Math.min(
           2 * (this.#failures.get(name)?.pauseMs ?? firstPauseMs / 2),
           longestPauseMs,
         );
         const targets = [...(this.#failures.get(name)?.targets ?? []).slice(-7), target];
-        if (this.#failures.size >= mostFailures) this.#failures.clear();
+        if (this.#failures.size >= maxFailures) this.#failures.clear();
         const untilMs = clock.monotonicMs() + pauseMs;
         this.#failures.set(name, { reason, targets, pauseMs, untilMs });
       });
   }
 
-  /** Copies a part that the worker may have to keep: until that is decided it is known to be under way. */
+  /** Copies a part that the worker may have to keep: until that is decided it is known to be in flight. */
   #begin(inode: InodeId, part: Part, to: Destination): Promise<void> {
     const name = nameOf(inode, part.writeId);
     const copying = this.#copy(inode, part, to).finally(() => {
-      const others = this.#underWay.get(name)!;
+      const others = this.#inFlight.get(name)!;
       others.delete(to.target);
-      if (others.size === 0) this.#underWay.delete(name);
+      if (others.size === 0) this.#inFlight.delete(name);
     });
-    const others = this.#underWay.get(name) ?? new Map<WorkerId, Promise<void>>();
+    const others = this.#inFlight.get(name) ?? new Map<WorkerId, Promise<void>>();
     const ended = copying.catch(() => undefined);
-    this.#underWay.set(name, others.set(to.target, ended));
+    this.#inFlight.set(name, others.set(to.target, ended));
     return copying;
   }
 
   #sourcesOf(inode: InodeId, { writeId, size }: Part): WorkerId[] {
     const { reader, locations } = this.#options;
-    return wholeCopies(reader, locations, { inode, writeId, size });
+    return wholeReplicas(reader, locations, { inode, writeId, size });
   }
 
   async #copy(inode: InodeId, part: Part, to: Destination): Promise<void> {
     const { target: worker, medium, bytesPerSecond, range } = to;
-    const { reader, locations, objectOf, propose, reign } = this.#options;
+    const { reader, locations, objectOf, propose, leaderTerm } = this.#options;
     const { writeId, size, isStored } = part;
-    const doing = `Cannot copy container ${nameOf(inode, writeId)} to worker ${worker}`;
+    const operation = `Cannot copy block file ${nameOf(inode, writeId)} to worker ${worker}`;
     // What one of them has lost another one may have.
     const holders = range?.holders ?? this.#holdersOf({ inode, writeId, size });
     const from = holders.filter((holder) => holder !== worker);
     const ufs = isStored ? await objectOf(inode) : undefined;
     if (isStored && ufs?.writeId !== writeId) {
-      throw new WeirError("Stale", `${doing}: the store has another content by now`);
+      throw new WeirError("Stale", `${operation}: the store has another content by now`);
     }
     // A repair leaves the replica in its tier.
-    const isRepair = containerOf(reader, inode, writeId)?.keepers.includes(worker) === true;
+    const isRepair = blockFileOf(reader, inode, writeId)?.holders.includes(worker) === true;
     const task = {
-      ...{ kind: "copyContainer" as const, inode, writeId, size, from, ufs, medium },
+      ...{ kind: "copyBlockFile" as const, inode, writeId, size, from, ufs, medium },
       ...{ bytesPerSecond, blocks: range && { from: range.from, to: range.to } },
       toDisk: isStored || isRepair ? undefined : diskNeed(reader, inode, [writeId], part.holders),
     };
-    const result = await this.#run(task, to, doing);
+    const result = await this.#run(task, to, operation);
     if (result.kind !== "copied") {
       if (result.kind === "failed") {
-        throw new WeirError(knownCode(result.code), `${doing}: ${result.message}`);
+        throw new WeirError(knownCode(result.code), `${operation}: ${result.message}`);
       }
-      throw new WeirError("Unavailable", `${doing}: it answered "${result.kind}"`);
+      throw new WeirError("Unavailable", `${operation}: it answered "${result.kind}"`);
     }
     if (isStored) {
       // Known before the worker's next report says so.
@@ -353,29 +355,29 @@ export class ContainerCopier {
       locations.add(worker, inode, writeId, range ?? all);
       return;
     }
-    const containers = [{ inode, writeId, size }];
-    const [kept] = await propose([{ kind: "addKeeper", worker, containers }], reign.signal);
-    unwrap(kept!, doing);
+    const blockFiles = [{ inode, writeId, size }];
+    const [kept] = await propose([{ kind: "addHolder", worker, blockFiles }], leaderTerm.signal);
+    unwrap(kept!, operation);
   }
 
   /** What the worker answers within the time that so many bytes may take; it may go on after that, for a cached copy. */
   async #run(
     task: NewCopyTask,
     { target: worker, range, signal: wanted }: Destination,
-    doing: string,
+    operation: string,
   ): Promise<TaskResult> {
-    const { run, reign, clock } = this.#options;
+    const { run, leaderTerm, clock } = this.#options;
     const { bytesPerSecond = Infinity } = task;
     const bytesPerMs = Math.min(slowBytesPerMs, bytesPerSecond / 2000);
-    const limitMs = leastLimitMs + Math.ceil((range?.bytes ?? task.size) / bytesPerMs);
+    const limitMs = minLimitMs + Math.ceil((range?.bytes ?? task.size) / bytesPerMs);
     const limit = new AbortController();
     const cancel = clock.after(limitMs, () => {
       this.#late.set(worker, clock.monotonicMs() + lateRestMs);
       const is = `it took longer than ${Math.ceil(limitMs / 1000)} s`;
-      limit.abort(new WeirError("DeadlineExceeded", `${doing}: ${is}`));
+      limit.abort(new WeirError("DeadlineExceeded", `${operation}: ${is}`));
     });
     try {
-      const signal = AbortSignal.any([reign.signal, limit.signal]);
+      const signal = AbortSignal.any([leaderTerm.signal, limit.signal]);
       const placement = { only: worker, urgent: false, ...(wanted && { cancel: wanted }) };
       return await run(task, placement, signal);
     } finally {
@@ -385,8 +387,8 @@ export class ContainerCopier {
 }
 
 function noFurther(inode: InodeId, { writeId }: Part): WeirError {
-  const doing = `Cannot copy container ${nameOf(inode, writeId)}`;
-  return new WeirError("Unavailable", `${doing}: no further worker answers`);
+  const operation = `Cannot copy block file ${nameOf(inode, writeId)}`;
+  return new WeirError("Unavailable", `${operation}: no further worker answers`);
 }
 
 function nameOf(inode: InodeId, writeId: WriteId): string {

@@ -4,7 +4,7 @@
  */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { isMemoryOnly, type ToDisk } from "../../rpc/protocol/durability.ts";
-import { containerOf, inodeOf, workerOf } from "../state/core/queries.ts";
+import { blockFileOf, inodeOf, workerOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 
 export function hasDiskTier(reader: PointReader, worker: WorkerId): boolean {
@@ -12,7 +12,7 @@ export function hasDiskTier(reader: PointReader, worker: WorkerId): boolean {
 }
 
 /**
- * Decides whether a new replica of the containers `writeIds` goes to disk. `remaining` are the
+ * Decides whether a new replica of the block files `writeIds` goes to disk. `remaining` are the
  * workers whose replicas it does not replace.
  */
 export function diskNeed(
@@ -24,6 +24,6 @@ export function diskNeed(
   const file = inodeOf(reader, inode);
   if (file === undefined || isMemoryOnly(file)) return undefined;
   const hasDisk = (worker: WorkerId) => hasDiskTier(reader, worker);
-  const mayBeOnDisk = writeIds.some((id) => containerOf(reader, inode, id)?.keepers.some(hasDisk));
+  const mayBeOnDisk = writeIds.some((id) => blockFileOf(reader, inode, id)?.holders.some(hasDisk));
   return mayBeOnDisk && !remaining.some(hasDisk) ? "required" : "preferred";
 }

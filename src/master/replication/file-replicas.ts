@@ -7,7 +7,7 @@ import { sleep } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { StateReader } from "../metastore/types.ts";
-import type { ContainerCopier } from "./block-file-copier.ts";
+import type { BlockFileCopier } from "./block-file-copier.ts";
 import type { Locations } from "../workers/locations.ts";
 import { type BlockRange, shortRanges } from "./under-replicated-ranges.ts";
 import { type Part, partsOf } from "./target-replicas.ts";
@@ -16,21 +16,21 @@ import { type Part, partsOf } from "./target-replicas.ts";
 const attempts = 4;
 const retryMs = 500;
 
-export interface FileCopiesOptions {
+export interface FileReplicasOptions {
   readonly reader: StateReader;
   readonly locations: Locations;
-  readonly copier: Pick<ContainerCopier, "load" | "keep">;
+  readonly copier: Pick<BlockFileCopier, "load" | "keep">;
 }
 
 /** What the job that a file belongs to says of its copies. */
-export interface CopiesWanted {
-  readonly copies: number;
+export interface ReplicasWanted {
+  readonly replicas: number;
   /** Also of what no store has. */
   readonly isOfAll: boolean;
   readonly bytesPerSecond: number | undefined;
   /** Resolves when so many bytes may begin to move. */
-  readonly pace: (bytes: number) => Promise<void>;
-  /** Has one more copy be made beside those under way, until the function is called; undefined when there are enough. */
+  readonly rateLimit: (bytes: number) => Promise<void>;
+  /** Has one more copy be made beside those in flight, until the function is called; undefined when there are enough. */
   readonly widen: () => (() => void) | undefined;
   readonly told: Told;
   readonly signal: AbortSignal;
@@ -50,25 +50,25 @@ interface Piece {
 /** Resolves when the copies are there. @throws WeirError why they do not come about */
 export async function copyFile(
   inode: InodeId,
-  wanted: CopiesWanted,
-  options: FileCopiesOptions,
+  wanted: ReplicasWanted,
+  options: FileReplicasOptions,
 ): Promise<void> {
-  const { copies, told, signal } = wanted;
+  const { replicas, told, signal } = wanted;
   let fewestLeft = Infinity;
   for (let attempt = 1; ; attempt++) {
     const pieces = await piecesOf(inode, wanted, options);
     if (pieces.length === 0) return;
     let left = pieces.reduce((sum, { bytes, holders }) => {
-      return sum + bytes * (copies - holders.length);
+      return sum + bytes * (replicas - holders.length);
     }, 0);
     if (left < fewestLeft) attempt = 1;
     fewestLeft = Math.min(left, fewestLeft);
-    told({ bytes: 0, leftBytes: Math.ceil(left / copies) });
+    told({ bytes: 0, leftBytes: Math.ceil(left / replicas) });
     try {
       await sideBySide(pieces, wanted.widen, (piece) =>
         copyPiece(inode, piece, wanted, options, () => {
           left -= piece.bytes;
-          told({ bytes: piece.bytes, leftBytes: Math.ceil(left / copies) });
+          told({ bytes: piece.bytes, leftBytes: Math.ceil(left / replicas) });
         }),
       );
       // Not looked at again: a report that was made before the last blocks came may come after them.
@@ -84,16 +84,16 @@ export async function copyFile(
 
 async function piecesOf(
   inode: InodeId,
-  { copies, isOfAll }: CopiesWanted,
-  { reader, locations }: FileCopiesOptions,
+  { replicas, isOfAll }: ReplicasWanted,
+  { reader, locations }: FileReplicasOptions,
 ): Promise<Piece[]> {
   const pieces: Piece[] = [];
   for (const part of await partsOf(reader, locations, inode)) {
     if (part.isStored) {
-      for (const range of await shortRanges(reader, locations, { inode, part, copies })) {
+      for (const range of await shortRanges(reader, locations, { inode, part, replicas })) {
         pieces.push({ part, range, bytes: range.bytes, holders: range.holders });
       }
-    } else if (isOfAll && part.holders.length < copies) {
+    } else if (isOfAll && part.holders.length < replicas) {
       pieces.push({ part, range: undefined, bytes: part.size, holders: part.holders });
     }
   }
@@ -104,13 +104,13 @@ async function piecesOf(
 async function copyPiece(
   inode: InodeId,
   { part, range, bytes, holders: before }: Piece,
-  { copies, pace, bytesPerSecond, signal }: CopiesWanted,
-  { copier }: FileCopiesOptions,
+  { replicas, rateLimit, bytesPerSecond, signal }: ReplicasWanted,
+  { copier }: FileReplicasOptions,
   done: () => void,
 ): Promise<void> {
   const holders = [...before];
-  while (holders.length < copies) {
-    await pace(bytes);
+  while (holders.length < replicas) {
+    await rateLimit(bytes);
     const how = { bytesPerSecond, signal };
     const worker =
       range === undefined
@@ -124,7 +124,7 @@ async function copyPiece(
 /** Works through the pieces, one at a time and as many more as `widen` lets; the first error ends it. */
 async function sideBySide(
   pieces: readonly Piece[],
-  widen: CopiesWanted["widen"],
+  widen: ReplicasWanted["widen"],
   work: (piece: Piece) => Promise<void>,
 ): Promise<void> {
   const waiting = [...pieces];

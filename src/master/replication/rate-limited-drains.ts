@@ -1,6 +1,6 @@
 /**
  * Has others take over what drained workers keep, where that has a limit of bandwidth: a file after the other, each when those
- * before it had their time. All that hurries goes its own way (replicator.ts). Lives as long as one reign.
+ * before it had their time. All that hurries goes its own way (replicator.ts). Lives as long as one leader term.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
@@ -9,30 +9,30 @@ import type { Inode } from "../state/core/model.ts";
 import { workerOf, workersOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { Reign } from "../runtime/leadership.ts";
-import { Pace } from "../runtime/rate-limit.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
+import { RateLimiter } from "../runtime/rate-limit.ts";
 
 const pauseMs = 1000;
 
-export interface PacedDrainsOptions {
+export interface RateLimitedDrainsOptions {
   readonly reader: StateReader;
   /** Files that the worker keeps something of, no faster than others are to be held up. */
   readonly filesOf: (worker: WorkerId) => AsyncIterable<{ readonly of: Inode }>;
   /** Has others take over what workers that leave keep of a file; answers how many bytes go. */
   readonly take: (inode: InodeId) => Promise<number>;
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
 }
 
-export class PacedDrains {
-  readonly #options: PacedDrainsOptions;
-  readonly #underWay = new Set<WorkerId>();
+export class RateLimitedDrains {
+  readonly #options: RateLimitedDrainsOptions;
+  readonly #inFlight = new Set<WorkerId>();
 
-  constructor(options: PacedDrainsOptions) {
+  constructor(options: RateLimitedDrainsOptions) {
     this.#options = options;
     void repeatWhileLeading(options, {
-      doing: "Cannot look for workers that are drained",
+      operation: "Cannot look for workers that are drained",
       pauseMs,
       step: () => {
         this.#look();
@@ -42,23 +42,25 @@ export class PacedDrains {
   }
 
   #look(): void {
-    const { reader, reign } = this.#options;
+    const { reader, leaderTerm } = this.#options;
     for (const { id } of workersOf(reader)) {
-      if (this.#underWay.has(id) || this.#limitOf(id) === undefined) continue;
-      this.#underWay.add(id);
+      if (this.#inFlight.has(id) || this.#limitOf(id) === undefined) continue;
+      this.#inFlight.add(id);
       void repeatWhileLeading(this.#options, {
-        doing: `Cannot drain worker ${id}`,
+        operation: `Cannot drain worker ${id}`,
         pauseMs,
         beginsAtOnce: true,
         isDone: () => this.#limitOf(id) === undefined,
-        step: () => this.#drain(id, reign.signal),
-      }).then(() => this.#underWay.delete(id));
+        step: () => this.#drain(id, leaderTerm.signal),
+      }).then(() => this.#inFlight.delete(id));
     }
   }
 
   #limitOf(worker: WorkerId): number | undefined {
-    const of = workerOf(this.#options.reader, worker);
-    return of?.state === "live" && of.draining === true ? of.drainBytesPerSecond : undefined;
+    const workerRow = workerOf(this.#options.reader, worker);
+    return workerRow?.state === "live" && workerRow.draining === true
+      ? workerRow.drainBytesPerSecond
+      : undefined;
   }
 
   /** Once through all that the worker keeps, or until the limit is another one. */
@@ -66,12 +68,12 @@ export class PacedDrains {
     const { clock, filesOf, take } = this.#options;
     const limit = this.#limitOf(worker);
     if (limit === undefined) return;
-    const pace = new Pace(clock);
+    const rateLimit = new RateLimiter(clock);
     for await (const { of } of filesOf(worker)) {
       if (signal.aborted || this.#limitOf(worker) !== limit) return;
-      pace.take(await take(of.id), limit);
-      while (pace.restMs > 0) {
-        await sleepOn(clock, Math.min(pace.restMs, pauseMs), signal);
+      rateLimit.take(await take(of.id), limit);
+      while (rateLimit.restMs > 0) {
+        await sleepOn(clock, Math.min(rateLimit.restMs, pauseMs), signal);
         if (signal.aborted || this.#limitOf(worker) !== limit) return;
       }
     }

@@ -1,7 +1,7 @@
 /**
  * Has workers hold as many copies of files as policies and writers say: has some made where there are too few, and dropped where
- * there are too many. Goes through all below such policies, and all that has lost a keeper or never had enough, again and again,
- * a bounded number of names at a time, and at once where a policy was changed or a worker was lost. Lives as long as one reign,
+ * there are too many. Goes through all below such policies, and all that has lost a holder or never had enough, again and again,
+ * a bounded number of names at a time, and at once where a policy was changed or a worker was lost. Lives as long as one leader term,
  * and keeps nothing that the next one would need.
  *
  * Invariants
@@ -27,20 +27,20 @@ import {
   workersOf,
 } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
-import { type Copy, copiesToFree } from "./cached-replicas.ts";
-import { ContainerCopier, type ContainerOfSize, type CopierOptions } from "./block-file-copier.ts";
+import { type Copy, replicasToFree } from "./cached-replicas.ts";
+import { BlockFileCopier, type BlockFileOfSize, type CopierOptions } from "./block-file-copier.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import { filesKeptBy, filesShortOfKeepers, policiesPage } from "../reads/listings.ts";
-import { PacedDrains } from "./rate-limited-drains.ts";
+import { filesKeptBy, underReplicatedFiles, policiesPage } from "../reads/listings.ts";
+import { RateLimitedDrains } from "./rate-limited-drains.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
 import {
-  leastOf,
+  minOf,
   type Part,
   partsOf,
-  saidOfCopies,
-  type WantedCopies,
-  wantedCopies,
-  wholeCopies,
+  saidOfReplicas,
+  type TargetReplicas,
+  targetReplicas,
+  wholeReplicas,
 } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";
 
@@ -52,12 +52,12 @@ const namesPerPage = 500;
 const pagePauseMs = 100;
 const loadTimeoutMs = 60_000;
 /** Files with too few copies that are remembered. */
-const mostShort = 10_000;
+const maxShort = 10_000;
 
-export interface CopiesOptions extends CopierOptions {
+export interface ReplicasOptions extends CopierOptions {
   readonly reader: StateReader;
   /** Has workers drop copies. */
-  readonly drop: (copies: readonly Copy[], signal: AbortSignal) => Promise<number>;
+  readonly drop: (replicas: readonly Copy[], signal: AbortSignal) => Promise<number>;
   /** Loads the names of a directory from its store. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly wallTime: () => Timestamp;
@@ -65,7 +65,7 @@ export interface CopiesOptions extends CopierOptions {
   readonly isInformed: () => boolean;
 }
 
-type Said = ReturnType<typeof saidOfCopies>;
+type Said = ReturnType<typeof saidOfReplicas>;
 type Files = AsyncGenerator<{ readonly of: Inode; readonly said: Said }, void>;
 
 /** A file that has fewer copies than it is to have. */
@@ -74,28 +74,28 @@ export interface ShortFile {
   readonly reason: string;
 }
 
-export class Copies {
-  readonly #options: CopiesOptions;
-  readonly #copier: ContainerCopier;
+export class Replicas {
+  readonly #options: ReplicasOptions;
+  readonly #copier: BlockFileCopier;
   /** To be looked at before all others. */
   readonly #first: (() => Files)[] = [];
-  /** When all that may have too few keepers is looked at again. */
-  #keepersAtMs = 0;
+  /** When all that may have too few holders is looked at again. */
+  #holdersAtMs = 0;
   #short = new Map<InodeId, string>();
   #nextShort = new Map<InodeId, string>();
   #resting = new AbortController();
 
-  constructor(options: CopiesOptions) {
+  constructor(options: ReplicasOptions) {
     this.#options = options;
-    this.#copier = new ContainerCopier(options);
-    new PacedDrains({
+    this.#copier = new BlockFileCopier(options);
+    new RateLimitedDrains({
       ...options,
       filesOf: (worker) => this.#keptBy(worker),
       take: (inode) => this.#takeOver(inode),
     });
     const { clock } = options;
     void repeatWhileLeading(options, {
-      doing: "Cannot look after copies",
+      operation: "Cannot look after copies",
       pauseMs: 0,
       step: async () => {
         const beginMs = clock.monotonicMs();
@@ -110,18 +110,18 @@ export class Copies {
     return this.#copier.isBeingCopied(worker, inode, writeId);
   }
 
-  /** As `ContainerCopier.repair`. */
-  repair(worker: WorkerId, of: ContainerOfSize): boolean {
-    return this.#copier.repair(worker, of);
+  /** As `BlockFileCopier.repair`. */
+  repair(worker: WorkerId, blockFile: BlockFileOfSize): boolean {
+    return this.#copier.repair(worker, blockFile);
   }
 
-  /** As `ContainerCopier.load`. */
-  load(...of: Parameters<ContainerCopier["load"]>): Promise<WorkerId> {
+  /** As `BlockFileCopier.load`. */
+  load(...of: Parameters<BlockFileCopier["load"]>): Promise<WorkerId> {
     return this.#copier.load(...of);
   }
 
-  /** As `ContainerCopier.keep`. */
-  keep(...of: Parameters<ContainerCopier["keep"]>): Promise<WorkerId> {
+  /** As `BlockFileCopier.keep`. */
+  keep(...of: Parameters<BlockFileCopier["keep"]>): Promise<WorkerId> {
     return this.#copier.keep(...of);
   }
 
@@ -137,7 +137,7 @@ export class Copies {
       if (event.kind === "policyChanged") this.#first.push(() => this.#below(event.inode));
       else if (event.kind === "workerLost" || event.kind === "workerDrained") {
         this.#first.push(() => this.#keptBy(event.worker));
-      } else if (event.kind === "keeperGone") this.#keepersAtMs = 0;
+      } else if (event.kind === "holderGone") this.#holdersAtMs = 0;
       else if (event.kind !== "workerRegistered") continue;
       this.#resting.abort();
     }
@@ -145,14 +145,14 @@ export class Copies {
 
   /** As long as the round took, within bounds, or until there is something to look at. */
   async #rest(tookMs: number): Promise<void> {
-    const { clock, reign } = this.#options;
-    const signal = AbortSignal.any([reign.signal, this.#resting.signal]);
+    const { clock, leaderTerm } = this.#options;
+    const signal = AbortSignal.any([leaderTerm.signal, this.#resting.signal]);
     await sleepOn(clock, restAfter(tookMs), signal);
     this.#resting = new AbortController();
   }
 
   async #round(): Promise<void> {
-    this.#keepersAtMs = 0;
+    this.#holdersAtMs = 0;
     await this.#lookAtFirst();
     for await (const file of this.#all()) {
       await this.#look(file);
@@ -165,10 +165,10 @@ export class Copies {
   async #lookAtFirst(): Promise<void> {
     const { clock } = this.#options;
     const beginMs = clock.monotonicMs();
-    if (beginMs >= this.#keepersAtMs) {
-      for await (const file of this.#shortOfKeepers()) await this.#look(file);
+    if (beginMs >= this.#holdersAtMs) {
+      for await (const file of this.#underReplicated()) await this.#look(file);
       const endMs = clock.monotonicMs();
-      this.#keepersAtMs = endMs + restAfter(endMs - beginMs);
+      this.#holdersAtMs = endMs + restAfter(endMs - beginMs);
     }
     for (let next = this.#first.shift(); next !== undefined; next = this.#first.shift()) {
       for await (const file of next()) await this.#look(file);
@@ -182,7 +182,7 @@ export class Copies {
     if (pins + transfers === 0) return;
     for (let after: InodeId | undefined, isLast = false; !isLast; ) {
       const { policies, more } = await policiesPage(reader, { after, limit: namesPerPage });
-      for (const { inode, policy } of policies) if (isOfCopies(policy)) yield* this.#below(inode);
+      for (const { inode, policy } of policies) if (isOfReplicas(policy)) yield* this.#below(inode);
       after = policies[policies.length - 1]?.inode;
       isLast = !more;
     }
@@ -190,69 +190,69 @@ export class Copies {
 
   /** A file, or the files below a directory but those below others with such a policy. */
   async *#below(root: InodeId): Files {
-    const { reader, clock, reign } = this.#options;
-    const of = inodeOf(reader, root);
-    if (of === undefined || of.nlink === 0) return;
-    if (of.kind !== "directory") {
-      yield { of, said: saidOfCopies(reader, root) };
+    const { reader, clock, leaderTerm } = this.#options;
+    const inode = inodeOf(reader, root);
+    if (inode === undefined || inode.nlink === 0) return;
+    if (inode.kind !== "directory") {
+      yield { of: inode, said: saidOfReplicas(reader, root) };
       return;
     }
     if (!isReachable(reader, root)) return;
-    await this.#loadPinned(of);
+    await this.#loadPinned(inode);
     const walk = new TreeWalk(reader, root, ({ policies = 0 }) => (policies & copyBits) !== 0);
     let seen = 0;
     for (let page = await walk.next(namesPerPage); page !== undefined; ) {
-      const said = saidOfCopies(reader, page.directory);
+      const said = saidOfReplicas(reader, page.directory);
       for (const { of: each } of page.found) {
         if (each.kind === "directory") await this.#loadPinned(each);
         else if (each.kind === "file") {
           const isAsAll = each.policies === undefined && each.nlink === 1;
-          yield { of: each, said: isAsAll ? said : saidOfCopies(reader, each.id) };
+          yield { of: each, said: isAsAll ? said : saidOfReplicas(reader, each.id) };
         }
       }
       seen += page.seen + 1;
       if (seen >= namesPerPage) {
         seen = 0;
-        await sleepOn(clock, pagePauseMs, reign.signal);
+        await sleepOn(clock, pagePauseMs, leaderTerm.signal);
       }
-      page = reign.signal.aborted ? undefined : await walk.next(namesPerPage);
+      page = leaderTerm.signal.aborted ? undefined : await walk.next(namesPerPage);
     }
   }
 
-  /** Files with bytes that no store has, and maybe fewer keepers than wanted, of those that others could keep. */
-  async *#shortOfKeepers(): Files {
+  /** Files with bytes that no store has, and maybe fewer holders than wanted, of those that others could keep. */
+  async *#underReplicated(): Files {
     const { reader, targets, locations } = this.#options;
-    yield* this.#paced(new Set(locations.endangered.inodes()));
+    yield* this.#rateLimited(new Set(locations.endangered.inodes()));
     for (const id of [...locations.endangered.untold]) yield* this.#keptBy(id);
     for (const { id } of workersOf(reader)) {
       if (!isStaying(reader, id)) yield* this.#keptBy(id);
     }
-    yield* this.#paced(filesShortOfKeepers(reader, targets().length));
+    yield* this.#rateLimited(underReplicatedFiles(reader, targets().length));
   }
 
   /** Files with bytes that no store has and that a worker was to keep. */
   #keptBy(worker: WorkerId): Files {
-    return this.#paced(filesKeptBy(this.#options.reader, worker));
+    return this.#rateLimited(filesKeptBy(this.#options.reader, worker));
   }
 
-  async *#paced(inodes: AsyncIterable<InodeId> | Iterable<InodeId>): Files {
-    const { reader, clock, reign } = this.#options;
+  async *#rateLimited(inodes: AsyncIterable<InodeId> | Iterable<InodeId>): Files {
+    const { reader, clock, leaderTerm } = this.#options;
     let seen = 0;
     for await (const inode of inodes) {
-      const of = inodeOf(reader, inode);
-      if (of !== undefined) yield { of, said: saidOfCopies(reader, inode) };
-      if (++seen % namesPerPage === 0) await sleepOn(clock, pagePauseMs, reign.signal);
+      const node = inodeOf(reader, inode);
+      if (node !== undefined) yield { of: node, said: saidOfReplicas(reader, inode) };
+      if (++seen % namesPerPage === 0) await sleepOn(clock, pagePauseMs, leaderTerm.signal);
     }
   }
 
   /** What is pinned is to be in the tiers, also what nobody has asked for yet. */
   async #loadPinned({ id, loaded }: Inode): Promise<void> {
-    const { reader, load, reign, logger } = this.#options;
-    if (loaded || !saidOfCopies(reader, id).has("pin")) return;
+    const { reader, load, leaderTerm, logger } = this.#options;
+    if (loaded || !saidOfReplicas(reader, id).has("pin")) return;
     try {
-      await load(id, AbortSignal.any([reign.signal, timeoutSignal(loadTimeoutMs)]));
+      await load(id, AbortSignal.any([leaderTerm.signal, timeoutSignal(loadTimeoutMs)]));
     } catch (thrown) {
-      reign.signal.throwIfAborted();
+      leaderTerm.signal.throwIfAborted();
       const { message } = toWeirError(thrown, "Cannot load a directory");
       logger.info({ directory: id, error: message }, "names below a pin are not known yet");
     }
@@ -262,15 +262,15 @@ export class Copies {
   async #takeOver(inode: InodeId): Promise<number> {
     const { reader, locations, wallTime, isInformed } = this.#options;
     const parts = await partsOf(reader, locations, inode);
-    const of = inodeOf(reader, inode);
-    if (of === undefined || isInodeUnused(of) || !isInformed()) return 0;
-    const wanted = wantedCopies(saidOfCopies(reader, inode), of, wallTime());
+    const node = inodeOf(reader, inode);
+    if (node === undefined || isInodeUnused(node) || !isInformed()) return 0;
+    const wanted = targetReplicas(saidOfReplicas(reader, inode), node, wallTime());
     let bytes = 0;
     for (const part of parts.filter(({ leaving }) => leaving.length > 0)) {
-      const least = leastOf(part, wanted);
-      if (part.holders.length >= least) continue;
-      const reason = await this.#copier.copy(inode, part, { least, medium: wanted.medium });
-      if (reason === undefined) bytes += part.size * (least - part.holders.length);
+      const min = minOf(part, wanted);
+      if (part.holders.length >= min) continue;
+      const reason = await this.#copier.copy(inode, part, { min, medium: wanted.medium });
+      if (reason === undefined) bytes += part.size * (min - part.holders.length);
     }
     return bytes;
   }
@@ -285,65 +285,65 @@ export class Copies {
   }
 
   async #look({ of: { id }, said }: { of: Inode; said: Said }): Promise<void> {
-    const { reader, locations, drop, reign, wallTime, isInformed } = this.#options;
+    const { reader, locations, drop, leaderTerm, wallTime, isInformed } = this.#options;
     const parts = await partsOf(reader, locations, id);
-    const of = inodeOf(reader, id);
-    if (of === undefined || isInodeUnused(of) || parts.length === 0) return;
-    const wanted = wantedCopies(said, of, wallTime());
+    const inode = inodeOf(reader, id);
+    if (inode === undefined || isInodeUnused(inode) || parts.length === 0) return;
+    const wanted = targetReplicas(said, inode, wallTime());
     let reason: string | undefined;
     for (const part of parts) {
-      const least = leastOf(part, wanted) - this.#slowOf(id, part);
-      if (part.holders.length < least && isInformed()) {
-        const reasonNow = await this.#copier.copy(id, part, { least, medium: wanted.medium });
+      const min = minOf(part, wanted) - this.#slowOf(id, part);
+      if (part.holders.length < min && isInformed()) {
+        const reasonNow = await this.#copier.copy(id, part, { min, medium: wanted.medium });
         reason ??= reasonNow;
       }
     }
     await this.#letGo(id, parts, wanted);
     this.#short.delete(id);
     this.#nextShort.delete(id);
-    if (reason !== undefined && this.#nextShort.size < mostShort) this.#nextShort.set(id, reason);
-    if (wanted.most === undefined) return;
-    const spare = this.#spareOf(of, wanted.most);
-    if (spare.length > 0) await drop(spare, reign.signal);
+    if (reason !== undefined && this.#nextShort.size < maxShort) this.#nextShort.set(id, reason);
+    if (wanted.max === undefined) return;
+    const spare = this.#spareOf(inode, wanted.max);
+    if (spare.length > 0) await drop(spare, leaderTerm.signal);
   }
 
   /**
    * Workers that are drained, or whose disks fail, need not keep what as many others have as there can be: those count that are
    * live, whether they answer at the moment or not.
    */
-  async #letGo(inode: InodeId, parts: readonly Part[], wanted: WantedCopies): Promise<void> {
-    const { reader, locations, propose, reign } = this.#options;
+  async #letGo(inode: InodeId, parts: readonly Part[], wanted: TargetReplicas): Promise<void> {
+    const { reader, locations, propose, leaderTerm } = this.#options;
     for (const part of parts.filter(({ leaving }) => leaving.length > 0)) {
       const { writeId, size, holders, leaving } = part;
-      const whole = wholeCopies(reader, locations, { inode, writeId, size });
+      const whole = wholeReplicas(reader, locations, { inode, writeId, size });
       const staying = workersOf(reader).filter(({ id }) => isStaying(reader, id)).length;
-      const least = Math.max(1, Math.min(leastOf(part, wanted), staying));
-      if (holders.filter((each) => whole.includes(each)).length < least) continue;
+      const min = Math.max(1, Math.min(minOf(part, wanted), staying));
+      if (holders.filter((each) => whole.includes(each)).length < min) continue;
       if (diskNeed(reader, inode, [writeId], holders) === "required") continue;
-      const containers = [{ inode, writeId }];
+      const blockFiles = [{ inode, writeId }];
       const commands = leaving.map((worker) => ({
-        ...{ kind: "keeperGone" as const, worker, containers },
+        ...{ kind: "holderGone" as const, worker, blockFiles },
       }));
-      await propose(commands, reign.signal);
+      await propose(commands, leaderTerm.signal);
     }
   }
 
-  /** The cached copies of each container beyond the most, those first that are not whole or will go; kept ones count, and stay. */
-  #spareOf(of: Inode, most: number): readonly Copy[] {
+  /** The cached copies of each block file beyond the most, those first that are not whole or will go; kept ones count, and stay. */
+  #spareOf(node: Inode, max: number): readonly Copy[] {
     const { reader, locations } = this.#options;
     const left = new Map<WriteId, number>();
-    for (const { writeId } of locations.containersOf(of.id)) {
+    for (const { writeId } of locations.blockFilesOf(node.id)) {
       left.set(writeId, (left.get(writeId) ?? 0) + 1);
     }
     const { blockSizeBytes } = clusterOf(reader)!;
     const counts = ({ worker, inode, writeId }: Copy) =>
       isStaying(reader, worker) &&
-      locations.holds(worker, { inode, writeId }, of.size, blockSizeBytes);
-    return copiesToFree(reader, locations, of)
+      locations.holds(worker, { inode, writeId }, node.size, blockSizeBytes);
+    return replicasToFree(reader, locations, node)
       .sort((a, b) => Number(counts(a)) - Number(counts(b)))
       .filter(({ writeId }) => {
         const count = left.get(writeId)!;
-        if (count <= most) return false;
+        if (count <= max) return false;
         left.set(writeId, count - 1);
         return true;
       });
@@ -354,8 +354,8 @@ function restAfter(tookMs: number): number {
   return Math.min(Math.max(tookMs, shortestRestMs), longestRestMs);
 }
 
-const copyBits = bitOf("pin") + bitOf("replication") + bitOf("keepers");
+const copyBits = bitOf("pin") + bitOf("replication") + bitOf("writeReplicas");
 
-function isOfCopies({ pin, replication, keepers }: PathPolicy): boolean {
-  return (pin ?? replication ?? keepers) !== undefined;
+function isOfReplicas({ pin, replication, writeReplicas }: PathPolicy): boolean {
+  return (pin ?? replication ?? writeReplicas) !== undefined;
 }

@@ -10,8 +10,8 @@ import type { Locations } from "../workers/locations.ts";
 import type { Part } from "./target-replicas.ts";
 
 /** Most blocks that are asked for together, and their bytes, unless a single one has more. */
-const mostBlocks = 16;
-const mostBytes = 64 * 1024 * 1024;
+const maxBlocks = 16;
+const maxBytes = 64 * 1024 * 1024;
 /** Looked at in one turn of the event loop. */
 const blocksPerTurn = 10_000;
 
@@ -25,24 +25,24 @@ export interface BlockRange {
 }
 
 export function blocksInRange(blockSizeBytes: number): number {
-  return Math.max(1, Math.min(mostBlocks, Math.floor(mostBytes / blockSizeBytes)));
+  return Math.max(1, Math.min(maxBlocks, Math.floor(maxBytes / blockSizeBytes)));
 }
 
-/** Ranges of a part that fewer than `copies` workers have, in order. */
+/** Ranges of a part that fewer than `replicas` workers have, in order. */
 export async function shortRanges(
   reader: PointReader,
   locations: Locations,
-  of: { readonly inode: InodeId; readonly part: Part; readonly copies: number },
+  options: { readonly inode: InodeId; readonly part: Part; readonly replicas: number },
 ): Promise<BlockRange[]> {
-  const { inode, copies } = of;
-  const { writeId, size, holders: whole } = of.part;
-  if (whole.length >= copies) return [];
+  const { inode, replicas } = options;
+  const { writeId, size, holders: whole } = options.part;
+  if (whole.length >= replicas) return [];
   const { blockSizeBytes } = clusterOf(reader)!;
   const length = blocksInRange(blockSizeBytes);
   const count = Math.ceil(size / blockSizeBytes);
   const some = new Set(
     locations
-      .containersOf(inode)
+      .blockFilesOf(inode)
       .filter((each) => each.writeId === writeId && isStaying(reader, each.worker))
       .map(({ worker }) => worker),
   );
@@ -57,7 +57,7 @@ export async function shortRanges(
     const holders = holdersOf(from);
     let to = from + 1;
     while (to < count && to - from < length && isSame(holdersOf(to), holders)) to++;
-    if (holders.length < copies) {
+    if (holders.length < replicas) {
       ranges.push({ from, to, bytes: endOf(to) - endOf(from), holders });
     }
     if (Math.floor(to / blocksPerTurn) > Math.floor(from / blocksPerTurn)) await nextTurn();

@@ -39,8 +39,8 @@ class KernelFigures {
   readonly #bytes: Buffer;
   #fd: number | undefined;
 
-  constructor(path: string, mostBytes: number) {
-    this.#bytes = Buffer.alloc(mostBytes);
+  constructor(path: string, maxBytes: number) {
+    this.#bytes = Buffer.alloc(maxBytes);
     try {
       this.#fd = openSync(path, "r");
     } catch {

@@ -12,7 +12,7 @@ export function collectAlone(): void {
   // The next collection would wait for the thread that frees the buffers of the last one.
   setFlagsFromString("--no-concurrent-array-buffer-sweeping");
   // What is young and alive has to be copied. With half of the young objects at a time, in the place of four fifths, that is over sooner
-  // where rows live on; with less, calls that are under way would outlive two collections, and get old.
+  // where rows live on; with less, calls that are in flight would outlive two collections, and get old.
   setFlagsFromString("--minor-gc-task-trigger=50");
   // The last step of a full collection stops the loop too. Rows are small and alike, so new ones fill the gaps that old ones leave, and
   // nothing need be moved. (Marking stays shared: V8 does not survive a change of that while it runs.)

@@ -1,12 +1,12 @@
 /**
  * What the leader does by itself, a bounded step at a time: ends expired sessions and silent workers, takes the duty from
- * keepers that lost their copies, takes extents away that count no more, and tells workers to drop containers that nothing names.
- * Lives as long as one reign.
+ * holders that lost their copies, takes extents away that count no more, and tells workers to drop block files that nothing names.
+ * Lives as long as one leader term.
  *
  * Invariants
  * 1. State changes by explicit commands alone; each step looks at the state afresh.
- * 2. A worker is declared lost only after silence of `workerTimeoutMs` since it was seen to live in this reign.
- * 3. A container is dropped at a worker only when the applied state names it nowhere and has applied its write id.
+ * 2. A worker is declared lost only after silence of `workerTimeoutMs` since it was seen to live in this leader term.
+ * 3. A block file is dropped at a worker only when the applied state names it nowhere and has applied its write id.
  */
 import { type Clock, timeoutSignal } from "../../lib/clock.ts";
 import {
@@ -19,13 +19,13 @@ import {
 import type { Logger } from "../../lib/logger.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import { containerKey, inodeKey } from "../state/core/keys.ts";
+import { blockFileKey, inodeKey } from "../state/core/keys.ts";
 import type { Session } from "../state/core/model.ts";
-import { containerUse, inodeOf, sessionOf, workerOf, workersOf } from "../state/core/queries.ts";
+import { blockFileUse, inodeOf, sessionOf, workerOf, workersOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
-import { KeeperCheck, type KeeperCheckOptions } from "../replication/holder-check.ts";
+import { HolderCheck, type HolderCheckOptions } from "../replication/holder-check.ts";
 import { repeatWhileLeading } from "./leader-loop.ts";
-import type { Leadership, Reign } from "./leadership.ts";
+import type { Leadership, LeaderTerm } from "./leadership.ts";
 import { clearingsPage, recalledPage, sessionsPage } from "../reads/listings.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
@@ -41,11 +41,11 @@ const leasesPerEntry = 64;
 const recallGraceMs = 5000;
 /** Most commands in a row that take extents away; the rest has its turn then. */
 const clearingSteps = 200;
-/** Inodes whose containers are compared with the state in one go, and how often that is done in one step. */
+/** Inodes whose block files are compared with the state in one go, and how often that is done in one step. */
 const sweepLimit = 200;
 const sweepsPerStep = 10;
 /** Of one go, where a file has very many. */
-const mostSweptCopies = 1000;
+const maxSweptReplicas = 1000;
 
 interface Copy {
   readonly worker: WorkerId;
@@ -61,28 +61,28 @@ export interface HousekeepingOptions {
   readonly dispatcher: TaskDispatcher;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   readonly leadership: Pick<Leadership, "clusterTimeMs">;
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly workerTimeoutMs: number;
-  /** See `KeeperCheck`. */
-  readonly repair: KeeperCheckOptions["repair"];
+  /** See `HolderCheck`. */
+  readonly repair: HolderCheckOptions["repair"];
 }
 
 export class Housekeeping {
   readonly #options: HousekeepingOptions;
-  readonly #keepers: KeeperCheck;
+  readonly #holders: HolderCheck;
   #sweep: Iterator<readonly Copy[], void> | undefined;
-  /** Since when workers are known to live in this reign: who has just registered was not heard of yet. Monotonic. */
+  /** Since when workers are known to live in this leader term: who has just registered was not heard of yet. Monotonic. */
   #liveSinceMs: ReadonlyMap<WorkerId, number> = new Map();
   /** Workers that have not answered the last request to drop orphans. */
   readonly #dropping = new Set<WorkerId>();
 
   constructor(options: HousekeepingOptions) {
     this.#options = options;
-    this.#keepers = new KeeperCheck({ ...options, propose: (commands) => this.#propose(commands) });
+    this.#holders = new HolderCheck({ ...options, propose: (commands) => this.#propose(commands) });
     void repeatWhileLeading(options, {
-      doing: "Cannot keep house",
+      operation: "Cannot keep house",
       pauseMs: everyMs,
       step: () => this.#step(),
     });
@@ -90,7 +90,7 @@ export class Housekeeping {
 
   async #step(): Promise<void> {
     await this.#declareLostWorkers();
-    await this.#keepers.step();
+    await this.#holders.step();
     await this.#closeExpiredSessions();
     await this.#fenceLeases();
     await this.#clearExtents();
@@ -117,8 +117,8 @@ export class Housekeeping {
   async #closeExpiredSessions(): Promise<void> {
     const { reader, leadership } = this.#options;
     const now = leadership.clusterTimeMs();
-    const isOver = (of: Session | undefined) =>
-      of !== undefined && (of.closing || of.expiresAtMs <= now);
+    const isOver = (session: Session | undefined) =>
+      session !== undefined && (session.closing || session.expiresAtMs <= now);
     let after: SessionId | undefined;
     for (;;) {
       const page = await sessionsPage(reader, { after, limit: stepLimit });
@@ -163,10 +163,10 @@ export class Housekeeping {
     }
   }
 
-  /** Goes on with the walk over all containers that workers reported. */
+  /** Goes on with the walk over all block files that workers reported. */
   async #dropOrphans(): Promise<void> {
-    const { reader, locations, dispatcher, reign, logger } = this.#options;
-    this.#sweep ??= copiesIn(locations);
+    const { reader, locations, dispatcher, leaderTerm, logger } = this.#options;
+    this.#sweep ??= replicasIn(locations);
     const orphans = new Map<WorkerId, { inode: InodeId; writeId: WriteId }[]>();
     for (let i = 0; i < sweepsPerStep; i++) {
       const next = this.#sweep.next();
@@ -174,21 +174,21 @@ export class Housekeeping {
         this.#sweep = undefined;
         break;
       }
-      for (const { worker, ...container } of await this.#orphansAmong(next.value)) {
+      for (const { worker, ...blockFile } of await this.#orphansAmong(next.value)) {
         const known = orphans.get(worker);
-        if (known === undefined) orphans.set(worker, [container]);
-        else known.push(container);
+        if (known === undefined) orphans.set(worker, [blockFile]);
+        else known.push(blockFile);
       }
     }
-    for (const [worker, containers] of orphans) {
+    for (const [worker, blockFiles] of orphans) {
       if (this.#dropping.has(worker) || workerOf(reader, worker)?.state !== "live") continue;
       this.#dropping.add(worker);
-      logger.debug({ worker, containers: containers.length }, "dropping orphans");
+      logger.debug({ worker, blockFiles: blockFiles.length }, "dropping orphans");
       dispatcher
         .run(
-          { kind: "dropContainers", containers, kept: true },
+          { kind: "dropBlockFiles", blockFiles, kept: true },
           { only: worker, urgent: true },
-          AbortSignal.any([reign.signal, timeoutSignal(30_000)]),
+          AbortSignal.any([leaderTerm.signal, timeoutSignal(30_000)]),
         )
         // They are found again by the next walk.
         .catch(() => undefined)
@@ -197,38 +197,38 @@ export class Housekeeping {
   }
 
   /** Those of which the state knows nothing. Most are of files that nobody has asked for lately. */
-  async #orphansAmong(copies: readonly Copy[]): Promise<readonly Copy[]> {
+  async #orphansAmong(replicas: readonly Copy[]): Promise<readonly Copy[]> {
     const { reader } = this.#options;
-    const rows = copies.flatMap(({ inode, writeId }) => [
-      containerKey(inode, writeId),
+    const rows = replicas.flatMap(({ inode, writeId }) => [
+      blockFileKey(inode, writeId),
       inodeKey(inode),
     ]);
     await reader.readAhead([...new Set(rows)]);
     const appliedIndex = this.#options.appliedIndex();
-    return copies.filter((each) => {
+    return replicas.filter((each) => {
       return (
-        indexOfPosition(each.writeId) <= appliedIndex && containerUse(reader, each) === "unknown"
+        indexOfPosition(each.writeId) <= appliedIndex && blockFileUse(reader, each) === "unknown"
       );
     });
   }
 
   #propose(commands: readonly Command[]): Promise<CommandResult[]> {
-    return this.#options.propose(commands, this.#options.reign.signal);
+    return this.#options.propose(commands, this.#options.leaderTerm.signal);
   }
 }
 
 /** All that workers reported, some at a time. */
-function* copiesIn(locations: Locations): Generator<readonly Copy[], void> {
-  let copies: Copy[] = [];
+function* replicasIn(locations: Locations): Generator<readonly Copy[], void> {
+  let replicas: Copy[] = [];
   let inodes = 0;
   for (const inode of locations.inodes()) {
     if (inode !== undefined) {
-      for (const of of locations.containersOf(inode)) copies.push({ inode, ...of });
-      while (copies.length > mostSweptCopies) yield copies.splice(0, mostSweptCopies);
+      for (const options of locations.blockFilesOf(inode)) replicas.push({ inode, ...options });
+      while (replicas.length > maxSweptReplicas) yield replicas.splice(0, maxSweptReplicas);
       if (++inodes % sweepLimit !== 0) continue;
     }
-    yield copies;
-    copies = [];
+    yield replicas;
+    replicas = [];
   }
-  yield copies;
+  yield replicas;
 }

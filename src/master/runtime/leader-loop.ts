@@ -9,7 +9,7 @@
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { type ErrorCode, hasCode, toWeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { Reign } from "./leadership.ts";
+import type { LeaderTerm } from "./leadership.ts";
 
 /** The least rest after a failure. */
 const failurePauseMs = 500;
@@ -17,7 +17,7 @@ const toldEveryMs = 60_000;
 
 export interface LeaderLoop {
   /** Opens the message of what fails: "Cannot keep house". */
-  readonly doing: string;
+  readonly operation: string;
   /** Rest before each step. */
   readonly pauseMs: number;
   /** The first step has no rest before it. */
@@ -27,12 +27,16 @@ export interface LeaderLoop {
   readonly isDone?: () => boolean;
 }
 
-/** Resolves when the reign is over, or all is done. */
+/** Resolves when the leader term is over, or all is done. */
 export async function repeatWhileLeading(
-  { reign, clock, logger }: { reign: Pick<Reign, "signal">; clock: Clock; logger: Logger },
-  { doing, pauseMs, beginsAtOnce = false, step, isDone = () => false }: LeaderLoop,
+  {
+    leaderTerm,
+    clock,
+    logger,
+  }: { leaderTerm: Pick<LeaderTerm, "signal">; clock: Clock; logger: Logger },
+  { operation, pauseMs, beginsAtOnce = false, step, isDone = () => false }: LeaderLoop,
 ): Promise<void> {
-  const { signal } = reign;
+  const { signal } = leaderTerm;
   const toldMs = new Map<ErrorCode, number>();
   let restMs = beginsAtOnce ? 0 : pauseMs;
   for (;;) {
@@ -45,11 +49,11 @@ export async function repeatWhileLeading(
       if (signal.aborted) return;
       restMs = Math.max(pauseMs, failurePauseMs);
       if (hasCode(thrown, "Busy", "NotLeader", "DiskFull")) continue;
-      const { code, message } = toWeirError(thrown, doing);
+      const { code, message } = toWeirError(thrown, operation);
       const nowMs = clock.monotonicMs();
       if (nowMs < (toldMs.get(code) ?? Number.NEGATIVE_INFINITY) + toldEveryMs) continue;
       toldMs.set(code, nowMs);
-      logger.warn({ error: message }, `${doing}; it is tried again`);
+      logger.warn({ error: message }, `${operation}; it is tried again`);
     }
   }
 }

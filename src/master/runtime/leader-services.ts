@@ -1,4 +1,4 @@
-/** What a master does only while it leads: made at the start of a reign, gone at its end. */
+/** What a master does only while it leads: made at the start of a leader term, gone at its end. */
 import { type Clock, sleepOn, timeoutSignal } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
@@ -8,21 +8,21 @@ import { isStaying, workerOf, workersOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { AttributeLoader } from "../ufs-sync/attribute-loader.ts";
 import { prefetchBase } from "../writeback/base-prefetch.ts";
-import { type Copy, dropCopies } from "../replication/cached-replicas.ts";
+import { type Copy, dropReplicas } from "../replication/cached-replicas.ts";
 import { Checkpoints } from "../lineage/checkpoints.ts";
 import { Compactor } from "../gc/compactor.ts";
 import { resync } from "../writeback/conflicts.ts";
-import { Copies } from "../replication/replicator.ts";
+import { Replicas } from "../replication/replicator.ts";
 import { runDataJob } from "../tree-ops/data-job.ts";
 import { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
 import { reclaimEarly } from "../gc/early-reclaim.ts";
 import { endingElsewhere } from "../writeback/fence.ts";
-import { Evacuator } from "../gc/block-file-gc.ts";
+import { BlockFileCollector } from "../gc/block-file-gc.ts";
 import { UfsFreeSpace } from "../handlers/free-space.ts";
 import { Housekeeping } from "./housekeeping.ts";
 import type { JobHost } from "../lineage/job-scheduler.ts";
 import { Layouts } from "../reads/layouts.ts";
-import type { Leadership, Reign } from "./leadership.ts";
+import type { Leadership, LeaderTerm } from "./leadership.ts";
 import type { Locations } from "../workers/locations.ts";
 import { persistLongWrites } from "../writeback/open-file-writeback.ts";
 import type { AppliedEvent } from "./machine-host.ts";
@@ -38,9 +38,9 @@ import { StagingObjects } from "../writeback/staging-objects.ts";
 import { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { TimeToLive } from "../gc/ttl-expiry.ts";
 import { TreeOps } from "../tree-ops/runner.ts";
-import { UfsOpQueue } from "../writeback/queue.ts";
+import { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
-import { WriteBackDelay } from "../writeback/coalescing.ts";
+import { WritebackDelay } from "../writeback/coalescing.ts";
 
 /** How often it is looked whether a worker was heard of. */
 const hearingMs = 200;
@@ -60,13 +60,13 @@ export interface LeaderServicesOptions {
   readonly locations: Locations;
   readonly registry: WorkerRegistry;
   readonly moves: PendingMoves;
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
 }
 
 export class LeaderServices {
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly dispatcher: TaskDispatcher;
   readonly attributes: AttributeLoader;
   readonly loader: DirectoryLoader;
@@ -74,9 +74,9 @@ export class LeaderServices {
   readonly layouts: Layouts;
   readonly checkpoints: Checkpoints;
   readonly recovery: RecoveryService;
-  readonly effects: UfsOpQueue;
-  readonly writeBackDelay: WriteBackDelay;
-  readonly copies: Copies;
+  readonly writeback: WritebackQueue;
+  readonly writebackDelay: WritebackDelay;
+  readonly replicas: Replicas;
   readonly staging: StagingObjects;
   readonly spiller: Spiller;
   readonly ufsFreeSpace: UfsFreeSpace;
@@ -85,21 +85,21 @@ export class LeaderServices {
   readonly #treeOps: TreeOps;
 
   constructor(options: LeaderServicesOptions) {
-    const { config, reader, appliedIndex, reign, clock, logger } = options;
+    const { config, reader, appliedIndex, leaderTerm, clock, logger } = options;
     const { proposer, leadership, locations, registry, moves } = options;
     const { workerTimeoutMs } = config.master;
     const propose = proposer.propose.bind(proposer);
     /** Whether half of some worker's room is taken by what it may not drop. */
     const isCrowded = () =>
       workersOf(reader).some(
-        ({ id, state, tiers }) => state === "live" && registry.keptBytes(id) > quotaOf(tiers) / 2,
+        ({ id, state, tiers }) => state === "live" && registry.dirtyBytes(id) > quotaOf(tiers) / 2,
       );
-    this.reign = reign;
+    this.leaderTerm = leaderTerm;
     this.dispatcher = new TaskDispatcher({
       clock,
       registry,
       isLive: (worker) => workerOf(reader, worker)?.state === "live",
-      reign,
+      leaderTerm,
     });
     const dispatcher = this.dispatcher;
     this.loader = new DirectoryLoader({
@@ -108,14 +108,14 @@ export class LeaderServices {
       dispatcher,
       propose,
       moveOf: (mount, path) => moves.moveOf(mount, path),
-      reign,
+      leaderTerm,
       clock,
       clusterTimeMs: () => leadership.clusterTimeMs(),
       logger,
       syncWaitMs: config.master.syncWaitMs,
     });
     this.attributes = new AttributeLoader({
-      ...{ reader, dispatcher, propose, reign },
+      ...{ reader, dispatcher, propose, leaderTerm },
       renamesOf: (mount) => moves.renamesOf(mount),
       syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
     });
@@ -133,30 +133,34 @@ export class LeaderServices {
     });
     const layouts = this.layouts;
     this.checkpoints = new Checkpoints({
-      ...{ reader, propose, reign, clock, logger, ...config.master },
+      ...{ reader, propose, leaderTerm, clock, logger, ...config.master },
       slots: () => {
         const live = workersOf(reader).filter(({ state }) => state === "live");
         if (live.some(({ id }) => registry.lastHeardMs(id) === undefined)) return undefined;
         return jobHosts(reader, registry).reduce((sum, { slots }) => sum + slots, 0);
       },
       isCrowded,
-      lostJobs: (mount) => this.effects.lostJobs(mount),
+      lostJobs: (mount) => this.writeback.lostJobs(mount),
       clusterTimeMs: () => leadership.clusterTimeMs(),
     });
     this.recovery = new RecoveryService({
       reader,
-      propose: (commands) => proposer.propose(commands, reign.signal),
+      propose: (commands) => proposer.propose(commands, leaderTerm.signal),
       runJob: ({ worker, ...assignment }, cancel) =>
         dispatcher.run(
           { kind: "runJob", ...assignment },
           { only: worker, urgent: false, cancel },
-          reign.signal,
+          leaderTerm.signal,
         ),
       mayResume: async (worker) => {
         const isLive = () => workerOf(reader, worker)?.state === "live";
         // A master that has just begun has yet to hear of it; who stays silent is lost soon.
-        while (isLive() && registry.lastHeardMs(worker) === undefined && !reign.signal.aborted) {
-          await sleepOn(clock, hearingMs, reign.signal);
+        while (
+          isLive() &&
+          registry.lastHeardMs(worker) === undefined &&
+          !leaderTerm.signal.aborted
+        ) {
+          await sleepOn(clock, hearingMs, leaderTerm.signal);
         }
         return isLive();
       },
@@ -166,72 +170,91 @@ export class LeaderServices {
           ({ id }) => registry.limitsJobs(id) && registry.silentMs(id) < backMs,
         ),
       untilMayRun: (lineage) => this.checkpoints.untilMayRun(lineage),
-      mayGetRoom: () => this.checkpoints.mayMakeRoom(),
-      keepersFor: (lineage, durationMs) => this.checkpoints.keepersFor(lineage, durationMs),
-      layoutOf: (inode, most) => layouts.layoutOf(inode, 0, undefined, most),
-      formerLayoutOf: (inode, input, most) => layouts.formerLayoutOf(inode, input, most),
+      mayGetSpace: () => this.checkpoints.mayMakeSpace(),
+      writeReplicasFor: (lineage, durationMs) =>
+        this.checkpoints.writeReplicasFor(lineage, durationMs),
+      layoutOf: (inode, max) => layouts.layoutOf(inode, 0, undefined, max),
+      formerLayoutOf: (inode, input, max) => layouts.formerLayoutOf(inode, input, max),
       isMissing: (inode, first) => layouts.isMissing(inode, first),
-      reign,
+      leaderTerm,
       clock,
       logger,
       jobAttempts: config.master.jobAttempts,
     });
     void this.recovery.takeOver();
-    this.writeBackDelay = new WriteBackDelay({
+    this.writebackDelay = new WritebackDelay({
       ...{ reader, clock, isCrowded },
-      delayMs: config.master.writeBackDelayMs,
-      onDue: (op) => this.effects.wake(op),
+      delayMs: config.master.writebackDelayMs,
+      onDue: (op) => this.writeback.wake(op),
     });
-    reign.signal.addEventListener("abort", () => this.writeBackDelay.flush());
+    leaderTerm.signal.addEventListener("abort", () => this.writebackDelay.flush());
     this.#prefetchBase = (inode) => {
-      prefetchBase({ reader, layouts, dispatcher }, inode, reign.signal).catch(() => undefined);
+      prefetchBase({ reader, layouts, dispatcher }, inode, leaderTerm.signal).catch(
+        () => undefined,
+      );
     };
-    this.effects = new UfsOpQueue({
+    this.writeback = new WritebackQueue({
       reader,
       dispatcher,
       propose,
       resync: (mountId, path) =>
-        resync({ reader, loader: this.loader }, { mountId, path }, reign.signal),
+        resync({ reader, loader: this.loader }, { mountId, path }, leaderTerm.signal),
       layoutOf: (op) => layouts.layoutToPersist(op),
-      remake: (inode) => this.recovery.recover(inode, reign.signal),
-      isAwaited: (op) => this.writeBackDelay.isDelayed(op) || this.checkpoints.isAwaited(op),
+      remake: (inode) => this.recovery.recover(inode, leaderTerm.signal),
+      isAwaited: (op) => this.writebackDelay.isDelayed(op) || this.checkpoints.isAwaited(op),
       isNeeded: (inode) => this.checkpoints.isNeeded(inode),
-      endingElsewhere: () => endingElsewhere({ reader, registry, reign, clock, workerTimeoutMs }),
+      endingElsewhere: () =>
+        endingElsewhere({ reader, registry, leaderTerm, clock, workerTimeoutMs }),
       clusterTimeMs: () => leadership.clusterTimeMs(),
       clock,
       logger,
-      reign,
+      leaderTerm,
     });
     const stopListening = registry.onAnswer((mount) => {
-      this.effects.answers(mount);
+      this.writeback.answers(mount);
       this.revalidation.resume(mount);
     });
     const load = (directory: InodeId, signal: AbortSignal) => this.loader.load(directory, signal);
-    new PolicySchedule({ reader, propose, reign, clock, logger });
+    new PolicySchedule({ reader, propose, leaderTerm, clock, logger });
     const answering = () =>
       workersOf(reader).filter(({ id, state }) => state === "live" && registry.silentMs(id) < 3000);
     const staying = () => answering().filter(({ draining }) => draining !== true);
     // What lies on a disk that hangs may never be told.
     const hangs = (id: WorkerId) => registry.disks(id)?.failing.some((each) => each.hangs) === true;
     const isInformed = () =>
-      answering().every(({ id }) => registry.hasToldAll(id, reign.term) || hangs(id));
+      answering().every(({ id }) => registry.hasToldAll(id, leaderTerm.term) || hangs(id));
     const run = dispatcher.run.bind(dispatcher);
     const copiers = () => staying().map(({ id }) => id);
-    const copying = { reader, propose, run, workers: copiers, reign, clock, logger };
+    const copying = { reader, propose, run, workers: copiers, leaderTerm, clock, logger };
     new Compactor({ ...copying, layoutOf: layouts.layoutOf.bind(layouts) });
-    new Evacuator({ ...copying, packedLayoutOf: layouts.packedLayoutOf.bind(layouts) });
-    const drop = (copies: readonly Copy[], signal: AbortSignal) => {
-      const patience = timeoutSignal(dropTimeoutMs);
-      return dropCopies(dispatcher, locations, copies, AbortSignal.any([signal, patience]));
+    new BlockFileCollector({ ...copying, packedLayoutOf: layouts.packedLayoutOf.bind(layouts) });
+    const drop = (replicas: readonly Copy[], signal: AbortSignal) => {
+      const attemptTimeout = timeoutSignal(dropTimeoutMs);
+      return dropReplicas(
+        dispatcher,
+        locations,
+        replicas,
+        AbortSignal.any([signal, attemptTimeout]),
+      );
     };
     const now = () => {
       const wallMs = clock.wallMs();
       const wallTime = { sec: Math.floor(wallMs / 1000), nsec: 0 };
       return { clusterTimeMs: leadership.clusterTimeMs(), wallTime };
     };
-    const isBacklogStuck = (mount: MountId) => this.effects.isBacklogStuck(mount);
-    new TimeToLive({ reader, isBacklogStuck, locations, propose, drop, now, reign, clock, logger });
-    this.copies = new Copies({
+    const isBacklogStuck = (mount: MountId) => this.writeback.isBacklogStuck(mount);
+    new TimeToLive({
+      reader,
+      isBacklogStuck,
+      locations,
+      propose,
+      drop,
+      now,
+      leaderTerm,
+      clock,
+      logger,
+    });
+    this.replicas = new Replicas({
       reader,
       locations,
       propose,
@@ -245,27 +268,27 @@ export class LeaderServices {
         staying().map(({ id, host, tiers }) => ({
           id,
           host,
-          freeBytes: quotaOf(tiers) - registry.keptBytes(id),
+          freeBytes: quotaOf(tiers) - registry.dirtyBytes(id),
           media: tiers.map(({ medium }) => medium),
           arriving: registry.arriving(id),
         })),
-      reign,
+      leaderTerm,
       clock,
       logger,
     });
     this.#treeOps = new TreeOps({
-      ...{ reader, isBacklogStuck, propose, reign, clock, logger },
+      ...{ reader, isBacklogStuck, propose, leaderTerm, clock, logger },
       load: (directory, signal) => this.loader.loadSinceMove(directory, signal),
       loadAttributes: this.attributes.load,
       runDataJob: (id, signal) =>
         runDataJob(id, signal, {
           ...{ reader, locations, propose, drop, load, isInformed, clock, logger },
           loadAttributes: this.attributes.load,
-          copier: this.copies,
+          copier: this.replicas,
           workers: () => staying().length,
         }),
     });
-    void persistLongWrites({ reader, propose, reign, clock, logger });
+    void persistLongWrites({ reader, propose, leaderTerm, clock, logger });
     new Housekeeping({
       reader,
       appliedIndex,
@@ -274,53 +297,56 @@ export class LeaderServices {
       dispatcher,
       propose,
       leadership,
-      reign,
+      leaderTerm,
       clock,
       logger,
       workerTimeoutMs,
-      repair: (worker, container) => this.copies.repair(worker, container),
+      repair: (worker, blockFile) => this.replicas.repair(worker, blockFile),
     });
     const isRetained = (inode: InodeId) =>
       this.recovery.isInput(inode) || this.checkpoints.isNeeded(inode);
     const isShortOfSpace = ({ id, tiers }: Worker) =>
-      registry.isFull(id) || registry.keptBytes(id) > spillWatermark * quotaOf(tiers);
+      registry.isFull(id) || registry.dirtyBytes(id) > spillWatermark * quotaOf(tiers);
     const shortOfSpace = () =>
       answering()
         .filter(isShortOfSpace)
         .map(({ id }) => id);
-    const spilling = { reader, propose, run, registry, shortOfSpace, reign, clock, logger };
+    const spilling = { reader, propose, run, registry, shortOfSpace, leaderTerm, clock, logger };
     this.staging = new StagingObjects({
       ...spilling,
       workerTimeoutMs,
       packedLayoutOf: layouts.packedLayoutOf.bind(layouts),
     });
-    this.spiller = new Spiller({ ...spilling, staging: this.staging, writeBack: this.effects });
-    this.ufsFreeSpace = new UfsFreeSpace({ run, reign, clock });
+    this.spiller = new Spiller({ ...spilling, staging: this.staging, writeback: this.writeback });
+    this.ufsFreeSpace = new UfsFreeSpace({ run, leaderTerm, clock });
     void reclaimEarly({
       ...spilling,
       isRetained,
       clusterTimeMs: () => leadership.clusterTimeMs(),
-      persistingMs: (inode) => this.effects.persistingMsOf(inode),
+      persistingMs: (inode) => this.writeback.persistingMsOf(inode),
     });
     new Reaper({
-      ...{ reader, propose, leadership, reign, clock, logger },
+      ...{ reader, propose, leadership, leaderTerm, clock, logger },
       graceMs: () =>
-        graceMs(config.master, { isCrowded: isCrowded(), persistingMs: this.effects.persistingMs }),
+        graceMs(config.master, {
+          isCrowded: isCrowded(),
+          persistingMs: this.writeback.persistingMs,
+        }),
       isRetained,
       busyMs: () => performance.eventLoopUtilization().active,
       requestsTaken: () => proposer.requestsTaken,
     });
-    reign.signal.addEventListener("abort", stopListening);
+    leaderTerm.signal.addEventListener("abort", stopListening);
   }
 
   applied({ applied, index }: AppliedEvent): void {
     const events = applied?.events ?? [];
     if (events.length === 0) return;
     this.loader.changedNames.applied(events, index);
-    this.writeBackDelay.applied(events);
-    this.effects.applied(events);
+    this.writebackDelay.applied(events);
+    this.writeback.applied(events);
     this.#treeOps.applied(events);
-    this.copies.applied(events);
+    this.replicas.applied(events);
     this.releases.applied(events);
     this.checkpoints.applied(events);
     this.recovery.applied(events);

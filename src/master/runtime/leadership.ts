@@ -4,14 +4,14 @@
  * makes from the last applied value and its monotonic clock.
  *
  * Invariants
- * 1. A reign's signal is aborted as soon as the term or the role changes.
+ * 1. A leader term's signal is aborted as soon as the term or the role changes.
  * 2. Cluster time never goes back, and stands still while nobody leads.
  */
 import { setMaxListeners } from "node:events";
 import type { Clock } from "../../lib/clock.ts";
 import type { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { PacedCalls } from "../../lib/turns.ts";
+import { RateLimitedCalls } from "../../lib/turns.ts";
 import type { RaftStatus } from "../../raft/host/node.ts";
 import { notLeader } from "../../rpc/transport/wire.ts";
 import { abortError } from "./signals.ts";
@@ -24,7 +24,7 @@ const bootstrapPauseMs = 100;
 const electionHoldMs = 500;
 
 /** One term of leadership, from the applied no-op to its end. */
-export interface Reign {
+export interface LeaderTerm {
   readonly term: number;
   /** Aborted when leadership ends, with what is to be answered to whoever waits. */
   readonly signal: AbortSignal;
@@ -38,15 +38,17 @@ export class Leadership {
   readonly #lastClusterTimeMs: () => number;
   readonly #isBootstrapped: () => boolean;
   readonly #onEmpty: () => boolean;
-  readonly #onReign: (reign: Reign) => void;
+  readonly #onLeaderTerm: (leaderTerm: LeaderTerm) => void;
   /** The term in which the first command was proposed. */
   #bootstrapTerm = 0;
   #status: RaftStatus | undefined;
   #appliedTerm = 0;
-  #reign: { reign: Reign; controller: AbortController; clusterTimeMs: number } | undefined;
-  /** Who waits for the reign to begin, or for the role to be lost. */
+  #leaderTerm:
+    | { leaderTerm: LeaderTerm; controller: AbortController; clusterTimeMs: number }
+    | undefined;
+  /** Who waits for the leader term to begin, or for the role to be lost. */
   readonly #waiting = new Set<() => void>();
-  readonly #released = new PacedCalls();
+  readonly #released = new RateLimitedCalls();
 
   constructor(options: {
     clock: Clock;
@@ -57,34 +59,37 @@ export class Leadership {
     isBootstrapped: () => boolean;
     /** This master leads a cluster without state: the first command is to be proposed. False: it could not be. */
     onEmpty: () => boolean;
-    /** A reign began: services of the leader start. */
-    onReign: (reign: Reign) => void;
+    /** A leader term began: services of the leader start. */
+    onLeaderTerm: (leaderTerm: LeaderTerm) => void;
   }) {
     this.#clock = options.clock;
     this.#logger = options.logger;
     this.#lastClusterTimeMs = options.lastClusterTimeMs;
     this.#isBootstrapped = options.isBootstrapped;
     this.#onEmpty = options.onEmpty;
-    this.#onReign = options.onReign;
+    this.#onLeaderTerm = options.onLeaderTerm;
   }
 
   /** Takes what consensus says of this node. */
   update(status: RaftStatus): void {
     this.#status = status;
-    const running = this.#reign;
-    if (running !== undefined && (status.role !== "leader" || status.term !== running.reign.term)) {
-      this.#reign = undefined;
-      this.#logger.info({ term: running.reign.term }, "leadership ended");
+    const running = this.#leaderTerm;
+    if (
+      running !== undefined &&
+      (status.role !== "leader" || status.term !== running.leaderTerm.term)
+    ) {
+      this.#leaderTerm = undefined;
+      this.#logger.info({ term: running.leaderTerm.term }, "leadership ended");
       running.controller.abort(this.error());
     }
     this.#begin();
-    // Who waits looks again: at a reign that has begun, or at another leader.
+    // Who waits looks again: at a leader term that has begun, or at another leader.
     this.#release();
   }
 
   /** Takes the term of an entry that was just applied. */
   applied(term: number): void {
-    if (term === this.#appliedTerm && this.#reign !== undefined) return;
+    if (term === this.#appliedTerm && this.#leaderTerm !== undefined) return;
     this.#appliedTerm = term;
     this.#begin();
   }
@@ -98,9 +103,9 @@ export class Leadership {
     return this.#status?.leaderRpcAddress;
   }
 
-  /** The reign that is on, if this master leads and is ready to. */
-  get reign(): Reign | undefined {
-    return this.#reign?.reign;
+  /** The leader term that is on, if this master leads and is ready to. */
+  get leaderTerm(): LeaderTerm | undefined {
+    return this.#leaderTerm?.leaderTerm;
   }
 
   /** What to answer to a call that only the leader serves. */
@@ -109,14 +114,14 @@ export class Leadership {
   }
 
   /**
-   * Resolves with the reign as soon as this master may act as the leader. While nobody is known to lead it waits a little
+   * Resolves with the leader term as soon as this master may act as the leader. While nobody is known to lead it waits a little
    * for the election.
    * @throws WeirError `NotLeader`, or the signal's reason
    */
-  async whenReigning(signal: AbortSignal): Promise<Reign> {
+  async whenLeading(signal: AbortSignal): Promise<LeaderTerm> {
     let untilMs: number | undefined;
     for (;;) {
-      if (this.#reign !== undefined) return this.#reign.reign;
+      if (this.#leaderTerm !== undefined) return this.#leaderTerm.leaderTerm;
       if (this.#status?.role !== "leader") {
         untilMs ??= this.#clock.monotonicMs() + electionHoldMs;
         const leftMs = untilMs - this.#clock.monotonicMs();
@@ -188,19 +193,19 @@ export class Leadership {
     });
   }
 
-  /** Cluster time in milliseconds; while this master does not reign, that of the last applied entry. */
+  /** Cluster time in milliseconds; while this master does not leader term, that of the last applied entry. */
   clusterTimeMs(): number {
     const applied = this.#lastClusterTimeMs();
-    const running = this.#reign;
+    const running = this.#leaderTerm;
     if (running === undefined) return applied;
-    const elapsedMs = Math.floor(this.#clock.monotonicMs() - running.reign.sinceMs);
+    const elapsedMs = Math.floor(this.#clock.monotonicMs() - running.leaderTerm.sinceMs);
     return Math.max(applied, running.clusterTimeMs + elapsedMs);
   }
 
-  /** Ends the reign because the process stops. */
+  /** Ends the leader term because the process stops. */
   stop(): void {
-    const running = this.#reign;
-    this.#reign = undefined;
+    const running = this.#leaderTerm;
+    this.#leaderTerm = undefined;
     this.#status = undefined;
     running?.controller.abort(this.error());
     this.#release();
@@ -211,7 +216,7 @@ export class Leadership {
     if (
       status?.role !== "leader" ||
       this.#appliedTerm !== status.term ||
-      this.#reign !== undefined
+      this.#leaderTerm !== undefined
     ) {
       return;
     }
@@ -222,16 +227,16 @@ export class Leadership {
       return;
     }
     const controller = new AbortController();
-    // Everything that the leader has under way listens to it.
+    // Everything that the leader has in flight listens to it.
     setMaxListeners(0, controller.signal);
-    const reign: Reign = {
+    const leaderTerm: LeaderTerm = {
       term: status.term,
       signal: controller.signal,
       sinceMs: this.#clock.monotonicMs(),
     };
-    this.#reign = { reign, controller, clusterTimeMs: this.#lastClusterTimeMs() };
-    this.#logger.info({ term: reign.term }, "leadership began");
-    this.#onReign(reign);
+    this.#leaderTerm = { leaderTerm, controller, clusterTimeMs: this.#lastClusterTimeMs() };
+    this.#logger.info({ term: leaderTerm.term }, "leadership began");
+    this.#onLeaderTerm(leaderTerm);
     this.#release();
   }
 

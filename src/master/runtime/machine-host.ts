@@ -8,7 +8,7 @@
  */
 import { randomInt } from "node:crypto";
 import { decode } from "../../lib/codec/schema.ts";
-import { PacedCalls } from "../../lib/turns.ts";
+import { RateLimitedCalls } from "../../lib/turns.ts";
 import type { Entry } from "../../raft/types.ts";
 import type { StateMachineHost } from "../../raft/host/node.ts";
 import type { HeldSnapshot, SnapshotMeta } from "../../raft/host/node-options.ts";
@@ -19,7 +19,7 @@ import { configurationKey } from "../state/core/keys.ts";
 import { storedConfiguration } from "../state/core/model.ts";
 import { RowsAhead } from "../state/prefetch.ts";
 import { rowsOf } from "../metastore/snapshot/state-snapshot.ts";
-import type { StateStore } from "../metastore/types.ts";
+import type { Metastore } from "../metastore/types.ts";
 import { abortError } from "./signals.ts";
 
 /** What is told of each entry, right after it was applied. `payload` and `applied` are of a command alone. */
@@ -31,29 +31,29 @@ export interface AppliedEvent {
 }
 
 export class MachineHost implements StateMachineHost {
-  readonly #store: StateStore;
+  readonly #metastore: Metastore;
   readonly #onApplied: (event: AppliedEvent) => void;
   readonly #onInstalled: (index: number) => void;
   #newNames = new NewNames(randomInt(2 ** 32));
   #appliedTerm: number;
   /** Who waits for an index to be applied. */
   #waiting: { readonly index: number; readonly resolve: () => void }[] = [];
-  readonly #reached = new PacedCalls();
+  readonly #reached = new RateLimitedCalls();
 
   constructor(options: {
-    store: StateStore;
+    metastore: Metastore;
     onApplied: (event: AppliedEvent) => void;
     /** The state was replaced by a snapshot at `index`. */
     onInstalled: (index: number) => void;
   }) {
-    this.#store = options.store;
+    this.#metastore = options.metastore;
     this.#onApplied = options.onApplied;
     this.#onInstalled = options.onInstalled;
-    this.#appliedTerm = options.store.flushedTerm;
+    this.#appliedTerm = options.metastore.flushedTerm;
   }
 
   get appliedIndex(): number {
-    return this.#store.appliedIndex;
+    return this.#metastore.appliedIndex;
   }
 
   get appliedTerm(): number {
@@ -62,7 +62,7 @@ export class MachineHost implements StateMachineHost {
 
   /** The last committed configuration, and the index of its entry; its bytes are the caller's to read, not to change. */
   configuration(): { readonly index: number; readonly payload: Uint8Array } | undefined {
-    return this.#store.read(storedConfiguration, configurationKey);
+    return this.#metastore.read(storedConfiguration, configurationKey);
   }
 
   async apply(entries: readonly Entry[]): Promise<void> {
@@ -74,16 +74,16 @@ export class MachineHost implements StateMachineHost {
       const payload = decode(entryPayload, entry.payload, "entry");
       // Most entries scan nothing, and find all rows in the heap: then the next one is applied in the same turn.
       const ahead = new RowsAhead(payload);
-      const reading = this.#store.readAhead(ahead.named());
+      const reading = this.#metastore.readAhead(ahead.named());
       if (reading !== undefined) await reading;
-      const ranges = rangesOf(payload, this.#store);
-      if (ranges.length > 0) await this.#store.load(ranges);
-      for (const keys of ahead.following(this.#store)) {
-        const more = this.#store.readAhead(keys);
+      const ranges = rangesOf(payload, this.#metastore);
+      if (ranges.length > 0) await this.#metastore.load(ranges);
+      for (const keys of ahead.following(this.#metastore)) {
+        const more = this.#metastore.readAhead(keys);
         if (more !== undefined) await more;
       }
       this.#onApplied(this.#applyCommand(entry, payload));
-      if (ranges.length > 0) this.#store.release(ranges);
+      if (ranges.length > 0) this.#metastore.release(ranges);
     }
     this.#wake();
   }
@@ -114,11 +114,11 @@ export class MachineHost implements StateMachineHost {
 
   /** What of the log is on disk as state. */
   flushedIndex(): { index: number; term: number } {
-    return { index: this.#store.flushedIndex, term: this.#store.flushedTerm };
+    return { index: this.#metastore.flushedIndex, term: this.#metastore.flushedTerm };
   }
 
   async snapshot(): Promise<HeldSnapshot> {
-    const snapshot = await this.#store.snapshot();
+    const snapshot = await this.#metastore.snapshot();
     return {
       meta: { index: snapshot.index, term: snapshot.term, hash: snapshot.hash },
       chunks: () => snapshot.chunks(),
@@ -133,16 +133,16 @@ export class MachineHost implements StateMachineHost {
   ): Promise<void> {
     // What was learned is of the state that goes. Nothing is applied until the other one is there.
     this.#newNames = new NewNames(randomInt(2 ** 32));
-    if (isFiles === true) await this.#store.installFiles(index, term, chunks, hash);
-    else await this.#store.install(index, term, rowsOf(chunks), hash);
+    if (isFiles === true) await this.#metastore.installFiles(index, term, chunks, hash);
+    else await this.#metastore.install(index, term, rowsOf(chunks), hash);
     this.#appliedTerm = term;
     this.#onInstalled(index);
     this.#wake();
   }
 
   #applyCommand({ index, term }: Entry, payload: EntryPayload): AppliedEvent {
-    const applied = applyEntry(this.#store, index, payload, this.#newNames);
-    this.#store.applied(index, term);
+    const applied = applyEntry(this.#metastore, index, payload, this.#newNames);
+    this.#metastore.applied(index, term);
     this.#appliedTerm = term;
     return { index, term, payload, applied };
   }
@@ -151,9 +151,9 @@ export class MachineHost implements StateMachineHost {
   #skip({ index, term, kind, payload: configuration }: Entry): AppliedEvent {
     if (kind === "configuration") {
       const payload = new Uint8Array(configuration);
-      this.#store.write(storedConfiguration, configurationKey, { index, payload });
+      this.#metastore.write(storedConfiguration, configurationKey, { index, payload });
     }
-    this.#store.applied(index, term);
+    this.#metastore.applied(index, term);
     this.#appliedTerm = term;
     return { index, term, payload: undefined, applied: undefined };
   }

@@ -27,7 +27,7 @@ interface Window {
 export class Pauses {
   readonly #clock: Clock;
   readonly #waits: ProcessorWaits;
-  /** The one under way is the last. A pause belongs to that in which it began. */
+  /** The one in flight is the last. A pause belongs to that in which it began. */
   readonly #windows: Window[] = [];
   #askedMs = Number.NEGATIVE_INFINITY;
   #cancel: () => void;

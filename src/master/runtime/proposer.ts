@@ -58,7 +58,7 @@ export class Proposer {
   readonly #leadership: Leadership;
   readonly #propose: (payload: Uint8Array) => { index: number; term: number };
   readonly #contentOf: (command: Command) => InodeId | undefined;
-  readonly #isStoreFull: () => boolean;
+  readonly #isMetastoreFull: () => boolean;
   readonly #isHandingOver: () => boolean;
   readonly #beforeTurn: (callback: () => void) => void;
   readonly #flushArrived = () => this.#flush();
@@ -78,7 +78,7 @@ export class Proposer {
     propose: (payload: Uint8Array) => { index: number; term: number };
     /** The file whose extents a command looks at. */
     contentOf: (command: Command) => InodeId | undefined;
-    isStoreFull: () => boolean;
+    isMetastoreFull: () => boolean;
     /** The leadership is on its way to another master: nothing is taken meanwhile. */
     isHandingOver: () => boolean;
     /** Calls back once what has arrived was read, right before the consensus takes its turn. */
@@ -88,7 +88,7 @@ export class Proposer {
     this.#leadership = options.leadership;
     this.#propose = options.propose;
     this.#contentOf = options.contentOf;
-    this.#isStoreFull = options.isStoreFull;
+    this.#isMetastoreFull = options.isMetastoreFull;
     this.#isHandingOver = options.isHandingOver;
     this.#beforeTurn = options.beforeTurn;
   }
@@ -112,8 +112,8 @@ export class Proposer {
           `Cannot take a request of ${String(request.commands.length)} commands: wanted at most ${String(maxCommandsPerEntry)}`,
         );
       }
-      if (this.#leadership.reign === undefined) throw this.#leadership.error();
-      if (this.#isStoreFull()) {
+      if (this.#leadership.leaderTerm === undefined) throw this.#leadership.error();
+      if (this.#isMetastoreFull()) {
         throw new WeirError("Busy", "Cannot take a command: the disk is behind with the state");
       }
       if (request.session !== 0) this.#requestsTaken++;
@@ -123,12 +123,12 @@ export class Proposer {
   }
 
   /**
-   * As `enqueue`, but waits for the reign to begin, and no longer than until `signal` is aborted: the fate of the request
+   * As `enqueue`, but waits for the leader term to begin, and no longer than until `signal` is aborted: the fate of the request
    * is unknown then.
    * @throws WeirError as `enqueue`; `DeadlineExceeded` with outcome `unknown`
    */
   async submit(request: Request, signal: AbortSignal): Promise<Outcome> {
-    await this.#leadership.whenReigning(signal);
+    await this.#leadership.whenLeading(signal);
     if (signal.aborted) throw abortError(signal, "Cannot take a command");
     const outcome = this.enqueue(request, signal);
     return await new Promise<Outcome>((resolve, reject) => {
@@ -194,7 +194,7 @@ export class Proposer {
     const held = this.#held;
     this.#held = [];
     for (const waiting of held) waiting.reject(this.#leadership.error());
-    // Not the indexes: by then they may be those of entries of the next reign.
+    // Not the indexes: by then they may be those of entries of the next leader term.
     const open = new Set(this.#undecided.values());
     if (open.size > 0)
       this.#clock.after(undecidedMs, () => this.#giveUp((_index, entry) => open.has(entry)));
@@ -215,7 +215,7 @@ export class Proposer {
   }
 
   /**
-   * Keeps requests that were refused although the reign is on. Sent away now, their clients would ask around in vain: in
+   * Keeps requests that were refused although the leader term is on. Sent away now, their clients would ask around in vain: in
    * a moment it is known who leads next.
    */
   #hold(group: readonly Waiting[]): void {
@@ -260,7 +260,7 @@ export class Proposer {
 
   #proposeGroup(group: readonly Waiting[]): void {
     try {
-      // A reign may have ended since the requests arrived; then consensus itself refuses.
+      // A leader term may have ended since the requests arrived; then consensus itself refuses.
       const clusterTimeMs = Math.max(this.#lastClusterTimeMs, this.#leadership.clusterTimeMs());
       const wallMs = this.#clock.wallMs();
       const payload = encode(entryPayload, {
@@ -294,7 +294,7 @@ export class Proposer {
       const error = toWeirError(thrown, "Cannot propose");
       const isLeaving =
         error.code === "NotLeader" || (error.code === "Busy" && this.#isHandingOver());
-      if (isLeaving && this.#leadership.reign !== undefined) {
+      if (isLeaving && this.#leadership.leaderTerm !== undefined) {
         this.#hold(group);
         return;
       }

@@ -1,7 +1,7 @@
 /** A limit of bandwidth that holds over all that asks here: what comes next begins when all before it had its time. */
 import type { Clock } from "../../lib/clock.ts";
 
-export class Pace {
+export class RateLimiter {
   readonly #clock: Clock;
   #dueMs = 0;
 

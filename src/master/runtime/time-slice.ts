@@ -3,20 +3,20 @@ import { type Clock, sleepOn } from "../../lib/clock.ts";
 
 export class TurnTime {
   readonly #clock: Clock;
-  readonly #mostMs: number;
+  readonly #maxMs: number;
   #endMs: number | undefined;
 
-  /** `mostMs`: after so long a turn begins nothing more of the work. */
-  constructor(clock: Clock, mostMs: number) {
+  /** `maxMs`: after so long a turn begins nothing more of the work. */
+  constructor(clock: Clock, maxMs: number) {
     this.#clock = clock;
-    this.#mostMs = mostMs;
+    this.#maxMs = maxMs;
   }
 
   /** The time begins with the first question of a turn. */
   get isSpent(): boolean {
     const nowMs = this.#clock.monotonicMs();
     if (this.#endMs === undefined) {
-      this.#endMs = nowMs + this.#mostMs;
+      this.#endMs = nowMs + this.#maxMs;
       setImmediate(() => (this.#endMs = undefined));
     }
     return nowMs >= this.#endMs;
@@ -26,7 +26,7 @@ export class TurnTime {
   async rest(signal: AbortSignal): Promise<void> {
     signal.throwIfAborted();
     while (this.isSpent) {
-      await sleepOn(this.#clock, 2 * this.#mostMs, signal);
+      await sleepOn(this.#clock, 2 * this.#maxMs, signal);
       // Else this would go on without a pause, and no other turn ever come that has time again.
       signal.throwIfAborted();
     }

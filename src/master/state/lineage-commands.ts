@@ -2,7 +2,7 @@
  * Lineages: recorded jobs, their attempts, and the outputs that an attempt publishes, all or none.
  *
  * Invariants
- * 1. At most one attempt of a lineage is under way; only it may commit. Its epoch is the write id of what it writes.
+ * 1. At most one attempt of a lineage is in flight; only it may commit. Its epoch is the write id of what it writes.
  * 2. An output's bytes are those of the first committed attempt for ever: a later one that differs is refused.
  * 3. The graph has no cycle: outputs are new inodes, inputs are older ones.
  * 4. `readers` of an inode is the number of lineages that have it as an input.
@@ -10,9 +10,9 @@
 import type { InodeId, LineageId, WriteId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import { flawOfJob } from "../../rpc/protocol/job-validation.ts";
+import { validateJob } from "../../rpc/protocol/job-validation.ts";
 import type { LineageAttempt, LineageInput } from "../../rpc/protocol/namespace.ts";
-import { retireInode, setKeepers } from "./content/block-files.ts";
+import { retireInode, setHolders } from "./content/block-files.ts";
 import { setContent } from "./content/content.ts";
 import {
   type Context,
@@ -26,7 +26,7 @@ import {
   refuse,
   takeId,
 } from "./core/context.ts";
-import { flawOf, reachOf } from "./content/extents.ts";
+import { validationErrorOf, reachOf } from "./content/extents.ts";
 import { lineageKey } from "./core/keys.ts";
 import { needNoOtherLease } from "./content/leases.ts";
 import { addLink, dropFileLink, needFree } from "./namespace/links.ts";
@@ -63,8 +63,8 @@ export function recordLineage(context: Context, command: Of<"recordLineage">): C
     refuse("InvalidArgument", `a lineage has at most ${maxLineageFiles} inputs and outputs`);
   }
   if (job.argv.length === 0) refuse("InvalidArgument", "the job names no program");
-  const flaw = flawOfJob(job);
-  if (flaw !== undefined) refuse("InvalidArgument", flaw);
+  const validationError = validateJob(job);
+  if (validationError !== undefined) refuse("InvalidArgument", validationError);
   for (const input of inputs) needReproducible(context, input);
   const id = takeId(context, "Lineage") as LineageId;
   const made = outputs.map((output) => {
@@ -111,17 +111,17 @@ function countReader(context: Context, inputs: readonly LineageInput[], delta: 1
 
 /** Refuses an input that changed since it was looked at, or that nothing could bring back. */
 function needReproducible(context: Context, input: LineageInput): void {
-  const of = needInode(context, input.inode);
-  if (of.kind !== "file") refuse("InvalidArgument", `input "${input.path}" is a ${of.kind}`);
-  if (of.nlink === 0) refuse("NotFound", `input "${input.path}" was removed`);
-  if (of.version !== input.version) {
+  const inode = needInode(context, input.inode);
+  if (inode.kind !== "file") refuse("InvalidArgument", `input "${input.path}" is a ${inode.kind}`);
+  if (inode.nlink === 0) refuse("NotFound", `input "${input.path}" was removed`);
+  if (inode.version !== input.version) {
     refuse(
       "VersionConflict",
-      `input "${input.path}" has version ${of.version}, wanted ${input.version}`,
+      `input "${input.path}" has version ${inode.version}, wanted ${input.version}`,
     );
   }
-  const isSafe = of.persistence === "persisted";
-  if (!isSafe && of.lineageId === undefined) {
+  const isSafe = inode.persistence === "persisted";
+  if (!isSafe && inode.lineageId === undefined) {
     refuse(
       "InvalidArgument",
       `input "${input.path}" is neither persisted nor derived, wanted one that survives a lost worker`,
@@ -129,45 +129,45 @@ function needReproducible(context: Context, input: LineageInput): void {
   }
 }
 
-/** Result: `writeId` is the epoch. `Busy` while an attempt is under way, `JobFailed` after the leader gave up. */
+/** Result: `writeId` is the epoch. `Busy` while an attempt is in flight, `JobFailed` after the leader gave up. */
 export function startAttempt(context: Context, command: Of<"startAttempt">): CommandResult {
-  const of = needLineage(context, command.lineage);
-  if (of.running !== undefined) {
-    refuse("Busy", `attempt ${of.running.epoch} is under way`);
+  const lineage = needLineage(context, command.lineage);
+  if (lineage.running !== undefined) {
+    refuse("Busy", `attempt ${lineage.running.epoch} is in flight`);
   }
-  if (of.state === "failed") refuse("JobFailed", `it failed ${of.failures} times`);
+  if (lineage.state === "failed") refuse("JobFailed", `it failed ${lineage.failures} times`);
   if (workerOf(context.state, command.worker) === undefined) {
     refuse("NotFound", `no worker ${command.worker} is registered`);
   }
   const epoch = context.position as number as WriteId;
   putLineage(context, command.lineage, {
-    ...of,
+    ...lineage,
     state: "running",
     running: { epoch, worker: command.worker, startedMs: context.clusterTimeMs },
   });
   return { ok: true, writeId: epoch };
 }
 
-/** The lineage whose attempt `epoch` is under way, or `Stale`. */
+/** The lineage whose attempt `epoch` is in flight, or `Stale`. */
 function needAttempt(
   context: Context,
   id: LineageId,
   epoch: WriteId,
 ): Lineage & { readonly running: NonNullable<Lineage["running"]> } {
-  const of = needLineage(context, id);
-  const { running } = of;
+  const lineage = needLineage(context, id);
+  const { running } = lineage;
   if (running?.epoch !== epoch) refuse("Stale", `attempt ${epoch} is over`);
-  return { ...of, running };
+  return { ...lineage, running };
 }
 
 /** The lineage with its attempt ended. */
 function ended(
-  of: Lineage & { readonly running: NonNullable<Lineage["running"]> },
+  lineage: Lineage & { readonly running: NonNullable<Lineage["running"]> },
   how: Pick<LineageAttempt, "durationMs" | "exitCode" | "error" | "log">,
 ): Lineage {
-  const attempts = [...of.attempts, { ...of.running, ...how }].slice(-keptAttempts);
-  const state = of.committed ? "done" : "recorded";
-  return { ...of, state, running: undefined, attempts };
+  const attempts = [...lineage.attempts, { ...lineage.running, ...how }].slice(-keptAttempts);
+  const state = lineage.committed ? "done" : "recorded";
+  return { ...lineage, state, running: undefined, attempts };
 }
 
 /**
@@ -177,31 +177,31 @@ function ended(
  */
 export function commitAttempt(context: Context, command: Of<"commitAttempt">): CommandResult {
   const { epoch, durationMs, worker } = command;
-  const of = needAttempt(context, command.lineage, epoch);
+  const lineage = needAttempt(context, command.lineage, epoch);
   // Nobody could make the same again.
-  const areUnique = of.job.deterministic === false;
+  const areUnique = lineage.job.deterministic === false;
   const wanted = areUnique ? 2 : command.wanted;
-  const byInode = needAllOutputs(context, of, command);
-  for (const known of of.outputs) {
+  const byInode = needAllOutputs(context, lineage, command);
+  for (const known of lineage.outputs) {
     const output = byInode.get(known.inode)!;
-    if (!of.committed || (known.hash === output.hash && known.size === output.size)) continue;
+    if (!lineage.committed || (known.hash === output.hash && known.size === output.size)) continue;
     const detail = `output "${known.path}" differs from what the first attempt made`;
-    const failed = ended(of, { durationMs, exitCode: 0, error: detail });
-    putLineage(context, command.lineage, { ...failed, failures: of.failures + 1 });
+    const failed = ended(lineage, { durationMs, exitCode: 0, error: detail });
+    putLineage(context, command.lineage, { ...failed, failures: lineage.failures + 1 });
     return { ok: false, code: "Corrupt", detail };
   }
-  if (!of.committed) needUnwritten(context, command.lineage, of);
+  if (!lineage.committed) needUnwritten(context, command.lineage, lineage);
   for (const output of byInode.values()) {
     const file = inodeOf(context.state, output.inode);
     if (file?.lineageId !== command.lineage) continue;
-    // The store has these bytes already; they need no keeper. Of a file without names it may have lost them.
-    const isInStore = file.form === "source" && file.nlink > 0;
-    if (of.committed && isInStore) continue;
+    // The store has these bytes already; they need no holder. Of a file without names it may have lost them.
+    const isInUfs = file.form === "source" && file.nlink > 0;
+    if (lineage.committed && isInUfs) continue;
     if (output.extents.length > 0) {
       const size = reachOf(output.extents, context.blockSizeBytes);
-      setKeepers(context, { inode: file.id, writeId: epoch }, { keepers: [worker], size, wanted });
+      setHolders(context, { inode: file.id, writeId: epoch }, { holders: [worker], size, wanted });
     }
-    const version = of.committed ? file.version : file.version + 1;
+    const version = lineage.committed ? file.version : file.version + 1;
     setContent(context, file, { ...output, version });
     if (output.staged !== undefined) {
       const id = { inode: file.id, writeId: epoch };
@@ -210,16 +210,16 @@ export function commitAttempt(context: Context, command: Of<"commitAttempt">): C
       if (file.nlink > 0) persistFile(context, inodeOf(context.state, file.id)!);
     }
     // What was made before it was invalidated is in the store still, or was to come there.
-    const isMeantForStore = file.persistedVersion > 0 || file.persistOp !== undefined;
-    const isOutdated = !of.committed && isMeantForStore && file.nlink > 0;
+    const isMeantForUfs = file.persistedVersion > 0 || file.persistOp !== undefined;
+    const isOutdated = !lineage.committed && isMeantForUfs && file.nlink > 0;
     if (isOutdated) persistFile(context, inodeOf(context.state, file.id)!);
     if (areUnique && file.nlink > 0) persistFile(context, inodeOf(context.state, file.id)!);
     // One without names was made for other jobs alone.
     retireInode(context, file.id);
   }
   putLineage(context, command.lineage, {
-    ...ended(of, { durationMs, exitCode: 0, error: undefined, log: command.log }),
-    outputs: of.outputs.map((known) => {
+    ...ended(lineage, { durationMs, exitCode: 0, error: undefined, log: command.log }),
+    outputs: lineage.outputs.map((known) => {
       const { size, hash } = byInode.get(known.inode)!;
       return { ...known, size, hash };
     }),
@@ -231,8 +231,8 @@ export function commitAttempt(context: Context, command: Of<"commitAttempt">): C
 }
 
 /** Refuses while somebody writes an output, who is asked to let it go. */
-function needUnwritten(context: Context, id: LineageId, of: Lineage): void {
-  for (const { inode } of of.outputs) {
+function needUnwritten(context: Context, id: LineageId, lineage: Lineage): void {
+  for (const { inode } of lineage.outputs) {
     const file = inodeOf(context.state, inode);
     if (file?.lineageId === id) needNoOtherLease(context, file);
   }
@@ -241,13 +241,16 @@ function needUnwritten(context: Context, id: LineageId, of: Lineage): void {
 /** The attempt's outputs by inode: exactly those of the lineage, well-formed. */
 function needAllOutputs(
   context: Context,
-  of: Lineage,
+  lineage: Lineage,
   command: Of<"commitAttempt">,
 ): Map<InodeId, Of<"commitAttempt">["outputs"][number]> {
   const byInode = new Map(command.outputs.map((output) => [output.inode, output]));
-  const missing = of.outputs.find((known) => !byInode.has(known.inode));
+  const missing = lineage.outputs.find((known) => !byInode.has(known.inode));
   if (missing !== undefined) refuse("InvalidArgument", `output "${missing.path}" is missing`);
-  if (byInode.size !== of.outputs.length || command.outputs.length !== of.outputs.length) {
+  if (
+    byInode.size !== lineage.outputs.length ||
+    command.outputs.length !== lineage.outputs.length
+  ) {
     refuse("InvalidArgument", "there are outputs that the lineage does not have");
   }
   if (workerOf(context.state, command.worker) === undefined) {
@@ -255,48 +258,55 @@ function needAllOutputs(
   }
   const { blockSizeBytes } = context;
   for (const { extents, size } of command.outputs) {
-    const flaw = flawOf(extents, { writeId: command.epoch, size, blockSizeBytes });
-    if (flaw !== undefined) refuse("InvalidArgument", flaw);
+    const validationError = validationErrorOf(extents, {
+      writeId: command.epoch,
+      size,
+      blockSizeBytes,
+    });
+    if (validationError !== undefined) refuse("InvalidArgument", validationError);
   }
   return byInode;
 }
 
 export function failAttempt(context: Context, command: Of<"failAttempt">): CommandResult {
-  const of = needAttempt(context, command.lineage, command.epoch);
+  const lineage = needAttempt(context, command.lineage, command.epoch);
   const { durationMs, exitCode, error } = command;
-  const failed = ended(of, { durationMs, exitCode, error });
+  const failed = ended(lineage, { durationMs, exitCode, error });
   putLineage(context, command.lineage, {
     ...failed,
     state: command.final === true ? "failed" : failed.state,
-    failures: of.failures + (command.blameless ? 0 : 1),
+    failures: lineage.failures + (command.blameless ? 0 : 1),
   });
   return { ok: true };
 }
 
 /**
  * Has the outputs made anew, and binds the job to its inputs as they are now. Until then who reads them waits; those that a store has
- * come there again. An attempt under way is over.
+ * come there again. An attempt in flight is over.
  */
 export function invalidateLineage(
   context: Context,
   { lineage: id, inputs, outputs, placeholders = [] }: Of<"invalidateLineage">,
 ): CommandResult {
   needSuperuser(context);
-  const of = needLineage(context, id);
+  const lineage = needLineage(context, id);
   const isOurs = new Set(outputs);
-  if (!of.outputs.every(({ inode }) => isOurs.has(inode)) || isOurs.size !== of.outputs.length) {
+  if (
+    !lineage.outputs.every(({ inode }) => isOurs.has(inode)) ||
+    isOurs.size !== lineage.outputs.length
+  ) {
     refuse("InvalidArgument", "these are not the outputs of the lineage");
   }
-  if (inputs.length !== of.inputs.length) {
-    refuse("InvalidArgument", `${inputs.length} inputs, wanted ${of.inputs.length} as before`);
+  if (inputs.length !== lineage.inputs.length) {
+    refuse("InvalidArgument", `${inputs.length} inputs, wanted ${lineage.inputs.length} as before`);
   }
-  for (const input of inputs) needEarlier(context, id, of, input);
+  for (const input of inputs) needEarlier(context, id, lineage, input);
   // It would be forgotten that a store is to have them.
   const isPending = (inode: InodeId) => inodeOf(context.state, inode)?.persistence === "pending";
   if (outputs.some(isPending))
     refuse("Busy", "an output is on its way to its store: wait for that");
   countReader(context, inputs, 1);
-  countReader(context, of.inputs, -1);
+  countReader(context, lineage.inputs, -1);
   for (const inode of outputs) {
     const file = inodeOf(context.state, inode);
     if (file?.lineageId !== id) continue;
@@ -305,32 +315,33 @@ export function invalidateLineage(
     retireInode(context, inode);
   }
   const how = { durationMs: undefined, exitCode: undefined, error: "its lineage was invalidated" };
-  const { running, job } = of;
+  const { running, job } = lineage;
   const mount = job.mount?.trace && { ...job.mount, trace: { ...job.mount.trace, placeholders } };
   putLineage(context, id, {
-    ...(running === undefined ? of : ended({ ...of, running }, how)),
+    ...(running === undefined ? lineage : ended({ ...lineage, running }, how)),
     ...{ inputs, state: "recorded", committed: false, failures: 0 },
     job: mount === undefined ? job : { ...job, mount },
-    outputs: of.outputs.map((output) => ({ ...output, size: undefined, hash: undefined })),
+    outputs: lineage.outputs.map((output) => ({ ...output, size: undefined, hash: undefined })),
   });
   return { ok: true };
 }
 
 /** Refuses an input that could not be one of a lineage which is recorded already. */
-function needEarlier(context: Context, id: LineageId, of: Lineage, input: LineageInput): void {
+function needEarlier(context: Context, id: LineageId, lineage: Lineage, input: LineageInput): void {
   const maker = inodeOf(context.state, input.inode)?.lineageId;
   // One that was deleted is made again for the job.
-  if (maker !== undefined && of.inputs.some(({ inode }) => inode === input.inode)) return;
+  if (maker !== undefined && lineage.inputs.some(({ inode }) => inode === input.inode)) return;
   needReproducible(context, input);
   if (maker === undefined || maker < id) return;
   refuse("InvalidArgument", `input "${input.path}" is made by a later job: record this one anew`);
 }
 
-/** Lets a failed lineage try again; an attempt under way goes on. */
+/** Lets a failed lineage try again; an attempt in flight goes on. */
 export function resetLineage(context: Context, command: Of<"resetLineage">): CommandResult {
-  const of = needLineage(context, command.lineage);
-  const state = of.state === "failed" ? (of.committed ? "done" : "recorded") : of.state;
-  putLineage(context, command.lineage, { ...of, state, failures: 0 });
+  const lineage = needLineage(context, command.lineage);
+  const state =
+    lineage.state === "failed" ? (lineage.committed ? "done" : "recorded") : lineage.state;
+  putLineage(context, command.lineage, { ...lineage, state, failures: 0 });
   return { ok: true };
 }
 
@@ -341,33 +352,33 @@ export function resetLineage(context: Context, command: Of<"resetLineage">): Com
  */
 export function deleteLineage(context: Context, command: Of<"deleteLineage">): CommandResult {
   needSuperuser(context);
-  const of = needLineage(context, command.lineage);
-  needDispensable(context, command.lineage, of);
-  for (const { inode } of of.outputs) {
+  const lineage = needLineage(context, command.lineage);
+  needDispensable(context, command.lineage, lineage);
+  for (const { inode } of lineage.outputs) {
     const file = inodeOf(context.state, inode);
     if (file?.lineageId !== command.lineage) continue;
-    if (!of.committed) dropNames(context, inode);
+    if (!lineage.committed) dropNames(context, inode);
     if (inodeOf(context.state, inode) === undefined) continue;
     const madeVersion = file.version;
     patchInode(context, inode, { ...withoutLineage(file), madeVersion });
   }
-  countReader(context, of.inputs, -1);
+  countReader(context, lineage.inputs, -1);
   context.state.delete(lineageKey(command.lineage));
   context.notes.events.push({ kind: "lineageChanged", lineage: command.lineage });
   return { ok: true };
 }
 
 /** Refuses where something that is wanted could not be made without the lineage. */
-function needDispensable(context: Context, id: LineageId, of: Lineage): void {
-  for (const { inode, path } of of.outputs) {
+function needDispensable(context: Context, id: LineageId, lineage: Lineage): void {
+  for (const { inode, path } of lineage.outputs) {
     const file = inodeOf(context.state, inode);
     if (file?.lineageId !== id) continue;
-    const isSafe = of.committed && (file.size === 0 || file.persistence === "persisted");
+    const isSafe = lineage.committed && (file.size === 0 || file.persistence === "persisted");
     if (isSafe && file.nlink > 0) continue;
     if (file.readers !== undefined) {
       refuse("NotEmpty", `other recorded jobs need "${path}", which only this one can make`);
     }
-    if (of.committed && file.nlink > 0) {
+    if (lineage.committed && file.nlink > 0) {
       refuse("NotEmpty", `"${path}" is in no store, and nothing else could make it again`);
     }
     // It was invalidated: with its name what the store has would go.

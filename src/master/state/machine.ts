@@ -28,7 +28,7 @@ import {
 } from "./content/commands.ts";
 import { clearExtentsStep } from "./content/truncation.ts";
 import { compactContent, endCompaction, startCompaction } from "./content/compaction.ts";
-import { endEvacuation, moveExtents, startEvacuation } from "./content/block-file-gc.ts";
+import { endBlockFileGc, moveExtents, startBlockFileGc } from "./content/block-file-gc.ts";
 import { lowerHeight } from "./namespace/heights.ts";
 import { endDraft } from "./writeback/drafts.ts";
 import { fenceLease } from "./content/leases.ts";
@@ -66,9 +66,9 @@ import { admit, remember } from "./sessions/session-table.ts";
 import { cancelTreeOp, startDataJob, startTreeOp, stepTreeOp } from "./tree-ops/commands.ts";
 import { deleteTree } from "./tree-ops/removal.ts";
 import {
-  discardEffect,
+  discardWriteback,
   filesRemoved,
-  retryEffect,
+  retryWriteback,
   ufsDone,
   ufsFailed,
 } from "./writeback/completion.ts";
@@ -78,10 +78,10 @@ import { expire, setTtlClock } from "./policies/ttl-commands.ts";
 import { UsageLedger } from "./quotas/usage-ledger.ts";
 import { touchAtimes } from "./namespace/times.ts";
 import {
-  addKeeper,
+  addHolder,
   drainWorker,
   forgetWorker,
-  keeperGone,
+  holderGone,
   registerWorker,
   workerLost,
 } from "./worker-commands.ts";
@@ -306,8 +306,8 @@ const leaderOnly: ReadonlySet<Command["kind"]> = new Set([
   "closeSession",
   "registerWorker",
   "workerLost",
-  "keeperGone",
-  "addKeeper",
+  "holderGone",
+  "addHolder",
   "startStaging",
   "finishStaging",
   "forgetStaging",
@@ -329,9 +329,9 @@ const leaderOnly: ReadonlySet<Command["kind"]> = new Set([
   "startCompaction",
   "compactContent",
   "endCompaction",
-  "startEvacuation",
+  "startBlockFileGc",
   "moveExtents",
-  "endEvacuation",
+  "endBlockFileGc",
   "reapTrash",
   "stepTreeOp",
   "expire",
@@ -409,12 +409,12 @@ function dispatch(context: Context, command: Command): CommandResult {
       return endLockWait(context, command);
 
     // Side effects on stores
-    case "retryEffect":
-      return retryEffect(context, command);
+    case "retryWriteback":
+      return retryWriteback(context, command);
     case "dismissConflicts":
       return dismissConflicts(context, command);
-    case "discardEffect":
-      return discardEffect(context, command);
+    case "discardWriteback":
+      return discardWriteback(context, command);
 
     // Workers
     case "drainWorker":
@@ -459,10 +459,10 @@ function dispatch(context: Context, command: Command): CommandResult {
       return registerWorker(context, command);
     case "workerLost":
       return workerLost(context, command);
-    case "keeperGone":
-      return keeperGone(context, command);
-    case "addKeeper":
-      return addKeeper(context, command);
+    case "holderGone":
+      return holderGone(context, command);
+    case "addHolder":
+      return addHolder(context, command);
 
     // Staging
     case "startStaging":
@@ -517,12 +517,12 @@ function dispatch(context: Context, command: Command): CommandResult {
       return compactContent(context, command);
     case "endCompaction":
       return endCompaction(context, command);
-    case "startEvacuation":
-      return startEvacuation(context, command);
+    case "startBlockFileGc":
+      return startBlockFileGc(context, command);
     case "moveExtents":
       return moveExtents(context, command);
-    case "endEvacuation":
-      return endEvacuation(context, command);
+    case "endBlockFileGc":
+      return endBlockFileGc(context, command);
     case "reapTrash":
       return reapTrash(context, command);
     case "stepTreeOp":

@@ -6,7 +6,7 @@
  * Left out are rows that are nearly always at hand (directories above, mounts, counters), and those of what is new.
  */
 import type { InodeId, WriteId } from "../../lib/ids.ts";
-import { mostLoweredDirectories } from "../../rpc/protocol/client-commands.ts";
+import { maxLoweredDirectories } from "../../rpc/protocol/client-commands.ts";
 import type { Command, EntryPayload } from "../../rpc/protocol/commands.ts";
 import type { PointReader, StateWriter } from "../metastore/types.ts";
 import { clearingStep } from "./content/truncation.ts";
@@ -14,7 +14,7 @@ import { decodeExtent } from "./content/extent-rows.ts";
 import {
   allLeasesRange,
   clearingKey,
-  containerKey,
+  blockFileKey,
   draftRange,
   edgeKey,
   extentKey,
@@ -28,23 +28,23 @@ import {
   parseGarbageKey,
   policyRowKey,
   retainedRange,
-  ufsOpKey,
+  writebackOpKey,
   wholeInode,
-  writeIdOfContainer,
+  writeIdOfBlockFile,
 } from "./core/keys.ts";
 import { clearing, type Link } from "./core/model.ts";
-import { mostLeasesSeen } from "./mounts/commands.ts";
-import { containerOf, edgeOf, inodeOf } from "./core/queries.ts";
-import { containersToReap } from "./namespace/reap-commands.ts";
+import { maxLeasesSeen } from "./mounts/commands.ts";
+import { blockFileOf, edgeOf, inodeOf } from "./core/queries.ts";
+import { blockFilesToReap } from "./namespace/reap-commands.ts";
 import { closeStepLimit } from "./sessions/commands.ts";
 
-interface ContainerName {
+interface BlockFileName {
   readonly inode: InodeId;
   readonly writeId: WriteId;
 }
 
-function keyOf({ inode, writeId }: ContainerName): string {
-  return containerKey(inode, writeId);
+function keyOf({ inode, writeId }: BlockFileName): string {
+  return blockFileKey(inode, writeId);
 }
 
 /** What the commands of one entry are about. */
@@ -52,7 +52,7 @@ export class RowsAhead {
   readonly #commands: readonly Command[];
   readonly #names: Link[] = [];
   readonly #inodes = new Set<InodeId>();
-  readonly #containers: ContainerName[] = [];
+  readonly #blockFiles: BlockFileName[] = [];
   readonly #garbage: string[] = [];
   /** Have locks that end. */
   readonly #locked: InodeId[] = [];
@@ -71,17 +71,17 @@ export class RowsAhead {
     if ("names" in command) {
       for (const name of command.names) this.#names.push({ parent: command.directory, name });
     }
-    if ("containers" in command) for (const each of command.containers) this.#addContainer(each);
+    if ("blockFiles" in command) for (const each of command.blockFiles) this.#addBlockFile(each);
     if (command.kind === "rename") {
       const { sourceParent, sourceName, targetParent, targetName } = command;
       this.#names.push({ parent: sourceParent, name: sourceName });
       this.#names.push({ parent: targetParent, name: targetName });
     } else if (command.kind === "lowerHeight") {
-      const below = command.below.slice(0, mostLoweredDirectories);
+      const below = command.below.slice(0, maxLoweredDirectories);
       for (const inode of [command.directory, ...below]) this.#inodes.add(inode);
     } else if (command.kind === "moveExtents") {
       const from = new Set(command.extents.map(({ writeId }) => writeId));
-      for (const writeId of from) this.#containers.push({ inode: command.inode, writeId });
+      for (const writeId of from) this.#blockFiles.push({ inode: command.inode, writeId });
     } else if (command.kind === "touchAtimes") {
       for (const { inode } of command.reads) this.#inodes.add(inode);
     } else if (command.kind === "loadPage") {
@@ -92,9 +92,9 @@ export class RowsAhead {
     }
   }
 
-  #addContainer(of: ContainerName): void {
-    this.#containers.push(of);
-    this.#inodes.add(of.inode);
+  #addBlockFile(blockFile: BlockFileName): void {
+    this.#blockFiles.push(blockFile);
+    this.#inodes.add(blockFile.inode);
   }
 
   #addGarbage(key: string): void {
@@ -102,7 +102,7 @@ export class RowsAhead {
     if (garbage === undefined) return;
     this.#garbage.push(key);
     if (garbage.writeId === wholeInode) this.#inodes.add(garbage.inode);
-    else this.#addContainer(garbage);
+    else this.#addBlockFile(garbage);
   }
 
   /** The rows that the commands name themselves; `rangesOf` looks at some of them. */
@@ -111,7 +111,7 @@ export class RowsAhead {
       ...this.#garbage,
       ...this.#names.map(({ parent, name }) => edgeKey(parent, name)),
       ...Array.from(this.#inodes, inodeKey),
-      ...this.#containers.map(keyOf),
+      ...this.#blockFiles.map(keyOf),
     ];
   }
 
@@ -121,7 +121,7 @@ export class RowsAhead {
    */
   *following(state: StateWriter): Generator<readonly string[], void, undefined> {
     if (this.#commands.length === 0) return;
-    const known = this.#containers.length;
+    const known = this.#blockFiles.length;
     for (const command of this.#commands) this.#addFound(command, state);
     for (const { parent, name } of this.#names) {
       const child = edgeOf(state, parent, name)?.child;
@@ -129,15 +129,15 @@ export class RowsAhead {
     }
     yield [
       ...Array.from(this.#inodes, inodeKey),
-      ...this.#containers.slice(known).map(keyOf),
+      ...this.#blockFiles.slice(known).map(keyOf),
       ...this.#locked.map(lockKey),
       ...this.#commands.flatMap((command) => movedBy(state, command)),
     ];
     yield [
       ...Array.from(this.#inodes, (inode) => besides(state, inode)).flat(),
-      ...this.#containers.flatMap(({ inode, writeId }) => {
-        const keepers = containerOf(state, inode, writeId)?.keepers ?? [];
-        return keepers.map((worker) => keptKey(worker, inode, writeId));
+      ...this.#blockFiles.flatMap(({ inode, writeId }) => {
+        const holders = blockFileOf(state, inode, writeId)?.holders ?? [];
+        return holders.map((worker) => keptKey(worker, inode, writeId));
       }),
     ];
   }
@@ -152,15 +152,15 @@ export class RowsAhead {
       const lockers = state.scan({ ...lockerRange(command.session), limit: closeStepLimit });
       for (const [key] of lockers) this.#locked.push(inodeAtEnd(key));
     } else if (command.kind === "updateMount" && command.readOnly === true) {
-      const leases = state.scan({ ...allLeasesRange, limit: mostLeasesSeen });
+      const leases = state.scan({ ...allLeasesRange, limit: maxLeasesSeen });
       for (const [key] of leases) this.#inodes.add(inodeAtEnd(key));
     } else if (command.kind === "reapGarbage") {
       for (const key of command.keys) {
         const garbage = parseGarbageKey(key);
         if (garbage?.writeId !== wholeInode) continue;
         const { inode } = garbage;
-        for (const [of] of state.scan(containersToReap(inode, false))) {
-          this.#containers.push({ inode, writeId: writeIdOfContainer(of) });
+        for (const [of] of state.scan(blockFilesToReap(inode, false))) {
+          this.#blockFiles.push({ inode, writeId: writeIdOfBlockFile(of) });
         }
       }
     } else if (command.kind === "clearExtents") {
@@ -169,7 +169,7 @@ export class RowsAhead {
       if (from === undefined || inodeOf(state, inode) === undefined) return;
       const extents = state.scan(clearingStep({ inode, generation, from })).map(decodeExtent);
       for (const writeId of new Set(extents.map((each) => each.writeId))) {
-        this.#containers.push({ inode, writeId });
+        this.#blockFiles.push({ inode, writeId });
       }
     }
   }
@@ -178,17 +178,17 @@ export class RowsAhead {
 /** The rows of the extents that a command moves. */
 function movedBy(reader: PointReader, command: Command): string[] {
   if (command.kind !== "moveExtents") return [];
-  const of = inodeOf(reader, command.inode);
-  return of ? command.extents.map(({ fileOffset }) => extentKey(of, fileOffset)) : [];
+  const inode = inodeOf(reader, command.inode);
+  return inode ? command.extents.map(({ fileOffset }) => extentKey(inode, fileOffset)) : [];
 }
 
 /** Rows that an inode has beside its own. */
 function besides(reader: PointReader, id: InodeId): string[] {
-  const of = inodeOf(reader, id);
-  if (of === undefined) return [];
+  const inode = inodeOf(reader, id);
+  if (inode === undefined) return [];
   const keys: string[] = [];
-  if (of.link === undefined && of.nlink > 0) keys.push(parentKey(id));
-  if (of.policies !== undefined) keys.push(policyRowKey(id));
-  if (of.persistOp !== undefined) keys.push(ufsOpKey(of.mountId, of.persistOp));
+  if (inode.link === undefined && inode.nlink > 0) keys.push(parentKey(id));
+  if (inode.policies !== undefined) keys.push(policyRowKey(id));
+  if (inode.persistOp !== undefined) keys.push(writebackOpKey(inode.mountId, inode.persistOp));
   return keys;
 }

@@ -22,7 +22,7 @@ import {
   allLeasesRange,
   answersRange,
   clearingKey,
-  containerRange,
+  blockFileRange,
   draftRange,
   extentRange,
   leaseRange,
@@ -34,8 +34,8 @@ import {
   wholeInode,
 } from "./core/keys.ts";
 import { clearing, type Inode } from "./core/model.ts";
-import { clusterOf, inodeOf, ufsOpOf } from "./core/queries.ts";
-import { containersToReap } from "./namespace/reap-commands.ts";
+import { clusterOf, inodeOf, writebackOpOf } from "./core/queries.ts";
+import { blockFilesToReap } from "./namespace/reap-commands.ts";
 import { closeStepLimit } from "./sessions/commands.ts";
 
 /** Commands that scan. */
@@ -78,7 +78,7 @@ export function contentOf(command: Command, reader: PointReader): InodeId | unde
   const { kind } = command;
   if (kind === "commit" || kind === "truncate" || kind === "punch") return command.inode;
   if (kind === "clearExtents" || kind === "compactContent") return command.inode;
-  const action = kind === "ufsDone" ? ufsOpOf(reader, command.op)?.action : undefined;
+  const action = kind === "ufsDone" ? writebackOpOf(reader, command.op)?.action : undefined;
   return action?.kind === "persist" ? action.inode : undefined;
 }
 
@@ -90,7 +90,7 @@ class Wanted {
   readonly #inodes = new Set<InodeId>();
   /** Those of them with all extents. */
   readonly #whole = new Set<InodeId>();
-  /** Lose containers by this entry. */
+  /** Lose block files by this entry. */
   readonly #reaped = new Set<InodeId>();
   /** Get attributes by this entry. */
   readonly #marked = new Set<InodeId>();
@@ -115,8 +115,8 @@ class Wanted {
     } else if (command.kind === "truncate") {
       this.#change(command.inode, { added: [], size: command.size });
     } else if (command.kind === "punch") {
-      this.#extents(command.inode, (of) =>
-        rangesOfHole(of, holeIn(of, command), this.#blockSizeBytes),
+      this.#extents(command.inode, (inode) =>
+        rangesOfHole(inode, holeIn(inode, command), this.#blockSizeBytes),
       );
     } else if (command.kind === "setXattr") {
       this.#marked.add(command.inode);
@@ -125,7 +125,7 @@ class Wanted {
     } else if (command.kind === "invalidateLineage") {
       for (const inode of command.outputs) this.#extents(inode, rangesOfAll);
     } else if (command.kind === "ufsDone" && command.fingerprint !== undefined) {
-      const action = ufsOpOf(this.#reader, command.op)?.action;
+      const action = writebackOpOf(this.#reader, command.op)?.action;
       if (action?.kind === "persist") this.#extents(action.inode, rangesOfAll);
     } else if (command.kind === "closeSession") {
       this.#session(command.session);
@@ -141,12 +141,12 @@ class Wanted {
       this.#clearing(command);
     } else if (command.kind === "compactContent") {
       const { inode, writeId } = command;
-      this.#extents(inode, (of) => rangesOfCompaction(of, writeId, this.#blockSizeBytes));
+      this.#extents(inode, (inode) => rangesOfCompaction(inode, writeId, this.#blockSizeBytes));
     }
   }
 
   #change(inode: InodeId, change: ContentChange): void {
-    this.#extents(inode, (of) => rangesOfChange(of, change, this.#blockSizeBytes));
+    this.#extents(inode, (inode) => rangesOfChange(inode, change, this.#blockSizeBytes));
   }
 
   #clearing({ inode, generation }: { inode: InodeId; generation: number }): void {
@@ -156,7 +156,7 @@ class Wanted {
     );
   }
 
-  #extents(id: InodeId, partOf: (of: Inode) => readonly ScanRange[]): void {
+  #extents(id: InodeId, partOf: (inode: Inode) => readonly ScanRange[]): void {
     if (this.#whole.has(id)) return;
     if (this.#inodes.has(id)) {
       this.#whole.add(id);
@@ -164,15 +164,15 @@ class Wanted {
       return;
     }
     this.#inodes.add(id);
-    const of = inodeOf(this.#reader, id);
-    if (of !== undefined && (of.extentCount > 0 || of.cleared !== undefined)) {
-      this.ranges.push(...partOf(of));
+    const inode = inodeOf(this.#reader, id);
+    if (inode !== undefined && (inode.extentCount > 0 || inode.cleared !== undefined)) {
+      this.ranges.push(...partOf(inode));
     }
   }
 
   #inode(id: InodeId): void {
     const isWhole = this.#inodes.has(id) || this.#reaped.has(id);
-    this.ranges.push(isWhole ? containerRange(id) : containersToReap(id, false));
+    this.ranges.push(isWhole ? blockFileRange(id) : blockFilesToReap(id, false));
     this.#extents(id, rangesOfAll);
     const hasXattrs = inodeOf(this.#reader, id)?.xattrCount !== undefined;
     if (hasXattrs || this.#marked.has(id)) this.ranges.push(xattrRange(id));
@@ -196,8 +196,8 @@ class Wanted {
 }
 
 /** All extents, where a command looks at all: else they are taken away in steps. */
-function rangesOfAll(of: Inode): readonly ScanRange[] {
-  return isClearedAtOnce(of) ? [extentRange(of)] : [];
+function rangesOfAll(inode: Inode): readonly ScanRange[] {
+  return isClearedAtOnce(inode) ? [extentRange(inode)] : [];
 }
 
 function blockSizeOf(commands: readonly Command[], reader: PointReader): number {

@@ -1,12 +1,12 @@
 /**
  * Goes on with one job on the bytes of files below a directory: reads names ahead, has files worked on side by side, and
  * proposes what came of them, in the order of the names of each directory. So where it stands is in the state, and a leader
- * that follows does again what was under way at most, which does no harm.
+ * that follows does again what was in flight at most, which does no harm.
  *
  * Invariants
  * 1. A name is told when it and all before it in its directory are settled; bytes count as soon as they are where they belong,
  *    those of names that are told later as well (`ahead`).
- * 2. At most `mostAhead` names, and a page for each open directory, are in memory.
+ * 2. At most `maxAhead` names, and a page for each open directory, are in memory.
  */
 import { setMaxListeners } from "node:events";
 import { type Clock, sleep } from "../../lib/clock.ts";
@@ -29,10 +29,10 @@ import {
 } from "../reads/listings.ts";
 import { pathBetween } from "../reads/relative-path.ts";
 
-const mostAhead = 2000;
+const maxAhead = 2000;
 const namesPerPage = 500;
 const directoriesAtOnce = 64;
-/** From one proposal to the next, while files are under way. */
+/** From one proposal to the next, while files are in flight. */
 const tellMs = 100;
 const failurePauseMs = 1000;
 const informedLookMs = 100;
@@ -63,7 +63,7 @@ interface Looked {
   end: End | undefined;
 }
 
-/** A directory that is under way; a file stands for itself. */
+/** A directory that is in flight; a file stands for itself. */
 interface Open {
   readonly directory: InodeId;
   /** Where it stands in the state. */
@@ -88,10 +88,10 @@ export async function runDataJob(
   signal: AbortSignal,
   options: DataJobOptions,
 ): Promise<void> {
-  const of = treeOpOf(options.reader, id);
-  if (of?.work.kind !== "data") return;
+  const treeOp = treeOpOf(options.reader, id);
+  if (treeOp?.work.kind !== "data") return;
   setMaxListeners(0, signal);
-  const { root, caller, work } = of;
+  const { root, caller, work } = treeOp;
   await new Run({ id, root, job: work.job, caller }, options, signal).toTheEnd();
 }
 
@@ -121,14 +121,14 @@ class Run {
   readonly #options: DataJobOptions;
   readonly #open = new Map<InodeId, Open>();
   #waiting: { readonly open: Open; readonly looked: Looked }[] = [];
-  #underWay = 0;
+  #inFlight = 0;
   #toldMs = 0;
   /** Something was read or settled since it was looked for. */
   #isNews = false;
   #wake: () => void = () => undefined;
 
   constructor(
-    of: {
+    params: {
       readonly id: TreeOpId;
       readonly root: InodeId;
       readonly job: DataJob;
@@ -137,10 +137,10 @@ class Run {
     options: DataJobOptions,
     signal: AbortSignal,
   ) {
-    this.#id = of.id;
-    this.#root = of.root;
-    this.#selection = selectionOf(of.job.pattern);
-    this.#bytes = new FileBytes(options, { ...of, onRoom: () => this.#work() }, signal);
+    this.#id = params.id;
+    this.#root = params.root;
+    this.#selection = selectionOf(params.job.pattern);
+    this.#bytes = new FileBytes(options, { ...params, onSpace: () => this.#work() }, signal);
     this.#signal = signal;
     this.#options = options;
     signal.addEventListener("abort", () => this.#wake(), { once: true });
@@ -168,7 +168,7 @@ class Run {
   async #read(): Promise<boolean> {
     const left = await openTreeDirectories(this.#options.reader, this.#id, directoriesAtOnce);
     for (const { directory, after, isOfFiles = false, aheadBytes = 0 } of left) {
-      if (this.#ahead >= mostAhead) break;
+      if (this.#ahead >= maxAhead) break;
       let open = this.#open.get(directory);
       if (open === undefined) {
         open = {
@@ -193,24 +193,24 @@ class Run {
     const { directory } = open;
     open.isReading = true;
     try {
-      const of = inodeOf(reader, directory);
-      if (of?.kind === "file") {
+      const inode = inodeOf(reader, directory);
+      if (inode?.kind === "file") {
         this.#look(open, [{ name: "", child: directory, kind: "file" }], () => true);
       }
-      if (of?.kind !== "directory") {
+      if (inode?.kind !== "directory") {
         open.isWhole = true;
         return;
       }
       const { fits, leadsOn } = this.#selection;
       const above = pathBetween(reader, this.#root, directory);
-      if (!of.loaded) {
+      if (!inode.loaded) {
         open.error = await this.#loadNames(directory);
         open.isWhole = open.error !== undefined;
       }
       if (!open.isWhole && !open.isOfFiles) {
         await this.#openBelow(open, (name) => leadsOn(`${above}${name}`));
       }
-      while (!open.isWhole && this.#ahead < mostAhead && !this.#signal.aborted) {
+      while (!open.isWhole && this.#ahead < maxAhead && !this.#signal.aborted) {
         const after = open.looked.at(-1)?.name ?? open.after;
         const page = await namesBelow(reader, directory, namesPerPage, after);
         await this.#loadAttributes(page.filter(({ name }) => fits(`${above}${name}`)));
@@ -277,10 +277,10 @@ class Run {
   }
 
   #work(): void {
-    while (this.#bytes.hasRoom && !this.#signal.aborted) {
+    while (this.#bytes.hasSpace && !this.#signal.aborted) {
       const next = this.#waiting.shift();
       if (next === undefined) return;
-      this.#underWay++;
+      this.#inFlight++;
       const { open, looked } = next;
       const { inode } = looked;
       void this.#bytes
@@ -298,7 +298,7 @@ class Run {
           },
         )
         .then((end) => {
-          this.#underWay--;
+          this.#inFlight--;
           looked.end = end;
           looked.settledBytes = inodeOf(this.#options.reader, inode)?.size ?? 0;
           this.#tellNews();
@@ -311,7 +311,7 @@ class Run {
     this.#wake();
   }
 
-  /** Resolves when there may be something to tell; while files are under way, some of them together. */
+  /** Resolves when there may be something to tell; while files are in flight, some of them together. */
   async #news(): Promise<void> {
     if (!this.#isNews && !this.#signal.aborted) {
       await new Promise<void>((resolve) => {
@@ -320,7 +320,7 @@ class Run {
     }
     this.#isNews = false;
     const restMs = this.#toldMs + tellMs - this.#options.clock.monotonicMs();
-    if (this.#underWay > 0 && restMs > 0) await sleep(restMs, this.#signal);
+    if (this.#inFlight > 0 && restMs > 0) await sleep(restMs, this.#signal);
   }
 
   /** Proposes what is settled. */

@@ -14,24 +14,24 @@ import { isUnfinished } from "../state/writeback/superseded.ts";
 import { inodeOf, may } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Copy } from "../replication/cached-replicas.ts";
-import { copyFile, type FileCopiesOptions, type Told } from "../replication/file-replicas.ts";
-import { Pace } from "../runtime/rate-limit.ts";
-import { copiesToSpare, saidOfCopies } from "../replication/target-replicas.ts";
+import { copyFile, type FileReplicasOptions, type Told } from "../replication/file-replicas.ts";
+import { RateLimiter } from "../runtime/rate-limit.ts";
+import { replicasToSpare, saidOfReplicas } from "../replication/target-replicas.ts";
 
-/** Copies under way at each worker: half of what it takes beside its readers, or more of small files. */
+/** Copies in flight at each worker: half of what it takes beside its readers, or more of small files. */
 const loadsPerWorker = 8;
 const smallLoadsPerWorker = 28;
 const smallBytes = 1024 * 1024;
-const mostPersists = 256;
+const maxPersists = 256;
 /** They go together, one task for each worker. */
-const mostDrops = 500;
+const maxDrops = 500;
 const lookMs = 100;
 
-export interface FileBytesOptions extends FileCopiesOptions {
+export interface FileBytesOptions extends FileReplicasOptions {
   readonly reader: StateReader;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   /** Has workers drop copies. */
-  readonly drop: (copies: readonly Copy[], signal: AbortSignal) => Promise<number>;
+  readonly drop: (replicas: readonly Copy[], signal: AbortSignal) => Promise<number>;
   /** How many can be asked to load something. */
   readonly workers: () => number;
   readonly clock: Clock;
@@ -42,33 +42,33 @@ export class FileBytes {
   readonly #job: DataJob;
   readonly #caller: Caller | undefined;
   readonly #signal: AbortSignal;
-  readonly #onRoom: () => void;
-  readonly #pace: Pace;
-  /** The part that is under way of all that there may be. */
+  readonly #onSpace: () => void;
+  readonly #rateLimit: RateLimiter;
+  /** The part that is in flight of all that there may be. */
   #share = 0;
   readonly #toDrop: Copy[] = [];
   #dropping: Promise<unknown> | undefined;
 
   constructor(
     options: FileBytesOptions,
-    of: {
+    params: {
       readonly job: DataJob;
       readonly caller: Caller | undefined;
       /** One more file may be begun than before. */
-      readonly onRoom: () => void;
+      readonly onSpace: () => void;
     },
     signal: AbortSignal,
   ) {
     this.#options = options;
-    this.#job = of.job;
-    this.#caller = of.caller;
-    this.#onRoom = of.onRoom;
-    this.#pace = new Pace(options.clock);
+    this.#job = params.job;
+    this.#caller = params.caller;
+    this.#onSpace = params.onSpace;
+    this.#rateLimit = new RateLimiter(options.clock);
     this.#signal = signal;
   }
 
   /** Whether one more file may be begun beside those that are worked on. */
-  get hasRoom(): boolean {
+  get hasSpace(): boolean {
     return this.#share < 1;
   }
 
@@ -77,12 +77,12 @@ export class FileBytes {
    * @throws WeirError why that does not come about
    */
   async settle(inode: InodeId, told: Told): Promise<void> {
-    const of = inodeOf(this.#options.reader, inode);
+    const node = inodeOf(this.#options.reader, inode);
     // What was removed meanwhile needs nothing.
-    if (of === undefined || of.nlink === 0 || of.size === 0) return;
-    const end = this.#begin(this.#shareOf(of));
+    if (node === undefined || node.nlink === 0 || node.size === 0) return;
+    const end = this.#begin(this.#shareOf(node));
     try {
-      await this.#settle(of, told);
+      await this.#settle(node, told);
     } finally {
       end();
     }
@@ -92,63 +92,65 @@ export class FileBytes {
     this.#share += share;
     return () => {
       this.#share -= share;
-      this.#onRoom();
+      this.#onSpace();
     };
   }
 
   #shareOf({ size }: Inode): number {
     const { what } = this.#job;
-    if (what === "free") return 1 / mostDrops;
-    if (what === "persist") return 1 / mostPersists;
+    if (what === "free") return 1 / maxDrops;
+    if (what === "persist") return 1 / maxPersists;
     const perWorker = size > smallBytes ? loadsPerWorker : smallLoadsPerWorker;
     return 1 / (perWorker * Math.max(1, this.#options.workers()));
   }
 
-  async #settle(of: Inode, told: Told): Promise<void> {
-    const { id: inode } = of;
+  async #settle(node: Inode, told: Told): Promise<void> {
+    const { id: inode } = node;
     const { what } = this.#job;
     const isRead = what === "load" || what === "replicate";
-    if (!may(this.#options.reader, this.#caller, of, isRead ? permission.read : permission.write)) {
+    if (
+      !may(this.#options.reader, this.#caller, node, isRead ? permission.read : permission.write)
+    ) {
       const is = `who asked may not ${isRead ? "read" : "write"} it`;
       throw new WeirError("PermissionDenied", `Cannot ${what} inode ${inode}: ${is}`);
     }
-    if (isRead) await this.#copy(of, told);
+    if (isRead) await this.#copy(node, told);
     else {
-      const bytes = what === "free" ? await this.#free(of) : await this.#persist(of);
+      const bytes = what === "free" ? await this.#free(node) : await this.#persist(node);
       told({ bytes, leftBytes: 0 });
     }
   }
 
-  async #copy(of: Inode, told: Told): Promise<void> {
-    const { what, copies = 1, bytesPerSecond } = this.#job;
-    if (copies > 1) this.#needAllowed(of, copies);
-    const share = this.#shareOf(of);
+  async #copy(inode: Inode, told: Told): Promise<void> {
+    const { what, replicas = 1, bytesPerSecond } = this.#job;
+    if (replicas > 1) this.#needAllowed(inode, replicas);
+    const share = this.#shareOf(inode);
     const wanted = {
-      ...{ copies, isOfAll: what === "replicate", bytesPerSecond, told },
-      pace: (bytes: number) => this.#paced(bytes),
-      widen: () => (this.hasRoom ? this.#begin(share) : undefined),
+      ...{ replicas, isOfAll: what === "replicate", bytesPerSecond, told },
+      rateLimit: (bytes: number) => this.#rateLimited(bytes),
+      widen: () => (this.hasSpace ? this.#begin(share) : undefined),
       signal: this.#signal,
     };
-    await copyFile(of.id, wanted, this.#options);
+    await copyFile(inode.id, wanted, this.#options);
   }
 
   /** Cached copies beyond the most that a policy allows would be dropped again. */
-  #needAllowed({ id }: Inode, copies: number): void {
-    const said = saidOfCopies(this.#options.reader, id).get("replication");
-    const most = said?.policy.replication?.max;
-    if (most === undefined || copies <= most) return;
-    const is = `a policy allows at most ${most}, see \`weir path get\``;
-    throw new WeirError("InvalidArgument", `Cannot make ${copies} copies of inode ${id}: ${is}`);
+  #needAllowed({ id }: Inode, replicas: number): void {
+    const said = saidOfReplicas(this.#options.reader, id).get("replication");
+    const max = said?.policy.replication?.max;
+    if (max === undefined || replicas <= max) return;
+    const is = `a policy allows at most ${max}, see \`weir path get\``;
+    throw new WeirError("InvalidArgument", `Cannot make ${replicas} copies of inode ${id}: ${is}`);
   }
 
-  async #free(of: Inode): Promise<number> {
+  async #free(inode: Inode): Promise<number> {
     const { reader, locations } = this.#options;
-    const copies = copiesToSpare(reader, locations, of);
-    if (copies.length === 0) return 0;
-    this.#toDrop.push(...copies);
+    const replicas = replicasToSpare(reader, locations, inode);
+    if (replicas.length === 0) return 0;
+    this.#toDrop.push(...replicas);
     this.#dropping ??= this.#dropAll();
     await this.#dropping;
-    return of.size;
+    return inode.size;
   }
 
   /** Those of one turn of the event loop. */
@@ -161,10 +163,10 @@ export class FileBytes {
   async #persist({ id, version, size, ...of }: Inode): Promise<number> {
     const { reader, propose } = this.#options;
     if (of.persistedVersion === version) return 0;
-    await this.#paced(size);
-    const doing = `Cannot persist inode ${id}`;
+    await this.#rateLimited(size);
+    const operation = `Cannot persist inode ${id}`;
     const [queued] = await propose([{ kind: "persist", inode: id }], this.#signal);
-    unwrap(queued!, doing);
+    unwrap(queued!, operation);
     for (;;) {
       const now = inodeOf(reader, id);
       if (now === undefined || now.nlink === 0) return 0;
@@ -176,7 +178,7 @@ export class FileBytes {
         if (isUnfinished(now)) return 0;
         throw new WeirError(
           "Unavailable",
-          `${doing}: its store refuses it, see \`weir fs effects\``,
+          `${operation}: its store refuses it, see \`weir writeback ls\``,
         );
       }
       await sleep(lookMs, this.#signal);
@@ -184,10 +186,10 @@ export class FileBytes {
   }
 
   /** Resolves when so many bytes may begin to move: when those before them had their time. */
-  async #paced(bytes: number): Promise<void> {
+  async #rateLimited(bytes: number): Promise<void> {
     const { bytesPerSecond } = this.#job;
     if (bytesPerSecond === undefined) return;
-    const waitMs = this.#pace.take(bytes, bytesPerSecond);
+    const waitMs = this.#rateLimit.take(bytes, bytesPerSecond);
     if (waitMs > 0) await sleep(waitMs, this.#signal);
   }
 }

@@ -1,4 +1,4 @@
-/** Starts the runs of data policies whose time has come. Lives as long as one reign; when each is next is in the state. */
+/** Starts the runs of data policies whose time has come. Lives as long as one leader term; when each is next is in the state. */
 import type { Clock } from "../../lib/clock.ts";
 import type { DataPolicyId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -8,7 +8,7 @@ import type { DataPolicyInfo } from "../../rpc/protocol/namespace.ts";
 import { dataPoliciesOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { Reign } from "../runtime/leadership.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
 
 const everyMs = 5000;
 /** One that was refused (its directory or a layer is gone) is tried again so much later. */
@@ -17,7 +17,7 @@ const refusedPauseMs = 60_000;
 export interface PolicyScheduleOptions {
   readonly reader: PointReader;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
 }
@@ -30,20 +30,20 @@ export class PolicySchedule {
   constructor(options: PolicyScheduleOptions) {
     this.#options = options;
     void repeatWhileLeading(options, {
-      doing: "Cannot start runs of data policies",
+      operation: "Cannot start runs of data policies",
       pauseMs: everyMs,
       step: () => this.#look(),
     });
   }
 
   async #look(): Promise<void> {
-    const { reader, propose, reign, logger } = this.#options;
+    const { reader, propose, leaderTerm, logger } = this.#options;
     const due = dataPoliciesOf(reader).filter((each) => this.#isDue(each));
     if (due.length === 0) return;
     const commands = due.map(({ name }) => {
       return { kind: "runDataPolicy", name, isTrial: false } as const;
     });
-    const results = await propose(commands, reign.signal);
+    const results = await propose(commands, leaderTerm.signal);
     results.forEach((result, i) => {
       const { id, name } = due[i]!;
       this.#refused.delete(id);

@@ -5,7 +5,7 @@
  * Invariants
  * 1. A directory goes with all its files in one command, as soon as no directory is in it. Its files go one by one only where
  *    that is refused.
- * 2. One proposal is under way at a time, and it rests as long as that took: what clients ask for comes first.
+ * 2. One proposal is in flight at a time, and it rests as long as that took: what clients ask for comes first.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
@@ -19,7 +19,7 @@ import { edgeOf, inodeOf, may, treeOpOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";
 import { directoriesBelow, namesBelow } from "../reads/listings.ts";
-import { type BacklogOptions, untilStoreKeepsUp } from "../writeback/backlog.ts";
+import { type BacklogOptions, untilUfsCatchesUp } from "../writeback/backlog.ts";
 
 /** Names that one entry takes out, and that are read at once. */
 const namesPerStep = 64;
@@ -43,13 +43,13 @@ export async function removeTree(
   options: TreeRemovalOptions,
 ): Promise<void> {
   while (!signal.aborted) {
-    const of = treeOpOf(options.reader, id);
-    if (of?.state !== "running" || of.work.kind !== "remove") return;
-    const { parent, name } = of.work;
+    const treeOp = treeOpOf(options.reader, id);
+    if (treeOp?.state !== "running" || treeOp.work.kind !== "remove") return;
+    const { parent, name } = treeOp.work;
     try {
-      const removal = new TreeRemoval(id, of, signal, options);
+      const removal = new TreeRemoval(id, treeOp, signal, options);
       await removal.step({ directory: parent, names: [], last: false });
-      await removal.takeOut(parent, [{ name, child: of.root }]);
+      await removal.takeOut(parent, [{ name, child: treeOp.root }]);
     } catch (thrown) {
       if (signal.aborted) return;
       const { message } = toWeirError(thrown, "Cannot go on with a removal");
@@ -78,9 +78,9 @@ class TreeRemoval {
   readonly #signal: AbortSignal;
   readonly #options: TreeRemovalOptions;
 
-  constructor(id: TreeOpId, of: TreeOp, signal: AbortSignal, options: TreeRemovalOptions) {
+  constructor(id: TreeOpId, treeOp: TreeOp, signal: AbortSignal, options: TreeRemovalOptions) {
     this.#id = id;
-    this.#of = of;
+    this.#of = treeOp;
     this.#signal = signal;
     this.#options = options;
   }
@@ -148,7 +148,7 @@ class TreeRemoval {
 
   async step(step: Step): Promise<void> {
     const { propose, clock } = this.#options;
-    await untilStoreKeepsUp(this.#options, this.#of.root, this.#signal);
+    await untilUfsCatchesUp(this.#options, this.#of.root, this.#signal);
     this.#signal.throwIfAborted();
     const { directory, names, last, error } = step;
     const beginMs = clock.monotonicMs();
@@ -166,7 +166,7 @@ class TreeRemoval {
   /** Whether the caller may do so with the names in it; what is mounted there is not looked at. */
   #may(directory: InodeId, wanted: number): boolean {
     const { reader } = this.#options;
-    const of = inodeOf(reader, directory);
-    return of?.mountPoint === false && may(reader, this.#of.caller, of, wanted);
+    const inode = inodeOf(reader, directory);
+    return inode?.mountPoint === false && may(reader, this.#of.caller, inode, wanted);
   }
 }

@@ -1,9 +1,9 @@
 /**
  * Goes on with the operations on trees that the state has: reads the names of their directories, a page at a time, and
- * proposes the steps. Lives as long as one reign; where it stands is in the state.
+ * proposes the steps. Lives as long as one leader term; where it stands is in the state.
  *
  * Invariants
- * 1. One proposal is under way at a time, of at most `namesPerTurn` names, and it rests as long as that took: what clients
+ * 1. One proposal is in flight at a time, of at most `namesPerTurn` names, and it rests as long as that took: what clients
  *    ask for comes first. Jobs on the bytes of files and removals go their own ways (data-job.ts, removal.ts).
  * 2. An operation waits while its directories are loaded, while its store is far behind with the changes that it is to get, and
  *    where what goes has a limit of bandwidth until the files before had their time. The others go on meanwhile.
@@ -22,10 +22,10 @@ import type { TreeOp } from "../state/core/model.ts";
 import { inodeOf, treeOpOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";
-import type { Reign } from "../runtime/leadership.ts";
-import { Pace } from "../runtime/rate-limit.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
+import { RateLimiter } from "../runtime/rate-limit.ts";
 import { pathBetween } from "../reads/relative-path.ts";
-import { type BacklogOptions, isStoreBehind } from "../writeback/backlog.ts";
+import { type BacklogOptions, isUfsBehind } from "../writeback/backlog.ts";
 import { removeTree } from "./removal.ts";
 import { type NameBelow, namesBelow, openTreeDirectories, treeOpsPage } from "../reads/listings.ts";
 
@@ -36,7 +36,7 @@ const directoriesPerTurn = 64;
 const queuePauseMs = 500;
 const failurePauseMs = 1000;
 /** Files that go with a limit of bandwidth do so together up to so much time. */
-const paceTurnMs = 1000;
+const rateLimitTurnMs = 1000;
 const longestRestMs = 3_600_000;
 
 export interface TreeOpsOptions extends BacklogOptions {
@@ -47,7 +47,7 @@ export interface TreeOpsOptions extends BacklogOptions {
   readonly loadAttributes: LoadAttributes;
   /** Goes on with a job on the bytes of files, until it has nothing left to do or `signal` is aborted. */
   readonly runDataJob: (id: TreeOpId, signal: AbortSignal) => Promise<void>;
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
 }
@@ -59,7 +59,7 @@ export class TreeOps {
   readonly #open = new Set<TreeOpId>();
   /** Jobs on the bytes of files, and removals: they take as long as bytes take, or as what is in the way, and hold up nobody. */
   readonly #jobs = new Map<TreeOpId, AbortController>();
-  readonly #paces = new Map<TreeOpId, Pace>();
+  readonly #rateLimits = new Map<TreeOpId, RateLimiter>();
   /** Of each operation, the directories whose loading it last waited for, and why that failed. */
   readonly #loads = new Map<TreeOpId, Map<InodeId, string | undefined>>();
   #isRunning = false;
@@ -81,16 +81,21 @@ export class TreeOps {
   }
 
   #add(id: TreeOpId): void {
-    const { reader, reign, runDataJob } = this.#options;
-    if (reign.signal.aborted) return;
-    const of = treeOpOf(reader, id);
-    if (of?.state === "running" && (of.work.kind === "data" || of.work.kind === "remove")) {
+    const { reader, leaderTerm, runDataJob } = this.#options;
+    if (leaderTerm.signal.aborted) return;
+    const treeOp = treeOpOf(reader, id);
+    if (
+      treeOp?.state === "running" &&
+      (treeOp.work.kind === "data" || treeOp.work.kind === "remove")
+    ) {
       if (this.#jobs.has(id)) return;
       const ending = new AbortController();
       this.#jobs.set(id, ending);
-      const signal = AbortSignal.any([reign.signal, ending.signal]);
+      const signal = AbortSignal.any([leaderTerm.signal, ending.signal]);
       const job =
-        of.work.kind === "data" ? runDataJob(id, signal) : removeTree(id, signal, this.#options);
+        treeOp.work.kind === "data"
+          ? runDataJob(id, signal)
+          : removeTree(id, signal, this.#options);
       void job.then(() => {
         this.#jobs.delete(id);
         // One that was cancelled may have directories left.
@@ -103,13 +108,13 @@ export class TreeOps {
   }
 
   async #begin(): Promise<void> {
-    const { reader, reign, logger } = this.#options;
+    const { reader, leaderTerm, logger } = this.#options;
     try {
       for (const { id, of } of await treeOpsPage(reader)) {
         if (of.openDirectories > 0) this.#add(id);
       }
     } catch (thrown) {
-      if (reign.signal.aborted) return;
+      if (leaderTerm.signal.aborted) return;
       logger.error({ error: String(thrown) }, "cannot read operations on trees");
     }
   }
@@ -119,14 +124,14 @@ export class TreeOps {
     this.#isRunning = true;
     void this.#run().finally(() => {
       this.#isRunning = false;
-      if (!this.#options.reign.signal.aborted) this.#start();
+      if (!this.#options.leaderTerm.signal.aborted) this.#start();
     });
   }
 
   /** Until all are done, each in its turn. */
   async #run(): Promise<void> {
-    const { clock, reign, logger } = this.#options;
-    while (this.#open.size > 0 && !reign.signal.aborted) {
+    const { clock, leaderTerm, logger } = this.#options;
+    while (this.#open.size > 0 && !leaderTerm.signal.aborted) {
       for (const id of [...this.#open]) {
         if (this.#isToWait(id)) continue;
         try {
@@ -134,7 +139,7 @@ export class TreeOps {
           if (!(await this.#turn(id))) this.#open.delete(id);
           await this.#rest(clock.monotonicMs() - beginMs);
         } catch (thrown) {
-          if (reign.signal.aborted) return;
+          if (leaderTerm.signal.aborted) return;
           const { message } = toWeirError(thrown, "Cannot go on with an operation on a tree");
           logger.warn({ treeOp: id, error: message }, "an operation on a tree waits");
           await this.#rest(failurePauseMs);
@@ -144,17 +149,17 @@ export class TreeOps {
   }
 
   async #rest(ms: number): Promise<void> {
-    await sleep(Math.min(Math.max(ms, 1), failurePauseMs), this.#options.reign.signal).catch(
+    await sleep(Math.min(Math.max(ms, 1), failurePauseMs), this.#options.leaderTerm.signal).catch(
       () => undefined,
     );
   }
 
   /** One proposal for an operation; false when it has no open directory any more. */
   async #turn(id: TreeOpId): Promise<boolean> {
-    const { reader, propose, reign } = this.#options;
-    const of = treeOpOf(reader, id);
-    if (of === undefined || of.openDirectories === 0) {
-      this.#paces.delete(id);
+    const { reader, propose, leaderTerm } = this.#options;
+    const treeOp = treeOpOf(reader, id);
+    if (treeOp === undefined || treeOp.openDirectories === 0) {
+      this.#rateLimits.delete(id);
       this.#loads.delete(id);
       return false;
     }
@@ -163,7 +168,7 @@ export class TreeOps {
     let left = namesPerTurn;
     for (const { directory, after } of directories) {
       if (left <= 0) break;
-      if (of.state === "running" && isStoreBehind(this.#options, directory)) {
+      if (treeOp.state === "running" && isUfsBehind(this.#options, directory)) {
         if (steps.length > 0) break;
         this.#layAside(id, queuePauseMs);
         return true;
@@ -175,16 +180,16 @@ export class TreeOps {
       }
       const step = await this.#stepOf(id, directory, after, Math.min(left, maxTreeStep));
       steps.push(step);
-      left = (this.#paces.get(id)?.restMs ?? 0) > 0 ? 0 : left - step.scanned - 1;
+      left = (this.#rateLimits.get(id)?.restMs ?? 0) > 0 ? 0 : left - step.scanned - 1;
     }
-    if (steps.length > 0) await propose(steps, reign.signal);
+    if (steps.length > 0) await propose(steps, leaderTerm.signal);
     return true;
   }
 
   /** Whether what goes for an operation has still to have its time: then it is laid aside until that is over. */
   #isToWait(id: TreeOpId): boolean {
     const { reader } = this.#options;
-    const restMs = this.#paces.get(id)?.restMs ?? 0;
+    const restMs = this.#rateLimits.get(id)?.restMs ?? 0;
     if (restMs === 0 || treeOpOf(reader, id)?.state !== "running") return false;
     this.#layAside(id, Math.min(restMs, longestRestMs));
     return true;
@@ -192,31 +197,31 @@ export class TreeOps {
 
   /** The others have its turns meanwhile. */
   #layAside(id: TreeOpId, ms: number): void {
-    const { clock, reign } = this.#options;
+    const { clock, leaderTerm } = this.#options;
     this.#open.delete(id);
     const cancel = clock.after(ms, () => {
-      reign.signal.removeEventListener("abort", cancel);
+      leaderTerm.signal.removeEventListener("abort", cancel);
       this.#add(id);
     });
-    reign.signal.addEventListener("abort", cancel, { once: true });
+    leaderTerm.signal.addEventListener("abort", cancel, { once: true });
   }
 
   #isToLoad(id: TreeOpId, directory: InodeId): boolean {
     const { reader } = this.#options;
-    const [of, operation] = [inodeOf(reader, directory), treeOpOf(reader, id)];
-    if (of === undefined || operation?.state !== "running") return false;
-    if (!of.loaded) return true;
-    return operation.work.kind === "migrate" && unlistedMoveOf(reader, of) !== undefined;
+    const [inode, operation] = [inodeOf(reader, directory), treeOpOf(reader, id)];
+    if (inode === undefined || operation?.state !== "running") return false;
+    if (!inode.loaded) return true;
+    return operation.work.kind === "migrate" && unlistedMoveOf(reader, inode) !== undefined;
   }
 
   /** Lays an operation aside until its next directories are loaded: one of millions of names takes minutes. */
   async #loadAside(id: TreeOpId, next: readonly { readonly directory: InodeId }[]): Promise<void> {
-    const { load, reign } = this.#options;
+    const { load, leaderTerm } = this.#options;
     this.#open.delete(id);
     const errors = new Map<InodeId, string | undefined>();
     for (const { directory } of next) {
-      if (reign.signal.aborted || !this.#isToLoad(id, directory)) continue;
-      const error = await load(directory, reign.signal).then(
+      if (leaderTerm.signal.aborted || !this.#isToLoad(id, directory)) continue;
+      const error = await load(directory, leaderTerm.signal).then(
         () => undefined,
         (thrown: unknown) => toWeirError(thrown, "Cannot load a directory").message,
       );
@@ -235,22 +240,22 @@ export class TreeOps {
     const { reader } = this.#options;
     const step = { kind: "stepTreeOp", treeOp, directory, after, error: undefined } as const;
     const nothing = { names: [], upTo: undefined, scanned: 0, last: true };
-    const of = inodeOf(reader, directory);
+    const inode = inodeOf(reader, directory);
     const operation = treeOpOf(reader, treeOp);
-    if (of === undefined || operation?.state !== "running") return { ...step, ...nothing };
+    if (inode === undefined || operation?.state !== "running") return { ...step, ...nothing };
     const error = this.#loads.get(treeOp)?.get(directory);
     if (error !== undefined) return { ...step, ...nothing, error };
     const page = await namesBelow(reader, directory, limit + 1, after);
     try {
       await this.#options.loadAttributes(
         page.map(({ child }) => child),
-        this.#options.reign.signal,
+        this.#options.leaderTerm.signal,
       );
     } catch (thrown) {
       return { ...step, ...nothing, error: toWeirError(thrown, "Cannot load attributes").message };
     }
     const isWanted = wantedNames(reader, operation, directory);
-    const looked = this.#withinPace(treeOp, operation, page.slice(0, limit), isWanted);
+    const looked = this.#withinRateLimit(treeOp, operation, page.slice(0, limit), isWanted);
     return {
       ...step,
       names: looked.filter(isWanted).map(({ name }) => name),
@@ -261,7 +266,7 @@ export class TreeOps {
   }
 
   /** Where what goes has a limit, the names up to the one with whose file so much goes as a second lets; takes the time for it. */
-  #withinPace(
+  #withinRateLimit(
     id: TreeOpId,
     { work }: TreeOp,
     names: readonly NameBelow[],
@@ -270,12 +275,12 @@ export class TreeOps {
     const { reader, clock } = this.#options;
     const { bytesPerSecond } = work.kind === "migrate" && !work.isTrial ? work.migration : {};
     if (bytesPerSecond === undefined) return names;
-    const pace = this.#paces.get(id) ?? new Pace(clock);
-    this.#paces.set(id, pace);
+    const rateLimit = this.#rateLimits.get(id) ?? new RateLimiter(clock);
+    this.#rateLimits.set(id, rateLimit);
     const last = names.findIndex((below) => {
       if (below.kind !== "file" || !isWanted(below)) return false;
-      pace.take(inodeOf(reader, below.child)?.size ?? 0, bytesPerSecond);
-      return pace.restMs >= paceTurnMs;
+      rateLimit.take(inodeOf(reader, below.child)?.size ?? 0, bytesPerSecond);
+      return rateLimit.restMs >= rateLimitTurnMs;
     });
     return last === -1 ? names : names.slice(0, last + 1);
   }

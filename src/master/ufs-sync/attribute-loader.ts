@@ -9,7 +9,7 @@ import { RecentMap } from "../../lib/collections/recent-map.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
-import type { Inode, UfsOp } from "../state/core/model.ts";
+import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import {
   ancestorsOf,
@@ -17,11 +17,11 @@ import {
   inodeOf,
   mountOf,
   mountTargetOf,
-  pathInStore,
+  pathInUfs,
   ufsPathOf,
 } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
-import type { Reign } from "../runtime/leadership.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
 import { failureOf } from "./ufs-lister.ts";
@@ -44,9 +44,9 @@ export interface AttributeLoaderOptions {
   readonly dispatcher: Pick<TaskDispatcher, "run">;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   /** Returns the renames that the mount's UFS has not seen yet, in order. */
-  readonly renamesOf: (mount: MountId) => readonly UfsOp[];
+  readonly renamesOf: (mount: MountId) => readonly WritebackOp[];
   readonly syncName: (directory: InodeId, name: string, signal: AbortSignal) => Promise<unknown>;
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
 }
 
 interface MountQueue {
@@ -93,7 +93,7 @@ export class AttributeLoader {
     if (next !== undefined)
       this.#scans.set(link.parent, { next, count: Math.min(2 * count, maxReadAhead) });
     const loading = this.load([inode], signal);
-    this.load(ahead, this.#options.reign.signal).catch(() => undefined);
+    this.load(ahead, this.#options.leaderTerm.signal).catch(() => undefined);
     await loading;
   }
 
@@ -127,7 +127,7 @@ export class AttributeLoader {
   }
 
   async #fetch(mountId: MountId, ids: readonly InodeId[]): Promise<void> {
-    const { reader, propose, renamesOf, reign } = this.#options;
+    const { reader, propose, renamesOf, leaderTerm } = this.#options;
     const renames = renamesOf(mountId);
     const asked = ids
       .flatMap((id) => inodeOf(reader, id) ?? [])
@@ -149,35 +149,38 @@ export class AttributeLoader {
         const { mode, uid, gid, mtime } = entry ?? inode;
         return { inode: inode.id, mode, uid, gid, mtime };
       });
-    await propose([{ kind: "loadAttributes", inodes: await Promise.all(loaded) }], reign.signal);
+    await propose(
+      [{ kind: "loadAttributes", inodes: await Promise.all(loaded) }],
+      leaderTerm.signal,
+    );
   }
 
   /** Keeps the attributes of one version from being shown with the size of another. */
   async #syncIfChanged(inode: Inode, entry: UfsEntry | undefined): Promise<void> {
-    const { reader, syncName, reign } = this.#options;
+    const { reader, syncName, leaderTerm } = this.#options;
     const isSame =
       entry !== undefined &&
       (inode.kind !== "file" || entry.fingerprint === inode.source?.fingerprint);
     const link = firstLinkOf(reader, inode.id);
-    if (!isSame && link !== undefined) await syncName(link.parent, link.name, reign.signal);
+    if (!isSame && link !== undefined) await syncName(link.parent, link.name, leaderTerm.signal);
   }
 
   /** Returns where the UFS has the inode, and where a running rename may have put it already. */
-  #pathsOf({ id }: Inode, renames: readonly UfsOp[]): string[] {
+  #pathsOf({ id }: Inode, renames: readonly WritebackOp[]): string[] {
     const { reader } = this.#options;
     const inode = inodeOf(reader, id);
     const path = inode && ufsPathOf(reader, inode);
     if (path === undefined) return [];
     let paths = [path];
     for (const rename of renames.toReversed()) {
-      const before = pathInStore(paths[0]!, [rename]);
+      const before = pathInUfs(paths[0]!, [rename]);
       if (before !== paths[0]) paths = [before, paths[0]!];
     }
     return paths;
   }
 
   async #stat(mountId: MountId, paths: readonly string[]): Promise<Map<string, UfsEntry>> {
-    const { reader, dispatcher, reign } = this.#options;
+    const { reader, dispatcher, leaderTerm } = this.#options;
     const mount = mountOf(reader, mountId);
     if (mount === undefined || paths.length === 0) return new Map();
     const result = await dispatcher.run(
@@ -190,7 +193,7 @@ export class AttributeLoader {
         paths,
       },
       { urgent: true },
-      AbortSignal.any([reign.signal, timeoutSignal(taskTimeoutMs)]),
+      AbortSignal.any([leaderTerm.signal, timeoutSignal(taskTimeoutMs)]),
     );
     if (result.kind !== "listed") throw failureOf(result, operation);
     return new Map(result.entries.map((entry) => [entry.name, entry]));

@@ -4,7 +4,7 @@
  */
 import type { InodeId } from "../../lib/ids.ts";
 import type { StateEvent } from "../state/core/context.ts";
-import { arrivalKey, tombKey } from "../state/core/keys.ts";
+import { arrivalKey, tombstoneKey } from "../state/core/keys.ts";
 import { edgeOf, inodeOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 
@@ -61,7 +61,7 @@ export class ChangedNames {
 }
 
 function hasQueuedChange(reader: PointReader, directory: InodeId, name: string): boolean {
-  if (reader.get(tombKey(directory, name)) !== undefined) return true;
+  if (reader.get(tombstoneKey(directory, name)) !== undefined) return true;
   if (reader.get(arrivalKey(directory, name)) !== undefined) return true;
   const edge = edgeOf(reader, directory, name);
   const child = edge && inodeOf(reader, edge.child);

@@ -4,8 +4,8 @@
  * tree mostly goes on to those below, so these are loaded ahead, breadth first, up to a budget.
  *
  * Invariants
- * 1. One run per directory is under way at a time, however many wait for it; each waits with its own deadline.
- * 2. One walk ahead is under way at a time; what it loads nobody waits for, and its failures nobody sees.
+ * 1. One run per directory is in flight at a time, however many wait for it; each waits with its own deadline.
+ * 2. One walk ahead is in flight at a time; what it loads nobody waits for, and its failures nobody sees.
  * 3. Of a directory with more names than a page, one name is looked up without all the others.
  * 4. A store that cannot be asked keeps nobody from what is known already.
  */
@@ -25,10 +25,10 @@ import {
   type SyncCounts,
   type SyncEnd,
 } from "./directory-sync.ts";
-import type { Reign } from "../runtime/leadership.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
 import { directoriesBelow, namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
-import { pageLength, StoreLister, type StoreListerOptions } from "./ufs-lister.ts";
+import { pageLength, UfsLister, type UfsListerOptions } from "./ufs-lister.ts";
 
 /** What one walk ahead may load: enough to hide the way to the store, little beside what a large tree costs. */
 const defaultAhead = { directories: 256, names: 4096 };
@@ -37,7 +37,7 @@ const aheadWidth = 8;
 /** After a failure a directory is left alone for so long. */
 const restMs = 2000;
 /** Who makes more names than these in a directory that is not loaded is better served once all are known: it is loaded meanwhile. */
-const mostSought = 100;
+const maxSought = 100;
 /** Directories and names of which something is remembered. */
 const remembered = 10_000;
 
@@ -58,9 +58,9 @@ interface Flight {
   isEnded: boolean;
 }
 
-export interface DirectoryLoaderOptions extends StoreListerOptions {
+export interface DirectoryLoaderOptions extends UfsListerOptions {
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly clusterTimeMs: () => number;
   readonly logger: Logger;
   /** How long a reader waits for a directory to be brought in line, before it gets what was known. */
@@ -99,7 +99,7 @@ export class DirectoryLoader {
     const { reader, propose } = options;
     this.#options = options;
     this.changedNames = new ChangedNames(reader);
-    const lister = new StoreLister(options);
+    const lister = new UfsLister(options);
     this.#sync = new DirectorySync({ reader, lister, propose, changed: this.changedNames });
     this.#ahead = options.ahead ?? defaultAhead;
   }
@@ -120,8 +120,8 @@ export class DirectoryLoader {
   async loadSinceMove(directory: InodeId, signal: AbortSignal): Promise<void> {
     const { reader } = this.#options;
     await this.load(directory, signal);
-    const of = inodeOf(reader, directory);
-    const movedAtMs = of && unlistedMoveOf(reader, of);
+    const inode = inodeOf(reader, directory);
+    const movedAtMs = inode && unlistedMoveOf(reader, inode);
     if (movedAtMs === undefined) return;
     await abortable(this.#runSince(directory, movedAtMs + 1), signal, waitingToSync);
   }
@@ -181,7 +181,7 @@ export class DirectoryLoader {
     if (!isOpen()) return false;
     const sought = (this.#sought.get(directory) ?? 0) + 1;
     this.#sought.set(directory, sought);
-    if (sought > mostSought) this.#fly(directory, true);
+    if (sought > maxSought) this.#fly(directory, true);
     return (await this.#ask(directory, name, signal)) === "known" && isOpen();
   }
 
@@ -196,19 +196,19 @@ export class DirectoryLoader {
   ): Promise<void> {
     const { clock, clusterTimeMs, logger, syncWaitMs } = this.#options;
     const since = clusterTimeMs() - wanted.maxAgeMs;
-    const of = inodeOf(this.#options.reader, directory);
-    if (of?.kind !== "directory" || !of.loaded || (of.syncedAtMs ?? -1) >= since) return;
+    const inode = inodeOf(this.#options.reader, directory);
+    if (inode?.kind !== "directory" || !inode.loaded || (inode.syncedAtMs ?? -1) >= since) return;
     // The store does not have it yet.
-    if (!of.mountPoint && of.persistence !== "persisted") return;
+    if (!inode.mountPoint && inode.persistence !== "persisted") return;
     if ((this.#resting.get(directory) ?? 0) > clock.monotonicMs()) return;
     if (this.#overdue.has(directory) || this.#isMoving(directory)) return;
     const { name } = wanted;
-    const isAlone = name !== undefined && of.childCount > pageLength;
+    const isAlone = name !== undefined && inode.childCount > pageLength;
     const work = isAlone
       ? this.#askSince(directory, name, since)
       : this.#runSince(directory, since).then(() => undefined);
     const settled = work.catch((thrown: unknown) => {
-      if (this.#options.reign.signal.aborted) return;
+      if (this.#options.leaderTerm.signal.aborted) return;
       this.#resting.set(directory, clock.monotonicMs() + restMs);
       const { message } = toWeirError(thrown, "Cannot bring a directory in line");
       logger.warn({ directory, error: message }, "a directory is shown as it was known");
@@ -269,12 +269,12 @@ export class DirectoryLoader {
 
   /** What `work` comes to, or undefined after `waitMs`; it goes on all the same. */
   async #within<T>(work: Promise<T>, waitMs: number, signal: AbortSignal): Promise<T | undefined> {
-    const patience = new AbortController();
-    const cancel = this.#options.clock.after(waitMs, () => patience.abort());
+    const attemptTimeout = new AbortController();
+    const cancel = this.#options.clock.after(waitMs, () => attemptTimeout.abort());
     try {
-      return await abortable(work, AbortSignal.any([signal, patience.signal]), waitingToSync);
+      return await abortable(work, AbortSignal.any([signal, attemptTimeout.signal]), waitingToSync);
     } catch (thrown) {
-      if (!patience.signal.aborted || signal.aborted) throw thrown;
+      if (!attemptTimeout.signal.aborted || signal.aborted) throw thrown;
       return undefined;
     } finally {
       cancel();
@@ -282,16 +282,16 @@ export class DirectoryLoader {
   }
 
   #isUnloaded(directory: InodeId): boolean {
-    const of = inodeOf(this.#options.reader, directory);
-    return of?.kind === "directory" && !of.loaded;
+    const inode = inodeOf(this.#options.reader, directory);
+    return inode?.kind === "directory" && !inode.loaded;
   }
 
   /** The run of the directory, begun if need be. */
   #fly(directory: InodeId, isWhole: boolean): Flight {
-    const underWay = this.#flights.get(directory);
-    if (underWay !== undefined) {
-      underWay.isWhole ||= isWhole;
-      return underWay;
+    const inFlight = this.#flights.get(directory);
+    if (inFlight !== undefined) {
+      inFlight.isWhole ||= isWhole;
+      return inFlight;
     }
     const begun = this.#isUnloaded(directory) ? this.#large.get(directory) : undefined;
     const startedAtMs = begun?.startedAtMs ?? this.#options.clusterTimeMs();
@@ -314,7 +314,7 @@ export class DirectoryLoader {
           return flight.isWhole;
         },
       },
-      this.#options.reign.signal,
+      this.#options.leaderTerm.signal,
     );
     // The next one goes on behind the names that are known.
     const keepPlace = () => {
@@ -363,7 +363,7 @@ export class DirectoryLoader {
   /** A whole run that began at `since` (cluster time) or later. */
   async #runSince(directory: InodeId, since: number): Promise<SyncCounts> {
     for (;;) {
-      const { reader, reign } = this.#options;
+      const { reader, leaderTerm } = this.#options;
       const done = this.#done.get(directory);
       if (done !== undefined && done.startedAtMs >= since) return done.counts;
       if ((inodeOf(reader, directory)?.syncedAtMs ?? -1) >= since) return noCounts();
@@ -371,7 +371,7 @@ export class DirectoryLoader {
       const end = await flight.ended;
       if (end === "gone") {
         const link = firstLinkOf(reader, directory);
-        if (link !== undefined) await this.#ask(link.parent, link.name, reign.signal);
+        if (link !== undefined) await this.#ask(link.parent, link.name, leaderTerm.signal);
       }
       if (flight.startedAtMs >= since && end !== "partial") return flight.counts;
     }
@@ -380,10 +380,10 @@ export class DirectoryLoader {
   async #askSince(directory: InodeId, name: string, since: number): Promise<void> {
     const key = askedKey(directory, name);
     if ((this.#asked.get(key) ?? -1) >= since) return;
-    const underWay = this.#askedNow.get(key);
-    if (underWay !== undefined) await underWay.catch(() => undefined);
+    const inFlight = this.#askedNow.get(key);
+    if (inFlight !== undefined) await inFlight.catch(() => undefined);
     if ((this.#asked.get(key) ?? -1) >= since) return;
-    const { signal } = this.#options.reign;
+    const { signal } = this.#options.leaderTerm;
     const asking = this.#ask(directory, name, signal).then(() => undefined);
     this.#askedNow.set(key, asking);
     try {
@@ -419,7 +419,7 @@ export class DirectoryLoader {
 
   /** Level by level, `aheadWidth` directories at a time. */
   async #walkAhead(top: InodeId): Promise<void> {
-    const { signal } = this.#options.reign;
+    const { signal } = this.#options.leaderTerm;
     let { directories, names } = this.#ahead;
     let level = await this.#unloadedBelow(top);
     while (level.length > 0 && directories > 0 && names > 0 && !signal.aborted) {

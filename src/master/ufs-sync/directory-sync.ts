@@ -29,7 +29,7 @@ import { edgeOf, inodeOf, mountOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { ChangedNames } from "./changed-names.ts";
 import { namesBelow } from "../reads/listings.ts";
-import { type Listing, pageLength, type StoreLister } from "./ufs-lister.ts";
+import { type Listing, pageLength, type UfsLister } from "./ufs-lister.ts";
 
 /** Names that one command brings or takes away: some milliseconds of each master. */
 const namesPerCommand = 250;
@@ -76,7 +76,7 @@ export type NameEnd = "known" | "unsure";
 
 interface DirectorySyncOptions {
   readonly reader: StateReader;
-  readonly lister: StoreLister;
+  readonly lister: UfsLister;
   readonly changed: ChangedNames;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
 }
@@ -198,30 +198,30 @@ export class DirectorySync {
     for (const { name, child } of known) {
       const entry = listed.get(name) ?? (await this.#elsewhere(run.directory, name, signal));
       listed.delete(name);
-      const of = inodeOf(reader, child);
-      if (of === undefined) continue;
-      if (entry !== undefined && isSameKind(of, entry)) {
-        if (isRefreshable(of) && hasDiverged(reader, of, run.directory, entry)) {
+      const inode = inodeOf(reader, child);
+      if (inode === undefined) continue;
+      if (entry !== undefined && isSameKind(inode, entry)) {
+        if (isRefreshable(inode) && hasDiverged(reader, inode, run.directory, entry)) {
           // The state decides by the mtime, which the listing of a bucket does not have.
           const exact = await this.#alone(run.directory, name, signal);
           if (exact !== undefined) difference.entries.push(exact);
           continue;
         }
         const isChanged =
-          isRefreshable(of) &&
-          of.source?.fingerprint !== entry.fingerprint &&
-          isContentName(reader, of, { parent: run.directory, name });
-        if (isChanged || isCacheDirectory(of)) difference.entries.push(entry);
+          isRefreshable(inode) &&
+          inode.source?.fingerprint !== entry.fingerprint &&
+          isContentName(reader, inode, { parent: run.directory, name });
+        if (isChanged || isCacheDirectory(inode)) difference.entries.push(entry);
         continue;
       }
-      const mount = mountOf(reader, of.mountId);
+      const mount = mountOf(reader, inode.mountId);
       const isReplaced = entry !== undefined;
-      if (mount === undefined || staysWithout(of, mount, { isReplaced })) {
-        if (entry === undefined && !of.mountPoint) run.counts.kept++;
+      if (mount === undefined || staysWithout(inode, mount, { isReplaced })) {
+        if (entry === undefined && !inode.mountPoint) run.counts.kept++;
         continue;
       }
       // It has lost its place in the store with all that is below: that goes first.
-      if (of.childCount > 0 && !this.#isArriving(run.directory, name)) {
+      if (inode.childCount > 0 && !this.#isArriving(run.directory, name)) {
         await this.#runBelow(run, child, signal);
       }
       if (entry !== undefined) difference.entries.push(entry);
@@ -268,10 +268,10 @@ export class DirectorySync {
     { isLast }: { readonly isLast: boolean },
     signal: AbortSignal,
   ): Promise<boolean> {
-    const most = namesPerCommand;
-    for (let at = 0; ; at += most) {
-      const part = { entries: entries.slice(at, at + most), missing: missing.slice(at, at + most) };
-      const isEnd = at + most >= Math.max(entries.length, missing.length);
+    const max = namesPerCommand;
+    for (let at = 0; ; at += max) {
+      const part = { entries: entries.slice(at, at + max), missing: missing.slice(at, at + max) };
+      const isEnd = at + max >= Math.max(entries.length, missing.length);
       let isStale = await this.#proposePart(run, listing, part, isLast && isEnd, signal);
       const rest = isStale ? this.#withoutChanged(run, listing, part) : undefined;
       if (rest) isStale = await this.#proposePart(run, listing, rest, isLast && isEnd, signal);

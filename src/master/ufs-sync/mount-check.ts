@@ -10,7 +10,7 @@ import type { Command } from "../../rpc/protocol/commands.ts";
 import { unmountedId } from "../../rpc/protocol/tasks.ts";
 import { edgeOf, inodeOf, mountOf, workersOf } from "../state/core/queries.ts";
 import {
-  flawOfStores,
+  validateLayers,
   type Stores,
   storesAfter,
   storesOf,
@@ -24,13 +24,13 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 const checkLimitMs = 8000;
 
 /** The stores that a command would mount, or reach otherwise than before; undefined when there is nothing to look at. */
-export function storeToCheck(reader: StateReader, command: Command): Stores | undefined {
+export function ufsToCheck(reader: StateReader, command: Command): Stores | undefined {
   if (command.kind === "mount") {
     const existing = edgeOf(reader, command.parent, command.name);
     // Mounted already: by this very request, whose answer was lost, or by another. The state knows.
     if (existing !== undefined && inodeOf(reader, existing.child)?.mountPoint === true) return;
     const stores = storesOfMount(command);
-    return flawOfStores(stores) === undefined ? stores : undefined;
+    return validateLayers(stores) === undefined ? stores : undefined;
   }
   if (command.kind !== "updateMount") return undefined;
   const mount = mountOf(reader, command.mount);
@@ -38,14 +38,14 @@ export function storeToCheck(reader: StateReader, command: Command): Stores | un
   const after = storesAfter(mount, command);
   const isSame = isDeepStrictEqual({ ...after, readOnly: mount.readOnly }, storesOf(mount));
   const becomesWritable = mount.readOnly && !after.readOnly;
-  return (isSame && !becomesWritable) || flawOfStores(after) !== undefined ? undefined : after;
+  return (isSame && !becomesWritable) || validateLayers(after) !== undefined ? undefined : after;
 }
 
 /**
  * Resolves when a worker can list the store, and write to it unless it is read-only.
  * @throws WeirError what the store says; `Unavailable` when no worker is there to ask or the store keeps silent
  */
-export async function checkStore(
+export async function checkUfs(
   leader: { readonly reader: StateReader; readonly dispatcher: TaskDispatcher },
   stores: Stores,
   signal: AbortSignal,

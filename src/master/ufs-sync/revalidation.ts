@@ -11,7 +11,7 @@ import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { RecentMap } from "../../lib/collections/recent-map.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import { tombKey } from "../state/core/keys.ts";
+import { tombstoneKey } from "../state/core/keys.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { isRefreshable } from "../state/mounts/load-commands.ts";
 import type { Link } from "../state/core/model.ts";
@@ -23,7 +23,7 @@ import type { DirectoryLoader } from "./directory-loader.ts";
 /** An append that follows its open within this time relies on the open's check. */
 const openIsRecentMs = 1000;
 /** After a failed check, its mount is not checked for this multiple of the time that it took. */
-const backOffFactor = 4;
+const backoffFactor = 4;
 /** Hard links that one open checks. Conditional write-back protects the rest. */
 const maxCheckedLinks = 16;
 
@@ -51,7 +51,7 @@ export class Revalidation {
   readonly #options: RevalidationOptions;
   /** Monotonic times. */
   readonly #openedMs = new RecentMap<InodeId, number>(10_000);
-  readonly #backOffUntilMs = new Map<MountId, number>();
+  readonly #backoffUntilMs = new Map<MountId, number>();
 
   constructor(options: RevalidationOptions) {
     this.#options = options;
@@ -99,20 +99,20 @@ export class Revalidation {
     const mountId = inodeOf(reader, name.parent)?.mountId;
     if (mountId === undefined || mountOf(reader, mountId)?.readOnly !== false) return;
     const startMs = clock.monotonicMs();
-    if (startMs < (this.#backOffUntilMs.get(mountId) ?? 0)) return;
+    if (startMs < (this.#backoffUntilMs.get(mountId) ?? 0)) return;
     try {
       await loader.revalidate(name, AbortSignal.any([signal, timeoutSignal(config.syncWaitMs)]));
     } catch (error) {
       if (signal.aborted) throw error;
       const nowMs = clock.monotonicMs();
-      this.#backOffUntilMs.set(mountId, nowMs + backOffFactor * (nowMs - startMs));
+      this.#backoffUntilMs.set(mountId, nowMs + backoffFactor * (nowMs - startMs));
       logger.debug({ mountId, error: String(error) }, "cannot revalidate a name against the UFS");
     }
   }
 
   /** Resumes the checks of a mount whose UFS answers again. */
   resume(mount: MountId): void {
-    this.#backOffUntilMs.delete(mount);
+    this.#backoffUntilMs.delete(mount);
   }
 
   #addFile(names: NameToCheck[], inode: InodeId): void {
@@ -133,7 +133,7 @@ export class Revalidation {
     // Loading looks up an unknown name anyway, and a tombstone hides whatever the UFS has.
     const isNeeded =
       edge === undefined
-        ? !isOwn && directory.loaded && reader.get(tombKey(parent, name)) === undefined
+        ? !isOwn && directory.loaded && reader.get(tombstoneKey(parent, name)) === undefined
         : nameOfCleanFile(reader, edge.child) !== undefined;
     if (isNeeded) names.push({ parent, name });
   }

@@ -4,7 +4,7 @@ import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
-import type { Mount, UfsOp } from "../state/core/model.ts";
+import type { Mount, WritebackOp } from "../state/core/model.ts";
 import { inodeOf, mountOf, mountTargetOf, ufsPathOf, workersOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
@@ -29,16 +29,16 @@ export interface Listing {
   readonly isSteady: boolean;
 }
 
-export interface StoreListerOptions {
+export interface UfsListerOptions {
   readonly reader: StateReader;
   readonly appliedIndex: () => number;
   readonly dispatcher: TaskDispatcher;
   readonly clock: Clock;
   /**
    * A move or removal that the store still has to see of the directory at the path, or of one above it. Those below are not
-   * waited for: their names have tombs and arrivals.
+   * waited for: their names have tombstones and arrivals.
    */
-  readonly moveOf: (mount: MountId, path: string) => UfsOp | undefined;
+  readonly moveOf: (mount: MountId, path: string) => WritebackOp | undefined;
 }
 
 /** A directory of a store. */
@@ -47,10 +47,10 @@ interface Place {
   readonly path: string;
 }
 
-export class StoreLister {
-  readonly #options: StoreListerOptions;
+export class UfsLister {
+  readonly #options: UfsListerOptions;
 
-  constructor(options: StoreListerOptions) {
+  constructor(options: UfsListerOptions) {
     this.#options = options;
   }
 
@@ -144,11 +144,11 @@ function noRoot(mount: Mount, result: TaskResult): WeirError {
 }
 
 /** Never with the code of the move: its `NotFound` would be taken for the answer to the listing. */
-function notMoved({ mount, path }: Place, { id, failed }: UfsOp): WeirError {
+function notMoved({ mount, path }: Place, { id, failed }: WritebackOp): WeirError {
   const is = failed === undefined ? "is not in the store yet" : `was given up: ${failed.error}`;
   return new WeirError(
     "Unavailable",
-    `Cannot list "${mount.uri}/${path}": it waits for change ${String(id)} (fs effects), which ${is}`,
+    `Cannot list "${mount.uri}/${path}": it waits for change ${String(id)} (writeback ls), which ${is}`,
   );
 }
 
@@ -157,9 +157,9 @@ function isMissing(result: TaskResult): boolean {
 }
 
 /** The error of a task that did not do what was asked. */
-export function failureOf(result: TaskResult, doing: string): WeirError {
+export function failureOf(result: TaskResult, operation: string): WeirError {
   if (result.kind !== "failed") {
-    return new WeirError("Internal", `${doing}: the worker answered "${result.kind}"`);
+    return new WeirError("Internal", `${operation}: the worker answered "${result.kind}"`);
   }
-  return new WeirError(knownCode(result.code), `${doing}: ${result.message}`);
+  return new WeirError(knownCode(result.code), `${operation}: ${result.message}`);
 }

@@ -1,26 +1,26 @@
-/** Copies that workers keep on disks which fail or hang, as they last said: others are to keep these containers. */
+/** Copies that workers keep on disks which fail or hang, as they last said: others are to keep these block files. */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 
-interface ContainerName {
+interface BlockFileName {
   readonly inode: InodeId;
   readonly writeId: WriteId;
 }
 
-export class EndangeredCopies {
+export class AtRiskReplicas {
   /** Workers that cannot tell all that they have, since a disk has not answered from their start on. */
   readonly untold = new Set<WorkerId>();
-  /** Inodes of the containers, by their names. */
+  /** Inodes of the block files, by their names. */
   readonly #of = new Map<WorkerId, Map<string, InodeId>>();
 
-  note(worker: WorkerId, of: ContainerName, isEndangered: boolean): void {
+  note(worker: WorkerId, blockFile: BlockFileName, isEndangered: boolean): void {
     const known = this.#of.get(worker);
-    if (!isEndangered) known?.delete(nameOf(of));
-    else if (known !== undefined) known.set(nameOf(of), of.inode);
-    else this.#of.set(worker, new Map([[nameOf(of), of.inode]]));
+    if (!isEndangered) known?.delete(nameOf(blockFile));
+    else if (known !== undefined) known.set(nameOf(blockFile), blockFile.inode);
+    else this.#of.set(worker, new Map([[nameOf(blockFile), blockFile.inode]]));
   }
 
-  has(worker: WorkerId, of: ContainerName): boolean {
-    return this.#of.get(worker)?.has(nameOf(of)) === true;
+  has(worker: WorkerId, blockFile: BlockFileName): boolean {
+    return this.#of.get(worker)?.has(nameOf(blockFile)) === true;
   }
 
   /** Forgets what a worker said. */
@@ -31,10 +31,10 @@ export class EndangeredCopies {
 
   /** Files that have such copies, each once or more often. What is noted meanwhile may be among them or not. */
   *inodes(): IterableIterator<InodeId> {
-    for (const containers of this.#of.values()) yield* containers.values();
+    for (const blockFiles of this.#of.values()) yield* blockFiles.values();
   }
 }
 
-function nameOf({ inode, writeId }: ContainerName): string {
+function nameOf({ inode, writeId }: BlockFileName): string {
   return `${inode}.${writeId}`;
 }

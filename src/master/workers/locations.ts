@@ -4,12 +4,12 @@
  *
  * Invariants
  * 1. The copies of one inode are a list in the order in which they were told of first; its first place is in the index. An inode that
- *    came to have many, as a log does with each append, has a list for each container instead, until it has no copy any more.
+ *    came to have many, as a log does with each append, has a list for each block file instead, until it has no copy any more.
  * 2. A copy belongs to a life of its worker. Whoever reads passes over those of lives that are over; their places are given
  *    back a few at a time, so forgetting all that a worker had takes no time.
  */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
-import { EndangeredCopies } from "./at-risk-replicas.ts";
+import { AtRiskReplicas } from "./at-risk-replicas.ts";
 import { LocationIndex } from "./location-index.ts";
 
 const chunkLength = 65_536;
@@ -19,7 +19,7 @@ const scattered = -1;
 /** Places that are looked at for each report of a copy, as long as lives that are over have some. */
 const sweptPerPut = 8;
 /** Copies of an inode that are one list, at most. */
-const mostListed = 32;
+const maxListed = 32;
 /** Places after which whoever walks over all may rest: about a millisecond. */
 const placesPerRest = 5000;
 
@@ -40,7 +40,7 @@ interface Chunk {
 interface Life {
   readonly id: number;
   readonly worker: WorkerId;
-  copies: number;
+  replicas: number;
 }
 
 interface Copy {
@@ -49,13 +49,13 @@ interface Copy {
 }
 
 export class Locations {
-  readonly endangered = new EndangeredCopies();
+  readonly endangered = new AtRiskReplicas();
   readonly #chunks: Chunk[] = [];
   /** Places that were ever used. */
   #end = 0;
   #firstFree = none;
   readonly #index = new LocationIndex((place) => this.#inodeAt(place));
-  /** Of inodes with a list for each container: the first places of these. */
+  /** Of inodes with a list for each block file: the first places of these. */
   readonly #crowded = new Map<InodeId, Map<WriteId, number>>();
   readonly #scattered = new Map<number, Set<number>>();
   readonly #lives = new Map<number, Life>();
@@ -65,7 +65,7 @@ export class Locations {
   #stale = 0;
   #sweepAt = 0;
 
-  /** The worker has exactly these blocks of a container; `length` bytes from its start, if that is known. */
+  /** The worker has exactly these blocks of a block file; `length` bytes from its start, if that is known. */
   put(
     worker: WorkerId,
     inode: InodeId,
@@ -86,7 +86,7 @@ export class Locations {
       place = this.#take(inode, writeId, life);
       if (last === none) this.#setFirst(inode, writeId, place);
       else this.#setNext(last, place);
-      if (listed >= mostListed && !this.#crowded.has(inode)) this.#split(inode);
+      if (listed >= maxListed && !this.#crowded.has(inode)) this.#split(inode);
     }
     const { chunk, row } = this.#at(place);
     chunk.lengths[row] = length ?? -1;
@@ -99,14 +99,14 @@ export class Locations {
     }
   }
 
-  /** The worker has loaded blocks [from, to) of a container, beside those that it told of. */
+  /** The worker has loaded blocks [from, to) of a block file, beside those that it told of. */
   add(
     worker: WorkerId,
     inode: InodeId,
     writeId: WriteId,
     { from, to }: { readonly from: number; readonly to: number },
   ): void {
-    const copy = [...this.#copiesOf(inode, writeId)].find((each) => each.worker === worker);
+    const copy = [...this.#replicasOf(inode, writeId)].find((each) => each.worker === worker);
     const at = copy && this.#at(copy.place);
     const known = copy && this.#scattered.get(copy.place);
     if (at !== undefined && known !== undefined) {
@@ -127,14 +127,14 @@ export class Locations {
   }
 
   /** Whether what a worker is to keep lies on a disk that fails or hangs, as far as it can tell. */
-  isEndangered(worker: WorkerId, of: { inode: InodeId; writeId: WriteId }): boolean {
-    if (this.endangered.has(worker, of)) return true;
-    return this.endangered.untold.has(worker) && !this.workersOf(of).includes(worker);
+  isEndangered(worker: WorkerId, blockFile: { inode: InodeId; writeId: WriteId }): boolean {
+    if (this.endangered.has(worker, blockFile)) return true;
+    return this.endangered.untold.has(worker) && !this.workersOf(blockFile).includes(worker);
   }
 
-  /** Workers that told of a container, whichever blocks of it they have. */
+  /** Workers that told of a block file, whichever blocks of it they have. */
   workersOf({ inode, writeId }: { inode: InodeId; writeId: WriteId }): WorkerId[] {
-    return Array.from(this.#copiesOf(inode, writeId), ({ worker }) => worker);
+    return Array.from(this.#replicasOf(inode, writeId), ({ worker }) => worker);
   }
 
   /** Forgets all that `worker` has. */
@@ -144,16 +144,16 @@ export class Locations {
     if (life === undefined) return;
     this.#lifeOf.delete(worker);
     this.#lives.delete(life.id);
-    this.#stale += life.copies;
+    this.#stale += life.replicas;
   }
 
   /**
    * Workers that have a block, in the order in which they told; not those whose copy is known to end before byte `reach`
-   * of the container.
+   * of the block file.
    */
   workersWith(inode: InodeId, writeId: WriteId, blockIndex: number, reach = 0): WorkerId[] {
     const found: WorkerId[] = [];
-    for (const { place, worker } of this.#copiesOf(inode, writeId)) {
+    for (const { place, worker } of this.#replicasOf(inode, writeId)) {
       const { chunk, row } = this.#at(place);
       if (!this.#includes(place, blockIndex)) continue;
       const length = chunk.lengths[row]!;
@@ -162,14 +162,14 @@ export class Locations {
     return found;
   }
 
-  /** Whether the worker told of the bytes [0, size) of a container, which has blocks of `blockSizeBytes`. */
+  /** Whether the worker told of the bytes [0, size) of a block file, which has blocks of `blockSizeBytes`. */
   holds(
     worker: WorkerId,
-    of: { readonly inode: InodeId; readonly writeId: WriteId },
+    options: { readonly inode: InodeId; readonly writeId: WriteId },
     size: number,
     blockSizeBytes: number,
   ): boolean {
-    for (const copy of this.#copiesOf(of.inode, of.writeId)) {
+    for (const copy of this.#replicasOf(options.inode, options.writeId)) {
       const { chunk, row } = this.#at(copy.place);
       if (copy.worker !== worker) continue;
       if (chunk.lengths[row]! >= 0) return chunk.lengths[row]! >= size;
@@ -182,12 +182,12 @@ export class Locations {
     return size === 0;
   }
 
-  /** Everything that is known of one inode's containers. */
-  containersOf(
+  /** Everything that is known of one inode's block files. */
+  blockFilesOf(
     inode: InodeId,
   ): readonly { readonly worker: WorkerId; readonly writeId: WriteId }[] {
     const found: { worker: WorkerId; writeId: WriteId }[] = [];
-    for (const { place, worker } of this.#allCopiesOf(inode)) {
+    for (const { place, worker } of this.#allReplicasOf(inode)) {
       found.push({ worker, writeId: this.#writeIdAt(place) });
     }
     return found;
@@ -203,31 +203,31 @@ export class Locations {
       const inode = chunk.inodes[row] as InodeId;
       // The first copy stands for all of its inode.
       const isFirst = chunk.lives[row] !== 0 && this.#index.get(inode) === place;
-      if (isFirst && !this.#allCopiesOf(inode).next().done) yield inode;
+      if (isFirst && !this.#allReplicasOf(inode).next().done) yield inode;
       if (place % placesPerRest === placesPerRest - 1) yield undefined;
     }
     // Last, since some may have left the index meanwhile.
     for (const inode of this.#crowded.keys()) {
-      yield this.#allCopiesOf(inode).next().done ? undefined : inode;
+      yield this.#allReplicasOf(inode).next().done ? undefined : inode;
     }
   }
 
   #lifeOfWorker(worker: WorkerId): Life {
     const known = this.#lifeOf.get(worker);
     if (known !== undefined) return known;
-    const life: Life = { id: ++this.#lastLife, worker, copies: 0 };
+    const life: Life = { id: ++this.#lastLife, worker, replicas: 0 };
     this.#lifeOf.set(worker, life);
     this.#lives.set(life.id, life);
     return life;
   }
 
-  *#copiesOf(inode: InodeId, writeId: WriteId): Generator<Copy, void> {
+  *#replicasOf(inode: InodeId, writeId: WriteId): Generator<Copy, void> {
     for (const copy of this.#listFrom(this.#firstOf(inode, writeId))) {
       if (this.#writeIdAt(copy.place) === writeId) yield copy;
     }
   }
 
-  *#allCopiesOf(inode: InodeId): Generator<Copy, void> {
+  *#allReplicasOf(inode: InodeId): Generator<Copy, void> {
     const firsts = this.#crowded.get(inode)?.values() ?? [this.#index.get(inode)];
     for (const first of firsts) yield* this.#listFrom(first);
   }
@@ -241,7 +241,7 @@ export class Locations {
     }
   }
 
-  /** Where the list begins that has the copies of a container. */
+  /** Where the list begins that has the copies of a block file. */
   #firstOf(inode: InodeId, writeId: WriteId): number {
     const lists = this.#crowded.get(inode);
     return lists === undefined ? this.#index.get(inode) : (lists.get(writeId) ?? none);
@@ -259,7 +259,7 @@ export class Locations {
     if (lists.size === 0) this.#crowded.delete(inode);
   }
 
-  /** Makes one for each container of the list of an inode. */
+  /** Makes one for each block file of the list of an inode. */
   #split(inode: InodeId): void {
     const firsts = new Map<WriteId, number>();
     const lasts = new Map<WriteId, number>();
@@ -301,11 +301,11 @@ export class Locations {
     chunk.writeIds[row] = writeId;
     chunk.lives[row] = life.id;
     chunk.nexts[row] = none;
-    life.copies++;
+    life.replicas++;
     return place;
   }
 
-  /** Takes the copies that `isGone` says out of the list that has those of a container. */
+  /** Takes the copies that `isGone` says out of the list that has those of a block file. */
   #drop(inode: InodeId, writeId: WriteId, isGone: (place: number) => boolean): void {
     let before = none;
     for (let place = this.#firstOf(inode, writeId); place !== none; ) {
@@ -324,7 +324,7 @@ export class Locations {
     const { chunk, row } = this.#at(place);
     const life = this.#lives.get(chunk.lives[row]!);
     if (life === undefined) this.#stale--;
-    else life.copies--;
+    else life.replicas--;
     this.#scattered.delete(place);
     chunk.lives[row] = 0;
     chunk.nexts[row] = this.#firstFree;

@@ -10,7 +10,7 @@
  *    worker when report n came in here.
  */
 import type { Clock } from "../../lib/clock.ts";
-import type { MountId, UfsOpId, WorkerId } from "../../lib/ids.ts";
+import type { MountId, WritebackOpId, WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import type { DiskTrouble, MisplacedPins } from "../../rpc/protocol/namespace.ts";
 import type { BlockSpan, heartbeat, Task, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
@@ -61,14 +61,14 @@ interface Heard {
   arriving: readonly BlockSpan[];
   /** The term that the worker follows, and side effects of earlier ones that go on there; as far as it says. */
   term: number | undefined;
-  ending: readonly UfsOpId[];
+  ending: readonly WritebackOpId[];
   /** Side effects that were said to go on in an answer, and how many reports may come that do not say so yet. */
-  readonly goingOn: Map<UfsOpId, number>;
+  readonly goingOn: Map<WritebackOpId, number>;
   /** Monotonic. */
   lastMs: number;
   usedBytes: readonly number[];
   disks: DiskTrouble | undefined;
-  keptBytes: number | undefined;
+  dirtyBytes: number | undefined;
   isFull?: boolean | undefined;
   unhealthy: readonly UnhealthyMount[];
   misplaced: readonly MisplacedPins[];
@@ -97,7 +97,7 @@ export class WorkerRegistry {
     heard.lastMs = this.#clock.monotonicMs();
     heard.usedBytes = beat.usedBytes;
     heard.disks = beat.disks;
-    heard.keptBytes = beat.keptBytes;
+    heard.dirtyBytes = beat.dirtyBytes;
     heard.isFull = beat.isFull;
     const answering = missingFrom(beat.unhealthy ?? [], heard.unhealthy);
     heard.unhealthy = beat.unhealthy ?? [];
@@ -256,14 +256,14 @@ export class WorkerRegistry {
    * Side effects that go on at the worker though nobody waits for them, as it said when it followed `term`; undefined while it has
    * not said so.
    */
-  endingAt(worker: WorkerId, term: number): readonly UfsOpId[] | undefined {
+  endingAt(worker: WorkerId, term: number): readonly WritebackOpId[] | undefined {
     const heard = this.#heard.get(worker);
     if (heard === undefined || (heard.term !== undefined && heard.term < term)) return undefined;
     return heard.goingOn.size === 0 ? heard.ending : [...heard.ending, ...heard.goingOn.keys()];
   }
 
   /** A worker answered that a side effect goes on. One report may be on its way that was made before (invariant 3). */
-  goesOn(worker: WorkerId, op: UfsOpId): void {
+  goesOn(worker: WorkerId, op: WritebackOpId): void {
     this.#heard.get(worker)?.goingOn.set(op, 1);
   }
 
@@ -307,9 +307,9 @@ export class WorkerRegistry {
   }
 
   /** Bytes that the worker has to keep, as last reported. */
-  keptBytes(worker: WorkerId): number {
-    const { keptBytes, usedBytes = [] } = this.#heard.get(worker) ?? {};
-    return keptBytes ?? usedBytes.reduce((sum, each) => sum + each, 0);
+  dirtyBytes(worker: WorkerId): number {
+    const { dirtyBytes, usedBytes = [] } = this.#heard.get(worker) ?? {};
+    return dirtyBytes ?? usedBytes.reduce((sum, each) => sum + each, 0);
   }
 
   /** Pinned copies that do not lie in the medium that they are pinned in, as the worker last said. */
@@ -355,7 +355,7 @@ export class WorkerRegistry {
       lastMs: this.#clock.monotonicMs(),
       usedBytes: beat.usedBytes,
       disks: beat.disks,
-      keptBytes: beat.keptBytes,
+      dirtyBytes: beat.dirtyBytes,
       unhealthy: beat.unhealthy ?? [],
       misplaced: beat.misplaced ?? [],
       poll: undefined,

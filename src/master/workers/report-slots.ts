@@ -1,16 +1,16 @@
 /**
- * Who may make a full report now. A worker has millions of containers to tell of, and after a master was wiped all workers have
+ * Who may make a full report now. A worker has millions of block files to tell of, and after a master was wiped all workers have
  * to: a few do it at a time, and the others wait for their turn, known by what they told before.
  *
  * Invariants
- * 1. At most `mostAtOnce` have a slot. Who says nothing for `silentMs` has none any more; if it goes on, it is listened to.
+ * 1. At most `maxAtOnce` have a slot. Who says nothing for `silentMs` has none any more; if it goes on, it is listened to.
  * 2. Slots are given in the order in which they were first asked for.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 
-/** Pages of a thousand containers take a master some milliseconds each, one after the other. */
-const mostAtOnce = 3;
+/** Pages of a thousand block files take a master some milliseconds each, one after the other. */
+const maxAtOnce = 3;
 /** Who waits is answered after five seconds at most, and asks again; who has a slot sends page after page. */
 const silentMs = 7000;
 
@@ -33,7 +33,7 @@ export class ReportSlots {
     }
     if (!this.#held.has(worker)) {
       this.#waiting.set(worker, now);
-      const next = [...this.#waiting.keys()].slice(0, mostAtOnce - this.#held.size);
+      const next = [...this.#waiting.keys()].slice(0, maxAtOnce - this.#held.size);
       if (!next.includes(worker)) return false;
       this.#waiting.delete(worker);
     }

@@ -1,10 +1,10 @@
 /**
  * Tasks of the leader on their way to workers and back: hands each to a live worker that has a slot, and gives the
- * result to whoever asked. Lives as long as one reign.
+ * result to whoever asked. Lives as long as one leader term.
  *
  * Invariants
  * 1. A task ends with a result, or with an error when its worker is lost or restarted, its caller gives up, or the
- *    reign ends. What only lists goes to another worker instead of the one that is lost or restarted.
+ *    leader term ends. What only lists goes to another worker instead of the one that is lost or restarted.
  * 2. A task that its worker does not have (any more) though it did not answer here is handed over again: the hand-over was
  *    lost, or the answer was. Workers execute a task that they get twice once, or twice with the same effect.
  * 3. Tasks about one mount never take all the room of a worker. Jobs take none of it: who gives them out minds their slots.
@@ -17,13 +17,13 @@ import { WeirError } from "../../lib/errors.ts";
 import type { MountId, WorkerId } from "../../lib/ids.ts";
 import { opsOf, type Task, type TaskResult } from "../../rpc/protocol/tasks.ts";
 import { notLeader } from "../../rpc/transport/wire.ts";
-import type { Reign } from "../runtime/leadership.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
 import { abortError } from "../runtime/signals.ts";
 import type { Poll, WorkerRegistry } from "./registry.ts";
 
 /** Most tasks in one reply. */
 const tasksPerReply = 64;
-/** Most tasks under way at one worker, however many slots it offers. */
+/** Most tasks in flight at one worker, however many slots it offers. */
 const tasksPerWorker = 48;
 /** Short tasks beyond a worker's slots: somebody waits for them. */
 const urgentPerWorker = 8;
@@ -75,7 +75,7 @@ export class TaskDispatcher {
   readonly #clock: Clock;
   readonly #registry: WorkerRegistry;
   readonly #isLive: (worker: WorkerId) => boolean;
-  readonly #reign: Reign;
+  readonly #leaderTerm: LeaderTerm;
   #nextTaskId: number;
   #queue: Queued[] = [];
   readonly #assigned = new Map<number, Assigned>();
@@ -87,19 +87,19 @@ export class TaskDispatcher {
     registry: WorkerRegistry;
     /** Whether the state counts the worker as live. */
     isLive: (worker: WorkerId) => boolean;
-    reign: Reign;
+    leaderTerm: LeaderTerm;
   }) {
     this.#clock = options.clock;
     this.#registry = options.registry;
     this.#isLive = options.isLive;
-    this.#reign = options.reign;
-    // Ids of different reigns differ, so that a late result is never taken for another's.
-    this.#nextTaskId = (options.reign.term % termsInIds) * tasksPerTerm + 1;
+    this.#leaderTerm = options.leaderTerm;
+    // Ids of different leader terms differ, so that a late result is never taken for another's.
+    this.#nextTaskId = (options.leaderTerm.term % termsInIds) * tasksPerTerm + 1;
     const stopListening = this.#registry.onPoll((poll) => this.#polled(poll));
-    this.#reign.signal.addEventListener("abort", () => {
+    this.#leaderTerm.signal.addEventListener("abort", () => {
       stopListening();
       this.#cancelRetry?.();
-      const error = abortError(this.#reign.signal, "Cannot wait for a task");
+      const error = abortError(this.#leaderTerm.signal, "Cannot wait for a task");
       const queued = this.#queue.splice(0);
       const assigned = [...this.#assigned.values()].map((each) => each.queued);
       this.#assigned.clear();
@@ -110,11 +110,11 @@ export class TaskDispatcher {
   /**
    * Has a worker execute a task; resolves with what it answered, `failed` included.
    * @throws WeirError `Unavailable` when the worker was lost or restarted before it answered, and another one must not do the
-   *   same; `NotLeader` when the reign ended; the reason of `signal`
+   *   same; `NotLeader` when the leader term ended; the reason of `signal`
    */
   run(task: NewTask, placement: Placement, signal: AbortSignal): Promise<TaskResult> {
     return new Promise((resolve, reject) => {
-      const aborted = signal.aborted ? signal : this.#reign.signal;
+      const aborted = signal.aborted ? signal : this.#leaderTerm.signal;
       if (aborted.aborted) {
         reject(abortError(aborted, "Cannot start a task"));
         return;
@@ -185,7 +185,7 @@ export class TaskDispatcher {
       if (assigned === undefined || assigned.worker !== worker) continue;
       this.#assigned.delete(result.taskId);
       const { task } = assigned.queued;
-      if (result.kind === "failed" && result.goesOn === true && task.kind === "ufsOp") {
+      if (result.kind === "failed" && result.goesOn === true && task.kind === "writebackOp") {
         for (const op of opsOf(task)) this.#registry.goesOn(worker, op);
       }
       if (poll !== undefined && takesSlot(assigned.queued)) poll.freeSlots++;
@@ -195,7 +195,7 @@ export class TaskDispatcher {
   }
 
   #isOfLaterTerm(taskId: number): boolean {
-    const ahead = Math.floor(taskId / tasksPerTerm) - (this.#reign.term % termsInIds);
+    const ahead = Math.floor(taskId / tasksPerTerm) - (this.#leaderTerm.term % termsInIds);
     return ahead !== 0 && (ahead + termsInIds) % termsInIds < termsInIds / 2;
   }
 
@@ -239,7 +239,7 @@ export class TaskDispatcher {
     this.#roundPlanned = true;
     setImmediate(() => {
       this.#roundPlanned = false;
-      if (!this.#reign.signal.aborted) this.#round();
+      if (!this.#leaderTerm.signal.aborted) this.#round();
     });
   }
 
@@ -256,15 +256,15 @@ export class TaskDispatcher {
         mounts: new Map(),
       });
     }
-    const room = new Map<WorkerId, number>();
+    const space = new Map<WorkerId, number>();
     for (const { worker, queued } of this.#assigned.values()) {
       const load = loads.get(worker);
       if (load === undefined) continue;
       countMount(load, queued);
       if (queued.placement.urgent) load.urgent--;
-      else if (takesSlot(queued)) room.set(worker, (room.get(worker) ?? tasksPerWorker) - 1);
+      else if (takesSlot(queued)) space.set(worker, (space.get(worker) ?? tasksPerWorker) - 1);
     }
-    for (const [worker, left] of room) {
+    for (const [worker, left] of space) {
       const load = loads.get(worker)!;
       load.slots = Math.min(load.slots, left);
     }
@@ -286,7 +286,7 @@ export class TaskDispatcher {
           load.tasks.length < tasksPerReply &&
           (urgent ? load.urgent > 0 : load.slots > 0 || !takesSlot(queued)) &&
           (only === undefined || load.poll.worker === only) &&
-          this.#hasRoomForMount(load, queued),
+          this.#hasSpaceForMount(load, queued),
       );
       const preferred = prefer
         .map((worker) => open.find((load) => load.poll.worker === worker))
@@ -295,7 +295,7 @@ export class TaskDispatcher {
         preferred === undefined &&
         now - queued.queuedMs < preferenceMs &&
         prefer.some((worker) => this.#isLive(worker));
-      const chosen = preferred ?? (mayWait ? undefined : mostSlots(open));
+      const chosen = preferred ?? (mayWait ? undefined : maxSlots(open));
       if (chosen === undefined) {
         left.push(queued);
         continue;
@@ -323,7 +323,7 @@ export class TaskDispatcher {
       left.length === 0 ? undefined : this.#clock.after(preferenceMs, () => this.#planRound());
   }
 
-  #hasRoomForMount({ poll, mounts }: Load, { task, placement }: Queued): boolean {
+  #hasSpaceForMount({ poll, mounts }: Load, { task, placement }: Queued): boolean {
     const mount = mountOfTask(task);
     if (mount === undefined) return true;
     const bound = this.#registry.reaches(poll.worker, mount) ? perMount : perSilentMount;
@@ -368,7 +368,7 @@ function countMount({ mounts }: Load, { task, placement }: Queued): void {
   else taken.others++;
 }
 
-function mostSlots<L extends { slots: number }>(loads: readonly L[]): L | undefined {
+function maxSlots<L extends { slots: number }>(loads: readonly L[]): L | undefined {
   let best: L | undefined;
   for (const load of loads) if (best === undefined || load.slots > best.slots) best = load;
   return best;
@@ -383,7 +383,7 @@ function hasTask({ taskIds, connection }: Poll, taskId: number, assigned: Assign
 
 /** Another worker may be asked for what has no effects. */
 function handedAgain({ queued, worker }: Assigned): Queued {
-  if (queued.task.kind !== "ufsOp" && queued.task.kind !== "stage") return queued;
+  if (queued.task.kind !== "writebackOp" && queued.task.kind !== "stage") return queued;
   return { ...queued, placement: { ...queued.placement, only: worker }, mayGoOn: true };
 }
 

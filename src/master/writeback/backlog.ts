@@ -10,24 +10,25 @@ const lookMs = 500;
 
 export interface BacklogOptions {
   readonly reader: PointReader;
-  /** See `UfsOpQueue.isBacklogStuck`. Such a backlog does not shrink by waiting. */
+  /** See `WritebackQueue.isBacklogStuck`. Such a backlog does not shrink by waiting. */
   readonly isBacklogStuck?: (mount: MountId) => boolean;
 }
 
 /** About the store of the inode's mount. */
-export function isStoreBehind({ reader, isBacklogStuck }: BacklogOptions, inode: InodeId): boolean {
-  const of = inodeOf(reader, inode);
-  if (of === undefined || (mountOf(reader, of.mountId)?.pendingOps ?? 0) < fullQueue) return false;
-  return isBacklogStuck?.(of.mountId) !== true;
+export function isUfsBehind({ reader, isBacklogStuck }: BacklogOptions, inode: InodeId): boolean {
+  const node = inodeOf(reader, inode);
+  if (node === undefined || (mountOf(reader, node.mountId)?.pendingOps ?? 0) < fullQueue)
+    return false;
+  return isBacklogStuck?.(node.mountId) !== true;
 }
 
 /** Resolves when it is not, or `signal` is aborted. */
-export async function untilStoreKeepsUp(
+export async function untilUfsCatchesUp(
   options: BacklogOptions & { readonly clock: Clock },
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<void> {
-  while (!signal.aborted && isStoreBehind(options, inode)) {
+  while (!signal.aborted && isUfsBehind(options, inode)) {
     await sleepOn(options.clock, lookMs, signal);
   }
 }

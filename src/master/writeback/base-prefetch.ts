@@ -32,7 +32,7 @@ export async function prefetchBase(
   );
   if (!isNeeded || ufs?.writeId !== writeId || cache === false) return;
   await dispatcher.run(
-    { kind: "copyContainer", inode, writeId, size, from: [], ufs, medium: undefined },
+    { kind: "copyBlockFile", inode, writeId, size, from: [], ufs, medium: undefined },
     // The upload prefers the same workers.
     { prefer: [...new Set(segments.flatMap(({ locations }) => locations))], urgent: false },
     signal,

@@ -13,8 +13,8 @@ import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { RecentMap } from "../../lib/collections/recent-map.ts";
 import type { StateEvent } from "../state/core/context.ts";
-import { ufsOpKey } from "../state/core/keys.ts";
-import { type UfsOp, ufsOp } from "../state/core/model.ts";
+import { writebackOpKey } from "../state/core/keys.ts";
+import { type WritebackOp, writebackOp } from "../state/core/model.ts";
 import { inodeOf, touchesPath } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 
@@ -32,12 +32,12 @@ interface Burst {
 }
 
 interface Delay {
-  readonly op: UfsOp;
+  readonly op: WritebackOp;
   readonly path: string;
   readonly cancelTimer: () => void;
 }
 
-export interface WriteBackDelayOptions {
+export interface WritebackDelayOptions {
   readonly reader: PointReader;
   readonly clock: Clock;
   /** 0 turns coalescing off. */
@@ -45,15 +45,15 @@ export interface WriteBackDelayOptions {
   /** Whether unpersisted data is filling the cache. */
   readonly isCrowded: () => boolean;
   /** Called when an operation is no longer delayed. */
-  readonly onDue: (op: UfsOp) => void;
+  readonly onDue: (op: WritebackOp) => void;
 }
 
-export class WriteBackDelay {
-  readonly #options: WriteBackDelayOptions;
+export class WritebackDelay {
+  readonly #options: WritebackDelayOptions;
   readonly #bursts = new RecentMap<InodeId, Burst>(maxRememberedFiles);
   readonly #delays = new Map<InodeId, Delay>();
 
-  constructor(options: WriteBackDelayOptions) {
+  constructor(options: WritebackDelayOptions) {
     this.#options = options;
   }
 
@@ -61,24 +61,24 @@ export class WriteBackDelay {
   applied(events: readonly StateEvent[]): void {
     for (const event of events) {
       if (event.kind === "persistRequested") this.flush(event.inode);
-      if (event.kind !== "ufsOpQueued") continue;
-      const op = this.#options.reader.read(ufsOp, ufsOpKey(event.mount, event.op));
+      if (event.kind !== "writebackOpQueued") continue;
+      const op = this.#options.reader.read(writebackOp, writebackOpKey(event.mount, event.op));
       if (op !== undefined) this.#queued(op);
     }
   }
 
-  isDelayed({ id, action }: UfsOp): boolean {
+  isDelayed({ id, action }: WritebackOp): boolean {
     if (action.kind !== "persist" || this.#delays.get(action.inode)?.op.id !== id) return false;
     return !this.#options.isCrowded();
   }
 
   /** Ends the delay of one file, or of all files. Returns the operations that were delayed. */
-  flush(inode?: InodeId): UfsOp[] {
+  flush(inode?: InodeId): WritebackOp[] {
     const inodes = inode === undefined ? [...this.#delays.keys()] : [inode];
     return inodes.flatMap((each) => this.#end(each)?.op ?? []);
   }
 
-  #queued(op: UfsOp): void {
+  #queued(op: WritebackOp): void {
     const { action } = op;
     if (action.kind === "persist") {
       // Uploads of hard links queue behind that of the primary link.
@@ -92,7 +92,7 @@ export class WriteBackDelay {
     }
   }
 
-  #changed(op: UfsOp, { inode, path }: { inode: InodeId; path: string }): void {
+  #changed(op: WritebackOp, { inode, path }: { inode: InodeId; path: string }): void {
     const { reader, clock, delayMs } = this.#options;
     const nowMs = clock.monotonicMs();
     this.#end(inode);

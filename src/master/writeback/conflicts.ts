@@ -1,6 +1,6 @@
 /** The leader's part in conflicts: preparing the command that resolves one, and listing them. */
 import { WeirError } from "../../lib/errors.ts";
-import type { MountId, UfsOpId } from "../../lib/ids.ts";
+import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import { decode } from "../../lib/codec/schema.ts";
 import { isExchangePath } from "../../lib/reserved-names.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
@@ -10,11 +10,11 @@ import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/proble
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import { linkAt, NameTracker, nameOf } from "../state/writeback/conflicts.ts";
 import { conflictPrefix, treeOpIdsKey } from "../state/core/keys.ts";
-import { conflict, treeOpIds, type UfsOp } from "../state/core/model.ts";
+import { conflict, treeOpIds, type WritebackOp } from "../state/core/model.ts";
 import { ancestorsOf, mountOf, nextId, pathOf, treeOpOf } from "../state/core/queries.ts";
 import { prefixRange, type StateReader } from "../metastore/types.ts";
 import type { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
-import { pendingUfsOps } from "../reads/listings.ts";
+import { pendingWritebackOps } from "../reads/listings.ts";
 import { type MasterParts, readPoint } from "../handlers/context.ts";
 
 const pageLength = 1000;
@@ -22,13 +22,13 @@ const pageLength = 1000;
 /** Scans the queue, which may be long, so that applying the command does not have to. */
 export async function conflictCommand(
   reader: StateReader,
-  op: UfsOp,
+  op: WritebackOp,
   obstacle: UfsObstacle,
 ): Promise<Command> {
-  const scannedUpTo = (nextId(reader, "UfsOp") - 1) as UfsOpId;
+  const scannedUpTo = (nextId(reader, "WritebackOp") - 1) as WritebackOpId;
   const tracker = new NameTracker(obstacle.path);
-  const affected: UfsOpId[] = [];
-  for await (const each of pendingUfsOps(reader, op.mountId)) {
+  const affected: WritebackOpId[] = [];
+  for await (const each of pendingWritebackOps(reader, op.mountId)) {
     if (each.id > scannedUpTo) break;
     // Later operations may have overtaken a failed one, so its path may be out of date.
     if (each.id < op.id && each.failed !== undefined) continue;
@@ -133,6 +133,6 @@ export function serveConflicts(server: RpcServer, parts: MasterParts): void {
       throw new WeirError("NotPermitted", "Cannot list conflicts: only the superuser may");
     }
     await readPoint(parts, "linearizable", { signal });
-    return conflictsPage(parts.store, after);
+    return conflictsPage(parts.metastore, after);
   });
 }

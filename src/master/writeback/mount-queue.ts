@@ -12,10 +12,10 @@
  * 4. Persists of one file wait for each other as if they had one path.
  */
 import { getHeapStatistics } from "node:v8";
-import type { UfsOpId } from "../../lib/ids.ts";
+import type { WritebackOpId } from "../../lib/ids.ts";
 import { SortedIds } from "../../lib/collections/sorted-ids.ts";
 import { maxExamples } from "../../rpc/protocol/problems.ts";
-import type { UfsOp } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/model.ts";
 import { PathOrder } from "./path-order.ts";
 
 const lookAhead = 256;
@@ -31,16 +31,16 @@ const stuckAttempts = 3;
 
 export interface StuckOps {
   readonly count: number;
-  readonly examples: readonly { readonly op: UfsOp; readonly error: string }[];
+  readonly examples: readonly { readonly op: WritebackOp; readonly error: string }[];
 }
 
-export interface PendingEffect {
-  readonly op: UfsOp;
+export interface PendingWriteback {
+  readonly op: WritebackOp;
   /**
-   * `waiting` for others or for somebody who decides, `paused`, `ready` for its turn, `underWay`, or `done` but for the entry
+   * `waiting` for others or for somebody who decides, `paused`, `ready` for its turn, `inFlight`, or `done` but for the entry
    * that says so.
    */
-  phase: "waiting" | "paused" | "ready" | "underWay" | "done";
+  phase: "waiting" | "paused" | "ready" | "inFlight" | "done";
   attempts: number;
   error: string | undefined;
   /** What it is to write is nowhere any more, as the last attempt found. */
@@ -53,70 +53,70 @@ export interface PendingEffect {
   pauseMs: number;
   /** It is a file that is removed together with others. */
   isWithOthers: boolean;
-  /** Ends the attempt under way. */
+  /** Ends the attempt in flight. */
   cancel: AbortController | undefined;
 }
 
-type ReadyIds = SortedIds<UfsOpId> | Set<UfsOpId>;
+type ReadyIds = SortedIds<WritebackOpId> | Set<WritebackOpId>;
 
-export class MountEffects {
+export class MountQueue {
   /** In the order of their ids. */
-  readonly #pending = new Map<UfsOpId, PendingEffect>();
+  readonly #pending = new Map<WritebackOpId, PendingWriteback>();
   /** All but those that were given up and hold up nobody. */
-  readonly #order = new PathOrder<UfsOpId>();
+  readonly #order = new PathOrder<WritebackOpId>();
   /** Those that are `ready`: for a first attempt, for a batched removal, and for a retry (FIFO). */
-  readonly #ready = new SortedIds<UfsOpId>();
-  readonly #readyFiles = new SortedIds<UfsOpId>();
-  readonly #retries = new Set<UfsOpId>();
+  readonly #ready = new SortedIds<WritebackOpId>();
+  readonly #readyFiles = new SortedIds<WritebackOpId>();
+  readonly #retries = new Set<WritebackOpId>();
   /** Those that were given up or keep failing. */
-  readonly #stuck = new Set<PendingEffect>();
+  readonly #stuck = new Set<PendingWriteback>();
   /** Attribute changes that are still ordered against operations below their path. */
-  readonly #attributeChanges = new Set<PendingEffect>();
-  readonly #paused = new Set<PendingEffect>();
+  readonly #attributeChanges = new Set<PendingWriteback>();
+  readonly #paused = new Set<PendingWriteback>();
   /** No pause ends earlier. */
   #pausedUntilMs = Infinity;
-  readonly #started = new Set<PendingEffect>();
-  readonly #startedFiles = new Set<PendingEffect>();
-  readonly #givenUp = new Set<PendingEffect>();
-  #lastId: UfsOpId | undefined;
+  readonly #started = new Set<PendingWriteback>();
+  readonly #startedFiles = new Set<PendingWriteback>();
+  readonly #givenUp = new Set<PendingWriteback>();
+  #lastId: WritebackOpId | undefined;
 
   /** Of the latest operation that ever was here. */
-  get lastId(): UfsOpId | undefined {
+  get lastId(): WritebackOpId | undefined {
     return this.#lastId;
   }
 
-  /** Those under way, and those that are done but for the entry that says so; without files that are removed together. */
-  get started(): Iterable<PendingEffect> {
+  /** Those in flight, and those that are done but for the entry that says so; without files that are removed together. */
+  get started(): Iterable<PendingWriteback> {
     return this.#started;
   }
 
   /** How many more may be taken into memory at once. */
-  get room(): number {
+  get space(): number {
     return this.#pending.size < alwaysHeld || hasSpareHeap() ? lookAhead : 0;
   }
 
   /** Whether enough is in memory: of what may run, or of all. */
   get isFull(): boolean {
-    return this.#running() >= lookAhead || this.room <= 0;
+    return this.#running() >= lookAhead || this.space <= 0;
   }
 
   /** Whether it is time to read more from the state. */
   get isLow(): boolean {
-    return this.#running() <= lookAhead / 2 && this.room > 0;
+    return this.#running() <= lookAhead / 2 && this.space > 0;
   }
 
-  get(id: UfsOpId): PendingEffect | undefined {
+  get(id: WritebackOpId): PendingWriteback | undefined {
     return this.#pending.get(id);
   }
 
   /** In the order of their ids. */
-  all(): Iterable<PendingEffect> {
+  all(): Iterable<PendingWriteback> {
     return this.#pending.values();
   }
 
   /** Counts the operations that were given up or keep failing. */
   stuck(): StuckOps {
-    const examples: { op: UfsOp; error: string }[] = [];
+    const examples: { op: WritebackOp; error: string }[] = [];
     for (const { op, error = "" } of this.#stuck) {
       if (examples.push({ op, error: op.failed?.error ?? error }) === maxExamples) break;
     }
@@ -138,12 +138,12 @@ export class MountEffects {
   }
 
   /**
-   * Visits up to `most` stuck operations, round robin. Returns those that could leave the queue
+   * Visits up to `max` stuck operations, round robin. Returns those that could leave the queue
    * now if they were superseded.
    */
-  nextStuck(most: number): PendingEffect[] {
-    const some: PendingEffect[] = [];
-    for (const pending of this.#stuck) if (some.push(pending) === most) break;
+  nextStuck(max: number): PendingWriteback[] {
+    const some: PendingWriteback[] = [];
+    for (const pending of this.#stuck) if (some.push(pending) === max) break;
     for (const pending of some) {
       this.#stuck.delete(pending);
       this.#stuck.add(pending);
@@ -152,10 +152,10 @@ export class MountEffects {
   }
 
   /** Takes the latest operation, or one as it is now: at the place where it is. */
-  put(op: UfsOp, notBeforeMs: number): void {
+  put(op: WritebackOp, notBeforeMs: number): void {
     const former = this.#pending.get(op.id);
     if (former !== undefined) this.#discard(former);
-    const pending: PendingEffect = {
+    const pending: PendingWriteback = {
       op,
       phase: "waiting",
       attempts: 0,
@@ -168,7 +168,7 @@ export class MountEffects {
       cancel: undefined,
     };
     this.#pending.set(op.id, pending);
-    this.#lastId = Math.max(op.id, this.#lastId ?? op.id) as UfsOpId;
+    this.#lastId = Math.max(op.id, this.#lastId ?? op.id) as WritebackOpId;
     if (op.failed !== undefined) this.#stuck.add(pending);
     else if (op.action.kind === "setAttributes") this.#attributeChanges.add(pending);
     if (op.failed === undefined || holdsUpOthers(op)) {
@@ -179,7 +179,7 @@ export class MountEffects {
     }
   }
 
-  delete(id: UfsOpId): void {
+  delete(id: WritebackOpId): void {
     const pending = this.#pending.get(id);
     if (pending === undefined) return;
     this.#discard(pending);
@@ -187,32 +187,32 @@ export class MountEffects {
     this.#order.delete(id);
   }
 
-  /** Starts those that may, the oldest first, until `most` are under way; leaves alone those that are `barred`. */
-  startReady(now: number, most: number, barred: ReadonlySet<UfsOpId>): PendingEffect[] {
+  /** Starts those that may, the oldest first, until `max` are in flight; leaves alone those that are `barred`. */
+  startReady(now: number, max: number, barred: ReadonlySet<WritebackOpId>): PendingWriteback[] {
     if (this.#isBlocked) this.#detachAttributeChanges();
-    let retrySlots = Math.ceil(most / 2);
+    let retrySlots = Math.ceil(max / 2);
     for (const { attempts } of this.#started) if (attempts > 0) retrySlots--;
-    retrySlots = Math.min(retrySlots, most - this.#started.size);
+    retrySlots = Math.min(retrySlots, max - this.#started.size);
     const retries = this.#startFrom(this.#retries, now, retrySlots, barred);
-    return [...retries, ...this.#startFrom(this.#ready, now, most - this.#started.size, barred)];
+    return [...retries, ...this.#startFrom(this.#ready, now, max - this.#started.size, barred)];
   }
 
-  /** As `startReady`, up to `most` of the files that are removed together. */
-  startFiles(now: number, most: number, barred: ReadonlySet<UfsOpId>): PendingEffect[] {
-    return this.#startFrom(this.#readyFiles, now, most, barred);
+  /** As `startReady`, up to `max` of the files that are removed together. */
+  startFiles(now: number, max: number, barred: ReadonlySet<WritebackOpId>): PendingWriteback[] {
+    return this.#startFrom(this.#readyFiles, now, max, barred);
   }
 
   #startFrom(
     ready: ReadyIds,
     now: number,
-    most: number,
-    barred: ReadonlySet<UfsOpId>,
-  ): PendingEffect[] {
+    max: number,
+    barred: ReadonlySet<WritebackOpId>,
+  ): PendingWriteback[] {
     this.#takeFree();
     this.#endPauses(now);
-    const started: PendingEffect[] = [];
+    const started: PendingWriteback[] = [];
     for (const id of ready) {
-      if (started.length >= most) break;
+      if (started.length >= max) break;
       if (barred.has(id)) continue;
       ready.delete(id);
       const pending = this.#pending.get(id)!;
@@ -232,21 +232,21 @@ export class MountEffects {
     return this.#pausedUntilMs;
   }
 
-  start(pending: PendingEffect): void {
+  start(pending: PendingWriteback): void {
     this.#givenUp.delete(pending);
     (pending.isWithOthers ? this.#startedFiles : this.#started).add(pending);
-    pending.phase = "underWay";
+    pending.phase = "inFlight";
   }
 
   /** A file that was started with others is to go by itself, in its turn. */
-  separate(pending: PendingEffect): void {
+  separate(pending: PendingWriteback): void {
     this.#forget(pending);
     pending.isWithOthers = false;
     this.#makeReady(pending);
   }
 
   /** An attempt ended, and another one is to come at `notBeforeMs`. */
-  stop(pending: PendingEffect): void {
+  stop(pending: PendingWriteback): void {
     // It may have changed since.
     if (this.#pending.get(pending.op.id) !== pending) return;
     this.#forget(pending);
@@ -256,7 +256,7 @@ export class MountEffects {
   }
 
   /** Ends the pause of one operation. */
-  wake(id: UfsOpId): void {
+  wake(id: WritebackOpId): void {
     const pending = this.#pending.get(id);
     if (pending?.phase !== "paused") return;
     pending.notBeforeMs = 0;
@@ -264,7 +264,7 @@ export class MountEffects {
   }
 
   /** Has what failed of these be tried at once, and with short pauses again. */
-  tryAgain(some: Iterable<PendingEffect> = this.#pending.values()): void {
+  tryAgain(some: Iterable<PendingWriteback> = this.#pending.values()): void {
     for (const pending of some) {
       if (pending.error === undefined) continue;
       pending.notBeforeMs = 0;
@@ -273,7 +273,7 @@ export class MountEffects {
     this.#pausedUntilMs = 0;
   }
 
-  /** How many are under way or may be. */
+  /** How many are in flight or may be. */
   #running(): number {
     // This is asked for each queued operation: a long series of checks is left to the rounds.
     this.#takeFree(checksPerCount);
@@ -290,7 +290,7 @@ export class MountEffects {
     }
   }
 
-  #pause(pending: PendingEffect): void {
+  #pause(pending: PendingWriteback): void {
     pending.phase = "paused";
     this.#paused.add(pending);
     this.#pausedUntilMs = Math.min(this.#pausedUntilMs, pending.notBeforeMs);
@@ -311,12 +311,12 @@ export class MountEffects {
     this.#pausedUntilMs = Math.max(this.#pausedUntilMs, now + restMs);
   }
 
-  #makeReady(pending: PendingEffect): void {
+  #makeReady(pending: PendingWriteback): void {
     pending.phase = "ready";
     this.#readyOf(pending).add(pending.op.id);
   }
 
-  #readyOf({ isWithOthers, attempts }: PendingEffect): ReadyIds {
+  #readyOf({ isWithOthers, attempts }: PendingWriteback): ReadyIds {
     if (isWithOthers) return this.#readyFiles;
     return attempts > 0 ? this.#retries : this.#ready;
   }
@@ -337,14 +337,14 @@ export class MountEffects {
   }
 
   /** Takes it out of everything but `#pending` and `#order`. */
-  #discard(pending: PendingEffect): void {
+  #discard(pending: PendingWriteback): void {
     this.#forget(pending);
     this.#stuck.delete(pending);
     this.#attributeChanges.delete(pending);
   }
 
   /** Takes it from where its phase has it. */
-  #forget(pending: PendingEffect): void {
+  #forget(pending: PendingWriteback): void {
     if (pending.phase === "ready") this.#readyOf(pending).delete(pending.op.id);
     this.#paused.delete(pending);
     this.#started.delete(pending);
@@ -361,16 +361,16 @@ function hasSpareHeap(): boolean {
 }
 
 /** Whether what was queued later for its paths must wait for an operation that was given up. */
-function holdsUpOthers({ action }: UfsOp): boolean {
+function holdsUpOthers({ action }: WritebackOp): boolean {
   return action.kind === "delete" || action.kind === "rename";
 }
 
 /** A path that no store has, for what reads or changes which object a file is known by: that keeps its order under whatever names. */
-function contentPathOf({ action }: UfsOp): readonly string[] {
+function contentPathOf({ action }: WritebackOp): readonly string[] {
   return action.kind === "persist" ? [`\0${String(action.inode)}`] : [];
 }
 
-export function pathsOf({ action }: UfsOp): readonly string[] {
+export function pathsOf({ action }: WritebackOp): readonly string[] {
   if (action.kind === "persist" && action.reads !== undefined) return [action.path, action.reads];
   if (action.kind !== "rename") return [action.path];
   const { from, to } = action;

@@ -16,7 +16,7 @@ import { isUnfinished } from "../state/writeback/superseded.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { Reign } from "../runtime/leadership.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
 import { leasedInodes } from "../reads/listings.ts";
 
 const lookMs = 10_000;
@@ -29,7 +29,7 @@ const atOnce = 64;
 export interface LongWritesOptions {
   readonly reader: StateReader;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
 }
@@ -42,9 +42,9 @@ interface Written {
   dueMs: number;
 }
 
-/** Resolves when the reign is over. */
+/** Resolves when the leader term is over. */
 export function persistLongWrites(options: LongWritesOptions): Promise<void> {
-  const { reader, propose, reign, clock } = options;
+  const { reader, propose, leaderTerm, clock } = options;
   let written = new Map<InodeId, Written>();
 
   const step = async () => {
@@ -58,7 +58,7 @@ export function persistLongWrites(options: LongWritesOptions): Promise<void> {
       if (some.length === 0) return;
       await propose(
         some.map(({ inode }) => ({ kind: "persist", inode })),
-        reign.signal,
+        leaderTerm.signal,
       );
       // Not before: what could not be asked for is due at the next look.
       for (const { file } of some) file.sinceMs = clock.monotonicMs();
@@ -68,20 +68,20 @@ export function persistLongWrites(options: LongWritesOptions): Promise<void> {
       const file = written.get(inode) ?? { sinceMs: nowMs, dueMs: nowMs + shortestMs };
       still.set(inode, file);
       if (nowMs < file.dueMs) continue;
-      const of = inodeOf(reader, inode);
-      if (of === undefined || !isWanted(of) || isUnfinished(of)) continue;
-      if (of.persistOp !== undefined) file.sinceMs = nowMs;
-      file.dueMs = file.sinceMs + intervalMs(of.size);
+      const node = inodeOf(reader, inode);
+      if (node === undefined || !isWanted(node) || isUnfinished(node)) continue;
+      if (node.persistOp !== undefined) file.sinceMs = nowMs;
+      file.dueMs = file.sinceMs + intervalMs(node.size);
       if (nowMs < file.dueMs) continue;
       due.push({ inode, file });
-      names += of.nlink;
+      names += node.nlink;
       if (names >= atOnce) await persistDue();
     }
     written = still;
     await persistDue();
   };
   return repeatWhileLeading(options, {
-    doing: "Cannot have files persisted that are written for long",
+    operation: "Cannot have files persisted that are written for long",
     pauseMs: lookMs,
     step,
   });

@@ -11,7 +11,7 @@ import type { PointReader } from "../metastore/types.ts";
 
 /** In cluster time. */
 const longestHoldMs = 60_000;
-const mostHeld = 256;
+const maxHeld = 256;
 
 export class PersistHolds {
   /** By file: since when it has been held, and the version that its store has. */
@@ -21,7 +21,7 @@ export class PersistHolds {
   hold(inode: InodeId, stored: number, { queuedMs, nowMs }: Record<"queuedMs" | "nowMs", number>) {
     let hold = this.#holds.get(inode);
     if (hold?.stored !== stored) {
-      if (hold === undefined && this.#holds.size >= mostHeld) return false;
+      if (hold === undefined && this.#holds.size >= maxHeld) return false;
       hold = { sinceMs: queuedMs, stored };
       this.#holds.set(inode, hold);
     }

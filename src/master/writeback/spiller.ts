@@ -1,28 +1,28 @@
 /**
- * Frees tier space for writers by spilling sealed containers to staging objects, and tells blocked
+ * Frees tier space for writers by spilling sealed block files to staging objects, and tells blocked
  * writers whether waiting will help. Lives for one leader term.
  *
  * Spilled bytes cross the network three times, so nothing is spilled while workers have space, or
- * when write-back or reclamation is about to free the container anyway.
+ * when write-back or reclamation is about to free the block file anyway.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { dropOldest } from "../../lib/collections/drop-oldest.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { SpaceOutlook } from "../../rpc/protocol/namespace.ts";
-import { type ContainerName, isInodeUnused } from "../state/content/block-files.ts";
-import { containerKey, containerOfKept, inodeKey, keptRange } from "../state/core/keys.ts";
-import type { Container, Inode } from "../state/core/model.ts";
-import { containerOf, inodeOf, mountOf } from "../state/core/queries.ts";
+import { type BlockFileName, isInodeUnused } from "../state/content/block-files.ts";
+import { blockFileKey, blockFileOfKept, inodeKey, keptRange } from "../state/core/keys.ts";
+import type { BlockFile, Inode } from "../state/core/model.ts";
+import { blockFileOf, inodeOf, mountOf } from "../state/core/queries.ts";
 import { stagingOf } from "../state/writeback/staging.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { earlyGraceMs } from "../gc/early-reclaim.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { Reign } from "../runtime/leadership.ts";
-import { isAnyUfsOpAlive } from "../reads/listings.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
+import { isAnyWritebackOpAlive } from "../reads/listings.ts";
 import { RangeWalk } from "../reads/range-walk.ts";
 import type { StagingObjects } from "./staging-objects.ts";
-import type { UfsOpQueue } from "./queue.ts";
+import type { WritebackQueue } from "./queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 
 const everyMs = 200;
@@ -38,11 +38,11 @@ const progressLifetimeMs = 2000;
 export interface SpillerOptions {
   readonly reader: StateReader;
   readonly staging: StagingObjects;
-  readonly writeBack: Pick<UfsOpQueue, "progressOf" | "quietMs">;
+  readonly writeback: Pick<WritebackQueue, "progressOf" | "quietMs">;
   readonly registry: Pick<WorkerRegistry, "pollOf" | "isFull">;
   /** Workers that have refused a write, or are about to. */
   readonly shortOfSpace: () => readonly WorkerId[];
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
 }
@@ -50,17 +50,17 @@ export interface SpillerOptions {
 export class Spiller {
   readonly #options: SpillerOptions;
   readonly #walks = new Map<WorkerId, RangeWalk>();
-  /** When containers were first expected to be freed without spilling, by name. */
+  /** When block files were first expected to be freed without spilling, by name. */
   readonly #deferredAtMs = new Map<string, number>();
-  /** Containers to spill, as of the latest step. */
-  readonly #queues = new Map<MountId, ContainerName[]>();
+  /** Block files to spill, as of the latest step. */
+  readonly #queues = new Map<MountId, BlockFileName[]>();
   readonly #uploaderCounts = new Map<MountId, number>();
   #progressUntilMs = 0;
 
   constructor(options: SpillerOptions) {
     this.#options = options;
     void repeatWhileLeading(options, {
-      doing: "Cannot look for containers to spill",
+      operation: "Cannot look for block files to spill",
       pauseMs: everyMs,
       step: () => this.#step(),
     });
@@ -78,23 +78,26 @@ export class Spiller {
         ? "their content cannot be spilled; persist or delete MUST_CACHE files, and see `weir status`"
         : `spilling to the UFS fails: ${error}`;
     if (clock.monotonicMs() < this.#progressUntilMs) return { space: "coming", reason };
-    return { space: !isCacheOnly || (await isAnyUfsOpAlive(reader)) ? "possible" : "none", reason };
+    return {
+      space: !isCacheOnly || (await isAnyWritebackOpAlive(reader)) ? "possible" : "none",
+      reason,
+    };
   }
 
   async #step(): Promise<void> {
     const { reader, staging, registry, clock } = this.#options;
     const workers = this.#options.shortOfSpace();
     if (workers.length === 0) this.#deferredAtMs.clear();
-    const ids = await this.#nextContainers(workers);
+    const ids = await this.#nextBlockFiles(workers);
     this.#queues.clear();
     let comingBytes = 0;
     for (const id of ids) {
       const file = inodeOf(reader, id.inode);
-      const container = containerOf(reader, id.inode, id.writeId);
-      if (file === undefined || container === undefined) continue;
-      const plan = this.#planFor(id, file, container);
+      const blockFile = blockFileOf(reader, id.inode, id.writeId);
+      if (file === undefined || blockFile === undefined) continue;
+      const plan = this.#planFor(id, file, blockFile);
       if (plan === "keep") continue;
-      if (staging.errorOf(file.mountId) === undefined) comingBytes += container.size;
+      if (staging.errorOf(file.mountId) === undefined) comingBytes += blockFile.size;
       if (plan === "wait") continue;
       if (!this.#queues.has(file.mountId)) this.#queues.set(file.mountId, []);
       this.#queues.get(file.mountId)!.push(id);
@@ -110,27 +113,27 @@ export class Spiller {
     for (const worker of workers) if (registry.isFull(worker)) registry.pollOf(worker)?.answer([]);
   }
 
-  async #nextContainers(workers: readonly WorkerId[]): Promise<Iterable<ContainerName>> {
+  async #nextBlockFiles(workers: readonly WorkerId[]): Promise<Iterable<BlockFileName>> {
     const { reader } = this.#options;
-    const found = new Map<string, ContainerName>();
+    const found = new Map<string, BlockFileName>();
     for (const worker of workers) {
       if (!this.#walks.has(worker)) this.#walks.set(worker, new RangeWalk(reader));
-      const ids = (await this.#walks.get(worker)!.next(keptRange(worker))).map(containerOfKept);
+      const ids = (await this.#walks.get(worker)!.next(keptRange(worker))).map(blockFileOfKept);
       await reader.readAhead(
-        ids.flatMap(({ inode, writeId }) => [inodeKey(inode), containerKey(inode, writeId)]),
+        ids.flatMap(({ inode, writeId }) => [inodeKey(inode), blockFileKey(inode, writeId)]),
       );
-      for (const id of ids) found.set(containerKey(id.inode, id.writeId), id);
+      for (const id of ids) found.set(blockFileKey(id.inode, id.writeId), id);
     }
     return found.values();
   }
 
   /** `wait`: its space is about to become free. `keep`: nothing can be done about it now. */
-  #planFor(id: ContainerName, file: Inode, container: Container): "spill" | "wait" | "keep" {
+  #planFor(id: BlockFileName, file: Inode, blockFile: BlockFile): "spill" | "wait" | "keep" {
     const { reader, staging } = this.#options;
     if (file.lease?.writeId === id.writeId) return "keep";
     if (staging.isUploading(id)) return "wait";
-    const isGarbage = container.references === 0 || isInodeUnused(file);
-    if (isGarbage ? this.#defers(id, "reclaim") : this.#awaitsWriteBack(id, file, container)) {
+    const isGarbage = blockFile.references === 0 || isInodeUnused(file);
+    if (isGarbage ? this.#defers(id, "reclaim") : this.#awaitsWriteback(id, file, blockFile)) {
       return "wait";
     }
     // Checkpoints persist the outputs of jobs when tiers are crowded.
@@ -139,21 +142,21 @@ export class Spiller {
     return stagingOf(reader, id) === undefined ? "spill" : "keep";
   }
 
-  /** Whether write-back frees the container about as soon as spilling would. */
-  #awaitsWriteBack(id: ContainerName, file: Inode, { size }: Container): boolean {
-    const { writeBack } = this.#options;
+  /** Whether write-back frees the block file about as soon as spilling would. */
+  #awaitsWriteback(id: BlockFileName, file: Inode, { size }: BlockFile): boolean {
+    const { writeback } = this.#options;
     const { mountId, persistOp } = file;
     if (persistOp === undefined || file.persistence !== "pending") return false;
     if (file.size > 2 * size) return false;
-    const progress = writeBack.progressOf(mountId, persistOp);
+    const progress = writeback.progressOf(mountId, persistOp);
     if (progress?.error !== undefined) return false;
-    if (progress?.isUnderWay === true || writeBack.quietMs(mountId) < deferMs) return true;
-    return this.#defers(id, "writeBack");
+    if (progress?.isInFlight === true || writeback.quietMs(mountId) < deferMs) return true;
+    return this.#defers(id, "writeback");
   }
 
   /** True for `deferMs` after the first call with the same arguments. */
-  #defers(id: ContainerName, reason: "reclaim" | "writeBack"): boolean {
-    const key = `${containerKey(id.inode, id.writeId)} ${reason}`;
+  #defers(id: BlockFileName, reason: "reclaim" | "writeback"): boolean {
+    const key = `${blockFileKey(id.inode, id.writeId)} ${reason}`;
     const nowMs = this.#options.clock.monotonicMs();
     const sinceMs = this.#deferredAtMs.get(key) ?? nowMs;
     this.#deferredAtMs.set(key, sinceMs);
@@ -162,10 +165,10 @@ export class Spiller {
   }
 
   async #drain(mount: MountId): Promise<void> {
-    const { staging, reign } = this.#options;
+    const { staging, leaderTerm } = this.#options;
     const counts = this.#uploaderCounts;
     counts.set(mount, (counts.get(mount) ?? 0) + 1);
-    while (!reign.signal.aborted) {
+    while (!leaderTerm.signal.aborted) {
       const next = this.#queues.get(mount)?.shift();
       if (next === undefined) break;
       await staging.upload(next);

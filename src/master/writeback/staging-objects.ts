@@ -1,7 +1,7 @@
 /**
  * Uploads and deletes staging objects through workers (see master/state/writeback/staging.ts). Lives for one term.
  *
- * Invariant: an object is deleted only if no container uses it and none can come to use it. Only
+ * Invariant: an object is deleted only if no block file uses it and none can come to use it. Only
  * the leader that started an upload can finish it, and it tracks the upload until it knows the
  * outcome.
  */
@@ -13,17 +13,17 @@ import { stagingPath } from "../../lib/reserved-names.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { Extent, FileLayout } from "../../rpc/protocol/namespace.ts";
-import { effectLeasePart, type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
+import { writebackLeasePart, type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
 import { wholeBlocks } from "../state/content/extents.ts";
-import { allStagingRange, containerKey, containerOfKept } from "../state/core/keys.ts";
-import { clusterOf, containerOf, mountOf, mountTargetOf } from "../state/core/queries.ts";
+import { allStagingRange, blockFileKey, blockFileOfKept } from "../state/core/keys.ts";
+import { clusterOf, blockFileOf, mountOf, mountTargetOf } from "../state/core/queries.ts";
 import { isStagingInUse, stagingOf } from "../state/writeback/staging.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { Reign } from "../runtime/leadership.ts";
+import type { LeaderTerm } from "../runtime/leadership.ts";
 import { RangeWalk } from "../reads/range-walk.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
-import type { ContainerName } from "../state/content/block-files.ts";
+import type { BlockFileName } from "../state/content/block-files.ts";
 
 const sweepEveryMs = 500;
 const retryMs = 2000;
@@ -37,12 +37,12 @@ export interface StagingObjectsOptions {
   readonly run: TaskDispatcher["run"];
   readonly packedLayoutOf: (inode: InodeId, extents: readonly Extent[]) => FileLayout;
   readonly workerTimeoutMs: number;
-  readonly reign: Reign;
+  readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
 }
 
-interface Unused extends ContainerName {
+interface Unused extends BlockFileName {
   readonly path: string;
   readonly mount: MountTarget;
 }
@@ -50,7 +50,7 @@ interface Unused extends ContainerName {
 export class StagingObjects {
   readonly #options: StagingObjectsOptions;
   readonly #walk: RangeWalk;
-  /** Names of the containers that are being uploaded. */
+  /** Names of the block files that are being uploaded. */
   readonly #uploading = new Set<string>();
   /** Each mount is cleaned separately, so that a dead UFS delays no other. */
   readonly #cleaning = new Set<MountId>();
@@ -61,16 +61,16 @@ export class StagingObjects {
   constructor(options: StagingObjectsOptions) {
     this.#options = options;
     this.#walk = new RangeWalk(options.reader);
-    this.#sweepFromMs = options.clock.monotonicMs() + options.workerTimeoutMs * effectLeasePart;
+    this.#sweepFromMs = options.clock.monotonicMs() + options.workerTimeoutMs * writebackLeasePart;
     void repeatWhileLeading(options, {
-      doing: "Cannot look for unused staging objects",
+      operation: "Cannot look for unused staging objects",
       pauseMs: sweepEveryMs,
       step: () => this.#sweep(),
     });
   }
 
-  isUploading(id: ContainerName): boolean {
-    return this.#uploading.has(containerKey(id.inode, id.writeId));
+  isUploading(id: BlockFileName): boolean {
+    return this.#uploading.has(blockFileKey(id.inode, id.writeId));
   }
 
   /** Returns the error of the mount's latest upload, if that failed recently. */
@@ -80,37 +80,37 @@ export class StagingObjects {
     return failure !== undefined && failure.atMs > sinceMs ? failure.message : undefined;
   }
 
-  /** Tries once to stage a container. Never rejects, and pauses after a failure. */
-  async upload(id: ContainerName): Promise<void> {
-    const { clock, reign, logger } = this.#options;
+  /** Tries once to stage a block file. Never rejects, and pauses after a failure. */
+  async upload(id: BlockFileName): Promise<void> {
+    const { clock, leaderTerm, logger } = this.#options;
     if (this.isUploading(id)) return;
-    this.#uploading.add(containerKey(id.inode, id.writeId));
+    this.#uploading.add(blockFileKey(id.inode, id.writeId));
     const error = await this.#upload(id).catch(String);
-    this.#uploading.delete(containerKey(id.inode, id.writeId));
-    if (error === undefined || reign.signal.aborted) return;
-    logger.warn({ ...id, error }, "a container could not be spilled to the UFS");
-    await sleepOn(clock, retryMs, reign.signal);
+    this.#uploading.delete(blockFileKey(id.inode, id.writeId));
+    if (error === undefined || leaderTerm.signal.aborted) return;
+    logger.warn({ ...id, error }, "a block file could not be spilled to the UFS");
+    await sleepOn(clock, retryMs, leaderTerm.signal);
   }
 
   /** Resolves with the worker's error, if any. */
-  async #upload({ inode, writeId }: ContainerName): Promise<string | undefined> {
-    const { reader, run, packedLayoutOf, reign, clock } = this.#options;
+  async #upload({ inode, writeId }: BlockFileName): Promise<string | undefined> {
+    const { reader, run, packedLayoutOf, leaderTerm, clock } = this.#options;
     const object = { inode, writeId, path: stagingPath(randomUUID()) };
     const started = await this.#decide({ kind: "startStaging", ...object });
-    const container = containerOf(reader, inode, writeId);
-    if (!started.ok || container === undefined) return undefined;
+    const blockFile = blockFileOf(reader, inode, writeId);
+    if (!started.ok || blockFile === undefined) return undefined;
     const { mount, path } = stagingOf(reader, object)!;
     const { blockSizeBytes } = clusterOf(reader)!;
-    const extents = wholeBlocks({ writeId, size: container.size, blockSizeBytes });
+    const extents = wholeBlocks({ writeId, size: blockFile.size, blockSizeBytes });
     const task = { kind: "stage", mount, path, layout: packedLayoutOf(inode, extents) } as const;
-    const result = await run(task, { prefer: container.keepers, urgent: false }, reign.signal);
+    const result = await run(task, { prefer: blockFile.holders, urgent: false }, leaderTerm.signal);
     if (result.kind === "staged") {
       this.#failures.delete(mount.id);
       await this.#decide({ kind: "finishStaging", ...object, fingerprint: result.fingerprint });
       return undefined;
     }
-    // A container that was reclaimed during its upload says nothing about the UFS.
-    if (containerOf(reader, inode, writeId) === undefined) return undefined;
+    // A block file that was reclaimed during its upload says nothing about the UFS.
+    if (blockFileOf(reader, inode, writeId) === undefined) return undefined;
     const message = result.kind === "failed" ? result.message : `unexpected "${result.kind}"`;
     this.#failures.set(mount.id, { message, atMs: clock.monotonicMs() });
     return message;
@@ -118,13 +118,13 @@ export class StagingObjects {
 
   /** Proposes a command until its outcome is known, or the term ends. */
   async #decide(command: Command): Promise<CommandResult> {
-    const { propose, reign, clock } = this.#options;
+    const { propose, leaderTerm, clock } = this.#options;
     for (;;) {
       try {
-        return (await propose([command], reign.signal))[0]!;
+        return (await propose([command], leaderTerm.signal))[0]!;
       } catch (error) {
-        if (reign.signal.aborted) throw error;
-        await sleepOn(clock, retryMs, reign.signal);
+        if (leaderTerm.signal.aborted) throw error;
+        await sleepOn(clock, retryMs, leaderTerm.signal);
       }
     }
   }
@@ -132,8 +132,8 @@ export class StagingObjects {
   async #sweep(): Promise<void> {
     const { reader, clock } = this.#options;
     if (clock.monotonicMs() < this.#sweepFromMs) return;
-    const ids = (await this.#walk.next(allStagingRange)).map(containerOfKept);
-    await reader.readAhead(ids.map(({ inode, writeId }) => containerKey(inode, writeId)));
+    const ids = (await this.#walk.next(allStagingRange)).map(blockFileOfKept);
+    await reader.readAhead(ids.map(({ inode, writeId }) => blockFileKey(inode, writeId)));
     const unused = new Map<MountId, Unused[]>();
     for (const id of ids) {
       const isUsed = isStagingInUse(reader, id);
@@ -147,25 +147,25 @@ export class StagingObjects {
 
   /** Stops at the first failure: a later sweep finds the rest again. Never rejects. */
   async #clean(mount: MountId, objects: Unused[]): Promise<void> {
-    const { clock, reign } = this.#options;
+    const { clock, leaderTerm } = this.#options;
     this.#cleaning.add(mount);
     while (objects.length > 0) {
       const some = objects.splice(0, deletesAtOnce);
       const deleted = await Promise.all(some.map((each) => this.#delete(each).catch(() => false)));
       if (deleted.includes(true)) continue;
-      await sleepOn(clock, retryMs, reign.signal);
+      await sleepOn(clock, retryMs, leaderTerm.signal);
       break;
     }
     this.#cleaning.delete(mount);
   }
 
   async #delete({ mount: recorded, ...object }: Unused): Promise<boolean> {
-    const { reader, run, reign } = this.#options;
+    const { reader, run, leaderTerm } = this.#options;
     const current = mountOf(reader, recorded.id);
     const mount =
       current?.readOnly === false ? mountTargetOf(current) : { ...recorded, id: unmountedId };
     const task = { kind: "deleteStaging", mount, path: object.path } as const;
-    const result = await run(task, { urgent: false }, reign.signal);
+    const result = await run(task, { urgent: false }, leaderTerm.signal);
     if (result.kind !== "dropped") return false;
     return (await this.#decide({ kind: "forgetStaging", ...object })).ok;
   }

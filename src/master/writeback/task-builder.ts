@@ -10,13 +10,13 @@ import {
   targetPathOf,
 } from "../state/writeback/base-versions.ts";
 import { conflictOf, nameOf, siblingPath } from "../state/writeback/conflicts.ts";
-import { currentCopies } from "../state/writeback/hard-links.ts";
-import type { Inode, UfsOp } from "../state/core/model.ts";
+import { currentReplicas } from "../state/writeback/hard-links.ts";
+import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
 import { inodeOf, ufsPathOfLink } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 
-export interface EffectWork {
+export interface WritebackWork {
   readonly action: UfsAction;
   readonly prefer: WorkerId[];
 }
@@ -31,9 +31,9 @@ interface Files {
 /** Undefined when the file of a persist is gone, or has another version by now that it is not to write. */
 export async function workOf(
   files: Files,
-  op: UfsOp,
+  op: WritebackOp,
   layoutOf: () => Promise<FileLayout | undefined>,
-): Promise<EffectWork | undefined> {
+): Promise<WritebackWork | undefined> {
   const { action } = op;
   const { reader } = files;
   const base = baseOf(reader, sourceNameOf(op));
@@ -56,7 +56,7 @@ export async function workOf(
           mtime,
           base,
           salvage: action.salvage,
-          ...(action.primary && copiesOf(reader, file)),
+          ...(action.primary && replicasOf(reader, file)),
         },
         prefer: holdersOf(layout),
       };
@@ -118,20 +118,20 @@ export async function workOf(
 }
 
 /** Keeps the task small for a file with a thousand names. */
-const maxCopies = 8;
+const maxReplicas = 8;
 
-function copiesOf(reader: StateReader, file: Inode) {
-  const copies = currentCopies(reader, file)
-    .slice(0, maxCopies)
+function replicasOf(reader: StateReader, file: Inode) {
+  const replicas = currentReplicas(reader, file)
+    .slice(0, maxReplicas)
     .flatMap(({ link, object: { fingerprint } }) => {
       const path = ufsPathOfLink(reader, link);
       return path === undefined ? [] : [{ path, fingerprint }];
     });
-  return copies.length === 0 ? {} : { copies };
+  return replicas.length === 0 ? {} : { replicas };
 }
 
 /** The base of a new conflict copy may survive under the contested name, in a lower layer. */
-function withOriginalPath(reader: StateReader, op: UfsOp, layout: FileLayout): FileLayout {
+function withOriginalPath(reader: StateReader, op: WritebackOp, layout: FileLayout): FileLayout {
   const link = targetNameOf(op);
   const { ufs } = layout;
   if (ufs?.path !== targetPathOf(op) || baseOf(reader, link).object !== undefined) return layout;
@@ -142,7 +142,7 @@ function withOriginalPath(reader: StateReader, op: UfsOp, layout: FileLayout): F
 type DeleteFile = Extract<UfsAction, { kind: "deleteFiles" }>["files"][number];
 
 /** What a removal takes away, as of now. */
-export function objectOf(files: Files, op: UfsOp): Omit<DeleteFile, "op"> {
+export function objectOf(files: Files, op: WritebackOp): Omit<DeleteFile, "op"> {
   const { inode } = op.action;
   const path = targetPathOf(op);
   const file = inode === undefined ? undefined : inodeOf(files.reader, inode);
@@ -151,21 +151,21 @@ export function objectOf(files: Files, op: UfsOp): Omit<DeleteFile, "op"> {
 }
 
 /** Whether somebody has the file open that a removal takes away. */
-export function isReadStill(files: Files, op: UfsOp): boolean {
+export function isReadStill(files: Files, op: WritebackOp): boolean {
   return op.action.kind === "delete" && objectOf(files, op).aside?.must === true;
 }
 
 /** What a persist wrote, where that is not what it was queued for. */
 export function laterVersion(
-  op: UfsOp,
-  { action }: EffectWork,
+  op: WritebackOp,
+  { action }: WritebackWork,
 ): { readonly written?: { readonly version: number; readonly size: number } } {
   if (op.action.kind !== "persist" || action.kind !== "persist") return {};
   const { version, size } = action.layout.status;
   return version === op.action.version ? {} : { written: { version, size } };
 }
 
-function anywhere(action: UfsAction): EffectWork {
+function anywhere(action: UfsAction): WritebackWork {
   return { action, prefer: [] };
 }
 

@@ -3,7 +3,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
 import { Refusal, type Transport } from "./transport.ts";
 import type { NodeId } from "../types.ts";
-import { admitted, formation, type Formation } from "./handshake.ts";
+import { admitted, bootstrap, type Bootstrap } from "./handshake.ts";
 import type { Peer } from "./link.ts";
 
 /** The new master writes the first record of its journal meanwhile. */
@@ -19,7 +19,7 @@ const replyTimeoutMs = 10_000;
 export async function admit(
   transport: Transport,
   peer: Peer,
-  cluster: Formation,
+  cluster: Bootstrap,
   now: readonly NodeId[],
 ): Promise<NodeId> {
   const { name, host, port } = peer;
@@ -39,7 +39,7 @@ export async function admit(
           "it with the masters of this cluster in its configuration",
       );
     }
-    socket.write([encode(formation, cluster)]);
+    socket.write([encode(bootstrap, cluster)]);
     const reply = await socket.next(replyTimeoutMs);
     const { nodeId, wasMember } = decode(admitted, reply, "admitted");
     if (wasMember === true && !now.includes(nodeId)) {

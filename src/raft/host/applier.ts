@@ -51,7 +51,7 @@ export class Applier {
     this.#run();
   }
 
-  /** Starts nothing new; resolves when the call under way is over. */
+  /** Starts nothing new; resolves when the call in flight is over. */
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.#goOn();

@@ -27,8 +27,8 @@ import {
   type Accepted,
   admitted,
   type Binding,
-  formation,
-  type Formation,
+  bootstrap,
+  type Bootstrap,
   type Identity,
 } from "./handshake.ts";
 
@@ -93,7 +93,7 @@ export class Forming {
     try {
       for (;;) {
         const request = await socket.next(replyTimeoutMs);
-        await this.#adopt(decode(formation, request, "formation"));
+        await this.#adopt(decode(bootstrap, request, "bootstrap"));
         socket.write([written]);
       }
     } catch {
@@ -105,7 +105,7 @@ export class Forming {
   async serveAdmission(socket: FramedSocket): Promise<void> {
     try {
       const request = await socket.next(replyTimeoutMs);
-      const nodeId = await this.#join(decode(formation, request, "admission"));
+      const nodeId = await this.#join(decode(bootstrap, request, "admission"));
       const wasMember = this.#options.wasMember() ?? (this.#isNew ? false : undefined);
       if (wasMember === undefined) throw new WeirError("Unavailable", "The log is not read yet");
       socket.write([encode(admitted, { nodeId, wasMember })]);
@@ -181,7 +181,7 @@ export class Forming {
     return names[0] === this.#options.name;
   }
 
-  #draw(): Formation {
+  #draw(): Bootstrap {
     const names = this.#options.peers.map((peer) => peer.name).sort();
     return {
       clusterId: randomUUID(),
@@ -190,7 +190,7 @@ export class Forming {
     };
   }
 
-  async #adopt(agreed: Formation): Promise<void> {
+  async #adopt(agreed: Bootstrap): Promise<void> {
     const { name, clusterName, journal, logger } = this.#options;
     const { clusterId, members } = agreed;
     if (this.#identity.clusterId === clusterId) return;
@@ -210,7 +210,7 @@ export class Forming {
   }
 
   /** Becomes a member of a cluster that is formed, and returns the id of this node's data. */
-  async #join({ clusterId, members, lastIndex: admittedAt }: Formation): Promise<string> {
+  async #join({ clusterId, members, lastIndex: admittedAt }: Bootstrap): Promise<string> {
     const { name, clusterName, journal, logger } = this.#options;
     // Asked again: the answer was lost, or the leader changed before it had written who is new.
     if (this.#identity.clusterId === clusterId && this.#identity.stage === "member") {
@@ -247,7 +247,7 @@ export class Forming {
 
   async #poll(transport: Transport, peer: Peer): Promise<View> {
     try {
-      const { socket, accepted } = await transport.connect(peer, "formation");
+      const { socket, accepted } = await transport.connect(peer, "bootstrap");
       socket.close();
       return accepted;
     } catch (error) {
@@ -260,9 +260,9 @@ export class Forming {
   async #offer(transport: Transport, peer: Peer): Promise<void> {
     const { clusterId, members } = this.#identity;
     try {
-      const { socket } = await transport.connect(peer, "formation");
+      const { socket } = await transport.connect(peer, "bootstrap");
       socket.write([
-        encode(formation, { clusterId: clusterId!, members: members!, lastIndex: undefined }),
+        encode(bootstrap, { clusterId: clusterId!, members: members!, lastIndex: undefined }),
       ]);
       await socket.next(replyTimeoutMs);
       socket.close();

@@ -203,7 +203,7 @@ export class Driver {
     this.#applier.between(task);
   }
 
-  /** Resolves when no call to the journal or to the state machine is under way any more. */
+  /** Resolves when no call to the journal or to the state machine is in flight any more. */
   async stop(): Promise<void> {
     this.#halt();
     await Promise.all([this.#persister.stop(), this.#applier.stop()]);

@@ -59,7 +59,7 @@ export const hello = struct({
   /** The caller's `formatVersion`. It stays the first field in every version. */
   version: unsigned(),
   /** `address`: only to see who is here. */
-  purpose: word("messages", "snapshot", "formation", "admission", "address"),
+  purpose: word("messages", "snapshot", "bootstrap", "admission", "address"),
   clusterName: text,
   clusterId: optional(text),
   nodeId: optional(text),
@@ -96,13 +96,13 @@ export type Refused = Extract<HelloReply, { kind: "refused" }>;
 export type Accepted = Extract<HelloReply, { kind: "accepted" }>;
 
 /** What is agreed on when a cluster begins, and what an empty master is told when it is admitted to one. */
-export const formation = struct({
+export const bootstrap = struct({
   clusterId: text,
   members: list(struct({ name: text, nodeId: text })),
   /** Admission: the end of the leader's log. */
   lastIndex: optional(unsigned()),
 });
-export type Formation = Infer<typeof formation>;
+export type Bootstrap = Infer<typeof bootstrap>;
 
 /** The answer of an admitted master: the id of its data, and whether that was a member's already. */
 export const admitted = struct({ nodeId: text, wasMember: optional(boolean) });
@@ -178,7 +178,7 @@ export function answerHello(
       return accept();
     case "admission":
       return caller.clusterId === undefined ? refuse("it has no cluster to admit to") : accept();
-    case "formation":
+    case "bootstrap":
       if (caller.name === self.name) return refuse(`"${self.name}" is the name of another master`);
       // A master that is to be added later may come before the others have begun.
       if (self.stage !== "member" && !names.includes(caller.name)) {

@@ -20,18 +20,18 @@ type Append = Extract<Message, { kind: "append" }>;
 /** With payloads of so many bytes an append takes no further entry. */
 const appendBytes = 512 * 1024;
 /** Of the most that it may take, so much stays free on its disk: journal and state come first. */
-const leastFreePart = 1 / 4;
+const minFreePart = 1 / 4;
 /** With so much of the most that it may take, the rest is needed for the end of a snapshot, its installation, and catching up. */
 const fillingPart = 1 / 2;
 /** Parts that may wait for the disk, in memory: as much again as the log holds. */
-const mostUnwritten = 16;
+const maxUnwritten = 16;
 const nobody = "" as NodeId;
 
 export interface LogOverflowOptions {
   /** Made when it is missing. */
   readonly directory: string;
   /** It may have one part more. */
-  readonly mostBytes: number;
+  readonly maxBytes: number;
   readonly isDiskFull: () => boolean;
   readonly logger: Logger;
 }
@@ -68,7 +68,7 @@ export class LogOverflow {
 
   /** Whether it has so much that the snapshots before it have to arrive soon. */
   get isFilling(): boolean {
-    return this.#bytes >= this.#options.mostBytes * fillingPart;
+    return this.#bytes >= this.#options.maxBytes * fillingPart;
   }
 
   /** Whether it has what follows that index. */
@@ -82,7 +82,7 @@ export class LogOverflow {
     if (this.#parts.at(-1)?.lastIndex !== prevIndex) this.forget();
     // What lies between is gone already.
     if (needed < (this.#parts[0]?.prevIndex ?? prevIndex) || this.#isClosed) return;
-    if (this.#unwritten >= mostUnwritten) {
+    if (this.#unwritten >= maxUnwritten) {
       this.#giveUp("its disk is too slow");
       return;
     }
@@ -137,7 +137,7 @@ export class LogOverflow {
     try {
       spool = await SnapshotSpool.create(path);
       await rm(path);
-      await this.#needRoom();
+      await this.#needSpace();
       for (const append of appendsOf(stretch)) await spool.add(encodeMessage(append));
       await spool.sync();
       this.#bytes += spool.bytes;
@@ -149,15 +149,15 @@ export class LogOverflow {
     }
   }
 
-  async #needRoom(): Promise<void> {
-    const { directory, mostBytes } = this.#options;
-    const doing = `Cannot keep more than ${this.#bytes} bytes of the log in "${directory}"`;
-    if (this.#bytes >= mostBytes) {
-      throw new WeirError("NoSpace", `${doing}: raise master.retainedBytes`);
+  async #needSpace(): Promise<void> {
+    const { directory, maxBytes } = this.#options;
+    const operation = `Cannot keep more than ${this.#bytes} bytes of the log in "${directory}"`;
+    if (this.#bytes >= maxBytes) {
+      throw new WeirError("NoSpace", `${operation}: raise master.retainedBytes`);
     }
     const { bavail, bsize } = await statfs(directory);
-    if (bavail * bsize < mostBytes * leastFreePart) {
-      throw new WeirError("NoSpace", `${doing}: its disk is nearly full`);
+    if (bavail * bsize < maxBytes * minFreePart) {
+      throw new WeirError("NoSpace", `${operation}: its disk is nearly full`);
     }
   }
 

@@ -14,21 +14,21 @@ interface Mark {
 }
 
 export class LogWeight {
-  readonly #keptBytes: number;
+  readonly #dirtyBytes: number;
   /** In ascending order. */
   #marks: Mark[] = [];
   #bytes = 0;
   #markedBytes = 0;
 
-  /** `keptBytes`: what is to stay behind `forgettable`. */
-  constructor(keptBytes: number) {
-    this.#keptBytes = keptBytes;
+  /** `dirtyBytes`: what is to stay behind `forgettable`. */
+  constructor(dirtyBytes: number) {
+    this.#dirtyBytes = dirtyBytes;
   }
 
   /** Takes the next entry of the log and its weight; those that may still be cut off are not to be told. */
   add(index: Index, bytes: number): void {
     this.#bytes += bytes;
-    if (this.#bytes - this.#markedBytes < this.#keptBytes / marksKept) return;
+    if (this.#bytes - this.#markedBytes < this.#dirtyBytes / marksKept) return;
     this.#markedBytes = this.#bytes;
     this.#marks.push({ index, bytes: this.#bytes });
   }
@@ -40,7 +40,7 @@ export class LogWeight {
   forgettable(limit: number): number {
     let place = -1;
     for (const { index, bytes } of this.#marks) {
-      if (index > limit || this.#bytes - bytes < this.#keptBytes) break;
+      if (index > limit || this.#bytes - bytes < this.#dirtyBytes) break;
       place++;
     }
     if (place < 0) return 0;

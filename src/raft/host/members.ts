@@ -17,7 +17,7 @@ import type { Peer } from "./link.ts";
 
 /** A member as it stands now. */
 export interface MemberStatus extends Member {
-  /** `outgoing`: it decides until the change under way is done, and then no more. */
+  /** `outgoing`: it decides until the change in flight is done, and then no more. */
   readonly role: "voter" | "learner" | "outgoing";
   readonly isLeader: boolean;
   /** On the leader: how much of the log the member is known to hold. */

@@ -88,7 +88,7 @@ export class RaftNode {
         if (node.#part === undefined) socket.close();
         else node.#part.receiver.receive(socket, from);
       },
-      onFormation: (socket) => void node.#forming.serve(socket),
+      onBootstrap: (socket) => void node.#forming.serve(socket),
       onAdmission: (socket) => {
         if (node.#isOver) socket.close();
         else void node.#forming.serveAdmission(socket);
@@ -186,7 +186,7 @@ export class RaftNode {
   /**
    * Admits the new, empty master that listens at that address, and adds it as a learner; with `promote` it becomes a voter
    * by itself as soon as it has caught up. Resolves when that is committed; asked again, with the same member.
-   * @throws WeirError `NotLeader`; `Busy` while another change is under way; `AlreadyExists` for a name that is a
+   * @throws WeirError `NotLeader`; `Busy` while another change is in flight; `AlreadyExists` for a name that is a
    *   member's; `InvalidArgument` when the master there has data, or is another one; `Unavailable` when it cannot be
    *   reached, or (outcome `unknown`) when the leadership was lost before the change was decided
    */

@@ -73,7 +73,7 @@ export class Part {
     this.handOver = new HandOver({ clock, longestMs: 2 * this.#electionMs });
     this.#overflow = new LogOverflow({
       directory: options.snapshotDirectory,
-      mostBytes: overflowFactor * options.retainedBytes,
+      maxBytes: overflowFactor * options.retainedBytes,
       isDiskFull: () => options.journal.diskFull,
       logger: options.logger,
     });

@@ -3,7 +3,7 @@
  * while the disk is busy becomes one write together.
  *
  * Invariants
- * 1. One call to the journal is under way at a time.
+ * 1. One call to the journal is in flight at a time.
  * 2. A message leaves after everything that was submitted with it or before it is durable. With a full disk, votes need
  *    only the hard state, which still fits.
  * 3. A compaction runs once the journal holds what it forgets, whatever waits: it makes room. One that is of entries that
@@ -106,7 +106,7 @@ export class Persister {
       : this.#options.clock.monotonicMs() - this.#fullSinceMs;
   }
 
-  /** Starts nothing new; resolves when what is under way is over. */
+  /** Starts nothing new; resolves when what is in flight is over. */
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.#queue = [];
@@ -168,11 +168,11 @@ export class Persister {
     } catch (error) {
       if (!hasCode(error, "DiskFull") || entries.length === 0) throw error;
     }
-    await this.#waitForRoom(batch);
+    await this.#waitForSpace(batch);
     return false;
   }
 
-  async #waitForRoom(batch: Batch): Promise<void> {
+  async #waitForSpace(batch: Batch): Promise<void> {
     const { journal, clock, logger } = this.#options;
     if (this.#fullSinceMs === undefined) {
       this.#fullSinceMs = clock.monotonicMs();

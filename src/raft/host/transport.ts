@@ -61,7 +61,7 @@ export interface TransportOptions {
   /** A peer wants to send a snapshot; the receiver owns the socket. */
   readonly onSnapshot: (socket: FramedSocket, from: NodeId) => void;
   /** A peer asks about, or proposes, the forming of the cluster; the receiver owns the socket. */
-  readonly onFormation: (socket: FramedSocket) => void;
+  readonly onBootstrap: (socket: FramedSocket) => void;
   /** A leader has found this master at the address of one that is to be added; the receiver owns the socket. */
   readonly onAdmission: (socket: FramedSocket) => void;
   /** A member's process has ended: its connection was reset, and nobody listens where it was. */
@@ -361,7 +361,7 @@ export class Transport {
 
   async #accept(socket: FramedSocket): Promise<void> {
     const { identity, roster, peers } = this.#options;
-    const { onSnapshot, onFormation, onAdmission } = this.#options;
+    const { onSnapshot, onBootstrap, onAdmission } = this.#options;
     const encoded = await socket.next(handshakeTimeoutMs);
     const refusal = versionRefusal(encoded);
     if (refusal !== undefined) return this.#refuse(socket, "unknown", refusal);
@@ -374,7 +374,7 @@ export class Transport {
     if (isOfMembers(caller.purpose)) socket.trust();
     else this.#bound(this.#guests, socket, "that are no members");
     switch (caller.purpose) {
-      case "formation":
+      case "bootstrap":
         if (caller.nodeId === undefined && reply.boundTo !== undefined) {
           this.complain(
             caller.name,
@@ -382,7 +382,7 @@ export class Transport {
               `restore its data directory, or run "weir cluster replace ${caller.name}"`,
           );
         }
-        onFormation(socket);
+        onBootstrap(socket);
         return;
       case "admission":
         onAdmission(socket);

@@ -65,23 +65,23 @@ export class MasterConnection {
   /** `of`: another one, whose connections it has, for the calls of a caller. */
   constructor(
     options: MasterConnectionOptions,
-    of?: { readonly shared: MasterConnection; readonly caller: Caller | undefined },
+    params?: { readonly shared: MasterConnection; readonly caller: Caller | undefined },
   ) {
     this.#options = options;
     this.#clock = options.clock;
     this.#logger = options.logger;
-    this.#caller = of?.caller;
-    if (of === undefined) {
+    this.#caller = params?.caller;
+    if (params === undefined) {
       this.each = options.masters.map(({ host, port }) => this.#clientOf(host, port));
       this.#known = [...this.each];
       this.#doubted = new Set();
       const reader = (options.reader ?? process.pid) % this.each.length;
       this.#turns = { current: 0, reader };
     } else {
-      this.each = of.shared.each;
-      this.#known = of.shared.#known;
-      this.#doubted = of.shared.#doubted;
-      this.#turns = of.shared.#turns;
+      this.each = params.shared.each;
+      this.#known = params.shared.#known;
+      this.#doubted = params.shared.#doubted;
+      this.#turns = params.shared.#turns;
     }
   }
 
@@ -200,7 +200,7 @@ export class MasterConnection {
     return place === undefined ? undefined : this.#known[place];
   }
 
-  /** Ends all connections; calls under way fail. */
+  /** Ends all connections; calls in flight fail. */
   close(): void {
     for (const client of this.#known) client.close();
   }

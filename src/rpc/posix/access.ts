@@ -43,30 +43,30 @@ export function isOwner(caller: Caller | undefined, of: Pick<Guarded, "uid">): b
  */
 export function mayAccess(
   caller: Caller | undefined,
-  of: Guarded,
+  inode: Guarded,
   wanted: number,
   acl?: readonly AclEntry[],
 ): boolean {
   if (caller === undefined) {
-    const executes = (wanted & permission.execute) !== 0 && of.kind !== "directory";
-    return !executes || (of.mode & anyExecute) !== 0;
+    const executes = (wanted & permission.execute) !== 0 && inode.kind !== "directory";
+    return !executes || (inode.mode & anyExecute) !== 0;
   }
-  if (acl !== undefined) return grants(caller, of, wanted, acl);
-  const shift = caller.uid === of.uid ? 6 : isMember(caller, of.gid) ? 3 : 0;
-  return ((of.mode >> shift) & wanted) === wanted;
+  if (acl !== undefined) return grants(caller, inode, wanted, acl);
+  const shift = caller.uid === inode.uid ? 6 : isMember(caller, inode.gid) ? 3 : 0;
+  return ((inode.mode >> shift) & wanted) === wanted;
 }
 
 /** The algorithm of acl(5): the first class of entries that means the caller decides, whatever the later ones say. */
-function grants(caller: Caller, of: Guarded, wanted: number, acl: readonly AclEntry[]): boolean {
+function grants(caller: Caller, inode: Guarded, wanted: number, acl: readonly AclEntry[]): boolean {
   const entryOf = (tag: AclEntry["tag"]) => acl.find((entry) => entry.tag === tag);
   const allows = (permissions: number) => (permissions & wanted) === wanted;
   const mask = entryOf("mask")?.permissions ?? 7;
-  if (caller.uid === of.uid) return allows(entryOf("userObj")!.permissions);
+  if (caller.uid === inode.uid) return allows(entryOf("userObj")!.permissions);
   const user = acl.find(({ tag, id }) => tag === "user" && id === caller.uid);
   if (user !== undefined) return allows(user.permissions & mask);
   const groups = acl.filter(
     ({ tag, id }) =>
-      (tag === "groupObj" && isMember(caller, of.gid)) ||
+      (tag === "groupObj" && isMember(caller, inode.gid)) ||
       (tag === "group" && isMember(caller, id!)),
   );
   // One entry must grant all of it: two that grant a half each do not add up.
@@ -97,8 +97,8 @@ export function chmodMode(caller: Caller | undefined, mode: number, gid: number)
  * with the rights of one user what another one made of it. Without execution by the group, setgid means something else; of
  * a directory it means that names in it belong to its group.
  */
-export function withoutSetId(of: Guarded): number {
-  if (of.kind === "directory") return of.mode;
-  const isSetGroup = (of.mode & groupExecute) !== 0;
-  return of.mode & ~(isSetGroup ? setUserId | setGroupId : setUserId);
+export function withoutSetId(inode: Guarded): number {
+  if (inode.kind === "directory") return inode.mode;
+  const isSetGroup = (inode.mode & groupExecute) !== 0;
+  return inode.mode & ~(isSetGroup ? setUserId | setGroupId : setUserId);
 }

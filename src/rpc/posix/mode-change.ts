@@ -68,7 +68,7 @@ export function parseModeChange(text: string): ModeChange {
 }
 
 /** What is wrong with a change that a stranger sent, or undefined. */
-export function flawOfModeChange({ absolute, clauses }: ModeChange): string | undefined {
+export function validateModeChange({ absolute, clauses }: ModeChange): string | undefined {
   if (absolute !== undefined && absolute > 0o7777) return `mode ${absolute}, wanted 0 to 4095`;
   if (clauses.length > 64) return `${clauses.length} clauses, wanted at most 64`;
   const wrong = clauses.find(({ who, permissions }) => who < 1 || who > 7 || permissions > 63);

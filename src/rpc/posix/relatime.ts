@@ -13,10 +13,10 @@ export function laterOf(a: Timestamp, b: Timestamp): Timestamp {
 
 /** Whether a read at `now` should move the access time: it lags behind the other two times, or by a day. */
 export function lagsBehind(
-  of: { readonly atime: Timestamp; readonly mtime: Timestamp; readonly ctime: Timestamp },
+  options: { readonly atime: Timestamp; readonly mtime: Timestamp; readonly ctime: Timestamp },
   now: Timestamp,
 ): boolean {
-  const { atime, mtime, ctime } = of;
+  const { atime, mtime, ctime } = options;
   if (!isLater(atime, mtime) || !isLater(atime, ctime)) return true;
   return !isLater({ sec: atime.sec + daySeconds, nsec: atime.nsec }, now);
 }

@@ -2,7 +2,7 @@
  * The commands that clients send. All refer to directories by inode and name, so that applying one needs no path walk and means
  * the same whatever was renamed meanwhile.
  */
-import type { MountId, Position, TreeOpId, UfsOpId } from "../../lib/ids.ts";
+import type { MountId, Position, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
 import {
   appended,
   boolean,
@@ -145,7 +145,7 @@ export const clientCommands = {
   },
   /**
    * Publishes what was written under the lease as the next version: extents replace what they overlap, the file gets
-   * `size`. `keepers` hold the container (inode, writeId) until the version is persisted.
+   * `size`. `holders` hold the block file (inode, writeId) until the version is persisted.
    */
   commit: {
     inode,
@@ -153,11 +153,11 @@ export const clientCommands = {
     baseVersion: unsigned(),
     size: unsigned(),
     extents: list(extent),
-    keepers: list(workerId),
+    holders: list(workerId),
     mtime: optional(timestamp),
     /** Ends the lease; by the write type this queues the persist. */
     release: boolean,
-    /** How many keepers there are to be: where there are fewer, or some are lost, the leader has others keep it too. */
+    /** How many holders there are to be: where there are fewer, or some are lost, the leader has others keep it too. */
     wanted: appended(unsigned()),
     /** When it was last written to, if somebody was told: these stay its times. */
     seenAt: appended(timestamp),
@@ -196,13 +196,13 @@ export const clientCommands = {
 
   // Side effects on stores
   /** Has an operation tried again that was given up. For the superuser. */
-  retryEffect: { op: unsigned<UfsOpId>() },
+  retryWriteback: { op: unsigned<WritebackOpId>() },
   /**
    * Forgets an operation that was given up; the store keeps what it has. What was to be deleted is shown again when its
    * directory is loaded anew, a file stays un-persisted until it is written again. A rename to a name that
    * the UFS refuses gets a substitute name; other renames can only be retried. For the superuser.
    */
-  discardEffect: { op: unsigned<UfsOpId>() },
+  discardWriteback: { op: unsigned<WritebackOpId>() },
   /** Stops reporting these conflicts; no file changes. Only for the superuser. */
   dismissConflicts: { ids: list(name) },
 
@@ -240,7 +240,7 @@ export const clientCommands = {
    * Refused while something below is in no store. `force`: not then; the mount's queued changes that are given up with it, a
    * thousand at most. Result: `id` how many others wait, while which it stays mounted.
    */
-  unmount: { parent: inode, name, force: appended(list(unsigned<UfsOpId>())) },
+  unmount: { parent: inode, name, force: appended(list(unsigned<WritebackOpId>())) },
   /** Changes what is given of a mount; what is queued for its store goes on with that. `unset` takes options away. */
   updateMount: {
     mount: unsigned<MountId>(),
@@ -267,7 +267,7 @@ export const clientCommands = {
    * begins anew. Result: `id` is the policy.
    */
   setDataPolicy: { name: text, inode, migration, everyMs: optional(unsigned()) },
-  /** A run that is under way is cancelled. */
+  /** A run that is in flight is cancelled. */
   deleteDataPolicy: { name: text },
   /** Starts a run, or a trial; `bytesPerSecond`: in the place of the policy's. Result: `id` is the operation. */
   runDataPolicy: { name: text, isTrial: boolean, bytesPerSecond: appended(unsigned()) },
@@ -312,7 +312,7 @@ export const clientCommands = {
 } as const;
 
 /** Most directories in one whose height is lowered: each is a row that is read. */
-export const mostLoweredDirectories = 4096;
+export const maxLoweredDirectories = 4096;
 
 export const clientCommand = union(clientCommands);
 export type ClientCommand = Infer<typeof clientCommand>;

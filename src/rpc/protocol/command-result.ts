@@ -72,8 +72,11 @@ export const commandResult: Schema<CommandResult> = {
 
 const noFields = { status: undefined, writeId: undefined, id: undefined };
 
-/** The result's value, or its error: `doing` opens the message, as in `Cannot rename "/a" to "/b"`. */
-export function unwrap(result: CommandResult, doing: string): Extract<CommandResult, { ok: true }> {
+/** The result's value, or its error: `operation` opens the message, as in `Cannot rename "/a" to "/b"`. */
+export function unwrap(
+  result: CommandResult,
+  operation: string,
+): Extract<CommandResult, { ok: true }> {
   if (result.ok) return result;
-  throw new WeirError(knownCode(result.code), `${doing}: ${result.detail}`);
+  throw new WeirError(knownCode(result.code), `${operation}: ${result.detail}`);
 }

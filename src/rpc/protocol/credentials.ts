@@ -116,6 +116,6 @@ export function openedOptions(
   throw new WeirError(
     "PermissionDenied",
     `Cannot use ${uri}: ${names} of its options cannot be opened: a secret of the cluster (security.secretFile) sealed them, ` +
-      `and ${has}. Cure: weir fs update-mount PATH ${anew}, or the former secret`,
+      `and ${has}. Hint: weir fs update-mount PATH ${anew}, or the former secret`,
   );
 }

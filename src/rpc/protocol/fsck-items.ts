@@ -18,11 +18,11 @@ import {
  * - `names`: names in directories and the names that inodes know of themselves are the same;
  * - `links`: `nlink` and `childCount`;
  * - `tree`: every directory is reached from the root;
- * - `content`: extents, their order, their bounds and their number, and the references of containers;
- * - `keepers`: what containers say of their keepers, and what is written of the keepers;
+ * - `content`: extents, their order, their bounds and their number, and the references of block files;
+ * - `holders`: what block files say of their holders, and what is written of the holders;
  * - `leases`, `holds`: write leases and holds beyond the last name belong to sessions that exist;
  * - `garbage`: what nothing uses is on the list of what is to be reclaimed;
- * - `effects`: queued side effects on stores, the names that they hide, what inodes say of them;
+ * - `writeback`: queued side effects on stores, the names that they hide, what inodes say of them;
  * - `attributes`: extended attributes, access control lists, and what inodes say of them;
  * - `usage`: totals of directories and what lies below them (a difference of a multiple of 4 GiB is not seen);
  * - `policies`: policies on paths, what inodes say of them, and their number;
@@ -37,11 +37,11 @@ export const checkName = word(
   "links",
   "tree",
   "content",
-  "keepers",
+  "holders",
   "leases",
   "holds",
   "garbage",
-  "effects",
+  "writeback",
   "attributes",
   "usage",
   "policies",
@@ -64,7 +64,7 @@ export const finding = struct({
   subject: text,
   is: text,
   wanted: text,
-  cure: text,
+  hint: text,
 });
 export type Finding = Infer<typeof finding>;
 

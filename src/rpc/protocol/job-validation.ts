@@ -1,22 +1,22 @@
 /** What is wrong with a job that is to be recorded, wherever it will run. Pure: the state asks, too. */
 import type { Job } from "./namespace.ts";
 
-const mostLabels = 64;
-const mostAttempts = 100;
+const maxLabels = 64;
+const maxAttempts = 100;
 /** Below that the kernel holds nobody to it, or nothing can begin. */
-const leastCpuMillis = 10;
-const leastMemoryBytes = 1024 * 1024;
+const minCpuMillis = 10;
+const minMemoryBytes = 1024 * 1024;
 
 /** Undefined: nothing. */
-export function flawOfJob({
+export function validateJob({
   argv,
   shell,
   directory,
   mount,
   labels,
   attempts,
-  cpuMillis = leastCpuMillis,
-  memoryBytes = leastMemoryBytes,
+  cpuMillis = minCpuMillis,
+  memoryBytes = minMemoryBytes,
 }: Job): string | undefined {
   // `${in}` is a variable of the shell's.
   const placeholder = shell === true ? /(?<!\$)\{(in|out)(?::(\d+))?\}/.exec(argv[0] ?? "") : null;
@@ -30,16 +30,16 @@ export function flawOfJob({
   if (mount?.point.startsWith("/") === false) {
     return `the mount point of the job is "${mount.point}", wanted an absolute path`;
   }
-  if (attempts !== undefined && (attempts < 1 || attempts > mostAttempts)) {
-    return `the job may be tried ${attempts} times, wanted 1 to ${mostAttempts}`;
+  if (attempts !== undefined && (attempts < 1 || attempts > maxAttempts)) {
+    return `the job may be tried ${attempts} times, wanted 1 to ${maxAttempts}`;
   }
-  if (cpuMillis < leastCpuMillis)
+  if (cpuMillis < minCpuMillis)
     return `the job may take ${cpuMillis} / 1000 of a processor, wanted 10 or more`;
-  if (memoryBytes < leastMemoryBytes) {
+  if (memoryBytes < minMemoryBytes) {
     return `the job may take ${memoryBytes} bytes of memory, wanted 1 MiB or more`;
   }
   const keys = Object.keys(labels ?? {});
-  if (keys.length > mostLabels) return `the job has ${keys.length} labels, wanted ${mostLabels}`;
+  if (keys.length > maxLabels) return `the job has ${keys.length} labels, wanted ${maxLabels}`;
   return keys.includes("") ? "a label of the job has no name" : undefined;
 }
 

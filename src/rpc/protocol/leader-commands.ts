@@ -1,5 +1,5 @@
 /** The commands that the leader itself proposes: for what it hears of clients, workers and stores, and for its own housekeeping. */
-import type { SessionId, TreeOpId, UfsOpId } from "../../lib/ids.ts";
+import type { SessionId, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
 import {
   appended,
   boolean,
@@ -38,13 +38,13 @@ export type UfsEntry = Infer<typeof ufsEntry>;
 /** Most names in one `expire`. */
 export const maxExpired = 250;
 
-/** Most containers in one `keeperGone` or `addKeeper`. */
+/** Most block files in one `holderGone` or `addHolder`. */
 export const maxKept = 500;
 
 /** Most names that one `stepTreeOp` is about. */
 export const maxTreeStep = 200;
 
-/** An output as an attempt wrote it: extents of the container (output inode, epoch). */
+/** An output as an attempt wrote it: extents of the block file (output inode, epoch). */
 export const attemptOutput = struct({
   inode,
   size: unsigned(),
@@ -69,7 +69,7 @@ export const filesDone = struct({
   /** The first of these, at most `maxFailures`. */
   failures: list(struct({ inode, code: text, detail: text })),
   /**
-   * Of `matchedBytes` those of files that are told later, as large ones that are under way: how many the directory has been told
+   * Of `matchedBytes` those of files that are told later, as large ones that are in flight: how many the directory has been told
    * of before the step, without which the step is refused, and with it.
    */
   ahead: appended(struct({ was: unsigned(), is: unsigned() })),
@@ -95,26 +95,26 @@ export const leaderCommands = {
   },
   workerLost: { worker: workerId },
   /**
-   * The worker no longer has containers that it was to keep, or not all that was committed of them, or is to have them no
-   * more: it is no keeper of them from now on. At most `maxKept`; those that are being written are passed over.
+   * The worker no longer has block files that it was to keep, or not all that was committed of them, or is to have them no
+   * more: it is no holder of them from now on. At most `maxKept`; those that are being written are passed over.
    */
-  keeperGone: { worker: workerId, containers: list(struct({ inode, writeId })) },
+  holderGone: { worker: workerId, blockFiles: list(struct({ inode, writeId })) },
   /**
-   * The worker has whole copies of containers that are in no store, and does not drop them: it keeps them from now on, each in
-   * the place of a keeper that is lost or drained, if there is one. At most `maxKept`; what is not `size` bytes long any more,
+   * The worker has whole copies of block files that are in no store, and does not drop them: it keeps them from now on, each in
+   * the place of a holder that is lost or drained, if there is one. At most `maxKept`; what is not `size` bytes long any more,
    * is being written or is needed no more is passed over. Result: `id` is how many it keeps now.
    */
-  addKeeper: {
+  addHolder: {
     worker: workerId,
-    containers: list(struct({ inode, writeId, size: unsigned() })),
+    blockFiles: list(struct({ inode, writeId, size: unsigned() })),
   },
 
   // Staging
-  /** A sealed container is about to be uploaded to `path`, a new staging path of its mount. */
+  /** A sealed block file is about to be uploaded to `path`, a new staging path of its mount. */
   startStaging: { inode, writeId, path: name },
-  /** The staging object is durable: the container needs no keepers any more. */
+  /** The staging object is durable: the block file needs no holders any more. */
   finishStaging: { inode, writeId, path: name, fingerprint: text },
-  /** The staging object, which no container uses, has been deleted. */
+  /** The staging object, which no block file uses, has been deleted. */
   forgetStaging: { inode, writeId, path: name },
 
   // Stores
@@ -141,7 +141,7 @@ export const leaderCommands = {
   expireUfsMetadata: {},
   /** A side effect on a store was executed; `error`: it was given up and is forgotten. */
   ufsDone: {
-    op: unsigned<UfsOpId>(),
+    op: unsigned<WritebackOpId>(),
     fingerprint: optional(text),
     error: optional(text),
     /** What was removed or replaced lies aside now. */
@@ -153,21 +153,23 @@ export const leaderCommands = {
     skipped: appended(boolean),
   },
   /** An upload of an object with this size and mtime is about to start. */
-  ufsAttempt: { op: unsigned<UfsOpId>(), size: unsigned(), mtime: timestamp },
+  ufsAttempt: { op: unsigned<WritebackOpId>(), size: unsigned(), mtime: timestamp },
   /** An operation met an outside change. `affected`: those up to `scannedUpTo` that use its path. */
   ufsConflict: {
-    op: unsigned<UfsOpId>(),
+    op: unsigned<WritebackOpId>(),
     obstacle: ufsObstacle,
-    affected: list(unsigned<UfsOpId>()),
-    scannedUpTo: unsigned<UfsOpId>(),
+    affected: list(unsigned<WritebackOpId>()),
+    scannedUpTo: unsigned<WritebackOpId>(),
   },
   /** As `ufsDone` for operations that each remove a file, as far as they are still queued. `aside`: it lies aside now. */
   filesRemoved: {
-    files: list(struct({ op: unsigned<UfsOpId>(), aside: boolean, skipped: appended(boolean) })),
+    files: list(
+      struct({ op: unsigned<WritebackOpId>(), aside: boolean, skipped: appended(boolean) }),
+    ),
   },
   /** A side effect on a store is given up for now: the store refuses it for what it is. */
   ufsFailed: {
-    op: unsigned<UfsOpId>(),
+    op: unsigned<WritebackOpId>(),
     error: text,
     attempts: unsigned(),
     /** The `ErrorCode` of the last attempt. */
@@ -175,7 +177,7 @@ export const leaderCommands = {
   },
 
   // Lineage
-  /** Starts an attempt if none is under way; the result's `writeId` is its epoch. */
+  /** Starts an attempt if none is in flight; the result's `writeId` is its epoch. */
   startAttempt: { lineage: lineageId, worker: workerId },
   commitAttempt: {
     lineage: lineageId,
@@ -247,25 +249,25 @@ export const leaderCommands = {
   clearExtents: { inode, generation: unsigned() },
   /**
    * Bytes [from, to) of a file that has very many small extents are to be put together, on a worker that is to read them
-   * from now on. The result's `writeId` names the container; it is over when one of these bytes changes.
+   * from now on. The result's `writeId` names the block file; it is over when one of these bytes changes.
    */
   startCompaction: { inode, from: unsigned(), to: unsigned() },
-  /** The container has the bytes of the range from its start on, at these keepers, and takes the place of what is there. */
-  compactContent: { inode, writeId, keepers: list(workerId) },
+  /** The block file has the bytes of the range from its start on, at these holders, and takes the place of what is there. */
+  compactContent: { inode, writeId, holders: list(workerId) },
   /**
-   * The container is not to be made. Without a write id: nothing of the file is to be put together for now, as it was at
+   * The block file is not to be made. Without a write id: nothing of the file is to be put together for now, as it was at
    * `version`; `Stale` when it has another one.
    */
   endCompaction: { inode, writeId: optional(writeId), version: appended(unsigned()) },
-  /** What is left in containers of a file that are mostly overwritten is to be copied. The result's `writeId` names the new one. */
-  startEvacuation: { inode },
+  /** What is left in block files of a file that are mostly overwritten is to be copied. The result's `writeId` names the new one. */
+  startBlockFileGc: { inode },
   /**
-   * The container has the bytes of these extents one behind the other, at these keepers: those that the file still has name it from
+   * The block file has the bytes of these extents one behind the other, at these holders: those that the file still has name it from
    * now on. Result: `id` is how many they are.
    */
-  moveExtents: { inode, writeId, keepers: list(workerId), extents: list(extent) },
-  /** No container is being made, and so many of the bytes that the file has lost are dealt with; with 0 it stays to be evacuated. */
-  endEvacuation: { inode, deadBytes: unsigned() },
+  moveExtents: { inode, writeId, holders: list(workerId), extents: list(extent) },
+  /** No block file is being made, and so many of the bytes that the file has lost are dealt with; with 0 it stays to be evacuated. */
+  endBlockFileGc: { inode, deadBytes: unsigned() },
   /** Takes up to a bounded number of names out of a directory in the trash. */
   reapTrash: { directory: inode, names: list(name) },
   /**

@@ -4,7 +4,7 @@ import type {
   LineageId,
   MountId,
   Position,
-  UfsOpId,
+  WritebackOpId,
   WorkerId,
   WriteId,
 } from "../../lib/ids.ts";
@@ -35,10 +35,10 @@ import { fileLock } from "../posix/locks.ts";
 import { problem } from "./problems.ts";
 import { method, streamMethod } from "../transport/method.ts";
 import {
-  aftermath,
+  postOpAttributes,
   caller,
   dataPolicyInfo,
-  fileCopies,
+  fileReplicas,
   fileLayout,
   fileStatus,
   inodeUsage,
@@ -69,7 +69,7 @@ const nothing = struct({});
 /** Who asks; absent: the superuser. */
 const by = appended(caller);
 
-/** A master of the configuration. `outgoing`: it decides until the change under way is done, and then no more. */
+/** A master of the configuration. `outgoing`: it decides until the change in flight is done, and then no more. */
 export const clusterMember = struct({
   nodeId: text,
   name: text,
@@ -87,8 +87,8 @@ export const clusterMember = struct({
 export type ClusterMember = Infer<typeof clusterMember>;
 
 /** A side effect on a store that is not done. */
-export const effect = struct({
-  op: unsigned<UfsOpId>(),
+export const writebackEntry = struct({
+  op: unsigned<WritebackOpId>(),
   mountId: unsigned<MountId>(),
   /** Where the mount is, and the path below its root. */
   mount: name,
@@ -96,15 +96,15 @@ export const effect = struct({
   path: name,
   /** Of a rename. */
   to: optional(name),
-  state: word("waiting", "underWay", "failed"),
-  /** That failed: in this reign, or until it was given up. */
+  state: word("waiting", "inFlight", "failed"),
+  /** That failed: in this leader term, or until it was given up. */
   attempts: unsigned(),
   /** What the last attempt met with. */
   error: optional(text),
   /** Since it was queued. */
   ageMs: optional(unsigned()),
 });
-export type Effect = Infer<typeof effect>;
+export type WritebackEntry = Infer<typeof writebackEntry>;
 
 export const masterApi = {
   // Sessions and commands
@@ -131,7 +131,7 @@ export const masterApi = {
     struct({
       position: unsigned<Position>(),
       results: list(commandResult),
-      aftermath: appended(aftermath),
+      postOpAttributes: appended(postOpAttributes),
     }),
   ),
 
@@ -210,12 +210,12 @@ export const masterApi = {
     }),
   ),
   /**
-   * Where the bytes [offset, offset + length) of a file are. Of a file whose keepers are all lost: waits for the
-   * recovery by its lineage, or `Lost` with what can be done. It waits for `patienceMs`; then it answers what that `waitsFor`, and
+   * Where the bytes [offset, offset + length) of a file are. Of a file whose holders are all lost: waits for the
+   * recovery by its lineage, or `Lost` with what can be done. It waits for `attemptTimeoutMs`; then it answers what that `waitsFor`, and
    * is to be asked again: the layout is none to read by. Needs the right to read, unless no bytes
    * are asked for; `opened`: it was asked for before, when the file was opened, and the file's owner need not have it still.
    * `changed` is the fingerprint of a store's object that a worker did not find there: the store is asked anew before that
-   * is answered again. `most`: of more extents than that only the first ones are told, and the layout says where it ends.
+   * is answered again. `max`: of more extents than that only the first ones are told, and the layout says where it ends.
    */
   layout: method(
     "layout",
@@ -227,11 +227,11 @@ export const masterApi = {
       caller: by,
       opened: appended(boolean),
       changed: appended(text),
-      most: appended(unsigned()),
+      max: appended(unsigned()),
       /** As that of `getStatus`, for who opens the file with the same call. */
       access: appended(unsigned()),
       /** Absent: until the deadline of the call. */
-      patienceMs: appended(unsigned()),
+      attemptTimeoutMs: appended(unsigned()),
     }),
     struct({ appliedIndex, layout: fileLayout, waitsFor: appended(text) }),
   ),
@@ -242,14 +242,14 @@ export const masterApi = {
     struct({ consistency }),
     struct({ appliedIndex, workers: list(workerInfo) }),
   ),
-  /** What a worker keeps that no store has, counted up to 100,000 containers. */
+  /** What a worker keeps that no store has, counted up to 100,000 block files. */
   dutiesOf: method(
     "dutiesOf",
     struct({ worker: unsigned<WorkerId>() }),
     struct({
-      containers: unsigned(),
+      blockFiles: unsigned(),
       bytes: unsigned(),
-      /** Of the containers those that no other live worker keeps. */
+      /** Of the block files those that no other live worker keeps. */
       alone: unsigned(),
       /** There are more. */
       more: boolean,
@@ -258,12 +258,12 @@ export const masterApi = {
   mounts: method("mounts", nothing, struct({ mounts: list(mountInfo) })),
   /**
    * Drops the cached copies of a persisted file, but as many as its policies ask for, for who may write it;
-   * answers how many containers were asked to go.
+   * answers how many block files were asked to go.
    */
-  free: method("free", struct({ inode, caller: by }), struct({ containers: unsigned() })),
-  /** Number of side effects on stores that are queued or under way, in all or below one inode. */
-  pendingUfsOps: method(
-    "pendingUfsOps",
+  free: method("free", struct({ inode, caller: by }), struct({ blockFiles: unsigned() })),
+  /** Number of side effects on stores that are queued or in flight, in all or below one inode. */
+  pendingWritebackOps: method(
+    "pendingWritebackOps",
     struct({ inode: optional(inode) }),
     struct({ count: unsigned() }),
   ),
@@ -278,26 +278,26 @@ export const masterApi = {
       status: fileStatus,
       /** The latest version that the store has had; 0: none. */
       storedVersion: unsigned(),
-      /** What the last attempt failed with, in this reign or for good. Absent while another one is under way. */
+      /** What the last attempt failed with, in this leader term or for good. Absent while another one is in flight. */
       error: optional(text),
       /** For how long nothing has gone well that the store was asked for, while this was one of them. */
       quietMs: unsigned(),
     }),
   ),
   /** They themselves, in the order of their mounts and ids, as the leader has come with them; `after` is exclusive. */
-  effects: method(
-    "effects",
+  writeback: method(
+    "writeback",
     struct({
-      after: optional(struct({ mountId: unsigned<MountId>(), op: unsigned<UfsOpId>() })),
+      after: optional(struct({ mountId: unsigned<MountId>(), op: unsigned<WritebackOpId>() })),
       /** Only those that were given up. */
       onlyFailed: boolean,
       limit: unsigned(),
       caller: by,
     }),
     struct({
-      effects: list(effect),
+      writeback: list(writebackEntry),
       /** Where to go on; absent: this was the last page. */
-      next: optional(struct({ mountId: unsigned<MountId>(), op: unsigned<UfsOpId>() })),
+      next: optional(struct({ mountId: unsigned<MountId>(), op: unsigned<WritebackOpId>() })),
     }),
   ),
   /**
@@ -358,7 +358,7 @@ export const masterApi = {
     }),
   ),
 
-  /** Operations on trees that are under way or ended lately, in the order of their start: of the caller, or all. */
+  /** Operations on trees that are in flight or ended lately, in the order of their start: of the caller, or all. */
   treeOps: method(
     "treeOps",
     struct({ caller: by }),
@@ -387,7 +387,7 @@ export const masterApi = {
       own: pathPolicy,
       effective: effectivePolicy,
       /** Of a file with content. */
-      copies: appended(fileCopies),
+      replicas: appended(fileReplicas),
       /** Of a file that its store does not take: why. */
       refusal: appended(text),
     }),
@@ -404,12 +404,12 @@ export const masterApi = {
    * Files that have fewer copies than were asked for, as the leader has come across them: how many, and for the
    * superuser up to `limit` of them with the reason.
    */
-  shortCopies: method(
-    "shortCopies",
+  underReplicatedPaths: method(
+    "underReplicatedPaths",
     struct({ limit: unsigned(), caller: by }),
     struct({
       count: unsigned(),
-      files: list(struct({ path: name, copies: fileCopies, reason: text })),
+      files: list(struct({ path: name, replicas: fileReplicas, reason: text })),
     }),
   ),
   /**
@@ -662,7 +662,7 @@ export const masterApi = {
     struct({ inode, writeId: unsigned<WriteId>(), path: name }),
     struct({ mount: mountTarget }),
   ),
-  /** Finds the staging object of a container; for workers. */
+  /** Finds the staging object of a block file; for workers. */
   stagedObject: method(
     "stagedObject",
     struct({ inode, writeId: unsigned<WriteId>() }),
@@ -682,7 +682,7 @@ export const masterApi = {
   dirtyFiles: method("dirtyFiles", struct({ worker: optional(unsigned<WorkerId>()) }), dirtyFiles),
   /** Counts the staging objects that no file needs, and that have yet to be deleted. */
   obsoleteStaging: method("obsoleteStaging", nothing, struct({ count: unsigned() })),
-  /** Copies the dirty containers that only this worker holds to other workers. */
+  /** Copies the dirty block files that only this worker holds to other workers. */
   handOff: method(
     "handOff",
     struct({ worker: unsigned<WorkerId>() }),

@@ -101,14 +101,14 @@ export type Migration = Infer<typeof migration>;
 export const dataJob = struct({
   /**
    * `load`: one worker at least has each byte that the store has; `free`: cached copies go, but those that a policy asks for;
-   * `persist`: the store gets what it does not have; `replicate`: so many workers as `copies` says have each byte.
+   * `persist`: the store gets what it does not have; `replicate`: so many workers as `replicas` says have each byte.
    */
   what: word("load", "free", "persist", "replicate"),
   /** Only files whose whole path below the directory fits it (lib/glob.ts). */
   pattern: optional(name),
   /** Of what is moved, at least 1; absent: as fast as it goes. */
   bytesPerSecond: optional(unsigned()),
-  copies: appended(unsigned()),
+  replicas: appended(unsigned()),
 });
 export type DataJob = Infer<typeof dataJob>;
 
@@ -172,7 +172,7 @@ export const treeOpInfo = struct({
   pendingFiles: unsigned(),
   ...treeProgress,
   movedBytes,
-  /** Of a data job or a migration under way: how long the rest takes, at the pace so far. Absent while that cannot be told. */
+  /** Of a data job or a migration in flight: how long the rest takes, at the pace so far. Absent while that cannot be told. */
   leftMs: appended(unsigned()),
   /** All that `matchedBytes` will come to, when that is known. */
   totalBytes: appended(unsigned()),
@@ -203,7 +203,7 @@ export const dataPolicyInfo = struct({
   /** It runs by itself, so often; absent: when it is asked for. */
   everyMs: optional(unsigned()),
   nextRunAt: optional(timestamp),
-  /** The run under way. */
+  /** The run in flight. */
   running: optional(unsigned<TreeOpId>()),
   /** Ended runs, the oldest first, at most 20. */
   runs: list(dataPolicyRun),
@@ -242,14 +242,14 @@ export const fileStatus = struct({
   /** It has an access control list beyond its mode: who looks at the mode alone cannot decide who may do what. */
   hasAcl: appended(boolean),
   /** In the answer that gives a write lease: how many workers are to keep what is written, where a policy says so. */
-  keepers: appended(unsigned()),
+  writeReplicas: appended(unsigned()),
   /** It has extended attributes: of all others nobody needs to ask for one. */
   hasXattrs: appended(boolean),
-  /** As `keepers`: whether there must be so many before a write has its end. */
-  strictKeepers: appended(boolean),
+  /** As `holders`: whether there must be so many before a write has its end. */
+  strictWriteReplicas: appended(boolean),
   /** Bytes of its size that were never written, or were taken away, as far as that is counted. Absent: none. */
   holes: appended(unsigned()),
-  /** Rises when bytes of it go to other containers without another version: layouts from before name what is about to be reclaimed. Absent: 0. */
+  /** Rises when bytes of it go to other block files without another version: layouts from before name what is about to be reclaimed. Absent: 0. */
   placement: appended(unsigned()),
   /** The parent of a directory; absent for the root and for other kinds. */
   parent: appended(unsigned<InodeId>()),
@@ -263,14 +263,14 @@ export const fileStatus = struct({
 export type FileStatus = Infer<typeof fileStatus>;
 
 /** What commands left behind, as of `appliedIndex`. */
-export const aftermath = struct({
+export const postOpAttributes = struct({
   appliedIndex: unsigned(),
   /** Of the inodes that they made or changed, and of the directories in which they named something. */
   statuses: list(fileStatus),
   /** Places of the commands whose name leads to the inode of their result still. */
   named: list(unsigned()),
 });
-export type Aftermath = Infer<typeof aftermath>;
+export type PostOpAttributes = Infer<typeof postOpAttributes>;
 
 /** What a total of bytes has beyond this is counted apart, in so many of it: a number is exact below twice as much alone. */
 export const usageCarryBytes = 2 ** 52;
@@ -317,12 +317,12 @@ export const inodeUsage = struct({
 export type InodeUsage = Infer<typeof inodeUsage>;
 
 /** How many workers have all bytes of a file, and how many are to by its policies. */
-export const fileCopies = struct({
+export const fileReplicas = struct({
   present: unsigned(),
-  least: unsigned(),
-  most: optional(unsigned()),
+  min: unsigned(),
+  max: optional(unsigned()),
 });
-export type FileCopies = Infer<typeof fileCopies>;
+export type FileReplicas = Infer<typeof fileReplicas>;
 
 /** What may lie below a directory; a part that is absent is not limited. */
 export const quota = struct({
@@ -334,7 +334,7 @@ export type Quota = Infer<typeof quota>;
 
 /**
  * A range of a file that lies in one block: `length` bytes at `fileOffset` are at `offset` in block `blockIndex` of the
- * container (inode, writeId). No extent crosses a block boundary: offset + length ≤ the block size.
+ * block file (inode, writeId). No extent crosses a block boundary: offset + length ≤ the block size.
  */
 export const extent = struct({
   fileOffset: unsigned(),
@@ -345,7 +345,7 @@ export const extent = struct({
 });
 export type Extent = Infer<typeof extent>;
 
-/** A block: bytes [blockIndex × blockSize, …) of the container `<inode>.<writeId>`. */
+/** A block: bytes [blockIndex × blockSize, …) of the block file `<inode>.<writeId>`. */
 export const blockId = struct({
   inode: unsigned<InodeId>(),
   writeId: unsigned<WriteId>(),
@@ -361,14 +361,14 @@ export const ufsObject = struct({
   /** What tells one content from another: the etag of an object; size, mtime and inode of a local file. */
   fingerprint: text,
   /**
-   * Byte o of block i of the container of this write lies at i · block size + o of the object. Only blocks of this write
+   * Byte o of block i of the block file of this write lies at i · block size + o of the object. Only blocks of this write
    * may be read there: others of the same file were written later and are not in the store yet.
    */
   writeId: unsigned<WriteId>(),
 });
 export type UfsObject = Infer<typeof ufsObject>;
 
-/** A hidden UFS object with the bytes of one unpersisted container, at equal offsets. */
+/** A hidden UFS object with the bytes of one unpersisted block file, at equal offsets. */
 export const stagedObject = struct({ mountId: unsigned<MountId>(), path: name, fingerprint: text });
 export type StagedObject = Infer<typeof stagedObject>;
 
@@ -394,11 +394,11 @@ export const segment = struct({
       offset: unsigned(),
       /** Length of the whole block in bytes. */
       length: unsigned(),
-      /** Where any worker can read the block, if its container was spilled. */
+      /** Where any worker can read the block, if its block file was spilled. */
       staged: appended(stagedObject),
     }),
   ),
-  /** Keepers and known cached copies. */
+  /** Holders and known cached copies. */
   locations: list(unsigned<WorkerId>()),
 });
 export type Segment = Infer<typeof segment>;
@@ -457,12 +457,12 @@ export const diskTrouble = struct({
   damagedBlocks: unsigned(),
   /** How many of them got the right bytes again, from other workers. */
   repairedBlocks: unsigned(),
-  /** Directories that are out of service since their disks fail or hang, and containers that are still to be kept there. */
+  /** Directories that are out of service since their disks fail or hang, and block files that are still to be kept there. */
   failing: list(
     struct({
       path: text,
       reason: text,
-      containers: unsigned(),
+      blockFiles: unsigned(),
       /** It is used again when its disk answers. */
       hangs: appended(boolean),
     }),
@@ -486,7 +486,7 @@ export const workerInfo = struct({
   /** Absent: none that is known. */
   disks: appended(diskTrouble),
   /** Bytes in use that it has to keep; the others give way. */
-  keptBytes: appended(unsigned()),
+  dirtyBytes: appended(unsigned()),
   /** Nothing new is written there, and others take what it keeps. */
   draining: appended(boolean),
   /** No more goes for that; absent: as fast as it goes. */
@@ -602,7 +602,7 @@ export const lineageOutput = struct({
 });
 export type LineageOutput = Infer<typeof lineageOutput>;
 
-/** `recorded`: never ran; `running`: an attempt is under way; `done`: outputs were committed; `failed`: gave up. */
+/** `recorded`: never ran; `running`: an attempt is in flight; `done`: outputs were committed; `failed`: gave up. */
 export const lineageState = word("recorded", "running", "done", "failed");
 
 export const lineageAttempt = struct({

@@ -43,7 +43,7 @@ export const pathPolicy = struct({
   /** Of files that are read without saying one. */
   readType: optional(readType),
   /** Copies of what is not persisted yet, of files that are written without saying how many. */
-  keepers: optional(unsigned()),
+  writeReplicas: optional(unsigned()),
   /** How old what is known of a store may be, in milliseconds; -1: it is never asked again. */
   syncIntervalMs: optional(signed),
   /** Of what is made below: whom it belongs to, and bits that its mode has (`mode`) or lacks (`umask`, which wins). */
@@ -57,7 +57,7 @@ export const pathPolicy = struct({
   ),
   quota: optional(quota),
   /** Whether a write fails rather than end with fewer copies than asked for, of files that are written without saying so. */
-  strictKeepers: appended(boolean),
+  strictWriteReplicas: appended(boolean),
   /** Content, names and attributes cannot be changed through Weir. True or absent. */
   immutable: appended(boolean),
 });
@@ -70,11 +70,11 @@ export const policyKeys = [
   "replication",
   "writeType",
   "readType",
-  "keepers",
+  "writeReplicas",
   "syncIntervalMs",
   "owner",
   "quota",
-  "strictKeepers",
+  "strictWriteReplicas",
   "immutable",
 ] as const satisfies readonly (keyof PathPolicy)[];
 export const policyKey = word(...policyKeys);
@@ -86,7 +86,7 @@ export const noPolicy: PathPolicy = {
   replication: undefined,
   writeType: undefined,
   readType: undefined,
-  keepers: undefined,
+  writeReplicas: undefined,
   syncIntervalMs: undefined,
   owner: undefined,
   quota: undefined,

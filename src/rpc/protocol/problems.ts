@@ -18,7 +18,7 @@ const problemKind = word(
   "lostWorker",
   "lostFiles",
   "unreachableUfs",
-  "stuckWriteBack",
+  "stuckWriteback",
   "conflicts",
   "failingSpill",
   "deadMount",

@@ -4,7 +4,7 @@ import { lineageId } from "./ids.ts";
 
 export const recoveryBound = struct({
   /** The longest that it may take: `master.recoveryTimeMaxMs`. */
-  mostMs: unsigned(),
+  maxMs: unsigned(),
   /** The longest that it would take now, by past durations, were all lost that is in no store; 2^53 − 1 where nobody can tell. */
   longestMs: unsigned(),
   /** The job whose outputs take that long. */
@@ -14,7 +14,7 @@ export const recoveryBound = struct({
   /** Jobs with outputs that are in no store. */
   unstoredJobs: unsigned(),
   /** Of these, those whose outputs are on their way there. */
-  onTheirWay: unsigned(),
+  inTransit: unsigned(),
   /** Jobs that the live workers run at once. */
   slots: unsigned(),
   /** All recorded jobs were looked at: a new leader needs a while for many. */

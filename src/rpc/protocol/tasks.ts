@@ -2,7 +2,14 @@
  * What a leader asks of a worker, and what comes back. Tasks ride on heartbeat replies (long polls), carry the leader's
  * term, and are idempotent: a worker may get one twice, or get one that another worker executes as well.
  */
-import type { InodeId, LineageId, MountId, UfsOpId, WorkerId, WriteId } from "../../lib/ids.ts";
+import type {
+  InodeId,
+  LineageId,
+  MountId,
+  WritebackOpId,
+  WorkerId,
+  WriteId,
+} from "../../lib/ids.ts";
 import {
   appended,
   boolean,
@@ -60,7 +67,7 @@ const aside = struct({
  * a part of the silence after which masters count it as lost: what it was asked to do may then be given to another one.
  * The rest is for clocks that run apart, and for what a deposed leader takes to notice.
  */
-export const effectLeasePart = 0.5;
+export const writebackLeasePart = 0.5;
 
 /**
  * A side effect on a store. Paths are below the mount's root, without a leading slash. `base` is the
@@ -82,7 +89,7 @@ export const ufsAction = union({
     /** Writes zeros for ranges that were only in an object which is gone. */
     salvage: appended(boolean),
     /** Objects of hard links with the same bytes as `layout.ufs`, to read if that is gone. */
-    copies: appended(list(struct({ path: name, fingerprint: text }))),
+    replicas: appended(list(struct({ path: name, fingerprint: text }))),
   },
   /** The end of the persist is in the state: what its object replaced is needed no more. */
   forgetReplaced: { path: name, fingerprint: text },
@@ -129,7 +136,7 @@ export const ufsAction = union({
   deleteFiles: {
     files: list(
       struct({
-        op: unsigned<UfsOpId>(),
+        op: unsigned<WritebackOpId>(),
         path: name,
         base: optional(baseVersion),
         aside: optional(aside),
@@ -152,8 +159,13 @@ export const task = union({
     /** Asks for these paths of the mount instead of a listing. Entries are named by their paths. */
     paths: appended(list(name)),
   },
-  ufsOp: { taskId: unsigned(), op: unsigned<UfsOpId>(), mount: mountTarget, action: ufsAction },
-  /** Uploads the bytes of the layout, which are those of one container, as a staging object. */
+  writebackOp: {
+    taskId: unsigned(),
+    op: unsigned<WritebackOpId>(),
+    mount: mountTarget,
+    action: ufsAction,
+  },
+  /** Uploads the bytes of the layout, which are those of one block file, as a staging object. */
   stage: { taskId: unsigned(), mount: mountTarget, path: name, layout: fileLayout },
   deleteStaging: { taskId: unsigned(), mount: mountTarget, path: name },
   /** Asks how many more bytes a UFS can take. */
@@ -176,15 +188,15 @@ export const task = union({
     /** The worker has the attempt from a leader of before, or answers `NotFound`: there are no inputs. */
     resume: appended(boolean),
   },
-  /** Drops containers that nothing names any more, or cached copies that `free` asked for (never kept ones). */
-  dropContainers: {
+  /** Drops block files that nothing names any more, or cached copies that `free` asked for (never kept ones). */
+  dropBlockFiles: {
     taskId: unsigned(),
-    containers: list(struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() })),
+    blockFiles: list(struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() })),
     /** Also when the worker keeps them: the committed state says that they are garbage. */
     kept: boolean,
   },
   /**
-   * Puts bytes [from, to) of a file, which the layout has, together in the container of this write, on all workers of the
+   * Puts bytes [from, to) of a file, which the layout has, together in the block file of this write, on all workers of the
    * chain. For the first worker of the chain.
    */
   compact: {
@@ -198,10 +210,10 @@ export const task = union({
     toDisk: appended(toDisk),
   },
   /**
-   * The worker is to have the first `size` bytes of a container: from those that have them, else from the store's object, whose
+   * The worker is to have the first `size` bytes of a block file: from those that have them, else from the store's object, whose
    * bytes they are. Without `ufs` no store has them, and the worker keeps them.
    */
-  copyContainer: {
+  copyBlockFile: {
     taskId: unsigned(),
     inode: unsigned<InodeId>(),
     writeId: unsigned<WriteId>(),
@@ -220,7 +232,10 @@ export const task = union({
 export type Task = Infer<typeof task>;
 
 /** The operations that a task about a store carries out. */
-export function opsOf({ op, action }: Extract<Task, { kind: "ufsOp" }>): readonly UfsOpId[] {
+export function opsOf({
+  op,
+  action,
+}: Extract<Task, { kind: "writebackOp" }>): readonly WritebackOpId[] {
   return action.kind === "deleteFiles" ? action.files.map((file) => file.op) : [op];
 }
 
@@ -234,16 +249,16 @@ export const taskResult = union({
   },
   ufsDone: {
     taskId: unsigned(),
-    op: unsigned<UfsOpId>(),
+    op: unsigned<WritebackOpId>(),
     fingerprint: optional(text),
     /** What was removed or replaced lies aside now. */
     aside: appended(boolean),
     /** Of `deleteFiles`, by their operations: files that lie aside now, and those that stay. All others are gone. */
     files: appended(
       struct({
-        aside: list(unsigned<UfsOpId>()),
-        failed: list(struct({ op: unsigned<UfsOpId>(), code: text, message: text })),
-        skipped: appended(list(unsigned<UfsOpId>())),
+        aside: list(unsigned<WritebackOpId>()),
+        failed: list(struct({ op: unsigned<WritebackOpId>(), code: text, message: text })),
+        skipped: appended(list(unsigned<WritebackOpId>())),
       }),
     ),
     /** The new base version of the name that was written. */
@@ -269,10 +284,10 @@ export const taskResult = union({
   staged: { taskId: unsigned(), fingerprint: text },
   freeSpace: { taskId: unsigned(), bytes: unsigned() },
   dropped: { taskId: unsigned() },
-  /** The worker has the container, and keeps it if it was to. */
+  /** The worker has the block file, and keeps it if it was to. */
   copied: { taskId: unsigned() },
-  /** These workers have the whole container, and keep it. */
-  compacted: { taskId: unsigned(), keepers: list(unsigned<WorkerId>()) },
+  /** These workers have the whole block file, and keep it. */
+  compacted: { taskId: unsigned(), holders: list(unsigned<WorkerId>()) },
   failed: {
     taskId: unsigned(),
     code: text,
@@ -283,8 +298,8 @@ export const taskResult = union({
 });
 export type TaskResult = Infer<typeof taskResult>;
 
-/** A container as a worker holds it: a contiguous set of blocks in one of its tiers. */
-export const containerReport = struct({
+/** A block file as a worker holds it: a contiguous set of blocks in one of its tiers. */
+export const blockFileReport = struct({
   inode: unsigned<InodeId>(),
   writeId: unsigned<WriteId>(),
   /** Indexes of the blocks that are whole there. */
@@ -296,9 +311,9 @@ export const containerReport = struct({
   /** It is kept on a disk that fails or hangs, and has no other place at the worker: others are to keep it. */
   isEndangered: appended(boolean),
 });
-export type ContainerReport = Infer<typeof containerReport>;
+export type BlockFileReport = Infer<typeof blockFileReport>;
 
-/** Blocks [from, to) of a container. */
+/** Blocks [from, to) of a block file. */
 export const blockSpan = struct({
   inode: unsigned<InodeId>(),
   writeId: unsigned<WriteId>(),
@@ -326,9 +341,9 @@ export const heartbeat = struct({
   sequence: unsigned(),
   /** The first report of an incarnation is full, in as many pages as needed. */
   full: boolean,
-  /** Containers as they are now (all their blocks), that changed since the report before. */
-  changed: list(containerReport),
-  /** Containers that are gone. */
+  /** Block files as they are now (all their blocks), that changed since the report before. */
+  changed: list(blockFileReport),
+  /** Block files that are gone. */
   removed: list(struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() })),
   usedBytes: list(unsigned()),
   /** How many tasks the worker can take now; jobs are none of them where it says `jobSlots`. */
@@ -344,19 +359,19 @@ export const heartbeat = struct({
   /** The latest term of a leader that the worker follows. */
   term: appended(unsigned()),
   /** Side effects that have not ended here yet, and whose results nobody waits for: of earlier terms, or hanging. */
-  ending: appended(list(unsigned<UfsOpId>())),
+  ending: appended(list(unsigned<WritebackOpId>())),
   misplaced: appended(list(misplacedPins)),
   /** Absent: none that is known. */
   disks: appended(diskTrouble),
   /** Of the bytes in use those that the worker has to keep: all others give way to what is written. */
-  keptBytes: appended(unsigned()),
+  dirtyBytes: appended(unsigned()),
   /** The worker has refused a write for lack of space in the last few seconds. */
   isFull: appended(boolean),
-  /** Tasks that the worker has: under way, or with results that no leader took yet. */
+  /** Tasks that the worker has: in flight, or with results that no leader took yet. */
   taskIds: appended(list(unsigned())),
   /**
    * Of a full report of several pages: many workers may have one to make at once. `wanted`: it waits for a slot, and this one says
-   * nothing of containers. `held`: this is a page of it, and more are to come.
+   * nothing of block files. `held`: this is a page of it, and more are to come.
    */
   slot: appended(word("wanted", "held")),
   /** Of what leaders of earlier terms had it copy: some of it may still be on its way from the store. */
@@ -380,7 +395,7 @@ export const heartbeatReply = struct({
   /** The worker is unknown or was declared lost: register (again). */
   register: boolean,
   /**
-   * Of the containers reported as kept: those that are no duty of this worker by the committed state at `appliedIndex`,
+   * Of the block files reported as kept: those that are no duty of this worker by the committed state at `appliedIndex`,
    * since they are persisted or kept by others. The worker may evict them from now on. Only the leader says so; workers
    * report what they keep again and again.
    */
@@ -389,8 +404,8 @@ export const heartbeatReply = struct({
   masters: optional(list(text)),
   /** Which of them is this one, which the worker may know by another name of its host. */
   ownAddress: optional(text),
-  /** See `effectLeasePart`. Only of a leader. */
-  effectLeaseMs: appended(unsigned()),
+  /** See `writebackLeasePart`. Only of a leader. */
+  writebackLeaseMs: appended(unsigned()),
   /** Tasks of this worker that are to be ended; said again until their results came. */
   cancelled: appended(list(unsigned())),
   /** To who wants a slot: whether it has one now. */

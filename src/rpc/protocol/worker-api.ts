@@ -17,7 +17,7 @@ import {
 import { method } from "../transport/method.ts";
 import { diskTrouble, tierUsage } from "./namespace.ts";
 
-const container = struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() });
+const blockFile = struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() });
 /** Bytes in a file of a tier, under a block lease. */
 const localFile = struct({
   /** Absolute path of a file; byte `offset` of it is byte 0 of what was asked for. */
@@ -30,9 +30,9 @@ const localFile = struct({
   fileId: appended(unsigned()),
 });
 
-/** A container that a client writes itself: drawn at random, so that no other run of the worker gives the same. */
+/** A block file that a client writes itself: drawn at random, so that no other run of the worker gives the same. */
 const writer = unsigned();
-/** The file of such a container: `fileId` is its `st_ino`. */
+/** The file of such a block file: `fileId` is its `st_ino`. */
 const ownFile = { path: text, fileId: unsigned() };
 
 export const workerApi = {
@@ -49,12 +49,12 @@ export const workerApi = {
   ),
   /**
    * Takes a block lease for this connection: while it lives (at most `leaseMs` after the last `renewLeases`) the
-   * container stays where it is. Absent address: not here, or not in a directory that the client shares.
+   * block file stays where it is. Absent address: not here, or not in a directory that the client shares.
    */
-  leaseContainer: method(
-    "leaseContainer",
+  leaseBlockFile: method(
+    "leaseBlockFile",
     struct({
-      container,
+      blockFile,
       /** Whether it is to lie in the worker's fastest tier from then on; the same for `leaseBlock`. */
       promote: appended(boolean),
     }),
@@ -68,7 +68,7 @@ export const workerApi = {
   leaseBlock: method(
     "leaseBlock",
     struct({
-      container,
+      blockFile,
       blockIndex: unsigned(),
       blockLength: unsigned(),
       ufs: struct({
@@ -84,20 +84,20 @@ export const workerApi = {
     }),
     struct({ address: optional(localFile) }),
   ),
-  releaseContainers: method(
-    "releaseContainers",
-    struct({ containers: list(container) }),
+  releaseBlockFiles: method(
+    "releaseBlockFiles",
+    struct({ blockFiles: list(blockFile) }),
     struct({}),
   ),
   /**
-   * Makes a container for this connection to write its file itself, from its start and without a gap; nobody else writes to that
-   * file then. It lives as a lease does, and ends where somebody opens the container anew: what was flushed stays. Absent: the
+   * Makes a block file for this connection to write its file itself, from its start and without a gap; nobody else writes to that
+   * file then. It lives as a lease does, and ends where somebody opens the block file anew: what was flushed stays. Absent: the
    * worker has something of it already, or the client does not share its page cache with the worker where it would lie.
    */
-  beginContainer: method(
-    "beginContainer",
+  beginBlockFile: method(
+    "beginBlockFile",
     struct({
-      container,
+      blockFile,
       /** That of the client, by `currentMachineRun`. */
       machineRun: unsigned(),
     }),
@@ -108,18 +108,18 @@ export const workerApi = {
     }),
   ),
   /**
-   * Takes room for bytes [0, least) of the file, and up to `most` where that is easy: the answer is for [0, end). It is good for
+   * Takes room for bytes [0, least) of the file, and up to `max` where that is easy: the answer is for [0, end). It is good for
    * the file that the answer names, if the client had that open when it asked: else it is to open it, and to ask again. All that
    * was written is there.
    */
-  growContainer: method(
-    "growContainer",
-    struct({ writer, least: unsigned(), most: unsigned() }),
+  growBlockFile: method(
+    "growBlockFile",
+    struct({ writer, min: unsigned(), max: unsigned() }),
     struct({ ...ownFile, end: unsigned() }),
   ),
   /** Describes what the client has written, as from the last time on; others can read it then, with `sync` it is on disk. */
-  flushContainer: method(
-    "flushContainer",
+  flushBlockFile: method(
+    "flushBlockFile",
     struct({
       writer,
       /** `crcs`: of each started 64 KiB, 4 bytes each, the low one first. */
@@ -129,25 +129,25 @@ export const workerApi = {
     struct({}),
   ),
   /**
-   * Makes a container of these bytes, which is closed at once: for something small this costs less than a file that the client
+   * Makes a block file of these bytes, which is closed at once: for something small this costs less than a file that the client
    * opens. `isWritten` false: the client does not share the worker's storage.
    */
-  writeContainer: method(
-    "writeContainer",
-    struct({ container, content: bytes, crc: unsigned(), sync: boolean }),
+  writeBlockFile: method(
+    "writeBlockFile",
+    struct({ blockFile, content: bytes, crc: unsigned(), sync: boolean }),
     struct({ isWritten: boolean }),
   ),
   /** The client has closed the file. `keep`: what was flushed, or none of it. */
-  endContainer: method("endContainer", struct({ writer, keep: boolean }), struct({})),
+  endBlockFile: method("endBlockFile", struct({ writer, keep: boolean }), struct({})),
   /**
-   * Has containers on disk, where their tier is one, whoever wrote them. Answers which are not here, or could not be synced:
+   * Has block files on disk, where their tier is one, whoever wrote them. Answers which are not here, or could not be synced:
    * their places in the list. `ends`: for each, up to which byte this worker is to keep it; a shorter one, as a power cut leaves
    * it, or a cached copy, has failed then.
    */
-  syncContainers: method(
-    "syncContainers",
+  syncBlockFiles: method(
+    "syncBlockFiles",
     struct({
-      containers: list(container),
+      blockFiles: list(blockFile),
       ends: appended(list(unsigned())),
       /** Move them out of memory tiers first, and fail those that cannot be moved. */
       toDisk: appended(boolean),
@@ -163,8 +163,8 @@ export const workerApi = {
       uuid: text,
       worker: unsigned(),
       tiers: list(tierUsage),
-      containers: unsigned(),
-      keptBytes: unsigned(),
+      blockFiles: unsigned(),
+      dirtyBytes: unsigned(),
       /** The worker has refused a write for lack of space in the last few seconds. */
       isFull: appended(boolean),
       /** Counters since the start: bytes read locally, from stores, streamed out, written; evictions; jobs run. */

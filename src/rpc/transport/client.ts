@@ -257,12 +257,12 @@ export class RpcClient {
     return this.#link?.isSilent ?? false;
   }
 
-  /** Ends the connection, failing what is under way with `Unavailable`; the next call makes another one. */
+  /** Ends the connection, failing what is in flight with `Unavailable`; the next call makes another one. */
   abandon(why: string): void {
     this.#link?.close(new WeirError("Unavailable", `Cannot talk to ${this.address}: ${why}`));
   }
 
-  /** Ends the connection; calls under way fail, and later ones too. */
+  /** Ends the connection; calls in flight fail, and later ones too. */
   close(): void {
     this.#closed = true;
     this.#link?.close(

@@ -6,7 +6,7 @@
  *    the connection. An answer that is larger than a message may be ends its own call alone.
  * 2. A call is answered at most once; after its deadline, its cancellation or its connection's end not at all (but for
  *    the `DeadlineExceeded` itself), and its signal is aborted.
- * 3. Handlers under way are bounded per connection; a call beyond that is answered `Busy`.
+ * 3. Handlers in flight are bounded per connection; a call beyond that is answered `Busy`.
  * 4. Connections that have not sent a whole frame yet cost little: when there are too many of them, or all together hold too
  *    much memory, the oldest one goes, and so does one that sends too slowly.
  */
@@ -42,14 +42,14 @@ export interface CallContext {
   readonly connection: { readonly id: number; onClose(callback: () => void): void };
 }
 
-/** Most handlers under way for one connection. */
+/** Most handlers in flight for one connection. */
 const maxInFlight = 1024;
 /** Connections at a time that have not sent a whole frame yet, and the memory that their first frames may take together. */
 const maxStrangers = 256;
 const maxStrangerBytes = 4 * maxMessageBytes;
 /** How long each may take to send a whole frame, or so many bytes more of one. */
 const strangerMs = 5000;
-const strangerPaceBytes = 64 * 1024;
+const strangerRateLimitBytes = 64 * 1024;
 
 /** The request as it is served: what it says of who asks may mean another one here. */
 type Identify = <Q>(request: Q) => Q;
@@ -279,13 +279,13 @@ class ServedConnection {
       this.#connection.close(new WeirError("ProtocolError", `Cannot take a connection: ${why}`));
     }, strangerMs);
     let isKnown = false;
-    let nextPace = strangerPaceBytes;
+    let nextRateLimit = strangerRateLimitBytes;
     this.#connection = new FrameConnection(socket, {
       peer,
       onPart: (bytes) => {
         if (isKnown) return;
-        if (bytes >= nextPace) {
-          nextPace = bytes + strangerPaceBytes;
+        if (bytes >= nextRateLimit) {
+          nextRateLimit = bytes + strangerRateLimitBytes;
           late.refresh();
         }
         owner.onPart(bytes);
@@ -370,7 +370,7 @@ class ServedConnection {
       return;
     }
     if (this.#running >= maxInFlight) {
-      const why = `Cannot call "${method}": ${String(maxInFlight)} calls of this connection are under way`;
+      const why = `Cannot call "${method}": ${String(maxInFlight)} calls of this connection are in flight`;
       this.#refuse(id, new WeirError("Busy", why));
       return;
     }

@@ -41,12 +41,15 @@ export class HttpClient {
   readonly #retries = new Retries();
 
   /** `headers` go with every request to the first server, not to others that it names. */
-  constructor(of: { readonly ca: string[] | undefined; readonly headers: OutgoingHttpHeaders }) {
-    this.#headers = of.headers;
+  constructor(options: {
+    readonly ca: string[] | undefined;
+    readonly headers: OutgoingHttpHeaders;
+  }) {
+    this.#headers = options.headers;
     this.#agent = new Agent({ keepAlive: true, maxSockets });
     this.#secureAgent = new SecureAgent({
       ...{ keepAlive: true, maxSockets },
-      ...(of.ca === undefined ? {} : { ca: of.ca }),
+      ...(options.ca === undefined ? {} : { ca: options.ca }),
     });
   }
 
@@ -56,14 +59,14 @@ export class HttpClient {
   }
 
   /** One attempt, whatever is answered. @throws WeirError for a connection that fails */
-  async send(of: HttpRequest, doing: string): Promise<HttpAnswer> {
-    const { method, url, body, signal } = of;
-    refuseIfAborted(signal, doing);
+  async send(sentRequest: HttpRequest, operation: string): Promise<HttpAnswer> {
+    const { method, url, body, signal } = sentRequest;
+    refuseIfAborted(signal, operation);
     const isSecure = url.protocol === "https:";
     const sent = (isSecure ? requestSecurely : request)(url, {
       method,
       agent: isSecure ? this.#secureAgent : this.#agent,
-      headers: withoutNone({ ...this.#headers, ...of.headers }),
+      headers: withoutNone({ ...this.#headers, ...sentRequest.headers }),
       ...(signal === undefined ? {} : { signal }),
     });
     sent.setTimeout(silenceMs, () => {
@@ -89,15 +92,17 @@ export class HttpClient {
       return await answered;
     } catch (thrown) {
       answered.catch(() => undefined);
-      throw connectionError(thrown, doing, signal);
+      throw connectionError(thrown, operation, signal);
     }
   }
 
   /** Repeats what a server refuses for a while, or does not answer: only for requests that may be made twice, without a body. */
-  async ask(of: HttpRequest, doing: string): Promise<HttpAnswer> {
+  async ask(request: HttpRequest, operation: string): Promise<HttpAnswer> {
     let token = await this.#retries.acquireInitialRetryToken();
     for (;;) {
-      const answer = await this.send(of, doing).catch((thrown: unknown) => thrown as WeirError);
+      const answer = await this.send(request, operation).catch(
+        (thrown: unknown) => thrown as WeirError,
+      );
       const failure = failureOf(answer);
       const next =
         failure === undefined
@@ -109,33 +114,38 @@ export class HttpClient {
       }
       if (!(answer instanceof WeirError)) discard(answer);
       token = next;
-      await pause(token.getRetryDelay(), undefined, of.signal && { signal: of.signal }).catch(
-        () => undefined,
-      );
-      refuseIfAborted(of.signal, doing);
+      await pause(
+        token.getRetryDelay(),
+        undefined,
+        request.signal && { signal: request.signal },
+      ).catch(() => undefined);
+      refuseIfAborted(request.signal, operation);
     }
   }
 
   /** As `ask`, and goes where the server says that the answer is, unless `stay` says that it is one. */
   async follow(
-    of: HttpRequest,
-    doing: string,
+    request: HttpRequest,
+    operation: string,
     stay: (target: URL) => boolean = () => false,
   ): Promise<HttpAnswer> {
-    let { url, headers = {} } = of;
+    let { url, headers = {} } = request;
     for (let count = 0; count <= maxRedirects; count++) {
-      const answer = await this.ask({ ...of, url, headers }, doing);
+      const answer = await this.ask({ ...request, url, headers }, operation);
       const target = redirectOf(answer, url);
       if (target === undefined || stay(target)) return answer;
       discard(answer);
       // Credentials are for the server that they were given for.
-      if (target.origin !== of.url.origin) {
+      if (target.origin !== request.url.origin) {
         const none = Object.fromEntries(Object.keys(this.#headers).map((key) => [key, undefined]));
-        headers = { ...none, ...of.headers };
-      } else headers = of.headers ?? {};
+        headers = { ...none, ...request.headers };
+      } else headers = request.headers ?? {};
       url = target;
     }
-    throw new WeirError("Unavailable", `${doing}: the server sends us from one place to another`);
+    throw new WeirError(
+      "Unavailable",
+      `${operation}: the server sends us from one place to another`,
+    );
   }
 }
 
@@ -160,7 +170,7 @@ export function discard({ headers, body }: HttpAnswer): void {
 export async function readBody(
   { body }: HttpAnswer,
   limitBytes: number,
-  doing: string,
+  operation: string,
 ): Promise<Buffer> {
   const pieces: Buffer[] = [];
   let size = 0;
@@ -169,11 +179,11 @@ export async function readBody(
       pieces.push(piece);
       if ((size += piece.length) > limitBytes) {
         const limit = `${String(limitBytes / 1024 ** 2)} MiB`;
-        throw new WeirError("TooLarge", `${doing}: the answer is longer than ${limit}`);
+        throw new WeirError("TooLarge", `${operation}: the answer is longer than ${limit}`);
       }
     }
   } catch (thrown) {
-    throw connectionError(thrown, doing);
+    throw connectionError(thrown, operation);
   }
   return Buffer.concat(pieces);
 }

@@ -87,19 +87,19 @@ class HttpFiles implements Readable {
 
   async list(path: string, options: ListOptions): Promise<UfsPage> {
     const { after = "", limit, signal, onProgress } = options;
-    const doing = cannot(this, "list", path);
+    const operation = cannot(this, "list", path);
     // The root is asked for its page, so that a server that has none is refused when it is mounted.
     if (limit === 0 && path !== "") {
       if ((await this.stat(path))?.kind === "directory") return { entries: [], last: false };
-      throw new WeirError("NotFound", `${doing}: there is no such directory`);
+      throw new WeirError("NotFound", `${operation}: there is no such directory`);
     }
-    const names = await this.#namesOf(path, after !== "", doing, signal);
+    const names = await this.#namesOf(path, after !== "", operation, signal);
     const rest = [...names.keys()].filter((name) => name > after).sort();
     const page = rest.slice(0, limit);
     const found = await inParallel(page, async (name): Promise<UfsListEntry | undefined> => {
-      refuseIfAborted(signal, doing);
+      refuseIfAborted(signal, operation);
       const below = path === "" ? name : `${path}/${name}`;
-      const stat = names.get(name) === true ? directory : await this.#head(below, doing);
+      const stat = names.get(name) === true ? directory : await this.#head(below, operation);
       onProgress?.();
       return stat && { name, ...stat };
     });
@@ -109,17 +109,17 @@ class HttpFiles implements Readable {
   }
 
   async stat(path: string): Promise<UfsStat | undefined> {
-    const doing = cannot(this, "stat", path);
-    placesOf(path, doing);
+    const operation = cannot(this, "stat", path);
+    placesOf(path, operation);
     if (path === "") return directory;
-    if (this.#index === undefined) return this.#head(path, doing);
-    const directories = await this.#directories(doing);
-    return directories.has(path) ? directory : this.#head(path, doing);
+    if (this.#index === undefined) return this.#head(path, operation);
+    const directories = await this.#directories(operation);
+    return directories.has(path) ? directory : this.#head(path, operation);
   }
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
-    const doing = cannot(this, "read", path);
-    const url = this.#urlOf(path, doing);
+    const operation = cannot(this, "read", path);
+    const url = this.#urlOf(path, operation);
     const { signal } = options;
     let { offset, length, fingerprint } = options;
     for (let failures = 0; length > 0; ) {
@@ -129,14 +129,17 @@ class HttpFiles implements Readable {
           "accept-encoding": "identity",
           range: `bytes=${String(offset)}-${String(offset + length - 1)}`,
         };
-        const answer = await this.#client.follow({ method: "GET", url, headers, signal }, doing);
-        const range = rangeOf(answer, offset, doing);
+        const answer = await this.#client.follow(
+          { method: "GET", url, headers, signal },
+          operation,
+        );
+        const range = rangeOf(answer, offset, operation);
         if (range === undefined) return;
         const { size, skip } = range;
         const found = fingerprintOf(answer.headers, size);
         if (fingerprint !== undefined && found !== fingerprint) {
           discard(answer);
-          throw new WeirError("Stale", `${doing}: the file was replaced by another one`);
+          throw new WeirError("Stale", `${operation}: the file was replaced by another one`);
         }
         fingerprint = found;
         length = Math.min(length, Math.max(0, size - offset));
@@ -149,11 +152,11 @@ class HttpFiles implements Readable {
         if (length > 0) {
           throw new WeirError(
             "Unavailable",
-            `${doing}: the server broke off ${length} bytes early`,
+            `${operation}: the server broke off ${length} bytes early`,
           );
         }
       } catch (thrown) {
-        const error = connectionError(thrown, doing, signal);
+        const error = connectionError(thrown, operation, signal);
         failures = received > 0 ? 1 : failures + 1;
         if (error.code !== "Unavailable" || failures >= bodyAttempts) throw error;
       }
@@ -166,25 +169,25 @@ class HttpFiles implements Readable {
   }
 
   /** Undefined when there is nothing. */
-  async #head(path: string, doing: string): Promise<UfsStat | undefined> {
-    const url = this.#urlOf(path, doing);
+  async #head(path: string, operation: string): Promise<UfsStat | undefined> {
+    const url = this.#urlOf(path, operation);
     const headers = { "accept-encoding": "identity" };
     // Servers send who asks for a directory without its slash to the name with it.
     const isDirectory = (target: URL) => target.pathname === `${url.pathname}/`;
     const head = { method: "HEAD", url, headers } as const;
-    let answer = await this.#client.follow(head, doing, isDirectory);
+    let answer = await this.#client.follow(head, operation, isDirectory);
     discard(answer);
     const isSilent = answer.status === 200 && answer.headers["content-length"] === undefined;
     if (isSilent || answer.status === 405 || answer.status === 501) {
       const first = { method: "GET", url, headers: { ...headers, range: "bytes=0-0" } } as const;
-      answer = await this.#client.follow(first, doing, isDirectory);
+      answer = await this.#client.follow(first, operation, isDirectory);
       answer.body.on("error", () => undefined).destroy();
     }
     const target = redirectOf(answer, url);
     if (target !== undefined && isDirectory(target)) return directory;
     if (answer.status === 404 || answer.status === 410) return undefined;
     // An empty file has no first byte.
-    const size = answer.status === 416 ? 0 : sizeIn(answer, doing);
+    const size = answer.status === 416 ? 0 : sizeIn(answer, operation);
     const modified = Date.parse(answer.headers["last-modified"] ?? "");
     return {
       ...directory,
@@ -199,31 +202,31 @@ class HttpFiles implements Readable {
   async #namesOf(
     path: string,
     isFurther: boolean,
-    doing: string,
+    operation: string,
     signal: AbortSignal | undefined,
   ): Promise<Names> {
     if (this.#index !== undefined) {
-      const names = (await this.#directories(doing, signal)).get(path);
+      const names = (await this.#directories(operation, signal)).get(path);
       if (names !== undefined) return names;
-      throw new WeirError("NotFound", `${doing}: the index has no such directory`);
+      throw new WeirError("NotFound", `${operation}: the index has no such directory`);
     }
     const known = this.#listed;
     if (isFurther && known?.path === path && performance.now() - known.atMs < listingMs) {
       return known.names;
     }
-    const url = path === "" ? this.#root : new URL(`${this.#urlOf(path, doing).href}/`);
-    const answer = await this.#client.follow({ method: "GET", url, signal }, doing);
+    const url = path === "" ? this.#root : new URL(`${this.#urlOf(path, operation).href}/`);
+    const answer = await this.#client.follow({ method: "GET", url, signal }, operation);
     if (answer.status !== 200) {
       discard(answer);
       const isClosed = answer.status === 403;
-      const cure = "wanted a server that lists directories (autoindex), or the option index";
-      throw statusError(answer.status, doing, isClosed ? cure : undefined);
+      const hint = "wanted a server that lists directories (autoindex), or the option index";
+      throw statusError(answer.status, operation, isClosed ? hint : undefined);
     }
-    const names = namesInPage(await readBody(answer, maxListingBytes, doing), url);
+    const names = namesInPage(await readBody(answer, maxListingBytes, operation), url);
     if (names === undefined) {
       throw new WeirError(
         "NotSupported",
-        `${doing}: the server has a page there that is no listing, wanted one of Apache, nginx or Python, or the option index`,
+        `${operation}: the server has a page there that is no listing, wanted one of Apache, nginx or Python, or the option index`,
       );
     }
     this.#listed = { path, names, atMs: performance.now() };
@@ -231,22 +234,22 @@ class HttpFiles implements Readable {
   }
 
   /** What the index says, which is read again after a while. */
-  async #directories(doing: string, signal?: AbortSignal): Promise<ReadonlyMap<string, Names>> {
+  async #directories(operation: string, signal?: AbortSignal): Promise<ReadonlyMap<string, Names>> {
     const known = this.#indexed;
     if (known !== undefined && performance.now() - known.atMs < listingMs) return known.directories;
     const url = new URL(this.#index!, this.#root);
-    const answer = await this.#client.follow({ method: "GET", url, signal }, doing);
+    const answer = await this.#client.follow({ method: "GET", url, signal }, operation);
     if (answer.status !== 200) {
       discard(answer);
-      throw statusError(answer.status, doing, `that is to the index "${url.pathname}"`);
+      throw statusError(answer.status, operation, `that is to the index "${url.pathname}"`);
     }
-    const directories = directoriesOf(await readBody(answer, maxListingBytes, doing));
+    const directories = directoriesOf(await readBody(answer, maxListingBytes, operation));
     this.#indexed = { directories, atMs: performance.now() };
     return directories;
   }
 
-  #urlOf(path: string, doing: string): URL {
-    const below = placesOf(path, doing).map(escapedName).join("/");
+  #urlOf(path: string, operation: string): URL {
+    const below = placesOf(path, operation).map(escapedName).join("/");
     return new URL(this.#root.href + below);
   }
 }
@@ -262,30 +265,30 @@ function fingerprintOf(
 }
 
 /** The length of the file that an answer is about. */
-function sizeIn({ status, headers }: HttpAnswer, doing: string): number {
-  if (status !== 200 && status !== 206) throw statusError(status, doing);
+function sizeIn({ status, headers }: HttpAnswer, operation: string): number {
+  if (status !== 200 && status !== 206) throw statusError(status, operation);
   const total = status === 206 ? /\/(\d+)$/.exec(headers["content-range"] ?? "")?.[1] : undefined;
   const size = Number(total ?? (status === 200 ? headers["content-length"] : undefined));
   if (Number.isSafeInteger(size)) return size;
-  throw new WeirError("NotSupported", `${doing}: the server does not say how long the file is`);
+  throw new WeirError("NotSupported", `${operation}: the server does not say how long the file is`);
 }
 
 /** How many bytes of an answer come before `offset`; undefined: the file ends before. */
 function rangeOf(
   answer: HttpAnswer,
   offset: number,
-  doing: string,
+  operation: string,
 ): { size: number; skip: number } | undefined {
   const { status, headers } = answer;
   if (status !== 200 && status !== 206) discard(answer);
   if (status === 416) return undefined;
-  const size = sizeIn(answer, doing);
+  const size = sizeIn(answer, operation);
   if (status === 200) return { size, skip: offset };
   const start = Number(/^bytes (\d+)-/.exec(headers["content-range"] ?? "")?.[1]);
   if (start === offset) return { size, skip: 0 };
   throw new WeirError(
     "ProtocolError",
-    `${doing}: the server sent another range than was asked for`,
+    `${operation}: the server sent another range than was asked for`,
   );
 }
 

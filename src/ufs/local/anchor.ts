@@ -33,9 +33,9 @@ export function hostPath(root: string, path: string): Buffer {
  * Opens the directory at `path` below `root` (absolute and itself free of symbolic links).
  * @throws the system's error, or WeirError `NotDirectory` when a component is a symbolic link
  */
-export async function openAnchor(root: string, path: string, doing: string): Promise<Anchor> {
-  if (!hasDescriptorPaths) return checkedAnchor(root, path, doing);
-  const handle = await openDirectory(root, path, doing);
+export async function openAnchor(root: string, path: string, operation: string): Promise<Anchor> {
+  if (!hasDescriptorPaths) return checkedAnchor(root, path, operation);
+  const handle = await openDirectory(root, path, operation);
   const self = `/proc/self/fd/${handle.fd}`;
   return {
     self: Buffer.from(self),
@@ -45,7 +45,7 @@ export async function openAnchor(root: string, path: string, doing: string): Pro
 }
 
 /** Opens as much of the path as one system call takes, and the rest name by name. */
-async function openDirectory(root: string, path: string, doing: string): Promise<FileHandle> {
+async function openDirectory(root: string, path: string, operation: string): Promise<FileHandle> {
   const maxLength = maxPathBytes - root.length - 1;
   const end =
     path.length <= maxLength ? path.length : Math.max(0, path.lastIndexOf("/", maxLength));
@@ -53,7 +53,7 @@ async function openDirectory(root: string, path: string, doing: string): Promise
   let handle = await open(head, O_PATH | constants.O_DIRECTORY);
   try {
     const opened = await readlink(`/proc/self/fd/${handle.fd}`, { encoding: "latin1" });
-    if (opened !== head.toString("latin1")) throw leadsAway(doing);
+    if (opened !== head.toString("latin1")) throw leadsAway(operation);
     for (const name of path.slice(end).split("/")) {
       if (name === "") continue;
       const parent = handle;
@@ -68,11 +68,11 @@ async function openDirectory(root: string, path: string, doing: string): Promise
   }
 }
 
-async function checkedAnchor(root: string, path: string, doing: string): Promise<Anchor> {
+async function checkedAnchor(root: string, path: string, operation: string): Promise<Anchor> {
   let here = "";
   for (const name of path === "" ? [] : path.split("/")) {
     here = here === "" ? name : `${here}/${name}`;
-    if (!(await lstat(hostPath(root, here))).isDirectory()) throw leadsAway(doing);
+    if (!(await lstat(hostPath(root, here))).isDirectory()) throw leadsAway(operation);
   }
   const self = hostPath(root, path);
   await (await open(self, constants.O_DIRECTORY)).close();
@@ -83,10 +83,10 @@ async function checkedAnchor(root: string, path: string, doing: string): Promise
   };
 }
 
-function leadsAway(doing: string): WeirError {
+function leadsAway(operation: string): WeirError {
   return new WeirError(
     "NotDirectory",
-    `${doing}: a directory on the way is a symbolic link, which is shown and never followed`,
+    `${operation}: a directory on the way is a symbolic link, which is shown and never followed`,
   );
 }
 

@@ -61,7 +61,7 @@ async function removeAll(
       await at.sync(anchor);
     });
     await whereThere(() => removal).catch((thrown: unknown) => {
-      for (const file of group) errors.set(file, toWeirError(thrown, at.doing));
+      for (const file of group) errors.set(file, toWeirError(thrown, at.operation));
     });
   }
   const ends: FileEnd[] = [];
@@ -85,14 +85,14 @@ async function removeOne(
   const { name } = splitPath(path);
   const kept = aside && shelf?.child(splitPath(aside.path).name);
   const keep = kept && ((put: PutAway) => whereAllowed(() => put(kept)));
-  let doing = `Cannot delete "${path}"`;
+  let operation = `Cannot delete "${path}"`;
   try {
-    doing = need(path);
-    const isOut = await takeOut({ anchor, name, fingerprint, keep }, going, doing);
+    operation = need(path);
+    const isOut = await takeOut({ anchor, name, fingerprint, keep }, going, operation);
     return isOut || fingerprint === undefined ? undefined : "changed";
   } catch (thrown) {
     const isGone =
       systemCode(thrown) === "ENOENT" && (await lstatIfAny(anchor.child(name))) === undefined;
-    return isGone ? undefined : toWeirError(thrown, doing);
+    return isGone ? undefined : toWeirError(thrown, operation);
   }
 }

@@ -23,13 +23,15 @@ const smallestHoleBytes = 4096;
 const skippedPerTurnBytes = 16 * 1024 ** 2;
 
 /** Opens a file to read it. O_NONBLOCK: opening a fifo must not wait for a writer. */
-export async function openRegular(host: Buffer, doing: string): Promise<FileHandle> {
+export async function openRegular(host: Buffer, operation: string): Promise<FileHandle> {
   try {
     return await open(host, constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK);
   } catch (thrown) {
     const code = (thrown as NodeJS.ErrnoException).code;
     if (code !== "ELOOP" && code !== "ENXIO") throw thrown;
-    throw new WeirError("InvalidArgument", `${doing}: it is no regular file`, { cause: thrown });
+    throw new WeirError("InvalidArgument", `${operation}: it is no regular file`, {
+      cause: thrown,
+    });
   }
 }
 
@@ -37,27 +39,27 @@ export async function openRegular(host: Buffer, doing: string): Promise<FileHand
 export async function* readOpened(
   handle: FileHandle,
   options: ReadOptions,
-  doing: string,
+  operation: string,
 ): AsyncIterable<Uint8Array> {
   const stat = await handle.stat({ bigint: true });
   if (!stat.isFile()) {
     throw new WeirError(
       stat.isDirectory() ? "IsDirectory" : "InvalidArgument",
-      `${doing}: it is no regular file`,
+      `${operation}: it is no regular file`,
     );
   }
   const wanted = options.fingerprint ?? fingerprintOf(stat);
   let offset = options.offset;
   const end = offset + options.length;
   for (;;) {
-    refuseIfAborted(options.signal, doing);
+    refuseIfAborted(options.signal, operation);
     // A buffer of its own per chunk: the consumer may keep it.
     const buffer = Buffer.allocUnsafe(Math.min(readChunkBytes, end - offset));
     const { bytesRead } = await handle.read(buffer, 0, buffer.length, offset);
     const now = await handle.stat({ bigint: true });
     if (!isOf(wanted, now)) {
       const is = fingerprintOf(now);
-      throw new WeirError("Stale", `${doing}: the file is ${is}, wanted ${wanted}`);
+      throw new WeirError("Stale", `${operation}: the file is ${is}, wanted ${wanted}`);
     }
     if (bytesRead === 0) return;
     offset += bytesRead;
@@ -77,7 +79,7 @@ export async function replaceFile(
   name: string,
   source: AsyncIterable<Uint8Array>,
   options: WriteOptions & { readonly inPlace?: boolean },
-  doing: string,
+  operation: string,
 ): Promise<string> {
   // A staging object is hidden already, and what a crash leaves of it must have a known name.
   const hidden = anchor.child(options.inPlace === true ? name : temporaryName());
@@ -90,9 +92,9 @@ export async function replaceFile(
     let offset = 0;
     let skippedBytes = 0;
     for await (const chunk of source) {
-      refuseIfAborted(options.signal, doing);
+      refuseIfAborted(options.signal, operation);
       if (offset + chunk.length > options.size) {
-        assertLength(offset + chunk.length, options.size, doing);
+        assertLength(offset + chunk.length, options.size, operation);
       }
       if (!isHole(chunk)) {
         offset += await writeFully(handle, chunk, offset);
@@ -105,23 +107,23 @@ export async function replaceFile(
       await nextTurn();
       skippedBytes = 0;
     }
-    assertLength(offset, options.size, doing);
-    refuseIfAborted(options.signal, doing);
+    assertLength(offset, options.size, operation);
+    refuseIfAborted(options.signal, operation);
     const properties = options.properties ?? (await readProperties(anchor.child(name)));
     if (properties !== undefined) await applyProperties(handle, properties);
     await applyToHandle(handle, { mode: 0o644, ...defined(options.attributes) });
     await handle.sync();
     const written = await handle.stat({ bigint: true });
-    needPermit(options, doing);
+    needPermit(options, operation);
     await keepReplaced(anchor, name, options.keeps);
-    await publish(hidden, { anchor, name }, options, doing);
+    await publish(hidden, { anchor, name }, options, operation);
     placed = true;
     await syncDirectory(anchor);
     // Publishing changes ctime. An outside write since then must not become part of our version.
     const now = await handle.stat({ bigint: true });
     return fingerprintOf(isOf(fingerprintOf(written), now) ? now : written);
   } catch (thrown) {
-    throw toWeirError(thrown, doing);
+    throw toWeirError(thrown, operation);
   } finally {
     await handle.close();
     if (!placed) await unlink(hidden).catch(() => undefined);
@@ -133,10 +135,10 @@ export async function needEntry(
   anchor: Anchor,
   name: string,
   expected: Expected,
-  doing: string,
+  operation: string,
 ): Promise<void> {
   if (expected === undefined) return;
-  needExpected(expected, (await entryOf(anchor, name))?.fingerprint, doing);
+  needExpected(expected, (await entryOf(anchor, name))?.fingerprint, operation);
 }
 
 /** Gives a temporary file or symbolic link its final name. @throws WeirError `Conflict` */
@@ -144,10 +146,10 @@ export async function publish(
   hidden: Buffer,
   { anchor, name }: { readonly anchor: Anchor; readonly name: string },
   how: Conditional,
-  doing: string,
+  operation: string,
 ): Promise<void> {
   if (how.expected === null) {
-    needPermit(how, doing);
+    needPermit(how, operation);
     // Unlike rename(2), link(2) never replaces. Not every file system supports it.
     const isLinked = await link(hidden, anchor.child(name)).then(
       () => true,
@@ -155,8 +157,8 @@ export async function publish(
     );
     if (isLinked) return unlink(hidden);
   }
-  await needEntry(anchor, name, how.expected, doing);
-  needPermit(how, doing);
+  await needEntry(anchor, name, how.expected, operation);
+  needPermit(how, operation);
   await rename(hidden, anchor.child(name));
 }
 

@@ -1,6 +1,6 @@
 /**
  * The directories of a local store, each opened before something is done in it, so that nobody can lead out of the root
- * meanwhile (anchor.ts). System errors become WeirErrors that begin with `doing`.
+ * meanwhile (anchor.ts). System errors become WeirErrors that begin with `operation`.
  */
 import { constants } from "node:fs";
 import { lstat, mkdir, open } from "node:fs/promises";
@@ -23,23 +23,27 @@ export class LocalDirectories {
   }
 
   /** Runs `use` on the opened directory `path`. */
-  async within<T>(path: string, doing: string, use: (anchor: Anchor) => Promise<T>): Promise<T> {
-    placesOf(path, doing);
+  async within<T>(
+    path: string,
+    operation: string,
+    use: (anchor: Anchor) => Promise<T>,
+  ): Promise<T> {
+    placesOf(path, operation);
     try {
-      const anchor = await openAnchor(this.#root, path, doing);
+      const anchor = await openAnchor(this.#root, path, operation);
       try {
         return await use(anchor);
       } finally {
         await anchor.close();
       }
     } catch (thrown) {
-      throw toWeirError(thrown, doing);
+      throw toWeirError(thrown, operation);
     }
   }
 
   /** As `within`, for changes of what the directory holds. */
-  changing<T>(path: string, doing: string, use: (anchor: Anchor) => Promise<T>): Promise<T> {
-    return this.within(path, doing, (anchor) =>
+  changing<T>(path: string, operation: string, use: (anchor: Anchor) => Promise<T>): Promise<T> {
+    return this.within(path, operation, (anchor) =>
       this.#owned.changing(path, anchor, () => use(anchor)),
     );
   }
@@ -47,36 +51,38 @@ export class LocalDirectories {
   /** As `within`, on the directory that holds `path`; for the root, on itself with the name "". */
   at<T>(
     path: string,
-    doing: string,
+    operation: string,
     use: (host: Buffer, anchor: Anchor, name: string) => Promise<T>,
   ): Promise<T> {
     if (path === "") {
       const dot = Buffer.from("/.");
-      return this.within("", doing, (anchor) => use(Buffer.concat([anchor.self, dot]), anchor, ""));
+      return this.within("", operation, (anchor) =>
+        use(Buffer.concat([anchor.self, dot]), anchor, ""),
+      );
     }
-    placesOf(path, doing);
+    placesOf(path, operation);
     const { parent, name } = splitPath(path);
-    return this.within(parent, doing, (anchor) => use(anchor.child(name), anchor, name));
+    return this.within(parent, operation, (anchor) => use(anchor.child(name), anchor, name));
   }
 
   /** Makes the directory and those above it that are not there. */
-  async makeParents(path: string, doing: string, going: Going): Promise<void> {
+  async makeParents(path: string, operation: string, going: Going): Promise<void> {
     if (path === "") return;
     try {
-      await this.within(path, doing, () => Promise.resolve());
+      await this.within(path, operation, () => Promise.resolve());
     } catch (thrown) {
       if (!hasCode(thrown, "NotFound")) throw thrown;
-      await this.makeParents(splitPath(path).parent, doing, going);
-      await this.make(path, doing, going);
+      await this.makeParents(splitPath(path).parent, operation, going);
+      await this.make(path, operation, going);
     }
   }
 
   /** An existing directory is fine. */
-  async make(path: string, doing: string, going: Going): Promise<void> {
+  async make(path: string, operation: string, going: Going): Promise<void> {
     const { parent, name } = splitPath(path);
-    await this.changing(parent, doing, async (anchor) => {
+    await this.changing(parent, operation, async (anchor) => {
       const host = anchor.child(name);
-      needPermit(going, doing);
+      needPermit(going, operation);
       try {
         await mkdir(host, path === stagingDirectory ? 0o700 : 0o755);
         await syncDirectory(anchor);
@@ -88,11 +94,11 @@ export class LocalDirectories {
   }
 
   /** What removals need, in the name of one call. */
-  changes(doing: string): LocalChanges {
+  changes(operation: string): LocalChanges {
     return {
-      changing: (path, use) => this.changing(path, doing, use),
+      changing: (path, use) => this.changing(path, operation, use),
       sync: syncDirectory,
-      doing,
+      operation,
     };
   }
 }

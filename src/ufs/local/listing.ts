@@ -50,7 +50,7 @@ export interface Search {
   readonly signal?: AbortSignal | undefined;
   /** Called now and then while a directory is gone through. */
   readonly onProgress?: (() => void) | undefined;
-  readonly doing: string;
+  readonly operation: string;
 }
 
 export class LocalListing {
@@ -117,7 +117,7 @@ async function stateOf(anchor: Anchor): Promise<{ state: string; changedMs: numb
 
 /** Goes through the whole directory for the first names behind a place. */
 async function goThrough(anchor: Anchor, search: Search, limit: number): Promise<Names> {
-  const { after, signal, onProgress, doing } = search;
+  const { after, signal, onProgress, operation } = search;
   const first = new FirstNames(limit);
   let read = 0;
   const directory = await opendir(anchor.self, {
@@ -126,7 +126,7 @@ async function goThrough(anchor: Anchor, search: Search, limit: number): Promise
   });
   for await (const { name } of directory) {
     if (++read % readLength === 0) {
-      refuseIfAborted(signal, doing);
+      refuseIfAborted(signal, operation);
       onProgress?.();
     }
     if (name.startsWith(temporaryPrefix)) {

@@ -62,7 +62,7 @@ import type {
   WriteOptions,
 } from "../types.ts";
 
-/** Stats under way at once in one listing. */
+/** Stats in flight at once in one listing. */
 const listingConcurrency = 32;
 
 export class LocalFileSystem implements UnderFileSystem {
@@ -81,28 +81,28 @@ export class LocalFileSystem implements UnderFileSystem {
    * @throws WeirError `NotFound` or `NotDirectory` when there is no directory, `PermissionDenied` when it is closed
    */
   static async open(uri: string, directory: Buffer): Promise<LocalFileSystem> {
-    const doing = `Cannot use ${uri}`;
+    const operation = `Cannot use ${uri}`;
     try {
       const root = await realpath(directory, { encoding: "latin1" });
-      const store = new LocalFileSystem(uri, new LocalDirectories(root));
-      await store.#directories.within("", doing, () => Promise.resolve());
-      return store;
+      const ufs = new LocalFileSystem(uri, new LocalDirectories(root));
+      await ufs.#directories.within("", operation, () => Promise.resolve());
+      return ufs;
     } catch (thrown) {
       if (isMissing(thrown)) {
         const missing = (thrown as NodeJS.ErrnoException).code === "ENOENT";
         throw new WeirError(
           missing ? "NotFound" : "NotDirectory",
-          `${doing}: there is ${missing ? "nothing" : "no directory"} at "${directory.toString()}", wanted an existing directory`,
+          `${operation}: there is ${missing ? "nothing" : "no directory"} at "${directory.toString()}", wanted an existing directory`,
           { cause: thrown },
         );
       }
-      throw toWeirError(thrown, doing);
+      throw toWeirError(thrown, operation);
     }
   }
 
   async list(path: string, options: ListOptions): Promise<UfsPage> {
-    const doing = cannot(this, "list", path);
-    return this.#directories.within(path, doing, async (anchor) => {
+    const operation = cannot(this, "list", path);
+    return this.#directories.within(path, operation, async (anchor) => {
       if (options.limit === 0) {
         await (await opendir(anchor.self)).close();
         return { entries: [], last: false };
@@ -111,9 +111,9 @@ export class LocalFileSystem implements UnderFileSystem {
         const { names, last } = await this.#listing.next(path, anchor, {
           ...options,
           after,
-          doing,
+          operation,
         });
-        const entries = await this.#entriesOf(anchor, names, options.signal, doing);
+        const entries = await this.#entriesOf(anchor, names, options.signal, operation);
         if (entries.length > 0 || last) return { entries, last };
         // All of them are gone since.
         after = names.at(-1)!;
@@ -125,11 +125,11 @@ export class LocalFileSystem implements UnderFileSystem {
     anchor: Anchor,
     names: readonly string[],
     signal: AbortSignal | undefined,
-    doing: string,
+    operation: string,
   ): Promise<UfsListEntry[]> {
     const entries: UfsListEntry[] = [];
     for (let at = 0; at < names.length; at += listingConcurrency) {
-      refuseIfAborted(signal, doing);
+      refuseIfAborted(signal, operation);
       const batch = names.slice(at, at + listingConcurrency);
       const stats = await Promise.all(batch.map((name) => entryOf(anchor, name)));
       for (const [index, stat] of stats.entries()) {
@@ -140,9 +140,9 @@ export class LocalFileSystem implements UnderFileSystem {
   }
 
   async stat(path: string): Promise<UfsStat | undefined> {
-    const doing = cannot(this, "stat", path);
+    const operation = cannot(this, "stat", path);
     try {
-      return await this.#directories.at(path, doing, async (host, anchor, name) =>
+      return await this.#directories.at(path, operation, async (host, anchor, name) =>
         name === ""
           ? toStat(await lstat(host, { bigint: true }), undefined)
           : entryOf(anchor, name),
@@ -158,17 +158,17 @@ export class LocalFileSystem implements UnderFileSystem {
   }
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
-    const doing = cannot(this, "read", path);
-    const handle = await this.#directories.at(path, doing, (host, anchor, name) => {
-      const openAt = (at: Buffer) => openRegular(at, doing);
+    const operation = cannot(this, "read", path);
+    const handle = await this.#directories.at(path, operation, (host, anchor, name) => {
+      const openAt = (at: Buffer) => openRegular(at, operation);
       return name === "" || options.fingerprint === undefined
         ? openAt(host)
         : openVersion(anchor, name, options.fingerprint, openAt);
     });
     try {
-      yield* readOpened(handle, options, doing);
+      yield* readOpened(handle, options, operation);
     } catch (thrown) {
-      throw toWeirError(thrown, doing);
+      throw toWeirError(thrown, operation);
     } finally {
       await handle.close();
     }
@@ -179,27 +179,27 @@ export class LocalFileSystem implements UnderFileSystem {
     source: AsyncIterable<Uint8Array>,
     options: WriteOptions,
   ): Promise<string> {
-    const doing = cannot(this, "write", path);
-    needLasting(path, doing);
-    const { parent, name } = this.#target(path, doing);
-    await this.#directories.makeParents(parent, doing, options);
-    return this.#directories.changing(parent, doing, (anchor) =>
-      replaceFile(anchor, name, source, { ...options, inPlace: isStagingPath(path) }, doing),
+    const operation = cannot(this, "write", path);
+    needLasting(path, operation);
+    const { parent, name } = this.#target(path, operation);
+    await this.#directories.makeParents(parent, operation, options);
+    return this.#directories.changing(parent, operation, (anchor) =>
+      replaceFile(anchor, name, source, { ...options, inPlace: isStagingPath(path) }, operation),
     );
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
-    const doing = cannot(this, "forget what was replaced at", path);
-    const { parent, name } = this.#target(path, doing);
-    await this.#directories.changing(parent, doing, (anchor) =>
+    const operation = cannot(this, "forget what was replaced at", path);
+    const { parent, name } = this.#target(path, operation);
+    await this.#directories.changing(parent, operation, (anchor) =>
       dropReplaced(anchor, name, fingerprint),
     );
   }
 
   async delete(path: string, what: Removal & Going): Promise<FileEnd> {
-    const doing = cannot(this, "delete", path);
-    if (!isUnlinkedPath(path)) this.#target(path, doing);
-    const changes = this.#directories.changes(doing);
+    const operation = cannot(this, "delete", path);
+    if (!isUnlinkedPath(path)) this.#target(path, operation);
+    const changes = this.#directories.changes(operation);
     switch (what.of) {
       case "file":
         return removeFile(changes, path, what);
@@ -212,39 +212,39 @@ export class LocalFileSystem implements UnderFileSystem {
   deleteFiles(files: readonly FileToRemove[], going: Going): Promise<readonly FileEnd[]> {
     const changes = this.#directories.changes(cannot(this, "delete files of", ""));
     return removeFiles(changes, files, going, (path) => {
-      const doing = cannot(this, "delete", path);
-      if (!isUnlinkedPath(path)) this.#target(path, doing);
-      return doing;
+      const operation = cannot(this, "delete", path);
+      if (!isUnlinkedPath(path)) this.#target(path, operation);
+      return operation;
     });
   }
 
   async rename(from: string, to: string, how: Move & Going): Promise<{ aside: boolean }> {
-    const doing = cannotRename(this, from, to);
-    const source = this.#target(from, doing);
-    const target = this.#target(to, doing);
-    needOutside(from, to, doing);
-    const changes = this.#directories.changes(doing);
+    const operation = cannotRename(this, from, to);
+    const source = this.#target(from, operation);
+    const target = this.#target(to, operation);
+    needOutside(from, to, operation);
+    const changes = this.#directories.changes(operation);
     const { aside } = how;
     const done = async () => ({
       aside: aside !== undefined && (await isThere(changes, aside.path)),
     });
     const present = await this.stat(from);
     if (present === undefined) {
-      needExpected(how.source, undefined, doing);
+      needExpected(how.source, undefined, operation);
       if ((await this.stat(to)) !== undefined) return done();
-      throw new WeirError("NotFound", `${doing}: there is no ${shown(from)}`);
+      throw new WeirError("NotFound", `${operation}: there is no ${shown(from)}`);
     }
-    await this.#directories.makeParents(target.parent, doing, how);
+    await this.#directories.makeParents(target.parent, operation, how);
     const move = () =>
-      this.#directories.changing(source.parent, doing, (sourceAnchor) =>
-        this.#directories.changing(target.parent, doing, async (targetAnchor) => {
+      this.#directories.changing(source.parent, operation, (sourceAnchor) =>
+        this.#directories.changing(target.parent, operation, async (targetAnchor) => {
           const check = async () => {
             // rename(2) itself refuses to replace anything but an empty directory with a directory.
             if (how.of === "directory") return;
-            await needEntry(sourceAnchor, source.name, how.source, doing);
-            await needEntry(targetAnchor, target.name, how.expected, doing);
+            await needEntry(sourceAnchor, source.name, how.source, operation);
+            await needEntry(targetAnchor, target.name, how.expected, operation);
           };
-          needPermit(how, doing);
+          needPermit(how, operation);
           if (aside !== undefined) {
             await check();
             await keepAside(changes, { anchor: targetAnchor, name: target.name }, aside.path);
@@ -252,40 +252,40 @@ export class LocalFileSystem implements UnderFileSystem {
           // First what goes along: once the name has moved, nobody would look for it here any more.
           await moveReplaced([sourceAnchor, source.name], [targetAnchor, target.name]);
           await check();
-          needPermit(how, doing);
+          needPermit(how, operation);
           await rename(sourceAnchor.child(source.name), targetAnchor.child(target.name));
           await syncDirectory(targetAnchor);
           if (source.parent !== target.parent) await syncDirectory(sourceAnchor);
         }),
       );
     // A directory that gets another parent is itself changed: its ".." is.
-    if (present.kind === "directory") await this.#directories.changing(from, doing, move);
+    if (present.kind === "directory") await this.#directories.changing(from, operation, move);
     else await move();
     return done();
   }
 
   async mkdir(path: string, attributes?: UfsAttributes, going: Going = {}): Promise<void> {
-    const doing = cannot(this, "make directory", path);
-    needLasting(path, doing);
-    const { parent } = this.#target(path, doing);
-    await this.#directories.makeParents(parent, doing, going);
-    await this.#directories.make(path, doing, going);
+    const operation = cannot(this, "make directory", path);
+    needLasting(path, operation);
+    const { parent } = this.#target(path, operation);
+    await this.#directories.makeParents(parent, operation, going);
+    await this.#directories.make(path, operation, going);
     if (attributes !== undefined) await this.setAttributes(path, attributes, going);
   }
 
   async symlink(path: string, target: string, going: LinkOptions = {}): Promise<void> {
-    const doing = cannot(this, "make symbolic link", path);
-    needLasting(path, doing);
-    const { parent, name } = this.#target(path, doing);
-    await this.#directories.makeParents(parent, doing, going);
-    await this.#directories.changing(parent, doing, async (anchor) => {
+    const operation = cannot(this, "make symbolic link", path);
+    needLasting(path, operation);
+    const { parent, name } = this.#target(path, operation);
+    await this.#directories.makeParents(parent, operation, going);
+    await this.#directories.changing(parent, operation, async (anchor) => {
       const present = await entryOf(anchor, name);
       if (present?.target === target) return;
       const hidden = anchor.child(temporaryName());
       await symlink(Buffer.from(target, "latin1"), hidden);
       try {
         await applyToLink(hidden, await lstat(hidden, { bigint: true }), going.attributes ?? {});
-        await publish(hidden, { anchor, name }, going, doing);
+        await publish(hidden, { anchor, name }, going, operation);
       } catch (thrown) {
         await unlink(hidden).catch(() => undefined);
         throw thrown;
@@ -299,13 +299,13 @@ export class LocalFileSystem implements UnderFileSystem {
     attributes: UfsAttributes,
     going: Conditional = {},
   ): Promise<string | undefined> {
-    const doing = cannot(this, "change attributes of", path);
-    return this.#directories.at(path, doing, async (host) => {
+    const operation = cannot(this, "change attributes of", path);
+    return this.#directories.at(path, operation, async (host) => {
       const itself = await openItself(host);
       try {
         const stat = await (itself?.handle.stat({ bigint: true }) ?? lstat(host, { bigint: true }));
-        needExpected(going.expected, fingerprintOf(stat), doing);
-        needPermit(going, doing);
+        needExpected(going.expected, fingerprintOf(stat), operation);
+        needPermit(going, operation);
         if (stat.isSymbolicLink()) await applyToLink(host, stat, attributes);
         else await applyToPath(itself?.path ?? host, stat, attributes);
         return fingerprintOf(
@@ -329,9 +329,9 @@ export class LocalFileSystem implements UnderFileSystem {
     return Promise.resolve();
   }
 
-  #target(path: string, doing: string): { parent: string; name: string } {
-    needBelowRoot(path, doing);
-    componentsOf(path, doing);
+  #target(path: string, operation: string): { parent: string; name: string } {
+    needBelowRoot(path, operation);
+    componentsOf(path, operation);
     return splitPath(path);
   }
 }

@@ -4,7 +4,7 @@
  * process owns; for root, whom no mode holds up, nothing is done.
  *
  * Invariants
- * 1. All changes of one directory that are under way at a time share one addition, so that the mode restored is the one
+ * 1. All changes of one directory that are in flight at a time share one addition, so that the mode restored is the one
  *    from before the first, and none of them loses the bits in its middle.
  * 2. A mode that somebody else set meanwhile is left alone.
  *

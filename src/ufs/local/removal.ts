@@ -25,7 +25,7 @@ export interface LocalChanges {
   /** Runs `use` on the opened directory, which it may change. */
   changing<T>(path: string, use: (anchor: Anchor) => Promise<T>): Promise<T>;
   readonly sync: (anchor: Anchor) => Promise<void>;
-  readonly doing: string;
+  readonly operation: string;
 }
 
 type FileRemoval = Extract<Removal, { of: "file" }> & Going;
@@ -42,7 +42,7 @@ export async function removeFile(
   let changed: Pick<FileEnd, "isChanged"> = {};
   await whereThere(async () => {
     await at.changing(parent, async (anchor) => {
-      const isOut = await takeOut({ anchor, name, fingerprint, keep }, what, at.doing);
+      const isOut = await takeOut({ anchor, name, fingerprint, keep }, what, at.operation);
       if (isOut) await at.sync(anchor);
       else if (fingerprint !== undefined) changed = { isChanged: true };
     });
@@ -65,7 +65,7 @@ interface Named {
 export async function takeOut(
   { anchor, name, fingerprint, keep }: Named,
   going: Going,
-  doing: string,
+  operation: string,
 ): Promise<boolean> {
   const host = anchor.child(name);
   const stat = await lstat(host, { bigint: true });
@@ -74,12 +74,12 @@ export async function takeOut(
   const isUnchanged = async () =>
     fingerprint === undefined || isOf(fingerprint, await lstat(host, { bigint: true }));
   let isOut = false;
-  needPermit(going, doing);
+  needPermit(going, operation);
   await dropReplaced(anchor, name, undefined);
   // Much may have happened by now: it is asked anew right before the name goes.
   const take = async (step: () => Promise<void>) => {
     isOut = await isUnchanged();
-    needPermit(going, doing);
+    needPermit(going, operation);
     if (isOut) await step();
   };
   const put = (kept: Buffer) => take(() => rename(host, kept));
@@ -170,7 +170,7 @@ export async function removeEmpty(at: LocalChanges, path: string, going: Going):
     if (names.length > 0) return;
     await at.changing(path, async (anchor) => {
       for (const each of hidden) {
-        needPermit(going, at.doing);
+        needPermit(going, at.operation);
         await unlink(anchor.child(each));
       }
     });
@@ -186,7 +186,7 @@ async function removeDirectory(
   going: Going,
 ): Promise<void> {
   await at.changing(parent, async (anchor) => {
-    needPermit(going, at.doing);
+    needPermit(going, at.operation);
     await rmdir(anchor.child(name));
     await at.sync(anchor);
   });

@@ -15,27 +15,27 @@ export interface ObjectToRemove {
   readonly fingerprint: string | undefined;
   readonly aside: { readonly key: string; readonly must: boolean } | undefined;
   /** Opens what is said of it. */
-  readonly doing: string;
+  readonly operation: string;
 }
 
-/** What became of each, in their order. `doing` opens what is said of all of them. */
+/** What became of each, in their order. `operation` opens what is said of all of them. */
 export async function removeObjects(
   bucket: Bucket,
   objects: readonly ObjectToRemove[],
   going: Going,
-  doing: string,
+  operation: string,
 ): Promise<readonly FileEnd[]> {
   const plain = objects.filter(({ aside }) => aside?.must !== true);
   const whatever = plain.filter(({ fingerprint }) => fingerprint === undefined);
   const removed = new Set([
-    ...(await removeExpected(bucket, whatever, going, doing)),
-    ...(await removeKnown(bucket, plain, going, doing)),
+    ...(await removeExpected(bucket, whatever, going, operation)),
+    ...(await removeKnown(bucket, plain, going, operation)),
   ]);
   const ends = await inParallel(objects, (object): Promise<FileEnd> => {
     if (removed.has(object)) return Promise.resolve({ aside: false });
     const { key, fingerprint, aside } = object;
-    const removal = removeObject(bucket, key, { fingerprint, aside, ...going }, object.doing);
-    return endOf(removal, object.doing);
+    const removal = removeObject(bucket, key, { fingerprint, aside, ...going }, object.operation);
+    return endOf(removal, object.operation);
   });
   return needAnswers(ends);
 }
@@ -45,7 +45,7 @@ async function removeExpected(
   bucket: Bucket,
   objects: readonly ObjectToRemove[],
   going: Going,
-  doing: string,
+  operation: string,
 ): Promise<ReadonlySet<ObjectToRemove>> {
   const removed = new Set<ObjectToRemove>();
   // There are four keys to each.
@@ -58,7 +58,7 @@ async function removeExpected(
       );
       return [{ key, fingerprint }, ...others.map((each) => ({ key: each }))];
     });
-    const refusals = await bucket.deleteMany(keys, going, doing);
+    const refusals = await bucket.deleteMany(keys, going, operation);
     const refused = new Set(refusals.map(({ key }) => key));
     for (const object of page) {
       const { key, aside } = object;
@@ -77,7 +77,7 @@ async function removeKnown(
   bucket: Bucket,
   objects: readonly ObjectToRemove[],
   going: Going,
-  doing: string,
+  operation: string,
 ): Promise<ReadonlySet<ObjectToRemove>> {
   const removed = new Set<ObjectToRemove>();
   const known = objects
@@ -89,7 +89,7 @@ async function removeKnown(
   for (let next = 0; next < known.length; ) {
     const limit = 2 * (known.length - next);
     const range = { prefix, startAfter: keyBefore(known[next]!.key), limit };
-    const page = await bucket.list(range, doing, going.signal);
+    const page = await bucket.list(range, operation, going.signal);
     const prints = new Map(page.keys.map((object) => [object.key, listedPrintOf(object)]));
     // What others have in between may fill a page: then the next one is not looked for any more.
     const from = next++;
@@ -98,7 +98,7 @@ async function removeKnown(
       const print = prints.get(key);
       return print !== undefined && fingerprint !== undefined && isOf(print, fingerprint);
     });
-    for (const each of await removeExpected(bucket, expected, going, doing)) removed.add(each);
+    for (const each of await removeExpected(bucket, expected, going, operation)) removed.add(each);
   }
   return removed;
 }

@@ -1,5 +1,5 @@
 /**
- * The requests that are made to one bucket, by key. What fails is a WeirError that begins with `doing`; what is no object is
+ * The requests that are made to one bucket, by key. What fails is a WeirError that begins with `operation`; what is no object is
  * undefined.
  */
 import type { Readable } from "node:stream";
@@ -81,12 +81,12 @@ export class Bucket {
     this.#uploads = new PartedUploads(options);
   }
 
-  async checkWritable(doing: string): Promise<void> {
+  async checkWritable(operation: string): Promise<void> {
     const { storageClass, sse } = this.options;
     try {
       await this.#uploads.probe({ StorageClass: storageClass });
     } catch (thrown) {
-      const error = s3Error(thrown, doing);
+      const error = s3Error(thrown, operation);
       if (httpStatusOf(thrown) !== 400 || (storageClass ?? sse) === undefined) throw error;
       const hint = "check that the server supports the given storageClass, sse and sseKmsKeyId";
       throw new WeirError("InvalidArgument", `${error.message}; ${hint}`, { cause: thrown });
@@ -99,7 +99,7 @@ export class Bucket {
 
   async head(
     key: string,
-    doing: string,
+    operation: string,
     signal?: AbortSignal,
   ): Promise<HeadObjectCommandOutput | undefined> {
     try {
@@ -109,7 +109,7 @@ export class Bucket {
       );
     } catch (thrown) {
       if (isNoSuchObject(thrown)) return undefined;
-      throw s3Error(thrown, doing, signal);
+      throw s3Error(thrown, operation, signal);
     }
   }
 
@@ -160,36 +160,36 @@ export class Bucket {
   async put(
     key: string,
     source: AsyncIterable<Uint8Array>,
-    of: { readonly properties: ObjectProperties } & Pick<WriteOptions, "size" | "aside"> &
+    options: { readonly properties: ObjectProperties } & Pick<WriteOptions, "size" | "aside"> &
       Conditional,
-    doing: string,
+    operation: string,
   ): Promise<string> {
-    const { size, properties, signal, permit, aside } = of;
+    const { size, properties, signal, permit, aside } = options;
     const [sdk, client, bucket] = [this.#sdk, this.#client, this.#name];
-    const look = () => this.#look(key, { signal }, doing);
-    const check = () => this.#look(key, of, doing);
+    const look = () => this.#look(key, { signal }, operation);
+    const check = () => this.#look(key, options, operation);
     const target = {
-      ...{ sdk, client, bucket, key, properties, size, signal, permit, aside, look, doing },
+      ...{ sdk, client, bucket, key, properties, size, signal, permit, aside, look, operation },
       check,
       memory: this.#uploadMemory,
       ...{ fence: this.#fence, uploads: this.#uploads },
     };
     void this.#uploads.sweepIfDue();
-    const etag = await this.#run(doing, signal, () => upload(target, source));
-    if (size > smallestPartBytes) await this.properties.restoreTags(key, properties, doing);
+    const etag = await this.#run(operation, signal, () => upload(target, source));
+    if (size > smallestPartBytes) await this.properties.restoreTags(key, properties, operation);
     if (isTelling(etag)) return fingerprintOf(etag!);
     // Ceph's gateway does not say it at the end of an upload in parts.
-    return printOf(await this.head(key, doing));
+    return printOf(await this.head(key, operation));
   }
 
   /** The etag at a key, undefined if there is none. @throws WeirError `Conflict` */
   async #look(
     key: string,
     { expected, signal }: Conditional,
-    doing: string,
+    operation: string,
   ): Promise<string | undefined> {
-    const head = await this.head(key, doing, signal);
-    needExpected(expected, head && printOf(head), doing);
+    const head = await this.head(key, operation, signal);
+    needExpected(expected, head && printOf(head), operation);
     if (head === undefined) return undefined;
     const waitMs = untilToldApartMs(head, this.#nowMs());
     if (waitMs > 0) await sleep(waitMs, signal);
@@ -200,24 +200,24 @@ export class Bucket {
     { source, target }: { readonly source: string; readonly target: string },
     head: HeadObjectCommandOutput,
     how: Conditional,
-    doing: string,
+    operation: string,
   ): Guard {
     if (how.expected === undefined) return (send) => send({});
     // A refusal does not say whether the source or the target has changed.
     const look = async () => {
       const [now, etag] = await Promise.all([
-        this.head(source, doing),
-        this.#look(target, how, doing),
+        this.head(source, operation),
+        this.#look(target, how, operation),
       ]);
       if (now !== undefined && printOf(now) === printOf(head)) return etag;
-      throw new WeirError("Stale", `${doing}: "${source}" has changed`);
+      throw new WeirError("Stale", `${operation}: "${source}" has changed`);
     };
-    return (send) => this.#copyFence.put({ ...how, look, doing }, send);
+    return (send) => this.#copyFence.put({ ...how, look, operation }, send);
   }
 
-  async putEmpty(key: string, metadata: Record<string, string>, doing: string): Promise<void> {
+  async putEmpty(key: string, metadata: Record<string, string>, operation: string): Promise<void> {
     const object = { Bucket: this.#name, Key: key, Metadata: metadata, Body: Buffer.alloc(0) };
-    await this.#run(doing, undefined, () =>
+    await this.#run(operation, undefined, () =>
       this.#client.send(new this.#sdk.PutObjectCommand(object)),
     );
   }
@@ -231,11 +231,11 @@ export class Bucket {
     source: string,
     target: string,
     head: HeadObjectCommandOutput,
-    doing: string,
+    operation: string,
     given?: ObjectProperties,
     how: Conditional = {},
   ): Promise<string | undefined> {
-    const own = given ?? (await this.properties.of({ key: source, head }, doing));
+    const own = given ?? (await this.properties.of({ key: source, head }, operation));
     const properties = this.options.attributes
       ? { ...own, Metadata: withMtime(head, own.Metadata) }
       : own;
@@ -250,8 +250,8 @@ export class Bucket {
       CopySource: copySource(this.#name, source),
       CopySourceIfMatch: isTelling(etag) ? `"${etag}"` : undefined,
     };
-    const guard = this.#copyGuard({ source, target }, head, how, doing);
-    const copied = await this.#run(doing, undefined, async () => {
+    const guard = this.#copyGuard({ source, target }, head, how, operation);
+    const copied = await this.#run(operation, undefined, async () => {
       if (uploadedByParts || size > maxCopyBytes) {
         const of = { size, partBytes, uploads: this.#uploads, guard };
         return copyParts(this.#sdk, this.#client, to, from, { ...of, properties });
@@ -264,24 +264,29 @@ export class Bucket {
     }).catch((thrown: unknown) => {
       // Ceph cannot copy encrypted objects, so their bytes have to pass through here.
       if (!hasCode(thrown, "NotSupported")) throw thrown;
-      return this.put(target, this.#contentOf(source, head), { ...how, size, properties }, doing);
+      return this.put(
+        target,
+        this.#contentOf(source, head),
+        { ...how, size, properties },
+        operation,
+      );
     });
-    await this.properties.restoreTags(target, properties, doing);
+    await this.properties.restoreTags(target, properties, operation);
     if (conditionOf(fingerprintOf(copied ?? "")) !== undefined) return fingerprintOf(copied!);
-    const made = await this.head(target, doing);
+    const made = await this.head(target, operation);
     return made?.ContentLength === size ? printOf(made) : undefined;
   }
 
   /** With a fingerprint, only an object that has it is deleted, where the store knows such a condition. */
-  async delete(key: string, doing: string, fingerprint?: string): Promise<void> {
+  async delete(key: string, operation: string, fingerprint?: string): Promise<void> {
     const object = { Bucket: this.#name, Key: key, IfMatch: conditionOf(fingerprint) };
     try {
       await this.#client.send(new this.#sdk.DeleteObjectCommand(object));
     } catch (thrown) {
-      const error = s3Error(thrown, doing);
+      const error = s3Error(thrown, operation);
       if (fingerprint === undefined || !hasCode(error, "Stale", "NotFound", "NotSupported"))
         throw error;
-      if (error.code === "NotSupported") await this.delete(key, doing);
+      if (error.code === "NotSupported") await this.delete(key, operation);
     }
   }
 
@@ -290,22 +295,27 @@ export class Bucket {
     key: string,
     fingerprint: string,
     going: Going,
-    doing: string,
+    operation: string,
   ): Promise<void> {
-    const head = await this.head(key, doing);
-    needPermit(going, doing);
+    const head = await this.head(key, operation);
+    needPermit(going, operation);
     if (head !== undefined && printOf(head) === fingerprint)
-      await this.delete(key, doing, fingerprint);
+      await this.delete(key, operation, fingerprint);
   }
 
   /** Deletes all keys below one, a page at a time. */
-  async deleteBelow(key: string, going: Going, doing: string): Promise<void> {
-    for await (const page of this.pagesBelow(key, doing)) await this.deleteAll(page, going, doing);
+  async deleteBelow(key: string, going: Going, operation: string): Promise<void> {
+    for await (const page of this.pagesBelow(key, operation))
+      await this.deleteAll(page, going, operation);
   }
 
   /** Deletes as many as a page has at most, with one request. */
-  async deleteAll(objects: readonly ListedObject[], going: Going, doing: string): Promise<void> {
-    const [refusal] = await this.deleteMany(objects, going, doing);
+  async deleteAll(
+    objects: readonly ListedObject[],
+    going: Going,
+    operation: string,
+  ): Promise<void> {
+    const [refusal] = await this.deleteMany(objects, going, operation);
     if (refusal !== undefined) throw refusal.error;
   }
 
@@ -316,11 +326,11 @@ export class Bucket {
   async deleteMany(
     objects: readonly { readonly key: string; readonly fingerprint?: string | undefined }[],
     going: Going,
-    doing: string,
+    operation: string,
   ): Promise<readonly { readonly key: string; readonly error: WeirError }[]> {
     if (objects.length === 0) return [];
-    needPermit(going, doing);
-    const answer = await this.#run(doing, undefined, () =>
+    needPermit(going, operation);
+    const answer = await this.#run(operation, undefined, () =>
       this.#client.send(
         new this.#sdk.DeleteObjectsCommand({
           Bucket: this.#name,
@@ -339,21 +349,21 @@ export class Bucket {
     // Ceph refuses the batch to credentials that may delete only below a prefix.
     if (answer === undefined) {
       const refusals = await inParallel(objects, ({ key, fingerprint }) => {
-        needPermit(going, doing);
-        return this.delete(key, doing, fingerprint).then(
+        needPermit(going, operation);
+        return this.delete(key, operation, fingerprint).then(
           () => [],
-          (thrown: unknown) => [{ key, error: s3Error(thrown, doing) }],
+          (thrown: unknown) => [{ key, error: s3Error(thrown, operation) }],
         );
       });
       return refusals.flat();
     }
     return (answer.Errors ?? []).map(({ Key: key = "", Code: name, Message: message = "" }) => {
-      return { key, error: s3Error({ name, message: `${key}: ${message}` }, doing) };
+      return { key, error: s3Error({ name, message: `${key}: ${message}` }, operation) };
     });
   }
 
-  async list(range: KeyRange, doing: string, signal?: AbortSignal): Promise<ListedPage> {
-    return this.#run(doing, signal, async () =>
+  async list(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
+    return this.#run(operation, signal, async () =>
       toPage(
         await this.#client.send(
           new this.#sdk.ListObjectsV2Command({
@@ -371,21 +381,21 @@ export class Bucket {
     );
   }
 
-  async hasPrefix(prefix: string, doing: string, signal?: AbortSignal): Promise<boolean> {
-    const page = await this.list({ prefix, limit: 1 }, doing, signal);
+  async hasPrefix(prefix: string, operation: string, signal?: AbortSignal): Promise<boolean> {
+    const page = await this.list({ prefix, limit: 1 }, operation, signal);
     return page.keys.length > 0;
   }
 
   /** Whether there is an object below the key. */
-  hasBelow(key: string, doing: string, signal?: AbortSignal): Promise<boolean> {
-    return this.hasPrefix(below(key), doing, signal);
+  hasBelow(key: string, operation: string, signal?: AbortSignal): Promise<boolean> {
+    return this.hasPrefix(below(key), operation, signal);
   }
 
   /** All objects below a key, in pages. */
-  async *pagesBelow(key: string, doing: string): AsyncIterable<readonly ListedObject[]> {
+  async *pagesBelow(key: string, operation: string): AsyncIterable<readonly ListedObject[]> {
     let startAfter: string | undefined;
     do {
-      const page = await this.list({ prefix: below(key), startAfter, limit: pageLimit }, doing);
+      const page = await this.list({ prefix: below(key), startAfter, limit: pageLimit }, operation);
       if (page.keys.length > 0) yield page.keys;
       startAfter = page.token === undefined ? undefined : page.lastKey;
     } while (startAfter !== undefined);
@@ -397,12 +407,16 @@ export class Bucket {
     yield* (await this.get(key, { offset: 0, length, fingerprint: printOf(head) }))?.chunks ?? [];
   }
 
-  /** Errors of the SDK become WeirErrors that begin with `doing`. */
-  async #run<T>(doing: string, signal: AbortSignal | undefined, use: () => Promise<T>): Promise<T> {
+  /** Errors of the SDK become WeirErrors that begin with `operation`. */
+  async #run<T>(
+    operation: string,
+    signal: AbortSignal | undefined,
+    use: () => Promise<T>,
+  ): Promise<T> {
     try {
       return await use();
     } catch (thrown) {
-      throw s3Error(thrown, doing, signal);
+      throw s3Error(thrown, operation, signal);
     }
   }
 }

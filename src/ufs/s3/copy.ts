@@ -9,7 +9,7 @@ export function copyParts(
   client: S3Client,
   target: { readonly Bucket: string; readonly Key: string },
   source: { readonly CopySource: string; readonly CopySourceIfMatch: string | undefined },
-  of: {
+  options: {
     readonly size: number;
     readonly partBytes: number;
     readonly properties: ObjectProperties;
@@ -17,10 +17,10 @@ export function copyParts(
     readonly guard: Guard;
   },
 ): Promise<string | undefined> {
-  return of.uploads.run(target, of, async (upload, onPart) => {
+  return options.uploads.run(target, options, async (upload, onPart) => {
     const parts: CompletedPart[] = [];
-    for (let offset = 0; offset < of.size; offset += of.partBytes) {
-      const last = Math.min(offset + of.partBytes, of.size) - 1;
+    for (let offset = 0; offset < options.size; offset += options.partBytes) {
+      const last = Math.min(offset + options.partBytes, options.size) - 1;
       const PartNumber = parts.length + 1;
       const { CopyPartResult } = await client.send(
         new sdk.UploadPartCopyCommand({
@@ -34,7 +34,7 @@ export function copyParts(
       onPart();
     }
     const MultipartUpload = { Parts: parts };
-    const { ETag } = await of.guard((condition) =>
+    const { ETag } = await options.guard((condition) =>
       client.send(
         new sdk.CompleteMultipartUploadCommand({ ...upload, MultipartUpload, ...condition }),
       ),

@@ -32,20 +32,20 @@ export class Fence {
   async put<T>(
     of: Going & {
       readonly look: () => Promise<string | undefined>;
-      readonly doing: string;
+      readonly operation: string;
     },
     send: (condition: Condition) => Promise<T>,
   ): Promise<T> {
     let seen = await of.look();
     for (let attempt = 1; attempt <= maxAttempts; attempt++) {
-      needPermit(of, of.doing);
+      needPermit(of, of.operation);
       const form = this.#form;
       const written = forms[form];
       if (written === undefined) return send({});
       try {
         return await send(seen === undefined ? { IfNoneMatch: "*" } : { IfMatch: written(seen) });
       } catch (thrown) {
-        const isUnknown = s3Error(thrown, of.doing, of.signal).code === "NotSupported";
+        const isUnknown = s3Error(thrown, of.operation, of.signal).code === "NotSupported";
         if (!isUnknown && !isOther(thrown)) throw thrown;
         const now = await of.look();
         if (isUnknown) this.#form = forms.length;
@@ -54,7 +54,7 @@ export class Fence {
         seen = now;
       }
     }
-    throw new WeirError("Busy", `${of.doing}: others write it again and again`);
+    throw new WeirError("Busy", `${of.operation}: others write it again and again`);
   }
 }
 

@@ -26,9 +26,9 @@ export function keyBelow(directory: string, part: string): string {
 }
 
 /** Refuses what no store takes. @throws WeirError `NameTooLong` beyond 1,024 bytes */
-export function needKeyLength(key: string, doing: string): void {
+export function needKeyLength(key: string, operation: string): void {
   if (Buffer.byteLength(key) <= maxKeyBytes) return;
-  throw new WeirError("NameTooLong", `${doing}: its key is longer than ${maxKeyBytes} bytes`);
+  throw new WeirError("NameTooLong", `${operation}: its key is longer than ${maxKeyBytes} bytes`);
 }
 
 /** Where the object that a write of the key replaced is kept, hidden; undefined where its key would be too long. */
@@ -127,10 +127,10 @@ function idOf(text: string | undefined): number | undefined {
  * A link's target as metadata, which takes printable ASCII only.
  * @throws WeirError `NameTooLong`
  */
-export function linkMetadata(target: string, doing: string): Record<string, string> {
+export function linkMetadata(target: string, operation: string): Record<string, string> {
   const encoded = encodeTarget(target);
   if (encoded.length > maxTargetBytes) {
-    throw new WeirError("NameTooLong", `${doing}: the target is too long to be kept in S3`);
+    throw new WeirError("NameTooLong", `${operation}: the target is too long to be kept in S3`);
   }
   return { "weir-symlink": encoded };
 }

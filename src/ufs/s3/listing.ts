@@ -20,22 +20,22 @@ export async function listBelow(
   bucket: Bucket,
   key: string,
   options: ListOptions,
-  doing: string,
+  operation: string,
 ): Promise<UfsPage | undefined> {
   const { limit, signal } = options;
   if (limit === 0) {
-    const isThere = await bucket.hasBelow(key, doing, signal);
+    const isThere = await bucket.hasBelow(key, operation, signal);
     return isThere ? { entries: [], last: false } : undefined;
   }
   const after = options.after ?? "";
-  const found = await partsBelow(bucket, below(key), { after, limit, signal }, doing);
+  const found = await partsBelow(bucket, below(key), { after, limit, signal }, operation);
   if (found === undefined) return undefined;
   const { objects, directories } = found;
   const parts = [...new Set([...objects.keys(), ...directories])].sort();
   const page = parts.slice(0, limit + (parts[0] === "" ? 1 : 0));
   const entries = await inParallel(entriesOf(page, found), async ({ entry, object }) => {
     const listed = bucket.options.attributes ? { ...entry, attributesPending: true } : entry;
-    return object === undefined ? listed : withTarget(bucket, listed, object, doing);
+    return object === undefined ? listed : withTarget(bucket, listed, object, operation);
   });
   const isLast = found.last && page.length === parts.length;
   return isLast ? { entries, last: true } : { entries, last: false, after: page.at(-1) };
@@ -46,7 +46,7 @@ async function partsBelow(
   bucket: Bucket,
   prefix: string,
   { after, limit, signal }: ListOptions & { readonly after: string },
-  doing: string,
+  operation: string,
 ): Promise<(Parts & { readonly last: boolean }) | undefined> {
   const objects = new Map<string, ListedObject>();
   const directories = new Set<string>();
@@ -60,7 +60,7 @@ async function partsBelow(
   let sawAnything = false;
   while (!last && seen() < limit) {
     const range = { prefix, delimiter: "/", startAfter, token, limit: limit - seen() + 1 };
-    const page = await bucket.list(range, doing, signal);
+    const page = await bucket.list(range, operation, signal);
     sawAnything ||= page.keys.length + page.prefixes.length > 0;
     for (const object of page.keys) {
       const part = nameOfText(object.key.slice(prefix.length));
@@ -83,7 +83,7 @@ async function partsBelow(
     const hidden = possiblyHidden(shown, after);
     if (after === "" && !directories.has("")) hidden.push("");
     for (const part of hidden) {
-      const isThere = await bucket.hasPrefix(`${prefix}${textOf(part)}/`, doing, signal);
+      const isThere = await bucket.hasPrefix(`${prefix}${textOf(part)}/`, operation, signal);
       if (isThere) directories.add(part);
     }
   }
@@ -114,10 +114,10 @@ async function withTarget(
   bucket: Bucket,
   entry: UfsListEntry,
   { key, size }: ListedObject,
-  doing: string,
+  operation: string,
 ): Promise<UfsListEntry> {
   if (size !== linkBytes) return entry;
-  const head = await bucket.head(key, doing);
+  const head = await bucket.head(key, operation);
   return head === undefined
     ? entry
     : { name: entry.name, ...statOf(head, bucket.options.attributes) };

@@ -19,18 +19,19 @@ export async function placeOf(
   bucket: Bucket,
   root: string,
   path: string,
-  doing: string,
+  operation: string,
 ): Promise<Place> {
   let key = root;
   let isObject = false;
-  for (const name of placesOf(path, doing)) {
-    if (isObject) throw new WeirError("NotDirectory", `${doing}: an object is on the way`);
-    const parsed = parseName(name, doing);
-    const part = parsed.kind === "part" ? parsed.part : await longPart(bucket, key, parsed, doing);
+  for (const name of placesOf(path, operation)) {
+    if (isObject) throw new WeirError("NotDirectory", `${operation}: an object is on the way`);
+    const parsed = parseName(name, operation);
+    const part =
+      parsed.kind === "part" ? parsed.part : await longPart(bucket, key, parsed, operation);
     key = keyBelow(key, part);
     isObject = parsed.isObject;
   }
-  needKeyLength(key, doing);
+  needKeyLength(key, operation);
   return { key, isObject };
 }
 
@@ -39,18 +40,18 @@ async function longPart(
   bucket: Bucket,
   directoryKey: string,
   { head, digest }: Extract<ParsedName, { kind: "long" }>,
-  doing: string,
+  operation: string,
 ): Promise<string> {
   const prefix = below(directoryKey);
   let token: string | undefined;
   do {
     const range = { prefix: prefix + head, delimiter: "/", token, limit: pageLimit };
-    const page = await bucket.list(range, doing);
+    const page = await bucket.list(range, operation);
     const keys = page.keys.map(({ key }) => key);
     const parts = [...keys, ...page.prefixes.map((each) => each.slice(0, -1))];
     const found = parts.find((each) => digestOf(each.slice(prefix.length)) === digest);
     if (found !== undefined) return found.slice(prefix.length);
     token = page.token;
   } while (token !== undefined);
-  throw new WeirError("NotFound", `${doing}: no key begins so and has this digest`);
+  throw new WeirError("NotFound", `${operation}: no key begins so and has this digest`);
 }

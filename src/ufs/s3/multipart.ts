@@ -18,7 +18,7 @@ export interface Part {
 }
 
 const hourMs = 3_600_000;
-/** An upload under way renews its record as often, if it lasts so long. */
+/** An upload in flight renews its record as often, if it lasts so long. */
 const renewalMs = hourMs;
 const abandonedMs = 24 * hourMs;
 /** How often a worker looks for what was abandoned. */
@@ -49,13 +49,13 @@ export class PartedUploads {
   /** Begins an upload for `use`, which sends the parts, calls `onPart` with each, and completes it; aborts it when that fails. */
   async run<T>(
     target: { readonly Bucket: string; readonly Key: string },
-    of: { readonly properties: ObjectProperties; readonly signal?: AbortSignal | undefined },
+    options: { readonly properties: ObjectProperties; readonly signal?: AbortSignal | undefined },
     use: (upload: Part, onPart: () => void) => Promise<T>,
   ): Promise<T> {
     const { sdk, client, nowMs } = this.#options;
     const { UploadId } = await client.send(
-      new sdk.CreateMultipartUploadCommand({ ...of.properties, ...target }),
-      of.signal === undefined ? {} : { abortSignal: of.signal },
+      new sdk.CreateMultipartUploadCommand({ ...options.properties, ...target }),
+      options.signal === undefined ? {} : { abortSignal: options.signal },
     );
     const upload = { ...target, UploadId: UploadId! };
     let recordedMs = nowMs();

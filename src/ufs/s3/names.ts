@@ -61,9 +61,9 @@ export function objectNameOf(part: string): string {
 
 /**
  * The part that a name stands for.
- * @throws WeirError `InvalidArgument` for a name that is escaped as none would be; `doing` opens the message
+ * @throws WeirError `InvalidArgument` for a name that is escaped as none would be; `operation` opens the message
  */
-export function parseName(name: string, doing: string): ParsedName {
+export function parseName(name: string, operation: string): ParsedName {
   if (!isEscaped(name)) return { kind: "part", part: partOf(name), isObject: false };
   const isObject = name.length > escapePrefix.length && name.endsWith("%");
   const rest = name.slice(escapePrefix.length, isObject ? -1 : undefined);
@@ -79,7 +79,7 @@ export function parseName(name: string, doing: string): ParsedName {
   }
   throw new WeirError(
     "InvalidArgument",
-    `${doing}: names that begin with "${escapePrefix}" stand for keys that are no paths, and this is none of them`,
+    `${operation}: names that begin with "${escapePrefix}" stand for keys that are no paths, and this is none of them`,
   );
 }
 
@@ -117,10 +117,10 @@ function escaped(part: string, end: string): string {
 /** As many characters as fit, none of them cut. */
 function headOf(part: string): string {
   let head = "";
-  let room = headBytes;
+  let space = headBytes;
   for (const character of part) {
-    room -= character === "\0" || character === "%" ? 3 : Buffer.byteLength(character);
-    if (room < 0) break;
+    space -= character === "\0" || character === "%" ? 3 : Buffer.byteLength(character);
+    if (space < 0) break;
     head += character;
   }
   return head;

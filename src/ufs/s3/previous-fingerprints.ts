@@ -35,24 +35,24 @@ export interface Seen {
 export async function formerOf(
   bucket: Bucket,
   { key, head }: Seen,
-  doing: string,
+  operation: string,
 ): Promise<readonly string[]> {
   const own = key.includes(temporaryPrefix) ? head.Metadata?.[formerName] : undefined;
   if (own !== undefined) return own.split(" ");
   const at = noteKey(bucket.root, key);
-  const note = at === undefined ? undefined : (await bucket.head(at, doing))?.Metadata;
+  const note = at === undefined ? undefined : (await bucket.head(at, operation))?.Metadata;
   if (note === undefined) return [];
   const isAnnounced = note[tokenName] === `${head.Metadata?.[tokenName]} ${head.ContentLength}`;
   return isAnnounced || note[nowName] === printOf(head) ? (note[formerName]?.split(" ") ?? []) : [];
 }
 
 /** Announces a copy of an object onto its own key; returns metadata that the copy must have. */
-export async function announceCopy(
+export async function announceReplica(
   bucket: Bucket,
   { key, head }: Seen,
   former: readonly string[],
   going: Going,
-  doing: string,
+  operation: string,
 ): Promise<Record<string, string>> {
   const at = noteKey(bucket.root, key);
   if (at === undefined) return {};
@@ -62,8 +62,8 @@ export async function announceCopy(
     [nowName]: printOf(head),
     [tokenName]: `${token} ${head.ContentLength}`,
   };
-  needPermit(going, doing);
-  await bucket.putEmpty(at, note, doing);
+  needPermit(going, operation);
+  await bucket.putEmpty(at, note, operation);
   return { [tokenName]: token };
 }
 
@@ -72,10 +72,10 @@ export async function isKnownAs(
   bucket: Bucket,
   seen: Seen,
   fingerprint: string,
-  doing: string,
+  operation: string,
 ): Promise<boolean> {
   if (isOf(printOf(seen.head), fingerprint)) return true;
-  return (await formerOf(bucket, seen, doing)).includes(fingerprint);
+  return (await formerOf(bucket, seen, operation)).includes(fingerprint);
 }
 
 /** The object of a key, if `isKnownAs` is true of it. */
@@ -83,11 +83,12 @@ export async function findKnown(
   bucket: Bucket,
   key: string | undefined,
   fingerprint: string | undefined,
-  doing: string,
+  operation: string,
 ): Promise<Seen | undefined> {
   if (key === undefined || fingerprint === undefined) return undefined;
-  const head = await bucket.head(key, doing);
-  const isIt = head !== undefined && (await isKnownAs(bucket, { key, head }, fingerprint, doing));
+  const head = await bucket.head(key, operation);
+  const isIt =
+    head !== undefined && (await isKnownAs(bucket, { key, head }, fingerprint, operation));
   return isIt ? { key, head } : undefined;
 }
 
@@ -97,43 +98,47 @@ export async function keep(
   seen: Seen,
   target: string,
   going: Going,
-  doing: string,
+  operation: string,
 ): Promise<void> {
   const { key, head } = seen;
-  const former = [...(await formerOf(bucket, seen, doing)), printOf(head)];
+  const former = [...(await formerOf(bucket, seen, operation)), printOf(head)];
   const metadata = { ...metadataOfKept(head), [formerName]: textOf(former) };
-  needPermit(going, doing);
-  await bucket.copy(key, target, head, doing, { ...encryptionOf(head), Metadata: metadata });
+  needPermit(going, operation);
+  await bucket.copy(key, target, head, operation, { ...encryptionOf(head), Metadata: metadata });
 }
 
 /** Lets the object of a key, which has the fingerprint `now`, be known by others too. */
 export async function noteFormer(
   bucket: Bucket,
   key: string,
-  of: {
+  options: {
     readonly former: readonly string[];
     readonly now: string | undefined;
     readonly wasAnnounced?: boolean;
   },
   going: Going,
-  doing: string,
+  operation: string,
 ): Promise<void> {
-  const { now } = of;
-  const former = of.former.filter((each) => each !== now);
+  const { now } = options;
+  const former = options.former.filter((each) => each !== now);
   const at = noteKey(bucket.root, key);
   if (at === undefined || now === undefined) return;
   if (former.length === 0) {
-    if (of.wasAnnounced === true) await bucket.delete(at, doing);
+    if (options.wasAnnounced === true) await bucket.delete(at, operation);
     return;
   }
-  needPermit(going, doing);
-  await bucket.putEmpty(at, { [formerName]: textOf(former), [nowName]: now }, doing);
+  needPermit(going, operation);
+  await bucket.putEmpty(at, { [formerName]: textOf(former), [nowName]: now }, operation);
 }
 
 /** Whether any object below a key has a note. */
-export async function hasNotesBelow(bucket: Bucket, key: string, doing: string): Promise<boolean> {
+export async function hasNotesBelow(
+  bucket: Bucket,
+  key: string,
+  operation: string,
+): Promise<boolean> {
   const at = noteKey(bucket.root, key);
-  return at !== undefined && (await bucket.hasBelow(at, doing));
+  return at !== undefined && (await bucket.hasBelow(at, operation));
 }
 
 /** For a directory that is gone. */
@@ -141,10 +146,10 @@ export async function dropNotesBelow(
   bucket: Bucket,
   key: string,
   going: Going,
-  doing: string,
+  operation: string,
 ): Promise<void> {
   const at = noteKey(bucket.root, key);
-  if (at !== undefined) await bucket.deleteBelow(at, going, doing);
+  if (at !== undefined) await bucket.deleteBelow(at, going, operation);
 }
 
 /** The first one always stays: by that an object is known until its directory is listed again. */

@@ -148,12 +148,12 @@ export class BucketProperties {
   }
 
   /** Returns all properties of an object, with up to two more requests. */
-  async of({ key, head }: Described, doing: string): Promise<ObjectProperties> {
+  async of({ key, head }: Described, operation: string): Promise<ObjectProperties> {
     const { sdk, client, bucket } = this.#options;
     const object = { Bucket: bucket, Key: key };
     const unlessDenied = (what: string) => (thrown: unknown) => {
       if (isRejection(thrown)) this.#warn(`Cannot read the ${what}`, key, thrown);
-      else if (!isNoSuchObject(thrown)) throw s3Error(thrown, doing);
+      else if (!isNoSuchObject(thrown)) throw s3Error(thrown, operation);
       return undefined;
     };
     const [tags, acl] = await Promise.all([
@@ -174,7 +174,7 @@ export class BucketProperties {
   }
 
   /** Sets the tags after a copy or a multipart upload, where Ceph ignores them. */
-  async restoreTags(key: string, { Tagging }: ObjectProperties, doing: string): Promise<void> {
+  async restoreTags(key: string, { Tagging }: ObjectProperties, operation: string): Promise<void> {
     if (Tagging === undefined) return;
     const { sdk, client, bucket } = this.#options;
     const TagSet = [...new URLSearchParams(Tagging)].map(([Key, Value]) => ({ Key, Value }));
@@ -184,13 +184,13 @@ export class BucketProperties {
       );
     } catch (thrown) {
       if (isRejection(thrown)) this.#warn("Cannot write the tags", key, thrown);
-      else if (!isNoSuchObject(thrown)) throw s3Error(thrown, doing);
+      else if (!isNoSuchObject(thrown)) throw s3Error(thrown, operation);
     }
   }
 
   /** Whether two objects have the same headers, user metadata, tags and grants. */
-  async areEqual(one: Described, other: Described, doing: string): Promise<boolean> {
-    const [a, b] = await Promise.all([this.of(one, doing), this.of(other, doing)]);
+  async areEqual(one: Described, other: Described, operation: string): Promise<boolean> {
+    const [a, b] = await Promise.all([this.of(one, operation), this.of(other, operation)]);
     return isDeepStrictEqual(toPortable(a), toPortable(b));
   }
 
@@ -206,14 +206,14 @@ export class BucketProperties {
       readonly head: HeadObjectCommandOutput | undefined;
       readonly properties: PortableProperties | undefined;
     },
-    doing: string,
+    operation: string,
   ): Promise<ObjectProperties> {
-    const own = await this.of(source, doing);
+    const own = await this.of(source, operation);
     if (!isPlain(source.key, own)) return own;
     const { key, head, properties } = target;
     const replaced = properties
       ? fromPortable(properties)
-      : head && (await this.of({ key, head }, doing));
+      : head && (await this.of({ key, head }, operation));
     if (replaced === undefined) {
       return own.ContentType === unknownType ? { ...own, ContentType: contentTypeOf(key) } : own;
     }

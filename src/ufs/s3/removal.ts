@@ -21,7 +21,7 @@ export async function removeObject(
   bucket: Bucket,
   key: string,
   what: FileRemoval,
-  doing: string,
+  operation: string,
 ): Promise<FileEnd> {
   const { fingerprint } = what;
   /** Of the object that is to go. */
@@ -29,27 +29,29 @@ export async function removeObject(
   const aside = what.aside?.key;
   const keeps = what.aside?.must === true && aside !== undefined;
   if (keeps || fingerprint !== undefined) {
-    const head = await bucket.head(key, doing);
+    const head = await bucket.head(key, operation);
     const isOther =
       head !== undefined &&
       fingerprint !== undefined &&
-      !(await isKnownAs(bucket, { key, head }, fingerprint, doing));
+      !(await isKnownAs(bucket, { key, head }, fingerprint, operation));
     if (head === undefined || isOther) {
-      const end = { aside: keeps && (await bucket.head(aside, doing)) !== undefined };
+      const end = { aside: keeps && (await bucket.head(aside, operation)) !== undefined };
       return isOther ? { ...end, isChanged: true } : end;
     }
     if (keeps) {
-      await keep(bucket, { key, head }, aside, what, doing);
+      await keep(bucket, { key, head }, aside, what, operation);
       // The copy takes time, and the server may ignore the condition on the delete.
-      const now = await bucket.head(key, doing);
+      const now = await bucket.head(key, operation);
       if (now !== undefined && printOf(now) !== printOf(head))
         return { aside: true, isChanged: true };
     }
     if (fingerprint !== undefined) print = printOf(head);
   }
-  needPermit(what, doing);
+  needPermit(what, operation);
   const remove = (each: string | undefined) =>
-    each === undefined ? undefined : bucket.delete(each, doing, each === key ? print : undefined);
+    each === undefined
+      ? undefined
+      : bucket.delete(each, operation, each === key ? print : undefined);
   // Without its note another attempt would take a copy for somebody else's.
   const isCopy = print !== fingerprint;
   if (isCopy) await remove(key);
@@ -64,16 +66,16 @@ export async function removeEmpty(
   bucket: Bucket,
   key: string,
   going: Going,
-  doing: string,
+  operation: string,
 ): Promise<void> {
   const range = { prefix: below(key), limit: emptyDirectoryKeys };
-  const { keys, token } = await bucket.list(range, doing, going.signal);
+  const { keys, token } = await bucket.list(range, operation, going.signal);
   const isOurs = ({ key: each, size }: ListedObject) => {
     const name = each.slice(below(key).length);
     if (name === "") return size === 0;
     return name.startsWith(temporaryPrefix) && !name.includes("/");
   };
   if (token !== undefined || !keys.every(isOurs)) return;
-  needPermit(going, doing);
-  await Promise.all(keys.map((each) => bucket.delete(each.key, doing)));
+  needPermit(going, operation);
+  await Promise.all(keys.map((each) => bucket.delete(each.key, operation)));
 }

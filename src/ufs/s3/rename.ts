@@ -39,31 +39,31 @@ export async function renameObject(
   bucket: Bucket,
   { source, target, aside }: Way & { readonly aside: string | undefined },
   going: Move & Going,
-  doing: string,
+  operation: string,
 ): Promise<{ aside: boolean; wasThere: boolean }> {
   const replaced = replacedKey(source);
   const [head, present, kept] = await Promise.all([
-    bucket.head(source, doing),
-    bucket.head(target, doing),
-    replaced === undefined ? undefined : bucket.head(replaced, doing),
+    bucket.head(source, operation),
+    bucket.head(target, operation),
+    replaced === undefined ? undefined : bucket.head(replaced, operation),
   ]);
-  needExpected(going.source, head && printOf(head), doing);
-  needExpected(going.expected, present && printOf(present), doing);
+  needExpected(going.source, head && printOf(head), operation);
+  needExpected(going.expected, present && printOf(present), operation);
   const liesAside = async () =>
-    aside !== undefined && (await bucket.head(aside, doing)) !== undefined;
+    aside !== undefined && (await bucket.head(aside, operation)) !== undefined;
   const keptAt = replacedKey(target);
   if (kept !== undefined && keptAt !== undefined) {
-    needPermit(going, doing);
-    await bucket.copy(replaced!, keptAt, kept, doing);
-    await bucket.delete(replaced!, doing);
+    needPermit(going, operation);
+    await bucket.copy(replaced!, keptAt, kept, operation);
+    await bucket.delete(replaced!, operation);
   }
   if (head !== undefined) {
     // After a crash the target may be the source's copy already, with any etag: then what it replaced was put aside.
     const mayBeCopy = present?.ContentLength === head.ContentLength;
     if (aside !== undefined && present !== undefined && !(mayBeCopy && (await liesAside()))) {
-      await keep(bucket, { key: target, head: present }, aside, going, doing);
+      await keep(bucket, { key: target, head: present }, aside, going, operation);
     }
-    const noted = await formerOf(bucket, { key: source, head }, doing);
+    const noted = await formerOf(bucket, { key: source, head }, operation);
     let now: string | undefined = printOf(head);
     if (
       present === undefined ||
@@ -71,20 +71,20 @@ export async function renameObject(
       !(await bucket.properties.areEqual(
         { key: source, head },
         { key: target, head: present },
-        doing,
+        operation,
       ))
     ) {
       const properties = await bucket.properties.afterRename(
         { key: source, head },
         { key: target, head: present, properties: going.replacedProperties },
-        doing,
+        operation,
       );
-      needPermit(going, doing);
-      now = await bucket.copy(source, target, head, doing, properties, going);
+      needPermit(going, operation);
+      now = await bucket.copy(source, target, head, operation, properties, going);
     }
-    await noteFormer(bucket, target, { former: [...noted, printOf(head)], now }, going, doing);
-    await bucket.deleteUnchanged(source, printOf(head), going, doing);
-    if (noted.length > 0) await bucket.delete(noteKey(bucket.root, source)!, doing);
+    await noteFormer(bucket, target, { former: [...noted, printOf(head)], now }, going, operation);
+    await bucket.deleteUnchanged(source, printOf(head), going, operation);
+    if (noted.length > 0) await bucket.delete(noteKey(bucket.root, source)!, operation);
   }
   return { aside: await liesAside(), wasThere: head !== undefined };
 }
@@ -94,15 +94,15 @@ export async function renameBelow(
   bucket: Bucket,
   way: Way,
   going: Conditional,
-  doing: string,
+  operation: string,
 ): Promise<boolean> {
-  if (!(await bucket.hasBelow(way.source, doing))) return false;
-  const hasNotes = await hasNotesBelow(bucket, way.source, doing);
-  const move = new MoveBelow(bucket, { ...way, hasNotes }, going, doing);
+  if (!(await bucket.hasBelow(way.source, operation))) return false;
+  const hasNotes = await hasNotesBelow(bucket, way.source, operation);
+  const move = new MoveBelow(bucket, { ...way, hasNotes }, going, operation);
   await move.pass({ takes: false });
   do await move.pass({ takes: true });
-  while (await bucket.hasBelow(way.source, doing));
-  if (hasNotes) await dropNotesBelow(bucket, way.source, going, doing);
+  while (await bucket.hasBelow(way.source, operation));
+  if (hasNotes) await dropNotesBelow(bucket, way.source, going, operation);
   return true;
 }
 
@@ -115,28 +115,28 @@ class MoveBelow {
   readonly #bucket: Bucket;
   readonly #way: WayBelow;
   readonly #going: Conditional;
-  readonly #doing: string;
+  readonly #operation: string;
   /** Fingerprints of what was copied, by key, where the copy has another one. */
   readonly #changed = new Map<string, string>();
   /** Fingerprints of the copies made by this attempt, by source key: these may be replaced. */
   readonly #copies = new Map<string, string | undefined>();
 
-  constructor(bucket: Bucket, way: WayBelow, going: Conditional, doing: string) {
+  constructor(bucket: Bucket, way: WayBelow, going: Conditional, operation: string) {
     this.#bucket = bucket;
     this.#way = way;
     this.#going = going;
-    this.#doing = doing;
+    this.#operation = operation;
   }
 
   /** Copies what is not at the target as it is; what is there already is deleted at the source if `takes`. */
   async pass({ takes }: { readonly takes: boolean }): Promise<void> {
-    const [bucket, going, doing] = [this.#bucket, this.#going, this.#doing];
+    const [bucket, going, operation] = [this.#bucket, this.#going, this.#operation];
     const { source, target } = this.#way;
     let startAfter: string | undefined;
-    for await (const page of bucket.pagesBelow(source, doing)) {
-      needPermit(going, doing);
+    for await (const page of bucket.pagesBelow(source, operation)) {
+      needPermit(going, operation);
       const range = { prefix: below(target), startAfter, limit: pageLimit };
-      const { keys, token } = await bucket.list(range, doing);
+      const { keys, token } = await bucket.list(range, operation);
       const present = new Map(keys.map(({ key, etag }) => [key, fingerprintOf(etag)]));
       const isCopied = (of: ListedObject) => {
         const { key, size, etag } = of;
@@ -158,7 +158,7 @@ class MoveBelow {
   /** An object that has changed since it was listed stays for the next pass. */
   async #deleteCopied(objects: readonly ListedObject[]): Promise<void> {
     const known = objects.map((each) => ({ key: each.key, fingerprint: listedPrintOf(each) }));
-    const refusals = await this.#bucket.deleteMany(known, this.#going, this.#doing);
+    const refusals = await this.#bucket.deleteMany(known, this.#going, this.#operation);
     const refusal = refusals.find(({ error }) => !hasCode(error, "Stale", "NotFound"));
     if (refusal !== undefined) throw refusal.error;
   }
@@ -169,7 +169,7 @@ class MoveBelow {
     const isSame =
       source.head.ContentLength === target.head.ContentLength &&
       (await areSameBytes(this.#read(source), this.#read(target)));
-    if (!isSame) throw conflictError(this.#doing);
+    if (!isSame) throw conflictError(this.#operation);
   }
 
   async *#read({ key, head }: Seen): AsyncIterable<Uint8Array> {
@@ -178,11 +178,11 @@ class MoveBelow {
   }
 
   async #move(key: string, { mayBeThere, takes }: { mayBeThere: boolean; takes: boolean }) {
-    const [bucket, going, doing] = [this.#bucket, this.#going, this.#doing];
+    const [bucket, going, operation] = [this.#bucket, this.#going, this.#operation];
     const target = this.#targetOf(key);
     const [head, present] = await Promise.all([
-      bucket.head(key, doing),
-      mayBeThere ? bucket.head(target, doing) : undefined,
+      bucket.head(key, operation),
+      mayBeThere ? bucket.head(target, operation) : undefined,
     ]);
     if (head === undefined) return;
     // An earlier attempt may have ended between the copy and its tags.
@@ -190,17 +190,21 @@ class MoveBelow {
       present !== undefined &&
       isCopy(present, head) &&
       (takes ||
-        (await bucket.properties.areEqual({ key, head }, { key: target, head: present }, doing)));
+        (await bucket.properties.areEqual(
+          { key, head },
+          { key: target, head: present },
+          operation,
+        )));
     const print = printOf(head);
-    const noted = this.#way.hasNotes ? await formerOf(bucket, { key, head }, doing) : [];
+    const noted = this.#way.hasNotes ? await formerOf(bucket, { key, head }, operation) : [];
     const note = (now: string | undefined) =>
-      noteFormer(bucket, target, { former: [...noted, print], now }, going, doing);
+      noteFormer(bucket, target, { former: [...noted, print], now }, going, operation);
     if (isThere) {
       // An earlier attempt may have ended between the copy and its note.
       await note(print);
       if (!takes) return;
-      needPermit(going, doing);
-      await bucket.delete(key, doing, print);
+      needPermit(going, operation);
+      await bucket.delete(key, operation, print);
       return;
     }
     let { expected } = going;
@@ -208,9 +212,12 @@ class MoveBelow {
       await this.#needReplaceable({ key, head }, { key: target, head: present });
       expected = printOf(present);
     }
-    needPermit(going, doing);
+    needPermit(going, operation);
     try {
-      const now = await bucket.copy(key, target, head, doing, undefined, { ...going, expected });
+      const now = await bucket.copy(key, target, head, operation, undefined, {
+        ...going,
+        expected,
+      });
       this.#copies.set(key, now);
       await note(now);
       if (now !== print || !isTelling(head.ETag)) this.#changed.set(key, print);

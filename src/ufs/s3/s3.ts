@@ -33,7 +33,7 @@ import {
   needOutside,
   shown,
 } from "../paths.ts";
-import { mostHoleBytes, needFewHoles } from "../holes.ts";
+import { maxHoleBytes, needFewHoles } from "../holes.ts";
 import { inParallel } from "../in-parallel.ts";
 import { directory, printOf, statOf } from "./responses.ts";
 import { setObjectAttributes } from "./attributes.ts";
@@ -95,14 +95,14 @@ export async function openS3(
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `s3://${bucket}` : `s3://${bucket}/${prefix}`;
   const sdk = await import("@aws-sdk/client-s3");
-  const most = mostHoleBytes(
+  const max = maxHoleBytes(
     options,
     (why) => new WeirError("InvalidArgument", `Cannot use ${uri}: ${why}`),
   );
   const bucketOptions = bucketOptionsOf(options, uri, Object.values(sdk.StorageClass));
   const client = await clientOf(sdk, options, uri, bucketOptions);
   const store = new Bucket({ sdk, client, bucket, root: prefix, nowMs, warn }, bucketOptions);
-  return new S3FileSystem(uri, store, { root: prefix, mostHoleBytes: most });
+  return new S3FileSystem(uri, store, { root: prefix, maxHoleBytes: max });
 }
 
 class S3FileSystem implements UnderFileSystem {
@@ -111,42 +111,42 @@ class S3FileSystem implements UnderFileSystem {
   readonly #bucket: Bucket;
   /** The key of the mount's root. */
   readonly #root: string;
-  readonly #mostHoleBytes: number;
+  readonly #maxHoleBytes: number;
 
   constructor(
     uri: string,
     bucket: Bucket,
-    of: { readonly root: string; readonly mostHoleBytes: number },
+    options: { readonly root: string; readonly maxHoleBytes: number },
   ) {
     this.uri = uri;
     this.#bucket = bucket;
-    this.#root = of.root;
-    this.#mostHoleBytes = of.mostHoleBytes;
+    this.#root = options.root;
+    this.#maxHoleBytes = options.maxHoleBytes;
   }
 
   async list(path: string, options: ListOptions): Promise<UfsPage> {
-    const doing = cannot(this, "list", path);
-    const { key } = await this.#place(path, doing);
-    const page = await listBelow(this.#bucket, key, options, doing);
+    const operation = cannot(this, "list", path);
+    const { key } = await this.#place(path, operation);
+    const page = await listBelow(this.#bucket, key, options, operation);
     if (page !== undefined) return page;
     if (path !== "" && (await this.stat(path))?.kind !== "directory") {
-      throw new WeirError("NotFound", `${doing}: there is no such directory`);
+      throw new WeirError("NotFound", `${operation}: there is no such directory`);
     }
     return { entries: [], last: true };
   }
 
   async stat(path: string): Promise<UfsStat | undefined> {
-    const doing = cannot(this, "stat", path);
-    const { key, isObject } = await this.#place(path, doing);
-    if (isObject) return this.#statObject(key, doing);
+    const operation = cannot(this, "stat", path);
+    const { key, isObject } = await this.#place(path, operation);
+    if (isObject) return this.#statObject(key, operation);
     const [object, hasBelow] = await Promise.all([
-      path === "" ? undefined : this.#statObject(key, doing),
-      path === "" ? true : this.#bucket.hasBelow(key, doing),
+      path === "" ? undefined : this.#statObject(key, operation),
+      path === "" ? true : this.#bucket.hasBelow(key, operation),
     ]);
     // With something below it, what has the name is the directory.
     if (!hasBelow) return object;
     if (key === "" || !this.#bucket.options.attributes) return directory;
-    const marker = await this.#describe(below(key), doing);
+    const marker = await this.#describe(below(key), operation);
     const attributes = fromMetadata(marker?.Metadata ?? {});
     return {
       ...directory,
@@ -157,8 +157,8 @@ class S3FileSystem implements UnderFileSystem {
     };
   }
 
-  async #statObject(key: string, doing: string): Promise<UfsStat | undefined> {
-    const head = await this.#describe(key, doing);
+  async #statObject(key: string, operation: string): Promise<UfsStat | undefined> {
+    const head = await this.#describe(key, operation);
     return head && statOf(head, this.#bucket.options.attributes);
   }
 
@@ -166,12 +166,12 @@ class S3FileSystem implements UnderFileSystem {
    * Sends a HEAD. An object that can be listed but not read (403, or 400 if it needs the customer's
    * key) is described from the listing. Its mode is unknown, so such a file is private to root.
    */
-  async #describe(key: string, doing: string): ReturnType<Bucket["head"]> {
+  async #describe(key: string, operation: string): ReturnType<Bucket["head"]> {
     try {
-      return await this.#bucket.head(key, doing);
+      return await this.#bucket.head(key, operation);
     } catch (thrown) {
       if (![400, 403].includes(httpStatusOf((thrown as Error).cause) ?? 0)) throw thrown;
-      const [listed] = (await this.#bucket.list({ prefix: key, limit: 1 }, doing)).keys;
+      const [listed] = (await this.#bucket.list({ prefix: key, limit: 1 }, operation)).keys;
       if (listed?.key !== key) throw thrown;
       const { etag: ETag, size: ContentLength, modified: LastModified } = listed;
       const Metadata = key.endsWith("/") ? {} : toMetadata({ mode: 0o600 });
@@ -180,29 +180,32 @@ class S3FileSystem implements UnderFileSystem {
   }
 
   async propertiesOf(path: string): Promise<PortableProperties | undefined> {
-    const doing = cannot(this, "stat", path);
-    const properties = await this.#propertiesAt((await this.#place(path, doing)).key, doing);
+    const operation = cannot(this, "stat", path);
+    const properties = await this.#propertiesAt(
+      (await this.#place(path, operation)).key,
+      operation,
+    );
     return properties && toPortable(properties);
   }
 
   async #propertiesAt(
     key: string,
-    doing: string,
+    operation: string,
     signal?: AbortSignal,
   ): Promise<ObjectProperties | undefined> {
-    const head = await this.#bucket.head(key, doing, signal);
-    return head && this.#bucket.properties.of({ key, head }, doing);
+    const head = await this.#bucket.head(key, operation, signal);
+    return head && this.#bucket.properties.of({ key, head }, operation);
   }
 
   /** Returns the properties for new content at a key: the old object's, with new attributes. */
   async #propertiesFor(
     key: string,
     options: WriteOptions,
-    doing: string,
+    operation: string,
   ): Promise<ObjectProperties> {
     const old =
       options.properties === undefined
-        ? ((await this.#propertiesAt(key, doing, options.signal)) ?? {})
+        ? ((await this.#propertiesAt(key, operation, options.signal)) ?? {})
         : fromPortable(options.properties);
     const { attributes, storageClass } = this.#bucket.options;
     // A mount that ignores attributes leaves the recorded mode and owner for those that do not.
@@ -222,22 +225,22 @@ class S3FileSystem implements UnderFileSystem {
   }
 
   async formerOf(path: string, fingerprint: string): Promise<readonly string[]> {
-    const doing = cannot(this, "stat", path);
-    const { key } = await this.#place(path, doing);
-    const head = await this.#bucket.head(key, doing);
+    const operation = cannot(this, "stat", path);
+    const { key } = await this.#place(path, operation);
+    const head = await this.#bucket.head(key, operation);
     if (head === undefined || printOf(head) !== fingerprint) return [];
-    return formerOf(this.#bucket, { key, head }, doing);
+    return formerOf(this.#bucket, { key, head }, operation);
   }
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
-    const doing = cannot(this, "read", path);
-    let { key } = await this.#place(path, doing);
+    const operation = cannot(this, "read", path);
+    let { key } = await this.#place(path, operation);
     const replaced = replacedKey(key);
     const { signal } = options;
     let { offset, length, fingerprint } = options;
     let failures = 0;
     while (length > 0) {
-      refuseIfAborted(signal, doing);
+      refuseIfAborted(signal, operation);
       let received = 0;
       try {
         const body = await this.#bucket.get(key, { offset, length, fingerprint, signal });
@@ -253,13 +256,16 @@ class S3FileSystem implements UnderFileSystem {
           yield chunk;
         }
         if (length > 0) {
-          throw new WeirError("Unavailable", `${doing}: the store broke off ${length} bytes early`);
+          throw new WeirError(
+            "Unavailable",
+            `${operation}: the store broke off ${length} bytes early`,
+          );
         }
       } catch (thrown) {
-        const error = s3Error(thrown, doing, signal);
+        const error = s3Error(thrown, operation, signal);
         const isOther = hasCode(error, "Stale", "NotFound") && received === 0;
         const copy = isOther
-          ? await this.#copyOf({ key, replaced, fingerprint }, doing)
+          ? await this.#copyOf({ key, replaced, fingerprint }, operation)
           : undefined;
         if (copy !== undefined) {
           ({ key, fingerprint } = copy);
@@ -274,10 +280,10 @@ class S3FileSystem implements UnderFileSystem {
   /** How else to ask for what was not found under a key: it was moved there and has another etag, or a write has kept it. */
   async #copyOf(
     of: { key: string; replaced: string | undefined; fingerprint: string | undefined },
-    doing: string,
+    operation: string,
   ): Promise<{ key: string; fingerprint: string } | undefined> {
     for (const key of new Set([of.key, of.replaced])) {
-      const found = await findKnown(this.#bucket, key, of.fingerprint, doing);
+      const found = await findKnown(this.#bucket, key, of.fingerprint, operation);
       if (found === undefined) continue;
       const fingerprint = printOf(found.head);
       if (key !== of.key || fingerprint !== of.fingerprint) return { key: found.key, fingerprint };
@@ -290,40 +296,40 @@ class S3FileSystem implements UnderFileSystem {
     source: AsyncIterable<Uint8Array>,
     options: WriteOptions,
   ): Promise<string> {
-    const doing = cannot(this, "write", path);
-    needLasting(path, doing);
-    const { key } = await this.#target(path, doing);
-    await needFewHoles(options, this.#mostHoleBytes, doing);
+    const operation = cannot(this, "write", path);
+    needLasting(path, operation);
+    const { key } = await this.#target(path, operation);
+    await needFewHoles(options, this.#maxHoleBytes, operation);
     const { size, signal, permit, keeps, aside, expected } = options;
     const replaced = replacedKey(key);
     if (keeps !== undefined && replaced !== undefined) {
-      const found = await findKnown(this.#bucket, key, keeps, doing);
-      if (found !== undefined) await keep(this.#bucket, found, replaced, options, doing);
+      const found = await findKnown(this.#bucket, key, keeps, operation);
+      if (found !== undefined) await keep(this.#bucket, found, replaced, options, operation);
     }
-    const properties = await this.#propertiesFor(key, options, doing);
+    const properties = await this.#propertiesFor(key, options, operation);
     return this.#bucket.put(
       key,
       source,
       { size, properties, signal, permit, aside, expected },
-      doing,
+      operation,
     );
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
-    const doing = cannot(this, "forget what was replaced at", path);
-    const key = replacedKey((await this.#target(path, doing)).key);
-    const kept = await findKnown(this.#bucket, key, fingerprint, doing);
-    if (kept !== undefined) await this.#bucket.delete(kept.key, doing);
+    const operation = cannot(this, "forget what was replaced at", path);
+    const key = replacedKey((await this.#target(path, operation)).key);
+    const kept = await findKnown(this.#bucket, key, fingerprint, operation);
+    if (kept !== undefined) await this.#bucket.delete(kept.key, operation);
   }
 
   async delete(path: string, what: Removal & Going): Promise<FileEnd> {
-    const doing = cannot(this, "delete", path);
-    const { key } = await this.#removedPlace(path, doing);
+    const operation = cannot(this, "delete", path);
+    const { key } = await this.#removedPlace(path, operation);
     if (what.of === "file") {
-      const aside = await this.#asideOf(what.aside, doing);
-      return removeObject(this.#bucket, key, { ...what, aside }, doing);
+      const aside = await this.#asideOf(what.aside, operation);
+      return removeObject(this.#bucket, key, { ...what, aside }, operation);
     }
-    await removeEmpty(this.#bucket, key, what, doing);
+    await removeEmpty(this.#bucket, key, what, operation);
     return { aside: false };
   }
 
@@ -347,51 +353,52 @@ class S3FileSystem implements UnderFileSystem {
   }
 
   async #objectOf({ path, fingerprint, aside }: FileToRemove): Promise<ObjectToRemove> {
-    const doing = cannot(this, "delete", path);
-    const { key } = await this.#removedPlace(path, doing);
-    return { key, fingerprint, aside: await this.#asideOf(aside, doing), doing };
+    const operation = cannot(this, "delete", path);
+    const { key } = await this.#removedPlace(path, operation);
+    return { key, fingerprint, aside: await this.#asideOf(aside, operation), operation };
   }
 
   /** As `#target`, or of what lies aside. */
-  #removedPlace(path: string, doing: string): Promise<Place> {
-    return isUnlinkedPath(path) ? this.#place(path, doing) : this.#target(path, doing);
+  #removedPlace(path: string, operation: string): Promise<Place> {
+    return isUnlinkedPath(path) ? this.#place(path, operation) : this.#target(path, operation);
   }
 
-  async #asideOf(aside: Aside | undefined, doing: string) {
-    return aside && { key: (await this.#place(aside.path, doing)).key, must: aside.must };
+  async #asideOf(aside: Aside | undefined, operation: string) {
+    return aside && { key: (await this.#place(aside.path, operation)).key, must: aside.must };
   }
 
   async rename(from: string, to: string, how: Move & Going): Promise<{ aside: boolean }> {
-    const doing = cannotRename(this, from, to);
-    const { key: source } = await this.#target(from, doing);
-    const { key: target } = await this.#target(to, doing);
-    needOutside(from, to, doing);
+    const operation = cannotRename(this, from, to);
+    const { key: source } = await this.#target(from, operation);
+    const { key: target } = await this.#target(to, operation);
+    needOutside(from, to, operation);
     if (from === to) return { aside: false };
     const aside =
-      how.aside?.must === true ? (await this.#place(how.aside.path, doing)).key : undefined;
+      how.aside?.must === true ? (await this.#place(how.aside.path, operation)).key : undefined;
     const moved =
       how.of === "file"
-        ? await renameObject(this.#bucket, { source, target, aside }, how, doing)
+        ? await renameObject(this.#bucket, { source, target, aside }, how, operation)
         : {
             aside: false,
-            wasThere: await renameBelow(this.#bucket, { source, target }, how, doing),
+            wasThere: await renameBelow(this.#bucket, { source, target }, how, operation),
           };
     // It was done before, or cannot be.
     if (!moved.wasThere && (await this.stat(to)) === undefined) {
-      throw new WeirError("NotFound", `${doing}: there is no ${shown(from)}`);
+      throw new WeirError("NotFound", `${operation}: there is no ${shown(from)}`);
     }
     return { aside: moved.aside };
   }
 
   async mkdir(path: string, attributes?: UfsAttributes, going: Going = {}): Promise<void> {
-    const doing = cannot(this, "make directory", path);
-    needLasting(path, doing);
-    const { key, isObject } = await this.#target(path, doing);
-    if (isObject) throw new WeirError("InvalidArgument", `${doing}: it is the name of an object`);
-    if ((await this.#bucket.head(key, doing)) !== undefined) {
-      throw new WeirError("AlreadyExists", `${doing}: there is something that is no directory`);
+    const operation = cannot(this, "make directory", path);
+    needLasting(path, operation);
+    const { key, isObject } = await this.#target(path, operation);
+    if (isObject)
+      throw new WeirError("InvalidArgument", `${operation}: it is the name of an object`);
+    if ((await this.#bucket.head(key, operation)) !== undefined) {
+      throw new WeirError("AlreadyExists", `${operation}: there is something that is no directory`);
     }
-    await this.#putMarker(below(key), attributes ?? {}, going, doing);
+    await this.#putMarker(below(key), attributes ?? {}, going, operation);
   }
 
   /** Creates the marker of a directory, or changes the attributes of the existing one. */
@@ -399,22 +406,22 @@ class S3FileSystem implements UnderFileSystem {
     key: string,
     attributes: UfsAttributes,
     going: Going,
-    doing: string,
+    operation: string,
   ): Promise<void> {
-    const head = await this.#bucket.head(key, doing);
-    needPermit(going, doing);
-    if (head === undefined) await this.#bucket.putEmpty(key, toMetadata(attributes), doing);
-    else await setObjectAttributes(this.#bucket, { key, head }, attributes, going, doing);
+    const head = await this.#bucket.head(key, operation);
+    needPermit(going, operation);
+    if (head === undefined) await this.#bucket.putEmpty(key, toMetadata(attributes), operation);
+    else await setObjectAttributes(this.#bucket, { key, head }, attributes, going, operation);
   }
 
   async symlink(path: string, target: string, going: LinkOptions = {}): Promise<void> {
-    const doing = cannot(this, "make symbolic link", path);
-    needLasting(path, doing);
-    needPermit(going, doing);
-    const { key } = await this.#target(path, doing);
-    const Metadata = { ...toMetadata(going.attributes ?? {}), ...linkMetadata(target, doing) };
+    const operation = cannot(this, "make symbolic link", path);
+    needLasting(path, operation);
+    needPermit(going, operation);
+    const { key } = await this.#target(path, operation);
+    const Metadata = { ...toMetadata(going.attributes ?? {}), ...linkMetadata(target, operation) };
     const object = { ...going, size: linkBytes, properties: { Metadata } };
-    await this.#bucket.put(key, Readable.from([linkContent(Metadata)]), object, doing);
+    await this.#bucket.put(key, Readable.from([linkContent(Metadata)]), object, operation);
   }
 
   async setAttributes(
@@ -422,19 +429,19 @@ class S3FileSystem implements UnderFileSystem {
     attributes: UfsAttributes,
     going: Conditional = {},
   ): Promise<string | undefined> {
-    const doing = cannot(this, "change attributes of", path);
-    const { key, isObject } = await this.#place(path, doing);
+    const operation = cannot(this, "change attributes of", path);
+    const { key, isObject } = await this.#place(path, operation);
     // The root of a bucket has no key to hold them.
     if (key === "" || !this.#bucket.options.attributes) return;
-    if (path === "" || (!isObject && (await this.#bucket.hasBelow(key, doing)))) {
-      await this.#putMarker(below(key), attributes, going, doing);
+    if (path === "" || (!isObject && (await this.#bucket.hasBelow(key, operation)))) {
+      await this.#putMarker(below(key), attributes, going, operation);
       return;
     }
-    const head = await this.#bucket.head(key, doing);
-    needExpected(going.expected, head && printOf(head), doing);
+    const head = await this.#bucket.head(key, operation);
+    needExpected(going.expected, head && printOf(head), operation);
     // No error: a directory without a marker disappears with its last object.
     if (head === undefined) return;
-    return setObjectAttributes(this.#bucket, { key, head }, attributes, going, doing);
+    return setObjectAttributes(this.#bucket, { key, head }, attributes, going, operation);
   }
 
   checkWritable(): Promise<void> {
@@ -447,13 +454,13 @@ class S3FileSystem implements UnderFileSystem {
   }
 
   /** As `#place`, of what can be changed. */
-  async #target(path: string, doing: string): Promise<Place> {
-    needBelowRoot(path, doing);
-    componentsOf(path, doing);
-    return this.#place(path, doing);
+  async #target(path: string, operation: string): Promise<Place> {
+    needBelowRoot(path, operation);
+    componentsOf(path, operation);
+    return this.#place(path, operation);
   }
 
-  #place(path: string, doing: string): Promise<Place> {
-    return placeOf(this.#bucket, this.#root, path, doing);
+  #place(path: string, operation: string): Promise<Place> {
+    return placeOf(this.#bucket, this.#root, path, operation);
   }
 }

@@ -47,7 +47,7 @@ export interface Upload {
   /** As `look`, but throws `Conflict` unless the key has the expected version. */
   readonly check: () => Promise<string | undefined>;
   /** Opens error messages. */
-  readonly doing: string;
+  readonly operation: string;
 }
 
 /** What one upload has of the memory. */
@@ -93,81 +93,81 @@ class PartBuffers {
 
 /** Resolves with the etag as the store says it; undefined when it says none. */
 export async function upload(
-  of: Upload,
+  uploadState: Upload,
   source: AsyncIterable<Uint8Array>,
 ): Promise<string | undefined> {
-  const buffers = new PartBuffers(of);
+  const buffers = new PartBuffers(uploadState);
   try {
-    const parts = cut(source, of, buffers);
-    return await (of.size > smallestPartBytes
-      ? uploadParts(of, parts, buffers)
-      : uploadWhole(of, parts));
+    const parts = cut(source, uploadState, buffers);
+    return await (uploadState.size > smallestPartBytes
+      ? uploadParts(uploadState, parts, buffers)
+      : uploadWhole(uploadState, parts));
   } finally {
     buffers.end();
   }
 }
 
 async function uploadWhole(
-  of: Upload,
+  upload: Upload,
   parts: AsyncGenerator<Buffer, void>,
 ): Promise<string | undefined> {
-  const { client, bucket, key, properties } = of;
+  const { client, bucket, key, properties } = upload;
   const part = await parts.next();
   const body = part.done === true ? Buffer.alloc(0) : part.value;
   // The source must have ended: what is longer than announced is refused before anything is stored.
   if (part.done !== true) await parts.next();
-  return of.fence.put({ ...of, look: of.check }, async (condition) => {
+  return upload.fence.put({ ...upload, look: upload.check }, async (condition) => {
     const object = { ...properties, Bucket: bucket, Key: key, Body: body, ...condition };
-    const command = new of.sdk.PutObjectCommand(object);
-    command.middlewareStack.add(unlessGivenUp(of), eachAttempt);
-    return (await withGrace(of.signal, (options) => client.send(command, options))).ETag;
+    const command = new upload.sdk.PutObjectCommand(object);
+    command.middlewareStack.add(unlessGivenUp(upload), eachAttempt);
+    return (await withGrace(upload.signal, (options) => client.send(command, options))).ETag;
   });
 }
 
 function uploadParts(
-  of: Upload,
+  upload: Upload,
   parts: AsyncIterable<Buffer>,
   buffers: PartBuffers,
 ): Promise<string | undefined> {
-  const target = { Bucket: of.bucket, Key: of.key };
-  return of.uploads.run(target, of, async (begun, onPart) => {
+  const target = { Bucket: upload.bucket, Key: upload.key };
+  return upload.uploads.run(target, upload, async (begun, onPart) => {
     const completed: CompletedPart[] = [];
     let sending: Promise<CompletedPart> | undefined;
     try {
       for await (const part of parts) {
         if (sending !== undefined) completed.push(await sending);
         onPart();
-        refuseIfAborted(of.signal, of.doing);
+        refuseIfAborted(upload.signal, upload.operation);
         const next = { ...begun, PartNumber: completed.length + 1 };
-        sending = buffers.send(part, (body) => sendPart(of, next, body));
+        sending = buffers.send(part, (body) => sendPart(upload, next, body));
         // Awaited above or below; while the source is read, nobody listens yet.
         sending.catch(() => undefined);
       }
     } finally {
-      // The part under way must not outlive the upload.
+      // The part in flight must not outlive the upload.
       if (sending !== undefined) completed.push(await sending);
     }
-    return of.fence.put({ ...of, look: of.check }, (condition) =>
-      complete(of, begun, completed, condition),
+    return upload.fence.put({ ...upload, look: upload.check }, (condition) =>
+      complete(upload, begun, completed, condition),
     );
   });
 }
 
 /** A completion whose answer was lost is done, though the store knows no such upload any more. */
 async function complete(
-  of: Upload,
+  upload: Upload,
   begun: Part,
   parts: CompletedPart[],
   condition: Condition,
 ): Promise<string | undefined> {
   const all = { ...begun, MultipartUpload: { Parts: parts }, ...condition };
-  const command = new of.sdk.CompleteMultipartUploadCommand(all);
-  command.middlewareStack.add(unlessGivenUp(of), eachAttempt);
+  const command = new upload.sdk.CompleteMultipartUploadCommand(all);
+  command.middlewareStack.add(unlessGivenUp(upload), eachAttempt);
   try {
-    return (await withGrace(of.signal, (options) => of.client.send(command, options))).ETag;
+    return (await withGrace(upload.signal, (options) => upload.client.send(command, options))).ETag;
   } catch (thrown) {
     const made = etagOf(parts);
-    if (!isNoSuchObject(thrown) || (await of.look()) !== made) throw thrown;
+    if (!isNoSuchObject(thrown) || (await upload.look()) !== made) throw thrown;
     return made;
   }
 }
@@ -180,28 +180,29 @@ function etagOf(parts: readonly CompletedPart[]): string {
 }
 
 async function sendPart(
-  of: Upload,
+  upload: Upload,
   part: { Bucket: string; Key: string; UploadId: string; PartNumber: number },
   body: Buffer,
 ): Promise<CompletedPart> {
-  const command = new of.sdk.UploadPartCommand({ ...part, Body: body });
-  const { ETag } = await of.client.send(command, withSignal(of.signal));
+  const command = new upload.sdk.UploadPartCommand({ ...part, Body: body });
+  const { ETag } = await upload.client.send(command, withSignal(upload.signal));
   return { ETag, PartNumber: part.PartNumber };
 }
 
 /** The source in parts of one size, each a buffer of its own; checks the length on the way. */
 async function* cut(
   source: AsyncIterable<Uint8Array>,
-  of: Upload,
+  upload: Upload,
   buffers: PartBuffers,
 ): AsyncGenerator<Buffer, void, undefined> {
-  const partBytes = partBytesOf(of.size);
+  const partBytes = partBytesOf(upload.size);
   let total = 0;
-  let part = await buffers.next(Math.min(partBytes, of.size));
+  let part = await buffers.next(Math.min(partBytes, upload.size));
   let filled = 0;
   for await (const chunk of source) {
-    refuseIfAborted(of.signal, of.doing);
-    if (total + chunk.length > of.size) assertLength(total + chunk.length, of.size, of.doing);
+    refuseIfAborted(upload.signal, upload.operation);
+    if (total + chunk.length > upload.size)
+      assertLength(total + chunk.length, upload.size, upload.operation);
     total += chunk.length;
     let taken = 0;
     while (taken < chunk.length) {
@@ -211,11 +212,11 @@ async function* cut(
       filled += piece.length;
       if (filled < part.length) continue;
       yield part;
-      part = await buffers.next(Math.min(partBytes, of.size - total + chunk.length - taken));
+      part = await buffers.next(Math.min(partBytes, upload.size - total + chunk.length - taken));
       filled = 0;
     }
   }
-  assertLength(total, of.size, of.doing);
+  assertLength(total, upload.size, upload.operation);
 }
 
 /**
@@ -241,10 +242,10 @@ async function withGrace<T>(
 }
 
 /** A step of the library's requests: within the grace none begins, nor is one tried again. */
-function unlessGivenUp({ signal, doing }: Upload) {
+function unlessGivenUp({ signal, operation }: Upload) {
   return <Input, Output>(next: (input: Input) => Promise<Output>) =>
     async (input: Input): Promise<Output> => {
-      refuseIfAborted(signal, doing);
+      refuseIfAborted(signal, operation);
       return await next(input);
     };
 }

@@ -14,7 +14,7 @@ interface Gathering {
   readonly union: Pick<UnderFileSystem, "list">;
   readonly layers: UnionLayers;
   readonly going: Going;
-  readonly doing: string;
+  readonly operation: string;
 }
 
 /** Has the write layer show all at and below a path, and takes it out of the others that may be changed. May be repeated. */
@@ -26,7 +26,7 @@ export async function gather(of: Gathering, path: string, found: Found): Promise
   if (kind === "directory") {
     if (found.layer !== write) {
       await layers.makeParents(path, going);
-      await write.store.mkdir(path, { mode, uid, gid }, going);
+      await write.ufs.mkdir(path, { mode, uid, gid }, going);
     }
     if (found.counting.some((layer) => layer !== write)) {
       // Once more for what others have put there meanwhile.
@@ -52,14 +52,14 @@ async function gatherBelow(
   directory: string,
   { isAgain }: { readonly isAgain: boolean },
 ): Promise<boolean> {
-  const { union, layers, going, doing } = of;
+  const { union, layers, going, operation } = of;
   let hasBrought = false;
   for (let after: string | undefined; ; ) {
     const page = await union.list(directory, { after, limit: movedAtOnce, signal: going.signal });
     for (const { name, fingerprint } of page.entries) {
       if (isAgain && parsePrint(fingerprint).layer === layers.write.name) continue;
       const path = `${directory}/${name}`;
-      const found = await layers.find(path, doing);
+      const found = await layers.find(path, operation);
       if (found === undefined) continue;
       hasBrought ||= found.layer !== layers.write;
       await gather(of, path, found);

@@ -33,7 +33,7 @@ import {
 export interface UnionLayer {
   /** Part of fingerprints: never that of another store in the same union. */
   readonly name: string;
-  readonly store: UnderFileSystem;
+  readonly ufs: UnderFileSystem;
 }
 
 /** What is shown at a path. */
@@ -85,8 +85,8 @@ export class UnionLayers {
   }
 
   /** What is shown at a path. @throws WeirError when a layer that might have it does not answer */
-  async find(path: string, doing: string): Promise<Found | undefined> {
-    checkPath(path, doing);
+  async find(path: string, operation: string): Promise<Found | undefined> {
+    checkPath(path, operation);
     let counting: readonly UnionLayer[] = this.all;
     let found: Found | undefined;
     for (const prefix of path === "" ? [""] : ["", ...prefixesOf(path)]) {
@@ -98,7 +98,7 @@ export class UnionLayers {
       ]);
       const stats = masked ? [all[counting.indexOf(this.write)]] : all;
       if (masked) counting = [this.write];
-      if (prefix === "") this.#needRoots(stats, doing);
+      if (prefix === "") this.#needRoots(stats, operation);
       const place = stats.findIndex((stat) => stat !== undefined);
       if (place < 0) return undefined;
       const [layer, stat] = [counting[place]!, stats[place]!];
@@ -112,9 +112,9 @@ export class UnionLayers {
   }
 
   /** As `find`, for a write. While another layer does not answer, only the write layer counts. */
-  async findToReplace(path: string, doing: string): Promise<WriteTarget> {
+  async findToReplace(path: string, operation: string): Promise<WriteTarget> {
     try {
-      return { found: await this.find(path, doing), isComplete: true };
+      return { found: await this.find(path, operation), isComplete: true };
     } catch (thrown) {
       if (!isAway(thrown)) throw thrown;
       const stat = await this.statIn(this.write, path);
@@ -132,10 +132,10 @@ export class UnionLayers {
     path: string,
     { found, incoming }: { found: Found | undefined; incoming: Incoming },
     { expected, signal, permit, outlives }: Conditional,
-    doing: string,
+    operation: string,
   ): Promise<Expected> {
     if (expected === undefined) return undefined;
-    needShown(expected, found, doing);
+    needShown(expected, found, operation);
     if (found === undefined) return null;
     if (found.layer === this.write) return found.stat.fingerprint;
     if (this.all.indexOf(this.write) < this.all.indexOf(found.layer)) return null;
@@ -156,8 +156,8 @@ export class UnionLayers {
     going: Going,
   ): Promise<Expected> {
     const { layer, hidden, visible } = of;
-    const read = ({ store }: UnionLayer, { size, fingerprint }: UfsStat) =>
-      store.read(path, { offset: 0, length: size, fingerprint, signal: going.signal });
+    const read = ({ ufs }: UnionLayer, { size, fingerprint }: UfsStat) =>
+      ufs.read(path, { offset: 0, length: size, fingerprint, signal: going.signal });
     const source = hidden.fingerprint;
     if (hidden.kind === "directory") return source;
     if (hidden.kind === "symlink" && hidden.target === visible.stat.target) return source;
@@ -181,23 +181,23 @@ export class UnionLayers {
       const to = `${stem}.hidden-${number}`;
       const stats = await Promise.all(this.all.map((each) => this.statIn(each, to)));
       if (stats.some((stat) => stat !== undefined) || (await this.hasMask(to))) continue;
-      await layer.store.rename(path, to, { ...going, of: "file", source, expected: null });
+      await layer.ufs.rename(path, to, { ...going, of: "file", source, expected: null });
       return null;
     }
   }
 
   /** A layer whose root is gone is away: what it had is not to be taken for removed. */
-  #needRoots(roots: readonly (UfsStat | undefined)[], doing: string): void {
+  #needRoots(roots: readonly (UfsStat | undefined)[], operation: string): void {
     const place = roots.findIndex((root) => root === undefined);
     if (place < 0) return;
-    const { name, store } = this.all[place]!;
-    throw new WeirError("Unavailable", `${doing}: there is no ${store.uri} (layer "${name}")`);
+    const { name, ufs } = this.all[place]!;
+    throw new WeirError("Unavailable", `${operation}: there is no ${ufs.uri} (layer "${name}")`);
   }
 
   /** Undefined also for names that the store could not have. */
   async statIn(layer: UnionLayer, path: string): Promise<UfsStat | undefined> {
     try {
-      return await namingLayer(layer, layer.store.stat(path));
+      return await namingLayer(layer, layer.ufs.stat(path));
     } catch (thrown) {
       if (hasCode(thrown, "InvalidArgument", "NameTooLong")) return undefined;
       throw thrown;
@@ -225,13 +225,13 @@ export class UnionLayers {
   }
 
   hasMask(path: string): Promise<boolean> {
-    return namingLayer(this.write, hasMask(this.write.store, path));
+    return namingLayer(this.write, hasMask(this.write.ufs, path));
   }
 
   /** Of the path the write layer counts alone from now on. */
   async mask(path: string, going: Going): Promise<void> {
     await this.makeParents(path, going);
-    await putMask(this.write.store, path, going);
+    await putMask(this.write.ufs, path, going);
   }
 
   /** Sees to it that of a path the write layer is shown. */
@@ -243,7 +243,7 @@ export class UnionLayers {
   /** Takes the mask of a path away if it hides nothing. */
   async dropIdleMask(path: string, going: Going): Promise<void> {
     if ((await this.having(this.others, path)).length > 0) return;
-    await dropMask(this.write.store, path, going);
+    await dropMask(this.write.ufs, path, going);
   }
 
   /** Takes what is shown no more out of the other layers, but nothing newer than `shownStat`. */
@@ -253,15 +253,11 @@ export class UnionLayers {
     going: Going,
     shownStat?: UfsStat,
   ): Promise<void> {
-    const writable = this.others.filter(({ store }) => !store.readOnly);
-    for (const { store } of await this.having(
-      writable,
-      path,
-      (stat) => !isNewer(stat, shownStat),
-    )) {
+    const writable = this.others.filter(({ ufs }) => !ufs.readOnly);
+    for (const { ufs } of await this.having(writable, path, (stat) => !isNewer(stat, shownStat))) {
       // First: without its object no further attempt would look for it.
-      if (of === "file") await dropProvenance(store, path, going);
-      await store.delete(path, { of, ...going });
+      if (of === "file") await dropProvenance(ufs, path, going);
+      await ufs.delete(path, { of, ...going });
     }
   }
 
@@ -269,24 +265,24 @@ export class UnionLayers {
   async makeParents(path: string, going: Going, layer = this.write): Promise<void> {
     const { parent } = splitPath(path);
     if (parent === "") return;
-    const { store } = layer;
-    const there = await store.stat(parent);
+    const { ufs } = layer;
+    const there = await ufs.stat(parent);
     if (there?.kind === "directory") return;
-    const doing = `Cannot make directory ${shown(parent)} in ${store.uri}`;
+    const operation = `Cannot make directory ${shown(parent)} in ${ufs.uri}`;
     if (there !== undefined) {
       throw new WeirError(
         "NotDirectory",
-        `${doing}: layer "${layer.name}" has a ${there.kind} there, hidden by a directory of another one`,
+        `${operation}: layer "${layer.name}" has a ${there.kind} there, hidden by a directory of another one`,
       );
     }
     await this.makeParents(parent, going, layer);
-    const above = await this.find(parent, doing).catch((thrown: unknown) => {
+    const above = await this.find(parent, operation).catch((thrown: unknown) => {
       if (isAway(thrown)) return undefined;
       throw thrown;
     });
     const { mode, uid, gid } = above?.stat ?? {};
     const attributes = above?.stat.kind === "directory" ? { mode, uid, gid } : undefined;
-    await store.mkdir(parent, attributes, going);
+    await ufs.mkdir(parent, attributes, going);
   }
 
   /**
@@ -310,21 +306,21 @@ export class UnionLayers {
         ? await this.rescueHidden(path, { layer: target, hidden, visible }, going)
         : (hidden?.fingerprint ?? null);
     if (stat.kind === "symlink") {
-      await target.store.symlink(path, stat.target!, { ...going, expected, attributes: stat });
+      await target.ufs.symlink(path, stat.target!, { ...going, expected, attributes: stat });
       return;
     }
     if (stat.kind !== "file") {
       throw new WeirError(
         "NotSupported",
-        `Cannot copy ${shown(path)} from ${source.store.uri} to ${target.store.uri}: it is a ${stat.kind}`,
+        `Cannot copy ${shown(path)} from ${source.ufs.uri} to ${target.ufs.uri}: it is a ${stat.kind}`,
       );
     }
     const { size, fingerprint, mode, uid, gid, mtime } = stat;
-    const content = source.store.read(path, { offset: 0, length: size, fingerprint });
+    const content = source.ufs.read(path, { offset: 0, length: size, fingerprint });
     // Without setuid and setgid: whoever may write to a bucket can say any mode and owner there.
     const attributes = { mode: mode & 0o1777, uid, gid, mtime };
     const properties = await propertiesIn(source, path);
-    const now = await target.store.write(path, content, {
+    const now = await target.ufs.write(path, content, {
       size,
       attributes,
       properties,
@@ -332,10 +328,10 @@ export class UnionLayers {
       expected,
     });
     const former = [
-      ...(await formerOf(source.store, path, fingerprint)),
+      ...(await formerOf(source.ufs, path, fingerprint)),
       printIn(source, fingerprint),
     ];
-    await putProvenance(target.store, path, { former, now }, going);
+    await putProvenance(target.ufs, path, { former, now }, going);
   }
 
   /** Returns the properties that a write inherits from a file that another layer shows. */
@@ -365,8 +361,8 @@ export class UnionLayers {
    */
   async mendCopy(path: string, layer: UnionLayer, stat: UfsStat, going: Going): Promise<void> {
     const { kind, size, fingerprint: now } = stat;
-    if (kind !== "file" || layer.store.readOnly) return;
-    if ((await formerOf(layer.store, path, now)).length > 0) return;
+    if (kind !== "file" || layer.ufs.readOnly) return;
+    if ((await formerOf(layer.ufs, path, now)).length > 0) return;
     for (const source of this.all) {
       if (source === layer) continue;
       const original = await this.statIn(source, path).catch((thrown: unknown) => {
@@ -376,13 +372,13 @@ export class UnionLayers {
       if (original?.kind !== "file" || !looksAlike(original, stat)) continue;
       const { fingerprint } = original;
       const isSame = await areSameBytes(
-        source.store.read(path, { offset: 0, length: size, fingerprint }),
-        layer.store.read(path, { offset: 0, length: size, fingerprint: now }),
+        source.ufs.read(path, { offset: 0, length: size, fingerprint }),
+        layer.ufs.read(path, { offset: 0, length: size, fingerprint: now }),
       );
       if (!isSame) continue;
-      const former = await formerOf(source.store, path, fingerprint);
+      const former = await formerOf(source.ufs, path, fingerprint);
       const all = [...former, printIn(source, fingerprint)];
-      await putProvenance(layer.store, path, { former: all, now }, going);
+      await putProvenance(layer.ufs, path, { former: all, now }, going);
       return;
     }
   }
@@ -396,25 +392,25 @@ export class UnionLayers {
   ): Promise<boolean> {
     const now = stat.fingerprint;
     const { layer: name, own: known } = parsePrint(wanted);
-    if (name === layer.name && (await isStill(layer.store, path, { known, now }))) return true;
-    return await isCopyOf(layer.store, path, { former: wanted, now });
+    if (name === layer.name && (await isStill(layer.ufs, path, { known, now }))) return true;
+    return await isCopyOf(layer.ufs, path, { former: wanted, now });
   }
 
   /** By which fingerprint the write layer knows an object, or its copy of it; undefined: it had neither. */
   async printInWrite(path: string, known: string): Promise<string | undefined> {
     const { layer, own } = parsePrint(known);
-    return layer === this.write.name ? own : await printOfCopy(this.write.store, path, known);
+    return layer === this.write.name ? own : await printOfCopy(this.write.ufs, path, known);
   }
 
   /** Where to read what has the fingerprint, or what is shown. @throws WeirError `NotFound` */
   async sourceOf(
     path: string,
     wanted: string | undefined,
-    doing: string,
+    operation: string,
   ): Promise<{ layer: UnionLayer; fingerprint: string | undefined }> {
     if (wanted === undefined) {
-      const found = await this.find(path, doing);
-      if (found === undefined) throw new WeirError("NotFound", `${doing}: it is not there`);
+      const found = await this.find(path, operation);
+      if (found === undefined) throw new WeirError("NotFound", `${operation}: it is not there`);
       return { layer: found.layer, fingerprint: found.stat.fingerprint };
     }
     const { layer: name, own } = parsePrint(wanted);
@@ -430,19 +426,17 @@ export class UnionLayers {
       if (stat === undefined) continue;
       // A place aside is of one file alone, which may have come here from another layer.
       if (isUnlinkedPath(path)) return { layer: other, fingerprint: undefined };
-      if (await isCopyOf(other.store, path, { former: wanted, now: stat.fingerprint })) {
+      if (await isCopyOf(other.ufs, path, { former: wanted, now: stat.fingerprint })) {
         return { layer: other, fingerprint: stat.fingerprint };
       }
     }
     // What it replaced may be kept there: the layer knows.
     if (layer !== undefined && there !== undefined) return { layer, fingerprint: own };
-    const copy = isUnlinkedPath(path)
-      ? undefined
-      : await printOfCopy(this.write.store, path, wanted);
-    if (copy !== undefined && (await isKept(this.write.store, path, copy))) {
+    const copy = isUnlinkedPath(path) ? undefined : await printOfCopy(this.write.ufs, path, wanted);
+    if (copy !== undefined && (await isKept(this.write.ufs, path, copy))) {
       return { layer: this.write, fingerprint: copy };
     }
-    throw new WeirError("NotFound", `${doing}: layer "${name}" has it no more`);
+    throw new WeirError("NotFound", `${operation}: layer "${name}" has it no more`);
   }
 }
 
@@ -451,11 +445,11 @@ export class UnionLayers {
  * bucket, and its grants would publish the edited copy of a public data set.
  */
 async function propertiesIn(
-  { store }: UnionLayer,
+  { ufs }: UnionLayer,
   path: string,
 ): Promise<PortableProperties | undefined> {
-  const properties = await store.propertiesOf?.(path);
-  return properties && store.readOnly ? { ...properties, grants: undefined } : properties;
+  const properties = await ufs.propertiesOf?.(path);
+  return properties && ufs.readOnly ? { ...properties, grants: undefined } : properties;
 }
 
 /**
@@ -468,8 +462,8 @@ export function isNewer(hidden: UfsStat, visible: UfsStat | undefined): boolean 
 }
 
 /** Checks a precondition against the visible object. @throws WeirError `Conflict` */
-export function needShown(expected: Expected, found: Found | undefined, doing: string): void {
-  needExpected(expected, found && printIn(found.layer, found.stat.fingerprint), doing);
+export function needShown(expected: Expected, found: Found | undefined, operation: string): void {
+  needExpected(expected, found && printIn(found.layer, found.stat.fingerprint), operation);
 }
 
 function isResultOf({ size, mtime, target }: Incoming, stat: UfsStat): boolean {
@@ -482,17 +476,17 @@ export async function namingLayer<T>(layer: UnionLayer, result: Promise<T>): Pro
   try {
     return await result;
   } catch (thrown) {
-    const { code, message, outcome } = toWeirError(thrown, `Cannot use ${layer.store.uri}`);
+    const { code, message, outcome } = toWeirError(thrown, `Cannot use ${layer.ufs.uri}`);
     throw new WeirError(code, `${message} (layer "${layer.name}")`, { cause: thrown, outcome });
   }
 }
 
 /** @throws WeirError `InvalidArgument` for what leads nowhere, or to what is ours */
-export function checkPath(path: string, doing: string): void {
-  if (!placesOf(path, doing).some((name) => name.startsWith(markPrefix))) return;
+export function checkPath(path: string, operation: string): void {
+  if (!placesOf(path, operation).some((name) => name.startsWith(markPrefix))) return;
   throw new WeirError(
     "InvalidArgument",
-    `${doing}: names that begin with "${markPrefix}" are reserved for what a union keeps`,
+    `${operation}: names that begin with "${markPrefix}" are reserved for what a union keeps`,
   );
 }
 
@@ -518,9 +512,9 @@ export function parsePrint(fingerprint: string): { layer: string; own: string } 
 }
 
 /** Whether what a write replaced can still be read. */
-async function isKept(store: UnderFileSystem, path: string, fingerprint: string): Promise<boolean> {
+async function isKept(ufs: UnderFileSystem, path: string, fingerprint: string): Promise<boolean> {
   try {
-    await buffer(store.read(path, { offset: 0, length: 1, fingerprint }));
+    await buffer(ufs.read(path, { offset: 0, length: 1, fingerprint }));
     return true;
   } catch (thrown) {
     if (hasCode(thrown, "NotFound", "Stale")) return false;

@@ -29,7 +29,7 @@ export async function mergedNames(
   const { counts, ...range } = options;
   const pages = await Promise.all(
     layers.map(async (layer) => {
-      const page = await namingLayer(layer, layer.store.list(path, range));
+      const page = await namingLayer(layer, layer.ufs.list(path, range));
       return { layer, ...page, after: page.after ?? page.entries.at(-1)?.name };
     }),
   );

@@ -28,21 +28,21 @@ export async function relocate(
   path: string,
   { from, to, keep = false, fingerprint, ...going }: Relocation,
 ): Promise<string> {
-  const doing = `Cannot move ${shown(path)} from layer "${from}" to "${to}"`;
+  const operation = `Cannot move ${shown(path)} from layer "${from}" to "${to}"`;
   const [source, target] = [layers.named(from), layers.named(to)];
-  if (source === target) throw new WeirError("InvalidArgument", `${doing}: it is one layer`);
-  if (target.store.readOnly || (source.store.readOnly && !keep)) {
-    const readOnly = target.store.readOnly ? to : from;
-    throw new WeirError("ReadOnly", `${doing}: layer "${readOnly}" is read-only`);
+  if (source === target) throw new WeirError("InvalidArgument", `${operation}: it is one layer`);
+  if (target.ufs.readOnly || (source.ufs.readOnly && !keep)) {
+    const readOnly = target.ufs.readOnly ? to : from;
+    throw new WeirError("ReadOnly", `${operation}: layer "${readOnly}" is read-only`);
   }
-  const found = await layers.find(path, doing);
+  const found = await layers.find(path, operation);
   const stat = await layers.statIn(source, path);
   if (found?.layer === target) await layers.mendCopy(path, target, found.stat, going);
   const isOther =
     found !== undefined &&
     fingerprint !== undefined &&
     !(await layers.isKnownAs(path, fingerprint, found.layer, found.stat));
-  if (isOther) throw new WeirError("Stale", `${doing}: another object lies there by now`);
+  if (isOther) throw new WeirError("Stale", `${operation}: another object lies there by now`);
   const isThere =
     found?.layer === target &&
     (stat === undefined || (await isCopy(path, [source, stat], [target, found.stat])));
@@ -53,30 +53,33 @@ export async function relocate(
   }
   if (stat === undefined || found?.layer !== source) {
     const place = found === undefined ? "it is not there" : `"${found.layer.name}" shows it`;
-    throw new WeirError("NotFound", `${doing}: ${place}`);
+    throw new WeirError("NotFound", `${operation}: ${place}`);
   }
   if (stat.kind === "directory") {
-    throw new WeirError("InvalidArgument", `${doing}: it is a directory, wanted what is below it`);
+    throw new WeirError(
+      "InvalidArgument",
+      `${operation}: it is a directory, wanted what is below it`,
+    );
   }
   if (keep) {
     const copy = await layers.statIn(target, path);
     const isCopied = copy !== undefined && (await isCopy(path, [source, stat], [target, copy]));
     if (isCopied) return printIn(source, stat.fingerprint);
   }
-  if (target !== layers.write) await unmaskAbove(layers, path, going, doing);
-  await needShownIn(layers, path, { source, target, keep }, doing);
+  if (target !== layers.write) await unmaskAbove(layers, path, going, operation);
+  await needShownIn(layers, path, { source, target, keep }, operation);
   await layers.copy(path, { source, stat, target }, going);
   // Both layers have the same now: whichever is shown, it is the right one.
-  if (target !== layers.write && !layers.write.store.readOnly) {
-    await dropMask(layers.write.store, path, going);
+  if (target !== layers.write && !layers.write.ufs.readOnly) {
+    await dropMask(layers.write.ufs, path, going);
   }
   if (!keep) await remove(source, path, stat, going);
-  const after = await layers.find(path, doing);
+  const after = await layers.find(path, operation);
   const isIt =
     after !== undefined &&
     (stat.kind !== "file" ||
       (await layers.isKnownAs(path, printIn(source, stat.fingerprint), after.layer, after.stat)));
-  if (!isIt) throw new WeirError("Stale", `${doing}: it was removed or replaced meanwhile`);
+  if (!isIt) throw new WeirError("Stale", `${operation}: it was removed or replaced meanwhile`);
   return printIn(after.layer, after.stat.fingerprint);
 }
 
@@ -87,8 +90,8 @@ async function remove(
   { fingerprint }: UfsStat,
   going: Going,
 ): Promise<void> {
-  await layer.store.delete(path, { of: "file", fingerprint, ...going });
-  await dropProvenance(layer.store, path, going);
+  await layer.ufs.delete(path, { of: "file", fingerprint, ...going });
+  await dropProvenance(layer.ufs, path, going);
 }
 
 /** Whether what the second layer has is a copy of what the first one has. */
@@ -99,7 +102,7 @@ async function isCopy(
 ): Promise<boolean> {
   if (copy.kind === "symlink") return stat.target === copy.target;
   const former = printIn(source, stat.fingerprint);
-  return await isCopyOf(target.store, path, { former, now: copy.fingerprint });
+  return await isCopyOf(target.ufs, path, { former, now: copy.fingerprint });
 }
 
 /** Lets all layers count in the directories above a path; refuses where a mask still hides something. */
@@ -107,7 +110,7 @@ async function unmaskAbove(
   layers: UnionLayers,
   path: string,
   going: Going,
-  doing: string,
+  operation: string,
 ): Promise<void> {
   const { parent } = splitPath(path);
   for (const prefix of parent === "" ? [] : prefixesOf(parent)) {
@@ -117,7 +120,7 @@ async function unmaskAbove(
     if (!(await layers.hasMask(prefix))) continue;
     throw new WeirError(
       "InvalidArgument",
-      `${doing}: of a directory above it, layer "${layers.write.name}" alone is shown`,
+      `${operation}: of a directory above it, layer "${layers.write.name}" alone is shown`,
     );
   }
 }
@@ -127,14 +130,14 @@ async function needShownIn(
   layers: UnionLayers,
   path: string,
   { source, target, keep }: { source: UnionLayer; target: UnionLayer; keep: boolean },
-  doing: string,
+  operation: string,
 ): Promise<void> {
   for (const layer of layers.all) {
     if (layer === target || (layer === source && keep)) return;
     if (layer === source || (await layers.statIn(layer, path)) === undefined) continue;
     throw new WeirError(
       "InvalidArgument",
-      `${doing}: layer "${layer.name}", which comes before it, has something else there`,
+      `${operation}: layer "${layer.name}", which comes before it, has something else there`,
     );
   }
 }

@@ -74,27 +74,25 @@ export class UnionFileSystem implements UnderFileSystem {
   constructor(options: { uri: string; layers: readonly UnionLayer[]; writeLayer: string }) {
     this.uri = options.uri;
     this.#layers = new UnionLayers(options.uri, options.layers, options.writeLayer);
-    this.readOnly = this.#layers.write.store.readOnly;
+    this.readOnly = this.#layers.write.ufs.readOnly;
   }
 
   async list(path: string, options: ListOptions): Promise<UfsPage> {
-    const doing = cannot(this, "list", path);
-    const found = await this.#layers.find(path, doing);
+    const operation = cannot(this, "list", path);
+    const found = await this.#layers.find(path, operation);
     if (found === undefined)
-      throw new WeirError("NotFound", `${doing}: there is no such directory`);
+      throw new WeirError("NotFound", `${operation}: there is no such directory`);
     if (found.stat.kind !== "directory") {
-      throw new WeirError("NotDirectory", `${doing}: it is a ${found.stat.kind}`);
+      throw new WeirError("NotDirectory", `${operation}: it is a ${found.stat.kind}`);
     }
     const { counting } = found;
     if (options.limit === 0) {
-      await Promise.all(
-        counting.map((layer) => namingLayer(layer, layer.store.list(path, options))),
-      );
+      await Promise.all(counting.map((layer) => namingLayer(layer, layer.ufs.list(path, options))));
       return { entries: [], last: false };
     }
     const { write } = this.#layers;
     const isMasked = counting.includes(write)
-      ? await namingLayer(write, masksIn(write.store, path, options.signal))
+      ? await namingLayer(write, masksIn(write.ufs, path, options.signal))
       : () => false;
     const counts = (name: string, layer: UnionLayer) =>
       !name.startsWith(markPrefix) && (layer === write || isMasked(name) !== true);
@@ -104,7 +102,7 @@ export class UnionFileSystem implements UnderFileSystem {
         names.map(async ({ name, shown }) => {
           const isSure = isMasked(name) !== undefined || isOf(write, shown);
           const isShown = isSure || !(await this.#layers.hasMask(joined(path, name)));
-          return (isShown ? shown : undefined) ?? (await this.#entryOf(path, name, doing));
+          return (isShown ? shown : undefined) ?? (await this.#entryOf(path, name, operation));
         }),
       );
       const present = entries.filter((entry) => entry !== undefined);
@@ -114,8 +112,8 @@ export class UnionFileSystem implements UnderFileSystem {
     }
   }
 
-  async #entryOf(directory: string, name: string, doing: string) {
-    const found = await this.#layers.find(joined(directory, name), doing);
+  async #entryOf(directory: string, name: string, operation: string) {
+    const found = await this.#layers.find(joined(directory, name), operation);
     return found && { name, ...inUnion(found.layer, found.stat) };
   }
 
@@ -131,10 +129,14 @@ export class UnionFileSystem implements UnderFileSystem {
   }
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
-    const doing = cannot(this, "read", path);
-    checkPath(path, doing);
-    const { layer, fingerprint } = await this.#layers.sourceOf(path, options.fingerprint, doing);
-    yield* layer.store.read(path, { ...options, fingerprint });
+    const operation = cannot(this, "read", path);
+    checkPath(path, operation);
+    const { layer, fingerprint } = await this.#layers.sourceOf(
+      path,
+      options.fingerprint,
+      operation,
+    );
+    yield* layer.ufs.read(path, { ...options, fingerprint });
   }
 
   async write(
@@ -142,24 +144,33 @@ export class UnionFileSystem implements UnderFileSystem {
     source: AsyncIterable<Uint8Array>,
     options: WriteOptions,
   ): Promise<string> {
-    const doing = cannot(this, "write", path);
-    this.#needTarget(path, doing);
+    const operation = cannot(this, "write", path);
+    this.#needTarget(path, operation);
     const { write } = this.#layers;
-    if (isStagingPath(path)) return printIn(write, await write.store.write(path, source, options));
-    const target = await this.#layers.findToReplace(path, doing);
+    if (isStagingPath(path)) return printIn(write, await write.ufs.write(path, source, options));
+    const target = await this.#layers.findToReplace(path, operation);
     const incoming = { size: options.size, mtime: options.attributes?.mtime };
-    const expected = await this.#layers.prepareWrite(path, { ...target, incoming }, options, doing);
+    const expected = await this.#layers.prepareWrite(
+      path,
+      { ...target, incoming },
+      options,
+      operation,
+    );
     await this.#layers.makeParents(path, goingOf(options));
     // What another layer has stays there, hidden; but its copy here may be all that is left of it.
     const keeps = options.keeps && (await this.#layers.printInWrite(path, options.keeps));
     // The write layer enforces its own condition, but knows nothing of the other layers.
     // A layer that has just failed to answer is not asked again: each try costs a timeout.
     const check = async () =>
-      needShown(options.expected, (await this.#layers.findToReplace(path, doing)).found, doing);
+      needShown(
+        options.expected,
+        (await this.#layers.findToReplace(path, operation)).found,
+        operation,
+      );
     const checked =
       target.isComplete && expected !== undefined ? followedBy(source, check) : source;
     const properties = await this.#layers.inheritedProperties(path, target);
-    const own = await write.store.write(path, checked, { ...options, properties, keeps, expected });
+    const own = await write.ufs.write(path, checked, { ...options, properties, keeps, expected });
     await this.#layers.show(path, goingOf(options));
     return printIn(write, own);
   }
@@ -167,20 +178,20 @@ export class UnionFileSystem implements UnderFileSystem {
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
     this.#needTarget(path, cannot(this, "forget what was replaced at", path));
     const own = await this.#layers.printInWrite(path, fingerprint);
-    if (own !== undefined) await this.#layers.write.store.forgetReplaced(path, own);
+    if (own !== undefined) await this.#layers.write.ufs.forgetReplaced(path, own);
   }
 
   async delete(path: string, what: Removal & Going): Promise<FileEnd> {
-    const doing = cannot(this, "delete", path);
-    if (isStagingPath(path)) return this.#layers.write.store.delete(path, what);
+    const operation = cannot(this, "delete", path);
+    if (isStagingPath(path)) return this.#layers.write.ufs.delete(path, what);
     if (isUnlinkedPath(path)) {
-      for (const { store } of this.#layers.all) {
-        if (!store.readOnly) await store.delete(path, { of: "file", ...goingOf(what) });
+      for (const { ufs } of this.#layers.all) {
+        if (!ufs.readOnly) await ufs.delete(path, { of: "file", ...goingOf(what) });
       }
       return { aside: false };
     }
-    this.#needTarget(path, doing);
-    const found = await this.#layers.find(path, doing);
+    this.#needTarget(path, operation);
+    const found = await this.#layers.find(path, operation);
     if (what.of === "file") return await this.#deleteFile(path, found, what);
     // An earlier attempt may have come as far as the mask.
     if (found === undefined) await this.#layers.dropHidden(path, "emptyDirectory", goingOf(what));
@@ -194,23 +205,23 @@ export class UnionFileSystem implements UnderFileSystem {
   }
 
   async rename(from: string, to: string, how: Move & Going): Promise<{ aside: boolean }> {
-    const doing = cannotRename(this, from, to);
-    this.#needTarget(from, doing);
-    this.#needTarget(to, doing);
-    needOutside(from, to, doing);
-    const found = await this.#layers.find(from, doing);
-    needShown(how.source, found, doing);
+    const operation = cannotRename(this, from, to);
+    this.#needTarget(from, operation);
+    this.#needTarget(to, operation);
+    needOutside(from, to, operation);
+    const found = await this.#layers.find(from, operation);
+    needShown(how.source, found, operation);
     if (found !== undefined) {
       await this.#layers.makeParents(to, goingOf(how));
       if (found.stat.kind !== "directory") return await this.#moveFile(found, from, to, how);
       await this.#moveTree(found, from, to, how);
       return { aside: false };
     }
-    if ((await this.#layers.find(to, doing)) === undefined) {
-      throw new WeirError("NotFound", `${doing}: there is no ${shown(from)}`);
+    if ((await this.#layers.find(to, operation)) === undefined) {
+      throw new WeirError("NotFound", `${operation}: there is no ${shown(from)}`);
     }
     // It was done before: the layer knows what of it. What follows may be left.
-    const moved = await this.#layers.write.store.rename(from, to, how).catch((thrown: unknown) => {
+    const moved = await this.#layers.write.ufs.rename(from, to, how).catch((thrown: unknown) => {
       if (hasCode(thrown, "NotFound")) return undefined;
       throw thrown;
     });
@@ -220,29 +231,29 @@ export class UnionFileSystem implements UnderFileSystem {
   }
 
   async mkdir(path: string, attributes?: UfsAttributes, going: Going = {}): Promise<void> {
-    const doing = cannot(this, "make directory", path);
-    this.#needTarget(path, doing);
-    const found = await this.#layers.find(path, doing);
+    const operation = cannot(this, "make directory", path);
+    this.#needTarget(path, operation);
+    const found = await this.#layers.find(path, operation);
     if (found !== undefined && found.stat.kind !== "directory") {
-      throw new WeirError("AlreadyExists", `${doing}: there is a ${found.stat.kind}`);
+      throw new WeirError("AlreadyExists", `${operation}: there is a ${found.stat.kind}`);
     }
     const { write } = this.#layers;
     if (found === undefined || found.counting.includes(write)) {
       await this.#layers.makeParents(path, going);
-      await write.store.mkdir(path, attributes, going);
+      await write.ufs.mkdir(path, attributes, going);
     } else if (attributes !== undefined) {
       await this.setAttributes(path, attributes, going);
     }
   }
 
   async symlink(path: string, target: string, going: LinkOptions = {}): Promise<void> {
-    const doing = cannot(this, "make symbolic link", path);
-    this.#needTarget(path, doing);
-    const { found } = await this.#layers.findToReplace(path, doing);
+    const operation = cannot(this, "make symbolic link", path);
+    this.#needTarget(path, operation);
+    const { found } = await this.#layers.findToReplace(path, operation);
     const incoming = { target };
-    const expected = await this.#layers.prepareWrite(path, { found, incoming }, going, doing);
+    const expected = await this.#layers.prepareWrite(path, { found, incoming }, going, operation);
     await this.#layers.makeParents(path, goingOf(going));
-    await this.#layers.write.store.symlink(path, target, { ...going, expected });
+    await this.#layers.write.ufs.symlink(path, target, { ...going, expected });
     await this.#layers.show(path, goingOf(going));
   }
 
@@ -255,16 +266,16 @@ export class UnionFileSystem implements UnderFileSystem {
     attributes: UfsAttributes,
     going: Conditional = {},
   ): Promise<string | undefined> {
-    const doing = cannot(this, "change attributes of", path);
-    const found = await this.#layers.find(path, doing);
-    if (found === undefined) throw new WeirError("NotFound", `${doing}: it is not there`);
+    const operation = cannot(this, "change attributes of", path);
+    const found = await this.#layers.find(path, operation);
+    if (found === undefined) throw new WeirError("NotFound", `${operation}: it is not there`);
     const { stat } = found;
-    needShown(going.expected, found, doing);
+    needShown(going.expected, found, operation);
     const how = { ...going, expected: going.expected && stat.fingerprint };
     let changed: string | undefined;
     for (const layer of found.counting) {
-      if (layer.store.readOnly) continue;
-      const own = await changeAttributes(layer.store, path, { stat, attributes }, how);
+      if (layer.ufs.readOnly) continue;
+      const own = await changeAttributes(layer.ufs, path, { stat, attributes }, how);
       if (layer === found.layer && own !== undefined) changed = printIn(layer, own);
     }
     return changed;
@@ -272,13 +283,13 @@ export class UnionFileSystem implements UnderFileSystem {
 
   async checkWritable(): Promise<void> {
     const checks = this.#layers.all.map((layer) =>
-      namingLayer(layer, layer.store.checkWritable?.() ?? Promise.resolve()),
+      namingLayer(layer, layer.ufs.checkWritable?.() ?? Promise.resolve()),
     );
     await Promise.all(checks);
   }
 
   async close(): Promise<void> {
-    await Promise.all(this.#layers.all.map(({ store }) => store.close()));
+    await Promise.all(this.#layers.all.map(({ ufs }) => ufs.close()));
   }
 
   /** In which layers an object lies, and which of them is shown. @throws WeirError when a layer does not answer */
@@ -341,7 +352,7 @@ export class UnionFileSystem implements UnderFileSystem {
     ) {
       return { aside: false, isChanged: true };
     }
-    if (aside?.must === true && found.layer.store.readOnly && found.stat.kind === "file") {
+    if (aside?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {
       // It cannot lie aside where it is.
       await layers.copyUp(path, found, going);
       found = (await layers.find(path, cannot(this, "delete", path))) ?? found;
@@ -356,26 +367,26 @@ export class UnionFileSystem implements UnderFileSystem {
     const stays = await layers.having(
       layers.others,
       path,
-      (stat, { store }) => store.readOnly || stat.kind === "directory" || isNewer(stat, visible),
+      (stat, { ufs }) => ufs.readOnly || stat.kind === "directory" || isNewer(stat, visible),
     );
     if (stays.length > 0) {
       // The mask would show what the write layer has hidden there.
       if (found.layer !== layers.write)
-        await layers.write.store.delete(path, { of: "file", ...going });
+        await layers.write.ufs.delete(path, { of: "file", ...going });
       await layers.mask(path, going);
     }
     // From the last on: what is shown goes when nothing is left that it hides.
     let isAside = false;
     for (const layer of [...layers.all].reverse()) {
-      if (layer.store.readOnly) continue;
+      if (layer.ufs.readOnly) continue;
       const isShown = layer === found.layer;
       const masked =
         !isShown && stays.includes(layer) ? await layers.statIn(layer, path) : undefined;
       if (masked !== undefined && isNewer(masked, visible)) continue;
       const removal = isShown ? { aside, fingerprint: found.stat.fingerprint } : {};
-      const done = await layer.store.delete(path, { of: "file", ...removal, ...going });
+      const done = await layer.ufs.delete(path, { of: "file", ...removal, ...going });
       isAside ||= done.aside;
-      await dropProvenance(layer.store, path, going);
+      await dropProvenance(layer.ufs, path, going);
     }
     return { aside: isAside };
   }
@@ -385,11 +396,11 @@ export class UnionFileSystem implements UnderFileSystem {
     const layers = this.#layers;
     if (what.fingerprint === undefined) return;
     for (const layer of layers.others) {
-      const stat = layer.store.readOnly ? undefined : await layers.statIn(layer, path);
+      const stat = layer.ufs.readOnly ? undefined : await layers.statIn(layer, path);
       if (stat?.kind !== "file") continue;
       if (!(await layers.isKnownAs(path, what.fingerprint, layer, stat))) continue;
-      await layer.store.delete(path, { ...what, fingerprint: stat.fingerprint });
-      await dropProvenance(layer.store, path, goingOf(what));
+      await layer.ufs.delete(path, { ...what, fingerprint: stat.fingerprint });
+      await dropProvenance(layer.ufs, path, goingOf(what));
     }
   }
 
@@ -405,10 +416,10 @@ export class UnionFileSystem implements UnderFileSystem {
     const { entries } = await this.list(path, { limit: 1 });
     if (entries.length > 0) return;
     if ((await layers.having(layers.others, path)).length > 0) await layers.mask(path, going);
-    for (const { store } of [...layers.all].reverse()) {
-      if (store.readOnly) continue;
-      if (store === layers.write.store) await dropMarksIn(store, path, going);
-      await store.delete(path, { of: "emptyDirectory", ...going });
+    for (const { ufs } of [...layers.all].reverse()) {
+      if (ufs.readOnly) continue;
+      if (ufs === layers.write.ufs) await dropMarksIn(ufs, path, going);
+      await ufs.delete(path, { of: "emptyDirectory", ...going });
     }
   }
 
@@ -426,17 +437,22 @@ export class UnionFileSystem implements UnderFileSystem {
     let own = found.stat.fingerprint;
     if (!isWriteLayers) {
       await layers.copyUp(from, found, going);
-      own = (await write.store.stat(from))?.fingerprint ?? own;
+      own = (await write.ufs.stat(from))?.fingerprint ?? own;
     }
     // First the mask: when it has moved, what others have of that name would be shown in its place.
     if ((await layers.having(layers.others, from)).length > 0) await layers.mask(from, going);
     if (isWriteLayers) await layers.mendCopy(from, write, found.stat, going);
-    const former = await formerOf(write.store, from, own);
-    if (former.length > 0) await putProvenance(write.store, to, { former, now: own }, going);
-    const doing = cannotRename(this, from, to);
-    const target = await layers.findToReplace(to, doing);
-    const expected = await layers.prepareWrite(to, { ...target, incoming: found.stat }, how, doing);
-    const moved = await write.store.rename(from, to, {
+    const former = await formerOf(write.ufs, from, own);
+    if (former.length > 0) await putProvenance(write.ufs, to, { former, now: own }, going);
+    const operation = cannotRename(this, from, to);
+    const target = await layers.findToReplace(to, operation);
+    const expected = await layers.prepareWrite(
+      to,
+      { ...target, incoming: found.stat },
+      how,
+      operation,
+    );
+    const moved = await write.ufs.rename(from, to, {
       ...how,
       expected,
       source: how.source && own,
@@ -452,7 +468,7 @@ export class UnionFileSystem implements UnderFileSystem {
     const going = goingOf(how);
     await layers.show(to, going);
     if (how.of === "directory") return;
-    await dropProvenance(layers.write.store, from, going);
+    await dropProvenance(layers.write.ufs, from, going);
     await layers.dropHidden(from, "file", going, await layers.statIn(layers.write, to));
   }
 
@@ -460,15 +476,15 @@ export class UnionFileSystem implements UnderFileSystem {
    * Whether a directory can be put at the path in one step. One that is shown there as empty is taken away: masks in it may be
    * all that it has. In one with names an earlier attempt was cut short.
    */
-  async #hasRoom(to: string, going: Going): Promise<boolean> {
+  async #hasSpace(to: string, going: Going): Promise<boolean> {
     const layers = this.#layers;
-    const { store } = layers.write;
+    const { ufs } = layers.write;
     // No name of others is ever shown below it.
     if ((await layers.having(layers.others, to)).length > 0) await layers.mask(to, going);
-    if ((await store.stat(to)) === undefined) return true;
+    if ((await ufs.stat(to)) === undefined) return true;
     if ((await this.list(to, { limit: 1 })).entries.length > 0) return false;
-    await dropMarksIn(store, to, going);
-    await store.delete(to, { of: "emptyDirectory", ...going });
+    await dropMarksIn(ufs, to, going);
+    await ufs.delete(to, { of: "emptyDirectory", ...going });
     return true;
   }
 
@@ -476,10 +492,14 @@ export class UnionFileSystem implements UnderFileSystem {
   async #moveTree(found: Found, from: string, to: string, how: Move & Going): Promise<void> {
     const layers = this.#layers;
     const going = goingOf(how);
-    await gather({ union: this, layers, going, doing: cannotRename(this, from, to) }, from, found);
+    await gather(
+      { union: this, layers, going, operation: cannotRename(this, from, to) },
+      from,
+      found,
+    );
     if ((await layers.having(layers.others, from)).length > 0) await layers.mask(from, going);
-    if (await this.#hasRoom(to, going)) {
-      await layers.write.store.rename(from, to, {
+    if (await this.#hasSpace(to, going)) {
+      await layers.write.ufs.rename(from, to, {
         of: "directory",
         expected: how.expected,
         ...going,
@@ -492,7 +512,7 @@ export class UnionFileSystem implements UnderFileSystem {
   /** Into a directory that has names: name by name, each of which is there or here at any time. */
   async #mergeTree(found: Found, from: string, to: string, going: Going): Promise<void> {
     const { mode, uid, gid } = found.stat;
-    await this.#layers.write.store.setAttributes(to, { mode, uid, gid }, going);
+    await this.#layers.write.ufs.setAttributes(to, { mode, uid, gid }, going);
     for (;;) {
       // Always the first page: what was moved is listed no more.
       const { entries } = await this.list(from, { limit: movedAtOnce });
@@ -505,9 +525,9 @@ export class UnionFileSystem implements UnderFileSystem {
     await this.#deleteEmpty(from, going);
   }
 
-  #needTarget(path: string, doing: string): void {
-    checkPath(path, doing);
-    needBelowRoot(path, doing);
+  #needTarget(path: string, operation: string): void {
+    checkPath(path, operation);
+    needBelowRoot(path, operation);
   }
 }
 

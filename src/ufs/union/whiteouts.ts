@@ -38,31 +38,31 @@ function ifTooLong(thrown: unknown): undefined {
   if (!hasCode(thrown, "NameTooLong")) throw thrown;
 }
 
-export async function hasMask(store: UnderFileSystem, path: string): Promise<boolean> {
-  return (await store.stat(markPath(maskPrefix, path)).catch(ifTooLong)) !== undefined;
+export async function hasMask(ufs: UnderFileSystem, path: string): Promise<boolean> {
+  return (await ufs.stat(markPath(maskPrefix, path)).catch(ifTooLong)) !== undefined;
 }
 
-export async function putMask(store: UnderFileSystem, path: string, going: Going): Promise<void> {
+export async function putMask(ufs: UnderFileSystem, path: string, going: Going): Promise<void> {
   const { name } = splitPath(path);
-  await putMark(store, markPath(maskPrefix, path), Buffer.from(name, "latin1"), going);
+  await putMark(ufs, markPath(maskPrefix, path), Buffer.from(name, "latin1"), going);
 }
 
-export async function dropMask(store: UnderFileSystem, path: string, going: Going): Promise<void> {
-  await store.delete(markPath(maskPrefix, path), { of: "file", ...going }).catch(ifTooLong);
+export async function dropMask(ufs: UnderFileSystem, path: string, going: Going): Promise<void> {
+  await ufs.delete(markPath(maskPrefix, path), { of: "file", ...going }).catch(ifTooLong);
 }
 
 /** Takes all marks out of a directory in which nothing else is left. */
 export async function dropMarksIn(
-  store: UnderFileSystem,
+  ufs: UnderFileSystem,
   directory: string,
   going: Going,
 ): Promise<void> {
   for (;;) {
-    if ((await store.stat(directory)) === undefined) return;
-    const { entries, last } = await store.list(directory, { after: markPrefix, limit: pageLength });
+    if ((await ufs.stat(directory)) === undefined) return;
+    const { entries, last } = await ufs.list(directory, { after: markPrefix, limit: pageLength });
     const marks = entries.filter(({ name }) => name.startsWith(markPrefix));
     for (const { name } of marks) {
-      await store.delete(`${directory}/${name}`, { of: "file", ...going });
+      await ufs.delete(`${directory}/${name}`, { of: "file", ...going });
     }
     if (last || marks.length < entries.length || marks.length === 0) return;
   }
@@ -73,14 +73,14 @@ export async function dropMarksIn(
  * would fill the memory, and take longer to list than the names that are looked for.
  */
 export async function masksIn(
-  store: UnderFileSystem,
+  ufs: UnderFileSystem,
   directory: string,
   signal: AbortSignal | undefined,
 ): Promise<(name: string) => boolean | undefined> {
   const hashes = new Set<string>();
   // Mostly there are few, or none.
   for (const limit of [16, pageLength]) {
-    const { entries, last } = await store.list(directory, { after: maskPrefix, limit, signal });
+    const { entries, last } = await ufs.list(directory, { after: maskPrefix, limit, signal });
     const masks = entries.filter(({ name }) => name.startsWith(maskPrefix));
     for (const { name } of masks) hashes.add(name.slice(maskPrefix.length));
     if (last || masks.length < entries.length) {
@@ -113,90 +113,90 @@ export function isSameContent(a: string, b: string): boolean {
 
 /** Whether the object at `path`, which has the fingerprint `now`, is a copy of what had the fingerprint `former`. */
 export async function isCopyOf(
-  store: UnderFileSystem,
+  ufs: UnderFileSystem,
   path: string,
   { former, now }: { former: string; now: string },
 ): Promise<boolean> {
-  return (await formerOf(store, path, now)).some((each) => isSameContent(each, former));
+  return (await formerOf(ufs, path, now)).some((each) => isSameContent(each, former));
 }
 
 /** The fingerprint of the copy that was made at `path` of what had `former`, whether it still lies there or not. */
 export async function printOfCopy(
-  store: UnderFileSystem,
+  ufs: UnderFileSystem,
   path: string,
   former: string,
 ): Promise<string | undefined> {
-  const found = await provenanceOf(store, path);
+  const found = await provenanceOf(ufs, path);
   return found?.former.some((each) => isSameContent(each, former)) ? found.now : undefined;
 }
 
 /** Former fingerprints of the object at `path`, if it still is that copy. */
 export async function formerOf(
-  store: UnderFileSystem,
+  ufs: UnderFileSystem,
   path: string,
   now: string,
 ): Promise<readonly string[]> {
-  const found = await provenanceOf(store, path);
+  const found = await provenanceOf(ufs, path);
   if (found === undefined) return [];
-  if (await isStill(store, path, { known: found.now, now })) return found.former;
+  if (await isStill(ufs, path, { known: found.now, now })) return found.former;
   if (found.next === undefined) return [];
-  const stat = await store.stat(path);
+  const stat = await ufs.stat(path);
   return stat?.fingerprint === now && looksAlike(stat, found.next) ? found.former : [];
 }
 
 /** As the store's `setAttributes`, of the object with `stat`; a copy stays known as one, wherever this is cut short. */
 export async function changeAttributes(
-  store: UnderFileSystem,
+  ufs: UnderFileSystem,
   path: string,
   { stat, attributes }: { stat: UfsStat; attributes: UfsAttributes },
   going: Going,
 ): Promise<string | undefined> {
   const { kind, size, fingerprint: now } = stat;
   const { mtime } = attributes;
-  const change = () => store.setAttributes(path, attributes, going);
+  const change = () => ufs.setAttributes(path, attributes, going);
   if (kind !== "file" || mtime === undefined) return await change();
-  const former = await formerOf(store, path, now);
+  const former = await formerOf(ufs, path, now);
   if (former.length === 0) return await change();
-  await putProvenance(store, path, { former, now, next: { size, mtime } }, going);
+  await putProvenance(ufs, path, { former, now, next: { size, mtime } }, going);
   const changed = await change();
-  await putProvenance(store, path, { former, now: changed ?? now }, going);
+  await putProvenance(ufs, path, { former, now: changed ?? now }, going);
   return changed;
 }
 
 /** Whether the object at `path` is the one that its store knew by another fingerprint, perhaps before it moved it. */
 export async function isStill(
-  store: UnderFileSystem,
+  ufs: UnderFileSystem,
   path: string,
   { known, now }: { known: string; now: string },
 ): Promise<boolean> {
   if (isSameContent(known, now)) return true;
-  return (await store.formerOf?.(path, now))?.includes(known) === true;
+  return (await ufs.formerOf?.(path, now))?.includes(known) === true;
 }
 
 export async function putProvenance(
-  store: UnderFileSystem,
+  ufs: UnderFileSystem,
   path: string,
   of: Provenance,
   going: Going,
 ): Promise<void> {
   const value = { ...of, former: of.former.slice(-maxFormer) };
   const content = Buffer.from(JSON.stringify(value));
-  await putMark(store, markPath(provenancePrefix, path), content, going);
+  await putMark(ufs, markPath(provenancePrefix, path), content, going);
 }
 
 export async function dropProvenance(
-  store: UnderFileSystem,
+  ufs: UnderFileSystem,
   path: string,
   going: Going,
 ): Promise<void> {
-  await store.delete(markPath(provenancePrefix, path), { of: "file", ...going }).catch(ifTooLong);
+  await ufs.delete(markPath(provenancePrefix, path), { of: "file", ...going }).catch(ifTooLong);
 }
 
-async function provenanceOf(store: UnderFileSystem, path: string): Promise<Provenance | undefined> {
+async function provenanceOf(ufs: UnderFileSystem, path: string): Promise<Provenance | undefined> {
   const parts: Uint8Array[] = [];
   try {
     const range = { offset: 0, length: maxMarkBytes };
-    for await (const part of store.read(markPath(provenancePrefix, path), range)) parts.push(part);
+    for await (const part of ufs.read(markPath(provenancePrefix, path), range)) parts.push(part);
     const value = JSON.parse(Buffer.concat(parts).toString()) as Partial<Provenance>;
     const { former, now, next } = value;
     return Array.isArray(former) && typeof now === "string" ? { former, now, next } : undefined;
@@ -208,7 +208,7 @@ async function provenanceOf(store: UnderFileSystem, path: string): Promise<Prove
 }
 
 async function putMark(
-  store: UnderFileSystem,
+  ufs: UnderFileSystem,
   path: string,
   content: Buffer,
   going: Going,
@@ -217,5 +217,5 @@ async function putMark(
     yield await Promise.resolve(content);
   }
   // A precondition of the caller is about the object, not about its marks.
-  await store.write(path, source(), { size: content.length, ...going, expected: undefined });
+  await ufs.write(path, source(), { size: content.length, ...going, expected: undefined });
 }

@@ -70,9 +70,9 @@ export class WebHdfs {
     this.#http.close();
   }
 
-  async status(path: string, doing: string): Promise<FileStatus | undefined> {
+  async status(path: string, operation: string): Promise<FileStatus | undefined> {
     try {
-      const answer = await this.#ask("GET", path, { op: "GETFILESTATUS" }, doing);
+      const answer = await this.#ask("GET", path, { op: "GETFILESTATUS" }, operation);
       return (answer as { FileStatus: FileStatus }).FileStatus;
     } catch (thrown) {
       if (hasCode(thrown, "NotFound", "NotDirectory")) return undefined;
@@ -84,11 +84,11 @@ export class WebHdfs {
   async list(
     path: string,
     after: string,
-    doing: string,
+    operation: string,
     signal?: AbortSignal,
   ): Promise<{ readonly statuses: readonly FileStatus[]; readonly left: number }> {
     const query = { op: "LISTSTATUS_BATCH", startAfter: after === "" ? undefined : after };
-    const { DirectoryListing } = (await this.#ask("GET", path, query, doing, signal)) as {
+    const { DirectoryListing } = (await this.#ask("GET", path, query, operation, signal)) as {
       DirectoryListing: {
         partialListing: { FileStatuses: { FileStatus: readonly FileStatus[] } };
         remainingEntries: number;
@@ -102,12 +102,12 @@ export class WebHdfs {
   async open(
     path: string,
     range: { readonly offset: number; readonly length: number },
-    doing: string,
+    operation: string,
     signal?: AbortSignal,
   ): Promise<HttpAnswer> {
     const url = this.#urlOf(path, { op: "OPEN", ...range });
-    const answer = await this.#http.follow({ method: "GET", url, signal }, doing);
-    return needSuccess(answer, doing);
+    const answer = await this.#http.follow({ method: "GET", url, signal }, operation);
+    return needSuccess(answer, operation);
   }
 
   /** Makes a file with its parents: the namenode says which datanode takes the bytes. */
@@ -115,63 +115,74 @@ export class WebHdfs {
     path: string,
     body: AsyncIterable<Uint8Array>,
     size: number,
-    doing: string,
+    operation: string,
     signal?: AbortSignal,
   ): Promise<void> {
     const url = this.#urlOf(path, { op: "CREATE", overwrite: "true" });
     const answer = await needSuccess(
-      await this.#http.ask({ method: "PUT", url, signal }, doing),
-      doing,
+      await this.#http.ask({ method: "PUT", url, signal }, operation),
+      operation,
     );
     discard(answer);
     const datanode = redirectOf(answer, url);
     if (datanode === undefined) {
-      throw new WeirError("ProtocolError", `${doing}: the namenode names no datanode`);
+      throw new WeirError("ProtocolError", `${operation}: the namenode names no datanode`);
     }
     const headers = { "content-type": "application/octet-stream", "content-length": size };
     const request = { method: "PUT", url: datanode, headers, body, signal } as const;
-    discard(await needSuccess(await this.#http.send(request, doing), doing));
+    discard(await needSuccess(await this.#http.send(request, operation), operation));
   }
 
-  async makeDirectory(path: string, doing: string): Promise<void> {
-    await this.#ask("PUT", path, { op: "MKDIRS" }, doing);
+  async makeDirectory(path: string, operation: string): Promise<void> {
+    await this.#ask("PUT", path, { op: "MKDIRS" }, operation);
   }
 
   /** Replaces a file at the target. Asked once: who hears nothing must look what came of it. */
-  async rename(path: string, destination: string, doing: string): Promise<void> {
+  async rename(path: string, destination: string, operation: string): Promise<void> {
     const query = { op: "RENAME", destination, renameoptions: "OVERWRITE" };
     const url = this.#urlOf(path, query);
-    const answer = await needSuccess(await this.#http.send({ method: "PUT", url }, doing), doing);
-    if ((await jsonOf(answer, doing))?.["boolean"] !== false) return;
+    const answer = await needSuccess(
+      await this.#http.send({ method: "PUT", url }, operation),
+      operation,
+    );
+    if ((await jsonOf(answer, operation))?.["boolean"] !== false) return;
     // A gateway that does not know the option renames to what is not there.
-    await this.remove(destination, false, doing);
-    const second = await needSuccess(await this.#http.send({ method: "PUT", url }, doing), doing);
-    if ((await jsonOf(second, doing))?.["boolean"] !== false) return;
-    throw new WeirError("Busy", `${doing}: the namenode did not rename it`, { outcome: "unknown" });
+    await this.remove(destination, false, operation);
+    const second = await needSuccess(
+      await this.#http.send({ method: "PUT", url }, operation),
+      operation,
+    );
+    if ((await jsonOf(second, operation))?.["boolean"] !== false) return;
+    throw new WeirError("Busy", `${operation}: the namenode did not rename it`, {
+      outcome: "unknown",
+    });
   }
 
   /** Missing is done. @throws WeirError `NotEmpty` for a directory with something in it, unless it is `recursive` */
-  async remove(path: string, recursive: boolean, doing: string): Promise<void> {
-    await this.#ask("DELETE", path, { op: "DELETE", recursive: String(recursive) }, doing);
+  async remove(path: string, recursive: boolean, operation: string): Promise<void> {
+    await this.#ask("DELETE", path, { op: "DELETE", recursive: String(recursive) }, operation);
   }
 
   async change(
     path: string,
     query: { readonly op: "SETPERMISSION" | "SETOWNER" | "SETTIMES" } & Query,
-    doing: string,
+    operation: string,
   ): Promise<void> {
-    await this.#ask("PUT", path, query, doing);
+    await this.#ask("PUT", path, query, operation);
   }
 
   async #ask(
     method: HttpRequest["method"],
     path: string,
     query: Query,
-    doing: string,
+    operation: string,
     signal?: AbortSignal,
   ): Promise<Record<string, unknown> | undefined> {
     const request = { method, url: this.#urlOf(path, query), signal };
-    return jsonOf(await needSuccess(await this.#http.ask(request, doing), doing), doing);
+    return jsonOf(
+      await needSuccess(await this.#http.ask(request, operation), operation),
+      operation,
+    );
   }
 
   #urlOf(path: string, query: Query): URL {
@@ -185,31 +196,31 @@ export class WebHdfs {
 }
 
 /** @throws WeirError what the server says instead */
-async function needSuccess(answer: HttpAnswer, doing: string): Promise<HttpAnswer> {
+async function needSuccess(answer: HttpAnswer, operation: string): Promise<HttpAnswer> {
   const { status } = answer;
   if (status < 400) return answer;
-  const refusal = await jsonOf(answer, doing).catch(() => undefined);
+  const refusal = await jsonOf(answer, operation).catch(() => undefined);
   const { exception, message } = (refusal?.["RemoteException"] ?? {}) as Record<string, string>;
   const code = codeOfException[exception ?? ""] ?? codeOfStatus(status) ?? "ProtocolError";
   const detail = message?.split("\n")[0] ?? `the server says ${String(status)}`;
-  const cure =
+  const hint =
     status === 401 || exception === "InvalidToken"
       ? ", wanted another one of the options user and delegation"
       : "";
-  throw new WeirError(code, `${doing}: ${detail}${cure}`, {
+  throw new WeirError(code, `${operation}: ${detail}${hint}`, {
     outcome: status >= 500 ? "unknown" : "notApplied",
   });
 }
 
 async function jsonOf(
   answer: HttpAnswer,
-  doing: string,
+  operation: string,
 ): Promise<Record<string, unknown> | undefined> {
-  const text = (await readBody(answer, maxAnswerBytes, doing)).toString("utf8");
+  const text = (await readBody(answer, maxAnswerBytes, operation)).toString("utf8");
   if (text === "") return undefined;
   try {
     return JSON.parse(text) as Record<string, unknown>;
   } catch (cause) {
-    throw new WeirError("ProtocolError", `${doing}: that is no answer of WebHDFS`, { cause });
+    throw new WeirError("ProtocolError", `${operation}: that is no answer of WebHDFS`, { cause });
   }
 }

@@ -20,7 +20,7 @@ import { needExpected } from "../conditions.ts";
 import { connectionError, needPermit, refuseIfAborted } from "../errors.ts";
 import { deleteEach } from "../batch-delete.ts";
 import { HostUsers } from "./host-users.ts";
-import { mostHoleBytes, needFewHoles } from "../holes.ts";
+import { maxHoleBytes, needFewHoles } from "../holes.ts";
 import { discard, HttpClient } from "../http/client.ts";
 import {
   assertLength,
@@ -76,7 +76,7 @@ export async function openWebHdfs(
   const hdfs = new WebHdfs(http, origin, caller);
   return new WebHdfsFileSystem({
     ...{ uri, root: path, hdfs, users: await HostUsers.read(), readOnly },
-    mostHoleBytes: mostHoleBytes(options, refuse),
+    maxHoleBytes: maxHoleBytes(options, refuse),
   });
 }
 
@@ -88,44 +88,44 @@ class WebHdfsFileSystem implements UnderFileSystem {
   readonly #root: string;
   readonly #users: HostUsers;
   readonly #sweeps: boolean;
-  readonly #mostHoleBytes: number;
+  readonly #maxHoleBytes: number;
 
-  constructor(of: {
+  constructor(options: {
     readonly uri: string;
     readonly root: string;
     readonly hdfs: WebHdfs;
     readonly users: HostUsers;
     readonly readOnly: boolean;
-    readonly mostHoleBytes: number;
+    readonly maxHoleBytes: number;
   }) {
-    this.uri = of.uri;
-    this.#root = of.root;
-    this.#hdfs = of.hdfs;
-    this.#users = of.users;
-    this.#sweeps = !of.readOnly;
-    this.#mostHoleBytes = of.mostHoleBytes;
+    this.uri = options.uri;
+    this.#root = options.root;
+    this.#hdfs = options.hdfs;
+    this.#users = options.users;
+    this.#sweeps = !options.readOnly;
+    this.#maxHoleBytes = options.maxHoleBytes;
   }
 
   async list(
     path: string,
     { after = "", limit, signal, onProgress }: ListOptions,
   ): Promise<UfsPage> {
-    const doing = cannot(this, "list", path);
-    const place = this.#placeOf(path, doing);
-    const missing = () => new WeirError("NotFound", `${doing}: there is no such directory`);
+    const operation = cannot(this, "list", path);
+    const place = this.#placeOf(path, operation);
+    const missing = () => new WeirError("NotFound", `${operation}: there is no such directory`);
     if (limit === 0) {
-      if ((await this.#hdfs.status(place, doing))?.type !== "DIRECTORY") throw missing();
+      if ((await this.#hdfs.status(place, operation))?.type !== "DIRECTORY") throw missing();
       return { entries: [], last: false };
     }
     const entries: UfsListEntry[] = [];
     for (let from = after; ; onProgress?.()) {
       const text = Buffer.from(from, "latin1").toString("utf8");
-      const { statuses, left } = await this.#hdfs.list(place, text, doing, signal);
+      const { statuses, left } = await this.#hdfs.list(place, text, operation, signal);
       for (const [index, status] of statuses.entries()) {
         // What lists itself is a file.
         if (status.pathSuffix === "") throw missing();
         from = Buffer.from(status.pathSuffix, "utf8").toString("latin1");
-        if (from.startsWith(temporaryPrefix)) this.#sweep(place, status, doing);
+        if (from.startsWith(temporaryPrefix)) this.#sweep(place, status, operation);
         else entries.push({ name: nameOf(status.pathSuffix), ...this.#statOf(status) });
         const isLast = left === 0 && index === statuses.length - 1;
         if (entries.length === limit && !isLast) return { entries, last: false, after: from };
@@ -135,27 +135,27 @@ class WebHdfsFileSystem implements UnderFileSystem {
   }
 
   async stat(path: string): Promise<UfsStat | undefined> {
-    const doing = cannot(this, "stat", path);
-    const status = await this.#hdfs.status(this.#placeOf(path, doing), doing);
+    const operation = cannot(this, "stat", path);
+    const status = await this.#hdfs.status(this.#placeOf(path, operation), operation);
     return status && this.#statOf(status);
   }
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
-    const doing = cannot(this, "read", path);
+    const operation = cannot(this, "read", path);
     const { signal } = options;
     let { offset, length, fingerprint } = options;
     for (let failures = 0; length > 0; ) {
-      refuseIfAborted(signal, doing);
+      refuseIfAborted(signal, operation);
       let received = 0;
       try {
-        const { place, status } = await this.#versionOf(path, fingerprint, doing);
+        const { place, status } = await this.#versionOf(path, fingerprint, operation);
         length = Math.min(length, status.length - offset);
         if (length <= 0) return;
-        const answer = await this.#hdfs.open(place, { offset, length }, doing, signal);
-        const opened = await this.#hdfs.status(place, doing);
+        const answer = await this.#hdfs.open(place, { offset, length }, operation, signal);
+        const opened = await this.#hdfs.status(place, operation);
         if (opened === undefined || fingerprintOf(opened) !== fingerprintOf(status)) {
           discard(answer);
-          throw new WeirError("Unavailable", `${doing}: it is replaced again and again`);
+          throw new WeirError("Unavailable", `${operation}: it is replaced again and again`);
         }
         for await (const piece of answer.body as AsyncIterable<Buffer>) {
           fingerprint = fingerprintOf(status);
@@ -167,11 +167,11 @@ class WebHdfsFileSystem implements UnderFileSystem {
         if (length > 0) {
           throw new WeirError(
             "Unavailable",
-            `${doing}: the datanode broke off ${length} bytes early`,
+            `${operation}: the datanode broke off ${length} bytes early`,
           );
         }
       } catch (thrown) {
-        const error = connectionError(thrown, doing, signal);
+        const error = connectionError(thrown, operation, signal);
         failures = received > 0 ? 1 : failures + 1;
         if (error.code !== "Unavailable" || failures >= readAttempts) throw error;
       }
@@ -183,59 +183,61 @@ class WebHdfsFileSystem implements UnderFileSystem {
     source: AsyncIterable<Uint8Array>,
     options: WriteOptions,
   ): Promise<string> {
-    const doing = cannot(this, "write", path);
-    needLasting(path, doing);
-    const place = this.#targetOf(path, doing);
-    await needFewHoles(options, this.#mostHoleBytes, doing);
+    const operation = cannot(this, "write", path);
+    needLasting(path, operation);
+    const place = this.#targetOf(path, operation);
+    await needFewHoles(options, this.#maxHoleBytes, operation);
     const hidden = `${parentOf(place)}/${writePrefix}${randomUUID()}`;
     const { size, keeps, signal } = options;
-    needPermit(options, doing);
+    needPermit(options, operation);
     try {
-      await this.#hdfs.create(hidden, counted(source, options, doing), size, doing, signal);
-      const written = await this.#change(hidden, options.attributes ?? {}, doing);
-      const present = await this.#hdfs.status(place, doing);
-      needExpected(options.expected, printOf(present), doing);
+      await this.#hdfs.create(hidden, counted(source, options, operation), size, operation, signal);
+      const written = await this.#change(hidden, options.attributes ?? {}, operation);
+      const present = await this.#hdfs.status(place, operation);
+      needExpected(options.expected, printOf(present), operation);
       if (present !== undefined && fingerprintOf(present) === keeps) {
-        needPermit(options, doing);
-        await this.#hdfs.rename(place, replacedPlace(place), doing);
+        needPermit(options, operation);
+        await this.#hdfs.rename(place, replacedPlace(place), operation);
       }
-      needPermit(options, doing);
-      await this.#hdfs.rename(hidden, place, doing);
+      needPermit(options, operation);
+      await this.#hdfs.rename(hidden, place, operation);
       return fingerprintOf(written);
     } catch (thrown) {
-      await this.#hdfs.remove(hidden, false, doing).catch(() => undefined);
-      throw connectionError(thrown, doing, signal);
+      await this.#hdfs.remove(hidden, false, operation).catch(() => undefined);
+      throw connectionError(thrown, operation, signal);
     }
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
-    const doing = cannot(this, "forget what was replaced at", path);
-    const replaced = replacedPlace(this.#targetOf(path, doing));
-    const kept = await this.#hdfs.status(replaced, doing);
+    const operation = cannot(this, "forget what was replaced at", path);
+    const replaced = replacedPlace(this.#targetOf(path, operation));
+    const kept = await this.#hdfs.status(replaced, operation);
     if (kept !== undefined && fingerprintOf(kept) === fingerprint) {
-      await this.#hdfs.remove(replaced, false, doing);
+      await this.#hdfs.remove(replaced, false, operation);
     }
   }
 
   async delete(path: string, what: Removal & Going): Promise<FileEnd> {
-    const doing = cannot(this, "delete", path);
-    const place = isUnlinkedPath(path) ? this.#placeOf(path, doing) : this.#targetOf(path, doing);
-    const present = await this.#hdfs.status(place, doing);
+    const operation = cannot(this, "delete", path);
+    const place = isUnlinkedPath(path)
+      ? this.#placeOf(path, operation)
+      : this.#targetOf(path, operation);
+    const present = await this.#hdfs.status(place, operation);
     const isDirectory = present?.type === "DIRECTORY";
     if (what.of !== "file") {
       if (!isDirectory) return { aside: false };
-      needPermit(what, doing);
-      await this.#removeEmpty(place, what, doing);
+      needPermit(what, operation);
+      await this.#removeEmpty(place, what, operation);
       return { aside: false };
     }
     const isOther = what.fingerprint !== undefined && what.fingerprint !== printOf(present);
     if (present !== undefined && !isDirectory && !isOther) {
-      needPermit(what, doing);
-      await this.#hdfs.remove(replacedPlace(place), false, doing);
-      if (what.aside === undefined) await this.#hdfs.remove(place, false, doing);
-      else await this.#putAside(place, what.aside.path, what, doing);
+      needPermit(what, operation);
+      await this.#hdfs.remove(replacedPlace(place), false, operation);
+      if (what.aside === undefined) await this.#hdfs.remove(place, false, operation);
+      else await this.#putAside(place, what.aside.path, what, operation);
     }
-    const end = await this.#asideOf(what.aside?.path, doing);
+    const end = await this.#asideOf(what.aside?.path, operation);
     return present !== undefined && isOther ? { ...end, isChanged: true } : end;
   }
 
@@ -244,57 +246,57 @@ class WebHdfsFileSystem implements UnderFileSystem {
   }
 
   async rename(from: string, to: string, how: Move & Going): Promise<{ aside: boolean }> {
-    const doing = cannotRename(this, from, to);
-    const [source, target] = [this.#targetOf(from, doing), this.#targetOf(to, doing)];
-    needOutside(from, to, doing);
+    const operation = cannotRename(this, from, to);
+    const [source, target] = [this.#targetOf(from, operation), this.#targetOf(to, operation)];
+    needOutside(from, to, operation);
     if (from === to) return { aside: false };
     const [moved, present] = await Promise.all([
-      this.#hdfs.status(source, doing),
-      this.#hdfs.status(target, doing),
+      this.#hdfs.status(source, operation),
+      this.#hdfs.status(target, operation),
     ]);
-    needExpected(how.source, printOf(moved), doing);
-    if (how.of === "file") needExpected(how.expected, printOf(present), doing);
+    needExpected(how.source, printOf(moved), operation);
+    if (how.of === "file") needExpected(how.expected, printOf(present), operation);
     if (moved === undefined) {
-      if (present !== undefined) return this.#asideOf(how.aside?.path, doing);
-      throw new WeirError("NotFound", `${doing}: there is no ${shown(from)}`);
+      if (present !== undefined) return this.#asideOf(how.aside?.path, operation);
+      throw new WeirError("NotFound", `${operation}: there is no ${shown(from)}`);
     }
-    needPermit(how, doing);
-    if (present === undefined) await this.#hdfs.makeDirectory(parentOf(target) || "/", doing);
+    needPermit(how, operation);
+    if (present === undefined) await this.#hdfs.makeDirectory(parentOf(target) || "/", operation);
     if (present?.type === "FILE" && how.aside !== undefined) {
-      await this.#putAside(target, how.aside.path, how, doing);
+      await this.#putAside(target, how.aside.path, how, operation);
     }
     if (moved.type === "FILE") {
       // What goes along goes first: once the name has moved, nobody would look for it here any more.
       await this.#hdfs
-        .rename(replacedPlace(source), replacedPlace(target), doing)
+        .rename(replacedPlace(source), replacedPlace(target), operation)
         .catch((thrown: unknown) => {
           if (!hasCode(thrown, "NotFound")) throw thrown;
         });
     }
-    needPermit(how, doing);
-    await this.#hdfs.rename(source, target, doing);
-    return this.#asideOf(how.aside?.path, doing);
+    needPermit(how, operation);
+    await this.#hdfs.rename(source, target, operation);
+    return this.#asideOf(how.aside?.path, operation);
   }
 
   async mkdir(path: string, attributes?: UfsAttributes, going: Going = {}): Promise<void> {
-    const doing = cannot(this, "make directory", path);
-    needLasting(path, doing);
-    const place = this.#targetOf(path, doing);
-    const present = await this.#hdfs.status(place, doing);
+    const operation = cannot(this, "make directory", path);
+    needLasting(path, operation);
+    const place = this.#targetOf(path, operation);
+    const present = await this.#hdfs.status(place, operation);
     if (present !== undefined && present.type !== "DIRECTORY") {
-      throw new WeirError("AlreadyExists", `${doing}: there is something that is no directory`);
+      throw new WeirError("AlreadyExists", `${operation}: there is something that is no directory`);
     }
-    needPermit(going, doing);
-    await this.#hdfs.makeDirectory(place, doing);
-    if (attributes !== undefined) await this.#change(place, attributes, doing);
+    needPermit(going, operation);
+    await this.#hdfs.makeDirectory(place, operation);
+    if (attributes !== undefined) await this.#change(place, attributes, operation);
   }
 
   async symlink(path: string, _target: string, going: Going = {}): Promise<void> {
-    const doing = cannot(this, "make symbolic link", path);
-    needLasting(path, doing);
-    this.#targetOf(path, doing);
-    needPermit(going, doing);
-    throw new WeirError("NotSupported", `${doing}: HDFS has no symbolic links`);
+    const operation = cannot(this, "make symbolic link", path);
+    needLasting(path, operation);
+    this.#targetOf(path, operation);
+    needPermit(going, operation);
+    throw new WeirError("NotSupported", `${operation}: HDFS has no symbolic links`);
   }
 
   async setAttributes(
@@ -302,20 +304,20 @@ class WebHdfsFileSystem implements UnderFileSystem {
     attributes: UfsAttributes,
     going: Conditional = {},
   ): Promise<string | undefined> {
-    const doing = cannot(this, "change attributes of", path);
-    const place = this.#placeOf(path, doing);
+    const operation = cannot(this, "change attributes of", path);
+    const place = this.#placeOf(path, operation);
     if (going.expected !== undefined) {
-      needExpected(going.expected, printOf(await this.#hdfs.status(place, doing)), doing);
+      needExpected(going.expected, printOf(await this.#hdfs.status(place, operation)), operation);
     }
-    needPermit(going, doing);
-    return printOf(await this.#change(place, attributes, doing));
+    needPermit(going, operation);
+    return printOf(await this.#change(place, attributes, operation));
   }
 
   async checkWritable(): Promise<void> {
-    const doing = `Cannot write to ${this.uri}`;
-    const probe = `${parentOf(this.#targetOf("probe", doing))}/${writePrefix}${randomUUID()}`;
-    await this.#hdfs.create(probe, Readable.from([]), 0, doing, undefined);
-    await this.#hdfs.remove(probe, false, doing);
+    const operation = `Cannot write to ${this.uri}`;
+    const probe = `${parentOf(this.#targetOf("probe", operation))}/${writePrefix}${randomUUID()}`;
+    await this.#hdfs.create(probe, Readable.from([]), 0, operation, undefined);
+    await this.#hdfs.remove(probe, false, operation);
   }
 
   close(): Promise<void> {
@@ -324,8 +326,8 @@ class WebHdfsFileSystem implements UnderFileSystem {
   }
 
   /** Owner before mode, which the change of it may clear. Resolves with what the file is then. */
-  async #change(place: string, attributes: UfsAttributes, doing: string): Promise<FileStatus> {
-    const status = await this.#needStatus(place, doing);
+  async #change(place: string, attributes: UfsAttributes, operation: string): Promise<FileStatus> {
+    const status = await this.#needStatus(place, operation);
     const { uid, gid, mode, mtime } = attributes;
     const owner =
       uid === undefined || uid === this.#users.uidOf(status.owner)
@@ -336,7 +338,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
         ? undefined
         : this.#users.groupOf(gid);
     if (owner !== undefined || group !== undefined) {
-      const change = this.#hdfs.change(place, { op: "SETOWNER", owner, group }, doing);
+      const change = this.#hdfs.change(place, { op: "SETOWNER", owner, group }, operation);
       await change.catch((thrown: unknown) => {
         // Only the superuser of HDFS gives files away: the data matters more than its owner.
         if (!hasCode(thrown, "PermissionDenied")) throw thrown;
@@ -344,76 +346,83 @@ class WebHdfsFileSystem implements UnderFileSystem {
     }
     if (mode !== undefined) {
       const permission = (mode & 0o1777).toString(8);
-      await this.#hdfs.change(place, { op: "SETPERMISSION", permission }, doing);
+      await this.#hdfs.change(place, { op: "SETPERMISSION", permission }, operation);
     }
     if (mtime !== undefined) {
       const modificationtime = mtime.sec * 1000 + Math.floor(mtime.nsec / 1_000_000);
-      await this.#hdfs.change(place, { op: "SETTIMES", modificationtime }, doing);
+      await this.#hdfs.change(place, { op: "SETTIMES", modificationtime }, operation);
     }
-    return this.#needStatus(place, doing);
+    return this.#needStatus(place, operation);
   }
 
-  async #needStatus(place: string, doing: string): Promise<FileStatus> {
-    const status = await this.#hdfs.status(place, doing);
+  async #needStatus(place: string, operation: string): Promise<FileStatus> {
+    const status = await this.#hdfs.status(place, operation);
     if (status !== undefined) return status;
-    throw new WeirError("NotFound", `${doing}: there is no such file or directory`);
+    throw new WeirError("NotFound", `${operation}: there is no such file or directory`);
   }
 
   /** The file, or what it replaced if that is `wanted` and the file is not. */
   async #versionOf(
     path: string,
     wanted: string | undefined,
-    doing: string,
+    operation: string,
   ): Promise<{ readonly place: string; readonly status: FileStatus }> {
-    const place = this.#placeOf(path, doing);
-    const status = await this.#hdfs.status(place, doing);
+    const place = this.#placeOf(path, operation);
+    const status = await this.#hdfs.status(place, operation);
     if (status?.type === "DIRECTORY")
-      throw new WeirError("IsDirectory", `${doing}: it is a directory`);
+      throw new WeirError("IsDirectory", `${operation}: it is a directory`);
     if (status !== undefined && (wanted === undefined || fingerprintOf(status) === wanted)) {
       return { place, status };
     }
     if (wanted !== undefined) {
       const replaced = replacedPlace(place);
-      const kept = await this.#hdfs.status(replaced, doing);
+      const kept = await this.#hdfs.status(replaced, operation);
       if (kept !== undefined && fingerprintOf(kept) === wanted)
         return { place: replaced, status: kept };
     }
     throw status === undefined
-      ? new WeirError("NotFound", `${doing}: there is no such file`)
-      : new WeirError("Stale", `${doing}: the file was replaced by another one`);
+      ? new WeirError("NotFound", `${operation}: there is no such file`)
+      : new WeirError("Stale", `${operation}: the file was replaced by another one`);
   }
 
-  async #putAside(place: string, asidePath: string, going: Going, doing: string): Promise<void> {
-    await this.#hdfs.makeDirectory(`${this.#root}/${unlinkedDirectory}`, doing);
-    needPermit(going, doing);
-    await this.#hdfs.rename(place, this.#placeOf(asidePath, doing), doing);
+  async #putAside(
+    place: string,
+    asidePath: string,
+    going: Going,
+    operation: string,
+  ): Promise<void> {
+    await this.#hdfs.makeDirectory(`${this.#root}/${unlinkedDirectory}`, operation);
+    needPermit(going, operation);
+    await this.#hdfs.rename(place, this.#placeOf(asidePath, operation), operation);
   }
 
-  async #asideOf(path: string | undefined, doing: string): Promise<{ aside: boolean }> {
+  async #asideOf(path: string | undefined, operation: string): Promise<{ aside: boolean }> {
     if (path === undefined) return { aside: false };
-    return { aside: (await this.#hdfs.status(this.#placeOf(path, doing), doing)) !== undefined };
+    return {
+      aside: (await this.#hdfs.status(this.#placeOf(path, operation), operation)) !== undefined,
+    };
   }
 
   /** A directory in which there is nothing, or only what is hidden. */
-  async #removeEmpty(place: string, going: Going, doing: string): Promise<void> {
-    const { statuses, left } = await this.#hdfs.list(place, "", doing);
+  async #removeEmpty(place: string, going: Going, operation: string): Promise<void> {
+    const { statuses, left } = await this.#hdfs.list(place, "", operation);
     if (left > 0 || statuses.some(({ pathSuffix }) => !pathSuffix.startsWith(temporaryPrefix)))
       return;
     for (const { pathSuffix } of statuses) {
-      needPermit(going, doing);
-      await this.#hdfs.remove(`${place}/${pathSuffix}`, false, doing);
+      needPermit(going, operation);
+      await this.#hdfs.remove(`${place}/${pathSuffix}`, false, operation);
     }
-    needPermit(going, doing);
-    await this.#hdfs.remove(place, false, doing).catch((thrown: unknown) => {
+    needPermit(going, operation);
+    await this.#hdfs.remove(place, false, operation).catch((thrown: unknown) => {
       // Somebody was faster.
       if (!hasCode(thrown, "NotEmpty")) throw thrown;
     });
   }
 
-  #sweep(directory: string, { pathSuffix, modificationTime }: FileStatus, doing: string): void {
+  #sweep(directory: string, { pathSuffix, modificationTime }: FileStatus, operation: string): void {
     const isOld = Date.now() - modificationTime > abandonedMs;
     if (!this.#sweeps || !isOld || !pathSuffix.startsWith(writePrefix)) return;
-    this.#hdfs.remove(`${directory}/${pathSuffix}`, false, doing).catch(() => undefined);
+    this.#hdfs.remove(`${directory}/${pathSuffix}`, false, operation).catch(() => undefined);
   }
 
   #statOf(status: FileStatus): UfsStat {
@@ -431,20 +440,20 @@ class WebHdfsFileSystem implements UnderFileSystem {
     };
   }
 
-  #placeOf(path: string, doing: string): string {
+  #placeOf(path: string, operation: string): string {
     return (
       this.#root +
-      placesOf(path, doing)
+      placesOf(path, operation)
         .map((name) => `/${partOf(name)}`)
         .join("")
     );
   }
 
   /** As `#placeOf`, of what can be changed. */
-  #targetOf(path: string, doing: string): string {
-    needBelowRoot(path, doing);
-    componentsOf(path, doing);
-    return this.#placeOf(path, doing);
+  #targetOf(path: string, operation: string): string {
+    needBelowRoot(path, operation);
+    componentsOf(path, operation);
+    return this.#placeOf(path, operation);
   }
 }
 
@@ -471,14 +480,14 @@ function replacedPlace(place: string): string {
 async function* counted(
   source: AsyncIterable<Uint8Array>,
   { size, signal }: WriteOptions,
-  doing: string,
+  operation: string,
 ): AsyncIterable<Uint8Array> {
   let given = 0;
   for await (const chunk of source) {
-    refuseIfAborted(signal, doing);
+    refuseIfAborted(signal, operation);
     given += chunk.length;
-    if (given > size) assertLength(given, size, doing);
+    if (given > size) assertLength(given, size, operation);
     yield chunk;
   }
-  assertLength(given, size, doing);
+  assertLength(given, size, operation);
 }

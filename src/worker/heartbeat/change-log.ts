@@ -1,14 +1,14 @@
 /**
- * Which containers changed since when, for the reports to the masters: each master is told what it has not
+ * Which block files changed since when, for the reports to the masters: each master is told what it has not
  * acknowledged yet, in the order of the changes.
  *
- * Invariant: a container has one entry at most, that of its last change.
+ * Invariant: a block file has one entry at most, that of its last change.
  */
-import type { ContainerId } from "../../blocks/types.ts";
+import type { BlockFileId } from "../../blocks/types.ts";
 
 export interface Change {
   readonly sequence: number;
-  readonly container: ContainerId;
+  readonly blockFile: BlockFileId;
   readonly removed: boolean;
 }
 
@@ -28,8 +28,8 @@ export class ChangeLog {
     return this.#sequence;
   }
 
-  note(key: string, container: ContainerId, removed: boolean): void {
-    const change = { sequence: ++this.#sequence, container, removed };
+  note(key: string, blockFile: BlockFileId, removed: boolean): void {
+    const change = { sequence: ++this.#sequence, blockFile, removed };
     this.#forget(key);
     this.#changes.set(key, change);
     if (!removed) return;

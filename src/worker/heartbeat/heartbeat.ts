@@ -27,7 +27,7 @@ import { WorkerTasks } from "../tasks/task-table.ts";
 
 export interface HeartbeatOptions {
   readonly masters: MasterConnection;
-  readonly store: BlockStore;
+  readonly blockStore: BlockStore;
   readonly identity: {
     readonly uuid: string;
     readonly host: string;
@@ -106,7 +106,7 @@ export class WorkerHeartbeat {
     void this.#correctQuotas();
   }
 
-  /** Ends tasks under way. */
+  /** Ends tasks in flight. */
   async stop(): Promise<void> {
     const error = new WeirError("Unavailable", "The worker stops");
     this.#stopping.abort(error);
@@ -116,7 +116,7 @@ export class WorkerHeartbeat {
   }
 
   async #register(): Promise<void> {
-    const { masters, store, identity, logger, onFatal } = this.#options;
+    const { masters, blockStore, identity, logger, onFatal } = this.#options;
     const { signal } = this.#stopping;
     for (let complained = false; ; complained = true) {
       signal.throwIfAborted();
@@ -125,7 +125,7 @@ export class WorkerHeartbeat {
           masterApi.registerWorker,
           {
             ...identity,
-            tiers: store.usage.map(({ medium, quotaBytes }) => ({ medium, quotaBytes })),
+            tiers: blockStore.usage.map(({ medium, quotaBytes }) => ({ medium, quotaBytes })),
             blockSizeBytes: this.#options.blockSizeBytes,
           },
           { deadlineMs: 10_000, signal, idempotent: true },
@@ -160,10 +160,10 @@ export class WorkerHeartbeat {
 
   /** What a tier may hold is known for sure only when it is known what it holds. */
   async #correctQuotas(): Promise<void> {
-    const { store } = this.#options;
-    const quotas = () => store.usage.map(({ quotaBytes }) => quotaBytes).join();
+    const { blockStore } = this.#options;
+    const quotas = () => blockStore.usage.map(({ quotaBytes }) => quotaBytes).join();
     const told = quotas();
-    await store.scanned;
+    await blockStore.scanned;
     if (quotas() === told || this.#stopping.signal.aborted) return;
     await this.#register().catch(() => undefined);
   }
@@ -204,8 +204,8 @@ export class WorkerHeartbeat {
   }
 
   async #reportTo(master: RpcClient, reporting: Reporting, signal: AbortSignal): Promise<void> {
-    const { store, heartbeatMs, logger } = this.#options;
-    const reporter = new Reporter(store);
+    const { blockStore, heartbeatMs, logger } = this.#options;
+    const reporter = new Reporter(blockStore);
     let silent = false;
     while (!signal.aborted) {
       const report = reporter.next();
@@ -222,9 +222,9 @@ export class WorkerHeartbeat {
             changed: report.changed,
             removed: report.removed,
             slot: report.slot,
-            usedBytes: store.usage.map(({ usedBytes }) => usedBytes),
-            keptBytes: store.keptBytes,
-            isFull: store.isFull,
+            usedBytes: blockStore.usage.map(({ usedBytes }) => usedBytes),
+            dirtyBytes: blockStore.dirtyBytes,
+            isFull: blockStore.isFull,
             freeSlots: Math.max(0, this.#options.slots - this.#tasks.besidesJobs),
             waitMs,
             complete: report.complete,
@@ -235,7 +235,7 @@ export class WorkerHeartbeat {
             arriving: this.#tasks.arriving,
             unhealthy: this.#options.unhealthy(),
             misplaced: this.#options.misplaced(),
-            disks: store.diskTrouble,
+            disks: blockStore.diskTrouble,
             term: this.#tasks.term,
             ending: this.#tasks.ending,
             taskIds: this.#tasks.ids,
@@ -271,10 +271,10 @@ export class WorkerHeartbeat {
       await this.#registering;
     }
     if (!reply.leader || !this.#tasks.take(reply, sentMs)) return;
-    for (const container of reply.released ?? []) {
+    for (const blockFile of reply.released ?? []) {
       // It counts at once. That it is noted on a disk, which may hang, is not to keep masters from hearing of this worker.
-      void this.#options.store.release(container).catch((err: unknown) => {
-        this.#options.logger.warn({ err, container }, "a container stays kept");
+      void this.#options.blockStore.release(blockFile).catch((err: unknown) => {
+        this.#options.logger.warn({ err, blockFile }, "a block file stays kept");
       });
     }
   }

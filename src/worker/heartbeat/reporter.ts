@@ -1,17 +1,17 @@
-/** What one master is to be told next of the containers that this worker holds. */
-import type { ContainerReport } from "../../rpc/protocol/tasks.ts";
+/** What one master is to be told next of the block files that this worker holds. */
+import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import { ChangeReader } from "./change-log.ts";
 
-/** Containers in one report: what a master, and the worker, take in one turn. */
+/** Block files in one report: what a master, and the worker, take in one turn. */
 const pageSize = 1000;
-/** Kept containers that are reported again with each heartbeat, in turn, to learn which may go. */
+/** Kept block files that are reported again with each heartbeat, in turn, to learn which may go. */
 const keptPerBeat = 500;
 
 type Reported = Pick<BlockStore, "changes" | "isScanned" | "report" | "keptInTurn">;
 
 export class Reporter {
-  readonly #store: Reported;
+  readonly #blockStore: Reported;
   readonly #changes: ChangeReader;
   /** The last change that the master has. */
   #told = 0;
@@ -20,13 +20,13 @@ export class Reporter {
   #sequence = 0;
   #pending = { told: 0 };
   /** Those that are reported again, from the next one on. */
-  #kept: Iterator<ContainerReport, undefined> | undefined;
+  #kept: Iterator<BlockFileReport, undefined> | undefined;
   /** The master takes the full report. */
   #hasSlot = false;
 
-  constructor(store: Reported) {
-    this.#store = store;
-    this.#changes = new ChangeReader(store.changes);
+  constructor(blockStore: Reported) {
+    this.#blockStore = blockStore;
+    this.#changes = new ChangeReader(blockStore.changes);
   }
 
   next(): {
@@ -36,12 +36,12 @@ export class Reporter {
     more: boolean;
     /** The master knows all that is here once it has this one. */
     complete: boolean;
-    changed: ContainerReport[];
-    removed: { inode: ContainerReport["inode"]; writeId: ContainerReport["writeId"] }[];
+    changed: BlockFileReport[];
+    removed: { inode: BlockFileReport["inode"]; writeId: BlockFileReport["writeId"] }[];
     /** See `heartbeat`; `wanted`: to be followed by `slotAnswered`, and no other answer. */
     slot: "wanted" | "held" | undefined;
   } {
-    const log = this.#store.changes;
+    const log = this.#blockStore.changes;
     const isBegun = this.#sequence > 0;
     let changes = isBegun ? this.#changes.since(this.#told, pageSize, this.#begunAt) : undefined;
     if (changes === undefined) {
@@ -60,11 +60,11 @@ export class Reporter {
     this.#pending = {
       told: more && last !== undefined ? last.sequence : log.sequence,
     };
-    const changed = new Map<string, ContainerReport>();
-    const removed: { inode: ContainerReport["inode"]; writeId: ContainerReport["writeId"] }[] = [];
-    for (const { container } of changes) {
-      const report = this.#store.report(container);
-      if (report === undefined) removed.push(container);
+    const changed = new Map<string, BlockFileReport>();
+    const removed: { inode: BlockFileReport["inode"]; writeId: BlockFileReport["writeId"] }[] = [];
+    for (const { blockFile } of changes) {
+      const report = this.#blockStore.report(blockFile);
+      if (report === undefined) removed.push(blockFile);
       else changed.set(`${report.inode}.${report.writeId}`, report);
     }
     if (!more) {
@@ -75,7 +75,7 @@ export class Reporter {
     const slot = more && this.#hasSlot ? "held" : undefined;
     this.#hasSlot &&= more;
     return {
-      ...{ sequence: this.#sequence, full, more, complete: !more && this.#store.isScanned },
+      ...{ sequence: this.#sequence, full, more, complete: !more && this.#blockStore.isScanned },
       ...{ changed: [...changed.values()], removed },
       slot,
     };
@@ -97,9 +97,9 @@ export class Reporter {
     this.#hasSlot = false;
   }
 
-  #nextKept(): readonly ContainerReport[] {
-    const found: ContainerReport[] = [];
-    this.#kept ??= this.#store.keptInTurn();
+  #nextKept(): readonly BlockFileReport[] {
+    const found: BlockFileReport[] = [];
+    this.#kept ??= this.#blockStore.keptInTurn();
     while (found.length < keptPerBeat) {
       const next = this.#kept.next();
       if (next.done === true) {

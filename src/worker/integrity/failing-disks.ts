@@ -13,7 +13,7 @@ import type { TierDirectory } from "../tiers/directory.ts";
 const lookEveryMs = 5000;
 
 export interface FailingDisksOptions {
-  readonly store: BlockStore;
+  readonly blockStore: BlockStore;
   readonly clock: Clock;
   readonly logger: Logger;
 }
@@ -23,11 +23,11 @@ export async function emptyFailingDisks(
   options: FailingDisksOptions,
   signal: AbortSignal,
 ): Promise<void> {
-  const { store, clock, logger } = options;
+  const { blockStore, clock, logger } = options;
   const known = new Set<TierDirectory>();
   const stuck = new Set<TierDirectory>();
   while (!signal.aborted) {
-    for (const directory of store.tiers.flatMap((tier) => tier.directories)) {
+    for (const directory of blockStore.tiers.flatMap((tier) => tier.directories)) {
       const { path, failure } = directory;
       if (failure === undefined) {
         if (known.delete(directory)) logger.warn({ path }, "a tier directory is used again");
@@ -49,30 +49,30 @@ export async function emptyFailingDisks(
   }
 }
 
-/** Returns how many containers found no room elsewhere. */
+/** Returns how many block files found no room elsewhere. */
 async function empty(
   directory: TierDirectory,
-  { store, logger }: FailingDisksOptions,
+  { blockStore, logger }: FailingDisksOptions,
   signal: AbortSignal,
 ): Promise<number> {
   let left = 0;
-  for (const container of [...store.containers]) {
+  for (const blockFile of [...blockStore.blockFiles]) {
     if (signal.aborted) return left;
-    if (container.directory !== directory || container.writers > 0) continue;
-    if (!container.kept) {
-      store.drop(container);
+    if (blockFile.directory !== directory || blockFile.writers > 0) continue;
+    if (!blockFile.kept) {
+      blockStore.drop(blockFile);
       continue;
     }
     try {
-      const isMoved = await store.placement.rescue(container);
-      if (isMoved || container.dropped || container.writers > 0) continue;
+      const isMoved = await blockStore.placement.rescue(blockFile);
+      if (isMoved || blockFile.dropped || blockFile.writers > 0) continue;
       left++;
     } catch (err) {
-      logger.warn({ err, container: container.key }, "what is kept cannot be moved off its disk");
+      logger.warn({ err, blockFile: blockFile.key }, "what is kept cannot be moved off its disk");
       // Masters are told what cannot be read, and have it copied from others.
-      if (!isHang(err)) await store.checks.check(container).catch(() => undefined);
+      if (!isHang(err)) await blockStore.checks.check(blockFile).catch(() => undefined);
     }
-    if (!container.isStranded) store.strand(container);
+    if (!blockFile.isStranded) blockStore.strand(blockFile);
   }
   return left;
 }

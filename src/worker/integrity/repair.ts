@@ -4,10 +4,10 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import { checkBlock, fill } from "../storage/block-reader.ts";
-import { type Container, crcUnitBytes, unitIsIntact } from "../storage/block-file.ts";
+import { type BlockFile, crcUnitBytes, unitIsIntact } from "../storage/block-file.ts";
 import { writeFully } from "../storage/data-files.ts";
 
-/** Gives bytes of the container from elsewhere, as many of them as there are. */
+/** Gives bytes of the block file from elsewhere, as many of them as there are. */
 export type ReadOthers = (range: {
   readonly offset: number;
   readonly length: number;
@@ -18,14 +18,14 @@ export type ReadOthers = (range: {
  * @throws WeirError `Corrupt` when others have other bytes than were written here, what `read` says, and what the disk does
  */
 export async function repair(
-  container: Container,
+  blockFile: BlockFile,
   blockIndex: number,
   read: ReadOthers,
 ): Promise<void> {
-  const { directory, key } = container;
-  const block = container.blocks.get(blockIndex)!;
-  const position = blockIndex * container.blockSizeBytes;
-  const file = await directory.openFile(container.path, "r+");
+  const { directory, key } = blockFile;
+  const block = blockFile.blocks.get(blockIndex)!;
+  const position = blockIndex * blockFile.blockSizeBytes;
+  const file = await directory.openFile(blockFile.path, "r+");
   try {
     for await (const { damaged } of checkBlock(file, position, block)) {
       for (const unitIndex of damaged) {

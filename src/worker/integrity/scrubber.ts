@@ -5,7 +5,7 @@
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import type { Container } from "../storage/block-file.ts";
+import type { BlockFile } from "../storage/block-file.ts";
 
 /** From the begin of one round to that of the next, at least. */
 const roundMs = 24 * 3600 * 1000;
@@ -13,7 +13,7 @@ const roundMs = 24 * 3600 * 1000;
 const writtenMs = 1000;
 
 export interface ScrubberOptions {
-  readonly store: BlockStore;
+  readonly blockStore: BlockStore;
   /** At most; 0: nothing is looked at. */
   readonly bytesPerSecond: number;
   readonly clock: Clock;
@@ -22,42 +22,42 @@ export interface ScrubberOptions {
 
 /** Runs until the signal ends it. */
 export async function scrub(options: ScrubberOptions, signal: AbortSignal): Promise<void> {
-  const { store, bytesPerSecond, clock, logger } = options;
+  const { blockStore, bytesPerSecond, clock, logger } = options;
   if (bytesPerSecond === 0) return;
-  await store.scanned;
-  const pace = async (bytes: number): Promise<void> => {
+  await blockStore.scanned;
+  const rateLimit = async (bytes: number): Promise<void> => {
     await sleepOn(clock, (bytes / bytesPerSecond) * 1000, signal);
     signal.throwIfAborted();
   };
   while (!signal.aborted) {
     const beginMs = clock.monotonicMs();
-    let written: Container[] = [];
-    const compare = async (container: Container): Promise<void> => {
-      if (container.dropped) return;
-      if (container.writers > 0) {
-        written.push(container);
+    let written: BlockFile[] = [];
+    const compare = async (blockFile: BlockFile): Promise<void> => {
+      if (blockFile.dropped) return;
+      if (blockFile.writers > 0) {
+        written.push(blockFile);
         return;
       }
-      await store.checks.check(container, pace).catch((err: unknown) => {
-        logger.debug({ err, container: container.key }, "a copy was not compared with its sums");
+      await blockStore.checks.check(blockFile, rateLimit).catch((err: unknown) => {
+        logger.debug({ err, blockFile: blockFile.key }, "a copy was not compared with its sums");
       });
     };
     // Those first that nobody may read directly before.
-    const unsure = new WeakSet<Container>();
-    for await (const container of store.inTurns(signal)) {
-      if (!container.isUnsure) continue;
-      unsure.add(container);
-      await compare(container);
+    const unsure = new WeakSet<BlockFile>();
+    for await (const blockFile of blockStore.inTurns(signal)) {
+      if (!blockFile.isUnsure) continue;
+      unsure.add(blockFile);
+      await compare(blockFile);
     }
-    for await (const container of store.inTurns(signal)) {
-      if (!unsure.has(container)) await compare(container);
+    for await (const blockFile of blockStore.inTurns(signal)) {
+      if (!unsure.has(blockFile)) await compare(blockFile);
     }
     // What is written all the time is left to the next round.
     while (written.length > 0 && !signal.aborted && clock.monotonicMs() < beginMs + roundMs) {
       await sleepOn(clock, writtenMs, signal);
       const left = new Set(written);
       written = [];
-      for (const container of left) if (!signal.aborted) await compare(container);
+      for (const blockFile of left) if (!signal.aborted) await compare(blockFile);
     }
     await sleepOn(clock, beginMs + roundMs - clock.monotonicMs(), signal);
   }

@@ -1,12 +1,12 @@
 /**
  * One attempt of a lineage job: inputs are staged as files of this machine, the job runs, and what it wrote becomes
- * containers that this worker keeps. Nothing is visible to anybody before the leader commits the attempt.
+ * block files that this worker keeps. Nothing is visible to anybody before the leader commits the attempt.
  */
 import { createHash, type Hash } from "node:crypto";
 import { constants } from "node:fs";
 import { type FileHandle, open, utimes } from "node:fs/promises";
 import { join } from "node:path";
-import type { ContainerId } from "../../blocks/types.ts";
+import type { BlockFileId } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WriteId } from "../../lib/ids.ts";
 import type { JobUser } from "../../lineage/confinement.ts";
@@ -14,7 +14,7 @@ import type { JobFile } from "../../lineage/runner.ts";
 import type { Extent, FileLayout, Job } from "../../rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import type { ContainerWriters } from "../storage/sink.ts";
+import type { BlockFileWriters } from "../storage/sink.ts";
 import { makePlaces } from "./staging-paths.ts";
 import { inputTime, type JobTreeOptions, runInTree } from "./traced-job.ts";
 import type { ScratchSweeper } from "./scratch-sweeper.ts";
@@ -24,8 +24,8 @@ export type RunJobTask = Extract<Task, { kind: "runJob" }>;
 type Output = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"]>[number];
 
 export interface JobOptions extends JobTreeOptions {
-  readonly store: BlockStore;
-  readonly writers: ContainerWriters;
+  readonly blockStore: BlockStore;
+  readonly writers: BlockFileWriters;
   /** Whom jobs run as, if not as the worker. */
   readonly jobUser?: JobUser | undefined;
   /** Where jobs can be shown their files as on a mount, if anywhere. */
@@ -64,7 +64,7 @@ export async function runJob(
     const kept: Output[] = [];
     if (ran.exitCode === 0) {
       // No output can be evicted before all are committed, so they must fit together.
-      let spaceBytes = Math.max(...options.store.tiers.map(({ limitBytes }) => limitBytes));
+      let spaceBytes = Math.max(...options.blockStore.tiers.map(({ limitBytes }) => limitBytes));
       for (const [place, { inode }] of task.outputs.entries()) {
         const id = { inode, writeId: task.epoch };
         const output = await keepOutput(outputs[place]!.path, id, options, { spaceBytes, signal });
@@ -141,14 +141,14 @@ async function stage(
 
 async function keepOutput(
   path: string,
-  id: ContainerId,
+  id: BlockFileId,
   options: JobOptions,
   { spaceBytes, signal }: { readonly spaceBytes: number; readonly signal: AbortSignal },
 ): Promise<Output> {
   const { inode, writeId: epoch } = id;
   // Of the same attempt, asked for twice.
-  const leftover = await options.store.lookUp(id);
-  if (leftover !== undefined) options.store.drop(leftover);
+  const leftover = await options.blockStore.lookUp(id);
+  if (leftover !== undefined) options.blockStore.drop(leftover);
   const hash = createHash("sha256");
   const file = await openOutput(path, options.jobUser);
   try {
@@ -172,7 +172,7 @@ async function keepOutput(
         throw new WeirError("JobFailed", `The output "${path}" changed after the job had ended`);
       }
     }
-    const extents = extentsOf(size, epoch, options.store.blockSizeBytes);
+    const extents = extentsOf(size, epoch, options.blockStore.blockSizeBytes);
     return { inode, size, hash: hash.digest("hex"), extents, staged };
   } finally {
     await file.close();
@@ -218,7 +218,7 @@ export async function openOutput(path: string, user: JobUser | undefined): Promi
   throw refusal(isOwn ? "it is no regular file" : `it belongs to uid ${stat.uid}, not to the job`);
 }
 
-/** The extents of a container of `size` bytes that holds a file from its start. */
+/** The extents of a block file of `size` bytes that holds a file from its start. */
 export function extentsOf(size: number, writeId: WriteId, blockSizeBytes: number): Extent[] {
   const extents: Extent[] = [];
   for (let fileOffset = 0; fileOffset < size; fileOffset += blockSizeBytes) {

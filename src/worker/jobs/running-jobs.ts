@@ -13,7 +13,7 @@ import type { WriteId } from "../../lib/ids.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { RunJobTask } from "./attempt.ts";
 
-/** Longer than elections take, and than a leader takes to find what was under way. */
+/** Longer than elections take, and than a leader takes to find what was in flight. */
 const keptMs = 60_000;
 
 export interface JobRun {
@@ -29,7 +29,7 @@ interface Known extends JobRun {
   keep: () => void;
 }
 
-export class JobsUnderWay {
+export class RunningJobs {
   readonly #clock: Clock;
   readonly #onResult: () => void;
   readonly #byEpoch = new Map<WriteId, Known>();

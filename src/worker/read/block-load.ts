@@ -18,7 +18,7 @@ const pieceBytes = 512 * 1024;
 /** Up to here a block is small. So much per stream may be held for its reader. */
 export const smallBlockBytes = 128 * 1024;
 /** What may wait for the file; then the store waits. */
-const mostUnwrittenBytes = 2 * 1024 * 1024;
+const maxUnwrittenBytes = 2 * 1024 * 1024;
 
 export class Load {
   /** Resolves when it is known whether the block is cached. */
@@ -38,7 +38,7 @@ export class Load {
   #users = 0;
   /** What goes into the file next. */
   #unwritten: Uint8Array[] = [];
-  /** The write that is under way. */
+  /** The write that is in flight. */
   #writing: Promise<void> | undefined;
   #waiting: (() => void)[] = [];
 
@@ -83,12 +83,12 @@ export class Load {
 
   /** Puts all chunks into the file. What comes while some are being written goes there next, in one write. */
   async fill(chunks: AsyncIterable<Uint8Array>): Promise<BlockInfo> {
-    const sums = new BlockChecksums();
+    const checksums = new BlockChecksums();
     try {
       for await (const chunk of chunks) {
-        sums.add(chunk);
+        checksums.add(chunk);
         this.#unwritten.push(chunk);
-        if (sums.length - this.written >= mostUnwrittenBytes) await this.#writing;
+        if (checksums.length - this.written >= maxUnwrittenBytes) await this.#writing;
         if (this.refusal !== undefined) throw this.refusal;
         this.#writing ??= this.#write();
       }
@@ -99,7 +99,7 @@ export class Load {
       await this.#writing;
     }
     if (this.refusal !== undefined) throw this.refusal;
-    return sums.info();
+    return checksums.info();
   }
 
   finish(failure: WeirError | undefined): void {
@@ -156,10 +156,10 @@ export class Load {
     }
     for (let at = range.offset; at < end; ) {
       signal.throwIfAborted();
-      const most = Math.min(pieceBytes, (await demand?.()) ?? pieceBytes);
+      const max = Math.min(pieceBytes, (await demand?.()) ?? pieceBytes);
       await this.reaches(at + 1, signal);
       const available = Math.min(end, this.written);
-      const piece = Buffer.allocUnsafeSlow(Math.min(available - at, most));
+      const piece = Buffer.allocUnsafeSlow(Math.min(available - at, max));
       const { bytesRead } = await this.#file!.read(piece, 0, piece.length, this.#position + at);
       if (bytesRead === 0) throw new WeirError("Internal", "A file that is being loaded shrank");
       at += bytesRead;

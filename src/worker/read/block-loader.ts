@@ -9,7 +9,7 @@
  */
 import { once, setMaxListeners } from "node:events";
 import { timeoutSignal } from "../../lib/clock.ts";
-import { type BlockRead, containerName, type Demand } from "../../blocks/types.ts";
+import { type BlockRead, blockFileName, type Demand } from "../../blocks/types.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -18,18 +18,18 @@ import type { UnderFileSystem } from "../../ufs/types.ts";
 import { BlockDemand } from "./block-demand.ts";
 import { Load, smallBlockBytes } from "./block-load.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import type { Container } from "../storage/block-file.ts";
+import type { BlockFile } from "../storage/block-file.ts";
 import { isDiskError } from "../integrity/disk-errors.ts";
 
 export interface BlockLoaderOptions {
-  readonly store: BlockStore;
+  readonly blockStore: BlockStore;
   readonly mounts: { get(id: MountId): Promise<UnderFileSystem> };
   readonly logger: Logger;
 }
 
 /** Loads at once, of large blocks or of small ones; what comes beyond them is read without being cached. */
-const mostLoads = 16;
-const mostSmallLoads = 64;
+const maxLoads = 16;
+const maxSmallLoads = 64;
 const smallBytes = 1024 * 1024;
 /** Blocks that nobody waits for yet are loaded within this part of them. */
 const aheadShare = 1 / 2;
@@ -39,7 +39,7 @@ const followBytes = 4 * 1024 * 1024;
 const leadMs = 1000;
 
 type Source = NonNullable<BlockRead["ufs"]>;
-type Block = Pick<BlockRead, "container" | "blockIndex" | "blockLength">;
+type Block = Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength">;
 /** The bytes of a whole block from somewhere else than the store; they may end early. */
 type Others = (signal: AbortSignal) => AsyncIterable<Uint8Array>;
 
@@ -49,7 +49,7 @@ export class BlockLoader {
   /** The part that these are of all that there may be. */
   #share = 0;
   readonly #demand = new BlockDemand();
-  /** Beginnings of loads wait for each other by container, since one of them may have to move it. */
+  /** Beginnings of loads wait for each other by block file, since one of them may have to move it. */
   readonly #beginnings = new Map<string, Promise<unknown>>();
   readonly #closing = new AbortController();
   #storeBytes = 0;
@@ -75,7 +75,7 @@ export class BlockLoader {
     if (load === undefined || request.offset > load.written + followBytes) {
       load?.release();
       const range = { offset: source.blockOffset + request.offset, length: request.length };
-      yield* this.#fromStore(request.container.inode, source, range, signal);
+      yield* this.#fromUfs(request.blockFile.inode, source, range, signal);
       return;
     }
     let got = 0;
@@ -87,7 +87,7 @@ export class BlockLoader {
       return;
     } catch (error) {
       signal.throwIfAborted();
-      const hangs = this.#options.store.peek(request.container)?.directory.hangs === true;
+      const hangs = this.#options.blockStore.peek(request.blockFile)?.directory.hangs === true;
       if (load.refusal === undefined && !isDiskError(error) && !hangs) throw error;
     } finally {
       load.release();
@@ -97,7 +97,7 @@ export class BlockLoader {
       offset: source.blockOffset + request.offset + got,
       length: request.length - got,
     };
-    yield* this.#fromStore(request.container.inode, source, rest, signal);
+    yield* this.#fromUfs(request.blockFile.inode, source, rest, signal);
   }
 
   /**
@@ -105,18 +105,18 @@ export class BlockLoader {
    * @throws WeirError `NoSpace` when the tiers have no room for it, `Busy` while too many are being loaded, what the store says
    */
   async hold(request: BlockRead, source: Source, others?: Others): Promise<void> {
-    const { store } = this.#options;
-    const { container, blockIndex } = request;
-    const isHere = () => store.peek(container)?.blocks.has(blockIndex) === true;
+    const { blockStore } = this.#options;
+    const { blockFile, blockIndex } = request;
+    const isHere = () => blockStore.peek(blockFile)?.blocks.has(blockIndex) === true;
     if (isHere()) return;
-    const doing = `Cannot hold block ${blockIndex} of "${containerName(container)}"`;
-    if (!this.#hasRoom) {
-      throw new WeirError("Busy", `${doing}: ${this.#loads.size} blocks are being loaded`);
+    const operation = `Cannot hold block ${blockIndex} of "${blockFileName(blockFile)}"`;
+    if (!this.#hasSpace) {
+      throw new WeirError("Busy", `${operation}: ${this.#loads.size} blocks are being loaded`);
     }
     const load = await this.#loadOf(request, source, others);
     if (load === undefined) {
       if (isHere()) return;
-      throw new WeirError("NoSpace", `${doing}: the tiers have no room for it`);
+      throw new WeirError("NoSpace", `${operation}: the tiers have no room for it`);
     }
     try {
       await load.whole();
@@ -137,17 +137,18 @@ export class BlockLoader {
     end: number,
     others?: Others,
   ): Promise<number | undefined> {
-    const { container, blockIndex } = block;
-    const lengthHere = () => this.#options.store.peek(container)?.blocks.get(blockIndex)?.length;
-    const patience = timeoutSignal(leadMs);
+    const { blockFile, blockIndex } = block;
+    const lengthHere = () =>
+      this.#options.blockStore.peek(blockFile)?.blocks.get(blockIndex)?.length;
+    const attemptTimeout = timeoutSignal(leadMs);
     let load: Load | undefined;
     if (lengthHere() === undefined) {
       if (end === 0 && this.#share >= aheadShare) return undefined;
       const beginning = this.#loadOf(block, source, others);
-      const late = once(patience, "abort").then(() => "late" as const);
+      const late = once(attemptTimeout, "abort").then(() => "late" as const);
       const begun = await Promise.race([beginning, late]);
       if (begun === "late") {
-        // All of its container may have to move before. Who asks reads it in another way until then.
+        // All of its block file may have to move before. Who asks reads it in another way until then.
         void beginning.then((each) => each?.release());
         return undefined;
       }
@@ -159,9 +160,9 @@ export class BlockLoader {
       return length !== undefined && length >= end ? length : undefined;
     }
     try {
-      await load.reaches(end, patience);
+      await load.reaches(end, attemptTimeout);
     } catch (error) {
-      if (!patience.aborted) throw error;
+      if (!attemptTimeout.aborted) throw error;
     } finally {
       load.release();
     }
@@ -173,7 +174,7 @@ export class BlockLoader {
     await Promise.all([...this.#loads.values()].map((load) => load.ended));
   }
 
-  get #hasRoom(): boolean {
+  get #hasSpace(): boolean {
     return this.#share < 1;
   }
 
@@ -201,14 +202,14 @@ export class BlockLoader {
     return undefined;
   }
 
-  /** The load that is under way, or a new one if there is room; retained for the caller. */
+  /** The load that is in flight, or a new one if there is room; retained for the caller. */
   #join(request: Block, source: Source, others?: Others): Load | undefined {
     const key = blockName(request);
     const known = this.#loads.get(key);
     known?.retain();
-    if (known !== undefined || !this.#hasRoom) return known;
+    if (known !== undefined || !this.#hasSpace) return known;
     const load = new Load();
-    const share = 1 / (request.blockLength > smallBytes ? mostLoads : mostSmallLoads);
+    const share = 1 / (request.blockLength > smallBytes ? maxLoads : maxSmallLoads);
     this.#loads.set(key, load);
     this.#share += share;
     load.retain();
@@ -221,40 +222,40 @@ export class BlockLoader {
 
   /** Never rejects. */
   async #run(load: Load, request: Block, source: Source, others?: Others): Promise<void> {
-    const { store, logger } = this.#options;
-    let container: Container | undefined;
+    const { blockStore, logger } = this.#options;
+    let blockFile: BlockFile | undefined;
     load.retain();
     const whole = this.#wholeBlock(request, source, others);
     const chunks = request.blockLength <= smallBlockBytes ? load.gather(whole) : whole;
     try {
-      container = await this.#begin(load, request);
-      if (container === undefined) {
+      blockFile = await this.#begin(load, request);
+      if (blockFile === undefined) {
         await load.gathered;
         return;
       }
-      const block = await load.fill(untilDropped(container, chunks));
-      await store.publish(container, new Map([[request.blockIndex, block]]), { sync: false });
+      const block = await load.fill(untilDropped(blockFile, chunks));
+      await blockStore.publish(blockFile, new Map([[request.blockIndex, block]]), { sync: false });
       load.finish(undefined);
     } catch (error) {
-      const known = toWeirError(error, `Cannot load "${containerName(request.container)}"`);
+      const known = toWeirError(error, `Cannot load "${blockFileName(request.blockFile)}"`);
       logger.debug({ err: known }, "load failed");
-      if (load.refusal !== undefined) container?.directory.noteError(load.refusal, "write");
+      if (load.refusal !== undefined) blockFile?.directory.noteError(load.refusal, "write");
       // It is there though it could not be described: after the next start it is not.
-      const isThere = container?.blocks.has(request.blockIndex) === true;
-      if (container !== undefined && !isThere) store.shrink(container, request.blockLength);
+      const isThere = blockFile?.blocks.has(request.blockIndex) === true;
+      if (blockFile !== undefined && !isThere) blockStore.shrink(blockFile, request.blockLength);
       load.finish(known);
     } finally {
       load.finish(undefined);
-      if (container !== undefined) {
-        container.writers -= 1;
-        if (container.blocks.size === 0 && container.writers === 0) store.drop(container);
+      if (blockFile !== undefined) {
+        blockFile.writers -= 1;
+        if (blockFile.blocks.size === 0 && blockFile.writers === 0) blockStore.drop(blockFile);
       }
       load.release();
     }
   }
 
   async *#wholeBlock(
-    { container, blockLength }: Block,
+    { blockFile, blockLength }: Block,
     source: Source,
     others: Others | undefined,
   ): AsyncIterable<Uint8Array> {
@@ -267,15 +268,15 @@ export class BlockLoader {
       }
     } catch (error) {
       signal.throwIfAborted();
-      this.#options.logger.debug({ err: error, container }, "the store has the rest");
+      this.#options.logger.debug({ err: error, blockFile }, "the store has the rest");
     }
     const rest = { offset: source.blockOffset + at, length: blockLength - at };
-    yield* this.#fromStore(container.inode, source, rest, signal);
+    yield* this.#fromUfs(blockFile.inode, source, rest, signal);
   }
 
   /** Takes the room and opens the file. */
-  async #begin(load: Load, request: Block): Promise<Container | undefined> {
-    const key = containerName(request.container);
+  async #begin(load: Load, request: Block): Promise<BlockFile | undefined> {
+    const key = blockFileName(request.blockFile);
     const before = this.#beginnings.get(key) ?? Promise.resolve();
     const beginning = before.then(() => this.#beginInTurn(load, request));
     const settled = beginning.catch(() => undefined);
@@ -288,44 +289,48 @@ export class BlockLoader {
     }
   }
 
-  async #beginInTurn(load: Load, request: Block): Promise<Container | undefined> {
-    const { store } = this.#options;
-    const found = store.peek(request.container);
+  async #beginInTurn(load: Load, request: Block): Promise<BlockFile | undefined> {
+    const { blockStore } = this.#options;
+    const found = blockStore.peek(request.blockFile);
     const bytes = request.blockLength;
     if (found !== undefined && (!found.loaded || found.blocks.has(request.blockIndex))) {
       return undefined;
     }
     // Readers do not wait for it to lie elsewhere: this once the block is not cached.
     if (found?.stillness !== undefined) return undefined;
-    // Counted as a writer from here on: making room must not evict the very container.
+    // Counted as a writer from here on: making room must not evict the very block file.
     if (found !== undefined) found.writers += 1;
-    let container = found;
+    let blockFile = found;
     try {
-      if (container === undefined) {
-        container = await store.create(request.container, { loaded: true, kept: false, bytes });
-        container.writers += 1;
-      } else if (!store.grow(container, bytes)) {
+      if (blockFile === undefined) {
+        blockFile = await blockStore.create(request.blockFile, {
+          loaded: true,
+          kept: false,
+          bytes,
+        });
+        blockFile.writers += 1;
+      } else if (!blockStore.grow(blockFile, bytes)) {
         // Others write to the file where it is now.
-        if (container.writers > 1) throw new WeirError("NoSpace", "The tier is full");
-        await store.move(container, bytes);
+        if (blockFile.writers > 1) throw new WeirError("NoSpace", "The tier is full");
+        await blockStore.move(blockFile, bytes);
       }
       const flags = found === undefined ? "w+" : "r+";
-      const file = await container.directory.openFile(container.path, flags);
-      load.open(file, container.blockSizeBytes * request.blockIndex);
-      return container;
+      const file = await blockFile.directory.openFile(blockFile.path, flags);
+      load.open(file, blockFile.blockSizeBytes * request.blockIndex);
+      return blockFile;
     } catch (err) {
-      // Not to have it cached is no reason not to read it. A container whose file cannot be opened is of no use.
-      this.#options.logger.debug({ err, container: request.container }, "not cached");
-      if (container !== undefined) {
-        container.writers -= 1;
-        if (!hasCode(err, "NoSpace")) store.drop(container);
+      // Not to have it cached is no reason not to read it. A block file whose file cannot be opened is of no use.
+      this.#options.logger.debug({ err, blockFile: request.blockFile }, "not cached");
+      if (blockFile !== undefined) {
+        blockFile.writers -= 1;
+        if (!hasCode(err, "NoSpace")) blockStore.drop(blockFile);
       }
       return undefined;
     }
   }
 
   /** An object whose last name goes meanwhile may lie aside by now. */
-  async *#fromStore(
+  async *#fromUfs(
     inode: InodeId,
     source: Source,
     range: { offset: number; length: number },
@@ -369,16 +374,16 @@ export class BlockLoader {
   }
 }
 
-function blockName({ container, blockIndex }: Block): string {
-  return `${containerName(container)}.${blockIndex}`;
+function blockName({ blockFile, blockIndex }: Block): string {
+  return `${blockFileName(blockFile)}.${blockIndex}`;
 }
 
 async function* untilDropped(
-  container: Container,
+  blockFile: BlockFile,
   chunks: AsyncIterable<Uint8Array>,
 ): AsyncIterable<Uint8Array> {
   for await (const chunk of chunks) {
-    if (container.dropped) throw new WeirError("NotFound", "The container was dropped");
+    if (blockFile.dropped) throw new WeirError("NotFound", "The block file was dropped");
     yield chunk;
   }
 }

@@ -3,7 +3,7 @@
  *
  * Invariants
  * 1. All pages are of one version of the file.
- * 2. No more than `mostAhead` pages are in memory beside the one that is being read.
+ * 2. No more than `maxAhead` pages are in memory beside the one that is being read.
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -12,15 +12,15 @@ import { type FileLayout, layoutPageExtents } from "../../rpc/protocol/namespace
 /**
  * Some 60,000 extents. A file that is written all the time has another version soon: what is asked for at once is of this one.
  */
-const mostAhead = 16;
+const maxAhead = 16;
 
-/** Asks the masters for the layout of bytes [offset, offset + length), of `most` extents at most. */
+/** Asks the masters for the layout of bytes [offset, offset + length), of `max` extents at most. */
 export type AskForLayout = (
   wanted: {
     readonly inode: InodeId;
     readonly offset: number;
     readonly length: number;
-    readonly most: number;
+    readonly max: number;
   },
   signal: AbortSignal,
 ) => Promise<FileLayout>;
@@ -49,7 +49,7 @@ export async function* layoutPages(
     ahead.push(last);
   };
   try {
-    if (first.end !== undefined) for (let pages = 0; pages < mostAhead; pages++) askAhead();
+    if (first.end !== undefined) for (let pages = 0; pages < maxAhead; pages++) askAhead();
     yield first;
     for (let next = ahead.shift(); next !== undefined; next = ahead.shift()) {
       const page = await next;
@@ -81,7 +81,7 @@ async function nextPage(
   ask: (wanted: Parameters<AskForLayout>[0]) => Promise<FileLayout>,
 ): Promise<FileLayout> {
   const { inode, version, size } = status;
-  const page = await ask({ inode, offset, length: size - offset, most: layoutPageExtents });
+  const page = await ask({ inode, offset, length: size - offset, max: layoutPageExtents });
   if (page.status.version !== version) {
     const now = `it has version ${String(page.status.version)} by now, wanted ${String(version)}`;
     throw new WeirError("Stale", `Cannot read inode ${String(inode)} to its end: ${now}`);

@@ -130,14 +130,14 @@ export async function* readRangeOf(
     client: options.client,
     anyWorker: () => [],
     signal,
-    local: async (container, blockIndex, offset, length) => {
+    local: async (blockFile, blockIndex, offset, length) => {
       failure = undefined;
-      const block = `${container.writeId}.${blockIndex}`;
+      const block = `${blockFile.writeId}.${blockIndex}`;
       const found = blocks.get(block);
       if (found === undefined) return undefined;
       const blockLength = found.length;
       const source = sourceOf(layout, found);
-      const of = { container, blockIndex, blockLength, ufs: source, cache: true };
+      const of = { blockFile, blockIndex, blockLength, ufs: source, cache: true };
       if (length >= unitBytes) {
         return here({ ...of, offset, length: Math.min(length, pieceBytes) });
       }
@@ -185,12 +185,12 @@ async function readHere(
 }
 
 /** All bytes of a block from other workers that have it, as far as they give them. */
-export function readCopies(
-  { container, blockIndex, blockLength: length }: Omit<BlockRead, "offset" | "length" | "cache">,
+export function readReplicas(
+  { blockFile, blockIndex, blockLength: length }: Omit<BlockRead, "offset" | "length" | "cache">,
   locations: readonly WorkerId[],
   client: Pick<BlockClient, "read">,
 ): (signal: AbortSignal) => AsyncIterable<Uint8Array> {
-  const { inode, writeId } = container;
+  const { inode, writeId } = blockFile;
   const block = { writeId, blockIndex, offset: 0, length };
   const layout: Layout = {
     status: { inode, size: length },

@@ -1,13 +1,13 @@
 /**
- * A container as the store knows it, and its sidecar: which blocks are there, how long they are, and a crc for each 64
+ * A block file as the store knows it, and its sidecar: which blocks are there, how long they are, and a crc for each 64
  * KiB of them. Block i lies at i × block size in the data file.
  *
  * Invariants
- * 1. What `blocks` names is in the data file and never changes, but that the last block of a written container may grow.
+ * 1. What `blocks` names is in the data file and never changes, but that the last block of a written block file may grow.
  * 2. A `BlockInfo` is never changed, only replaced: who holds one can check exactly the bytes that it describes.
  */
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
-import { type ContainerId, containerName } from "../../blocks/types.ts";
+import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import { crc32 } from "../../lib/codec/crc32.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
@@ -27,26 +27,26 @@ import type { TierDirectory } from "../tiers/directory.ts";
 import type { Tier } from "../tiers/tiers.ts";
 
 /** V8 has typed arrays of up to 64 bytes in its heap. */
-const fewSums = 16;
+const fewChecksums = 16;
 const isLittleEndian = new Uint8Array(Uint32Array.of(1).buffer)[0] === 1;
 
 /** Bytes under one crc. */
 export const crcUnitBytes = unitBytes;
 
-/** What most containers share: a worker has a million of them. */
+/** What most block files share: a worker has a million of them. */
 const noBlocks: ReadonlySet<number> = new Set();
 const noFiles: readonly FormerFile[] = [];
 const done = Promise.resolve();
 
-/** Where a container lay before. */
+/** Where a block file lay before. */
 export interface FormerFile {
   readonly directory: TierDirectory;
   readonly path: string;
   readonly bytes: number;
 }
 
-export class Container {
-  readonly id: ContainerId;
+export class BlockFile {
+  readonly id: BlockFileId;
   readonly key: string;
   readonly blockSizeBytes: number;
   /** Filled block by block from under storage; else written by a client or a job, from its start and without a gap. */
@@ -66,7 +66,7 @@ export class Container {
   hasFailedSync = false;
   /** Nobody but this process has its file open to write. A client that had it may write behind its end at any time yet. */
   isOwn = false;
-  /** What is charged for it, reservations of blocks under way included. */
+  /** What is charged for it, reservations of blocks in flight included. */
   bytes = 0;
   leases = 0;
   writers = 0;
@@ -74,7 +74,7 @@ export class Container {
   isStranded = false;
   /** When it was last read, as far as that counted as a use of its own. */
   usedMs: number | undefined = undefined;
-  /** Dropped: what is under way on it must not publish anything. */
+  /** Dropped: what is in flight on it must not publish anything. */
   dropped = false;
   /** Settles when it need not lie still any more, to be moved or repaired: nobody begins to add to it before. */
   stillness: Promise<void> | undefined = undefined;
@@ -88,7 +88,7 @@ export class Container {
   syncedRevision = 0;
 
   constructor(options: {
-    id: ContainerId;
+    id: BlockFileId;
     blockSizeBytes: number;
     loaded: boolean;
     kept: boolean;
@@ -96,7 +96,7 @@ export class Container {
     tier: Tier;
   }) {
     this.id = options.id;
-    this.key = containerName(options.id);
+    this.key = blockFileName(options.id);
     this.blockSizeBytes = options.blockSizeBytes;
     this.loaded = options.loaded;
     this.kept = options.kept;
@@ -179,33 +179,33 @@ const sidecar = struct({
   loaded: boolean,
   kept: boolean,
   blocks: list(struct({ index: unsigned(), length: unsigned(), crcs: bytes })),
-  /** Counts the sidecars of a container: of two the later one counts. */
+  /** Counts the sidecars of a block file: of two the later one counts. */
   revision: unsigned(),
   /** Of one that was not synced: the run of the machine in which it was written, whose memory alone vouches for the data. */
   run: appended(unsigned()),
 });
 
-/** A container as a sidecar describes it. `run`: see there. */
+/** A block file as a sidecar describes it. `run`: see there. */
 export interface Described {
-  readonly container: Container;
+  readonly blockFile: BlockFile;
   readonly run: number | undefined;
 }
 
 /** The bytes of a sidecar, their crc at the end. */
-export function encodeSidecar(container: Container, { synced }: { synced: boolean }): Buffer {
+export function encodeSidecar(blockFile: BlockFile, { synced }: { synced: boolean }): Buffer {
   const body = encode(sidecar, {
-    blockSizeBytes: container.blockSizeBytes,
+    blockSizeBytes: blockFile.blockSizeBytes,
     // Not first: V8 would make a new hidden class each time.
-    ...container.id,
-    loaded: container.loaded,
-    kept: container.kept,
-    blocks: [...container.blocks].map(([index, { length, crcs }]) => ({
+    ...blockFile.id,
+    loaded: blockFile.loaded,
+    kept: blockFile.kept,
+    blocks: [...blockFile.blocks].map(([index, { length, crcs }]) => ({
       index,
       length,
       crcs: new Uint8Array(crcs.buffer, crcs.byteOffset, crcs.byteLength),
     })),
-    revision: container.revision,
-    run: synced ? undefined : container.directory.machineRun,
+    revision: blockFile.revision,
+    run: synced ? undefined : blockFile.directory.machineRun,
   });
   const crc = Buffer.alloc(4);
   crc.writeUInt32BE(crc32(body));
@@ -219,29 +219,29 @@ export function decodeSidecar(
 ): Described {
   const body = encoded.subarray(0, Math.max(0, encoded.length - 4));
   if (encoded.length < 4 || crc32(body) !== encoded.readUInt32BE(body.length)) {
-    throw new WeirError("Corrupt", "Cannot read a container's sidecar: its crc is wrong");
+    throw new WeirError("Corrupt", "Cannot read a block file's sidecar: its crc is wrong");
   }
   const { inode, writeId, blocks, revision, run, ...rest } = decode(sidecar, body, "sidecar");
-  const container = new Container({ id: { inode, writeId }, ...rest, ...place });
-  container.revision = revision;
+  const blockFile = new BlockFile({ id: { inode, writeId }, ...rest, ...place });
+  blockFile.revision = revision;
   for (const { index, length, crcs } of blocks) {
     if (crcs.length !== 4 * Math.ceil(length / crcUnitBytes)) {
-      throw new WeirError("Corrupt", "Cannot read a container's sidecar: crcs are missing");
+      throw new WeirError("Corrupt", "Cannot read a block file's sidecar: crcs are missing");
     }
-    container.blocks.set(index, { length, crcs: sumsOf(crcs) });
-    container.bytes += length;
+    blockFile.blocks.set(index, { length, crcs: checksumsOf(crcs) });
+    blockFile.bytes += length;
   }
-  return { container, run };
+  return { blockFile, run };
 }
 
 /** In the order of this machine, which wrote them. Few of them lie in the heap: memory of their own costs more than they do. */
-function sumsOf(encoded: Uint8Array): Uint32Array {
+function checksumsOf(encoded: Uint8Array): Uint32Array {
   const count = encoded.length / 4;
-  if (count > fewSums) return new Uint32Array(Uint8Array.from(encoded).buffer);
-  const sums = new Uint32Array(count);
+  if (count > fewChecksums) return new Uint32Array(Uint8Array.from(encoded).buffer);
+  const checksums = new Uint32Array(count);
   const view = new DataView(encoded.buffer, encoded.byteOffset, encoded.length);
-  for (let i = 0; i < count; i++) sums[i] = view.getUint32(4 * i, isLittleEndian);
-  return sums;
+  for (let i = 0; i < count; i++) checksums[i] = view.getUint32(4 * i, isLittleEndian);
+  return checksums;
 }
 
 /** Whether `unit`, the bytes of the block from `unitIndex` × 64 KiB on, is what was written. */

@@ -2,7 +2,7 @@
 import { readSync } from "node:fs";
 import type { Demand } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { rememberUnitSums, partOf } from "../../lib/codec/chunk-checksums.ts";
+import { rememberChunkChecksums, partOf } from "../../lib/codec/chunk-checksums.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import { crcUnitBytes, unitIsIntact } from "./block-file.ts";
 import { isDiskError, isHang } from "../integrity/disk-errors.ts";
@@ -13,7 +13,7 @@ const pieceBytes = 512 * 1024;
 /** Memory of pieces that is used again, by its length. */
 const spares = new Map<number, Buffer[]>();
 /** Of each length. */
-const mostSpares = 8;
+const maxSpares = 8;
 
 /** A data file that is open. In memory it is read at once: that takes less time than to have another thread do it. */
 export interface DataFile {
@@ -37,24 +37,24 @@ export async function* readBlockFile(
   let at = range.offset;
   while (at < end) {
     const from = Math.floor(at / crcUnitBytes) * crcUnitBytes;
-    const most = demand === undefined ? pieceBytes : pieceFor(await demand());
-    const wanted = Math.ceil(Math.min(end, from + most) / crcUnitBytes) * crcUnitBytes;
+    const max = demand === undefined ? pieceBytes : pieceFor(await demand());
+    const wanted = Math.ceil(Math.min(end, from + max) / crcUnitBytes) * crcUnitBytes;
     const to = Math.min(wanted, block.length);
-    let room = demand === undefined ? undefined : takeSpare(most);
-    const piece = room?.subarray(0, to - from) ?? Buffer.allocUnsafeSlow(to - from);
+    let space = demand === undefined ? undefined : takeSpare(max);
+    const piece = space?.subarray(0, to - from) ?? Buffer.allocUnsafeSlow(to - from);
     try {
       const position = blockPosition + from;
       const isFilled = inMemory && fillNow(file, piece, position);
       const filling = isFilled ? undefined : fill(file, piece, position);
       const cause = await filling?.catch((error: unknown) => {
         // A disk that hangs may write there at any time.
-        room = undefined;
+        space = undefined;
         throw error;
       });
       const [damaged = Infinity] = damagedUnits(block, from, piece);
       const stop = Math.min(end, to, damaged * crcUnitBytes);
       // Who sends it needs its sum again.
-      if (damaged === Infinity) rememberUnitSums(piece, sumsIn(block, from, to));
+      if (damaged === Infinity) rememberChunkChecksums(piece, checksumsIn(block, from, to));
       if (stop > at) yield partOf(piece, at - from, stop - from);
       at = stop;
       if (at < end && at < to) {
@@ -62,7 +62,7 @@ export async function* readBlockFile(
         throw new WeirError("Corrupt", what, { cause });
       }
     } finally {
-      if (room !== undefined) putSpare(room);
+      if (space !== undefined) putSpare(space);
     }
   }
 }
@@ -81,10 +81,10 @@ function takeSpare(length: number): Buffer {
 function putSpare(buffer: Buffer): void {
   const known = spares.get(buffer.length) ?? [];
   spares.set(buffer.length, known);
-  if (known.length < mostSpares) known.push(buffer);
+  if (known.length < maxSpares) known.push(buffer);
 }
 
-function sumsIn(block: BlockInfo, from: number, to: number): Uint32Array {
+function checksumsIn(block: BlockInfo, from: number, to: number): Uint32Array {
   return block.crcs.subarray(from / crcUnitBytes, Math.ceil(to / crcUnitBytes));
 }
 

@@ -1,35 +1,35 @@
 /**
- * The containers of this worker: what of them is there, and who may read and change it. In which tier they lie is the part
- * of `room` and `placement`.
+ * The block files of this worker: what of them is there, and who may read and change it. In which tier they lie is the part
+ * of `space` and `placement`.
  *
  * Invariants
  * 1. Bytes at a published address never change, and files go as a whole: who has one open reads on undisturbed.
  * 2. What is kept, leased, being written or being loaded is never evicted; when nothing else is left, the tiers are full.
- * 3. A container is in `#containers` if and only if it can be read or is being made; its bytes are charged to its tier.
+ * 3. A block file is in `#block files` if and only if it can be read or is being made; its bytes are charged to its tier.
  */
-import { type ContainerId, containerName, type Demand } from "../../blocks/types.ts";
+import { type BlockFileId, blockFileName, type Demand } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ownTurn } from "../../lib/turns.ts";
 import type { DiskTrouble, TierUsage } from "../../rpc/protocol/namespace.ts";
-import type { ContainerReport } from "../../rpc/protocol/tasks.ts";
+import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import { ChangeLog } from "../heartbeat/change-log.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
-import { Container } from "./block-file.ts";
+import { BlockFile } from "./block-file.ts";
 import { readBlockFile } from "./block-reader.ts";
 import { removeCopy, syncData, writeSidecar } from "./data-files.ts";
-import { ContainerMoves } from "./moves.ts";
-import { ContainerScan } from "./startup-scan.ts";
-import { CopyChecks, type Opened } from "../integrity/replica-checks.ts";
+import { BlockFileMoves } from "./moves.ts";
+import { BlockFileScan } from "./startup-scan.ts";
+import { ReplicaChecks, type Opened } from "../integrity/replica-checks.ts";
 import { isDiskError } from "../integrity/disk-errors.ts";
 import { isEvictable } from "../tiers/eviction.ts";
-import { type EvictionOrder, oneUseMs, warmthOfUse } from "../tiers/eviction-order.ts";
+import { type EvictionOrder, oneUseMs, evictionScoreOfUse } from "../tiers/eviction-order.ts";
 import { FileRemovals } from "./file-removals.ts";
-import { KeptContainers } from "./dirty-block-files.ts";
+import { DirtyBlockFiles } from "./dirty-block-files.ts";
 import { Placement } from "../tiers/placement.ts";
 import type { ReadOthers } from "../integrity/repair.ts";
-import { Room, type WatermarkParts } from "../tiers/capacity.ts";
+import { Capacity, type WatermarkParts } from "../tiers/capacity.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { ReadableFile } from "../../lib/os/guarded-file.ts";
 import { limitMemory, type Tier, usageOf } from "../tiers/tiers.ts";
@@ -43,9 +43,9 @@ export interface BlockStoreOptions {
   readonly logger: Logger;
 }
 
-/** Containers that wait to be looked at by who promotes them, at most. */
+/** Block files that wait to be looked at by who promotes them, at most. */
 const maxRead = 1000;
-/** Containers that somebody who looks through all of them passes in one turn. */
+/** Block files that somebody who looks through all of them passes in one turn. */
 const perTurn = 1000;
 /** How long the store counts as full after it has refused a write. */
 const fullForMs = 3000;
@@ -53,18 +53,18 @@ const fullForMs = 3000;
 export class BlockStore {
   readonly blockSizeBytes: number;
   readonly changes = new ChangeLog();
-  readonly checks: CopyChecks;
-  readonly room: Room;
+  readonly checks: ReplicaChecks;
+  readonly space: Capacity;
   readonly placement: Placement;
   readonly #options: BlockStoreOptions;
-  readonly #containers = new Map<string, Container>();
-  readonly #kept = new KeptContainers();
+  readonly #blockFiles = new Map<string, BlockFile>();
+  readonly #kept = new DirtyBlockFiles();
   /** Those in slower tiers that were read again since somebody took them, and whether a reader asked for them to go up. */
-  #readAgain = new Map<Container, boolean>();
+  #readAgain = new Map<BlockFile, boolean>();
   readonly #removals: FileRemovals;
-  readonly #moves: ContainerMoves;
+  readonly #moves: BlockFileMoves;
   #fullUntilMs = Number.NEGATIVE_INFINITY;
-  #scan: ContainerScan | undefined;
+  #scan: BlockFileScan | undefined;
   #scanned: Promise<void> = Promise.resolve();
 
   private constructor(options: BlockStoreOptions) {
@@ -72,49 +72,49 @@ export class BlockStore {
     this.blockSizeBytes = options.blockSizeBytes;
     const { tiers, watermarks, clock, logger } = options;
     this.#removals = new FileRemovals(logger);
-    const open = (container: Container) =>
-      this.#open(container, (directory, path) => directory.openFile(path, "r"));
-    const changed = (container: Container) => this.#changed(container);
-    this.#moves = new ContainerMoves({
+    const open = (blockFile: BlockFile) =>
+      this.#open(blockFile, (directory, path) => directory.openFile(path, "r"));
+    const changed = (blockFile: BlockFile) => this.#changed(blockFile);
+    this.#moves = new BlockFileMoves({
       removals: this.#removals,
       open,
-      noteDamage: (container, blocks) => this.checks.noteAll(container, blocks),
-      grown: (container, bytes) => this.#kept.charged(container, bytes),
+      noteDamage: (blockFile, blocks) => this.checks.noteAll(blockFile, blocks),
+      grown: (blockFile, bytes) => this.#kept.charged(blockFile, bytes),
     });
-    this.checks = new CopyChecks({
+    this.checks = new ReplicaChecks({
       open,
-      dropBlock: (container, blockIndex) => this.#dropBlock(container, blockIndex),
+      dropBlock: (blockFile, blockIndex) => this.#dropBlock(blockFile, blockIndex),
       changed,
       logger,
     });
-    const drop = (container: Container) => this.drop(container);
-    this.room = new Room({ tiers, watermarks, drop, clock, logger });
+    const drop = (blockFile: BlockFile) => this.drop(blockFile);
+    this.space = new Capacity({ tiers, watermarks, drop, clock, logger });
     this.placement = new Placement({
-      ...{ tiers, room: this.room, moves: this.#moves, checks: this.checks, changed, drop },
+      ...{ tiers, space: this.space, moves: this.#moves, checks: this.checks, changed, drop },
     });
   }
 
   /**
-   * Takes over what the directories hold: unfinished containers are cleaned, the others served again. That goes on behind it
-   * (`scanned`); who asks for a container by `lookUp` need not wait for all of them.
+   * Takes over what the directories hold: unfinished block files are cleaned, the others served again. That goes on behind it
+   * (`scanned`); who asks for a block file by `lookUp` need not wait for all of them.
    */
   static async open(options: BlockStoreOptions): Promise<BlockStore> {
     const { tiers, logger } = options;
     await limitMemory(tiers, { isUsageKnown: false, logger });
-    const store = new BlockStore(options);
-    const found = (container: Container, ageMs: number) => store.#takeOver(container, ageMs);
-    const scan = await ContainerScan.begin({ ...options, found });
-    store.#scan = scan;
+    const blockStore = new BlockStore(options);
+    const found = (blockFile: BlockFile, ageMs: number) => blockStore.#takeOver(blockFile, ageMs);
+    const scan = await BlockFileScan.begin({ ...options, found });
+    blockStore.#scan = scan;
     const finish = async (): Promise<void> => {
       // Who stops it does not know all, and says so as long as he is asked.
       if (!(await scan.run())) return;
-      if (scan.isWhole) store.#scan = undefined;
+      if (scan.isWhole) blockStore.#scan = undefined;
       await limitMemory(tiers, { isUsageKnown: true, logger });
     };
-    store.#scanned = finish().catch((err: unknown) => {
+    blockStore.#scanned = finish().catch((err: unknown) => {
       logger.warn({ err }, "the room of the MEM tiers is not known");
     });
-    return store;
+    return blockStore;
   }
 
   /**
@@ -137,22 +137,22 @@ export class BlockStore {
     return usageOf(this.#options.tiers);
   }
 
-  get containers(): Iterable<Container> {
-    return this.#containers.values();
+  get blockFiles(): Iterable<BlockFile> {
+    return this.#blockFiles.values();
   }
 
   get count(): number {
-    return this.#containers.size;
+    return this.#blockFiles.size;
   }
 
   /** Those that are there now, and stay until it is their turn. There may be a million: others have turns in between. */
-  async *inTurns(signal: AbortSignal): AsyncGenerator<Container, void> {
-    let left = this.#containers.size;
-    for (const container of this.#containers.values()) {
+  async *inTurns(signal: AbortSignal): AsyncGenerator<BlockFile, void> {
+    let left = this.#blockFiles.size;
+    for (const blockFile of this.#blockFiles.values()) {
       // What comes meanwhile is at the end.
       if (left-- === 0 || signal.aborted) return;
       if (left % perTurn === 0) await ownTurn();
-      yield container;
+      yield blockFile;
     }
   }
 
@@ -164,7 +164,7 @@ export class BlockStore {
       .flatMap((directory) => {
         const { path, failure: reason, hangs } = directory;
         if (reason === undefined) return [];
-        const of = { path, reason, containers: this.keptIn(directory) };
+        const of = { path, reason, blockFiles: this.keptIn(directory) };
         return [hangs ? { ...of, hangs } : of];
       });
     if (damagedBlocks + failing.length === 0) return undefined;
@@ -176,7 +176,7 @@ export class BlockStore {
     return this.#options.clock.monotonicMs() < this.#fullUntilMs;
   }
 
-  get keptBytes(): number {
+  get dirtyBytes(): number {
     return this.#kept.bytes;
   }
 
@@ -184,57 +184,57 @@ export class BlockStore {
    * As `peek`, of what is not looked at yet after a start as well.
    * @throws WeirError `Unavailable` when it may lie on a disk that has hung since then
    */
-  async lookUp(id: ContainerId): Promise<Container | undefined> {
-    await this.#scan?.look(containerName(id));
+  async lookUp(id: BlockFileId): Promise<BlockFile | undefined> {
+    await this.#scan?.look(blockFileName(id));
     return this.peek(id);
   }
 
-  /** The container, if it is known to be here; does not count as a use. */
-  peek(id: ContainerId): Container | undefined {
-    return this.#containers.get(containerName(id));
+  /** The block file, if it is known to be here; does not count as a use. */
+  peek(id: BlockFileId): BlockFile | undefined {
+    return this.#blockFiles.get(blockFileName(id));
   }
 
   /** The block's description if the whole range is there; counts as a use. */
-  find(id: ContainerId, blockIndex: number, endOffset: number): BlockInfo | undefined {
-    const container = this.peek(id);
-    const block = container?.blocks.get(blockIndex);
-    if (container === undefined || block === undefined || endOffset > block.length)
+  find(id: BlockFileId, blockIndex: number, endOffset: number): BlockInfo | undefined {
+    const blockFile = this.peek(id);
+    const block = blockFile?.blocks.get(blockIndex);
+    if (blockFile === undefined || block === undefined || endOffset > block.length)
       return undefined;
-    this.touch(container);
+    this.touch(blockFile);
     return block;
   }
 
-  /** Notes that a container is read. */
-  touch(container: Container): void {
+  /** Notes that a block file is read. */
+  touch(blockFile: BlockFile): void {
     const { order, clock } = this.#options;
-    const { tier, usedMs } = container;
-    const warmth = tier.containers.rankOf(container);
+    const { tier, usedMs } = blockFile;
+    const evictionScore = tier.blockFiles.rankOf(blockFile);
     const nowMs = clock.monotonicMs();
     const isSameUse = usedMs !== undefined && nowMs < usedMs + oneUseMs;
-    if (warmth === undefined || (isSameUse && order.halfLifeMs > 0)) return;
-    tier.containers.set(container, warmthOfUse(order, nowMs, warmth));
+    if (evictionScore === undefined || (isSameUse && order.halfLifeMs > 0)) return;
+    tier.blockFiles.set(blockFile, evictionScoreOfUse(order, nowMs, evictionScore));
     if (isSameUse) return;
-    container.usedMs = nowMs;
-    if (usedMs !== undefined) this.#noteRead(container, false);
+    blockFile.usedMs = nowMs;
+    if (usedMs !== undefined) this.#noteRead(blockFile, false);
   }
 
-  /** Has a container go to the fastest tier soon: who reads it does not wait for that. */
-  promoteSoon(container: Container): void {
-    this.#noteRead(container, true);
+  /** Has a block file go to the fastest tier soon: who reads it does not wait for that. */
+  promoteSoon(blockFile: BlockFile): void {
+    this.#noteRead(blockFile, true);
   }
 
-  /** Containers in slower tiers that were read again since the last call, with whether a reader asked for them to go up. */
-  takeReadAgain(): Iterable<readonly [Container, boolean]> {
+  /** Block files in slower tiers that were read again since the last call, with whether a reader asked for them to go up. */
+  takeReadAgain(): Iterable<readonly [BlockFile, boolean]> {
     const taken = this.#readAgain;
     this.#readAgain = new Map();
     return taken;
   }
 
-  #noteRead(container: Container, isAsked: boolean): void {
-    if (container.tier.place === 0 || container.dropped) return;
-    const known = this.#readAgain.get(container);
+  #noteRead(blockFile: BlockFile, isAsked: boolean): void {
+    if (blockFile.tier.place === 0 || blockFile.dropped) return;
+    const known = this.#readAgain.get(blockFile);
     if (known === undefined && this.#readAgain.size >= maxRead) return;
-    this.#readAgain.set(container, isAsked || known === true);
+    this.#readAgain.set(blockFile, isAsked || known === true);
   }
 
   /**
@@ -243,24 +243,24 @@ export class BlockStore {
    * does not give. All other bytes can still be read.
    */
   async *read(
-    id: ContainerId,
+    id: BlockFileId,
     blockIndex: number,
     range: { readonly offset: number; readonly length: number },
     demand?: Demand,
   ): AsyncIterable<Uint8Array> {
-    const container = await this.lookUp(id);
+    const blockFile = await this.lookUp(id);
     const block = this.find(id, blockIndex, range.offset + range.length);
-    if (container === undefined || block === undefined) throw notHere(id, blockIndex);
+    if (blockFile === undefined || block === undefined) throw notHere(id, blockIndex);
     let opened: Opened<ReadableFile> | undefined;
     try {
-      opened = await this.#open(container, (directory, path) => directory.openForPieces(path, "r"));
-      const source = { file: opened.file, inMemory: !container.directory.persistent };
-      yield* readBlockFile(source, blockIndex * container.blockSizeBytes, block, range, demand);
+      opened = await this.#open(blockFile, (directory, path) => directory.openForPieces(path, "r"));
+      const source = { file: opened.file, inMemory: !blockFile.directory.persistent };
+      yield* readBlockFile(source, blockIndex * blockFile.blockSizeBytes, block, range, demand);
     } catch (error) {
-      // Damage of a file that the container has left is not that of its new one.
-      const isItsFile = opened === undefined || opened.path === container.path;
+      // Damage of a file that the block file has left is not that of its new one.
+      const isItsFile = opened === undefined || opened.path === blockFile.path;
       if (hasCode(error, "Corrupt") && isItsFile) {
-        this.checks.note(container, blockIndex, block, error);
+        this.checks.note(blockFile, blockIndex, block, error);
       }
       throw error;
     } finally {
@@ -269,224 +269,224 @@ export class BlockStore {
   }
 
   async #open<F>(
-    container: Container,
+    blockFile: BlockFile,
     open: (directory: TierDirectory, path: string) => Promise<F>,
   ): Promise<Opened<F>> {
-    const { path } = container;
+    const { path } = blockFile;
     try {
-      return { file: await open(container.directory, path), path };
+      return { file: await open(blockFile.directory, path), path };
     } catch (cause) {
       // It has moved to another tier meanwhile.
-      if (container.path !== path) return this.#open(container, open);
-      const error = toWeirError(cause, `Cannot read container "${container.key}"`);
-      if (error.code === "NotFound" && !container.dropped) {
+      if (blockFile.path !== path) return this.#open(blockFile, open);
+      const error = toWeirError(cause, `Cannot read block file "${blockFile.key}"`);
+      if (error.code === "NotFound" && !blockFile.dropped) {
         this.#options.logger.error(
-          { container: container.key, kept: container.kept },
+          { blockFile: blockFile.key, kept: blockFile.kept },
           "a copy is gone",
         );
-        this.drop(container);
+        this.drop(blockFile);
       }
       throw isDiskError(cause) ? new WeirError("Corrupt", error.message, { cause }) : error;
     }
   }
 
   /**
-   * A new container, empty, in the tier that `Room.find` says.
+   * A new block file, empty, in the tier that `Room.find` says.
    * @throws WeirError `NoSpace`
    */
   async create(
-    id: ContainerId,
+    id: BlockFileId,
     options: { loaded: boolean; kept: boolean; bytes: number },
-  ): Promise<Container> {
-    const key = containerName(id);
+  ): Promise<BlockFile> {
+    const key = blockFileName(id);
     await this.lookUp(id);
     for (let going = this.#removals.of(key); going !== undefined; going = this.#removals.of(key)) {
       await going;
     }
-    if (this.#containers.has(key)) {
-      throw new WeirError("AlreadyExists", `Cannot make container "${key}": it is there`);
+    if (this.#blockFiles.has(key)) {
+      throw new WeirError("AlreadyExists", `Cannot make block file "${key}": it is there`);
     }
     const { loaded, kept, bytes } = options;
-    const tier = this.room.find(id.inode, options);
+    const tier = this.space.find(id.inode, options);
     if (tier === undefined) throw this.#full({ key, loaded });
     const directory = tier.directoryFor()!;
     const { blockSizeBytes } = this;
-    const container = new Container({ id, blockSizeBytes, loaded, kept, directory, tier });
+    const blockFile = new BlockFile({ id, blockSizeBytes, loaded, kept, directory, tier });
     // Later than that of a copy that may lie on a disk which did not answer at the start.
-    container.revision = 1000 * Math.floor(this.#options.clock.wallMs());
-    this.#charge(container, bytes);
-    this.#add(container, 0);
-    return container;
+    blockFile.revision = 1000 * Math.floor(this.#options.clock.wallMs());
+    this.#charge(blockFile, bytes);
+    this.#add(blockFile, 0);
+    return blockFile;
   }
 
   /**
-   * Charges `bytes` more to a container; false when its disk or its tier has no room for them (others may, see `move`).
+   * Charges `bytes` more to a block file; false when its disk or its tier has no room for them (others may, see `move`).
    */
-  grow(container: Container, bytes: number): boolean {
-    if (!this.room.make(container.tier, bytes, container.kept)) return false;
-    if (container.directory.freeBytes < bytes) return false;
-    this.#charge(container, bytes);
+  grow(blockFile: BlockFile, bytes: number): boolean {
+    if (!this.space.make(blockFile.tier, bytes, blockFile.kept)) return false;
+    if (blockFile.directory.freeBytes < bytes) return false;
+    this.#charge(blockFile, bytes);
     return true;
   }
 
   /** Gives back what was charged and not used. */
-  shrink(container: Container, bytes: number): void {
-    if (!container.dropped) this.#charge(container, -bytes);
+  shrink(blockFile: BlockFile, bytes: number): void {
+    if (!blockFile.dropped) this.#charge(blockFile, -bytes);
   }
 
   /** As `Placement.outgrow`. @throws WeirError `NoSpace` when no tier has the room */
-  async move(container: Container, bytes: number): Promise<void> {
-    if (await this.placement.outgrow(container, bytes)) return;
+  async move(blockFile: BlockFile, bytes: number): Promise<void> {
+    if (await this.placement.outgrow(blockFile, bytes)) return;
     // The room that was made for all of it may be where it lies, and be enough for the rest.
-    if (!this.grow(container, bytes)) throw this.#full(container);
+    if (!this.grow(blockFile, bytes)) throw this.#full(blockFile);
   }
 
   /**
    * Puts the right bytes, as others have them, in the place of those that are known to be damaged.
-   * @throws WeirError `Busy` while somebody adds to the container; else as `CopyChecks.repair`
+   * @throws WeirError `Busy` while somebody adds to the block file; else as `ReplicaChecks.repair`
    */
-  async repair(container: Container, read: ReadOthers): Promise<void> {
-    while (container.stillness !== undefined) await container.stillness;
-    if (container.writers > 0) {
-      throw new WeirError("Busy", `Cannot repair container "${container.key}": it is written to`);
+  async repair(blockFile: BlockFile, read: ReadOthers): Promise<void> {
+    while (blockFile.stillness !== undefined) await blockFile.stillness;
+    if (blockFile.writers > 0) {
+      throw new WeirError("Busy", `Cannot repair block file "${blockFile.key}": it is written to`);
     }
-    await this.placement.alone(container, () => this.checks.repair(container, read));
+    await this.placement.alone(blockFile, () => this.checks.repair(blockFile, read));
   }
 
   /**
-   * Syncs a container that has no writer, if its tier is a disk. `toDisk`: see `FlushOptions`.
+   * Syncs a block file that has no writer, if its tier is a disk. `toDisk`: see `FlushOptions`.
    * @throws as `syncData`
    */
-  async sync(container: Container, { toDisk = false } = {}): Promise<void> {
-    while (container.stillness !== undefined) await container.stillness;
-    if (toDisk && !container.directory.persistent) {
-      await this.placement.moveToDisk(container);
+  async sync(blockFile: BlockFile, { toDisk = false } = {}): Promise<void> {
+    while (blockFile.stillness !== undefined) await blockFile.stillness;
+    if (toDisk && !blockFile.directory.persistent) {
+      await this.placement.moveToDisk(blockFile);
       return;
     }
-    const { directory } = container;
-    if (!directory.persistent || container.syncedRevision === container.revision) return;
-    await this.placement.alone(container, async () => {
-      const file = await directory.openFile(container.path, "r+");
+    const { directory } = blockFile;
+    if (!directory.persistent || blockFile.syncedRevision === blockFile.revision) return;
+    await this.placement.alone(blockFile, async () => {
+      const file = await directory.openFile(blockFile.path, "r+");
       try {
-        await syncData(container, file);
+        await syncData(blockFile, file);
       } finally {
         await file.close();
       }
-      await writeSidecar(container, { sync: true });
+      await writeSidecar(blockFile, { sync: true });
     });
   }
 
-  /** To be called when leases of a container ended: frees what only they held. */
-  settleLeases(container: Container): void {
-    this.#moves.settleLeases(container);
-    if (isEvictable(container)) this.room.lookAgain(container.tier);
+  /** To be called when leases of a block file ended: frees what only they held. */
+  settleLeases(blockFile: BlockFile): void {
+    this.#moves.settleLeases(blockFile);
+    if (isEvictable(blockFile)) this.space.lookAgain(blockFile.tier);
   }
 
   /** Makes blocks readable that are in the data file: describes them in the sidecar, then to everybody. */
   async publish(
-    container: Container,
+    blockFile: BlockFile,
     blocks: ReadonlyMap<number, BlockInfo>,
     options: { sync: boolean },
   ): Promise<void> {
-    if (container.dropped) throw notHere(container.id, 0);
-    for (const [index, block] of blocks) container.blocks.set(index, block);
-    this.#changed(container);
-    await writeSidecar(container, options);
+    if (blockFile.dropped) throw notHere(blockFile.id, 0);
+    for (const [index, block] of blocks) blockFile.blocks.set(index, block);
+    this.#changed(blockFile);
+    await writeSidecar(blockFile, options);
   }
 
-  /** Makes it a duty to keep a container: it is being written again. */
-  keep(container: Container): void {
-    container.kept = true;
-    this.#kept.add(container);
+  /** Makes it a duty to keep a block file: it is being written again. */
+  keep(blockFile: BlockFile): void {
+    blockFile.kept = true;
+    this.#kept.add(blockFile);
   }
 
   /** Has the masters know that what is kept on a failing disk finds no other place here. */
-  strand(container: Container): void {
-    container.isStranded = true;
-    this.#changed(container);
+  strand(blockFile: BlockFile): void {
+    blockFile.isStranded = true;
+    this.#changed(blockFile);
   }
 
-  /** Ends the duty to keep a container: it is cache from now on. */
-  async release(id: ContainerId): Promise<void> {
-    const container = await this.lookUp(id);
-    if (container?.kept !== true || container.writers > 0) return;
-    container.kept = false;
-    this.#kept.delete(container);
-    this.room.lookAgain(container.tier);
-    this.#changed(container);
-    for (const blockIndex of [...container.damaged]) this.#dropBlock(container, blockIndex);
-    await writeSidecar(container, { sync: false });
+  /** Ends the duty to keep a block file: it is cache from now on. */
+  async release(id: BlockFileId): Promise<void> {
+    const blockFile = await this.lookUp(id);
+    if (blockFile?.kept !== true || blockFile.writers > 0) return;
+    blockFile.kept = false;
+    this.#kept.delete(blockFile);
+    this.space.lookAgain(blockFile.tier);
+    this.#changed(blockFile);
+    for (const blockIndex of [...blockFile.damaged]) this.#dropBlock(blockFile, blockIndex);
+    await writeSidecar(blockFile, { sync: false });
   }
 
   /** Takes a block out of a cached copy, which is as one that was loaded then: the block may be loaded anew. */
-  #dropBlock(container: Container, blockIndex: number): void {
-    const { length } = container.blocks.get(blockIndex)!;
-    container.forgetDamaged(blockIndex);
-    if (container.blocks.size === 1 && container.writers === 0) {
-      this.drop(container);
+  #dropBlock(blockFile: BlockFile, blockIndex: number): void {
+    const { length } = blockFile.blocks.get(blockIndex)!;
+    blockFile.forgetDamaged(blockIndex);
+    if (blockFile.blocks.size === 1 && blockFile.writers === 0) {
+      this.drop(blockFile);
       return;
     }
-    container.blocks.delete(blockIndex);
-    container.loaded = true;
-    this.#charge(container, -length);
-    this.#changed(container);
+    blockFile.blocks.delete(blockIndex);
+    blockFile.loaded = true;
+    this.#charge(blockFile, -length);
+    this.#changed(blockFile);
     // If that fails, the block is found damaged again after the next start.
-    void writeSidecar(container, { sync: false }).catch(() => undefined);
+    void writeSidecar(blockFile, { sync: false }).catch(() => undefined);
   }
 
-  /** Takes a container away; who has its file open reads on. */
-  drop(container: Container): void {
-    if (container.dropped) return;
-    container.dropped = true;
-    this.#containers.delete(container.key);
-    this.#kept.delete(container);
-    container.tier.containers.delete(container);
-    this.changes.note(container.key, container.id, true);
-    this.#charge(container, -container.bytes);
-    container.leases = 0;
-    this.settleLeases(container);
-    const { key, directory, stillness } = container;
+  /** Takes a block file away; who has its file open reads on. */
+  drop(blockFile: BlockFile): void {
+    if (blockFile.dropped) return;
+    blockFile.dropped = true;
+    this.#blockFiles.delete(blockFile.key);
+    this.#kept.delete(blockFile);
+    blockFile.tier.blockFiles.delete(blockFile);
+    this.changes.note(blockFile.key, blockFile.id, true);
+    this.#charge(blockFile, -blockFile.bytes);
+    blockFile.leases = 0;
+    this.settleLeases(blockFile);
+    const { key, directory, stillness } = blockFile;
     this.#removals.add(key, directory, async () => {
       // Who moves it takes his copy away, under the same name.
       await stillness;
-      await container.sidecarWrites.catch(() => undefined);
+      await blockFile.sidecarWrites.catch(() => undefined);
       await removeCopy(directory, key);
     });
   }
 
-  /** What a master is to be told of a container; `undefined` when it is gone. */
-  report(id: ContainerId): ContainerReport | undefined {
-    const container = this.peek(id);
-    if (container === undefined || container.blocks.size === 0) return undefined;
-    const { kept, loaded, damaged, isEndangered } = container;
-    const blocks = [...container.blocks.keys()]
+  /** What a master is to be told of a block file; `undefined` when it is gone. */
+  report(id: BlockFileId): BlockFileReport | undefined {
+    const blockFile = this.peek(id);
+    if (blockFile === undefined || blockFile.blocks.size === 0) return undefined;
+    const { kept, loaded, damaged, isEndangered } = blockFile;
+    const blocks = [...blockFile.blocks.keys()]
       .filter((index) => !damaged.has(index))
       .sort((a, b) => a - b);
     const isDense = !loaded && damaged.size === 0;
-    const length = isDense ? container.prefixLength : undefined;
+    const length = isDense ? blockFile.prefixLength : undefined;
     // The spread comes last: for an object that begins with one and grows V8 makes a new hidden class each time.
-    const of = { blocks, kept, length, ...container.id };
+    const of = { blocks, kept, length, ...blockFile.id };
     return isEndangered ? { ...of, isEndangered } : of;
   }
 
-  /** Reports of the kept containers, each made when it is taken. */
-  *keptInTurn(): Generator<ContainerReport, undefined> {
+  /** Reports of the kept block files, each made when it is taken. */
+  *keptInTurn(): Generator<BlockFileReport, undefined> {
     for (const { id } of this.#kept) {
       const report = this.report(id);
       if (report !== undefined) yield report;
     }
   }
 
-  /** How many containers are kept in a directory. */
+  /** How many block files are kept in a directory. */
   keptIn(directory: TierDirectory): number {
     return this.#kept.countIn(directory);
   }
 
   /** Drops all that may be evicted, of one directory or of all. */
   dropCache(directory?: TierDirectory): void {
-    for (const container of [...this.#containers.values()]) {
-      if (directory !== undefined && container.directory !== directory) continue;
-      if (isEvictable(container)) this.drop(container);
+    for (const blockFile of [...this.#blockFiles.values()]) {
+      if (directory !== undefined && blockFile.directory !== directory) continue;
+      if (isEvictable(blockFile)) this.drop(blockFile);
     }
   }
 
@@ -504,42 +504,45 @@ export class BlockStore {
     }
   }
 
-  #takeOver(container: Container, ageMs: number): void {
-    container.directory.found(container.bytes);
-    this.#add(container, ageMs);
-    this.#changed(container);
+  #takeOver(blockFile: BlockFile, ageMs: number): void {
+    blockFile.directory.found(blockFile.bytes);
+    this.#add(blockFile, ageMs);
+    this.#changed(blockFile);
   }
 
-  #add(container: Container, ageMs: number): void {
+  #add(blockFile: BlockFile, ageMs: number): void {
     const { order, clock } = this.#options;
-    this.#containers.set(container.key, container);
-    if (container.kept) this.#kept.add(container);
-    container.tier.containers.set(container, warmthOfUse(order, clock.monotonicMs() - ageMs));
+    this.#blockFiles.set(blockFile.key, blockFile);
+    if (blockFile.kept) this.#kept.add(blockFile);
+    blockFile.tier.blockFiles.set(
+      blockFile,
+      evictionScoreOfUse(order, clock.monotonicMs() - ageMs),
+    );
   }
 
-  #charge(container: Container, bytes: number): void {
-    this.#kept.charged(container, bytes);
-    container.bytes += bytes;
-    container.directory.usedBytes += bytes;
+  #charge(blockFile: BlockFile, bytes: number): void {
+    this.#kept.charged(blockFile, bytes);
+    blockFile.bytes += bytes;
+    blockFile.directory.usedBytes += bytes;
   }
 
-  #changed(container: Container): void {
-    this.changes.note(container.key, container.id, false);
+  #changed(blockFile: BlockFile): void {
+    this.changes.note(blockFile.key, blockFile.id, false);
   }
 
-  #full({ key, loaded }: Pick<Container, "key" | "loaded">): WeirError {
+  #full({ key, loaded }: Pick<BlockFile, "key" | "loaded">): WeirError {
     if (!loaded) this.#fullUntilMs = this.#options.clock.monotonicMs() + fullForMs;
-    const kept = this.keptBytes;
+    const kept = this.dirtyBytes;
     return new WeirError(
       "NoSpace",
-      `Cannot hold container "${key}": the tiers are full or out of service, ${kept} bytes are kept until they are persisted`,
+      `Cannot hold block file "${key}": the tiers are full or out of service, ${kept} bytes are kept until they are persisted`,
     );
   }
 }
 
-function notHere(id: ContainerId, blockIndex: number): WeirError {
+function notHere(id: BlockFileId, blockIndex: number): WeirError {
   return new WeirError(
     "NotFound",
-    `Cannot read block ${blockIndex} of "${containerName(id)}": it is not here`,
+    `Cannot read block ${blockIndex} of "${blockFileName(id)}": it is not here`,
   );
 }

@@ -1,5 +1,5 @@
 /**
- * The blocks of a container, by index. Of a million containers nearly all have a first block alone, of less than 64 KiB: so that one
+ * The blocks of a block file, by index. Of a million block files nearly all have a first block alone, of less than 64 KiB: so that one
  * takes no Map, and its only sum no array.
  */
 import type { BlockInfo } from "../../blocks/block-checksums.ts";

@@ -1,5 +1,5 @@
 /**
- * The files of a container: its data, and the sidecar that says what of the data counts.
+ * The files of a block file: its data, and the sidecar that says what of the data counts.
  *
  * Invariants
  * 1. The sidecar on disk never says more than the data file holds: what grows, grows before it, what shrinks, after it.
@@ -12,7 +12,7 @@ import { basename, join } from "node:path";
 import { BlockChecksums, type BlockInfo } from "../../blocks/block-checksums.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { fill, readFully } from "./block-reader.ts";
-import { areEqual, type Container, encodeSidecar } from "./block-file.ts";
+import { areEqual, type BlockFile, encodeSidecar } from "./block-file.ts";
 import { sidecarsOf } from "./sidecar-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
@@ -22,20 +22,20 @@ import { syncPath } from "../sync-path.ts";
 const copiedBytes = 1024 * 1024;
 const zeros = Buffer.alloc(copiedBytes);
 
-/** Describes the container as it is now, behind all descriptions before; nothing is written of one that is dropped. */
+/** Describes the block file as it is now, behind all descriptions before; nothing is written of one that is dropped. */
 export async function writeSidecar(
-  container: Container,
+  blockFile: BlockFile,
   options: { readonly sync: boolean },
 ): Promise<void> {
   const write = async (): Promise<void> => {
-    if (container.dropped) return;
-    const { directory } = container;
+    if (blockFile.dropped) return;
+    const { directory } = blockFile;
     const synced = options.sync && directory.persistent;
-    const [main, beside] = sidecarsOf(container.path);
-    const file = container.syncedRevision > 0 && !synced ? beside : main;
-    container.revision += 1;
-    const { revision } = container;
-    const encoded = encodeSidecar(container, { synced });
+    const [main, beside] = sidecarsOf(blockFile.path);
+    const file = blockFile.syncedRevision > 0 && !synced ? beside : main;
+    blockFile.revision += 1;
+    const { revision } = blockFile;
+    const encoded = encodeSidecar(blockFile, { synced });
     try {
       if (directory.persistent) await replaceFile(directory, file, encoded, { flush: synced });
       else replaceFileNow(file, encoded);
@@ -44,15 +44,15 @@ export async function writeSidecar(
       throw error;
     }
     if (synced) {
-      await directory.call(() => syncPath(directory.containersPath), { syncs: true });
+      await directory.call(() => syncPath(directory.blockFilesPath), { syncs: true });
       await removeFile(directory, beside);
-      container.syncedRevision = revision;
+      blockFile.syncedRevision = revision;
     }
     // Dropped meanwhile: its files went before this one came.
-    if (container.dropped) await removeFile(directory, file);
+    if (blockFile.dropped) await removeFile(directory, file);
   };
-  container.sidecarWrites = container.sidecarWrites.then(write, write);
-  await container.sidecarWrites;
+  blockFile.sidecarWrites = blockFile.sidecarWrites.then(write, write);
+  await blockFile.sidecarWrites;
 }
 
 async function replaceFile(
@@ -73,46 +73,46 @@ function replaceFileNow(file: string, bytes: Uint8Array): void {
 }
 
 /**
- * Has all data of a container on the disk, where its tier is one. Never tries again after a failure: the system may have given up
+ * Has all data of a block file on the disk, where its tier is one. Never tries again after a failure: the system may have given up
  * what it was to write. @throws WeirError `Unavailable`, or what the system says
  */
 export async function syncData(
-  container: Container,
+  blockFile: BlockFile,
   file: Pick<TierFile, "datasync">,
 ): Promise<void> {
-  const { directory, key } = container;
+  const { directory, key } = blockFile;
   if (!directory.persistent) return;
-  const doing = `Cannot sync container "${key}"`;
-  if (container.hasFailedSync) {
+  const operation = `Cannot sync block file "${key}"`;
+  if (blockFile.hasFailedSync) {
     throw new WeirError(
       "Unavailable",
-      `${doing}: that has failed before, and its data may be lost`,
+      `${operation}: that has failed before, and its data may be lost`,
     );
   }
   try {
     await file.datasync();
   } catch (error) {
-    container.hasFailedSync = true;
+    blockFile.hasFailedSync = true;
     directory.noteError(error, "write");
-    throw toWeirError(error, doing);
+    throw toWeirError(error, operation);
   }
 }
 
-/** What is left is no container any more: data without a sidecar is cleaned at the next start. */
+/** What is left is no block file any more: data without a sidecar is cleaned at the next start. */
 export async function removeSidecars(directory: TierDirectory, key: string): Promise<void> {
   const [main, beside] = sidecarsOf(directory.dataPath(key));
   await removeFile(directory, beside);
   await removeFile(directory, main);
 }
 
-/** Removes all files that a directory has of a container. */
+/** Removes all files that a directory has of a block file. */
 export async function removeCopy(directory: TierDirectory, key: string): Promise<void> {
   await removeSidecars(directory, key);
   await removeFile(directory, directory.dataPath(key));
 }
 
 /**
- * Moves the files of a container that cannot be served out of the way. They are left for people: maybe nobody else has the
+ * Moves the files of a block file that cannot be served out of the way. They are left for people: maybe nobody else has the
  * bytes.
  */
 export async function putAside(directory: TierDirectory, key: string): Promise<void> {
@@ -131,29 +131,29 @@ export async function putAside(directory: TierDirectory, key: string): Promise<v
  * @throws WeirError `Corrupt` when what is published is not what was written, or cannot be read: the copy is of no use then
  */
 export async function copyData(
-  container: Container,
+  blockFile: BlockFile,
   source: TierFile,
   directory: TierDirectory,
   { sync, salvage }: { readonly sync: boolean; readonly salvage: boolean },
 ): Promise<readonly number[]> {
-  const { blockSizeBytes, blocks, loaded } = container;
+  const { blockSizeBytes, blocks, loaded } = blockFile;
   const damaged: number[] = [];
   const read = salvage ? fill : readFully;
-  const target = await directory.openFile(directory.dataPath(container.key), "w");
+  const target = await directory.openFile(directory.dataPath(blockFile.key), "w");
   try {
     // A file that is too short is damaged, too.
-    const size = Math.max((await source.stat()).size, container.end);
+    const size = Math.max((await source.stat()).size, blockFile.end);
     for (let from = 0, index = 0; from < size; from += blockSizeBytes, index++) {
       const block = blocks.get(index);
       if (loaded && block === undefined) continue;
       const to = Math.min(size, from + blockSizeBytes);
-      const sums = await copyRange({ source, target, from, to, read }, block?.length ?? 0);
-      if (block === undefined || areEqual(sums, block)) continue;
+      const checksums = await copyRange({ source, target, from, to, read }, block?.length ?? 0);
+      if (block === undefined || areEqual(checksums, block)) continue;
       damaged.push(index);
       if (salvage) continue;
       throw new WeirError(
         "Corrupt",
-        `Cannot copy container "${container.key}": block ${index} is not what was written`,
+        `Cannot copy block file "${blockFile.key}": block ${index} is not what was written`,
       );
     }
     // Zeros were not written: the last bytes may be some.
@@ -178,14 +178,14 @@ export async function copyRange(
 ): Promise<BlockInfo> {
   const { source, target, from, to, read } = range;
   const buffer = Buffer.allocUnsafeSlow(Math.min(copiedBytes, to - from));
-  const sums = new BlockChecksums();
+  const checksums = new BlockChecksums();
   for (let at = from; at < to; at += copiedBytes) {
     const piece = buffer.subarray(0, to - at);
     await read(source, piece, at);
-    sums.add(piece.subarray(0, Math.max(0, from + counted - at)));
+    checksums.add(piece.subarray(0, Math.max(0, from + counted - at)));
     if (!piece.equals(zeros.subarray(0, piece.length))) await writeFully(target, piece, at);
   }
-  return sums.info();
+  return checksums.info();
 }
 
 /** Writes all of `bytes`: one call may write less, most of all on a disk that is nearly full. */

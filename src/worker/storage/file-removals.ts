@@ -1,5 +1,5 @@
 /**
- * Files on their way out, by container: one of the same name is made only after that. What lies on a disk that hangs goes when that
+ * Files on their way out, by block file: one of the same name is made only after that. What lies on a disk that hangs goes when that
  * answers.
  */
 import type { Logger } from "../../lib/logger.ts";
@@ -38,7 +38,8 @@ export class FileRemovals {
         await remove();
       } catch (err) {
         if (directory.hangs) throw err;
-        if (!isMissing(err)) this.#logger.warn({ err, key }, "a file of a dropped container stays");
+        if (!isMissing(err))
+          this.#logger.warn({ err, key }, "a file of a dropped block file stays");
       }
     };
     const tried = (before?.tried ?? Promise.resolve()).then(attempt);

@@ -1,11 +1,11 @@
 /**
- * Containers on their way from one directory to another. Their bytes are charged to both until the former file is gone.
+ * Block files on their way from one directory to another. Their bytes are charged to both until the former file is gone.
  *
- * Invariant: a container is described in one place at least at any time; where a kill leaves two, the later one counts.
+ * Invariant: a block file is described in one place at least at any time; where a kill leaves two, the later one counts.
  */
 import { unlink } from "node:fs/promises";
 import { hasCode, WeirError } from "../../lib/errors.ts";
-import type { Container } from "./block-file.ts";
+import type { BlockFile } from "./block-file.ts";
 import { copyData, putAside, removeCopy, removeSidecars, writeSidecar } from "./data-files.ts";
 import type { Opened } from "../integrity/replica-checks.ts";
 import { isFullDisk } from "../integrity/disk-errors.ts";
@@ -14,95 +14,98 @@ import type { TierDirectory } from "../tiers/directory.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 import type { Tier } from "../tiers/tiers.ts";
 
-export interface ContainerMovesOptions {
+export interface BlockFileMovesOptions {
   readonly removals: FileRemovals;
-  readonly open: (container: Container) => Promise<Opened<TierFile>>;
+  readonly open: (blockFile: BlockFile) => Promise<Opened<TierFile>>;
   /** These blocks turned out to be damaged, and no others. */
-  readonly noteDamage: (container: Container, blocks: readonly number[]) => void;
-  /** So many bytes more are charged for a container than before it was moved. */
-  readonly grown: (container: Container, bytes: number) => void;
+  readonly noteDamage: (blockFile: BlockFile, blocks: readonly number[]) => void;
+  /** So many bytes more are charged for a block file than before it was moved. */
+  readonly grown: (blockFile: BlockFile, bytes: number) => void;
 }
 
-export class ContainerMoves {
-  readonly #options: ContainerMovesOptions;
+export class BlockFileMoves {
+  readonly #options: BlockFileMovesOptions;
 
-  constructor(options: ContainerMovesOptions) {
+  constructor(options: BlockFileMovesOptions) {
     this.#options = options;
   }
 
   /**
-   * Has a container lie in another tier, or elsewhere in its own, where `bytes` more are charged for it. The caller is the
+   * Has a block file lie in another tier, or elsewhere in its own, where `bytes` more are charged for it. The caller is the
    * only one that adds to it. With `salvage` it is moved though some of it cannot be read.
    * @throws WeirError `Corrupt` when it is damaged, `NotFound` when it was dropped meanwhile, `Busy` when the tier has a file of
    *   it already; then it is where it was
    */
   async move(
-    container: Container,
+    blockFile: BlockFile,
     tier: Tier,
     { bytes, salvage }: { readonly bytes: number; readonly salvage: boolean },
   ): Promise<void> {
-    const directory = tier.directoryFor(container);
+    const directory = tier.directoryFor(blockFile);
     if (directory === undefined) {
       const is = "no directory in service is without a file of it";
-      throw new WeirError("Busy", `Cannot move container "${container.key}": ${is}`);
+      throw new WeirError("Busy", `Cannot move block file "${blockFile.key}": ${is}`);
     }
-    const reserved = container.bytes + bytes;
+    const reserved = blockFile.bytes + bytes;
     directory.usedBytes += reserved;
-    const sync = container.kept && directory.persistent;
+    const sync = blockFile.kept && directory.persistent;
     let damaged: readonly number[];
     try {
-      damaged = await this.#copy(container, directory, { sync, salvage });
-      await container.sidecarWrites.catch(() => undefined);
-      if (container.dropped) {
-        throw new WeirError("NotFound", `Cannot move container "${container.key}": it was dropped`);
+      damaged = await this.#copy(blockFile, directory, { sync, salvage });
+      await blockFile.sidecarWrites.catch(() => undefined);
+      if (blockFile.dropped) {
+        throw new WeirError(
+          "NotFound",
+          `Cannot move block file "${blockFile.key}": it was dropped`,
+        );
       }
     } catch (error) {
       directory.usedBytes -= reserved;
       // What was reserved there is no room either.
       if (isFullDisk(error)) directory.noteError(error, "write");
-      await this.#removeFrom(directory, container.key);
+      await this.#removeFrom(directory, blockFile.key);
       throw error;
     }
     // Before anybody gets the new file to read it without comparing.
-    this.#options.noteDamage(container, damaged);
-    const { path, key, syncedRevision } = container;
-    const former = { directory: container.directory, tier: container.tier, bytes: container.bytes };
-    this.#settleIn(container, { directory, tier, bytes: former.bytes + bytes, syncedRevision: 0 });
+    this.#options.noteDamage(blockFile, damaged);
+    const { path, key, syncedRevision } = blockFile;
+    const former = { directory: blockFile.directory, tier: blockFile.tier, bytes: blockFile.bytes };
+    this.#settleIn(blockFile, { directory, tier, bytes: former.bytes + bytes, syncedRevision: 0 });
     // Damaged blocks may have gone meanwhile.
-    directory.usedBytes += container.bytes - reserved;
+    directory.usedBytes += blockFile.bytes - reserved;
     try {
-      await writeSidecar(container, { sync });
+      await writeSidecar(blockFile, { sync });
     } catch (error) {
       // What is dropped is nowhere any more.
-      if (!container.dropped) {
-        directory.usedBytes -= container.bytes;
-        this.#settleIn(container, { ...former, syncedRevision });
-        await this.#removeFrom(directory, container.key);
+      if (!blockFile.dropped) {
+        directory.usedBytes -= blockFile.bytes;
+        this.#settleIn(blockFile, { ...former, syncedRevision });
+        await this.#removeFrom(directory, blockFile.key);
         throw error;
       }
     }
-    container.isUnsure = false;
-    container.isStranded = false;
-    container.hasFailedSync = false;
-    if (damaged.length === 0 || container.dropped) {
+    blockFile.isUnsure = false;
+    blockFile.isStranded = false;
+    blockFile.hasFailedSync = false;
+    if (damaged.length === 0 || blockFile.dropped) {
       await removeSidecars(former.directory, key).catch(() => undefined);
       const { directory: left, bytes: freed } = former;
-      container.formerFiles = [...container.formerFiles, { directory: left, path, bytes: freed }];
-      this.settleLeases(container);
+      blockFile.formerFiles = [...blockFile.formerFiles, { directory: left, path, bytes: freed }];
+      this.settleLeases(blockFile);
       return;
     }
     // The disk may give more of it one day.
     former.directory.usedBytes -= former.bytes;
-    await putAside(former.directory, container.key).catch(() => undefined);
+    await putAside(former.directory, blockFile.key).catch(() => undefined);
   }
 
-  /** To be called when leases of a container ended: frees what only they held. */
-  settleLeases(container: Container): void {
-    if (container.leases > 0) return;
-    for (const { directory, path, bytes } of container.takeFormerFiles()) {
+  /** To be called when leases of a block file ended: frees what only they held. */
+  settleLeases(blockFile: BlockFile): void {
+    if (blockFile.leases > 0) return;
+    for (const { directory, path, bytes } of blockFile.takeFormerFiles()) {
       directory.usedBytes -= bytes;
       const remove = () => directory.call(() => unlink(path));
-      this.#options.removals.add(container.key, directory, remove);
+      this.#options.removals.add(blockFile.key, directory, remove);
     }
   }
 
@@ -115,15 +118,15 @@ export class ContainerMoves {
   }
 
   async #copy(
-    container: Container,
+    blockFile: BlockFile,
     directory: TierDirectory,
     options: { readonly sync: boolean; readonly salvage: boolean },
   ): Promise<readonly number[]> {
-    // No other container of this name is made meanwhile, but files of former ones may still be on their way out.
-    await this.#options.removals.of(container.key);
-    const { file: source } = await this.#options.open(container);
+    // No other block file of this name is made meanwhile, but files of former ones may still be on their way out.
+    await this.#options.removals.of(blockFile.key);
+    const { file: source } = await this.#options.open(blockFile);
     try {
-      return await copyData(container, source, directory, options);
+      return await copyData(blockFile, source, directory, options);
     } catch (error) {
       // What the disk does not give is `Corrupt`: all else is said of the one that takes it.
       if (!hasCode(error, "Corrupt")) directory.noteError(error, "write");
@@ -133,17 +136,17 @@ export class ContainerMoves {
     }
   }
 
-  /** Has a container count where it lies from now on, as warm as it was. */
+  /** Has a block file count where it lies from now on, as warm as it was. */
   #settleIn(
-    container: Container,
-    place: Pick<Container, "directory" | "tier" | "bytes" | "syncedRevision">,
+    blockFile: BlockFile,
+    place: Pick<BlockFile, "directory" | "tier" | "bytes" | "syncedRevision">,
   ): void {
-    const { containers } = container.tier;
-    const warmth = containers.rankOf(container);
-    containers.delete(container);
-    this.#options.grown(container, place.bytes - container.bytes);
-    Object.assign(container, place);
+    const { blockFiles } = blockFile.tier;
+    const evictionScore = blockFiles.rankOf(blockFile);
+    blockFiles.delete(blockFile);
+    this.#options.grown(blockFile, place.bytes - blockFile.bytes);
+    Object.assign(blockFile, place);
     // What was dropped meanwhile is nowhere.
-    if (warmth !== undefined) place.tier.containers.set(container, warmth);
+    if (evictionScore !== undefined) place.tier.blockFiles.set(blockFile, evictionScore);
   }
 }

@@ -1,22 +1,22 @@
 /**
- * Gives a container a file of its own. A client that had the former one open to write may do so at any time yet, though it is
+ * Gives a block file a file of its own. A client that had the former one open to write may do so at any time yet, though it is
  * dead for everybody else: paused, or behind a disk that stood still.
  */
 import { rename } from "node:fs/promises";
 import { WeirError } from "../../lib/errors.ts";
 import { readFully } from "./block-reader.ts";
 import type { BlockStore } from "./block-store.ts";
-import type { Container } from "./block-file.ts";
+import type { BlockFile } from "./block-file.ts";
 import { copyRange, removeFile } from "./data-files.ts";
 
 /**
  * Puts a copy of what is published in the place of the file; who reads the former one goes on in it.
  * @throws WeirError `NoSpace`, and what the disk says
  */
-export async function copyToOwnFile(store: BlockStore, container: Container): Promise<void> {
-  const { path, key, directory, prefixLength } = container;
-  if (!store.grow(container, prefixLength)) {
-    throw new WeirError("NoSpace", `Cannot copy container "${key}": its tier is full`);
+export async function copyToOwnFile(blockStore: BlockStore, blockFile: BlockFile): Promise<void> {
+  const { path, key, directory, prefixLength } = blockFile;
+  if (!blockStore.grow(blockFile, prefixLength)) {
+    throw new WeirError("NoSpace", `Cannot copy block file "${key}": its tier is full`);
   }
   const copy = `${path}.copy`;
   const replace = async (): Promise<void> => {
@@ -35,14 +35,14 @@ export async function copyToOwnFile(store: BlockStore, container: Container): Pr
       await source.close();
     }
     await directory.call(() => rename(copy, path));
-    container.isOwn = true;
+    blockFile.isOwn = true;
   };
   try {
-    await store.placement.alone(container, replace);
+    await blockStore.placement.alone(blockFile, replace);
   } catch (error) {
     await removeFile(directory, copy).catch(() => undefined);
     throw error;
   } finally {
-    store.shrink(container, prefixLength);
+    blockStore.shrink(blockFile, prefixLength);
   }
 }

@@ -1,5 +1,5 @@
 /**
- * What the files of one container say at a start that there is of it: what was written, less what a power cut, a kill or a move that
+ * What the files of one block file say at a start that there is of it: what was written, less what a power cut, a kill or a move that
  * was cut short took away.
  */
 import { readFile, stat, truncate } from "node:fs/promises";
@@ -9,7 +9,7 @@ import type { TierFile } from "../../lib/os/guarded-file.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { checkBlock } from "./block-reader.ts";
 import { BlockTable } from "./block-table.ts";
-import { type Container, crcUnitBytes, decodeSidecar, type Described } from "./block-file.ts";
+import { type BlockFile, crcUnitBytes, decodeSidecar, type Described } from "./block-file.ts";
 import { isMissing, putAside, removeCopy, writeSidecar } from "./data-files.ts";
 import { isDiskError, isHang, isLack } from "../integrity/disk-errors.ts";
 import { type ReadFiles, sidecarsOf } from "./sidecar-files.ts";
@@ -30,12 +30,12 @@ export interface Named extends Home {
 }
 
 export interface Found {
-  readonly container: Container;
+  readonly blockFile: BlockFile;
   /** Wall time at which its data was last written. */
   readonly writtenMs: number;
 }
 
-/** The container if its files are as the latest sidecar has them; `undefined` where there is more to read, or something to mend. */
+/** The block file if its files are as the latest sidecar has them; `undefined` where there is more to read, or something to mend. */
 export function asDescribed(home: Home, key: string, files: ReadFiles): Found | undefined {
   const { sidecars, size, writtenMs } = files;
   let known: readonly Described[];
@@ -45,13 +45,13 @@ export function asDescribed(home: Home, key: string, files: ReadFiles): Found | 
     // Who looks at it by itself says so.
     return undefined;
   }
-  const { container, isVouchedFor } = latestOf(known, home.directory) ?? {};
-  if (container === undefined || size !== container.end) return undefined;
-  return container.kept && !isVouchedFor ? undefined : { container, writtenMs };
+  const { blockFile, isVouchedFor } = latestOf(known, home.directory) ?? {};
+  if (blockFile === undefined || size !== blockFile.end) return undefined;
+  return blockFile.kept && !isVouchedFor ? undefined : { blockFile, writtenMs };
 }
 
 /**
- * A container as its latest sidecar has it, if what that names is there; `undefined` when it is of no use. Data behind it
+ * A block file as its latest sidecar has it, if what that names is there; `undefined` when it is of no use. Data behind it
  * was never flushed, and is cut.
  * @throws WeirError when it cannot be told what it was
  */
@@ -61,7 +61,7 @@ export async function load(named: Named): Promise<Found | undefined> {
   const known = await sidecarsOn(named);
   const latest = latestOf(known, directory);
   if (latest === undefined) return undefined;
-  const { container, isVouchedFor } = latest;
+  const { blockFile, isVouchedFor } = latest;
   const file = await directory
     .call(() => stat(path))
     .catch((error: unknown) => {
@@ -69,52 +69,52 @@ export async function load(named: Named): Promise<Found | undefined> {
     });
   if (file === undefined) return undefined;
   const { size, mtimeMs: writtenMs } = file;
-  const isWhole = size >= container.end;
-  if (!container.kept && !isWhole) return undefined;
-  if (container.kept && !(isWhole && isVouchedFor)) await keepIntact(named, known, size);
-  const { end } = container;
-  if (end === 0) throw new WeirError("Corrupt", `Nothing is left of container "${key}"`);
+  const isWhole = size >= blockFile.end;
+  if (!blockFile.kept && !isWhole) return undefined;
+  if (blockFile.kept && !(isWhole && isVouchedFor)) await keepIntact(named, known, size);
+  const { end } = blockFile;
+  if (end === 0) throw new WeirError("Corrupt", `Nothing is left of block file "${key}"`);
   if (size > end) {
     await trying(
       directory,
       directory.call(() => truncate(path, end)),
     );
   }
-  return { container, writtenMs };
+  return { blockFile, writtenMs };
 }
 
 /**
- * The container by the latest of its descriptions; `isVouchedFor`: what that names was written since the machine was started, or
+ * The block file by the latest of its descriptions; `isVouchedFor`: what that names was written since the machine was started, or
  * synced.
  */
 function latestOf(
   known: readonly Described[],
   { machineRun }: TierDirectory,
-): { readonly container: Container; readonly isVouchedFor: boolean } | undefined {
+): { readonly blockFile: BlockFile; readonly isVouchedFor: boolean } | undefined {
   const [latest] = known;
   if (latest === undefined) return undefined;
-  const { container, run } = latest;
+  const { blockFile, run } = latest;
   const isVouchedFor = run === undefined || run === machineRun;
   const synced = known.find((each) => each.run === undefined);
-  container.syncedRevision = synced?.container.revision ?? 0;
+  blockFile.syncedRevision = synced?.blockFile.revision ?? 0;
   // To read all that is cached would take hours.
-  container.isUnsure = !container.kept && !isVouchedFor;
-  return { container, isVouchedFor };
+  blockFile.isUnsure = !blockFile.kept && !isVouchedFor;
+  return { blockFile, isVouchedFor };
 }
 
-/** What sidecars say of the container of this name, the latest first. @throws WeirError as `decodeSidecar` */
+/** What sidecars say of the block file of this name, the latest first. @throws WeirError as `decodeSidecar` */
 function describedBy(sidecars: readonly Buffer[], home: Home, key: string): readonly Described[] {
   return sidecars
     .map((encoded) => decodeSidecar(encoded, home))
-    .filter(({ container }) => container.key === key && container.blocks.size > 0)
+    .filter(({ blockFile }) => blockFile.key === key && blockFile.blocks.size > 0)
     .sort(latestFirst);
 }
 
 function latestFirst(one: Described, other: Described): number {
-  return other.container.revision - one.container.revision;
+  return other.blockFile.revision - one.blockFile.revision;
 }
 
-/** The descriptions of a container that can be read, the latest first. */
+/** The descriptions of a block file that can be read, the latest first. */
 async function sidecarsOn({ directory, tier, key, isSynced }: Named): Promise<Described[]> {
   const known: Described[] = [];
   let failure: unknown;
@@ -143,32 +143,35 @@ async function keepIntact(
   known: readonly Described[],
   size: number,
 ): Promise<void> {
-  const { container } = known[0]!;
+  const { blockFile } = known[0]!;
   const file = await directory.openFile(directory.dataPath(key), "r");
   try {
-    const before = container.prefixLength;
+    const before = blockFile.prefixLength;
     let best = new BlockTable();
-    for (const { container: each, run } of known) {
+    for (const { blockFile: each, run } of known) {
       const isPromised = run === undefined && size >= each.end;
       const blocks = isPromised ? each.blocks : await intactBlocks(file, each);
       if (lengthOf(blocks) > lengthOf(best)) best = blocks;
     }
-    container.blocks = best;
-    container.bytes = lengthOf(best);
-    if (container.bytes < before) {
-      logger.warn({ key, before, now: container.bytes }, "the end of a container was never synced");
+    blockFile.blocks = best;
+    blockFile.bytes = lengthOf(best);
+    if (blockFile.bytes < before) {
+      logger.warn(
+        { key, before, now: blockFile.bytes },
+        "the end of a block file was never synced",
+      );
     }
     if (directory.persistent) await trying(directory, file.datasync());
   } finally {
     await file.close();
   }
-  if (container.bytes > 0) await trying(directory, writeSidecar(container, { sync: true }));
+  if (blockFile.bytes > 0) await trying(directory, writeSidecar(blockFile, { sync: true }));
 }
 
-/** What is intact of a written container, from its start up to the first damage. */
+/** What is intact of a written block file, from its start up to the first damage. */
 async function intactBlocks(
   file: TierFile,
-  { blocks, blockSizeBytes }: Container,
+  { blocks, blockSizeBytes }: BlockFile,
 ): Promise<BlockTable> {
   const intact = new BlockTable();
   for (let index = 0; ; index++) {
@@ -202,36 +205,36 @@ function lengthOf(blocks: BlockTable): number {
  */
 export async function oneOf(one: Found, other: Found, logger: Logger): Promise<Found> {
   const [later, earlier] =
-    one.container.revision > other.container.revision ? [one, other] : [other, one];
+    one.blockFile.revision > other.blockFile.revision ? [one, other] : [other, one];
   let chosen = later;
   let isWhole = true;
-  if (later.container.kept || earlier.container.kept) {
-    const has = await intactLength(later.container);
-    const had = await intactLength(earlier.container);
+  if (later.blockFile.kept || earlier.blockFile.kept) {
+    const has = await intactLength(later.blockFile);
+    const had = await intactLength(earlier.blockFile);
     // What a writer took back may have been longer.
     const isSure =
-      later.container.revision > earlier.container.revision && has === later.container.bytes;
+      later.blockFile.revision > earlier.blockFile.revision && has === later.blockFile.bytes;
     if (!isSure && had > has) chosen = earlier;
-    isWhole = (chosen === later ? has : had) === chosen.container.bytes;
+    isWhole = (chosen === later ? has : had) === chosen.blockFile.bytes;
   }
-  const { key, path } = chosen.container;
-  const spare = (chosen === later ? earlier : later).container;
-  logger.warn({ key, chosen: path, isWhole }, "a container was there twice");
+  const { key, path } = chosen.blockFile;
+  const spare = (chosen === later ? earlier : later).blockFile;
+  logger.warn({ key, chosen: path, isWhole }, "a block file was there twice");
   const isGoing = isWhole ? removeCopy(spare.directory, key) : putAside(spare.directory, key);
   await trying(spare.directory, isGoing);
   return chosen;
 }
 
-async function intactLength(container: Container): Promise<number> {
+async function intactLength(blockFile: BlockFile): Promise<number> {
   let file: TierFile;
   try {
-    file = await container.directory.openFile(container.path, "r");
+    file = await blockFile.directory.openFile(blockFile.path, "r");
   } catch (error) {
     if (isLack(error) || isHang(error)) throw error;
     return 0;
   }
   try {
-    return lengthOf(await intactBlocks(file, container));
+    return lengthOf(await intactBlocks(file, blockFile));
   } finally {
     await file.close();
   }

@@ -1,5 +1,5 @@
 /**
- * Which files describe a container, and reading those of very many: one small file after the other, with calls that wait for the
+ * Which files describe a block file, and reading those of very many: one small file after the other, with calls that wait for the
  * disk. That costs a tenth of having each of them made by another thread, and is for a thread alone.
  */
 import { closeSync, openSync, readSync, statSync } from "node:fs";
@@ -11,7 +11,7 @@ export function sidecarsOf(path: string): readonly [string, string] {
 }
 
 export interface FilesRequest {
-  /** The directory of the containers. */
+  /** The directory of the block files. */
   readonly path: string;
   readonly keys: readonly string[];
   /** Those of them with a sidecar that was not synced. */
@@ -23,7 +23,7 @@ export interface FilesReply {
   /** The sidecars, one after the other. */
   readonly sidecars: Uint8Array;
   /**
-   * Of each container `valuesEach`: bytes of the sidecar, and of the one beside it, 0 where there is none; bytes of the data, and
+   * Of each block file `valuesEach`: bytes of the sidecar, and of the one beside it, 0 where there is none; bytes of the data, and
    * when that was last written. What could not be read, or is too much for this, is `notRead`.
    */
   readonly values: Float64Array;
@@ -32,7 +32,7 @@ export interface FilesReply {
 const valuesEach = 4;
 const notRead = -1;
 
-/** The files of one container. */
+/** The files of one block file. */
 export interface ReadFiles {
   readonly sidecars: readonly Buffer[];
   /** Bytes of the data. */
@@ -68,7 +68,7 @@ export function readFiles({ path, keys, withTwo }: FilesRequest): FilesReply {
   return { sidecars, values: values.slice(0, valuesEach * count) };
 }
 
-/** What an answer says of each container; `undefined` where not all could be read. */
+/** What an answer says of each block file; `undefined` where not all could be read. */
 export function filesOf({ sidecars, values }: FilesReply): readonly (ReadFiles | undefined)[] {
   const found: (ReadFiles | undefined)[] = [];
   let at = 0;
@@ -87,14 +87,14 @@ export function filesOf({ sidecars, values }: FilesReply): readonly (ReadFiles |
 }
 
 /** Reads a whole file; returns its length. */
-function readTo(room: Buffer, path: string): number {
+function readTo(space: Buffer, path: string): number {
   let file: number | undefined;
   try {
     file = openSync(path, "r");
-    const length = readSync(file, room, 0, room.length, 0);
-    return length < room.length ? length : notRead;
+    const length = readSync(file, space, 0, space.length, 0);
+    return length < space.length ? length : notRead;
   } catch {
-    // Who looks at the container by itself hears what is wrong.
+    // Who looks at the block file by itself hears what is wrong.
     return notRead;
   } finally {
     if (file !== undefined) closeSync(file);

@@ -1,4 +1,4 @@
-/** A thread that reads the files which describe containers, for a worker that starts and has very many (sidecar-reader.ts). */
+/** A thread that reads the files which describe block files, for a worker that starts and has very many (sidecar-reader.ts). */
 import type { Worker } from "node:worker_threads";
 import { WeirError } from "../../lib/errors.ts";
 import { startThread } from "../../lib/os/threads.ts";

@@ -1,28 +1,28 @@
 /**
- * Appending to containers of this worker: what is sent here, or what a client writes into the file itself.
+ * Appending to block files of this worker: what is sent here, or what a client writes into the file itself.
  *
  * Invariants
- * 1. One writer per container: a later one ends the earlier one, which keeps what it had flushed.
- * 2. Room is taken as data arrives; a container that outgrows its tier moves to the next one that has room.
+ * 1. One writer per block file: a later one ends the earlier one, which keeps what it had flushed.
+ * 2. Room is taken as data arrives; a block file that outgrows its tier moves to the next one that has room.
  * 3. Readers see exactly what was flushed.
- * 4. A file that a client may still write to, or reads, gets no bytes of others: who goes on with the container does so in a copy.
+ * 4. A file that a client may still write to, or reads, gets no bytes of others: who goes on with the block file does so in a copy.
  */
 import { type BlockInfo, GrowingBlocks } from "../../blocks/block-checksums.ts";
 import {
-  type ContainerId,
-  type ContainerSink,
-  containerName,
+  type BlockFileId,
+  type BlockFileSink,
+  blockFileName,
   type FlushOptions,
 } from "../../blocks/types.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 import type { BlockStore } from "./block-store.ts";
-import type { Container } from "./block-file.ts";
+import type { BlockFile } from "./block-file.ts";
 import { syncData, writeFully } from "./data-files.ts";
 import { copyToOwnFile } from "./private-copy.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 
-/** The file of a container that a client writes to itself. */
+/** The file of a block file that a client writes to itself. */
 export interface LentFile {
   readonly directory: TierDirectory;
   readonly path: string;
@@ -32,14 +32,14 @@ export interface LentFile {
   readonly end: number;
 }
 
-/** A container whose file a client writes to, from its start and without a gap. */
-export interface LentContainer extends Pick<ContainerSink, "close" | "abort"> {
+/** A block file whose file a client writes to, from its start and without a gap. */
+export interface LentBlockFile extends Pick<BlockFileSink, "close" | "abort"> {
   /**
-   * Makes room for bytes [0, `least`), and up to `most` where that costs nothing but cached copies. The file may be another one
+   * Makes room for bytes [0, `min`), and up to `max` where that costs nothing but cached copies. The file may be another one
    * after that, which has all that was written.
    * @throws WeirError `NoSpace`
    */
-  makeRoom(ends: { readonly least: number; readonly most: number }): Promise<LentFile>;
+  makeSpace(ends: { readonly min: number; readonly max: number }): Promise<LentFile>;
   /**
    * As `flush` of a sink: the client has written these blocks, and those before them. Room that it did not use is given back.
    * @throws WeirError `InvalidArgument` for blocks that cannot be those of the file
@@ -51,16 +51,16 @@ export interface LentContainer extends Pick<ContainerSink, "close" | "abort"> {
 }
 
 /** The writers of a store. */
-export class ContainerWriters {
-  readonly #store: BlockStore;
+export class BlockFileWriters {
+  readonly #blockStore: BlockStore;
   readonly #sinks = new Map<string, StoreSink>();
-  /** Openings wait for each other by container. */
+  /** Openings wait for each other by block file. */
   readonly #openings = new Map<string, Promise<unknown>>();
   #writtenBytes = 0;
   #isStopping = false;
 
-  constructor(store: BlockStore) {
-    this.#store = store;
+  constructor(blockStore: BlockStore) {
+    this.#blockStore = blockStore;
   }
 
   /** Bytes that were appended since the start. */
@@ -72,48 +72,49 @@ export class ContainerWriters {
    * @throws WeirError `InvalidArgument` when `resumeAt` is not the length of what is there, `NotFound` when nothing is
    * there to resume
    */
-  open(id: ContainerId, { resumeAt }: { resumeAt: number }): Promise<ContainerSink> {
-    return this.#inTurn(containerName(id), () => this.#open(id, resumeAt));
+  open(id: BlockFileId, { resumeAt }: { resumeAt: number }): Promise<BlockFileSink> {
+    return this.#inTurn(blockFileName(id), () => this.#open(id, resumeAt));
   }
 
   /**
-   * Makes a container for a client that writes its file itself. `undefined` where something is there already, or the new one does
+   * Makes a block file for a client that writes its file itself. `undefined` where something is there already, or the new one does
    * not lie in a directory that `isShared`.
    * @throws WeirError `NoSpace`
    */
   lend(
-    id: ContainerId,
+    id: BlockFileId,
     isShared: (directory: TierDirectory) => boolean,
-  ): Promise<LentContainer | undefined> {
-    const key = containerName(id);
+  ): Promise<LentBlockFile | undefined> {
+    const key = blockFileName(id);
     return this.#inTurn(key, async () => {
       await this.#sinks.get(key)?.abort();
-      if ((await this.#store.lookUp(id)) !== undefined) return undefined;
-      const container = await this.#store.create(id, { loaded: false, kept: true, bytes: 0 });
-      if (isShared(container.directory)) return this.#sinkOf(container, { isNew: true });
-      this.#store.drop(container);
+      if ((await this.#blockStore.lookUp(id)) !== undefined) return undefined;
+      const blockFile = await this.#blockStore.create(id, { loaded: false, kept: true, bytes: 0 });
+      if (isShared(blockFile.directory)) return this.#sinkOf(blockFile, { isNew: true });
+      this.#blockStore.drop(blockFile);
       return undefined;
     });
   }
 
   /**
-   * Has what is there of a container on the disk, where its tier is one, whoever wrote it and is gone.
+   * Has what is there of a block file on the disk, where its tier is one, whoever wrote it and is gone.
    * With `toDisk` it is moved out of memory first, and `NoSpace` is thrown if that is impossible.
    * @throws WeirError `NotFound`, also where its bytes up to `end` are not kept here; `Unavailable`
    */
-  sync(id: ContainerId, end?: number, { toDisk = false } = {}): Promise<void> {
-    const key = containerName(id);
+  sync(id: BlockFileId, end?: number, { toDisk = false } = {}): Promise<void> {
+    const key = blockFileName(id);
     const missing = (why: string) =>
-      new WeirError("NotFound", `Cannot sync container "${key}": ${why}`);
+      new WeirError("NotFound", `Cannot sync block file "${key}": ${why}`);
     return this.#inTurn(key, async () => {
       const isSynced = (await this.#sinks.get(key)?.syncUnlessEnded({ toDisk })) === true;
-      const container = await this.#store.lookUp(id);
-      if (container === undefined) throw missing("it is not here");
-      const keptBytes = container.kept ? container.soundLength : 0;
-      if (keptBytes < (end ?? 0)) throw missing(`${keptBytes} bytes are kept here, wanted ${end}`);
-      if (!isSynced) await this.#store.sync(container, { toDisk });
-      if (toDisk && !container.directory.persistent) {
-        throw new WeirError("NoSpace", `Cannot sync container "${key}": no disk tier can take it`);
+      const blockFile = await this.#blockStore.lookUp(id);
+      if (blockFile === undefined) throw missing("it is not here");
+      const dirtyBytes = blockFile.kept ? blockFile.soundLength : 0;
+      if (dirtyBytes < (end ?? 0))
+        throw missing(`${dirtyBytes} bytes are kept here, wanted ${end}`);
+      if (!isSynced) await this.#blockStore.sync(blockFile, { toDisk });
+      if (toDisk && !blockFile.directory.persistent) {
+        throw new WeirError("NoSpace", `Cannot sync block file "${key}": no disk tier can take it`);
       }
     });
   }
@@ -141,40 +142,40 @@ export class ContainerWriters {
     }
   }
 
-  async #open(id: ContainerId, resumeAt: number): Promise<ContainerSink> {
-    const key = containerName(id);
-    const doing = `Cannot write container "${key}"`;
+  async #open(id: BlockFileId, resumeAt: number): Promise<BlockFileSink> {
+    const key = blockFileName(id);
+    const operation = `Cannot write block file "${key}"`;
     await this.#sinks.get(key)?.abort();
-    let found = await this.#store.lookUp(id);
-    for (; found?.stillness !== undefined; found = this.#store.peek(id)) await found.stillness;
+    let found = await this.#blockStore.lookUp(id);
+    for (; found?.stillness !== undefined; found = this.#blockStore.peek(id)) await found.stillness;
     const length = found?.prefixLength ?? 0;
     if (found?.loaded === true || length !== resumeAt) {
       throw new WeirError(
         found === undefined ? "NotFound" : "InvalidArgument",
-        `${doing} at ${resumeAt}: it has ${length} bytes`,
+        `${operation} at ${resumeAt}: it has ${length} bytes`,
       );
     }
-    const container =
-      found ?? (await this.#store.create(id, { loaded: false, kept: true, bytes: 0 }));
-    const sink = await this.#sinkOf(container, { isNew: found === undefined });
-    container.isOwn = true;
+    const blockFile =
+      found ?? (await this.#blockStore.create(id, { loaded: false, kept: true, bytes: 0 }));
+    const sink = await this.#sinkOf(blockFile, { isNew: found === undefined });
+    blockFile.isOwn = true;
     return sink;
   }
 
-  async #sinkOf(container: Container, { isNew }: { isNew: boolean }): Promise<StoreSink> {
-    const { key } = container;
-    const length = container.prefixLength;
-    this.#store.keep(container);
-    container.writers += 1;
+  async #sinkOf(blockFile: BlockFile, { isNew }: { isNew: boolean }): Promise<StoreSink> {
+    const { key } = blockFile;
+    const length = blockFile.prefixLength;
+    this.#blockStore.keep(blockFile);
+    blockFile.writers += 1;
     try {
       if (this.#isStopping) throw new WeirError("Unavailable", "The worker stops");
       // Who has a lease may read the file to its end, wherever that is.
-      const isFree = container.isOwn && container.leases === 0;
-      if (!isNew && !isFree) await copyToOwnFile(this.#store, container);
-      const file = await container.directory.openForPieces(container.path, isNew ? "w+" : "r+");
+      const isFree = blockFile.isOwn && blockFile.leases === 0;
+      if (!isNew && !isFree) await copyToOwnFile(this.#blockStore, blockFile);
+      const file = await blockFile.directory.openForPieces(blockFile.path, isNew ? "w+" : "r+");
       const sink = new StoreSink({
-        store: this.#store,
-        container,
+        blockStore: this.#blockStore,
+        blockFile,
         file,
         length,
         onAppend: (bytes) => {
@@ -187,16 +188,16 @@ export class ContainerWriters {
       this.#sinks.set(key, sink);
       return sink;
     } catch (error) {
-      container.writers -= 1;
-      if (isNew) this.#store.drop(container);
-      throw toWeirError(error, `Cannot write container "${key}"`);
+      blockFile.writers -= 1;
+      if (isNew) this.#blockStore.drop(blockFile);
+      throw toWeirError(error, `Cannot write block file "${key}"`);
     }
   }
 }
 
-class StoreSink implements ContainerSink, LentContainer {
-  readonly #store: BlockStore;
-  readonly #container: Container;
+class StoreSink implements BlockFileSink, LentBlockFile {
+  readonly #blockStore: BlockStore;
+  readonly #blockFile: BlockFile;
   readonly #onAppend: (bytes: number) => void;
   readonly #onEnd: () => void;
   /** What was there before this writer came. */
@@ -214,22 +215,22 @@ class StoreSink implements ContainerSink, LentContainer {
   #queue: Promise<unknown> = Promise.resolve();
 
   constructor(options: {
-    store: BlockStore;
-    container: Container;
+    blockStore: BlockStore;
+    blockFile: BlockFile;
     file: TierFile;
     length: number;
     onAppend: (bytes: number) => void;
     onEnd: () => void;
   }) {
-    this.#store = options.store;
-    this.#container = options.container;
+    this.#blockStore = options.blockStore;
+    this.#blockFile = options.blockFile;
     this.#file = options.file;
     this.#length = options.length;
     this.#onAppend = options.onAppend;
     this.#onEnd = options.onEnd;
-    this.#opened = { length: options.length, blocks: new Map(options.container.blocks) };
+    this.#opened = { length: options.length, blocks: new Map(options.blockFile.blocks) };
     this.#flushed = this.#opened;
-    this.#growing = new GrowingBlocks(options.container.blockSizeBytes);
+    this.#growing = new GrowingBlocks(options.blockFile.blockSizeBytes);
   }
 
   get length(): number {
@@ -239,10 +240,10 @@ class StoreSink implements ContainerSink, LentContainer {
   append(chunk: Uint8Array): Promise<void> {
     return this.#inTurn(async () => {
       this.#check();
-      if (!this.#store.grow(this.#container, chunk.length)) await this.#move(chunk.length);
+      if (!this.#blockStore.grow(this.#blockFile, chunk.length)) await this.#move(chunk.length);
       // The file system may be fuller than was known: another one may do.
       while (!(await this.#isWritten(chunk))) await this.#move(chunk.length);
-      this.#growing.add(this.#length, chunk, this.#container.blocks);
+      this.#growing.add(this.#length, chunk, this.#blockFile.blocks);
       this.#length += chunk.length;
       this.#onAppend(chunk.length);
     });
@@ -262,25 +263,25 @@ class StoreSink implements ContainerSink, LentContainer {
       if (this.#ended) return false;
       this.#check();
       if (toDisk) await this.#moveToDisk();
-      const { revision, syncedRevision } = this.#container;
+      const { revision, syncedRevision } = this.#blockFile;
       const isSynced = syncedRevision === revision && this.#length === this.#flushed.length;
       if (!isSynced) await this.#flush({ sync: true });
       return true;
     });
   }
 
-  makeRoom({ least, most }: { least: number; most: number }): Promise<LentFile> {
+  makeSpace({ min, max }: { min: number; max: number }): Promise<LentFile> {
     return this.#inTurn(async () => {
       this.#check();
-      const container = this.#container;
-      const needed = least - this.#length - this.#lentBytes;
-      const wished = Math.max(needed, most - this.#length - this.#lentBytes);
+      const blockFile = this.#blockFile;
+      const needed = min - this.#length - this.#lentBytes;
+      const wished = Math.max(needed, max - this.#length - this.#lentBytes);
       if (needed > 0) {
-        const isWished = this.#store.grow(container, wished);
-        if (!isWished && !this.#store.grow(container, needed)) await this.#move(needed);
+        const isWished = this.#blockStore.grow(blockFile, wished);
+        if (!isWished && !this.#blockStore.grow(blockFile, needed)) await this.#move(needed);
         this.#lentBytes += isWished ? wished : needed;
       }
-      const { directory, path } = container;
+      const { directory, path } = blockFile;
       const { ino: fileId } = await this.#file.stat();
       return { directory, path, fileId, end: this.#length + this.#lentBytes };
     });
@@ -294,7 +295,7 @@ class StoreSink implements ContainerSink, LentContainer {
       this.#length = length;
       this.#lentBytes -= addedBytes;
       await this.#flush(options, blocks);
-      this.#store.shrink(this.#container, this.#lentBytes);
+      this.#blockStore.shrink(this.#blockFile, this.#lentBytes);
       this.#lentBytes = 0;
       this.#onAppend(addedBytes);
     });
@@ -312,7 +313,7 @@ class StoreSink implements ContainerSink, LentContainer {
           await this.#cutTo(this.#opened);
         }
         // Who closes it has written all that he ever will.
-        this.#container.isOwn = true;
+        this.#blockFile.isOwn = true;
       } finally {
         await this.#end();
       }
@@ -330,16 +331,19 @@ class StoreSink implements ContainerSink, LentContainer {
     });
   }
 
-  get #doing(): string {
-    return `Cannot write container "${this.#container.key}"`;
+  get #operation(): string {
+    return `Cannot write block file "${this.#blockFile.key}"`;
   }
 
   #check(): void {
     if (this.#ended) {
-      throw new WeirError("LeaseLost", `${this.#doing}: it is closed, or a later writer took over`);
+      throw new WeirError(
+        "LeaseLost",
+        `${this.#operation}: it is closed, or a later writer took over`,
+      );
     }
-    if (this.#container.dropped) {
-      throw new WeirError("NotFound", `${this.#doing}: it was dropped`);
+    if (this.#blockFile.dropped) {
+      throw new WeirError("NotFound", `${this.#operation}: it was dropped`);
     }
   }
 
@@ -355,33 +359,33 @@ class StoreSink implements ContainerSink, LentContainer {
       await writeFully(this.#file, chunk, this.#length);
       return true;
     } catch (error) {
-      this.#store.shrink(this.#container, chunk.length);
-      this.#container.directory.noteError(error, "write");
-      const known = toWeirError(error, this.#doing);
+      this.#blockStore.shrink(this.#blockFile, chunk.length);
+      this.#blockFile.directory.noteError(error, "write");
+      const known = toWeirError(error, this.#operation);
       if (known.code !== "NoSpace") throw known;
       return false;
     }
   }
 
   async #move(bytes: number): Promise<void> {
-    await this.#store.move(this.#container, bytes);
+    await this.#blockStore.move(this.#blockFile, bytes);
     await this.#reopen();
   }
 
   async #moveToDisk(): Promise<void> {
     // A client that holds reserved space may be writing to the present file.
-    if (this.#container.directory.persistent || this.#lentBytes > 0) return;
-    if (await this.#store.placement.moveToDisk(this.#container)) await this.#reopen();
+    if (this.#blockFile.directory.persistent || this.#lentBytes > 0) return;
+    if (await this.#blockStore.placement.moveToDisk(this.#blockFile)) await this.#reopen();
   }
 
   async #reopen(): Promise<void> {
     await this.#file.close();
-    this.#file = await this.#container.directory.openForPieces(this.#container.path, "r+");
+    this.#file = await this.#blockFile.directory.openForPieces(this.#blockFile.path, "r+");
   }
 
-  /** Where the container ends with blocks that a client has written. */
+  /** Where the block file ends with blocks that a client has written. */
   async #lengthWith(blocks: ReadonlyMap<number, BlockInfo>): Promise<number> {
-    const { blockSizeBytes } = this.#container;
+    const { blockSizeBytes } = this.#blockFile;
     let length = this.#length;
     for (const [index, block] of [...blocks].sort(([a], [b]) => a - b)) {
       const end = index * blockSizeBytes + block.length;
@@ -391,15 +395,15 @@ class StoreSink implements ContainerSink, LentContainer {
       }
       length = end;
     }
-    const room = this.#length + this.#lentBytes;
-    if (length > room) throw this.#misfit(`it has room for ${room} bytes, not for ${length}`);
+    const space = this.#length + this.#lentBytes;
+    if (length > space) throw this.#misfit(`it has room for ${space} bytes, not for ${length}`);
     const { size } = await this.#file.stat();
     if (length > size) throw this.#misfit(`its file has ${size} bytes, not ${length}`);
     return length;
   }
 
   #misfit(why: string): WeirError {
-    return new WeirError("InvalidArgument", `${this.#doing}: ${why}`);
+    return new WeirError("InvalidArgument", `${this.#operation}: ${why}`);
   }
 
   /** `written`: blocks that a client has written. */
@@ -407,12 +411,12 @@ class StoreSink implements ContainerSink, LentContainer {
     options: { sync: boolean },
     written?: ReadonlyMap<number, BlockInfo>,
   ): Promise<void> {
-    const container = this.#container;
+    const blockFile = this.#blockFile;
     if (this.#length === this.#flushed.length && !options.sync) return;
-    if (options.sync) await syncData(container, this.#file);
-    await this.#store.publish(container, written ?? this.#growing.infos(), options);
+    if (options.sync) await syncData(blockFile, this.#file);
+    await this.#blockStore.publish(blockFile, written ?? this.#growing.infos(), options);
     this.#growing.settle(this.#length);
-    this.#flushed = { length: this.#length, blocks: new Map(container.blocks) };
+    this.#flushed = { length: this.#length, blocks: new Map(blockFile.blocks) };
   }
 
   /** Takes back what came after a state. */
@@ -420,30 +424,30 @@ class StoreSink implements ContainerSink, LentContainer {
     readonly length: number;
     readonly blocks: ReadonlyMap<number, BlockInfo>;
   }): Promise<void> {
-    const container = this.#container;
-    if (container.dropped) return;
+    const blockFile = this.#blockFile;
+    if (blockFile.dropped) return;
     if (state.length === 0) {
-      this.#store.drop(container);
+      this.#blockStore.drop(blockFile);
       return;
     }
     const goingBytes = this.#length + this.#lentBytes - state.length;
     if (goingBytes === 0) return;
     if (state.length < this.#length) {
       // What was synced may name more than is to stay: nothing else may be found after a power cut once that is cut off.
-      const sync = container.syncedRevision > 0;
-      if (sync) await syncData(container, this.#file);
-      container.takeBack(state.blocks);
-      await this.#store.publish(container, state.blocks, { sync });
+      const sync = blockFile.syncedRevision > 0;
+      if (sync) await syncData(blockFile, this.#file);
+      blockFile.takeBack(state.blocks);
+      await this.#blockStore.publish(blockFile, state.blocks, { sync });
     }
     await this.#file.truncate(state.length);
-    this.#store.shrink(container, goingBytes);
+    this.#blockStore.shrink(blockFile, goingBytes);
     this.#length = state.length;
     this.#lentBytes = 0;
   }
 
   async #end(): Promise<void> {
     this.#ended = true;
-    this.#container.writers -= 1;
+    this.#blockFile.writers -= 1;
     this.#onEnd();
     await this.#file.close();
   }

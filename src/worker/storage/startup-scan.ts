@@ -1,8 +1,8 @@
 /**
- * What the tiers hold when the worker starts: whole containers are taken over, leftovers are cleaned.
+ * What the tiers hold when the worker starts: whole block files are taken over, leftovers are cleaned.
  *
  * Only names are read before the worker serves. What belongs to them is looked at behind that, and at once where somebody asks for
- * it. Where a directory has very many containers a thread reads their files, and those that are as they are described are taken over
+ * it. Where a directory has very many block files a thread reads their files, and those that are as they are described are taken over
  * at once, by the hundred; the others are looked at one by one. What lies on a disk that hangs meanwhile is neither there nor gone
  * until that answers.
  */
@@ -12,7 +12,7 @@ import { join } from "node:path";
 import { sleep } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ownTurn } from "../../lib/turns.ts";
-import type { Container } from "./block-file.ts";
+import type { BlockFile } from "./block-file.ts";
 import { putAside, removeCopy, removeFile } from "./data-files.ts";
 import { isDiskError, isHang, isLack } from "../integrity/disk-errors.ts";
 import { asDescribed, type Found, type Home, load, oneOf, trying } from "./recovered-block-file.ts";
@@ -25,47 +25,47 @@ const parallel = 16;
 const lackPauseMs = 100;
 /** Names that are read at once. */
 const namesAtOnce = 1024;
-/** Containers whose files a thread reads at once: what they come to is taken over in one turn. */
+/** Block files whose files a thread reads at once: what they come to is taken over in one turn. */
 const filesAtOnce = 500;
 /** Threads of a directory: a disk gives more to two that wait for it, and one reads on while what the other read is taken over. */
 const threadsEach = 2;
 /** With fewer left a thread takes longer to start than they do. */
 const veryMany = 1000;
-/** Names of the files of a container; what goes by another one was being made. */
+/** Names of the files of a block file; what goes by another one was being made. */
 const fileName = /^(\d+\.\d+)(?:\.meta|(\.unsynced))?$/;
 
-export interface ContainerScanOptions {
+export interface BlockFileScanOptions {
   readonly tiers: readonly Tier[];
   readonly blockSizeBytes: number;
   readonly logger: Logger;
-  /** Takes over a container, each once. `ageMs`: since its data was last written. */
-  readonly found: (container: Container, ageMs: number) => void;
+  /** Takes over a block file, each once. `ageMs`: since its data was last written. */
+  readonly found: (blockFile: BlockFile, ageMs: number) => void;
 }
 
 interface Searched extends Home {
   /**
-   * Containers with files here that were not looked at, and whether one of these is a sidecar that was not synced. A container may be
+   * Block files with files here that were not looked at, and whether one of these is a sidecar that was not synced. A block file may be
    * in more than one place, as a move leaves it that is cut short.
    */
   readonly left: Map<string, boolean>;
 }
 
-/** What was left of a container in a directory. */
+/** What was left of a block file in a directory. */
 interface Place {
   readonly home: Searched;
   readonly isUnsynced: boolean;
 }
 
-export class ContainerScan {
-  readonly #options: ContainerScanOptions;
+export class BlockFileScan {
+  readonly #options: BlockFileScanOptions;
   readonly #homes: readonly Searched[];
-  readonly #underWay = new Map<string, Promise<void>>();
+  readonly #inFlight = new Map<string, Promise<void>>();
   /** Disks that hang and have what is left. */
   readonly #awaited = new Set<TierDirectory>();
   #isListed = true;
   #stopped = false;
 
-  private constructor(options: ContainerScanOptions) {
+  private constructor(options: BlockFileScanOptions) {
     this.#options = options;
     this.#homes = options.tiers.flatMap((tier) =>
       tier.directories.map((directory) => ({ tier, directory, left: new Map<string, boolean>() })),
@@ -73,8 +73,8 @@ export class ContainerScan {
   }
 
   /** Reads the names; nothing may be put into the directories before that is done. */
-  static async begin(options: ContainerScanOptions): Promise<ContainerScan> {
-    const scan = new ContainerScan(options);
+  static async begin(options: BlockFileScanOptions): Promise<BlockFileScan> {
+    const scan = new BlockFileScan(options);
     for (const home of scan.#homes) await scan.#list(home);
     return scan;
   }
@@ -82,7 +82,7 @@ export class ContainerScan {
   /** Whether all is known that the directories held. */
   get isWhole(): boolean {
     const isLeft = this.#homes.some(({ left }) => left.size > 0);
-    return this.#isListed && !isLeft && this.#underWay.size === 0;
+    return this.#isListed && !isLeft && this.#inFlight.size === 0;
   }
 
   /** Looks at all that is left, but on disks that hang: that follows when they answer. False when it was stopped before. */
@@ -100,7 +100,7 @@ export class ContainerScan {
       }
     };
     await Promise.all(Array.from({ length: parallel }, work));
-    await Promise.allSettled(this.#underWay.values());
+    await Promise.allSettled(this.#inFlight.values());
     return !this.#stopped;
   }
 
@@ -109,12 +109,12 @@ export class ContainerScan {
   }
 
   /**
-   * Resolves when it is known what there is of a container.
+   * Resolves when it is known what there is of a block file.
    * @throws WeirError `Unavailable` when its disk hangs
    */
   async look(key: string): Promise<void> {
     const homes = this.#homes.filter(({ left }) => left.has(key));
-    if (homes.length === 0) return await this.#underWay.get(key);
+    if (homes.length === 0) return await this.#inFlight.get(key);
     const places = homes.map((home) => ({ home, isUnsynced: home.left.get(key)! }));
     for (const { left } of homes) left.delete(key);
     const looking = this.#takeOver(key, places)
@@ -124,9 +124,9 @@ export class ContainerScan {
         throw error;
       })
       .finally(() => {
-        this.#underWay.delete(key);
+        this.#inFlight.delete(key);
       });
-    this.#underWay.set(key, looking);
+    this.#inFlight.set(key, looking);
     await looking;
   }
 
@@ -140,13 +140,13 @@ export class ContainerScan {
   }
 
   async #list({ directory, left }: Searched): Promise<void> {
-    const { containersPath } = directory;
+    const { blockFilesPath } = directory;
     try {
       for await (const names of namesIn(directory)) {
         for (const name of names) {
           const [, key, unsynced] = fileName.exec(name) ?? [];
           if (key === undefined) {
-            await trying(directory, removeFile(directory, join(containersPath, name)));
+            await trying(directory, removeFile(directory, join(blockFilesPath, name)));
           } else if (unsynced !== undefined) left.set(key, true);
           else if (!left.has(key)) left.set(key, false);
         }
@@ -182,14 +182,15 @@ export class ContainerScan {
         const reader = (thread = new SidecarThread());
         for (let page = next(); page.length > 0 && !this.#stopped; page = next()) {
           const withTwo = new Set(page.filter((key) => left.get(key) === true));
-          const request = { path: directory.containersPath, keys: page, withTwo };
+          const request = { path: directory.blockFilesPath, keys: page, withTwo };
           const files = filesOf(await directory.call(() => reader.read(request)));
           unread.push(...page.slice(files.length));
           await ownTurn();
           this.#takeRead(home, page, files);
         }
       } catch (err) {
-        if (!isHang(err)) this.#options.logger.warn({ err }, "containers are looked at one by one");
+        if (!isHang(err))
+          this.#options.logger.warn({ err }, "block files are looked at one by one");
       } finally {
         thread?.close();
       }
@@ -208,9 +209,9 @@ export class ContainerScan {
       const key = keys[i]!;
       // Somebody may have asked for it meanwhile, and changed it.
       const known = read && home.left.has(key) ? asDescribed(home, key, read) : undefined;
-      if (known === undefined || isOfOtherSize(known.container, blockSizeBytes)) continue;
+      if (known === undefined || isOfOtherSize(known.blockFile, blockSizeBytes)) continue;
       home.left.delete(key);
-      found(known.container, nowMs - known.writtenMs);
+      found(known.blockFile, nowMs - known.writtenMs);
     }
   }
 
@@ -223,7 +224,7 @@ export class ContainerScan {
       try {
         const named = { directory, tier, key, isSynced: !isUnsynced, logger };
         const copy = await withoutLack(() => load(named));
-        if (copy === undefined || isOfOtherSize(copy.container, blockSizeBytes)) {
+        if (copy === undefined || isOfOtherSize(copy.blockFile, blockSizeBytes)) {
           await trying(directory, removeCopy(directory, key));
         } else {
           const other = chosen;
@@ -231,23 +232,23 @@ export class ContainerScan {
         }
       } catch (err) {
         if (isHang(err)) throw err;
-        logger.error({ err, key }, "a container cannot be taken over");
+        logger.error({ err, key }, "a block file cannot be taken over");
         // What cannot be moved stays: it may be all that there is of it.
         await putAside(directory, key).catch(() => undefined);
       }
     }
-    if (chosen !== undefined) found(chosen.container, Date.now() - chosen.writtenMs);
+    if (chosen !== undefined) found(chosen.blockFile, Date.now() - chosen.writtenMs);
   }
 }
 
 /** Whether it is of no use, since the blocks of the cluster have another size now. The store has its bytes. */
-function isOfOtherSize({ loaded, blockSizeBytes }: Container, now: number): boolean {
+function isOfOtherSize({ loaded, blockSizeBytes }: BlockFile, now: number): boolean {
   return loaded && blockSizeBytes !== now;
 }
 
 async function* namesIn(directory: TierDirectory): AsyncIterable<readonly string[]> {
   const options = { bufferSize: namesAtOnce };
-  const names = await directory.call(() => opendir(directory.containersPath, options));
+  const names = await directory.call(() => opendir(directory.blockFilesPath, options));
   try {
     for (;;) {
       const page = await directory.call(() => pageOf(names));

@@ -8,11 +8,11 @@ import { inParallel } from "../../ufs/in-parallel.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { compact, type CompactOptions } from "./rewrite-task.ts";
-import { copyContainer, type CopyOptions } from "./replicate-task.ts";
+import { copyBlockFile, type CopyOptions } from "./replicate-task.ts";
 import { type JobOptions, runJob, type RunJobTask } from "../jobs/attempt.ts";
 import { deleteStaging, stage } from "../writeback/staging-tasks.ts";
 import type { UfsMounts } from "./ufs-mounts.ts";
-import { type FileSources, WriteBack } from "../writeback/executor.ts";
+import { type FileSources, WritebackExecutor } from "../writeback/executor.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;
@@ -77,9 +77,9 @@ export class TaskExecutor {
             : await list(mounts.use(task.mount));
         return { kind: "listed", taskId, ...listed };
       }
-      case "ufsOp": {
+      case "writebackOp": {
         const ufs = this.#options.mounts.use(task.mount);
-        const done = await new WriteBack(ufs, this.#options, going).perform(task.action);
+        const done = await new WritebackExecutor(ufs, this.#options, going).perform(task.action);
         return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, ...done };
       }
       case "stage":
@@ -90,19 +90,19 @@ export class TaskExecutor {
         return { kind: "freeSpace", taskId, bytes: await freeBytesOf(task.uri) };
       case "runJob":
         return this.#runJob(task, signal);
-      case "dropContainers": {
-        const { store } = this.#options;
-        for (const id of task.containers) {
-          const container = await store.lookUp(id);
-          if (container === undefined || (container.kept && !task.kept)) continue;
-          store.drop(container);
+      case "dropBlockFiles": {
+        const { blockStore } = this.#options;
+        for (const id of task.blockFiles) {
+          const blockFile = await blockStore.lookUp(id);
+          if (blockFile === undefined || (blockFile.kept && !task.kept)) continue;
+          blockStore.drop(blockFile);
         }
         return { kind: "dropped", taskId };
       }
       case "compact":
         return compact(task, this.#options, signal);
-      case "copyContainer":
-        await copyContainer(task, this.#options, signal);
+      case "copyBlockFile":
+        await copyBlockFile(task, this.#options, signal);
         return { kind: "copied", taskId };
     }
   }

@@ -1,15 +1,15 @@
-/** Puts the bytes of a range of a file together in one container, on this worker and others. */
+/** Puts the bytes of a range of a file together in one block file, on this worker and others. */
 import type { BlockClient } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
-import type { ContainerWriters } from "../storage/sink.ts";
+import type { BlockFileWriters } from "../storage/sink.ts";
 
 export type CompactTask = Extract<Task, { kind: "compact" }>;
 
 export interface CompactOptions {
-  readonly client: Pick<BlockClient, "openContainer">;
-  readonly writers: ContainerWriters;
+  readonly client: Pick<BlockClient, "openBlockFile">;
+  readonly writers: BlockFileWriters;
   readonly readRange: (
     layout: FileLayout,
     range: { readonly offset: number; readonly length: number },
@@ -18,7 +18,7 @@ export interface CompactOptions {
 }
 
 /**
- * Ends when all workers of the chain hold the container, on disk where they have one; else none of them is to keep it.
+ * Ends when all workers of the chain hold the block file, on disk where they have one; else none of them is to keep it.
  * @throws WeirError when bytes could not be read, or a worker of the chain fails
  */
 export async function compact(
@@ -29,7 +29,7 @@ export async function compact(
   const { layout, writeId, from, to, chain, taskId } = task;
   const { inode } = layout.status;
   const range = { offset: from, length: to - from };
-  const writer = await client.openContainer(chain, { inode, writeId }, { resumeAt: 0, signal });
+  const writer = await client.openBlockFile(chain, { inode, writeId }, { resumeAt: 0, signal });
   try {
     for await (const piece of readRange(layout, range, signal)) {
       signal.throwIfAborted();
@@ -50,7 +50,7 @@ export async function compact(
     await writer.close({ keep: false }).catch(() => undefined);
     throw error;
   }
-  const keepers = writer.workers;
+  const holders = writer.workers;
   await writer.close({ keep: true });
-  return { kind: "compacted", taskId, keepers: [...keepers] };
+  return { kind: "compacted", taskId, holders: [...holders] };
 }

@@ -1,10 +1,10 @@
 /**
- * The tasks that leaders gave this worker: those under way, and the results that no leader has taken yet.
+ * The tasks that leaders gave this worker: those in flight, and the results that no leader has taken yet.
  *
  * Invariants
- * 1. Tasks of a term that is over are refused, and those under way are ended: a later leader may have asked another
+ * 1. Tasks of a term that is over are refused, and those in flight are ended: a later leader may have asked another
  *    worker for the opposite. Jobs alone go on (worker/jobs/running-jobs.ts).
- * 2. A side effect on a store is under way once at a time, and goes on only while the leader that asked for it is heard of
+ * 2. A side effect on a store is in flight once at a time, and goes on only while the leader that asked for it is heard of
  *    (worker/writeback/lease.ts). What leaders must wait for, since it cannot be called back, is in `ending`: what an earlier one
  *    asked for, and what hangs in a store that does not answer.
  * 3. A side effect that is handed over again after it was answered is not done again, but answered again: the hand-over and
@@ -13,7 +13,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import { dropOldest } from "../../lib/collections/drop-oldest.ts";
 import { WeirError } from "../../lib/errors.ts";
-import type { UfsOpId } from "../../lib/ids.ts";
+import type { WritebackOpId } from "../../lib/ids.ts";
 import {
   type BlockSpan,
   type HeartbeatReply,
@@ -22,9 +22,9 @@ import {
   type TaskResult,
 } from "../../rpc/protocol/tasks.ts";
 import type { CopyTask } from "./replicate-task.ts";
-import { EffectLease } from "../writeback/lease.ts";
+import { WritebackLease } from "../writeback/lease.ts";
 import type { RunJobTask } from "../jobs/attempt.ts";
-import { type JobRun, JobsUnderWay } from "../jobs/running-jobs.ts";
+import { type JobRun, RunningJobs } from "../jobs/running-jobs.ts";
 import type { Attempt } from "./executor.ts";
 
 interface Running {
@@ -38,7 +38,7 @@ interface Running {
 const keptAnswers = 1000;
 
 /** The latest attempt of a side effect that has not ended. */
-interface Effect {
+interface WritebackEntry {
   readonly running: Running;
   /** Resolves when nothing goes on any more, in the store neither. */
   readonly ended: Promise<unknown>;
@@ -47,19 +47,19 @@ interface Effect {
 }
 
 /** What a leader says of tasks. */
-export type Orders = Pick<HeartbeatReply, "term" | "tasks" | "cancelled" | "effectLeaseMs">;
+export type Orders = Pick<HeartbeatReply, "term" | "tasks" | "cancelled" | "writebackLeaseMs">;
 
 export class WorkerTasks {
   readonly #execute: (task: Task, attempt: Attempt) => Promise<TaskResult>;
   readonly #onResult: () => void;
   readonly #running = new Map<number, Running | JobRun>();
-  readonly #jobs: JobsUnderWay;
-  readonly #effects = new Map<UfsOpId, Effect>();
+  readonly #jobs: RunningJobs;
+  readonly #writeback = new Map<WritebackOpId, WritebackEntry>();
   /** That have not ended: one that is to end does so with the block that is on its way. */
-  readonly #copies = new Map<CopyTask, Running>();
+  readonly #replicas = new Map<CopyTask, Running>();
   /** Of this term, delivered ones. */
   readonly #answered = new Map<number, TaskResult>();
-  readonly #lease: EffectLease;
+  readonly #lease: WritebackLease;
   #term = 0;
 
   constructor(options: {
@@ -70,9 +70,9 @@ export class WorkerTasks {
   }) {
     this.#execute = options.execute;
     this.#onResult = options.onResult;
-    this.#jobs = new JobsUnderWay(options.clock, options.onResult);
-    this.#lease = new EffectLease(options.clock, (error) => {
-      for (const { running } of this.#effects.values()) running.abort.abort(error);
+    this.#jobs = new RunningJobs(options.clock, options.onResult);
+    this.#lease = new WritebackLease(options.clock, (error) => {
+      for (const { running } of this.#writeback.values()) running.abort.abort(error);
     });
   }
 
@@ -81,21 +81,21 @@ export class WorkerTasks {
     return this.#term;
   }
 
-  /** Tasks that are no jobs: under way, or with results to deliver. */
+  /** Tasks that are no jobs: in flight, or with results to deliver. */
   get besidesJobs(): number {
     let count = 0;
     for (const running of this.#running.values()) if (!isJob(running)) count++;
     return count;
   }
 
-  /** Of all tasks under way, and of those with results to deliver. */
+  /** Of all tasks in flight, and of those with results to deliver. */
   get ids(): number[] {
     return [...this.#running.keys()];
   }
 
   /** Side effects that go on here though nobody waits for their results. */
-  get ending(): UfsOpId[] {
-    return [...this.#effects]
+  get ending(): WritebackOpId[] {
+    return [...this.#writeback]
       .filter(([, { running, hangs }]) => hangs || running.term < this.#term)
       .map(([op]) => op);
   }
@@ -109,7 +109,7 @@ export class WorkerTasks {
   take(orders: Orders, sentMs: number): boolean {
     if (orders.term < this.#term) return false;
     this.follow(orders.term);
-    this.#lease.extend(sentMs, orders.effectLeaseMs);
+    this.#lease.extend(sentMs, orders.writebackLeaseMs);
     for (const taskId of orders.cancelled ?? []) {
       const error = new WeirError("Cancelled", "It is not wanted any more");
       this.#running.get(taskId)?.abort.abort(error);
@@ -120,7 +120,7 @@ export class WorkerTasks {
 
   /** Blocks of which some may still come, for leaders that are none any more. */
   get arriving(): BlockSpan[] {
-    return [...this.#copies]
+    return [...this.#replicas]
       .filter(([, { term }]) => term < this.#term)
       .map(([{ inode, writeId, blocks }]) => {
         return { inode, writeId, ...(blocks ?? { from: 0, to: Number.MAX_SAFE_INTEGER }) };
@@ -149,7 +149,7 @@ export class WorkerTasks {
     }
   }
 
-  /** Ends what is under way. */
+  /** Ends what is in flight. */
   stop(error: WeirError): void {
     for (const { abort } of this.#running.values()) abort.abort(error);
     this.#jobs.stop(error);
@@ -168,7 +168,7 @@ export class WorkerTasks {
   }
 
   #start(task: Task): void {
-    // The leader may hand over a task twice; the one under way answers for both.
+    // The leader may hand over a task twice; the one in flight answers for both.
     if (this.#running.has(task.taskId)) return;
     if (task.kind === "runJob") {
       this.#startJob(task);
@@ -176,17 +176,18 @@ export class WorkerTasks {
     }
     const running: Running = { term: this.#term, abort: new AbortController(), result: undefined };
     this.#running.set(task.taskId, running);
-    const writesUfs = task.kind === "ufsOp" || task.kind === "stage";
+    const writesUfs = task.kind === "writebackOp" || task.kind === "stage";
     const answered = writesUfs ? this.#answered.get(task.taskId) : undefined;
     if (answered !== undefined) {
       running.result = answered;
       this.#onResult();
       return;
     }
-    const result = task.kind === "ufsOp" ? this.#affect(task, running) : this.#run(task, running);
-    if (task.kind === "copyContainer") this.#copies.set(task, running);
+    const result =
+      task.kind === "writebackOp" ? this.#affect(task, running) : this.#run(task, running);
+    if (task.kind === "copyBlockFile") this.#replicas.set(task, running);
     void result.then((answer) => {
-      if (task.kind === "copyContainer") this.#copies.delete(task);
+      if (task.kind === "copyBlockFile") this.#replicas.delete(task);
       running.result = answer;
       this.#onResult();
     });
@@ -211,9 +212,9 @@ export class WorkerTasks {
   }
 
   /** Starts side effects when the attempts before them have ended, in the store as well. */
-  #affect(task: Extract<Task, { kind: "ufsOp" }>, running: Running): Promise<TaskResult> {
+  #affect(task: Extract<Task, { kind: "writebackOp" }>, running: Running): Promise<TaskResult> {
     const ops = opsOf(task);
-    const before = Promise.all(ops.map(async (op) => this.#effects.get(op)?.ended));
+    const before = Promise.all(ops.map(async (op) => this.#writeback.get(op)?.ended));
     const hanging: Promise<unknown>[] = [];
     const result = before.then(() =>
       this.#run(task, running, (ended) => {
@@ -221,14 +222,17 @@ export class WorkerTasks {
       }),
     );
     const ended = result.then(() => Promise.allSettled(hanging));
-    const effect: Effect = { running, ended, hangs: false };
-    for (const op of ops) this.#effects.set(op, effect);
+    const writebackEntry: WritebackEntry = { running, ended, hangs: false };
+    for (const op of ops) this.#writeback.set(op, writebackEntry);
     void ended.then(() => {
-      for (const op of ops) if (this.#effects.get(op) === effect) this.#effects.delete(op);
+      for (const op of ops)
+        if (this.#writeback.get(op) === writebackEntry) this.#writeback.delete(op);
     });
     return result.then((answer) => {
-      effect.hangs = hanging.length > 0;
-      return answer.kind === "failed" && effect.hangs ? { ...answer, goesOn: true } : answer;
+      writebackEntry.hangs = hanging.length > 0;
+      return answer.kind === "failed" && writebackEntry.hangs
+        ? { ...answer, goesOn: true }
+        : answer;
     });
   }
 

@@ -6,17 +6,17 @@ import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { type MountId, rootMountId } from "../../lib/ids.ts";
 import type { MountTarget, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
-import { defaultLimits, GuardedStore, type GuardLimits } from "../../ufs/guarded.ts";
+import { defaultLimits, GuardedUfs, type GuardLimits } from "../../ufs/guarded.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 
 /** One store, as it is opened. */
-export type StoreTarget = Pick<MountTarget, "uri" | "readOnly" | "options">;
+export type UfsTarget = Pick<MountTarget, "uri" | "readOnly" | "options">;
 
 export interface UfsMountsOptions {
   /** All mounts, from a master. */
   readonly targets: () => Promise<readonly MountTarget[]>;
-  readonly open: (store: StoreTarget) => Promise<UnderFileSystem>;
+  readonly open: (store: UfsTarget) => Promise<UnderFileSystem>;
   readonly clock: Clock;
   /** Reads and looks in one local store at once: each may hold a thread of the process. */
   readonly localInFlight: number;
@@ -34,9 +34,9 @@ const onceLimitMs = 7000;
 interface Mounted {
   /** What it was opened by. */
   readonly key: string;
-  readonly store: UnderFileSystem;
+  readonly ufs: UnderFileSystem;
   /** Each store under a guard of its own: one, or the layers of a union by their names. */
-  readonly guards: readonly { readonly layer: string | undefined; readonly guard: GuardedStore }[];
+  readonly guards: readonly { readonly layer: string | undefined; readonly guard: GuardedUfs }[];
 }
 
 export class UfsMounts {
@@ -54,7 +54,7 @@ export class UfsMounts {
     if (this.#mounted.has(id)) this.#refreshIfOld();
     else await this.#refresh();
     const mounted = this.#mounted.get(id);
-    if (mounted !== undefined) return mounted.store;
+    if (mounted !== undefined) return mounted.ufs;
     throw new WeirError("NotFound", `Cannot read from mount ${id}: it is not mounted any more`);
   }
 
@@ -62,21 +62,21 @@ export class UfsMounts {
   use(target: MountTarget): UnderFileSystem {
     const key = keyOf(target);
     const known = this.#mounted.get(target.id);
-    if (known?.key === key) return known.store;
+    if (known?.key === key) return known.ufs;
     const mounted = this.#build(target, this.#options.limits);
     this.#mounted.set(target.id, { key, ...mounted });
     if (known !== undefined) retire(known);
-    return mounted.store;
+    return mounted.ufs;
   }
 
   /** Uses a store that is not mounted (yet): opened for this once. */
-  async useOnce<T>(target: MountTarget, use: (store: UnderFileSystem) => Promise<T>): Promise<T> {
-    const { store } = this.#build(target, { callMs: onceLimitMs, ...this.#options.limits });
+  async useOnce<T>(target: MountTarget, use: (ufs: UnderFileSystem) => Promise<T>): Promise<T> {
+    const { ufs } = this.#build(target, { callMs: onceLimitMs, ...this.#options.limits });
     try {
-      return await use(store);
+      return await use(ufs);
     } finally {
       // One that hangs is closed when it comes back.
-      void store.close().catch(() => undefined);
+      void ufs.close().catch(() => undefined);
     }
   }
 
@@ -86,7 +86,7 @@ export class UfsMounts {
    */
   async checkRoot(): Promise<void> {
     const root = (await this.#options.targets()).find(({ id }) => id === rootMountId);
-    if (root !== undefined) await this.useOnce(root, async (store) => store.checkWritable?.());
+    if (root !== undefined) await this.useOnce(root, async (ufs) => ufs.checkWritable?.());
   }
 
   /** The mounts whose stores do not answer here. */
@@ -104,32 +104,32 @@ export class UfsMounts {
   }
 
   async close(): Promise<void> {
-    await Promise.allSettled([...this.#mounted.values()].map(({ store }) => store.close()));
+    await Promise.allSettled([...this.#mounted.values()].map(({ ufs }) => ufs.close()));
   }
 
   #build(target: MountTarget, limits: Partial<GuardLimits> | undefined): Omit<Mounted, "key"> {
     const { uri, readOnly, layers, writeLayer } = target;
     if (layers === undefined) {
       const guard = this.#guard(target, limits);
-      return { store: guard, guards: [{ layer: undefined, guard }] };
+      return { ufs: guard, guards: [{ layer: undefined, guard }] };
     }
     const guards = layers.map((layer) => ({
       layer: layer.name,
       guard: this.#guard({ ...layer, readOnly: readOnly || layer.readOnly }, limits),
     }));
-    const store = new UnionFileSystem({
+    const ufs = new UnionFileSystem({
       uri,
-      layers: guards.map(({ layer, guard }) => ({ name: layer, store: guard })),
+      layers: guards.map(({ layer, guard }) => ({ name: layer, ufs: guard })),
       writeLayer: writeLayer ?? layers[0]!.name,
     });
-    return { store, guards };
+    return { ufs, guards };
   }
 
-  #guard(store: StoreTarget, limits: Partial<GuardLimits> | undefined): GuardedStore {
+  #guard(store: UfsTarget, limits: Partial<GuardLimits> | undefined): GuardedUfs {
     const { open, clock, localInFlight } = this.#options;
     const { uri, readOnly } = store;
     const inFlight = uri.startsWith("file:") ? localInFlight : remoteInFlight;
-    return new GuardedStore({
+    return new GuardedUfs({
       ...{ uri, readOnly, clock },
       open: () => open(store),
       limits: { ...defaultLimits, inFlight, ...limits },

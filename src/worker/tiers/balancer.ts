@@ -1,7 +1,7 @@
 /**
  * Has the tiers hold what they are best at, ahead of need: above its high watermark a tier is relieved of what is coldest,
  * which goes a tier down, and out of the last one; what is read again in a slower tier goes up, in exchange for colder
- * containers where there is no room; so does what a reader asks for, in exchange for any that are colder.
+ * block files where there is no room; so does what a reader asks for, in exchange for any that are colder.
  *
  * Invariant: it takes a tenth of the process's time at most, and half of the disks'.
  */
@@ -9,7 +9,7 @@ import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ownTurn } from "../../lib/turns.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import type { Container } from "../storage/block-file.ts";
+import type { BlockFile } from "../storage/block-file.ts";
 import { chooseLeavers, isEvictable } from "./eviction.ts";
 import type { Tier } from "./tiers.ts";
 
@@ -19,14 +19,14 @@ const lookEveryMs = 250;
 const retryMs = 60_000;
 
 export interface BalancerOptions {
-  readonly store: BlockStore;
+  readonly blockStore: BlockStore;
   readonly clock: Clock;
   readonly logger: Logger;
 }
 
 export class Balancer {
   readonly #options: BalancerOptions;
-  readonly #retryAtMs = new WeakMap<Container, number>();
+  readonly #retryAtMs = new WeakMap<BlockFile, number>();
 
   constructor(options: BalancerOptions) {
     this.#options = options;
@@ -34,9 +34,9 @@ export class Balancer {
 
   /** Runs until the signal ends it. */
   async run(signal: AbortSignal): Promise<void> {
-    const { store, clock } = this.#options;
+    const { blockStore, clock } = this.#options;
     // Before that it is not known what is there.
-    await store.scanned;
+    await blockStore.scanned;
     while (!signal.aborted) {
       await this.round(signal);
       await sleepOn(clock, lookEveryMs, signal);
@@ -45,58 +45,58 @@ export class Balancer {
 
   /** First what is too much goes down, then what is read again goes up. */
   async round(signal: AbortSignal): Promise<void> {
-    const { store, clock } = this.#options;
-    for (const tier of store.tiers) {
+    const { blockStore, clock } = this.#options;
+    for (const tier of blockStore.tiers) {
       const beganMs = clock.monotonicMs();
       const leavers = this.#leaversOf(tier);
       // There may be very many that cannot leave.
       await sleepOn(clock, 10 * (clock.monotonicMs() - beganMs), signal);
-      for (const container of leavers) {
+      for (const blockFile of leavers) {
         if (signal.aborted) return;
-        const isGone = await this.#ended(container, store.placement.leave(container));
-        if (!isGone) this.#retryLater(container);
+        const isGone = await this.#ended(blockFile, blockStore.placement.leave(blockFile));
+        if (!isGone) this.#retryLater(blockFile);
         // Very many may go at once.
         await ownTurn();
       }
     }
-    for (const [container, isAsked] of store.takeReadAgain()) {
+    for (const [blockFile, isAsked] of blockStore.takeReadAgain()) {
       if (signal.aborted) return;
       // It may be on its way from the store yet.
-      if (isAsked && container.writers > 0) store.promoteSoon(container);
-      if (container.writers > 0 || !this.#mayMove(container)) continue;
+      if (isAsked && blockFile.writers > 0) blockStore.promoteSoon(blockFile);
+      if (blockFile.writers > 0 || !this.#mayMove(blockFile)) continue;
       const beganMs = clock.monotonicMs();
-      await this.#ended(container, store.placement.promote(container, { isAsked }));
+      await this.#ended(blockFile, blockStore.placement.promote(blockFile, { isAsked }));
       // The disks are there for readers first.
       await sleepOn(clock, clock.monotonicMs() - beganMs, signal);
     }
   }
 
-  #leaversOf(tier: Tier): readonly Container[] {
-    const { room, placement, tiers } = this.#options.store;
+  #leaversOf(tier: Tier): readonly BlockFile[] {
+    const { space, placement, tiers } = this.#options.blockStore;
     const isLast = tier.place === tiers.length - 1;
-    const canLeave = (container: Container): boolean =>
-      this.#mayMove(container) &&
+    const canLeave = (blockFile: BlockFile): boolean =>
+      this.#mayMove(blockFile) &&
       (isLast
-        ? isEvictable(container) && !room.pinned.has(container.id.inode)
-        : !placement.isPinnedHere(container));
-    return chooseLeavers(tier.containers, tier.usedBytes, room.watermarksOf(tier), canLeave);
+        ? isEvictable(blockFile) && !space.pinned.has(blockFile.id.inode)
+        : !placement.isPinnedHere(blockFile));
+    return chooseLeavers(tier.blockFiles, tier.usedBytes, space.watermarksOf(tier), canLeave);
   }
 
-  #mayMove(container: Container): boolean {
-    return this.#options.clock.monotonicMs() >= (this.#retryAtMs.get(container) ?? 0);
+  #mayMove(blockFile: BlockFile): boolean {
+    return this.#options.clock.monotonicMs() >= (this.#retryAtMs.get(blockFile) ?? 0);
   }
 
-  #retryLater(container: Container): void {
-    this.#retryAtMs.set(container, this.#options.clock.monotonicMs() + retryMs);
+  #retryLater(blockFile: BlockFile): void {
+    this.#retryAtMs.set(blockFile, this.#options.clock.monotonicMs() + retryMs);
   }
 
-  /** Whether a container was moved. Never rejects. */
-  async #ended(container: Container, move: Promise<boolean>): Promise<boolean> {
+  /** Whether a block file was moved. Never rejects. */
+  async #ended(blockFile: BlockFile, move: Promise<boolean>): Promise<boolean> {
     try {
       return await move;
     } catch (err) {
-      this.#options.logger.debug({ err, container: container.key }, "a container cannot be moved");
-      this.#retryLater(container);
+      this.#options.logger.debug({ err, blockFile: blockFile.key }, "a block file cannot be moved");
+      this.#retryLater(blockFile);
       return false;
     }
   }

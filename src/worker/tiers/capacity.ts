@@ -10,7 +10,7 @@ import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
-import type { Container } from "../storage/block-file.ts";
+import type { BlockFile } from "../storage/block-file.ts";
 import { chooseVictims, type Watermarks } from "./eviction.ts";
 import type { Tier } from "./tiers.ts";
 
@@ -21,23 +21,23 @@ export interface WatermarkParts {
 }
 
 /**
- * Who looked through so many containers of a tier in vain does not look again for ten times as long as it took: a tier may be
+ * Who looked through so many block files of a tier in vain does not look again for ten times as long as it took: a tier may be
  * full of what has to be kept, and is asked for room with each write.
  */
 const longLook = 1000;
 
-export interface RoomOptions {
+export interface CapacityOptions {
   readonly tiers: readonly Tier[];
   readonly watermarks: WatermarkParts;
   readonly clock: Clock;
-  readonly drop: (container: Container) => void;
+  readonly drop: (blockFile: BlockFile) => void;
   readonly logger: Logger;
 }
 
-export class Room {
+export class Capacity {
   /** Files whose copies are to stay as long as there is another way, and in which medium if one is said. */
   readonly pinned = new Map<InodeId, Medium | undefined>();
-  readonly #options: RoomOptions;
+  readonly #options: CapacityOptions;
   /** What could not be had of tiers, and until when it is not looked for again: for what has to be kept, and for the rest. */
   readonly #barren = {
     kept: new Map<Tier, { bytes: number; untilMs: number }>(),
@@ -45,7 +45,7 @@ export class Room {
   };
   #evictions = 0;
 
-  constructor(options: RoomOptions) {
+  constructor(options: CapacityOptions) {
     this.#options = options;
   }
 
@@ -65,7 +65,7 @@ export class Room {
   }
 
   /**
-   * The tier for a new container: the fastest that has the room already, else the fastest in which it can be made; one of
+   * The tier for a new block file: the fastest that has the room already, else the fastest in which it can be made; one of
    * the medium that its file is pinned in before all others. `undefined` when the tiers are full.
    */
   find(inode: InodeId, { bytes, kept }: { bytes: number; kept: boolean }): Tier | undefined {
@@ -88,31 +88,31 @@ export class Room {
     const isAsMuch = known !== undefined && bytes >= known.bytes;
     const isThere = tier.usedBytes + bytes <= tier.limitBytes;
     if (isAsMuch && !isThere && beganMs < known.untilMs) return false;
-    if (this.#make(tier, bytes, tier.containers, kept)) return true;
-    if (tier.containers.size > longLook) {
+    if (this.#make(tier, bytes, tier.blockFiles, kept)) return true;
+    if (tier.blockFiles.size > longLook) {
       const untilMs = beganMs + 11 * (clock.monotonicMs() - beganMs);
       barren.set(tier, { bytes, untilMs });
     }
     return false;
   }
 
-  /** To be called when a container of a tier can go that could not before. */
+  /** To be called when a block file of a tier can go that could not before. */
   lookAgain(tier: Tier): void {
     for (const known of Object.values(this.#barren)) known.delete(tier);
   }
 
-  /** As `make`, for a container that is as warm as `warmth`: only colder ones go for it, if they are soon found. */
-  makeOfColder(tier: Tier, bytes: number, warmth: number): boolean {
-    return this.#make(tier, bytes, firstOf(colderThan(tier, warmth), longLook), false);
+  /** As `make`, for a block file that is as warm as `evictionScore`: only colder ones go for it, if they are soon found. */
+  makeOfColder(tier: Tier, bytes: number, evictionScore: number): boolean {
+    return this.#make(tier, bytes, firstOf(colderThan(tier, evictionScore), longLook), false);
   }
 
-  evict(container: Container): void {
+  evict(blockFile: BlockFile): void {
     this.#evictions += 1;
-    this.#options.logger.debug({ container: container.key, bytes: container.bytes }, "evicted");
-    this.#options.drop(container);
+    this.#options.logger.debug({ blockFile: blockFile.key, bytes: blockFile.bytes }, "evicted");
+    this.#options.drop(blockFile);
   }
 
-  #make(tier: Tier, bytes: number, coldestFirst: Iterable<Container>, kept: boolean): boolean {
+  #make(tier: Tier, bytes: number, coldestFirst: Iterable<BlockFile>, kept: boolean): boolean {
     if (!tier.isInService) return false;
     const { usedBytes, limitBytes } = tier;
     const needed = usedBytes + bytes - limitBytes;
@@ -127,11 +127,11 @@ export class Room {
   }
 }
 
-/** The containers of a tier that are colder than `warmth`, the coldest first. */
-export function* colderThan({ containers }: Tier, warmth: number): Iterable<Container> {
-  for (const container of containers) {
-    if (containers.rankOf(container)! >= warmth) return;
-    yield container;
+/** The block files of a tier that are colder than `evictionScore`, the coldest first. */
+export function* colderThan({ blockFiles }: Tier, evictionScore: number): Iterable<BlockFile> {
+  for (const blockFile of blockFiles) {
+    if (blockFiles.rankOf(blockFile)! >= evictionScore) return;
+    yield blockFile;
   }
 }
 

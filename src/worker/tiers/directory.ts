@@ -19,7 +19,7 @@ import { MemoryFile } from "../../lib/os/memory-file.ts";
 import { syncPath } from "../sync-path.ts";
 
 /** Blocks that a disk does not give before it is given up. */
-const mostReadErrors = 5;
+const maxReadErrors = 5;
 const hanging = "its disk does not answer";
 
 export class TierDirectory {
@@ -30,10 +30,10 @@ export class TierDirectory {
   readonly machineRun: number;
   readonly #lock: Server | undefined;
   readonly #calls: DiskCalls;
-  /** Bytes that containers have here, reserved ones included. */
+  /** Bytes that block files have here, reserved ones included. */
   usedBytes = 0;
-  /** What containers can have here, by what its file system had free when it was last looked at, or was full. */
-  #roomBytes = Infinity;
+  /** What block files can have here, by what its file system had free when it was last looked at, or was full. */
+  #spaceBytes = Infinity;
   #device: number | undefined;
   #readErrors = 0;
   #failure: string | undefined;
@@ -135,7 +135,7 @@ export class TierDirectory {
 
   /** Bytes that may come here yet, others on the same disk aside; `Infinity` while that is not known. */
   get freeBytes(): number {
-    return Math.max(0, this.#roomBytes - this.usedBytes);
+    return Math.max(0, this.#spaceBytes - this.usedBytes);
   }
 
   /** Which file system it is on, as far as it was looked at. */
@@ -148,7 +148,7 @@ export class TierDirectory {
     try {
       const { device, freeBytes } = await this.call(() => this.fileSystem());
       this.#device = device;
-      this.#roomBytes = this.usedBytes + freeBytes;
+      this.#spaceBytes = this.usedBytes + freeBytes;
     } catch (error) {
       this.noteError(error, "read");
     }
@@ -157,24 +157,24 @@ export class TierDirectory {
   /** Counts what turns out to lie here since before the start. */
   found(bytes: number): void {
     this.usedBytes += bytes;
-    this.#roomBytes += bytes;
+    this.#spaceBytes += bytes;
   }
 
   /** Takes note of what an access came to. A disk may lose a few sectors, but it has to write. */
-  noteError(error: unknown, doing: "read" | "write"): void {
+  noteError(error: unknown, operation: "read" | "write"): void {
     // Only what goes makes room, until the next look.
-    if (isFullDisk(error)) this.#roomBytes = this.usedBytes;
+    if (isFullDisk(error)) this.#spaceBytes = this.usedBytes;
     if (!isDiskError(error)) return;
-    if (doing === "read" && ++this.#readErrors < mostReadErrors) return;
-    this.#failure ??= toWeirError(error, `Cannot ${doing} files of "${this.path}"`).message;
+    if (operation === "read" && ++this.#readErrors < maxReadErrors) return;
+    this.#failure ??= toWeirError(error, `Cannot ${operation} files of "${this.path}"`).message;
   }
 
   get persistent(): boolean {
     return this.medium !== "MEM";
   }
 
-  get containersPath(): string {
-    return join(this.path, "containers");
+  get blockFilesPath(): string {
+    return join(this.path, "blockFiles");
   }
 
   /** Where files lie that cannot be served, until people remove them. */
@@ -183,7 +183,7 @@ export class TierDirectory {
   }
 
   dataPath(key: string): string {
-    return join(this.path, "containers", key);
+    return join(this.path, "blockFiles", key);
   }
 
   /** The small text file `name`; `undefined` when there is none. */
@@ -223,7 +223,7 @@ export class TierDirectory {
 
 async function prepare(path: string, nonce: string): Promise<void> {
   await chmod(path, 0o700);
-  for (const below of ["containers", "quarantine"]) {
+  for (const below of ["blockFiles", "quarantine"]) {
     await mkdir(join(path, below), { recursive: true, mode: 0o700 });
   }
   const file = join(path, "nonce");

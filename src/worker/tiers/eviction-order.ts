@@ -1,24 +1,24 @@
 /**
- * What a use is worth when it is decided which containers go first, as a number that grows with each use: its *warmth*.
+ * What a use is worth when it is decided which block files go first, as a number that grows with each use: its *warmth*.
  *
  * LRU: the last use counts. LRFU (Lee et al., "LRFU: a spectrum of policies that subsumes the least recently used and least
  * frequently used policies", 2001): every use counts, and half as much after each half-life. All weights fall alike, so that
- * the order changes with uses alone; warmth is the logarithm of the weight that a container had at time 0, which needs no
+ * the order changes with uses alone; warmth is the logarithm of the weight that a block file had at time 0, which needs no
  * updating.
  */
 
-/** How containers are ordered; a `halfLifeMs` of 0 is LRU. */
+/** How block files are ordered; a `halfLifeMs` of 0 is LRU. */
 export interface EvictionOrder {
   readonly halfLifeMs: number;
 }
 
-/** Uses of a container that follow one another within this time are one: a file is read in many pieces. */
+/** Uses of a block file that follow one another within this time are one: a file is read in many pieces. */
 export const oneUseMs = 1000;
-/** For LRU: so long a rest makes a container colder by 1. */
+/** For LRU: so long a rest makes a block file colder by 1. */
 const lruUnitMs = 60_000;
 
 /** The warmth of something that is used at `nowMs`, from its warmth before that if it was used before. */
-export function warmthOfUse(
+export function evictionScoreOfUse(
   { halfLifeMs }: EvictionOrder,
   nowMs: number,
   before = -Infinity,
@@ -32,6 +32,6 @@ export function warmthOfUse(
  * Whether one is so much warmer than the other that they should change places: by LRFU its uses weigh at least twice as
  * much. With less of a difference they would do so again and again.
  */
-export function isClearlyWarmer(warmth: number, than: number): boolean {
-  return warmth >= than + 1;
+export function isClearlyWarmer(evictionScore: number, than: number): boolean {
+  return evictionScore >= than + 1;
 }

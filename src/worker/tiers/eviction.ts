@@ -1,8 +1,8 @@
 /**
- * Which containers go when a tier needs room: whole ones only, the coldest first.
+ * Which block files go when a tier needs room: whole ones only, the coldest first.
  *
  * Invariants
- * 1. A container that is kept, leased, being written or being loaded is never dropped.
+ * 1. A block file that is kept, leased, being written or being loaded is never dropped.
  * 2. One that is pinned is dropped only for bytes that nobody else has, and after all others.
  */
 export interface Candidate {
@@ -16,7 +16,7 @@ export interface Candidate {
   readonly writers: number;
 }
 
-/** Which containers are to stay as long as there is another way, and whether they give way now. */
+/** Which block files are to stay as long as there is another way, and whether they give way now. */
 export interface Pins<T> {
   isPinned(candidate: T): boolean;
   readonly giveWay: boolean;
@@ -26,13 +26,13 @@ export function isEvictable(candidate: Candidate): boolean {
   return !candidate.kept && isMovable(candidate);
 }
 
-/** Whether room comes of it when the container lies elsewhere: a file that is leased stays for its readers. */
+/** Whether room comes of it when the block file lies elsewhere: a file that is leased stays for its readers. */
 export function isMovable({ leases, writers }: Candidate): boolean {
   return leases === 0 && writers === 0;
 }
 
 /**
- * The containers to drop so that `neededBytes` become free, from `coldestFirst`; `undefined` when that is not to be had,
+ * The block files to drop so that `neededBytes` become free, from `coldestFirst`; `undefined` when that is not to be had,
  * nothing is to be dropped then.
  */
 export function chooseVictims<T extends Candidate>(
@@ -70,7 +70,7 @@ export interface Watermarks {
 }
 
 /**
- * The containers that leave a tier which is above its high watermark, from `coldestFirst`, until it is at the low one. None
+ * The block files that leave a tier which is above its high watermark, from `coldestFirst`, until it is at the low one. None
  * goes by which the tier would fall below that: one that fills a tier nearly alone is not to be there in vain.
  */
 export function chooseLeavers<T extends Candidate>(

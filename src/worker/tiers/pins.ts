@@ -1,5 +1,5 @@
 /**
- * Which containers of this worker are pinned: asks the masters page by page, over and over again, and has what is pinned in
+ * Which block files of this worker are pinned: asks the masters page by page, over and over again, and has what is pinned in
  * a medium lie there. What it knows is soft: after a restart it is asked
  * for anew.
  *
@@ -17,7 +17,7 @@ const pagePauseMs = 200;
 const roundPauseMs = 5000;
 
 export interface PinsOptions {
-  readonly store: BlockStore;
+  readonly blockStore: BlockStore;
   /** Which of the files are pinned, and in which medium; undefined: none is, in the whole cluster. */
   readonly ask: (
     inodes: readonly InodeId[],
@@ -55,8 +55,8 @@ export class Pins {
   }
 
   async #askRound(signal: AbortSignal): Promise<void> {
-    const { store, ask } = this.#options;
-    const { pinned } = store.room;
+    const { blockStore, ask } = this.#options;
+    const { pinned } = blockStore.space;
     if ((await ask([], signal)) === undefined) {
       pinned.clear();
       return;
@@ -72,7 +72,7 @@ export class Pins {
       page = [];
       await sleep(pagePauseMs, signal);
     };
-    for await (const { id } of store.inTurns(signal)) {
+    for await (const { id } of blockStore.inTurns(signal)) {
       if (asked.has(id.inode)) continue;
       asked.add(id.inode);
       page.push(id.inode);
@@ -84,24 +84,24 @@ export class Pins {
 
   /** Moves copies to where they are pinned, one after the other. */
   async #place(signal: AbortSignal): Promise<void> {
-    const { store, logger } = this.#options;
+    const { blockStore, logger } = this.#options;
     const left = new Map<Medium, number>();
-    if (store.room.pinned.size === 0) {
+    if (blockStore.space.pinned.size === 0) {
       this.#misplaced = [];
       return;
     }
-    for await (const container of store.inTurns(signal)) {
-      const medium = store.placement.mediumFor(container);
+    for await (const blockFile of blockStore.inTurns(signal)) {
+      const medium = blockStore.placement.mediumFor(blockFile);
       if (medium === undefined) continue;
-      const isPlaced = await store.placement.place(container, medium).catch((err: unknown) => {
-        logger.warn({ err, container: container.key, medium }, "a pinned copy stays where it is");
+      const isPlaced = await blockStore.placement.place(blockFile, medium).catch((err: unknown) => {
+        logger.warn({ err, blockFile: blockFile.key, medium }, "a pinned copy stays where it is");
         return false;
       });
-      if (!isPlaced) left.set(medium, (left.get(medium) ?? 0) + container.bytes);
+      if (!isPlaced) left.set(medium, (left.get(medium) ?? 0) + blockFile.bytes);
     }
     this.#misplaced = [...left].map(([medium, bytes]) => ({
       ...{ medium, bytes },
-      hasTier: store.tiers.some((tier) => tier.medium === medium),
+      hasTier: blockStore.tiers.some((tier) => tier.medium === medium),
     }));
   }
 }

@@ -1,12 +1,12 @@
 /**
  * The parts of a worker's memory tiers that must outlive a reboot: its identity if it has no disk
- * tier, and the dirty containers that fitted no disk tier when it stopped.
+ * tier, and the dirty block files that fitted no disk tier when it stopped.
  */
 import { existsSync } from "node:fs";
 import { copyFile, lstat, mkdir, readdir, rename, rm } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
-import type { Container } from "../storage/block-file.ts";
+import type { BlockFile } from "../storage/block-file.ts";
 import { sidecarsOf } from "../storage/sidecar-files.ts";
 import type { TierDirectory } from "./directory.ts";
 import type { Tier } from "./tiers.ts";
@@ -20,18 +20,18 @@ export async function saveIdentity(tiers: readonly Tier[], stateDir: string): Pr
   await syncPath(stateDir);
 }
 
-/** Saves containers that are no longer written to. */
-export async function saveContainers(
-  containers: readonly Container[],
+/** Saves block files that are no longer written to. */
+export async function saveBlockFiles(
+  blockFiles: readonly BlockFile[],
   stateDir: string,
 ): Promise<void> {
   await makePrivate(stateDir);
-  const target = join(stateDir, "containers");
+  const target = join(stateDir, "blockFiles");
   await mkdir(target, { recursive: true });
-  // Container names mean something only within one cluster.
-  const cluster = join(containers[0]!.directory.path, "cluster");
+  // Block file names mean something only within one cluster.
+  const cluster = join(blockFiles[0]!.directory.path, "cluster");
   if (existsSync(cluster)) await copyWhole(cluster, stateDir);
-  for (const { path } of containers) {
+  for (const { path } of blockFiles) {
     for (const file of [path, sidecarsOf(path)[0]]) await copyWhole(file, target);
   }
   for (const directory of [target, stateDir]) await syncPath(directory);
@@ -39,7 +39,7 @@ export async function saveContainers(
 
 /**
  * Copies saved files back into the first tier, before the block store is opened. Returns whether
- * there were containers; call `discardSavedContainers` once the worker can save them again.
+ * there were block files; call `discardSavedBlockFiles` once the worker can save them again.
  */
 export async function restoreSaved(tiers: readonly Tier[], stateDir: string): Promise<boolean> {
   const directories = tiers.flatMap((tier) => tier.directories);
@@ -53,24 +53,24 @@ export async function restoreSaved(tiers: readonly Tier[], stateDir: string): Pr
     if (existsSync(saved) && !existsSync(join(target.path, name)))
       await copyWhole(saved, target.path);
   }
-  const source = join(stateDir, "containers");
+  const source = join(stateDir, "blockFiles");
   if (!existsSync(source)) return false;
   // The sidecar is copied last in both directions, so it marks a complete copy.
   for (const name of await readdir(source)) {
     if (!name.endsWith(".meta") || existsSync(target.dataPath(name))) continue;
     for (const file of [basename(name, ".meta"), name]) {
-      await copyWhole(join(source, file), target.containersPath);
+      await copyWhole(join(source, file), target.blockFilesPath);
     }
   }
-  await syncPath(target.containersPath);
+  await syncPath(target.blockFilesPath);
   return true;
 }
 
-export async function discardSavedContainers(stateDir: string): Promise<void> {
+export async function discardSavedBlockFiles(stateDir: string): Promise<void> {
   // Renamed first: a removal that is cut short must not leave sidecars without their data.
   const discarded = join(stateDir, "discarded");
   await rm(discarded, { recursive: true, force: true });
-  await rename(join(stateDir, "containers"), discarded);
+  await rename(join(stateDir, "blockFiles"), discarded);
   await rm(discarded, { recursive: true });
   await rm(join(stateDir, "cluster"), { force: true });
 }

@@ -9,9 +9,9 @@
  */
 import type { TierConfig } from "../../lib/config/config.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { Ranking } from "../../lib/collections/indexed-heap.ts";
+import { IndexedHeap } from "../../lib/collections/indexed-heap.ts";
 import type { Medium, TierUsage } from "../../rpc/protocol/namespace.ts";
-import type { Container } from "../storage/block-file.ts";
+import type { BlockFile } from "../storage/block-file.ts";
 import type { DiskLimits } from "../../lib/os/disk-calls.ts";
 import { TierDirectory } from "./directory.ts";
 
@@ -22,7 +22,7 @@ export class Tier {
   readonly directories: readonly TierDirectory[];
   quotaBytes: number;
   /** Those that lie here, by their warmth. */
-  readonly containers = new Ranking<Container>();
+  readonly blockFiles = new IndexedHeap<BlockFile>();
 
   constructor(options: Pick<Tier, "place" | "medium" | "directories" | "quotaBytes">) {
     this.place = options.place;
@@ -50,12 +50,12 @@ export class Tier {
   }
 
   /**
-   * Where a container goes that is made or moved here: into the directory in service that is the least full for its size, of those
+   * Where a block file goes that is made or moved here: into the directory in service that is the least full for its size, of those
    * without a file of it, neither the one that it has now nor a former one that somebody still reads. `undefined` when there is none.
    */
-  directoryFor(container?: Container): TierDirectory | undefined {
-    const taken = new Set(container?.formerFiles.map(({ directory }) => directory));
-    if (container !== undefined) taken.add(container.directory);
+  directoryFor(blockFile?: BlockFile): TierDirectory | undefined {
+    const taken = new Set(blockFile?.formerFiles.map(({ directory }) => directory));
+    if (blockFile !== undefined) taken.add(blockFile.directory);
     const open = this.directories.filter((each) => each.failure === undefined && !taken.has(each));
     const isEmptier = (one: TierDirectory, other: TierDirectory) =>
       fullness(one) - fullness(other) || one.usedBytes - other.usedBytes;

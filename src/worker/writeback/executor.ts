@@ -37,7 +37,7 @@ export interface FileSources {
 const maxRounds = 3;
 const skipped: Outcome = { skipped: true };
 
-export class WriteBack {
+export class WritebackExecutor {
   readonly #ufs: UnderFileSystem;
   readonly #files: FileSources;
   readonly #going: Attempt;
@@ -145,7 +145,7 @@ export class WriteBack {
     const direct = await this.#upload(action, layout);
     if (!("readError" in direct)) return direct;
     if (source === undefined || !(await this.#checks.isGone(source))) throw direct.readError;
-    for (const copy of action.copies ?? []) {
+    for (const copy of action.replicas ?? []) {
       const ufs = { ...source, ...copy };
       if (await this.#checks.isGone(ufs)) continue;
       const copied = await this.#upload(action, { ...layout, ufs });

@@ -8,7 +8,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 
-export class EffectLease {
+export class WritebackLease {
   readonly #clock: Clock;
   readonly #onEnd: (error: WeirError) => void;
   #untilMs = 0;

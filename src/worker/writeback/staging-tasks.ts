@@ -1,6 +1,6 @@
-/** Writes and deletes staging objects, which hold unpersisted containers in the UFS. */
+/** Writes and deletes staging objects, which hold unpersisted block files in the UFS. */
 import { randomUUID } from "node:crypto";
-import type { ContainerId } from "../../blocks/types.ts";
+import type { BlockFileId } from "../../blocks/types.ts";
 import { stagingPath } from "../../lib/reserved-names.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
@@ -14,7 +14,7 @@ const masterDeadlineMs = 30_000;
 
 /** Uploads the output of a running job, of `size` bytes, and resolves with its fingerprint. */
 export type StageOutput = (
-  output: ContainerId,
+  output: BlockFileId,
   source: AsyncIterable<Uint8Array>,
   options: { readonly size: number; readonly signal: AbortSignal },
 ) => Promise<string>;
@@ -31,7 +31,7 @@ export function outputStager(
   };
 }
 
-/** Uploads a container. Resolves when it is durable. */
+/** Uploads a block file. Resolves when it is durable. */
 export async function stage(
   { taskId, mount, path, layout }: Extract<Task, { kind: "stage" }>,
   { mounts, readFile }: Pick<TaskOptions, "mounts" | "readFile">,

@@ -26,7 +26,8 @@ describe("the recorded jobs of a client", () => {
         : { nodes: await graphOf(state, { lineage }) };
     const paths = {
       read,
-      execute: async (command: Command, doing: string) => unwrap(machine.run(command), doing),
+      execute: async (command: Command, operation: string) =>
+        unwrap(machine.run(command), operation),
       stat: async (path: string) => statusOf(machine.at(path)),
       inodes: {
         getStatus: async (inode: InodeId) => statusOf(machine.inode(inode)),

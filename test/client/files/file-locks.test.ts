@@ -8,7 +8,7 @@ import { loadConfig } from "../../../src/lib/config/config.ts";
 import { type ErrorCode, hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { locksOf, mostHeld } from "../../../src/master/state/sessions/locks.ts";
+import { locksOf, maxHeld } from "../../../src/master/state/sessions/locks.ts";
 import { endless } from "../../../src/rpc/posix/locks.ts";
 import { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
 import { eventually } from "../../support/eventually.ts";
@@ -97,7 +97,7 @@ describe("locks of a client", () => {
   it("stay whole where a part cannot be given up, since the file has too many", async () => {
     const shared = { ...exclusive, isExclusive: false };
     const { session } = clients[1]!;
-    const others = Array.from({ length: mostHeld - 1 }, (_, i) => {
+    const others = Array.from({ length: maxHeld - 1 }, (_, i) => {
       return {
         kind: "lock",
         inode: file,

@@ -154,7 +154,11 @@ describe("the metadata cache", () => {
       cache.onLive(true, 4);
       pass(1);
       if (isHeardBefore) heard(6);
-      cache.putAftermath(told, { commands: [create], results: [result], askedMs: at(0).askedMs });
+      cache.putPostOpAttributes(told, {
+        commands: [create],
+        results: [result],
+        askedMs: at(0).askedMs,
+      });
       cache.putResult(status(1), at(6));
       cache.putNameResult(root, "a", inode, at(6));
       if (!isHeardBefore) heard(6);

@@ -21,8 +21,8 @@ describe("what a client keeps of an answer", () => {
   let clock: ManualClock;
   let cache: MetadataCache;
   let client: InodeClient;
-  /** How long every answer is under way. */
-  let underWayMs: number;
+  /** How long every answer is in flight. */
+  let inFlightMs: number;
   /** How often a command gets no answer first. */
   let lost: number;
   let index: number;
@@ -30,10 +30,10 @@ describe("what a client keeps of an answer", () => {
   beforeEach(() => {
     clock = new ManualClock();
     cache = new MetadataCache(clock);
-    underWayMs = lost = 0;
+    inFlightMs = lost = 0;
     index = 5;
     const call = async (method: unknown) => {
-      clock.advance(underWayMs);
+      clock.advance(inFlightMs);
       const status = statusOf(inodes[0]!);
       if (method === masterApi.list) {
         const entries = inodes.map((inode) => ({ name: `f${inode}`, status: statusOf(inode) }));
@@ -81,7 +81,7 @@ describe("what a client keeps of an answer", () => {
         [1000, false],
       ] as const) {
         clock.advance(10_000);
-        underWayMs = ms;
+        inFlightMs = ms;
         await ask();
         assert.equal(cache.status(inodes[0]!) !== undefined, known, `${ms} ms`);
       }
@@ -91,7 +91,7 @@ describe("what a client keeps of an answer", () => {
   it("is as old as the first try of a command that was repeated", async () => {
     await questions["a command"]!();
     clock.advance(10_000);
-    [underWayMs, lost] = [600, 1];
+    [inFlightMs, lost] = [600, 1];
     await questions["a command"]!();
     assert.equal(cache.status(inodes[0]!), undefined);
   });

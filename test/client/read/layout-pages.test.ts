@@ -3,13 +3,13 @@ import assert from "node:assert/strict";
 import { inPages } from "../../../src/client/read/layouts.ts";
 import type { FileLayout, Segment } from "../../../src/rpc/protocol/namespace.ts";
 
-/** Answers like a master that tells of `most` bytes, each a hole of its own. */
+/** Answers like a master that tells of `max` bytes, each a hole of its own. */
 function answering(versionOf: (asked: number) => number) {
-  const asked: { offset: number; length: number; most: number | undefined }[] = [];
+  const asked: { offset: number; length: number; max: number | undefined }[] = [];
   const ask = async (page: (typeof asked)[number]): Promise<FileLayout> => {
     asked.push(page);
     const { offset, length } = page;
-    const told = page.most === undefined ? length : Math.min(length, 10);
+    const told = page.max === undefined ? length : Math.min(length, 10);
     const segments = Array.from({ length: told }, (_, i): Segment => {
       return { fileOffset: offset + i, length: 1, block: undefined, locations: [] };
     });
@@ -54,6 +54,6 @@ describe("A layout in pages", () => {
     const { ask, asked } = answering((n) => n);
     const layout = await inPages(range, ask);
     assert.deepEqual(offsetsOf(layout), wanted);
-    assert.deepEqual(asked.at(-1), { ...range, most: undefined });
+    assert.deepEqual(asked.at(-1), { ...range, max: undefined });
   });
 });

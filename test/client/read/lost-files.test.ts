@@ -14,10 +14,10 @@ const file = layoutInStore({ size: 10, blockSizeBytes: 100, fingerprint: "one" }
 function waitingFor(times: number) {
   const clock = new ManualClock();
   let asked = 0;
-  const call = async (_method: unknown, { patienceMs }: { patienceMs: number }) => {
+  const call = async (_method: unknown, { attemptTimeoutMs }: { attemptTimeoutMs: number }) => {
     const answer = { appliedIndex: 1, layout: file };
     if (asked++ >= times) return answer;
-    clock.advance(patienceMs);
+    clock.advance(attemptTimeoutMs);
     return { ...answer, waitsFor: "no live worker takes jobs" };
   };
   const layouts = new Layouts({

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readLayout } from "../../../src/blocks/layout-reader.ts";
 import type { BlockClient } from "../../../src/blocks/types.ts";
-import { CopyChoice } from "../../../src/client/read/replica-choice.ts";
+import { ReplicaChoice } from "../../../src/client/read/replica-choice.ts";
 import { distanceTo } from "../../../src/client/read/distance.ts";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
@@ -25,7 +25,7 @@ class Workers {
   readonly asked: WorkerId[] = [];
   /** Asked, and neither at the end nor cancelled. */
   readonly busy = new Set<WorkerId>();
-  readonly copies = new CopyChoice({
+  readonly replicas = new ReplicaChoice({
     ...{ clock: this.clock, random: seededRandom(7), distrusts: () => false },
     distance: (worker) => this.distance.get(worker) ?? 2,
   });
@@ -34,7 +34,7 @@ class Workers {
     const client = { read: this.#serve.bind(this) } as unknown as BlockClient;
     const { signal } = new AbortController();
     const range = { offset: 0, length: 1000 };
-    const sources = { client, copies: this.copies, anyWorker: () => [], signal };
+    const sources = { client, replicas: this.replicas, anyWorker: () => [], signal };
     let got = 0;
     for await (const chunk of readLayout(layout, range, sources)) got += chunk.length;
     assert.equal(got, range.length);

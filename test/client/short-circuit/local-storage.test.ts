@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { mkdtemp, rename, rm, stat, symlink, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { LocalContainer } from "../../../src/client/short-circuit/local-block-file.ts";
+import { LocalBlockFile } from "../../../src/client/short-circuit/local-block-file.ts";
 import { LocalStorage } from "../../../src/client/short-circuit/local-storage.ts";
 import { sleep, systemClock } from "../../../src/lib/clock.ts";
 import { openGuarded } from "../../../src/lib/os/guarded-file.ts";
@@ -16,7 +16,7 @@ import { eventually } from "../../support/eventually.ts";
 import { StuckDisk } from "../../support/stuck-disk.ts";
 
 const worker = 1 as WorkerId;
-const container = { inode: 7 as InodeId, writeId: 9 as WriteId };
+const blockFile = { inode: 7 as InodeId, writeId: 9 as WriteId };
 
 describe("short circuit", () => {
   let directory: string;
@@ -43,7 +43,7 @@ describe("short circuit", () => {
     server.handle(workerApi.proveLocal, async ({ nonces }) => ({
       local: nonces.map((each) => each === nonce),
     }));
-    server.handle(workerApi.leaseContainer, async () => {
+    server.handle(workerApi.leaseBlockFile, async () => {
       calls.push("lease");
       return { address: { path: join(directory, "7.9"), offset, length, leaseMs: 30_000 } };
     });
@@ -54,7 +54,7 @@ describe("short circuit", () => {
       return { address: { path, offset: 2, length, leaseMs: 30_000, fileId } };
     });
     server.handle(workerApi.renewLeases, async () => ({ leaseMs: 30_000 }));
-    server.handle(workerApi.releaseContainers, async () => {
+    server.handle(workerApi.releaseBlockFiles, async () => {
       calls.push("release");
       return {};
     });
@@ -68,7 +68,7 @@ describe("short circuit", () => {
         },
         clock: systemClock,
         logger: silentLogger,
-        ...{ enabled: true, diskPatienceMs: 30_000 },
+        ...{ enabled: true, diskTimeoutMs: 30_000 },
       });
     storage = makeStorage();
   });
@@ -84,7 +84,7 @@ describe("short circuit", () => {
     assert.equal(storage.sharesNow(worker), false);
     assert.equal(await storage.shares(worker), true);
     assert.equal(storage.sharesNow(worker), true);
-    const local = await storage.open(container, [worker], 10);
+    const local = await storage.open(blockFile, [worker], 10);
     const target = Buffer.alloc(4);
     assert.equal(await local!.read(target, 3), true);
     assert.equal(target.toString(), "3456");
@@ -94,7 +94,7 @@ describe("short circuit", () => {
     nonce = "another storage, mounted at the same path";
     assert.equal(await storage.shares(worker), false);
     assert.equal(storage.sharesNow(worker), false);
-    assert.equal(await storage.open(container, [worker], 10), undefined);
+    assert.equal(await storage.open(blockFile, [worker], 10), undefined);
     await rm(join(directory, "nonce"));
     const other = new LocalStorage({
       workers: {
@@ -104,16 +104,16 @@ describe("short circuit", () => {
       },
       clock: systemClock,
       logger: silentLogger,
-      ...{ enabled: true, diskPatienceMs: 30_000 },
+      ...{ enabled: true, diskTimeoutMs: 30_000 },
     });
     assert.equal(await other.shares(worker), false);
     await other.close();
     assert.deepEqual(calls, []);
   });
 
-  it("leases a container once, however many readers ask at once, and keeps reading after its eviction", async () => {
+  it("leases a block file once, however many readers ask at once, and keeps reading after its eviction", async () => {
     const opened = await Promise.all(
-      Array.from({ length: 8 }, () => storage.open(container, [worker], 10)),
+      Array.from({ length: 8 }, () => storage.open(blockFile, [worker], 10)),
     );
     assert(opened.every((each) => each === opened[0]));
     assert.deepEqual(calls, ["lease"]);
@@ -127,7 +127,7 @@ describe("short circuit", () => {
     await rm(join(directory, "7.9"));
     // Nothing is mapped at the lowest addresses of a process: reading there is an EIO.
     await symlink("/proc/self/mem", join(directory, "7.9"));
-    const local = await storage.open(container, [worker], 10);
+    const local = await storage.open(blockFile, [worker], 10);
     assert.equal(await local!.read(Buffer.alloc(4), 0), false);
   });
 
@@ -135,7 +135,7 @@ describe("short circuit", () => {
     const disk = new StuckDisk(directory);
     const file = await openGuarded(disk, join(directory, "7.9"), "r");
     const place = { base: 2, length: 10, fileId: undefined, inMemory: false };
-    const local = new LocalContainer(file, place);
+    const local = new LocalBlockFile(file, place);
     assert.equal(await local.read(Buffer.alloc(4), 0), true);
     const answer = disk.hang();
     assert.equal(await local.read(Buffer.alloc(4), 0), false);
@@ -144,17 +144,20 @@ describe("short circuit", () => {
   });
 
   it("gives descriptors up where the worker and its leases are gone", async () => {
-    await storage.open(container, [worker], 10);
+    await storage.open(blockFile, [worker], 10);
     await server.close();
-    await eventually("the container to be given up", () => storage.opened(container) === undefined);
+    await eventually(
+      "the block file to be given up",
+      () => storage.opened(blockFile) === undefined,
+    );
   });
 
   it("has a file stay where it is that is used in other ways, as soon as its worker is back, until it is let go", async () => {
-    assert.equal(await storage.hold(container, [worker], 10), undefined, "its file has more");
+    assert.equal(await storage.hold(blockFile, [worker], 10), undefined, "its file has more");
     await storage.close();
     storage = makeStorage();
     [offset, length] = [0, 15];
-    const held = await storage.hold(container, [worker], 15);
+    const held = await storage.hold(blockFile, [worker], 15);
     assert.ok(held!.descriptor > 0);
     calls.length = 0;
     storage.sharing.forget(client);
@@ -168,21 +171,21 @@ describe("short circuit", () => {
 
   it("gives back the lease of what nobody reads any more, and keeps that of what is read or held", async () => {
     [offset, length] = [0, 15];
-    const [read, held] = [8, 9].map((inode) => ({ ...container, inode: inode as InodeId }));
+    const [read, held] = [8, 9].map((inode) => ({ ...blockFile, inode: inode as InodeId }));
     await storage.open(read!, [worker], 15);
     await storage.hold(held!, [worker], 15);
-    await storage.open(container, [worker], 15);
+    await storage.open(blockFile, [worker], 15);
     await eventually("a lease to come back", () => {
       storage.opened(read!);
       return calls.includes("release");
     });
-    const areOpen = [container, read!, held!].map((each) => storage.opened(each) !== undefined);
+    const areOpen = [blockFile, read!, held!].map((each) => storage.opened(each) !== undefined);
     assert.deepEqual(areOpen, [false, true, true]);
   });
 
   it("asks the next worker of this machine where the first has too little, which gets its lease back", async () => {
     const lengths = [3, 10];
-    server.handle(workerApi.leaseContainer, async () => {
+    server.handle(workerApi.leaseBlockFile, async () => {
       const address = { path: join(directory, "7.9"), offset, leaseMs: 30_000 };
       return { address: { ...address, length: lengths.shift()! } };
     });
@@ -192,9 +195,9 @@ describe("short circuit", () => {
     await storage.close();
     storage = makeStorage((id) => (id === next ? toNext : client));
     try {
-      assert.equal((await storage.open(container, [worker, next], 10))?.length, 10);
+      assert.equal((await storage.open(blockFile, [worker, next], 10))?.length, 10);
       await eventually("the first lease to come back", () => {
-        assert.ok(storage.opened(container), "the second is in use");
+        assert.ok(storage.opened(blockFile), "the second is in use");
         return calls.includes("release");
       });
     } finally {
@@ -203,12 +206,12 @@ describe("short circuit", () => {
   });
 
   it("does not serve bytes that are not there yet", async () => {
-    assert.equal(await storage.open(container, [worker], 11), undefined);
+    assert.equal(await storage.open(blockFile, [worker], 11), undefined);
   });
 
   describe("of a block that is being loaded", () => {
     const ufs = { mountId: 1 as MountId, path: "file", fingerprint: "f", blockOffset: 0 };
-    const block = { container, blockIndex: 0, blockLength: 13, ufs, locations: [] };
+    const block = { blockFile, blockIndex: 0, blockLength: 13, ufs, locations: [] };
     const textTo = async (end: number) => {
       const local = await storage.openBlock(block, worker, end);
       const target = Buffer.alloc(end);

@@ -3,8 +3,8 @@ import { execFileSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { open, stat, symlink } from "node:fs/promises";
 import { join } from "node:path";
-import { containerName } from "../../../src/blocks/types.ts";
-import { ContainerOpener } from "../../../src/client/write/block-file-opener.ts";
+import { blockFileName } from "../../../src/blocks/types.ts";
+import { BlockFileOpener } from "../../../src/client/write/block-file-opener.ts";
 import { SharedWorkers } from "../../../src/client/short-circuit/colocated-workers.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
@@ -17,13 +17,13 @@ import { RpcServer } from "../../../src/rpc/transport/server.ts";
 import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
 import { BlockLoader } from "../../../src/worker/read/block-loader.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
-import type { ContainerWriters } from "../../../src/worker/storage/sink.ts";
+import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { serveControl } from "../../../src/worker/control-server.ts";
 import { BlockLeases } from "../../../src/worker/leases.ts";
 import { MemoryBlocks } from "../../support/fakes/memory-blocks.ts";
 import {
   collect,
-  containerOf,
+  blockFileOf,
   never,
   openStore,
   temporaryDirectory,
@@ -34,30 +34,30 @@ import {
 const MiB = 1024 * 1024;
 const blockBytes = MiB + 1000;
 const [here, there] = [1 as WorkerId, 2 as WorkerId];
-const id = containerOf(7);
+const id = blockFileOf(7);
 
 describe("what is written to a worker that shares its storage", () => {
   let root: { path: string; remove(): Promise<void> };
-  let store: BlockStore;
-  let writers: ContainerWriters;
+  let blockStore: BlockStore;
+  let writers: BlockFileWriters;
   let leases: BlockLeases;
   let server: RpcServer;
   let client: RpcClient;
   let sharing: SharedWorkers;
-  let opener: ContainerOpener;
+  let opener: BlockFileOpener;
   /** What goes over NATS. */
   let streamed: MemoryBlocks;
 
   const start = async (quotas: [number, number] = [8 * MiB, 8 * MiB], port = 0) => {
     const tiers = twoTiers(root.path, quotas);
-    ({ store, writers } = await openStore(tiers, await currentMachineRun(), blockBytes));
-    leases = new BlockLeases({ store, clock: systemClock, leaseMs: 30_000 });
+    ({ blockStore, writers } = await openStore(tiers, await currentMachineRun(), blockBytes));
+    leases = new BlockLeases({ blockStore, clock: systemClock, leaseMs: 30_000 });
     server = await RpcServer.listen({ host: "127.0.0.1", port, logger: silentLogger });
     const mounts = { get: () => Promise.reject(new Error("there are no mounts")) };
     serveControl(server, {
-      ...{ store, writers, leases, uuid: "u", worker: () => here, counters: () => [] },
+      ...{ blockStore, writers, leases, uuid: "u", worker: () => here, counters: () => [] },
       logger: silentLogger,
-      loader: new BlockLoader({ store, mounts, logger: silentLogger }),
+      loader: new BlockLoader({ blockStore, mounts, logger: silentLogger }),
       client: { read: () => assert.fail("no other worker is there") },
     });
   };
@@ -65,9 +65,9 @@ describe("what is written to a worker that shares its storage", () => {
     await server.close();
     leases.close();
     await writers.close();
-    await store.close();
+    await blockStore.close();
   };
-  const share = (diskPatienceMs: number): void => {
+  const share = (diskTimeoutMs: number): void => {
     sharing = new SharedWorkers({
       ...{ clock: systemClock, logger: silentLogger },
       workers: {
@@ -76,19 +76,19 @@ describe("what is written to a worker that shares its storage", () => {
         refresh: async () => undefined,
         connection: () => client,
       },
-      ...{ enabled: true, diskPatienceMs },
+      ...{ enabled: true, diskTimeoutMs },
       onLost: () => undefined,
     });
-    opener = new ContainerOpener({
+    opener = new BlockFileOpener({
       ...{ clock: systemClock, logger: silentLogger, blocks: streamed, sharing },
     });
   };
-  const begin = (chain = [here]) => opener.openContainer(chain, id, { resumeAt: 0, signal: never });
+  const begin = (chain = [here]) => opener.openBlockFile(chain, id, { resumeAt: 0, signal: never });
   const read = async (length: number) => {
     const parts: Buffer[] = [];
     for (let at = 0; at < length; at += blockBytes) {
       const range = { offset: 0, length: Math.min(blockBytes, length - at) };
-      parts.push(await collect(store.read(id, at / blockBytes, range)));
+      parts.push(await collect(blockStore.read(id, at / blockBytes, range)));
     }
     return Buffer.concat(parts);
   };
@@ -116,12 +116,12 @@ describe("what is written to a worker that shares its storage", () => {
       assert.deepEqual(await read(end), bytes.subarray(0, end));
     }
     await writer.close({ keep: true });
-    const container = store.peek(id)!;
-    assert.equal(container.bytes, 3 * MiB);
-    assert.equal(container.writers, 0);
-    assert.deepEqual(streamed.containers.size, 0);
-    await store.checks.check(container);
-    assert.equal(container.damaged.size, 0);
+    const blockFile = blockStore.peek(id)!;
+    assert.equal(blockFile.bytes, 3 * MiB);
+    assert.equal(blockFile.writers, 0);
+    assert.deepEqual(streamed.blockFiles.size, 0);
+    await blockStore.checks.check(blockFile);
+    assert.equal(blockFile.damaged.size, 0);
   });
 
   it("takes several chunks at once, few bytes or many, also for the workers behind", async () => {
@@ -134,27 +134,27 @@ describe("what is written to a worker that shares its storage", () => {
     await writer.flush({ sync: false });
     await writer.close({ keep: true });
     assert.ok((await read(bytes.length)).equals(bytes));
-    assert.ok(streamed.containers.get("7.100")!.equals(bytes));
+    assert.ok(streamed.blockFiles.get("7.100")!.equals(bytes));
   });
 
   it("is one message where it is small and nothing more is to follow, over NATS where that is not to be had", async () => {
     const content = randomBytes(5000);
     const options = { resumeAt: 0, signal: never, whole: { content, sync: true } };
-    const writer = await opener.openContainer([here], id, options);
+    const writer = await opener.openBlockFile([here], id, options);
     assert.deepEqual([writer.length, writer.workers], [content.length, [here]]);
     await writer.close({ keep: true });
     assert.ok((await read(content.length)).equals(content));
-    assert.equal((await store.lookUp(id))?.writers, 0);
+    assert.equal((await blockStore.lookUp(id))?.writers, 0);
     // Its name is used up.
-    await assert.rejects(opener.openContainer([here], id, options), { code: "InvalidArgument" });
-    const other = await opener.openContainer([there], id, options);
+    await assert.rejects(opener.openBlockFile([here], id, options), { code: "InvalidArgument" });
+    const other = await opener.openBlockFile([there], id, options);
     assert.equal(other.length, 0);
-    const both = containerOf(9);
-    const chain = await opener.openContainer([here, there], both, options);
+    const both = blockFileOf(9);
+    const chain = await opener.openBlockFile([here, there], both, options);
     assert.deepEqual([chain.length, chain.workers], [content.length, [here, there]]);
-    assert.ok(streamed.containers.get(containerName(both))?.equals(content));
-    const damaged = { container: containerOf(8), content, crc: 1, sync: false };
-    await assert.rejects(client.call(workerApi.writeContainer, damaged, { deadlineMs: 5000 }), {
+    assert.ok(streamed.blockFiles.get(blockFileName(both))?.equals(content));
+    const damaged = { blockFile: blockFileOf(8), content, crc: 1, sync: false };
+    await assert.rejects(client.call(workerApi.writeBlockFile, damaged, { deadlineMs: 5000 }), {
       code: "Corrupt",
     });
   });
@@ -162,21 +162,21 @@ describe("what is written to a worker that shares its storage", () => {
   it("is refused to who did not prove that he shares the storage, and to all but who began it", async () => {
     const stranger = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
     const options = { deadlineMs: 5000 };
-    const request = { container: id, machineRun: await currentMachineRun() };
-    assert.deepEqual(await stranger.call(workerApi.beginContainer, request, options), {
+    const request = { blockFile: id, machineRun: await currentMachineRun() };
+    assert.deepEqual(await stranger.call(workerApi.beginBlockFile, request, options), {
       begun: undefined,
     });
     await sharing.prove(here);
     // Of another kernel: what it writes would not be seen here at once.
     const foreign = { ...request, machineRun: request.machineRun + 1 };
-    assert.deepEqual(await client.call(workerApi.beginContainer, foreign, options), {
+    assert.deepEqual(await client.call(workerApi.beginBlockFile, foreign, options), {
       begun: undefined,
     });
-    assert.equal(store.count, 0);
-    const { begun } = await client.call(workerApi.beginContainer, request, options);
+    assert.equal(blockStore.count, 0);
+    const { begun } = await client.call(workerApi.beginBlockFile, request, options);
     const { writer } = begun!;
     await assert.rejects(
-      stranger.call(workerApi.growContainer, { writer, least: 1, most: 1 }, options),
+      stranger.call(workerApi.growBlockFile, { writer, min: 1, max: 1 }, options),
       { code: "NotFound" },
     );
     stranger.close();
@@ -188,12 +188,12 @@ describe("what is written to a worker that shares its storage", () => {
     await writer.write(bytes.subarray(0, MiB));
     await writer.flush({ sync: true });
     await writer.write(randomBytes(MiB));
-    const container = store.peek(id)!;
-    const late = await open(container.path, "r+");
+    const blockFile = blockStore.peek(id)!;
+    const late = await open(blockFile.path, "r+");
     client.abandon("the process was killed");
-    await until(() => container.writers === 0 && container.bytes === MiB, "the writer to end");
-    assert.equal((await stat(container.path)).size, MiB);
-    // Another one goes on with the container, and what the first had under way comes to the disk only now.
+    await until(() => blockFile.writers === 0 && blockFile.bytes === MiB, "the writer to end");
+    assert.equal((await stat(blockFile.path)).size, MiB);
+    // Another one goes on with the block file, and what the first had in flight comes to the disk only now.
     await late.write(randomBytes(1000), 0, 1000, MiB);
     const sink = await writers.open(id, { resumeAt: MiB });
     await sink.append(bytes.subarray(MiB));
@@ -201,12 +201,12 @@ describe("what is written to a worker that shares its storage", () => {
     await late.write(randomBytes(1000), 0, 1000, MiB);
     await late.close();
     assert.deepEqual(await read(2 * MiB), bytes);
-    assert.equal(container.bytes, 2 * MiB);
+    assert.equal(blockFile.bytes, 2 * MiB);
     await assert.rejects(writer.write(bytes), { code: "NotFound" });
     await writer.abort();
   });
 
-  it("gives way to a later writer of the same container", async () => {
+  it("gives way to a later writer of the same block file", async () => {
     const [former, later] = [await begin(), await begin()];
     const bytes = randomBytes(MiB);
     await assert.rejects(former.write(randomBytes(MiB)), { code: "LeaseLost" });
@@ -225,31 +225,31 @@ describe("what is written to a worker that shares its storage", () => {
     const writer = await begin();
     for (let at = 0; at < bytes.length; at += MiB) {
       await writer.write(bytes.subarray(at, at + MiB));
-      const [fast, slow] = store.tiers.map(({ usedBytes }) => usedBytes);
+      const [fast, slow] = blockStore.tiers.map(({ usedBytes }) => usedBytes);
       assert.ok(fast! <= 4 * MiB && slow! <= 6 * MiB);
     }
     await writer.flush({ sync: false });
     assert.deepEqual(
-      store.tiers.map(({ usedBytes }) => usedBytes),
+      blockStore.tiers.map(({ usedBytes }) => usedBytes),
       [0, 6 * MiB],
     );
     assert.deepEqual(await read(6 * MiB), bytes);
     await assert.rejects(writer.write(bytes.subarray(0, MiB)), { code: "NoSpace" });
     await writer.close({ keep: false });
-    await until(() => store.count === 0, "what was taken back to be gone");
+    await until(() => blockStore.count === 0, "what was taken back to be gone");
   });
 
   it("gives back the room that it did not use at each flush", async () => {
     const writer = await begin();
     for (const length of [MiB, MiB, 10]) await writer.write(randomBytes(length));
-    const container = store.peek(id)!;
-    assert.ok(container.bytes > 2 * MiB + 10);
+    const blockFile = blockStore.peek(id)!;
+    assert.ok(blockFile.bytes > 2 * MiB + 10);
     await writer.flush({ sync: false });
-    assert.equal(container.bytes, 2 * MiB + 10);
+    assert.equal(blockFile.bytes, 2 * MiB + 10);
     await writer.write(randomBytes(10));
     await writer.abort();
-    await until(() => container.writers === 0, "the writer to end");
-    assert.equal(container.bytes, 2 * MiB + 10);
+    await until(() => blockFile.writers === 0, "the writer to end");
+    assert.equal(blockFile.bytes, 2 * MiB + 10);
   });
 
   it("goes to the other workers of the chain over NATS, which may fail without it", async () => {
@@ -258,7 +258,7 @@ describe("what is written to a worker that shares its storage", () => {
     await writer.write(bytes.subarray(0, MiB));
     await writer.flush({ sync: false });
     assert.deepEqual(writer.workers, [here, there]);
-    assert.deepEqual(streamed.containers.get("7.100"), bytes.subarray(0, MiB));
+    assert.deepEqual(streamed.blockFiles.get("7.100"), bytes.subarray(0, MiB));
     streamed.down.add(there);
     await writer.write(bytes.subarray(MiB));
     await writer.flush({ sync: false });
@@ -284,12 +284,12 @@ describe("what is written to a worker that shares its storage", () => {
     const { ino: fileId } = await stat(path);
     const begun = { writer: 1, path, fileId, leaseMs: 1000, blockSizeBytes: blockBytes };
     for (const answer of answers) {
-      server.handle(workerApi.beginContainer, answer);
+      server.handle(workerApi.beginBlockFile, answer);
       const writer = await begin();
       await writer.write(Buffer.from("bytes"));
       await writer.flush({ sync: false });
-      assert.equal(String(streamed.containers.get("7.100")), "bytes");
-      streamed.containers.clear();
+      assert.equal(String(streamed.blockFiles.get("7.100")), "bytes");
+      streamed.blockFiles.clear();
       (await sharing.prove(here))!.unfitUntilMs = 0;
     }
     for (const each of [path, join(root.path, "elsewhere")])
@@ -301,14 +301,14 @@ describe("what is written to a worker that shares its storage", () => {
     // To open it takes as long as nobody reads it.
     execFileSync("mkfifo", [path]);
     const begun = { writer: 1, path, fileId: 1, leaseMs: 1000, blockSizeBytes: blockBytes };
-    server.handle(workerApi.beginContainer, async () => ({ begun }));
+    server.handle(workerApi.beginBlockFile, async () => ({ begun }));
     sharing.close();
     share(300);
     const writer = await begin();
     await (await open(path, "r")).close();
     await writer.write(Buffer.from("bytes"));
     await writer.flush({ sync: false });
-    assert.equal(String(streamed.containers.get("7.100")), "bytes");
+    assert.equal(String(streamed.blockFiles.get("7.100")), "bytes");
   });
 
   it("goes over NATS for a while after a file could not be written to", async () => {
@@ -316,14 +316,14 @@ describe("what is written to a worker that shares its storage", () => {
     await writer.write(randomBytes(MiB));
     // It had to move to where this process cannot open it.
     const path = join(root.path, "fast", "missing");
-    server.handle(workerApi.growContainer, async ({ least }) => ({ path, fileId: 1, end: least }));
+    server.handle(workerApi.growBlockFile, async ({ min }) => ({ path, fileId: 1, end: min }));
     await assert.rejects(writer.write(randomBytes(2 * MiB)), { code: "Unavailable" });
     await writer.close({ keep: false });
-    assert.equal(store.count, 0);
+    assert.equal(blockStore.count, 0);
     const next = await begin();
     await next.write(Buffer.from("bytes"));
     await next.flush({ sync: false });
-    assert.equal(String(streamed.containers.get("7.100")), "bytes");
+    assert.equal(String(streamed.blockFiles.get("7.100")), "bytes");
   });
 
   it("is proved anew where the worker was started anew at the same address", async () => {
@@ -337,7 +337,7 @@ describe("what is written to a worker that shares its storage", () => {
     const next = await begin();
     await next.write(bytes);
     await next.close({ keep: true });
-    assert.equal(streamed.containers.size, 0);
+    assert.equal(streamed.blockFiles.size, 0);
     assert.deepEqual(await read(MiB), bytes);
   });
 });

@@ -11,11 +11,11 @@ import { withTempDir } from "../../support/temp-dir.ts";
 describe("a worker's file that a client writes itself", () => {
   it("gets every byte in its place from a disk that takes a few at a time", () =>
     withTempDir(async (directory) => {
-      const path = join(directory, "container");
+      const path = join(directory, "blockFile");
       const made = await open(path, "w");
       const handles = Object.getPrototypeOf(made) as FileHandle;
       await made.close();
-      const calls = new DiskCalls(directory, { callMs: 30_000, mostAtOnce: 1 });
+      const calls = new DiskCalls(directory, { callMs: 30_000, maxAtOnce: 1 });
       const shared = new SharedWorker({} as RpcClient, [
         { path: directory, inMemory: false, calls },
       ]);

@@ -18,14 +18,14 @@ function candidate(id: number, freeBytes: number, rest: Partial<Candidate> = {})
 
 function chosen(
   candidates: readonly Candidate[],
-  keepers: number,
+  writeReplicas: number,
   more: Partial<Wanted> = {},
 ): WorkerId[] {
   const wanted = { placement: "local", inode: 5 as InodeId, turn: 0, attempt: 0 } as const;
-  return chooseChain(candidates, { ...wanted, keepers, ...more });
+  return chooseChain(candidates, { ...wanted, writeReplicas, ...more });
 }
 
-describe("the chain of a new container", () => {
+describe("the chain of a new block file", () => {
   it("starts with the worker whose storage is shared, then takes those with most room", () => {
     const workers = [candidate(1, 10), candidate(2, 30), candidate(3, 1, { shared: true })];
     assert.deepEqual(chosen(workers, 2), [3, 2]);
@@ -52,9 +52,9 @@ describe("the chain of a new container", () => {
 
   it("takes what a worker need not keep for room: it gives way", () => {
     const full = { quotaBytes: 100, usedBytes: 100, medium: "MEM" as const };
-    const of = (id: number, keptBytes: number) => {
+    const of = (id: number, dirtyBytes: number) => {
       const { worker, ...rest } = candidate(id, 0);
-      return { ...rest, worker: { ...worker, tiers: [full], keptBytes } };
+      return { ...rest, worker: { ...worker, tiers: [full], dirtyBytes } };
     };
     assert.deepEqual(chosen([of(1, 90), of(2, 10), of(3, 50), candidate(4, 20)], 4), [2, 3, 4, 1]);
   });
@@ -74,7 +74,7 @@ describe("the chain of a new container", () => {
     const workers = [candidate(1, 10, { shared: true }), candidate(2, 30), candidate(3, 20)];
     const turns = [0, 1, 2, 3].map((turn) => chosen(workers, 1, { placement: "turns", turn })[0]);
     assert.deepEqual(turns, [1, 2, 3, 1]);
-    assert.deepEqual(chosen(workers, 2, { placement: "room" }), [2, 3]);
+    assert.deepEqual(chosen(workers, 2, { placement: "space" }), [2, 3]);
   });
 
   it("follows from the file by a hash, by the sizes of workers, and stays when others come", () => {

@@ -5,7 +5,7 @@ import { systemClock } from "../../../src/lib/clock.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
 
-describe("the containers that fsync asks for", () => {
+describe("the block files that fsync asks for", () => {
   it("are those that no store has, each up to the last byte that the file has of it", async () => {
     const inode = 5 as InodeId;
     const stored = 9;
@@ -21,7 +21,7 @@ describe("the containers that fsync asks for", () => {
       ...{ clock: systemClock, cache: new MetadataCache(systemClock), readType: "CACHE" },
       ...{ operationTimeoutMs: 1000, recoveryWaitMs: 1000 },
     });
-    const { containers } = await layouts.keptContainers(inode);
-    assert.deepEqual([...containers], [[7, { holders: new Set([1, 2]), end: 240 }]]);
+    const { blockFiles } = await layouts.dirtyBlockFiles(inode);
+    assert.deepEqual([...blockFiles], [[7, { holders: new Set([1, 2]), end: 240 }]]);
   });
 });

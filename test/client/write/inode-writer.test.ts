@@ -46,17 +46,17 @@ class FakeFile {
   session = 1 as SessionId;
   conflicts = 0;
   commits = 0;
-  keepers = [1, 2];
+  holders = [1, 2];
   /** The time of the last write, where the last commit says that it was seen. */
   seenAt: Timestamp | undefined;
   /** How many the last commit wanted. */
   wanted: number | undefined;
-  /** Workers that the masters take as keepers no more, and nobody else knows it yet. */
+  /** Workers that the masters take as holders no more, and nobody else knows it yet. */
   readonly refused = new Set<WorkerId>();
   /** Live ones, those first that are chosen first. */
   workers = [1, 2] as WorkerId[];
-  /** Keepers that a policy of the path asks for: told to who gets the lease, and to nobody else. */
-  policyKeepers: number | undefined;
+  /** Holders that a policy of the path asks for: told to who gets the lease, and to nobody else. */
+  policyHolders: number | undefined;
   /** Whether it wants no fewer. */
   isStrict: boolean | undefined;
   /** How many workers each chain was to have. */
@@ -83,21 +83,21 @@ class FakeFile {
       session: {
         current: this.session,
         ensure: async () => this.session,
-        execute: async (command, doing, options) => {
+        execute: async (command, operation, options) => {
           const { results, ...at } = await this.#mutate([command], options?.session);
-          return { ...unwrap(results[0]!, doing), ...at };
+          return { ...unwrap(results[0]!, operation), ...at };
         },
         mutate: (commands, options) => this.#mutate(commands, options?.session),
       },
-      containers: this.blocks,
+      blockFiles: this.blocks,
       clock: systemClock,
       logger: silentLogger,
       operationTimeoutMs: 2000,
       budget: new WriteBudget(),
       synced: this.synced,
-      defaultKeepers: 2,
-      strictKeepers: false,
-      chain: async ({ keepers: wanted }) => {
+      defaultWriteReplicas: 2,
+      strictWriteReplicas: false,
+      chain: async ({ writeReplicas: wanted }) => {
         this.chains.push(wanted);
         return this.workers.slice(0, wanted);
       },
@@ -133,10 +133,10 @@ class FakeFile {
   content(): Buffer {
     const bytes = Buffer.alloc(this.status.size);
     for (const { fileOffset, length, writeId, blockIndex, offset } of this.extents) {
-      const container = this.blocks.containers.get(`${inode}.${writeId}`)!;
+      const blockFile = this.blocks.blockFiles.get(`${inode}.${writeId}`)!;
       const start = blockIndex * blockSizeBytes + offset;
-      assert(offset + length <= blockSizeBytes && start + length <= container.length);
-      container.copy(bytes, fileOffset, start, start + length);
+      assert(offset + length <= blockSizeBytes && start + length <= blockFile.length);
+      blockFile.copy(bytes, fileOffset, start, start + length);
     }
     return bytes;
   }
@@ -173,8 +173,8 @@ class FakeFile {
     if (command.kind === "lease") {
       if (this.conflicts-- > 0) return { ok: false, code: "LeaseConflict", detail: "held" };
       this.lease ??= position as WriteId;
-      const { policyKeepers: keepers, isStrict: strictKeepers } = this;
-      const status = { ...this.status, keepers, strictKeepers };
+      const { policyHolders: writeReplicas, isStrict: strictWriteReplicas } = this;
+      const status = { ...this.status, writeReplicas, strictWriteReplicas };
       return { ok: true, writeId: this.lease, status };
     }
     if (command.kind === "releaseLease") {
@@ -195,7 +195,7 @@ class FakeFile {
     if (command.baseVersion !== this.status.version) {
       return { ok: false, code: "VersionConflict", detail: "moved" };
     }
-    if (command.keepers.some((each) => this.refused.has(each))) {
+    if (command.holders.some((each) => this.refused.has(each))) {
       return { ok: false, code: "Stale", detail: "it is to keep nothing new" };
     }
     this.commits++;
@@ -207,7 +207,7 @@ class FakeFile {
     }
     // Later extents win when they are laid over the earlier ones in order.
     this.extents = [...this.extents, ...command.extents];
-    if (command.extents.length > 0) assert.deepEqual(command.keepers, this.keepers);
+    if (command.extents.length > 0) assert.deepEqual(command.holders, this.holders);
     this.wanted = command.wanted;
     if (command.release) this.lease = undefined;
     this.seenAt = command.seenAt;
@@ -274,14 +274,14 @@ describe("the writer of a file", () => {
 
   it("goes on elsewhere with a large file when the disk hangs for good that it writes to itself", async () => {
     await withTempDir(async (directory) => {
-      const { containers, disk } = await openStuckDisk(directory, 1 as WorkerId, file.blocks);
-      writer = new InodeWriter({ ...file.targets, containers }, file.status);
+      const { blockFiles, disk } = await openStuckDisk(directory, 1 as WorkerId, file.blocks);
+      writer = new InodeWriter({ ...file.targets, blockFiles }, file.status);
       const bytes = randomBytes(3_000_000);
       await writer.write(0, bytes.subarray(0, 5000));
       await writer.flush({ release: false, sync: false });
-      assert.ok((await readFile(join(directory, "container"))).equals(bytes.subarray(0, 5000)));
+      assert.ok((await readFile(join(directory, "blockFile"))).equals(bytes.subarray(0, 5000)));
       const answer = disk.hang();
-      file.keepers = [2];
+      file.holders = [2];
       await writer.write(5000, bytes.subarray(5000));
       await writer.flush({ release: true, sync: false });
       assert.ok(file.content().equals(bytes));
@@ -336,26 +336,26 @@ describe("the writer of a file", () => {
     assert.equal(file.seenAt, undefined);
   });
 
-  it("has as many keepers as the answer says that gave it the lease", async () => {
+  it("has as many holders as the answer says that gave it the lease", async () => {
     file.workers = [1, 2, 3] as WorkerId[];
-    file.policyKeepers = 3;
-    file.keepers = [1, 2, 3];
+    file.policyHolders = 3;
+    file.holders = [1, 2, 3];
     await writer.write(0, Buffer.from("x"));
     await writer.flush({ release: true, sync: false });
     await writer.truncate(0, { lease: true });
     await writer.write(0, Buffer.from("y"));
     await writer.flush({ release: true, sync: false });
-    file.policyKeepers = undefined;
-    file.keepers = [1, 2];
+    file.policyHolders = undefined;
+    file.holders = [1, 2];
     await writer.write(0, Buffer.from("z"));
     await writer.flush({ release: true, sync: false });
-    assert.deepEqual(file.chains, [3, 3, file.targets.defaultKeepers]);
+    assert.deepEqual(file.chains, [3, 3, file.targets.defaultWriteReplicas]);
   });
 
   it("has another worker take the place of one that fell out of the chain, before the commit", async () => {
     file.workers = [1, 2, 3] as WorkerId[];
     file.blocks.unreliable.add(2 as WorkerId);
-    file.keepers = [1, 3];
+    file.holders = [1, 3];
     await writer.write(0, Buffer.from("x"));
     await writer.flush({ release: false, sync: false });
     await writer.write(1, Buffer.from("y"));
@@ -364,12 +364,12 @@ describe("the writer of a file", () => {
     assert.equal(file.wanted, 2);
   });
 
-  it("writes the same to others when the masters refuse one of its keepers", async () => {
+  it("writes the same to others when the masters refuse one of its holders", async () => {
     file.workers = [1, 2, 3] as WorkerId[];
     await writer.write(0, Buffer.from("published "));
     await writer.flush({ release: false, sync: false });
     file.refused.add(1 as WorkerId);
-    file.keepers = [2, 3];
+    file.holders = [2, 3];
     await writer.write(10, Buffer.from("once"));
     await writer.flush({ release: true, sync: false });
     assert.equal(file.content().toString(), "published once");
@@ -377,9 +377,9 @@ describe("the writer of a file", () => {
     assert.deepEqual(file.failures, []);
   });
 
-  it("says how many keepers it wanted where there are fewer, and is not held up by that", async () => {
+  it("says how many holders it wanted where there are fewer, and is not held up by that", async () => {
     file.blocks.unreliable.add(2 as WorkerId);
-    file.keepers = [1];
+    file.holders = [1];
     await writer.write(0, Buffer.from("x"));
     await writer.flush({ release: true, sync: false });
     assert.equal(file.content().toString(), "x");
@@ -387,14 +387,14 @@ describe("the writer of a file", () => {
     assert.deepEqual(file.commands, ["lease", "commit"]);
   });
 
-  it("commits nothing with fewer keepers than a strict policy asks for, and waits for further workers until its deadline", async () => {
+  it("commits nothing with fewer holders than a strict policy asks for, and waits for further workers until its deadline", async () => {
     file.isStrict = true;
-    file.keepers = [1];
+    file.holders = [1];
     file.workers = [1 as WorkerId];
     await writer.write(0, Buffer.from("x"));
     const flushed = writer.flush({ release: false, sync: true });
     setTimeout(() => {
-      file.keepers = [1, 2];
+      file.holders = [1, 2];
       file.workers = [1, 2] as WorkerId[];
     }, 50);
     await flushed;
@@ -581,14 +581,14 @@ describe("the writer of a file", () => {
 
   it("takes another write id when a worker may have a small file whole and did not say so", async () => {
     const file = new FakeFile();
-    const openContainer = file.blocks.openContainer.bind(file.blocks);
+    const openBlockFile = file.blocks.openBlockFile.bind(file.blocks);
     const tried: WriteId[] = [];
-    file.blocks.openContainer = async (chain, container, options) => {
+    file.blocks.openBlockFile = async (chain, blockFile, options) => {
       const { whole } = options as { whole?: { content: Uint8Array } };
-      tried.push(container.writeId);
+      tried.push(blockFile.writeId);
       assert.equal(whole?.content.length, 3);
       if (tried.length === 1) throw new WeirError("Unavailable", "Cannot hear the answer");
-      return openContainer(chain, container, options);
+      return openBlockFile(chain, blockFile, options);
     };
     const writer = new InodeWriter(file.targets, file.status);
     await writer.write(0, Buffer.from("abc"));
@@ -597,7 +597,7 @@ describe("the writer of a file", () => {
     assert.equal(new Set(tried).size, 2);
   });
 
-  it("keeps what is committed when a later chain fails in the same container", async () => {
+  it("keeps what is committed when a later chain fails in the same block file", async () => {
     await writer.write(0, Buffer.from("first"));
     await writer.flush({ release: false, sync: true });
     file.blocks.failAfter = 2;
@@ -610,14 +610,14 @@ describe("the writer of a file", () => {
     await writer.write(0, Buffer.from("old"));
     await writer.flush({ release: true, sync: false });
     const clock = new ManualClock();
-    const containers: WriteTargets["containers"] = {
-      openContainer: async () => {
+    const blockFiles: WriteTargets["blockFiles"] = {
+      openBlockFile: async () => {
         // Three attempts are refused, and the end of the time cuts the fourth short.
         clock.advance(0.3 * file.targets.operationTimeoutMs);
         throw new WeirError("Unavailable", "Cannot write: the worker died");
       },
     };
-    writer = new InodeWriter({ ...file.targets, clock, containers }, file.status);
+    writer = new InodeWriter({ ...file.targets, clock, blockFiles }, file.status);
     await writer.write(0, Buffer.from("new and longer"));
     const why = { code: "Unavailable", message: /the worker died/ };
     await assert.rejects(writer.flush({ release: true, sync: false }), why);
@@ -654,16 +654,16 @@ describe("the writer of a file", () => {
 
   it("goes on with other workers when the first one keeps silent until the deadline", async () => {
     const clock = new ManualClock();
-    const containers: WriteTargets["containers"] = {
-      openContainer: async (chain, container, options) => {
-        if (chain[0] !== 1) return file.blocks.openContainer(chain, container, options);
+    const blockFiles: WriteTargets["blockFiles"] = {
+      openBlockFile: async (chain, blockFile, options) => {
+        if (chain[0] !== 1) return file.blocks.openBlockFile(chain, blockFile, options);
         clock.advance(file.targets.operationTimeoutMs);
         assert(options.signal.aborted);
         throw new WeirError("Cancelled", "Cannot: it was cancelled", { outcome: "unknown" });
       },
     };
-    file.keepers = [2];
-    writer = new InodeWriter({ ...file.targets, clock, containers }, file.status);
+    file.holders = [2];
+    writer = new InodeWriter({ ...file.targets, clock, blockFiles }, file.status);
     await writer.write(0, Buffer.from("kept"));
     await writer.flush({ release: true, sync: false });
     assert.equal(file.content().toString(), "kept");
@@ -676,7 +676,7 @@ describe("the writer of a file", () => {
     await writer.write(1, Buffer.from("y"));
     file.lease = undefined;
     await assert.rejects(writer.flush({ release: true, sync: false }), { code: "LeaseLost" });
-    assert.equal(file.blocks.containers.size, 0);
+    assert.equal(file.blocks.blockFiles.size, 0);
   });
 
   it("never writes again under the write id of a commit in doubt, whose lease may still be held", async () => {
@@ -705,7 +705,7 @@ describe("the writer of a file", () => {
     file.blocks.down.add(1 as WorkerId);
     await writer.flush({ release: false, sync: true });
     assert.deepEqual(file.failures, []);
-    file.keepers = [2];
+    file.holders = [2];
     await writer.write(5, Buffer.from(" second"));
     await writer.flush({ release: true, sync: true });
     assert.equal(file.content().toString(), "first second");
@@ -749,18 +749,18 @@ describe("the writer of a file", () => {
   it("commits by itself while it is written on, and waits for that before it holds more than its bound", async () => {
     const chunk = Buffer.alloc(8 * 1024 * 1024, 1);
     // 64 MiB.
-    const mostChunks = 8;
+    const maxChunks = 8;
     const write = async (chunks: number) => {
       for (let i = 0; i < chunks; i++) await writer.write(undefined, chunk);
     };
-    await write(mostChunks);
+    await write(maxChunks);
     assert.equal(file.commits, 0, "no write has waited for the masters");
     await eventually("a commit that nobody asked for", async () => file.commits === 1);
     assert.notEqual(file.seenAt, undefined, "its times may have been shown meanwhile");
-    await write(mostChunks + 1);
+    await write(maxChunks + 1);
     assert.equal(file.commits, 2);
     await writer.flush({ release: true, sync: false });
-    assert.equal(file.status.size, (2 * mostChunks + 1) * chunk.length);
+    assert.equal(file.status.size, (2 * maxChunks + 1) * chunk.length);
   });
 
   it("A3, A4: any writes, appends, truncations and flushes read back as from a local file, failures included", async () => {
@@ -835,13 +835,13 @@ describe("the writer of a large file, whose workers stop taking it", () => {
     const { targets, status } = new FakeFile();
     const clock = new ManualClock();
     let isStopped = false;
-    const openContainer: WriteTargets["containers"]["openContainer"] = async (...how) => {
-      const container = await targets.containers.openContainer(...how);
-      const write = container.write.bind(container);
-      container.write = (bytes) => (isStopped ? new Promise(() => undefined) : write(bytes));
-      return container;
+    const openBlockFile: WriteTargets["blockFiles"]["openBlockFile"] = async (...how) => {
+      const blockFile = await targets.blockFiles.openBlockFile(...how);
+      const write = blockFile.write.bind(blockFile);
+      blockFile.write = (bytes) => (isStopped ? new Promise(() => undefined) : write(bytes));
+      return blockFile;
     };
-    const writer = new InodeWriter({ ...targets, clock, containers: { openContainer } }, status);
+    const writer = new InodeWriter({ ...targets, clock, blockFiles: { openBlockFile } }, status);
     const isTaken = async () => {
       const writing = writer.write(undefined, chunk).then(() => true);
       const [answer] = await Promise.all([Promise.race([writing, turns()]), turns()]);

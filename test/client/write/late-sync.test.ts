@@ -11,7 +11,7 @@ describe("fsync of what was written earlier", () => {
   /** It is at worker 1, which has dropped it, when the masters are asked first; and at worker 2 from then on. */
   const moved = 50;
 
-  /** The file needs more of it than the ten bytes that its keeper has. */
+  /** The file needs more of it than the ten bytes that its holder has. */
   const cut = 60;
   /** For so many calls no worker answers. */
   let awayCalls: number;
@@ -20,25 +20,25 @@ describe("fsync of what was written earlier", () => {
     awayCalls = 0;
   });
 
-  /** `told`: the containers that the masters name, each time they are asked. The worker has none from `gone` on. */
+  /** `told`: the block files that the masters name, each time they are asked. The worker has none from `gone` on. */
   function sync(...told: readonly (readonly number[])[]): Promise<number> {
     let version = 0;
-    const keeperOf = (writeId: number) => (writeId === moved && version > 1 ? 2 : 1);
+    const holderOf = (writeId: number) => (writeId === moved && version > 1 ? 2 : 1);
     const isAt = (id: number, writeId: number) => (writeId === moved ? id === 2 : writeId < gone);
-    const keptContainers = async () => {
-      const containers = (told[version++] ?? told.at(-1)!).map((writeId) => {
-        const holders = new Set([keeperOf(writeId) as WorkerId]);
+    const dirtyBlockFiles = async () => {
+      const blockFiles = (told[version++] ?? told.at(-1)!).map((writeId) => {
+        const holders = new Set([holderOf(writeId) as WorkerId]);
         return [writeId as WriteId, { holders, end: writeId === cut ? 11 : 10 }] as const;
       });
-      return { status: { version } as FileStatus, containers: new Map(containers) };
+      return { status: { version } as FileStatus, blockFiles: new Map(blockFiles) };
     };
     const connection = (id: number) => ({
       call: async (
         _: unknown,
-        of: { containers: readonly { writeId: number }[]; ends: number[] },
+        of: { blockFiles: readonly { writeId: number }[]; ends: number[] },
       ) => {
         if (awayCalls-- > 0) throw new WeirError("Unavailable", "Cannot connect: refused");
-        const failed = of.containers.flatMap(({ writeId }, i) =>
+        const failed = of.blockFiles.flatMap(({ writeId }, i) =>
           isAt(id, writeId) && of.ends[i]! <= 10 ? [] : [i],
         );
         return { failed };
@@ -47,26 +47,26 @@ describe("fsync of what was written earlier", () => {
     const nothing = async () => [];
     const workers = { live: nothing, refresh: nothing, get: (id: number) => id, connection };
     return syncKept(5 as InodeId, {
-      ...{ layouts: { keptContainers }, workers: workers as unknown as Workers },
+      ...{ layouts: { dirtyBlockFiles }, workers: workers as unknown as Workers },
       ...{ clock: systemClock, operationTimeoutMs: 1000 },
     });
   }
 
-  it("does not miss a container that was dropped as the store got it, or as it was put together anew", async () => {
+  it("does not miss a block file that was dropped as the store got it, or as it was put together anew", async () => {
     assert.equal(await sync([gone], []), 2);
     assert.equal(await sync([6, gone], [8]), 2);
   });
 
-  it("asks the worker that a container has moved to meanwhile", async () => {
+  it("asks the worker that a block file has moved to meanwhile", async () => {
     assert.equal(await sync([moved], [moved]), 2);
   });
 
-  it("comes to an end though the file has other containers each time", async () => {
+  it("comes to an end though the file has other block files each time", async () => {
     const told = Array.from({ length: 20 }, (_, round) => [gone + round]);
     await assert.rejects(sync(...told), { code: "Unavailable" });
   });
 
-  it("waits for a keeper that is away, until its time is over", async () => {
+  it("waits for a holder that is away, until its time is over", async () => {
     awayCalls = 1;
     assert.equal(await sync([6]), 2);
     awayCalls = Infinity;

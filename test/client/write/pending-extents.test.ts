@@ -59,8 +59,8 @@ describe("pending extents", () => {
   });
 
   it("become extents that never cross a block boundary", () => {
-    const container = { writeId: 7 as WriteId, base: 100, blockSizeBytes: 64 };
-    assert.deepEqual(extentsOf([{ fileOffset: 1000, length: 100, logOffset: 150 }], container), [
+    const blockFile = { writeId: 7 as WriteId, base: 100, blockSizeBytes: 64 };
+    assert.deepEqual(extentsOf([{ fileOffset: 1000, length: 100, logOffset: 150 }], blockFile), [
       { fileOffset: 1000, length: 14, writeId: 7, blockIndex: 0, offset: 50 },
       { fileOffset: 1014, length: 64, writeId: 7, blockIndex: 1, offset: 0 },
       { fileOffset: 1078, length: 22, writeId: 7, blockIndex: 2, offset: 0 },

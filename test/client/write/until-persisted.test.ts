@@ -6,7 +6,7 @@ import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
 
 const inode = 5 as InodeId;
-const patienceMs = 30_000;
+const attemptTimeoutMs = 30_000;
 
 /** Waits while a store is as `tell` says, by the seconds since the beginning; resolves with the seconds that it took. */
 async function wait(
@@ -26,7 +26,7 @@ async function wait(
     };
   };
   let isOver = false;
-  const waiting = untilPersisted(inode, { clock, patienceMs, progress }).finally(() => {
+  const waiting = untilPersisted(inode, { clock, attemptTimeoutMs, progress }).finally(() => {
     isOver = true;
   });
   waiting.catch(() => undefined);
@@ -76,6 +76,6 @@ describe("waiting for a store", () => {
     assert((await wait(() => ({ status: { nlink: 0, persistence: "none" } }))) < 1);
     const gone = new WeirError("NotFound", "Cannot find inode 5");
     const progress = () => Promise.reject(gone);
-    await untilPersisted(inode, { clock: new ManualClock(), patienceMs, progress });
+    await untilPersisted(inode, { clock: new ManualClock(), attemptTimeoutMs, progress });
   });
 });

@@ -94,7 +94,7 @@ describe("Pages of files in the kernel", () => {
 
   it("stay over an open of the same version, or of one that this mount made of it, and of no other", () => {
     const own = new OwnVersions();
-    const pages = new PageCache((of, from, to) => own.include(of, from, to));
+    const pages = new PageCache((inode, from, to) => own.include(inode, from, to));
     const opened = (handle: number, version: number) =>
       pages.open(handle, statusOfFile(inode, version));
     assert.equal(opened(1, 3), 0);
@@ -120,7 +120,7 @@ describe("Pages of files in the kernel", () => {
 
   it("go once another client has written what somebody has open and locks, and are kept else", async () => {
     const own = new OwnVersions();
-    const pages = new PageCache((of, from, to) => own.include(of, from, to));
+    const pages = new PageCache((inode, from, to) => own.include(inode, from, to));
     let dropped = 0;
     const locked = (version: number) =>
       pages.renew(statusOfFile(inode, version), async () => {

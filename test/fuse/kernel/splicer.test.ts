@@ -44,11 +44,11 @@ const answerOf = (position: number, length: number) =>
 describe("Answers that are spliced from a file [needs: fuse]", () => {
   it("have as many bytes as it promises, wherever in a page these begin, and no more", () =>
     withRig(({ splicer, send, sent }) => {
-      const mostBytes = splicer.prepare();
-      assert(mostBytes >= 512 * 1024);
-      assert(send(4095, mostBytes));
-      assert(!send(0, mostBytes + 1));
-      assert(sent().equals(answerOf(4095, mostBytes)));
+      const maxBytes = splicer.prepare();
+      assert(maxBytes >= 512 * 1024);
+      assert(send(4095, maxBytes));
+      assert(!send(0, maxBytes + 1));
+      assert(sent().equals(answerOf(4095, maxBytes)));
     }));
 
   it("leave nothing to the next one when the file is too short, or nobody takes them", () =>

@@ -13,7 +13,7 @@ import { weir, weirJson } from "../support/weir-command.ts";
 interface Shown {
   readonly id: number;
   readonly state: string;
-  readonly duties?: { readonly containers: number; readonly alone: number };
+  readonly duties?: { readonly blockFiles: number; readonly alone: number };
 }
 
 describe("a worker that leaves", function () {
@@ -36,10 +36,10 @@ describe("a worker that leaves", function () {
   };
 
   /** A file that no store gets. */
-  async function write(path: string, keepers?: number): Promise<void> {
+  async function write(path: string, writeReplicas?: number): Promise<void> {
     const content = randomBytes(200_000);
     files.set(path, content);
-    await client.writeFile(path, content, { writeType: "MUST_CACHE", keepers });
+    await client.writeFile(path, content, { writeType: "MUST_CACHE", writeReplicas });
   }
 
   async function areWhole(): Promise<void> {
@@ -67,14 +67,14 @@ describe("a worker that leaves", function () {
   });
 
   it("A23: gives what it keeps to others first, whoever leads, and gets nothing new", async () => {
-    const [leaving] = (await client.copies.locations("/0")).segments[0]!.locations;
+    const [leaving] = (await client.replicas.locations("/0")).segments[0]!.locations;
     const place = (await Promise.all([0, 1, 2].map(idOf))).indexOf(leaving!);
     await ok("workers", "drain", "--no-wait", String(leaving));
     await ok("cluster", "transfer");
     await write("/new");
     assert.match(await ok("workers", "drain", String(leaving)), /keeps nothing/);
     assert.equal((await shown(leaving!))!.state, "draining");
-    const { segments } = await client.copies.locations("/new");
+    const { segments } = await client.replicas.locations("/new");
     assert.equal(segments[0]!.locations.includes(leaving!), false);
     await cluster.workers[place]!.kill();
     await areWhole();
@@ -93,7 +93,7 @@ describe("a worker that leaves", function () {
 
   it("is forgotten with what it alone keeps only if that is said, and gives it back should it return", async () => {
     await write("/alone", 1);
-    const [lost] = (await client.copies.locations("/alone")).segments[0]!.locations;
+    const [lost] = (await client.replicas.locations("/alone")).segments[0]!.locations;
     const place = (await Promise.all([0, 1, 2].map(idOf))).indexOf(lost!);
     const live = await weir(cluster.configPath, "workers", "forget", "--lose", String(lost));
     assert.match(live.stderr, /it is live; run weir workers drain/);

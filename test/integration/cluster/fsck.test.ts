@@ -7,7 +7,7 @@ import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { edgeKey } from "../../../src/master/state/core/keys.ts";
 import { edge } from "../../../src/master/state/core/model.ts";
-import { openStateStore } from "../../../src/master/metastore/level-store.ts";
+import { openMetastore } from "../../../src/master/metastore/level-store.ts";
 import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
 import { eventually } from "../../support/eventually.ts";
 import { ListingWorker, MasterCluster, TestSession } from "../support/master-cluster.ts";
@@ -107,22 +107,22 @@ describe("weir fsck", function () {
     assert.equal(status, 65);
     const named = new RegExp(`^names: inode ${file} \\(/data/f7\\) has the name "stray"`, "m");
     assert.match(stdout, named);
-    assert.match(stdout, /^links: directory \d+ \(\/data\) says \d+ names, wanted \d+\. Cure: /m);
+    assert.match(stdout, /^links: directory \d+ \(\/data\) says \d+ names, wanted \d+\. Hint: /m);
     assert.match(stdout, /^2 findings: 1 links, 1 names; /m);
   });
 
   /** Gives a file one more edge, which it does not know of. */
   async function plantStray(state: string): Promise<string> {
     const options = { directory: state, clock: systemClock, logger: silentLogger };
-    const store = await openStateStore(options);
+    const metastore = await openMetastore(options);
     try {
-      const file = store.read(edge, edgeKey(below, "f7"))!;
-      store.write(edge, edgeKey(below, "stray"), file);
-      store.applied(store.appliedIndex + 1, store.flushedTerm);
-      await store.flush();
+      const file = metastore.read(edge, edgeKey(below, "f7"))!;
+      metastore.write(edge, edgeKey(below, "stray"), file);
+      metastore.applied(metastore.appliedIndex + 1, metastore.flushedTerm);
+      await metastore.flush();
       return String(file.child);
     } finally {
-      await store.close();
+      await metastore.close();
     }
   }
 });

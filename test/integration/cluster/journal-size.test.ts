@@ -62,7 +62,7 @@ describe("The journal of a single master", function () {
       );
       largest = Math.max(largest, await bytesIn(journal));
     }
-    // What is retained, what the store has not synced yet (half a second of writes, and the flush under way), and three
+    // What is retained, what the store has not synced yet (half a second of writes, and the flush in flight), and three
     // segments: the active one, the next one, and one that is still needed in part.
     const bound = 8 * 1024 * 1024;
     assert.ok(written > 2 * bound, `${String(written)} bytes written`);

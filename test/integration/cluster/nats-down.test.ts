@@ -19,12 +19,12 @@ describe("NATS that is down", function () {
     const cluster = await LocalCluster.start({ directory, masters: 1, workers: 1 });
     const clients: WeirClient[] = [];
     /** Who is far shares no storage with the worker. */
-    const connect = async (of: {
+    const connect = async (options: {
       readonly isFar: boolean;
       readonly operationTimeoutMs: number;
     }) => {
-      const { operationTimeoutMs } = of;
-      const own = { ...cluster.config.client, operationTimeoutMs, shortCircuit: !of.isFar };
+      const { operationTimeoutMs } = options;
+      const own = { ...cluster.config.client, operationTimeoutMs, shortCircuit: !options.isFar };
       const config = { ...cluster.config, client: own };
       const client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
       clients.push(client);
@@ -40,7 +40,7 @@ describe("NATS that is down", function () {
       const hurried = await connect({ isFar: true, operationTimeoutMs: readTimeoutMs });
       const patient = await connect({ isFar: true, operationTimeoutMs: 30_000 });
       const bytes = randomBytes(300_000);
-      await near.writeFile("/file", [bytes], { writeType: "MUST_CACHE", keepers: 1 });
+      await near.writeFile("/file", [bytes], { writeType: "MUST_CACHE", writeReplicas: 1 });
       assert.ok((await read(hurried)).equals(bytes));
 
       await cluster.nats.kill();

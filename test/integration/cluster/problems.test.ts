@@ -26,7 +26,7 @@ let cluster: LocalCluster;
 let client: WeirClient;
 
 const drained = () =>
-  eventually("write-back to finish", async () => (await client.effects.count()) === 0, 60_000);
+  eventually("write-back to finish", async () => (await client.writeback.count()) === 0, 60_000);
 const problemOf = (wanted: Problem["kind"]) =>
   eventually(
     wanted,
@@ -97,7 +97,7 @@ describe("a cluster in trouble", function () {
       assert.equal((await problemOf("lostFiles")).examples[0]?.path, "/memory");
       const kinds = await failingStatus();
       assert.deepEqual(kinds.slice(0, 3), ["noWorkers", "lostWorker", "lostFiles"]);
-      await client.copies.forget((await problemOf("lostWorker")).worker!);
+      await client.replicas.forget((await problemOf("lostWorker")).worker!);
       assert.match((await problemOf("lostFiles")).hint, /weir fs revert PATH/);
       await client.remove("/memory");
       assert.deepEqual(await failingStatus(), ["noWorkers"]);
@@ -206,14 +206,14 @@ function describeBucket(): void {
     await client.writeFile("/s3/work/denied", data);
     await client.setAttributes("/s3/work", { mode: 0o700 });
     await client.writeFile("/s3/work/fine", data, { writeType: "CACHE_THROUGH" });
-    assert.equal((await problemOf("stuckWriteBack")).count, 1);
+    assert.equal((await problemOf("stuckWriteback")).count, 1);
     const { status, stdout } = await weir(cluster.configPath, "status");
     assert.equal(status, 1);
     assert.match(
       stdout,
       /^1 problem:\n- Write-back .* stuck.*\n +\/s3\/work\/denied: .*\n +Hint: /,
     );
-    assert.match((await weir(cluster.configPath, "fs", "mounts")).stdout, /stuckWriteBack/);
+    assert.match((await weir(cluster.configPath, "fs", "mounts")).stdout, /stuckWriteback/);
     const seenByUser = await client.as({ uid: 4711, gid: 4711, groups: [] }).problems();
     assert.equal(seenByUser.length, 1);
     assert.doesNotMatch(JSON.stringify(seenByUser), /denied/);

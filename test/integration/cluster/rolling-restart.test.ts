@@ -9,7 +9,7 @@ import { eventually } from "../../support/eventually.ts";
 import { ListingWorker, MasterCluster, TestSession } from "../support/master-cluster.ts";
 
 const clients = 6;
-/** Requests of each client that are under way at once: writes and linearizable reads in turn. */
+/** Requests of each client that are in flight at once: writes and linearizable reads in turn. */
 const lanes = 3;
 /** The deadline of a request, retries included, as clients have it by default. */
 const deadlineMs = 30_000;

@@ -249,7 +249,7 @@ describe("weir start", function () {
         assert.equal(ended.status, 69);
         assert.match(
           ended.output,
-          /^Cannot start nats-server: port 4222 is taken.*Cure: .*--ports auto\n$/,
+          /^Cannot start nats-server: port 4222 is taken.*Hint: .*--ports auto\n$/,
         );
         assertNothingLeft(home, []);
       } finally {
@@ -372,7 +372,7 @@ describe("weir start with a mount [needs: fuse]", function () {
       writeFileSync(join(home, "mnt", "precious"), "");
       const ended = weir(home, "start", "--ports", "auto");
       assert.equal(ended.status, 6);
-      assert.match(ended.output, /^Cannot mount at ".*mnt": the directory is not empty\. Cure: /);
+      assert.match(ended.output, /^Cannot mount at ".*mnt": the directory is not empty\. Hint: /);
       assert.deepEqual(readdirSync(home), ["mnt"]);
     }));
 });
@@ -394,7 +394,7 @@ function assertRefusesSecond(home: string): void {
   assert.equal(second.status, 75);
   assert.match(
     second.output,
-    /^Cannot start: Weir is running here already \(process \d+\)\. Cure: .*weir stop\n$/,
+    /^Cannot start: Weir is running here already \(process \d+\)\. Hint: .*weir stop\n$/,
   );
 }
 
@@ -428,7 +428,7 @@ async function killSome(home: string): Promise<void> {
   assert.equal(weir(home, "fs", "cat", "/text").output, "hello\n");
 }
 
-/** Kills the only keeper of an output, with its memory: who reads it waits until the job has run again. */
+/** Kills the only holder of an output, with its memory: who reads it waits until the job has run again. */
 function makeAgainWhatWasLost(home: string): void {
   writeFileSync(join(home, "text"), "b\na\n");
   assert.equal(weir(home, "fs", "put", "text", "/in").status, 0);
@@ -439,9 +439,9 @@ function makeAgainWhatWasLost(home: string): void {
   assert.equal(weir(home, "lineage", "run", "1").status, 0);
   const { memory, run } = layoutOf(home, { ephemeral: true });
   const holders = readdirSync(memory).filter((name) => {
-    const containers = join(memory, name, "containers");
-    return readdirSync(containers).some(
-      (file) => readFileSync(join(containers, file), "utf8") === "a\nb\n",
+    const blockFiles = join(memory, name, "blockFiles");
+    return readdirSync(blockFiles).some(
+      (file) => readFileSync(join(blockFiles, file), "utf8") === "a\nb\n",
     );
   });
   assert.equal(holders.length, 1);

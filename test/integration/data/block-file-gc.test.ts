@@ -16,7 +16,7 @@ const mib = 1024 ** 2;
 const fileBytes = 4 * mib;
 const pageBytes = 4096;
 /** What a file loses before it is looked at, and twice what it has. */
-const mostKeptBytes = 16 * mib + 2 * fileBytes;
+const maxKeptBytes = 16 * mib + 2 * fileBytes;
 
 describe("A file that is overwritten again and again", function () {
   this.timeout(180_000);
@@ -66,9 +66,9 @@ describe("A file that is overwritten again and again", function () {
     };
     const isLittle = async () => {
       const held = await Promise.all(cluster.workers.map(({ name }) => heldBy(name)));
-      return Math.max(...held) >= fileBytes && Math.max(...held) <= mostKeptBytes;
+      return Math.max(...held) >= fileBytes && Math.max(...held) <= maxKeptBytes;
     };
-    await eventually(`the containers of ${path} to be about as long as it is`, isLittle, 90_000);
+    await eventually(`the block files of ${path} to be about as long as it is`, isLittle, 90_000);
   }
 
   async function assertContent(path: string, wanted: Buffer): Promise<void> {
@@ -77,8 +77,8 @@ describe("A file that is overwritten again and again", function () {
     assert.ok(wanted.equals(Buffer.concat(parts)), "another content");
   }
 
-  it("gives back what it has lost while it stays open, though each container has a page of it", async () => {
-    // Three containers are left, of 17 rounds each.
+  it("gives back what it has lost while it stays open, though each block file has a page of it", async () => {
+    // Three block files are left, of 17 rounds each.
     const { handle, wanted } = await overwrite("/open", { rounds: 52 });
     await shrinks("/open");
     assert.ok(wanted.equals(await handle.read(0, fileBytes)), "another content for its writer");
@@ -108,7 +108,7 @@ describe("A file that is overwritten again and again", function () {
   it("loses nothing when workers and leaders are killed meanwhile", async () => {
     const between = async (round: number) => {
       if (round % 17 !== 1 || round === 1) return;
-      // A container was just left, and is about to be evacuated.
+      // A block file was just left, and is about to be evacuated.
       const worker = cluster.workers[round % 2]!;
       await Promise.all([worker.kill(), killLeader(cluster)]);
       worker.start();

@@ -63,7 +63,7 @@ describe("Compaction", function () {
   }
 
   async function extentsOf(path: string): Promise<number> {
-    const { segments } = await client.copies.locations(path);
+    const { segments } = await client.replicas.locations(path);
     return segments.filter(({ block }) => block !== undefined).length;
   }
 
@@ -99,12 +99,12 @@ describe("Compaction", function () {
 
   it("goes on when a worker, and then the leader, is killed in the middle of it", async () => {
     const wanted = await scattered("/killed");
-    const most = await extentsOf("/killed");
+    const max = await extentsOf("/killed");
     const isBelow = (count: number) =>
       eventually("some ranges to be done", async () =>
         (await extentsOf("/killed")) < count ? true : undefined,
       );
-    await isBelow(most);
+    await isBelow(max);
     const [worker] = cluster.workers;
     await worker!.kill();
     worker!.start();

@@ -61,7 +61,7 @@ describe("Jobs on the bytes of a tree", function () {
   /** Bytes that the workers have read from the store. */
   async function storeBytes(): Promise<number> {
     let sum = 0;
-    for (const { address } of await client.copies.workers()) {
+    for (const { address } of await client.replicas.workers()) {
       const { hostname: host, port } = new URL(`rpc://${address}`);
       const rpc = new RpcClient({ host, port: Number(port), logger: silentLogger });
       const { counters } = await rpc.call(workerApi.status, {}, { deadlineMs: 10_000 });
@@ -87,12 +87,12 @@ describe("Jobs on the bytes of a tree", function () {
     // A worker that was silent when the next one began may have had a few blocks more than was known.
     const twiceBytes = (await storeBytes()) - all;
     assert.ok(twiceBytes >= 0 && twiceBytes < 8 * blockSizeBytes, `${twiceBytes} bytes twice`);
-    const { segments: ranges } = await client.copies.locations("/s/large");
+    const { segments: ranges } = await client.replicas.locations("/s/large");
     assert.equal(new Set(ranges.flatMap(({ locations }) => locations)).size, 2);
     assert.ok(ranges.every(({ locations }) => locations.length > 0));
     for (let i = 0; i < files; i += 37) {
       const path = `/s/d${i % 8}/${i}.${i % 4 === 0 ? "log" : "bin"}`;
-      const { segments } = await client.copies.locations(path);
+      const { segments } = await client.replicas.locations(path);
       assert.equal(segments[0]!.locations.length, 1, path);
     }
 

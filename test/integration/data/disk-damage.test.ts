@@ -28,9 +28,9 @@ describe("damage on the disks of workers", function () {
 
   /** The data files that a worker has of a file, where it was written. */
   async function copyAt(worker: string, inode: number): Promise<string> {
-    const containers = join(directory, worker, "mem", "containers");
-    const names = (await readdir(containers)).filter((name) => /^\d+\.\d+$/.test(name));
-    return join(containers, names.find((name) => name.startsWith(`${String(inode)}.`))!);
+    const blockFiles = join(directory, worker, "mem", "blockFiles");
+    const names = (await readdir(blockFiles)).filter((name) => /^\d+\.\d+$/.test(name));
+    return join(blockFiles, names.find((name) => name.startsWith(`${String(inode)}.`))!);
   }
 
   before(async () => {
@@ -59,10 +59,10 @@ describe("damage on the disks of workers", function () {
   });
 
   it("is read past, repaired from the other copy, and told", async () => {
-    const options = { writeType: "MUST_CACHE", keepers: 2 } as const;
+    const options = { writeType: "MUST_CACHE", writeReplicas: 2 } as const;
     const { inode } = await client.writeFile("/kept", content, options);
-    const copies = await Promise.all(["worker-1", "worker-2"].map((name) => copyAt(name, inode)));
-    const [first, second] = copies as [string, string];
+    const replicas = await Promise.all(["worker-1", "worker-2"].map((name) => copyAt(name, inode)));
+    const [first, second] = replicas as [string, string];
     await flipByte(first, 100);
     await flipByte(first, 2 * MiB + 700_000);
     await flipByte(second, 300_000);
@@ -90,8 +90,10 @@ describe("damage on the disks of workers", function () {
     await client.lineages.run(lineage);
     const made = await read("/made");
     const { inode } = await client.stat("/made");
-    const copies = await Promise.allSettled(cluster.workers.map(({ name }) => copyAt(name, inode)));
-    const [copy] = copies.flatMap((each) => (each.status === "fulfilled" ? [each.value] : []));
+    const replicas = await Promise.allSettled(
+      cluster.workers.map(({ name }) => copyAt(name, inode)),
+    );
+    const [copy] = replicas.flatMap((each) => (each.status === "fulfilled" ? [each.value] : []));
     await flipByte(copy!, MiB + 5);
     assert.ok((await read("/made")).equals(made));
     assert.equal((await client.lineages.get(lineage)).attempts.length, 2);
@@ -99,14 +101,14 @@ describe("damage on the disks of workers", function () {
 
   it("of a cached copy costs a look into the store", async () => {
     const { inode } = await client.writeFile("/stored", content, { writeType: "CACHE_THROUGH" });
-    let copies = 0;
+    let replicas = 0;
     for (const { name } of cluster.workers) {
       const copy = await copyAt(name, inode).catch(() => undefined);
       if (copy === undefined) continue;
       await flipByte(copy, MiB + 5);
-      copies++;
+      replicas++;
     }
-    assert.ok(copies > 0);
+    assert.ok(replicas > 0);
     assert.ok((await read("/stored")).equals(content));
   });
 });

@@ -35,7 +35,7 @@ describe("dirty data", function () {
       await mkdir(ufs);
       await client.mounts.add("/down", `file://${ufs}`, {});
       await client.mkdir("/down/d");
-      await eventually("the directory", async () => (await client.effects.count()) === 0);
+      await eventually("the directory", async () => (await client.writeback.count()) === 0);
       await rename(ufs, `${ufs}.away`);
       await writeFile(ufs, "");
     });
@@ -81,7 +81,7 @@ describe("dirty data", function () {
   }
 
   const holderOf = async (path: string) =>
-    (await client.copies.locations(path)).segments[0]!.locations[0]!;
+    (await client.replicas.locations(path)).segments[0]!.locations[0]!;
 
   describe("on workers with a disk tier", () => {
     useCluster(["MEM", "SSD"]);
@@ -108,21 +108,21 @@ describe("dirty data", function () {
       await later.write(5, content.subarray(5, 10));
       await later.close();
 
-      await client.writeFile("/down/d/drained", content, { keepers: 1 });
+      await client.writeFile("/down/d/drained", content, { writeReplicas: 1 });
       const reader = await client.open("/down/d/drained", "r");
       await reader.sync();
       await reader.close();
       const holder = await holderOf("/down/d/drained");
-      await client.copies.drain(holder);
+      await client.replicas.drain(holder);
       await eventually(
         "the drain",
-        async () => (await client.copies.dutiesOf(holder)).containers === 0,
+        async () => (await client.replicas.dutiesOf(holder)).blockFiles === 0,
       );
       const drained = cluster.workers[(await workerIds()).indexOf(holder)]!;
-      await rm(join(directory, drained.name, "SSD", "containers"), { recursive: true });
+      await rm(join(directory, drained.name, "SSD", "blockFiles"), { recursive: true });
 
       await reboot("kill");
-      await client.copies.drain(holder, { end: true });
+      await client.replicas.drain(holder, { end: true });
       for (const name of ["local", "remote", "earlier", "drained"])
         await assertContent(`/down/d/${name}`);
     });
@@ -166,7 +166,7 @@ describe("dirty data", function () {
     useCluster(["MEM"]);
 
     it("is copied to another worker on SIGTERM, and survives a reboot of all", async () => {
-      await client.writeFile("/cached", content, { writeType: "MUST_CACHE", keepers: 1 });
+      await client.writeFile("/cached", content, { writeType: "MUST_CACHE", writeReplicas: 1 });
       const holder = cluster.workers[(await workerIds()).indexOf(await holderOf("/cached"))]!;
       assert.equal(await holder.stop(), 0);
       await assertContent("/cached");

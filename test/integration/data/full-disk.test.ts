@@ -71,7 +71,7 @@ describe("A master whose disk is full of its journal [needs: root]", function ()
     let [written, refusals] = [0, 0];
     while (written < 3 * diskBytes) {
       // In one piece, so that whole answers count.
-      await eventually("room", async () => {
+      await eventually("space", async () => {
         try {
           await Promise.all([1, 2, 3, 4].map(() => session.send(commands)));
           return true;

@@ -85,8 +85,8 @@ describe("Versions that are open", function () {
     return status.inode;
   }
 
-  /** Containers of a file that the worker has. */
-  async function containersOf(inode: InodeId): Promise<number> {
+  /** Block files of a file that the worker has. */
+  async function blockFilesOf(inode: InodeId): Promise<number> {
     const files = await readdir(join(directory, "worker-1"), { recursive: true });
     const own = files.map((file) => basename(file)).filter((name) => name.startsWith(`${inode}.`));
     return new Set(own.map((name) => name.split(".")[1])).size;
@@ -113,13 +113,13 @@ describe("Versions that are open", function () {
     assert.equal((await handle.read(0, 3)).length, 3);
     for (const path of ["/held", "/control"]) await write(path, "another");
     await eventually("what nobody reads to be gone", async () =>
-      (await containersOf(control)) === 1 ? true : undefined,
+      (await blockFilesOf(control)) === 1 ? true : undefined,
     );
-    assert.equal(await containersOf(held), 2);
+    assert.equal(await blockFilesOf(held), 2);
     assert.equal(await contentOf(handle), "the first content");
     await handle.close();
     await eventually("what was read to be gone", async () =>
-      (await containersOf(held)) === 1 ? true : undefined,
+      (await blockFilesOf(held)) === 1 ? true : undefined,
     );
   });
 
@@ -129,13 +129,13 @@ describe("Versions that are open", function () {
     const handle = await reader.open("/unlinked");
     for (const path of ["/unlinked", "/forgotten"]) await writer.remove(path);
     await eventually("what nobody reads to be gone", async () =>
-      (await containersOf(control)) === 0 ? true : undefined,
+      (await blockFilesOf(control)) === 0 ? true : undefined,
     );
     assert.equal(await contentOf(handle), "the content");
-    assert.equal(await containersOf(held), 1);
+    assert.equal(await blockFilesOf(held), 1);
     await handle.close();
     await eventually("what was read to be gone", async () =>
-      (await containersOf(held)) === 0 ? true : undefined,
+      (await blockFilesOf(held)) === 0 ? true : undefined,
     );
   });
 
@@ -147,14 +147,14 @@ describe("Versions that are open", function () {
     for (const path of ["/huge", "/small"]) await writer.remove(path);
     await eventually(
       "what nobody reads to be gone",
-      async () => (await containersOf(control)) === 0,
+      async () => (await blockFilesOf(control)) === 0,
     );
     assert.equal(Buffer.from(await handle.read(0, 11)).toString(), "the content");
     await handle.close();
-    await eventually("what was read to be gone", async () => (await containersOf(held)) === 0);
+    await eventually("what was read to be gone", async () => (await blockFilesOf(held)) === 0);
   });
 
-  it("do not pile up in one container of who keeps a file open, and overwrites it again and again", async () => {
+  it("do not pile up in one block file of who keeps a file open, and overwrites it again and again", async () => {
     const inode = await write("/table", "the content");
     const handle = await writer.inodes.open(inode, { read: true, write: true });
     const mib = 1024 ** 2;
@@ -173,7 +173,7 @@ describe("Versions that are open", function () {
     await reading.close();
   });
 
-  it("do not pile up in one container where a small part of a very large file is overwritten", async () => {
+  it("do not pile up in one block file where a small part of a very large file is overwritten", async () => {
     const inode = await write("/huge", "the content");
     const handle = await writer.inodes.open(inode, { read: true, write: true });
     const page = Buffer.alloc(16 * 1024 ** 2);
@@ -183,7 +183,7 @@ describe("Versions that are open", function () {
       await handle.sync();
     }
     const isLittle = async () => {
-      // A lease that is not used ends, and its container with it.
+      // A lease that is not used ends, and its block file with it.
       await handle.write(0, page.subarray(0, 1));
       return (await bytesOf(inode)) < 2 * page.length;
     };
@@ -200,7 +200,7 @@ describe("Versions that are open", function () {
     await writer.remove("/later");
     await eventually(
       "what nobody reads to be gone",
-      async () => (await containersOf(control)) === 0,
+      async () => (await blockFilesOf(control)) === 0,
     );
     assert.equal(await contentOf(handle), "the content");
     await handle.close();
@@ -222,13 +222,13 @@ describe("Versions that are open", function () {
       for (const path of ["/abandoned", "/unread"]) await writer.remove(path);
       await eventually(
         "what nobody reads to be gone",
-        async () => (await containersOf(control)) === 0,
+        async () => (await blockFilesOf(control)) === 0,
       );
-      assert.equal(await containersOf(held), 1);
+      assert.equal(await blockFilesOf(held), 1);
     } finally {
       await holder.kill();
     }
-    const isGone = async () => (await containersOf(held)) === 0;
+    const isGone = async () => (await blockFilesOf(held)) === 0;
     await eventually("what it held to be gone", isGone, 60_000);
     const isClean = async () => (await damageIn(writer.masters.each[0]!, [])).length === 0;
     await eventually("the checker to find nothing at all", isClean, 60_000);

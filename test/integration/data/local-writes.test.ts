@@ -27,7 +27,7 @@ describe("a file that is written on the machine of its workers", function () {
     directory = await mkdtemp(join(tmpdir(), "weir-local-"));
     cluster = await LocalCluster.start({
       ...{ directory, masters: 1, workers: 2, startTimeoutMs: 60_000 },
-      overrides: { client: { writeType: "MUST_CACHE", keepers: 2 } },
+      overrides: { client: { writeType: "MUST_CACHE", writeReplicas: 2 } },
     });
     const { config } = cluster;
     client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
@@ -48,7 +48,7 @@ describe("a file that is written on the machine of its workers", function () {
       if (at % (4 * MiB) !== 0) continue;
       await file.sync();
       if (at !== 8 * MiB) continue;
-      const [first] = (await client.copies.locations("/killed")).segments[0]!.locations;
+      const [first] = (await client.replicas.locations("/killed")).segments[0]!.locations;
       const ids = await Promise.all(
         cluster.workers.map(async (each) => (await each.ready())["worker"]),
       );
@@ -62,7 +62,7 @@ describe("a file that is written on the machine of its workers", function () {
   it("needs no NATS for that", async () => {
     await cluster.nats.kill();
     const content = randomBytes(3 * MiB);
-    await client.writeFile("/alone", content, { keepers: 1 });
+    await client.writeFile("/alone", content, { writeReplicas: 1 });
     assert.ok((await read("/alone")).equals(content));
   });
 });

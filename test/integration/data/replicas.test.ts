@@ -10,9 +10,9 @@ import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { weir, weirJson } from "../support/weir-command.ts";
 
-interface Copies {
+interface Replicas {
   readonly present: number;
-  readonly least: number;
+  readonly min: number;
 }
 
 describe("copies that policies ask for", function () {
@@ -30,13 +30,13 @@ describe("copies that policies ask for", function () {
   };
 
   /** Waits until all files have at least so many copies at workers that live, or exactly so many. */
-  async function have(least: number, most = Infinity): Promise<void> {
+  async function have(min: number, max = Infinity): Promise<void> {
     for (const path of files.keys()) {
       await eventually(
-        `${path} to have ${String(least)} copies`,
+        `${path} to have ${String(min)} copies`,
         async () => {
-          const { present = 0 } = (await client.policies.get(path)).copies ?? {};
-          return present >= least && present <= most ? true : undefined;
+          const { present = 0 } = (await client.policies.get(path)).replicas ?? {};
+          return present >= min && present <= max ? true : undefined;
         },
         90_000,
       );
@@ -67,7 +67,10 @@ describe("copies that policies ask for", function () {
       const content = randomBytes(200_000 + i);
       const writeType = i % 2 === 0 ? "MUST_CACHE" : "THROUGH";
       files.set(`/data/${writeType}-${String(i)}`, content);
-      await client.writeFile(`/data/${writeType}-${String(i)}`, content, { writeType, keepers: 1 });
+      await client.writeFile(`/data/${writeType}-${String(i)}`, content, {
+        writeType,
+        writeReplicas: 1,
+      });
     }
   });
   after(async () => {
@@ -79,10 +82,10 @@ describe("copies that policies ask for", function () {
   it("are made when the policy comes after the files, and shown", async () => {
     await ok("path", "replication", "--min", "2", "/data");
     await have(2);
-    const { copies } = await weirJson<{ copies: Copies }>(
+    const { replicas } = await weirJson<{ replicas: Replicas }>(
       ...[cluster.configPath, "fs", "stat", "/data/MUST_CACHE-0"],
     );
-    assert.deepEqual(copies, { present: 2, least: 2 });
+    assert.deepEqual(replicas, { present: 2, min: 2 });
     assert.match(await ok("path", "get", "/data/MUST_CACHE-0"), /copies +2, wanted at least 2/);
   });
 
@@ -92,11 +95,11 @@ describe("copies that policies ask for", function () {
     config.client = { ...config.client, operationTimeoutMs: 9000 };
     const hasty = await WeirClient.connect({ config, logger: silentLogger, name: "hasty" });
     try {
-      await hasty.copies.workers();
+      await hasty.replicas.workers();
       silent!.pause();
       await hasty.writeFile("/hasty", Buffer.from("in time"), {
         writeType: "MUST_CACHE",
-        keepers: 3,
+        writeReplicas: 3,
       });
     } finally {
       silent!.resume();
@@ -108,7 +111,7 @@ describe("copies that policies ask for", function () {
     const [first, second] = cluster.workers;
     await first!.kill();
     await eventually("the worker to be lost", async () => {
-      const states = (await client.copies.workers()).map(({ state }) => state);
+      const states = (await client.replicas.workers()).map(({ state }) => state);
       return states.includes("lost") ? true : undefined;
     });
     await have(2);
@@ -119,7 +122,7 @@ describe("copies that policies ask for", function () {
         ? true
         : undefined,
     );
-    assert.match(await ok("path", "copies"), /MUST_CACHE-0 +1, wanted at least 2 +no further/);
+    assert.match(await ok("path", "replicas"), /MUST_CACHE-0 +1, wanted at least 2 +no further/);
     for (const worker of [first!, second!]) {
       worker.start();
       await worker.ready();
@@ -133,7 +136,7 @@ describe("copies that policies ask for", function () {
     await writeFile(join(store, "below/x"), randomBytes(300_000));
     await client.mounts.add("/pinned", `file://${store}`);
     const usedOf = async (medium: string) => {
-      const tiers = (await client.copies.workers()).flatMap((worker) => worker.tiers);
+      const tiers = (await client.replicas.workers()).flatMap((worker) => worker.tiers);
       const used = tiers.filter((tier) => tier.medium === medium).map(({ usedBytes }) => usedBytes);
       return used.reduce((sum, bytes) => sum + bytes, 0);
     };

@@ -21,9 +21,9 @@ const readers = 256;
  */
 const stallSeconds = Number(process.env["WEIR_TEST_STALL_SECONDS"] ?? 11);
 /** Beyond what lies in the tiers: the whole process. */
-const mostResidentMiB = 256;
+const maxResidentMiB = 256;
 /** To one connection, for all of its streams. */
-const mostUnderWayMiB = 24;
+const maxInFlightMiB = 24;
 
 describe("Slow readers", function () {
   this.timeout((60 + stallSeconds) * 1000);
@@ -42,7 +42,7 @@ describe("Slow readers", function () {
     });
     try {
       const bytes = randomBytes(64 * MiB);
-      const options = { writeType: "MUST_CACHE", keepers: 1 } as const;
+      const options = { writeType: "MUST_CACHE", writeReplicas: 1 } as const;
       const { inode } = await client.writeFile("/large", [bytes], options);
       const { layout } = await client.masters.call(
         masterApi.layout,
@@ -80,18 +80,18 @@ describe("Slow readers", function () {
         ...{ clusterName: config.clusterName, logger: silentLogger },
       });
       const length = MiB;
-      let mostHeld = 0;
+      let maxHeld = 0;
       const read = async (place: number): Promise<void> => {
         const offset = (place % 32) * length;
         const request = {
-          ...{ container: { inode, writeId: block!.writeId }, blockIndex: 0 },
+          ...{ blockFile: { inode, writeId: block!.writeId }, blockIndex: 0 },
           ...{ blockLength: block!.length, offset, length, cache: false },
         };
         let at = offset;
         for await (const chunk of blocks.read(worker!, request, { signal })) {
           assert.ok(bytes.subarray(at, at + chunk.length).equals(chunk));
           at += chunk.length;
-          mostHeld = Math.max(mostHeld, connection.credit.heldBytes);
+          maxHeld = Math.max(maxHeld, connection.credit.heldBytes);
           await sleep(200);
         }
         assert.equal(at, offset + length);
@@ -102,9 +102,9 @@ describe("Slow readers", function () {
       const hash = (of: Uint8Array) => createHash("sha256").update(of).digest("hex");
       assert.equal(hash(await readFile(printed)), hash(bytes));
       const { peak } = await memoryOf(cluster.workers[0]!.pid!);
-      assert.ok(peak <= mostResidentMiB, `the worker had ${peak} MiB`);
-      assert.ok(stalledPeak <= mostResidentMiB, `the stalled reader had ${stalledPeak} MiB`);
-      assert.ok(mostHeld <= mostUnderWayMiB * MiB, `${mostHeld} bytes were on their way`);
+      assert.ok(peak <= maxResidentMiB, `the worker had ${peak} MiB`);
+      assert.ok(stalledPeak <= maxResidentMiB, `the stalled reader had ${stalledPeak} MiB`);
+      assert.ok(maxHeld <= maxInFlightMiB * MiB, `${maxHeld} bytes were on their way`);
     } finally {
       await connection.close();
       await client.close();

@@ -37,7 +37,7 @@ describe("attributes of objects in a bucket [needs: fuse] [needs: s3] [needs: ro
   };
   const drain = async (at: string) => {
     await cli("persist", at);
-    await eventually("write-back", async () => (await client.effects.count()) === 0, 90_000);
+    await eventually("write-back", async () => (await client.writeback.count()) === 0, 90_000);
   };
   const objectRequests = () =>
     tap.requests

@@ -1,4 +1,4 @@
-/** Reads through a mount without passthrough, of a tier on tmpfs: these are answered at once, from the container's own pages. */
+/** Reads through a mount without passthrough, of a tier on tmpfs: these are answered at once, from the block file's own pages. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { constants } from "node:fs";
@@ -30,7 +30,7 @@ describe("a mount beside a tier in memory [needs: fuse] [needs: root]", function
       ...{ directory, masters: 1, workers: 1, startTimeoutMs: 60_000 },
       overrides: {
         worker: { blockSizeBytes: mebibyte },
-        client: { writeType: "MUST_CACHE", keepers: 1, operationTimeoutMs: 3000 },
+        client: { writeType: "MUST_CACHE", writeReplicas: 1, operationTimeoutMs: 3000 },
       },
     });
     const way = { WEIR_FUSE_TRANSPORT: "kernel", WEIR_FUSE_PASSTHROUGH: "off" };
@@ -105,16 +105,16 @@ describe("a mount beside a tier in memory [needs: fuse] [needs: root]", function
     await check();
   });
 
-  it("fails a read of a container that was cut short, and gives other files as they are", async () => {
-    const containers = join(directory, "worker-1", "mem", "containers");
+  it("fails a read of a block file that was cut short, and gives other files as they are", async () => {
+    const blockFiles = join(directory, "worker-1", "mem", "blockFiles");
     const content = randomBytes(mebibyte);
     await writeFile(pathOf("whole"), content);
-    const others = new Set(await readdir(containers));
+    const others = new Set(await readdir(blockFiles));
     await writeFile(pathOf("cut"), content);
     const [whole, cut] = [await openDirect("whole"), await openDirect("cut")];
     for (const each of [whole, cut]) await bytesAt(each, 0, 4096);
-    const made = (await readdir(containers)).filter((each) => !others.has(each));
-    for (const each of made) await truncate(join(containers, each), 200_000);
+    const made = (await readdir(blockFiles)).filter((each) => !others.has(each));
+    for (const each of made) await truncate(join(blockFiles, each), 200_000);
     await assert.rejects(bytesAt(cut, 150_000, 100_000));
     assert.deepEqual(await bytesAt(whole, 5, 100), content.subarray(5, 105));
   });

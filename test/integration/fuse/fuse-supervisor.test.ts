@@ -45,7 +45,7 @@ describe("a supervised mount [needs: fuse] [needs: root]", function () {
       directory,
       masters: 1,
       beside,
-      overrides: { master: { writeBackDelayMs: 0 } },
+      overrides: { master: { writebackDelayMs: 0 } },
       startTimeoutMs: 60_000,
     });
     client = await WeirClient.connect({

@@ -299,7 +299,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
 
   it("persists what it wrote to under storage", async () => {
     await sh("mkdir mnt/kept; cp tree/large mnt/kept/; echo small > mnt/kept/small");
-    await client.copies.persist("/kept", { wait: true });
+    await client.replicas.persist("/kept", { wait: true });
     await sh("cmp tree/large root/kept/large; cat root/kept/small");
   });
 

@@ -100,22 +100,22 @@ describe("quotas on a mount [needs: fuse]", function () {
   });
 
   it("are the room that df shows below them, the tightest one first", async () => {
-    const room = async (path: string) => {
+    const space = async (path: string) => {
       const { bsize, blocks, bfree, files, ffree } = await statfs(path);
       return { bytes: bsize * blocks, free: bsize * bfree, files, ffree };
     };
     await client.policies.set("/outer", { quota: { bytes: 4096 * 1000, inodes: 100 } });
     await writeFile(at("inner/2"), Buffer.alloc(4096 * 10));
     await rm(at("other"), { recursive: true });
-    assert.deepEqual(await room(at("inner/2")), {
+    assert.deepEqual(await space(at("inner/2")), {
       ...{ bytes: 4096 * 1000, free: 4096 * 990 },
       ...{ files: 4, ffree: 0 },
     });
-    assert.deepEqual(await room(at("")), {
+    assert.deepEqual(await space(at("")), {
       ...{ bytes: 4096 * 1000, free: 4096 * 990 },
       ...{ files: 100, ffree: 95 },
     });
-    const whole = await room(mnt);
+    const whole = await space(mnt);
     assert.ok(whole.bytes > 2 ** 30 && whole.ffree > 2 ** 31 && whole.files > whole.ffree);
   });
 });

@@ -140,10 +140,10 @@ describe("Recorded jobs", function () {
       planned.steps.map((step) => step.id),
       [later],
     );
-    const bound = await weirJson<{ longestMs: number; mostMs: number; slots: number }>(
+    const bound = await weirJson<{ longestMs: number; maxMs: number; slots: number }>(
       ...[cluster.configPath, "lineage", "bound"],
     );
-    assert.ok(bound.longestMs <= bound.mostMs && bound.slots > 0, JSON.stringify(bound));
+    assert.ok(bound.longestMs <= bound.maxMs && bound.slots > 0, JSON.stringify(bound));
     const refused = await command("lineage", "rm", String(id));
     assert.match(refused.stderr, /other recorded jobs need "\/sorted"/);
     const forgotten = await command("lineage", "rm", String(id), "--cascade");

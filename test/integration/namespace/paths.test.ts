@@ -104,16 +104,16 @@ describe("paths", function () {
     await mkdir(store);
     await writeFile(join(store, "y"), bytes(2000));
     await client.mounts.add("/said/mounted", `file://${store}`);
-    const copies = async () =>
-      (await client.copies.locations("/said/mounted/y")).segments.flatMap(
+    const replicas = async () =>
+      (await client.replicas.locations("/said/mounted/y")).segments.flatMap(
         ({ locations }) => locations,
       );
     assert.equal((await ok("fs", "head", "--bytes", "2000", "/said/mounted/y")).length, 2000);
-    assert.deepEqual(await copies(), []);
+    assert.deepEqual(await replicas(), []);
     await ok("path", "clear", "/said", "read-type");
     await ok("path", "pin", "/said");
     await eventually("the copies are there", async () => {
-      assert.ok((await copies()).length > 0);
+      assert.ok((await replicas()).length > 0);
       return true;
     });
     assert.match(await ok("path", "ls", "/said"), /\/said +pin +yes/);
@@ -133,7 +133,7 @@ describe("paths", function () {
       return true;
     });
     await eventually("the copy is gone", async () => {
-      const { segments } = await client.copies.locations("/kept/x");
+      const { segments } = await client.replicas.locations("/kept/x");
       assert.deepEqual(segments[0]!.locations, []);
       return true;
     });

@@ -291,11 +291,11 @@ export class ListingWorker {
       if (!this.#known.has(taskId)) this.listed.push({ path, term: Math.floor(taskId / 2 ** 32) });
       this.#known.add(taskId);
       try {
-        const store = await openUfs(mount);
+        const ufs = await openUfs(mount);
         try {
-          result = { kind: "listed", taskId, ...(await store.list(path, { after, limit })) };
+          result = { kind: "listed", taskId, ...(await ufs.list(path, { after, limit })) };
         } finally {
-          await store.close();
+          await ufs.close();
         }
       } catch (thrown) {
         const { code, message } = toWeirError(thrown, "Cannot list");

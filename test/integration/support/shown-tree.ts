@@ -50,18 +50,18 @@ export async function namespaceTree(
 
 /** What a store has at and below `path`, with `at` before each path. */
 export async function storeTree(
-  store: UnderFileSystem,
+  ufs: UnderFileSystem,
   path: string,
   at: string,
 ): Promise<Map<string, TreeNode>> {
   const nodes = new Map<string, TreeNode>();
   const walk = async (of: string, found: Found & { readonly size: number }) => {
-    const read = () => store.read(of, { offset: 0, length: found.size });
+    const read = () => ufs.read(of, { offset: 0, length: found.size });
     nodes.set(`${at}/${of}`, await nodeOf(found, read));
     if (found.kind !== "directory") return;
-    const { entries } = await store.list(of, { limit: 10_000 });
+    const { entries } = await ufs.list(of, { limit: 10_000 });
     for (const entry of entries) await walk(`${of}/${entry.name}`, entry);
   };
-  await walk(path, (await store.stat(path))!);
+  await walk(path, (await ufs.stat(path))!);
   return nodes;
 }

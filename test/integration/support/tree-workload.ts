@@ -8,7 +8,7 @@ import type { Random } from "../../../src/lib/clock.ts";
 const names = ["a", "b", "c", "d", "é"];
 const modes = { file: [0o600, 0o640, 0o644, 0o755], directory: [0o700, 0o750, 0o755] } as const;
 /** Few enough that names are used again soon. */
-const mostPaths = 40;
+const maxPaths = 40;
 
 /** What a path leads to; paths of one file share it. */
 export type TreeNode =
@@ -55,7 +55,7 @@ export class TreeWorkload {
   }
 
   #choose(): Change {
-    const isFull = this.tree.size > mostPaths;
+    const isFull = this.tree.size > maxPaths;
     const growing = [this.#write, this.#write, this.#write, this.#link, this.#symlink, this.#mkdir];
     const others = [this.#overwrite, this.#move, this.#move, this.#moveOnto, this.#exchange];
     const shrinking = [this.#unlink, this.#unlink, this.#rmdir, this.#removeTree];

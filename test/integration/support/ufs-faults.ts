@@ -59,7 +59,7 @@ export class StoreFaults {
 
   /** Resolves when nothing is queued for a store. */
   async quiet(): Promise<void> {
-    const isQuiet = async () => (await this.#client.effects.count()) === 0;
+    const isQuiet = async () => (await this.#client.writeback.count()) === 0;
     await eventually("the store to have everything", isQuiet, 60_000);
   }
 
@@ -98,7 +98,7 @@ export class StoreFaults {
     for (const other of others) other.pause();
     const before = await lastIndex();
     this.#gate.open();
-    await eventually("an entry that is not committed, or the end of the reign", () =>
+    await eventually("an entry that is not committed, or the end of the leader term", () =>
       lastIndex().then(
         (now) => now > before,
         () => true,
@@ -125,7 +125,7 @@ export class StoreFaults {
   /** Resolves when the masters have given up a worker. */
   async #loss(): Promise<void> {
     await eventually("a worker to be lost", async () =>
-      (await this.#client.copies.workers()).some(({ state }) => state === "lost"),
+      (await this.#client.replicas.workers()).some(({ state }) => state === "lost"),
     );
   }
 }

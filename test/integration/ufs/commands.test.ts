@@ -13,7 +13,7 @@ interface Named {
   readonly name: string;
 }
 
-interface EffectLine {
+interface WritebackLine {
   readonly op: number;
   readonly path: string;
 }
@@ -87,7 +87,7 @@ describe("The commands around stores", function () {
   });
 
   it("try again, or forget, what a store refused for good [needs: root]", async () => {
-    const givenUp = () => json<EffectLine[]>("fs", "effects", "--failed");
+    const givenUp = () => json<WritebackLine[]>("fs", "writeback", "--failed");
     const names = ["kept", "dropped"];
     for (const name of names) await writeFile(at("single", name), name);
     const mode = async (name: string) => (await stat(at("single", name))).mode & 0o777;

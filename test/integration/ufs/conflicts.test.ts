@@ -25,7 +25,8 @@ describe("A conflict with an outside change", function () {
     );
   const showsTheirs = (path: string) =>
     eventually("the outside version", async () => (await read(path).catch(() => "")) === "theirs");
-  const settled = () => eventually("write-back", async () => (await client.effects.count()) === 0);
+  const settled = () =>
+    eventually("write-back", async () => (await client.writeback.count()) === 0);
 
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-conflicts-"));
@@ -52,7 +53,7 @@ describe("A conflict with an outside change", function () {
     await handle.write(undefined, Buffer.from("+one"));
     await writeFile(inUfs("open"), "theirs");
     await handle.sync();
-    await client.copies.persist("/d");
+    await client.replicas.persist("/d");
     const copy = await copyOf("open");
     await handle.write(undefined, Buffer.from("+two"));
     await handle.close();
@@ -85,14 +86,14 @@ describe("A conflict with an outside change", function () {
       client.writeFile("/d/small", Buffer.from(more), { append: true });
     // The object of a file that was written in two parts is not cached after its upload.
     await append("+one");
-    await client.copies.persist("/d/small", { wait: true });
+    await client.replicas.persist("/d/small", { wait: true });
     await append("+two");
     await eventually("the base to be cached", async () => {
-      const { segments } = await client.copies.locations("/d/small");
+      const { segments } = await client.replicas.locations("/d/small");
       return segments.every(({ locations }) => locations.length > 0);
     });
     await writeFile(inUfs("small"), "theirs");
-    await client.copies.persist("/d/small", { wait: true });
+    await client.replicas.persist("/d/small", { wait: true });
     assert.equal(await readFile(inUfs(await copyOf("small")), "utf8"), "base+one+two");
   });
 

@@ -82,7 +82,7 @@ describe("Mounting a store", function () {
       assert.equal(await readFile(join(hdfs, "data/copy"), "utf8"), "from the web");
       await client.mkdir("/hdfs/d");
       await client.rename("/hdfs/copy", "/hdfs/d/moved");
-      await client.copies.persist("/hdfs");
+      await client.replicas.persist("/hdfs");
       await eventually("the store to have it moved", async () => {
         const [mount] = (await client.mounts.all()).filter(({ path }) => path === "/hdfs");
         return mount?.pendingOps === 0;

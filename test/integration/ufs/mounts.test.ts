@@ -71,7 +71,7 @@ describe("Mounts of several stores [needs: s3]", function () {
     await write("/one/a", "local");
     await write("/one/s3/b", "object");
     await client.mkdir("/one/s3/unseen");
-    await client.copies.persist("/one/s3");
+    await client.replicas.persist("/one/s3");
 
     await client.mounts.add("/view", `s3://${bucket}/p`, {
       ...{ options: optionsOfBucket(), readOnly: true, overlap: true },

@@ -139,7 +139,7 @@ describe("Small tiers [needs: s3]", function () {
     await file.write(64 * MiB, Buffer.from("x"));
     assert.equal(blocksOf(file.status), 8);
     await file.close();
-    await client.copies.persist("/sparse/inside", { wait: true });
+    await client.replicas.persist("/sparse/inside", { wait: true });
     assert.equal(await blocks("/sparse/inside"), 8);
     const again = await client.open("/sparse/inside", "r+");
     await again.write(0, randomBytes(8192));
@@ -162,7 +162,7 @@ describe("Small tiers [needs: s3]", function () {
     await file.sync();
     assert.deepEqual(await damageIn(client.masters.each[0]!), []);
     await file.close();
-    await client.copies.persist("/large/whole", { wait: true });
+    await client.replicas.persist("/large/whole", { wait: true });
     assert.ok(content.equals(await readFile(join(ufs, "whole"))));
   });
 
@@ -196,7 +196,7 @@ describe("Small tiers [needs: s3]", function () {
     const { s3, Bucket } = await mountBucket("/moved");
     try {
       await client.writeFile("/moved/f", randomBytes(MiB));
-      await client.copies.persist("/moved/f", { wait: true });
+      await client.replicas.persist("/moved/f", { wait: true });
       const content = randomBytes(20 * MiB);
       const file = await client.open("/moved/f", "r+");
       await file.truncate(0);
@@ -248,7 +248,7 @@ describe("Small tiers [needs: s3]", function () {
     const impatient = await connect({ operationTimeoutMs: 3000 });
     const writing = impatient.writeFile("/memory", randomBytes(20 * MiB), {
       writeType: "MUST_CACHE",
-      keepers: 2,
+      writeReplicas: 2,
     });
     await assert.rejects(writing, { code: "NoSpace", message: /MUST_CACHE files never spill/ });
     await impatient.close();

@@ -136,7 +136,7 @@ describe("What changes in a store behind the cluster", function () {
     };
     // A worker tells of its copies with its next heartbeat.
     const freed = () =>
-      eventually("a copy to be dropped", async () => (await client.copies.free(`${at}/f`)) > 0);
+      eventually("a copy to be dropped", async () => (await client.replicas.free(`${at}/f`)) > 0);
     assert.equal(await read(), "first version");
     // The same length, the same second; nobody is told, and the blocks are cached.
     await unlink(file);
@@ -152,7 +152,7 @@ describe("What changes in a store behind the cluster", function () {
     assert.equal(await read(), "third version");
     await unlink(file);
     await eventually("a read to find nothing", async () => {
-      await client.copies.free(`${at}/f`).catch(() => undefined);
+      await client.replicas.free(`${at}/f`).catch(() => undefined);
       return read().then(
         () => false,
         (error: unknown) => hasCode(error, "NotFound"),
@@ -277,7 +277,7 @@ describe("A bucket that others write to [needs: s3]", function () {
     await client.sync("/b", { recursive: true });
     await client.writeFile("/b/x/%S3%/y", Buffer.from("written"), { writeType: "CACHE_THROUGH" });
     await client.remove("/b/x/z");
-    await eventually("the removal below", async () => (await client.effects.count()) === 0);
+    await eventually("the removal below", async () => (await client.writeback.count()) === 0);
     const { Contents = [] } = await direct.send(
       new ListObjectsV2Command({ Bucket: bucket, Prefix: "top/x/" }),
     );

@@ -34,7 +34,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
 
   /** Returns the files of the UFS once nothing is queued. */
   async function stored(): Promise<Record<string, string>> {
-    await eventually("write-back", async () => (await client.effects.count()) === 0 || undefined);
+    await eventually("write-back", async () => (await client.writeback.count()) === 0 || undefined);
     const files: Record<string, string> = {};
     for (const name of await fs.readdir(inUfs())) {
       if (name.startsWith(".weir-tmp-")) continue;
@@ -48,7 +48,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
 
   before(async () => {
     directory = await fs.mkdtemp(join(tmpdir(), "weir-timing-"));
-    const overrides = { master: { writeBackDelayMs: 600_000 } };
+    const overrides = { master: { writebackDelayMs: 600_000 } };
     cluster = await LocalCluster.start({ directory, masters: 1, workers: 1, overrides });
     mounts = transports.map((transport) =>
       cluster.process(`fuse-${transport}`, "fuse", [], {
@@ -226,7 +226,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     await client.writeFile(inWeir("f"), Buffer.from("+other"), { append: true });
     await client.rename(inWeir("f"), inWeir("g"));
     await client.setAttributes(inWeir("g"), { mode: 0o600 });
-    await assert.rejects(client.copies.persist(inWeir(), { wait: true }), { code: "Busy" });
+    await assert.rejects(client.replicas.persist(inWeir(), { wait: true }), { code: "Busy" });
     assert.deepEqual(await stored(), { g: "old" });
     await writer.close();
     assert.deepEqual(await stored(), { g: "old", "g.partial": "part+other" });
@@ -261,7 +261,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     await eventually("the first upload", () => size().catch(() => undefined));
     for (let i = 0; i < 20; i++) await append();
     assert.equal(await size(), 1);
-    await client.copies.persist("/other/log");
+    await client.replicas.persist("/other/log");
     await eventually("the second upload", async () => (await size()) === 21 || undefined);
     await append();
     await client.mounts.remove("/other");
@@ -286,7 +286,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     await cluster.replaceWorkers();
     assert.equal((await weir(cluster.configPath, "fs", "revert", inWeir("f"))).status, 0);
     assert.equal(await read("f"), "stored");
-    const conflicts = await client.effects.conflicts();
+    const conflicts = await client.writeback.conflicts();
     await client.remove(conflicts.find(({ path }) => path.startsWith(inWeir("f.partial-")))!.path);
     assert.deepEqual(await stored(), { f: "stored" });
   });

@@ -1,6 +1,6 @@
 /**
  * Stores, while those who change them are killed and stopped at each step of their work: they end up as clients were told, byte
- * for byte. A failure says its seed: `EFFECTS_SEED=N` gives the same faults, and changes that begin alike.
+ * for byte. A failure says its seed: `WRITEBACK_SEED=N` gives the same faults, and changes that begin alike.
  */
 import assert from "node:assert/strict";
 import { mkdir, mkdtemp, readdir, rm } from "node:fs/promises";
@@ -74,14 +74,14 @@ async function keepsItsWord(cluster: LocalCluster, client: WeirClient, told: Tol
     }
     fault = undefined;
     await faults.quiet();
-    const store = await openUfs(told.store);
+    const ufs = await openUfs(told.store);
     for (const { root, tree } of workloads) {
       const wanted = toldTree(tree, hasModes);
       assert.deepEqual(toldTree(await namespaceTree(client, root), hasModes), wanted);
-      const stored = await storeTree(store, root.slice(at.length + 1), at);
+      const stored = await storeTree(ufs, root.slice(at.length + 1), at);
       assert.deepEqual(toldTree(stored, hasModes), wanted);
     }
-    await store.close();
+    await ufs.close();
     const { added, changed, removed, kept, failed } = await client.sync(at === "" ? "/" : at, {
       recursive: true,
     });
@@ -90,7 +90,7 @@ async function keepsItsWord(cluster: LocalCluster, client: WeirClient, told: Tol
   } catch (cause) {
     const during = fault === undefined ? "afterwards" : `during ${JSON.stringify(fault)}`;
     const last = workloads.map(({ done }) => done.slice(-15).join("\n")).join("\n\n");
-    const message = `with EFFECTS_SEED=${String(seed)}, ${during}: ${String(cause)}\n\n${last}`;
+    const message = `with WRITEBACK_SEED=${String(seed)}, ${during}: ${String(cause)}\n\n${last}`;
     throw new Error(message, { cause });
   }
 }
@@ -171,13 +171,13 @@ describe("Whoever dies at whatever step of a change of a store", function () {
     const taps = await Promise.all([0, 1].map(() => S3Tap.start(endpoint)));
     for (const [worker, tap] of taps.entries()) {
       closing.push(() => tap.close());
-      const meet = async (isDone: boolean, of: Parameters<typeof tap.afterCall>[0]) => {
-        const call = of.copiedFrom === undefined ? of.method : "COPY";
-        const paths = [of.path.slice(bucket.length + 2)];
-        if (isChange(of)) await gate.meet({ worker, isDone, call, paths });
+      const meet = async (isDone: boolean, request: Parameters<typeof tap.afterCall>[0]) => {
+        const call = request.copiedFrom === undefined ? request.method : "COPY";
+        const paths = [request.path.slice(bucket.length + 2)];
+        if (isChange(request)) await gate.meet({ worker, isDone, call, paths });
       };
-      tap.beforeCall = (of) => meet(false, of).then(() => true);
-      tap.afterCall = (of) => meet(true, of);
+      tap.beforeCall = (request) => meet(false, request).then(() => true);
+      tap.afterCall = (request) => meet(true, request);
     }
     const { cluster, client } = await start((worker) => ({
       AWS_ENDPOINT_URL_S3: taps[worker]!.endpoint,

@@ -8,7 +8,7 @@ import {
   resized,
   sizeOf,
   sliced,
-  sumsOf,
+  checksumsOf,
 } from "../../../jepsen-like/bytes/content.ts";
 import { BytesGenerator } from "../../../jepsen-like/bytes/generator.ts";
 import {
@@ -56,7 +56,7 @@ const bytes = (content: Content | undefined): BytesResult => ({
 
 function outputOf(content: Content | undefined): BytesOutput {
   if (content === undefined) return { kind: "absent" };
-  return { kind: "bytes", length: sizeOf(content), sums: sumsOf(bytesOf(content)) };
+  return { kind: "bytes", length: sizeOf(content), checksums: checksumsOf(bytesOf(content)) };
 }
 
 const wrong = (...history: BytesOperation[]) =>

@@ -7,7 +7,7 @@ import {
   resized,
   sizeOf,
   sliced,
-  sumsOf,
+  checksumsOf,
 } from "../../../jepsen-like/bytes/content.ts";
 
 const lengths = fc.oneof(fc.nat(200), fc.nat(1_200_000));
@@ -37,10 +37,12 @@ describe("the content of files in fault runs", () => {
   });
 
   it("differs from noise to noise, and from place to place", () => {
-    const sums = [1, 2, 65].flatMap((noise) =>
-      [0, 1, 65_536, 1_048_576].map((from) => sumsOf(bytesOf([{ noise, from, length: 1000 }]))[0]),
+    const checksums = [1, 2, 65].flatMap((noise) =>
+      [0, 1, 65_536, 1_048_576].map(
+        (from) => checksumsOf(bytesOf([{ noise, from, length: 1000 }]))[0],
+      ),
     );
-    assert.equal(new Set(sums).size, sums.length);
+    assert.equal(new Set(checksums).size, checksums.length);
     assert.ok(bytesOf([{ noise: 0, from: 5, length: 9 }]).equals(Buffer.alloc(9)));
   });
 });

@@ -21,35 +21,44 @@ const see = (at: number, isTurned: boolean) =>
     { kind: "seen", isTurned },
   );
 
-const flaws = (...history: Parameters<typeof checkExactlyOnce>[0]) =>
+const validationErrors = (...history: Parameters<typeof checkExactlyOnce>[0]) =>
   checkExactlyOnce(history).map(({ explanation }) => explanation);
 
 describe("the checker of exactly once", () => {
   it("accepts one answer for all sendings, and lost ones among them", () => {
-    assert.deepEqual(flaws(turn(1, 0, "?"), turn(1, 2, 50), turn(1, 4, 50), see(6, true)), []);
-    assert.deepEqual(flaws(turn(1, 0, 50), turn(2, 2, 51), see(6, false)), []);
+    assert.deepEqual(
+      validationErrors(turn(1, 0, "?"), turn(1, 2, 50), turn(1, 4, 50), see(6, true)),
+      [],
+    );
+    assert.deepEqual(validationErrors(turn(1, 0, 50), turn(2, 2, 51), see(6, false)), []);
   });
 
   it("says nothing of a pair after a request without any answer", () => {
     for (const isTurned of [true, false]) {
-      assert.deepEqual(flaws(turn(1, 0, "?"), see(2, isTurned)), []);
+      assert.deepEqual(validationErrors(turn(1, 0, "?"), see(2, isTurned)), []);
     }
-    assert.equal(flaws(turn(1, 0, "Unavailable"), see(2, true)).length, 1);
+    assert.equal(validationErrors(turn(1, 0, "Unavailable"), see(2, true)).length, 1);
   });
 
   it("refuses a request that was executed twice", () => {
-    assert.match(flaws(turn(1, 0, 50), turn(1, 2, 60))[0]!, /with 2 positions/);
-    assert.match(flaws(turn(1, 0, 50), turn(1, 2, "?"), see(4, false))[0]!, /not turned/);
+    assert.match(validationErrors(turn(1, 0, 50), turn(1, 2, 60))[0]!, /with 2 positions/);
+    assert.match(
+      validationErrors(turn(1, 0, 50), turn(1, 2, "?"), see(4, false))[0]!,
+      /not turned/,
+    );
   });
 
   it("refuses that a session is forgotten which is in use", () => {
     const lateMs = sessionTimeoutMs * 1e6;
-    assert.match(flaws(turn(1, 0, 50), turn(2, 2, "SessionExpired"))[0]!, /session is gone/);
-    assert.deepEqual(flaws(turn(1, 0, 50), turn(2, lateMs, "SessionExpired")), []);
-    assert.deepEqual(flaws(turn(1, 0, "SessionExpired")), []);
+    assert.match(
+      validationErrors(turn(1, 0, 50), turn(2, 2, "SessionExpired"))[0]!,
+      /session is gone/,
+    );
+    assert.deepEqual(validationErrors(turn(1, 0, 50), turn(2, lateMs, "SessionExpired")), []);
+    assert.deepEqual(validationErrors(turn(1, 0, "SessionExpired")), []);
   });
 
   it("refuses one position for two requests", () => {
-    assert.match(flaws(turn(1, 0, 50), turn(2, 2, 50))[0]!, /position 50/);
+    assert.match(validationErrors(turn(1, 0, 50), turn(2, 2, 50))[0]!, /position 50/);
   });
 });

@@ -19,33 +19,42 @@ const take = (client: number, when: When, output: QueueOutput | string = done) =
 const look = (place: string, ...elements: string[]) =>
   of(9, [90, 91], { kind: "look", place }, { kind: "elements", elements });
 
-const flaws = (...history: Parameters<typeof checkQueue>[0]) =>
+const validationErrors = (...history: Parameters<typeof checkQueue>[0]) =>
   checkQueue(history).map(({ explanation }) => explanation);
 
 describe("the checker of the queue", () => {
   it("accepts one taker, and what nobody heard of on either side", () => {
     assert.deepEqual(
-      flaws(put([0, 1]), take(1, [2, 3]), look("waiting"), look("taken-1", "e")),
+      validationErrors(put([0, 1]), take(1, [2, 3]), look("waiting"), look("taken-1", "e")),
       [],
     );
-    assert.deepEqual(flaws(put([0, 1]), take(1, [2, 5]), take(2, [2, 3], refused)), []);
+    assert.deepEqual(validationErrors(put([0, 1]), take(1, [2, 5]), take(2, [2, 3], refused)), []);
     const lost = [put([0, 1], "?"), take(1, [2, 3], "?")];
     for (const places of [["waiting"], ["taken-1"], []]) {
       assert.deepEqual(
-        flaws(...lost, look("none"), ...places.map((place) => look(place, "e"))),
+        validationErrors(...lost, look("none"), ...places.map((place) => look(place, "e"))),
         [],
       );
     }
   });
 
   it("refuses two takers, a loss, two places, a wrong place, and what nobody put", () => {
-    assert.match(flaws(put([0, 1]), take(1, [2, 3]), take(2, [2, 3]))[0]!, /by 2 clients/);
-    assert.match(flaws(put([0, 1]), look("waiting"))[0]!, /lost/);
-    assert.match(flaws(put([0, 1]), take(1, [2, 3], "?"), look("waiting"))[0]!, /lost/);
-    assert.match(flaws(put([0, 1]), look("waiting", "e"), look("taken-1", "e"))[0]!, /2 places/);
-    assert.match(flaws(put([0, 1]), take(1, [2, 3]), look("waiting", "e"))[0]!, /not in taken-1/);
-    assert.match(flaws(look("waiting", "f"))[0]!, /nobody put it/);
-    assert.match(flaws(put([0, 1], "Busy"), look("waiting", "e"))[0]!, /its put failed/);
-    assert.match(flaws(put([0, 1]), take(1, [2, 3], refused))[0]!, /nobody else/);
+    assert.match(
+      validationErrors(put([0, 1]), take(1, [2, 3]), take(2, [2, 3]))[0]!,
+      /by 2 clients/,
+    );
+    assert.match(validationErrors(put([0, 1]), look("waiting"))[0]!, /lost/);
+    assert.match(validationErrors(put([0, 1]), take(1, [2, 3], "?"), look("waiting"))[0]!, /lost/);
+    assert.match(
+      validationErrors(put([0, 1]), look("waiting", "e"), look("taken-1", "e"))[0]!,
+      /2 places/,
+    );
+    assert.match(
+      validationErrors(put([0, 1]), take(1, [2, 3]), look("waiting", "e"))[0]!,
+      /not in taken-1/,
+    );
+    assert.match(validationErrors(look("waiting", "f"))[0]!, /nobody put it/);
+    assert.match(validationErrors(put([0, 1], "Busy"), look("waiting", "e"))[0]!, /its put failed/);
+    assert.match(validationErrors(put([0, 1]), take(1, [2, 3], refused))[0]!, /nobody else/);
   });
 });

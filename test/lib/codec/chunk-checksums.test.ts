@@ -2,34 +2,34 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { crc32 } from "node:zlib";
 import {
-  rememberUnitSums,
+  rememberChunkChecksums,
   sumOf,
   unitBytes,
-  unitSumsOf,
+  chunkChecksumsOf,
 } from "../../../src/lib/codec/chunk-checksums.ts";
 
 describe("sums of units", () => {
   it("make up the crc32 of all bytes, of any length", () => {
     for (const length of [0, 1, unitBytes - 1, unitBytes, unitBytes + 1, 7 * unitBytes, 500_000]) {
       const bytes = randomBytes(length);
-      const sums = unitSumsOf(bytes);
-      assert.equal(sums.length, Math.ceil(length / unitBytes));
-      rememberUnitSums(bytes, sums);
+      const checksums = chunkChecksumsOf(bytes);
+      assert.equal(checksums.length, Math.ceil(length / unitBytes));
+      rememberChunkChecksums(bytes, checksums);
       assert.equal(sumOf(bytes), crc32(bytes), `${String(length)} bytes`);
     }
   });
 
   it("are taken from who knows them", () => {
     const [bytes, others] = [randomBytes(3 * unitBytes), randomBytes(3 * unitBytes)];
-    rememberUnitSums(bytes, unitSumsOf(others));
+    rememberChunkChecksums(bytes, chunkChecksumsOf(others));
     assert.equal(sumOf(bytes), crc32(others));
   });
 
   it("are not taken for those of other bytes that come in the same buffer", () => {
     const buffer = randomBytes(2 * unitBytes);
-    const before = [sumOf(buffer), ...unitSumsOf(buffer)];
+    const before = [sumOf(buffer), ...chunkChecksumsOf(buffer)];
     buffer.fill(7);
-    assert.notDeepEqual([sumOf(buffer), ...unitSumsOf(buffer)], before);
+    assert.notDeepEqual([sumOf(buffer), ...chunkChecksumsOf(buffer)], before);
     assert.equal(sumOf(buffer), crc32(buffer));
   });
 });

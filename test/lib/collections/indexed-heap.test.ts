@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { Ranking } from "../../../src/lib/collections/indexed-heap.ts";
+import { IndexedHeap } from "../../../src/lib/collections/indexed-heap.ts";
 
 describe("ranking", () => {
   it("has its items in the order of their ranks, the earlier one first of two, whatever was set and deleted", () => {
@@ -11,7 +11,7 @@ describe("ranking", () => {
     );
     fc.assert(
       fc.property(fc.array(step, { maxLength: 100 }), (steps) => {
-        const ranking = new Ranking<number>();
+        const ranking = new IndexedHeap<number>();
         let model: { item: number; rank: number }[] = [];
         for (const { item: each, rank } of steps) {
           model = model.filter((known) => known.item !== each);
@@ -34,7 +34,7 @@ describe("ranking", () => {
   });
 
   it("looks at no more than it is asked for", () => {
-    const ranking = new Ranking<number>();
+    const ranking = new IndexedHeap<number>();
     for (let item = 0; item < 100_000; item++) ranking.set(item, (item * 7919) % 100_003);
     const first: number[] = [];
     for (const item of ranking) {

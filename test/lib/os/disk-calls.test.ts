@@ -23,19 +23,19 @@ const hangs = (call: Promise<unknown>) =>
 
 describe("calls to a disk", () => {
   it("are few at once, also those that wait for each other", async () => {
-    const calls = new DiskCalls("/d", { callMs: 60_000, mostAtOnce: 2 });
-    let [now, most] = [0, 0];
+    const calls = new DiskCalls("/d", { callMs: 60_000, maxAtOnce: 2 });
+    let [now, max] = [0, 0];
     const call = async () => {
-      most = Math.max(most, ++now);
+      max = Math.max(max, ++now);
       await new Promise(setImmediate);
       now--;
     };
     await Promise.all(Array.from({ length: 20 }, () => calls.run(call)));
-    assert.equal(most, 2);
+    assert.equal(max, 2);
   });
 
   it("all end when one hangs, and none begins until all of them came back", async () => {
-    const calls = new DiskCalls("/d", { callMs: 30, mostAtOnce: 2 });
+    const calls = new DiskCalls("/d", { callMs: 30, maxAtOnce: 2 });
     const [first, second] = [gate(), gate()];
     let begun = 0;
     const late: number[] = [];
@@ -64,7 +64,7 @@ describe("calls to a disk", () => {
       // Who reads a pipe waits for what somebody writes.
       const path = join(directory, "pipe");
       execFileSync("mkfifo", [path]);
-      const calls = new DiskCalls(directory, { callMs: 100, mostAtOnce: 3 });
+      const calls = new DiskCalls(directory, { callMs: 100, maxAtOnce: 3 });
       const file = await openGuarded(calls, path, "r+");
       const buffers = new Buffers();
       const buffer = buffers.take(4096);
@@ -82,7 +82,7 @@ describe("calls to a disk", () => {
   });
 
   it("that hangs are no sign of damage", async () => {
-    const calls = new DiskCalls("/d", { callMs: 20, mostAtOnce: 3 });
+    const calls = new DiskCalls("/d", { callMs: 20, maxAtOnce: 3 });
     const { open, call } = gate();
     const read = () => calls.run(() => call().then((bytesRead) => ({ bytesRead })));
     await hangs(fill({ read } as unknown as TierFile, Buffer.alloc(200_000), 0));
@@ -90,7 +90,7 @@ describe("calls to a disk", () => {
   });
 
   it("may take longer where they sync", async () => {
-    const calls = new DiskCalls("/d", { callMs: 20, mostAtOnce: 3 });
+    const calls = new DiskCalls("/d", { callMs: 20, maxAtOnce: 3 });
     const { open, call } = gate();
     const syncing = calls.run(call, { syncs: true });
     setTimeout(() => open(1), 60);

@@ -18,7 +18,7 @@ describe("the priority of threads", function () {
   it("is lowered for all but the event loop's, where a thread has one of its own", () => {
     const args = ["--import=tsx", "--input-type=module", "--eval", lowering];
     const told = execFileSync(process.execPath, args, { encoding: "utf8" });
-    const { room, ...lowered } = JSON.parse(told) as { room: number };
-    assert.deepEqual(lowered, { main: 0, others: [Math.min(5, room)] });
+    const { space, ...lowered } = JSON.parse(told) as { space: number };
+    assert.deepEqual(lowered, { main: 0, others: [Math.min(5, space)] });
   });
 });

@@ -20,18 +20,18 @@ export function compare(options: {
   readonly seed: number;
   readonly worlds: number;
   readonly jobs: number;
-  readonly mostMs: number;
+  readonly maxMs: number;
 }): readonly Comparison[] {
-  const { seed, worlds, jobs, mostMs } = options;
+  const { seed, worlds, jobs, maxMs } = options;
   return policies.map((policy) => {
     const all: Figures[] = [];
-    for (let i = 0; i < worlds; i++) all.push(simulate({ seed: seed + i, policy, jobs, mostMs }));
+    for (let i = 0; i < worlds; i++) all.push(simulate({ seed: seed + i, policy, jobs, maxMs }));
     const recoveries = all.flatMap(({ recoveriesMs }) => recoveriesMs).sort((a, b) => a - b);
     const at = (part: number) => recoveries[Math.floor(part * (recoveries.length - 1))] ?? 0;
     const sum = (of: (figures: Figures) => number) => all.reduce((to, each) => to + of(each), 0);
     return {
       ...{ policy, medianMs: at(0.5), p99Ms: at(0.99), longestMs: at(1) },
-      beyondBound: recoveries.filter((each) => each > mostMs).length / (recoveries.length || 1),
+      beyondBound: recoveries.filter((each) => each > maxMs).length / (recoveries.length || 1),
       stored: sum(({ storedBytes }) => storedBytes) / sum(({ madeBytes }) => madeBytes),
       busy: sum(({ busySeconds }) => busySeconds) / sum(({ seconds }) => seconds),
       doneSeconds: sum(({ doneAt }) => doneAt),

@@ -14,14 +14,14 @@ const { values } = readCommandLine("compare checkpoints", usage, {
     seed: { type: "string", default: "1" },
     worlds: { type: "string", default: "200" },
     jobs: { type: "string", default: "300" },
-    most: { type: "string", default: "120" },
+    max: { type: "string", default: "120" },
   },
 });
 
-function wholeNumber(name: keyof typeof values, least: number): number {
+function wholeNumber(name: keyof typeof values, min: number): number {
   const value = Number(values[name]);
-  if (Number.isSafeInteger(value) && value >= least) return value;
-  const wanted = `wanted a number from ${String(least)} on`;
+  if (Number.isSafeInteger(value) && value >= min) return value;
+  const wanted = `wanted a number from ${String(min)} on`;
   return refuse(`Cannot compare checkpoints with --${name} "${values[name]}": ${wanted}`, usage);
 }
 
@@ -29,6 +29,6 @@ const results = compare({
   seed: wholeNumber("seed", 0),
   worlds: wholeNumber("worlds", 1),
   jobs: wholeNumber("jobs", 1),
-  mostMs: wholeNumber("most", 1) * 1000,
+  maxMs: wholeNumber("max", 1) * 1000,
 });
 console.log(tableOf(results));

@@ -43,7 +43,7 @@ interface SimulatedJob {
 export interface WorldOptions {
   readonly seed: number;
   readonly policy: Policy;
-  readonly mostMs: number;
+  readonly maxMs: number;
   readonly jobs: number;
 }
 
@@ -52,9 +52,9 @@ const settleSeconds = 30;
 /** As long the object of a deleted file stays readable: the default of `master.retiredGraceMs`. */
 const graceSeconds = 600;
 
-/** Between `least` and `most`, small ones as often as large ones. */
-function spread(random: Random, least: number, most: number): number {
-  return Math.round(least * (most / least) ** (random.below(1000) / 1000));
+/** Between `min` and `max`, small ones as often as large ones. */
+function spread(random: Random, min: number, max: number): number {
+  return Math.round(min * (max / min) ** (random.below(1000) / 1000));
 }
 
 interface Traits {
@@ -65,11 +65,11 @@ interface Traits {
 }
 
 /** What a seed draws: how jobs hang together, how long they take, what they make, and what the machines are like. */
-function traitsOf({ seed, jobs: count, mostMs }: WorldOptions): Traits {
+function traitsOf({ seed, jobs: count, maxMs }: WorldOptions): Traits {
   // Seeds that follow each other begin alike.
   const random = seededRandom(seed * 0x9e37_79b1);
   const slots = spread(random, 1, 16);
-  const longestMs = spread(random, mostMs / 20, mostMs / 2);
+  const longestMs = spread(random, maxMs / 20, maxMs / 2);
   const deepest = spread(random, 1, 40);
   const roots = random.below(20);
   const temporary = random.below(80);
@@ -106,7 +106,7 @@ export function simulate(options: WorldOptions): Figures {
 class World {
   readonly #traits: Traits;
   readonly #policy: Policy;
-  readonly #mostMs: number;
+  readonly #maxMs: number;
   /** What is in no store, or was deleted and is read by others. */
   readonly #unstored = new Map<LineageId, UnstoredJob>();
   readonly #madeAt = new Map<LineageId, number>();
@@ -122,10 +122,10 @@ class World {
     ...{ recoveriesMs: [], madeBytes: 0, storedBytes: 0, busySeconds: 0, seconds: 0, doneAt: 0 },
   };
 
-  constructor(traits: Traits, { policy, mostMs }: WorldOptions) {
+  constructor(traits: Traits, { policy, maxMs }: WorldOptions) {
     this.#traits = traits;
     this.#policy = policy;
-    this.#mostMs = mostMs;
+    this.#maxMs = maxMs;
   }
 
   /** Once all jobs have run, it goes on for a fifth of the time that they took. */
@@ -187,8 +187,8 @@ class World {
     const { seconds } = this.#figures;
     const readyAt = this.#readyAt.get(id) ?? seconds;
     this.#readyAt.set(id, readyAt);
-    const bound = { mostMs: this.#mostMs, slots: this.#traits.slots };
-    const isPatient = this.#policy === "edge" && (seconds - readyAt) * 1000 < 10 * this.#mostMs;
+    const bound = { maxMs: this.#maxMs, slots: this.#traits.slots };
+    const isPatient = this.#policy === "edge" && (seconds - readyAt) * 1000 < 10 * this.#maxMs;
     return !isPatient || mayRun(this.#unstored, id, bound);
   }
 
@@ -235,8 +235,8 @@ class World {
     latest: () => this.#made().at(-1),
     edge: () =>
       new EdgeSurvey(this.#unstored, {
-        ...{ mostMs: this.#mostMs, slots: this.#traits.slots },
-        isOnItsWay: () => false,
+        ...{ maxMs: this.#maxMs, slots: this.#traits.slots },
+        isInTransit: () => false,
         isUrgent: () => false,
         isSettled: (id) => this.#madeAt.get(id)! + settleSeconds <= this.#figures.seconds,
       }).step(Infinity)!.next[0],

@@ -49,7 +49,7 @@ describe("jobs on any engine", () => {
       const engine: Engine = {
         ...blockingEngine(),
         submit: ({ root, name }) => writeFile(join(root, name, "report"), "begun\n"),
-        stateOf: () => Promise.resolve({ kind: "underWay", detail: "it runs" }),
+        stateOf: () => Promise.resolve({ kind: "inFlight", detail: "it runs" }),
       };
       const running = attempt.run(runner({ engine, times: impatient }), ["true"]);
       await assert.rejects(running, { code: "Unavailable", message: /nothing was heard of it/ });

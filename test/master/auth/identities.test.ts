@@ -66,8 +66,8 @@ describe("identities", () => {
         (thrown) => hasCode(thrown, "InvalidArgument"),
       );
     }
-    const most = { ...ann, groups: new Array<number>(maxGroups).fill(1) };
-    assert.equal(identities.of(most), most);
+    const max = { ...ann, groups: new Array<number>(maxGroups).fill(1) };
+    assert.equal(identities.of(max), max);
   });
 
   it("squash uid 0, or all but the superuser, to nobody", async () => {

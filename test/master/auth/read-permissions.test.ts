@@ -35,15 +35,19 @@ class Served {
     const { state } = this.machine;
     const layoutOf = (inode: InodeId) => Promise.resolve({ status: { inode } });
     const parts = {
-      store: state,
+      metastore: state,
       config: { master: {} },
       clock: systemClock,
       feed: { lastTold: 0 },
       proofs: new WorkerProofs(undefined),
-      leadership: { reign: {}, status: { role: "leader" }, whenReigning: () => Promise.resolve() },
+      leadership: {
+        leaderTerm: {},
+        status: { role: "leader" },
+        whenLeading: () => Promise.resolve(),
+      },
       raft: { readIndex: () => Promise.resolve(0) },
       machine: { appliedIndex: 0, waitApplied: () => Promise.resolve() },
-      locations: { containersOf: () => [] },
+      locations: { blockFilesOf: () => [] },
       leader: () =>
         Promise.resolve({
           layouts: { layoutOf, isLost: () => false, awaitsObject: () => false },

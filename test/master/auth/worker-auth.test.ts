@@ -41,7 +41,7 @@ describe("Proofs of workers", () => {
   const denied = (call: Promise<unknown>) =>
     assert.rejects(call, (thrown) => {
       assert(hasCode(thrown, "PermissionDenied"), String(thrown));
-      assert.match(thrown.message, /Cure: .*security\.secretFile/);
+      assert.match(thrown.message, /Hint: .*security\.secretFile/);
       return true;
     });
 

@@ -9,7 +9,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { checkRestored, restoreBackup } from "../../../src/master/backup/restore.ts";
 import { clockOf, inodeOf } from "../../../src/master/state/core/queries.ts";
 import { freshSinceMs } from "../../../src/master/state/mounts/sync-interval.ts";
-import { openStateStore } from "../../../src/master/metastore/level-store.ts";
+import { openMetastore } from "../../../src/master/metastore/level-store.ts";
 
 const backup = new URL("../../compat/fixtures/small.weirbackup", import.meta.url).pathname;
 const text = "masters: [{name: master-1, rpcPort: 1, raftPort: 2}]\n";
@@ -45,14 +45,16 @@ describe("Restoring a backup into a directory", function () {
   it("expires what was known of the UFS, even where the sync interval is never", async () => {
     await restore(base);
     const directory = join(base, "state");
-    const store = await openStateStore({ directory, clock: systemClock, logger: silentLogger });
+    const metastore = await openMetastore({ directory, clock: systemClock, logger: silentLogger });
     try {
-      const nowMs = clockOf(store).clusterTimeMs;
+      const nowMs = clockOf(metastore).clusterTimeMs;
       for (const intervalMs of [-1, 60_000]) {
-        assert(freshSinceMs(store, inodeOf(store, rootInodeId)!, intervalMs, nowMs) > nowMs);
+        assert(
+          freshSinceMs(metastore, inodeOf(metastore, rootInodeId)!, intervalMs, nowMs) > nowMs,
+        );
       }
     } finally {
-      await store.close();
+      await metastore.close();
     }
   });
 

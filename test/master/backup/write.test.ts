@@ -29,8 +29,8 @@ async function* itemsOf(
     chunks++;
     yield { kind: "rows", chunk: encodeChunk(piece) };
   }
-  const sums = { chunks: changes.chunks ?? chunks, rows: changes.rows ?? rows.length };
-  yield { kind: "end", ...sums, inodes: 0, sha256: undefined };
+  const checksums = { chunks: changes.chunks ?? chunks, rows: changes.rows ?? rows.length };
+  yield { kind: "end", ...checksums, inodes: 0, sha256: undefined };
 }
 
 describe("Writing a backup", () => {

@@ -5,18 +5,19 @@ import { systemClock } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { checkOffline } from "../../../src/master/fsck/offline.ts";
 import { inodeKey } from "../../../src/master/state/core/keys.ts";
-import { openStateStore } from "../../../src/master/metastore/level-store.ts";
+import { openMetastore } from "../../../src/master/metastore/level-store.ts";
 import { bytesOf, encodings, type Ldb } from "../../../src/master/metastore/stored-rows.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 import { Machine } from "../state/machine-fixture.ts";
 
 async function save(machine: Machine, dataDir: string): Promise<void> {
   const directory = join(dataDir, "state");
-  const store = await openStateStore({ directory, clock: systemClock, logger: silentLogger });
+  const metastore = await openMetastore({ directory, clock: systemClock, logger: silentLogger });
   const snapshot = await machine.state.snapshot();
-  for await (const page of snapshot.rows()) for (const [key, value] of page) store.put(key, value);
-  store.applied(machine.index, 1);
-  await store.close();
+  for await (const page of snapshot.rows())
+    for (const [key, value] of page) metastore.put(key, value);
+  metastore.applied(machine.index, 1);
+  await metastore.close();
 }
 
 /** Behind the back of the store. */
@@ -42,6 +43,6 @@ describe("A check of a data directory", () => {
       const { found, findings } = await check();
       assert.equal(found, 1);
       assert.match(findings[0]!.is, /not those which were written/);
-      assert.match(findings[0]!.cure, /weir cluster replace/);
+      assert.match(findings[0]!.hint, /weir cluster replace/);
     }));
 });

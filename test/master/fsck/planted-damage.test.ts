@@ -7,7 +7,7 @@ import type {
   MountId,
   SessionId,
   TreeOpId,
-  UfsOpId,
+  WritebackOpId,
   WorkerId,
   WriteId,
 } from "../../../src/lib/ids.ts";
@@ -43,7 +43,7 @@ interface Whole {
   readonly worker: WorkerId;
   readonly lineage: LineageId;
   readonly output: InodeId;
-  readonly deletion: UfsOpId;
+  readonly deletion: WritebackOpId;
   readonly treeOp: TreeOpId;
 }
 
@@ -64,21 +64,21 @@ function makeWhole(): Whole {
   machine.done({ kind: "deleteTree", parent: rootInodeId, name: "tree" });
   const directory = machine.mkdir("/a").inode;
   const below = machine.mkdir("/a/b").inode;
-  const of = { session, keepers: [first, second], writeType: "MUST_CACHE" } as const;
-  const { inode: file, writeId } = machine.write("/a/file", 250, of);
+  const options = { session, holders: [first, second], writeType: "MUST_CACHE" } as const;
+  const { inode: file, writeId } = machine.write("/a/file", 250, options);
   const linked = machine.create("/a/one").inode;
   machine.done({ kind: "link", inode: linked, parent: below, name: "two" });
-  const { inode: leased } = machine.write("/leased", 120, of);
+  const { inode: leased } = machine.write("/leased", 120, options);
   machine.done({ kind: "lease", inode: leased }, session);
-  const { inode: held } = machine.write("/held", 10, of);
+  const { inode: held } = machine.write("/held", 10, options);
   const unlink = { kind: "unlink", parent: rootInodeId } as const;
   machine.done({ ...unlink, name: "held", held: true }, session);
-  const { inode: removed } = machine.write("/removed", 10, of);
+  const { inode: removed } = machine.write("/removed", 10, options);
   machine.done({ ...unlink, name: "removed", held: false }, session);
-  machine.write("/stored", 10, { ...of, writeType: "CACHE_THROUGH" });
+  machine.write("/stored", 10, { ...options, writeType: "CACHE_THROUGH" });
   machine.settle();
   machine.done({ ...unlink, name: "stored", held: false }, session);
-  machine.write("/queued", 10, { ...of, writeType: "CACHE_THROUGH" });
+  machine.write("/queued", 10, { ...options, writeType: "CACHE_THROUGH" });
   const covered = machine.mkdir("/mnt").inode;
   const mounted = machine.done({
     kind: "mount",
@@ -106,11 +106,11 @@ function makeWhole(): Whole {
   attribute(file, "user.comment", Buffer.from("text"));
   attribute(directory, accessAclName, encodeAcl(sharedList));
   const quota = { bytes: 10_000, inodes: undefined };
-  const policy = { ...noPolicy, quota, keepers: 2 };
+  const policy = { ...noPolicy, quota, writeReplicas: 2 };
   machine.done({ kind: "setPathPolicy", inode: directory, policy });
   const change = { mode: undefined, uid: 7, gid: undefined };
   const treeOp = machine.done({ kind: "startTreeOp", inode: directory, change }).id as TreeOpId;
-  const deletion = machine.pending().find(({ tomb }) => tomb?.name === "stored")!.id;
+  const deletion = machine.pending().find(({ tombstone }) => tombstone?.name === "stored")!.id;
   return {
     rows: new Map(machine.state.all()),
     index: machine.state.appliedIndex,
@@ -124,8 +124,8 @@ function makeWhole(): Whole {
   };
 }
 
-function check({ rows, index }: Pick<Whole, "rows" | "index">, mostGarbage?: number): Found[] {
-  const options = { index, buckets: 16, ...(mostGarbage !== undefined && { mostGarbage }) };
+function check({ rows, index }: Pick<Whole, "rows" | "index">, maxGarbage?: number): Found[] {
+  const options = { index, buckets: 16, ...(maxGarbage !== undefined && { maxGarbage }) };
   return checkRows([...rows], options);
 }
 
@@ -136,7 +136,7 @@ function patch<T>(rows: Rows, schema: Schema<T>, key: string, change: (value: T)
 }
 
 function patchInode(rows: Rows, id: InodeId, change: Partial<model.Inode>): void {
-  patch(rows, model.inode, keys.inodeKey(id), (of) => ({ ...of, ...change }));
+  patch(rows, model.inode, keys.inodeKey(id), (inode) => ({ ...inode, ...change }));
 }
 
 interface Damage {
@@ -254,15 +254,15 @@ const damages: readonly Damage[] = [
       const value = { child: directory, kind: "directory" } as const;
       rows.set(keys.edgeKey(below, "a"), encode(model.edge, value));
       patchInode(rows, directory, { link: { parent: below, name: "a" } });
-      patch(rows, model.inode, keys.inodeKey(below), (of) => ({
-        ...of,
+      patch(rows, model.inode, keys.inodeKey(below), (inode) => ({
+        ...inode,
         nlink: 3,
-        childCount: of.childCount + 1,
+        childCount: inode.childCount + 1,
       }));
-      patch(rows, model.inode, keys.inodeKey(rootInodeId), (of) => ({
-        ...of,
-        nlink: of.nlink - 1,
-        childCount: of.childCount - 1,
+      patch(rows, model.inode, keys.inodeKey(rootInodeId), (inode) => ({
+        ...inode,
+        nlink: inode.nlink - 1,
+        childCount: inode.childCount - 1,
       }));
     },
   },
@@ -349,27 +349,27 @@ const damages: readonly Damage[] = [
     plant: ({ rows, file }) => patchInode(rows, file, { extentCount: 9 }),
   },
   {
-    what: "extents without their container",
+    what: "extents without their block file",
     check: "content",
     inode: ({ file }) => file,
-    plant: ({ rows, file, writeId }) => rows.delete(keys.containerKey(file, writeId)),
+    plant: ({ rows, file, writeId }) => rows.delete(keys.blockFileKey(file, writeId)),
   },
   {
     what: "a wrong number of references",
     check: "content",
     inode: ({ file }) => file,
     plant: ({ rows, file, writeId }) => {
-      const key = keys.containerKey(file, writeId);
-      patch(rows, model.container, key, (of) => ({ ...of, references: 1 }));
+      const key = keys.blockFileKey(file, writeId);
+      patch(rows, model.blockFile, key, (usage) => ({ ...usage, references: 1 }));
     },
   },
   {
-    what: "a container that is shorter than what extents name",
+    what: "a block file that is shorter than what extents name",
     check: "content",
     inode: ({ file }) => file,
     plant: ({ rows, file, writeId }) => {
-      const key = keys.containerKey(file, writeId);
-      patch(rows, model.container, key, (of) => ({ ...of, size: 100 }));
+      const key = keys.blockFileKey(file, writeId);
+      patch(rows, model.blockFile, key, (usage) => ({ ...usage, size: 100 }));
     },
   },
   {
@@ -378,8 +378,8 @@ const damages: readonly Damage[] = [
     inode: ({ file }) => file,
     plant: ({ rows, file, writeId }) => {
       const later = (2 ** 40) as WriteId;
-      const value = rows.get(keys.containerKey(file, writeId))!;
-      rows.set(keys.containerKey(file, later), value);
+      const value = rows.get(keys.blockFileKey(file, writeId))!;
+      rows.set(keys.blockFileKey(file, later), value);
     },
   },
   {
@@ -409,27 +409,27 @@ const damages: readonly Damage[] = [
     },
   },
   {
-    what: "a keeper that does not know its duty",
-    check: "keepers",
+    what: "a holder that does not know its duty",
+    check: "holders",
     inode: ({ file }) => file,
     plant: ({ rows, file, writeId, worker }) => rows.delete(keys.keptKey(worker, file, writeId)),
   },
   {
-    what: "a duty of no keeper",
-    check: "keepers",
+    what: "a duty of no holder",
+    check: "holders",
     inode: ({ linked }) => linked,
     plant: ({ rows, linked, worker }) => {
       rows.set(keys.keptKey(worker, linked, 7 as WriteId), model.presence);
     },
   },
   {
-    what: "a keeper that was never registered",
-    check: "keepers",
+    what: "a holder that was never registered",
+    check: "holders",
     inode: ({ file }) => file,
     plant: ({ rows, file, writeId, worker }) => {
-      const key = keys.containerKey(file, writeId);
+      const key = keys.blockFileKey(file, writeId);
       const stranger = 77 as WorkerId;
-      patch(rows, model.container, key, (of) => ({ ...of, keepers: [worker, stranger] }));
+      patch(rows, model.blockFile, key, (usage) => ({ ...usage, holders: [worker, stranger] }));
     },
   },
   {
@@ -455,7 +455,10 @@ const damages: readonly Damage[] = [
     check: "leases",
     inode: ({ linked }) => linked,
     plant: ({ rows, session }) => {
-      patch(rows, model.session, keys.sessionKey(session), (of) => ({ ...of, waits: undefined }));
+      patch(rows, model.session, keys.sessionKey(session), (session) => ({
+        ...session,
+        waits: undefined,
+      }));
     },
   },
   {
@@ -478,13 +481,13 @@ const damages: readonly Damage[] = [
     },
   },
   {
-    what: "a container that leaks",
+    what: "a block file that leaks",
     check: "garbage",
     inode: ({ file }) => file,
     plant: ({ rows, file, writeId }) => {
-      const value = { references: 0, size: 1, keepers: [] };
+      const value = { references: 0, size: 1, holders: [] };
       const other = (writeId + 1) as WriteId;
-      rows.set(keys.containerKey(file, other), encode(model.container, value));
+      rows.set(keys.blockFileKey(file, other), encode(model.blockFile, value));
     },
   },
   {
@@ -500,31 +503,31 @@ const damages: readonly Damage[] = [
   },
   {
     what: "a mount that counts its operations wrongly",
-    check: "effects",
+    check: "writeback",
     plant: ({ rows }) => {
       const key = keys.mountKey(rootMountId);
-      patch(rows, model.mount, key, (of) => ({ ...of, pendingOps: of.pendingOps + 1 }));
+      patch(rows, model.mount, key, (mount) => ({ ...mount, pendingOps: mount.pendingOps + 1 }));
     },
   },
   {
     what: "a name that an operation does not hide",
-    check: "effects",
+    check: "writeback",
     inode: () => rootInodeId,
-    plant: ({ rows }) => rows.delete(keys.tombKey(rootInodeId, "stored")),
+    plant: ({ rows }) => rows.delete(keys.tombstoneKey(rootInodeId, "stored")),
   },
   {
     what: "a name that stays hidden",
-    check: "effects",
+    check: "writeback",
     inode: ({ below }) => below,
     plant: ({ rows, below, deletion }) => {
-      rows.set(keys.tombKey(below, "gone"), encode(model.storedId, deletion));
+      rows.set(keys.tombstoneKey(below, "gone"), encode(model.storedId, deletion));
     },
   },
   {
     what: "an inode that waits for what is not queued",
-    check: "effects",
+    check: "writeback",
     inode: ({ linked }) => linked,
-    plant: ({ rows, linked }) => patchInode(rows, linked, { persistOp: 500 as UfsOpId }),
+    plant: ({ rows, linked }) => patchInode(rows, linked, { persistOp: 500 as WritebackOpId }),
   },
   {
     what: "a mount that the list of mounts does not have",
@@ -620,9 +623,9 @@ const damages: readonly Damage[] = [
       check: "usage",
       inode: () => rootInodeId,
       plant: ({ rows }) => {
-        patch(rows, model.inode, keys.inodeKey(rootInodeId), (of) => {
-          const { usage = noUsage } = of;
-          return { ...of, usage: { ...usage, bytes: usage.bytes + wrong } };
+        patch(rows, model.inode, keys.inodeKey(rootInodeId), (inode) => {
+          const { usage = noUsage } = inode;
+          return { ...inode, usage: { ...usage, bytes: usage.bytes + wrong } };
         });
       },
     }),
@@ -649,7 +652,7 @@ const damages: readonly Damage[] = [
     check: "operations",
     plant: ({ rows, treeOp }) => {
       const key = keys.treeOpKey(treeOp);
-      patch(rows, model.treeOp, key, (of) => ({ ...of, openDirectories: 3 }));
+      patch(rows, model.treeOp, key, (treeOp) => ({ ...treeOp, openDirectories: 3 }));
     },
   },
   {
@@ -661,7 +664,7 @@ const damages: readonly Damage[] = [
     what: "an operation on a tree that is over and has directories left",
     check: "operations",
     plant: ({ rows, treeOp }) => {
-      const done = (of: model.TreeOp): model.TreeOp => ({ ...of, state: "done" });
+      const done = (treeOp: model.TreeOp): model.TreeOp => ({ ...treeOp, state: "done" });
       patch(rows, model.treeOp, keys.treeOpKey(treeOp), done);
     },
   },
@@ -670,7 +673,7 @@ const damages: readonly Damage[] = [
     check: "operations",
     plant: ({ rows, treeOp }) => {
       const key = keys.treeOpKey(treeOp);
-      patch(rows, model.treeOp, key, (of) => ({ ...of, pendingFiles: 1 }));
+      patch(rows, model.treeOp, key, (treeOp) => ({ ...treeOp, pendingFiles: 1 }));
     },
   },
   {
@@ -735,7 +738,7 @@ const damages: readonly Damage[] = [
     inode: ({ file }) => file,
     plant: ({ rows }) => {
       for (const id of [1, 2] as WorkerId[]) {
-        const lost = (of: model.Worker): model.Worker => ({ ...of, state: "lost" });
+        const lost = (worker: model.Worker): model.Worker => ({ ...worker, state: "lost" });
         patch(rows, model.worker, keys.workerKey(id), lost);
       }
     },
@@ -747,7 +750,15 @@ describe("The checker", () => {
     const whole = makeWhole();
     assert.deepEqual(check(whole), []);
     const seen = new Set([...whole.rows.keys()].map((key) => key.slice(0, key.indexOf("/") + 1)));
-    for (const word of ["lease/", "retained/", "garbage/", "tomb/", "ufsop/", "parent/", "kept/"]) {
+    for (const word of [
+      "lease/",
+      "retained/",
+      "garbage/",
+      "tombstone/",
+      "ufsop/",
+      "parent/",
+      "kept/",
+    ]) {
       assert.ok(seen.has(word), `the state has no ${word} row`);
     }
   });

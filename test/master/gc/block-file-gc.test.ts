@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { Evacuator } from "../../../src/master/gc/block-file-gc.ts";
+import { BlockFileCollector } from "../../../src/master/gc/block-file-gc.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { blockSizeBytes } from "../state/machine-fixture.ts";
@@ -13,7 +13,7 @@ type CompactTask = Extract<Task, { kind: "compact" }>;
 /** More than any file of these tests has to lose before it is looked at. */
 const unnamed = 100_000;
 
-describe("Evacuator", () => {
+describe("BlockFileCollector", () => {
   let fixture: LeaderFixture;
   let able: WorkerId[];
   let file: OverwrittenFile;
@@ -21,7 +21,7 @@ describe("Evacuator", () => {
   let tasks: CompactTask[];
   let answer: (task: CompactTask) => TaskResult;
   const succeed: typeof answer = ({ taskId, chain }) => {
-    return { kind: "compacted", taskId, keepers: chain };
+    return { kind: "compacted", taskId, holders: chain };
   };
 
   beforeEach(() => {
@@ -35,12 +35,12 @@ describe("Evacuator", () => {
         return answer(task);
       }),
     );
-    const { machine, locations, propose, dispatcher, reign, clock } = fixture;
+    const { machine, locations, propose, dispatcher, leaderTerm, clock } = fixture;
     const reader = machine.state;
     const layouts = new Layouts({ reader, locations, pendingRenames: () => [], silentMs: () => 0 });
     file = new OverwrittenFile(machine, "/a", able.slice(1));
-    new Evacuator({
-      ...{ reader, propose, reign, clock, logger: silentLogger },
+    new BlockFileCollector({
+      ...{ reader, propose, leaderTerm, clock, logger: silentLogger },
       packedLayoutOf: (inode, extents) => layouts.packedLayoutOf(inode, extents),
       run: (task, placement, signal) => dispatcher.run(task, placement, signal),
       workers: () => able,
@@ -68,7 +68,7 @@ describe("Evacuator", () => {
     file.write(51, 150);
     const sparse = file.write(200, 400, { unnamed });
     await until(() => !file.isWanted);
-    const references = [dense, half, sparse].map((each) => file.container(each)!.references);
+    const references = [dense, half, sparse].map((each) => file.blockFile(each)!.references);
     assert.deepEqual(references, [1, 0, 0]);
     assert.deepEqual(
       tasks.map(({ from, to, chain }) => [from, to, chain]),
@@ -87,7 +87,7 @@ describe("Evacuator", () => {
       file.write(450, 451, { release: false });
       return succeed(task);
     };
-    await until(() => file.container(sparse)!.references === 0);
+    await until(() => file.blockFile(sparse)!.references === 0);
   });
 
   it("moves what is left behind a write in an extent that it copied, though nothing is written after that", async () => {
@@ -97,7 +97,7 @@ describe("Evacuator", () => {
       return succeed(task);
     };
     await until(() => !file.isWanted);
-    assert.equal(file.container(sparse)!.references, 0);
+    assert.equal(file.blockFile(sparse)!.references, 0);
   });
 
   it("copies nothing of a file that nobody has any more, and nothing that no worker keeps", async () => {
@@ -106,9 +106,9 @@ describe("Evacuator", () => {
     removed.write(0, 10, { unnamed });
     machine.done({ kind: "unlink", parent: rootInodeId, name: "b", held: false });
     const worker = able[0]!;
-    const writeId = file.write(0, 10, { unnamed, keepers: [worker] });
+    const writeId = file.write(0, 10, { unnamed, holders: [worker] });
     machine.done({ kind: "workerLost", worker });
-    machine.done({ kind: "keeperGone", worker, containers: [{ inode: file.inode, writeId }] });
+    machine.done({ kind: "holderGone", worker, blockFiles: [{ inode: file.inode, writeId }] });
     await until(() => !file.isWanted && !removed.isWanted);
     assert.equal(tasks.length, 0);
   });
@@ -118,24 +118,24 @@ describe("Evacuator", () => {
     fixture.machine.done({ kind: "persist", inode: file.inode });
     await pass(500);
     assert.equal(tasks.length, 0);
-    await until(() => file.container(sparse)!.references === 0);
+    await until(() => file.blockFile(sparse)!.references === 0);
   });
 
-  it("does not wait for the end of a container with what else the file loses meanwhile", async () => {
+  it("does not wait for the end of a block file with what else the file loses meanwhile", async () => {
     const cut = file.write(100, 20_000);
     file.write(0, 10, { unnamed: 10 * unnamed, release: false });
     await pass(10);
     file.truncate(110);
-    await until(() => file.container(cut)!.references === 0);
+    await until(() => file.blockFile(cut)!.references === 0);
   });
 
-  it("waits for the end of a container that is still written to", async () => {
+  it("waits for the end of a block file that is still written to", async () => {
     const written = file.write(0, 10, { unnamed, release: false });
     await pass(100);
     assert.deepEqual([tasks.length, file.isWanted], [0, true]);
     file.write(10, 20);
     await until(() => !file.isWanted);
-    assert.equal(file.container(written)!.references, 0);
+    assert.equal(file.blockFile(written)!.references, 0);
   });
 
   it("tries again, later each time, what has failed or what fewer workers keep", async () => {
@@ -143,26 +143,26 @@ describe("Evacuator", () => {
     answer = ({ taskId, chain }) =>
       tasks.length % 2 === 0
         ? { kind: "failed", taskId, code: "NoSpace", message: "full" }
-        : { kind: "compacted", taskId, keepers: chain.slice(1) };
+        : { kind: "compacted", taskId, holders: chain.slice(1) };
     await pass(100);
     assert.ok(tasks.length > 2 && tasks.length < 10, `${tasks.length} attempts`);
-    assert.equal(file.container(sparse)!.references, 1);
-    assert.equal(file.of.evacuation?.running, undefined);
+    assert.equal(file.blockFile(sparse)!.references, 1);
+    assert.equal(file.of.blockFileGc?.running, undefined);
     answer = succeed;
     await until(() => !file.isWanted);
-    assert.equal(file.container(sparse)!.references, 0);
+    assert.equal(file.blockFile(sparse)!.references, 0);
   });
 
-  it("is not held up by a container whose keeper is away, and comes back to it", async () => {
+  it("is not held up by a block file whose holder is away, and comes back to it", async () => {
     const all = able;
-    const away = file.write(0, 10, { unnamed, keepers: all.slice(0, 1) });
+    const away = file.write(0, 10, { unnamed, holders: all.slice(0, 1) });
     const here = file.write(10, 20, { unnamed });
     able = all.slice(1);
-    await until(() => file.container(here)!.references === 0);
+    await until(() => file.blockFile(here)!.references === 0);
     await pass(100);
-    assert.deepEqual([file.container(away)!.references, file.isWanted], [1, true]);
+    assert.deepEqual([file.blockFile(away)!.references, file.isWanted], [1, true]);
     able = all;
     await until(() => !file.isWanted);
-    assert.equal(file.container(away)!.references, 0);
+    assert.equal(file.blockFile(away)!.references, 0);
   });
 });

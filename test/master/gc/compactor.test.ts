@@ -28,7 +28,7 @@ describe("Compactor", function () {
     fixture.machine.isChecked = false;
     session = fixture.machine.openSession(1e9);
     tasks = [];
-    answer = ({ taskId, chain }) => ({ kind: "compacted", taskId, keepers: chain });
+    answer = ({ taskId, chain }) => ({ kind: "compacted", taskId, holders: chain });
     able = ["a", "b", "c"].map((uuid) =>
       fixture.worker(uuid, (task) => {
         if (task.kind !== "compact") return obey(task);
@@ -53,7 +53,7 @@ describe("Compactor", function () {
       layoutOf: (inode, offset, length) => layouts.layoutOf(inode, offset, length),
       run: (task, placement, signal) => fixture.dispatcher.run(task, placement, signal),
       workers: () => able,
-      reign: fixture.reign,
+      leaderTerm: fixture.leaderTerm,
       clock: fixture.clock,
       logger: silentLogger,
     });
@@ -62,7 +62,7 @@ describe("Compactor", function () {
   /** A file of extents of one byte with one between them. */
   function scattered(
     path: string,
-    keepers: readonly WorkerId[],
+    holders: readonly WorkerId[],
     count = fewExtents + 100,
     writeType: "MUST_CACHE" | "ASYNC_THROUGH" = "MUST_CACHE",
   ): InodeId {
@@ -76,7 +76,7 @@ describe("Compactor", function () {
         extents.push({ fileOffset: 2 * i, length: 1, writeId, ...place });
       }
       const size = 2 * Math.min(count, from + 500);
-      const of = { inode, writeId, size, extents, keepers, baseVersion: version };
+      const of = { inode, writeId, size, extents, holders, baseVersion: version };
       machine.done(
         commitCommand({ ...of, release: writeType === "MUST_CACHE" && size === 2 * count }),
         session,
@@ -120,7 +120,7 @@ describe("Compactor", function () {
     assert.deepEqual([tasks[0]!.toDisk, tasks[0]!.chain[0]], ["required", able[2]]);
   });
 
-  it("tries again, later each time, what has failed, and leaves nothing under way", async () => {
+  it("tries again, later each time, what has failed, and leaves nothing in flight", async () => {
     const inode = scattered("/a", [able[0]!]);
     let failures = 0;
     const succeed = answer;
@@ -139,7 +139,7 @@ describe("Compactor", function () {
   it("takes nothing that fewer workers keep, nor where there are too few", async () => {
     const inode = scattered("/a", [able[0]!, able[1]!]);
     const { extentCount } = fixture.machine.inode(inode);
-    answer = ({ taskId, chain }) => ({ kind: "compacted", taskId, keepers: chain.slice(0, 1) });
+    answer = ({ taskId, chain }) => ({ kind: "compacted", taskId, holders: chain.slice(0, 1) });
     start();
     await until(() => tasks.length >= 2);
     able = [able[0]!];
@@ -169,7 +169,7 @@ describe("Compactor", function () {
         const { writeId, status } = machine.done({ kind: "lease", inode }, session);
         const extents = [{ fileOffset: 0, length: 1, writeId: writeId!, blockIndex: 0, offset: 0 }];
         const { size, version } = status!;
-        const of = { inode, writeId: writeId!, size, extents, keepers: [able[0]!] };
+        const of = { inode, writeId: writeId!, size, extents, holders: [able[0]!] };
         machine.done(commitCommand({ ...of, baseVersion: version, release: true }), session);
       }
       return succeed(task);
@@ -224,7 +224,7 @@ describe("which extents are put together", () => {
     assert.deepEqual(firstRange(before, block), { from: 0, to: 80, extentCount: 8 });
   });
 
-  it("are no more bytes than a container is to have", () => {
+  it("are no more bytes than a block file is to have", () => {
     const all = small(0, 1000, 990);
     const range = firstRange(all, block)!;
     assert.ok(range.to - range.from <= 4 * block);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { type Copy, dropCopies } from "../../../src/master/replication/cached-replicas.ts";
+import { type Copy, dropReplicas } from "../../../src/master/replication/cached-replicas.ts";
 import { TimeToLive } from "../../../src/master/gc/ttl-expiry.ts";
 import { clockOf } from "../../../src/master/state/core/queries.ts";
 import { clockToleranceMs } from "../../../src/master/state/policies/ttl.ts";
@@ -19,20 +19,20 @@ describe("times to live, as the leader looks after them", () => {
     fixture = next;
     fixtures.push(next);
     dropped = [];
-    const { machine, locations, propose, reign, clock, dispatcher } = fixture;
+    const { machine, locations, propose, leaderTerm, clock, dispatcher } = fixture;
     new TimeToLive({
       reader: machine.state,
       locations,
       propose,
-      drop: (copies, signal) => {
-        dropped.push(...copies);
-        return dropCopies(dispatcher, locations, copies, signal);
+      drop: (replicas, signal) => {
+        dropped.push(...replicas);
+        return dropReplicas(dispatcher, locations, replicas, signal);
       },
       now: () => {
         const { clusterTimeMs } = clockOf(machine.state);
         return { clusterTimeMs, wallTime: { sec: machine.wallSeconds + jumpedSeconds, nsec: 0 } };
       },
-      reign,
+      leaderTerm,
       clock,
       logger: silentLogger,
     });
@@ -124,7 +124,7 @@ describe("times to live, as the leader looks after them", () => {
     const session = machine.openSession();
     machine.mkdir("/t");
     machine.mkdir("/t/pinned");
-    const of = { session, keepers: [worker] };
+    const of = { session, holders: [worker] };
     const stored = machine.write("/t/stored", 10, of);
     const pinned = machine.write("/t/pinned/x", 10, of);
     machine.settle();

@@ -32,16 +32,16 @@ describe("A check of a live master", () => {
 
   afterEach(() => fixture.end());
 
-  const tell = (of: Partial<Heartbeat> = {}) => {
+  const tell = (overrides: Partial<Heartbeat> = {}) => {
     const full = sequence === 0;
     const base = { worker, incarnation: "a", sequence: sequence++, full, changed: [], removed: [] };
     const rest = { usedBytes: [], freeSlots: 0, waitMs: 0, complete: true, jobs: undefined };
-    assert.ok(fixture.registry.report({ ...base, ...rest, ...of }));
+    assert.ok(fixture.registry.report({ ...base, ...rest, ...overrides }));
   };
 
   const write = (path: string): Copy =>
     fixture.machine.write(path, 50, {
-      keepers: [worker],
+      holders: [worker],
       session: fixture.machine.openSession(10_000_000),
       writeType: "MUST_CACHE",
     });
@@ -49,7 +49,7 @@ describe("A check of a live master", () => {
   /** Runs a check, while the worker goes on to report. */
   const check = async (limit = 100): Promise<Extract<FsckItem, { kind: "end" }>> => {
     const { machine, locations, registry, clock } = fixture;
-    const parts = { name: "master-1", store: machine.state, locations, registry, clock };
+    const parts = { name: "master-1", metastore: machine.state, locations, registry, clock };
     const { signal } = new AbortController();
     const items: FsckItem[] = [];
     let isOver = false;
@@ -68,7 +68,7 @@ describe("A check of a live master", () => {
     return end;
   };
 
-  it("finds nothing where each keeper has what it is to keep", async () => {
+  it("finds nothing where each holder has what it is to keep", async () => {
     const copy = write("/file");
     tell({ changed: [wholeOf(copy, 50)] });
     const { findings, found, inodes, master } = await check();
@@ -76,7 +76,7 @@ describe("A check of a live master", () => {
     assert.deepEqual({ found, inodes, master }, { found: 0, inodes: 3, master: "master-1" });
   });
 
-  it("finds bytes that their keeper does not have, once it has told again all that it has", async () => {
+  it("finds bytes that their holder does not have, once it has told again all that it has", async () => {
     const [there, gone] = [write("/there"), write("/gone")];
     tell({ changed: [wholeOf(there, 50)] });
     const { findings } = await check();
@@ -94,17 +94,17 @@ describe("A check of a live master", () => {
     assert.deepEqual((await running).findings, []);
   });
 
-  it("believes a keeper that has not told all yet", async () => {
+  it("believes a holder that has not told all yet", async () => {
     write("/file");
     assert.deepEqual((await check()).findings, []);
   });
 
-  it("finds bytes whose keepers are all lost", async () => {
+  it("finds bytes whose holders are all lost", async () => {
     const { inode } = write("/file");
     fixture.machine.done({ kind: "workerLost", worker });
     const { findings } = await check();
     assert.deepEqual(
-      findings.map(({ check: kind, inode: of }) => ({ kind, of })),
+      findings.map(({ check: kind, inode }) => ({ kind, of: inode })),
       [{ kind: "lost", of: inode }],
     );
   });

@@ -5,7 +5,7 @@ import { MachineHost } from "../../../src/master/runtime/machine-host.ts";
 import { answerFrom, type MasterParts, readPoint } from "../../../src/master/handlers/context.ts";
 import type { Index } from "../../../src/raft/types.ts";
 import type { CallContext } from "../../../src/rpc/transport/server.ts";
-import { MemoryStateStore } from "../../support/fakes/memory-state-store.ts";
+import { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
 import { bootstrapCommand, createCommand } from "../state/machine-fixture.ts";
 import { commandEntry } from "../support/log-entries.ts";
 import { turn } from "../../support/manual-clock.ts";
@@ -19,18 +19,22 @@ describe("linearizable reads on a follower", () => {
   let call: CallContext;
 
   beforeEach(async () => {
-    const store = new MemoryStateStore();
+    const metastore = new MemoryMetastore();
     const ignore = () => undefined;
-    machine = new MachineHost({ store, onApplied: ignore, onInstalled: ignore });
+    machine = new MachineHost({ metastore, onApplied: ignore, onInstalled: ignore });
     await machine.apply([commandEntry(1, bootstrapCommand)]);
     const asked = new Promise<Index>((resolve) => {
       confirm = (index) => resolve(index as Index);
     });
     parts = {
-      store,
+      metastore,
       machine,
       raft: { readIndex: () => asked },
-      leadership: { status: { role: "follower" }, reign: undefined, error: () => new Error("no") },
+      leadership: {
+        status: { role: "follower" },
+        leaderTerm: undefined,
+        error: () => new Error("no"),
+      },
     } as unknown as MasterParts;
     deadline = new AbortController();
     call = { signal: deadline.signal } as unknown as CallContext;

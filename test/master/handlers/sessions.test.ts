@@ -33,8 +33,8 @@ describe("a mount whose store cannot be read", () => {
       return { position: positions[0]!, results: results[0]! };
     };
     const parts = {
-      store: machine.state,
-      leadership: { reign: fixture.reign, whenReigning: () => Promise.resolve() },
+      metastore: machine.state,
+      leadership: { leaderTerm: fixture.leaderTerm, whenLeading: () => Promise.resolve() },
       proposer: {
         submit: (request: Request) => Promise.resolve(apply(request)),
         propose: (commands: readonly Command[]) =>

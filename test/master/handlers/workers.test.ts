@@ -26,13 +26,13 @@ function answering(machine: ObservedMachine, locations: Locations) {
   serveWorkers(
     server as unknown as RpcServer,
     {
-      ...{ store: machine.state, locations, registry, config: loadConfig({}) },
+      ...{ metastore: machine.state, locations, registry, config: loadConfig({}) },
       proofs: new WorkerProofs(undefined),
-      leadership: { reign: { term: 2 }, status: { term: 2 } },
+      leadership: { leaderTerm: { term: 2 }, status: { term: 2 } },
       raft: { members: () => [], status: {} },
       leading: () => ({
         releases,
-        copies: { isBeingCopied: () => false },
+        replicas: { isBeingCopied: () => false },
         dispatcher: { cancelledOf: () => [] },
       }),
     } as unknown as MasterParts,
@@ -47,12 +47,12 @@ function answering(machine: ObservedMachine, locations: Locations) {
 }
 
 describe("what a heartbeat is answered", () => {
-  it("releases a copy only when a keeper is known to have the bytes", async () => {
+  it("releases a copy only when a holder is known to have the bytes", async () => {
     const machine = ObservedMachine.start();
-    const [keeper, other] = ["a", "b"].map((uuid) => machine.worker(uuid)) as [WorkerId, WorkerId];
+    const [holder, other] = ["a", "b"].map((uuid) => machine.worker(uuid)) as [WorkerId, WorkerId];
     const session = machine.openSession();
-    const of = { session, keepers: [keeper], writeType: "MUST_CACHE" } as const;
-    const { inode, writeId } = machine.write("/x", 50, of);
+    const options = { session, holders: [holder], writeType: "MUST_CACHE" } as const;
+    const { inode, writeId } = machine.write("/x", 50, options);
     const locations = new Locations();
     const { answer } = answering(machine, locations);
     const released = async (sequence: number) => {
@@ -60,8 +60,8 @@ describe("what a heartbeat is answered", () => {
       const beat = { worker: other, incarnation: "b", sequence, full: sequence === 0, changed };
       return (await answer(beat)).released;
     };
-    assert.deepEqual(await released(0), [], "the keeper has not told of its copy, or has lost it");
-    locations.put(keeper, inode, writeId, [0], 50);
+    assert.deepEqual(await released(0), [], "the holder has not told of its copy, or has lost it");
+    locations.put(holder, inode, writeId, [0], 50);
     assert.deepEqual(await released(1), [{ inode, writeId }]);
   });
 
@@ -71,7 +71,7 @@ describe("what a heartbeat is answered", () => {
     const { answer } = answering(machine, new Locations());
     const beat = { worker, incarnation: "a", full: false };
     const session = machine.openSession();
-    const written = machine.write("/x", 50, { session, keepers: [worker] });
+    const written = machine.write("/x", 50, { session, holders: [worker] });
     const released = async (sequence: number) =>
       (await answer({ ...beat, sequence, full: sequence === 0 })).released;
     assert.deepEqual(await released(0), []);

@@ -6,7 +6,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { Checkpoints } from "../../../src/master/lineage/checkpoints.ts";
 import { isReadStill } from "../../../src/master/writeback/task-builder.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
-import type { UfsOp } from "../../../src/master/state/core/model.ts";
+import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import type { StateReader } from "../../../src/master/metastore/types.ts";
 import type { Job } from "../../../src/rpc/protocol/namespace.ts";
 import { commitCommand, extentsOver, nameOf, pageOf, parentOf } from "../state/machine-fixture.ts";
@@ -35,7 +35,7 @@ describe("checkpoints", () => {
     isSlow = false,
     isCrowded = (): boolean => false,
   } = {}): Checkpoints {
-    const { machine, propose, reign, clock } = fixture;
+    const { machine, propose, leaderTerm, clock } = fixture;
     const { state } = machine;
     reads = 0;
     const read: typeof state.read = (kind, key) => {
@@ -55,7 +55,7 @@ describe("checkpoints", () => {
       after: (delayMs, callback) => clock.after(delayMs, callback),
     };
     const made = new Checkpoints({
-      ...{ reader, propose, reign, clock: ownClock, logger: silentLogger },
+      ...{ reader, propose, leaderTerm, clock: ownClock, logger: silentLogger },
       ...{ slots: () => 1, clusterTimeMs: () => machine.clusterTimeMs },
       lostJobs: () => lostJobs,
       isCrowded,
@@ -136,10 +136,10 @@ describe("checkpoints", () => {
     assert.deepEqual(persistence("/a", "/b"), ["none", "pending"]);
     fixture.machine.settle();
     await pass(2000);
-    const { longestMs, unstoredJobs, onTheirWay } = checkpoints.bound;
+    const { longestMs, unstoredJobs, inTransit } = checkpoints.bound;
     assert.deepEqual(
-      { longestMs, unstoredJobs, onTheirWay },
-      { longestMs: 3100, unstoredJobs: 1, onTheirWay: 0 },
+      { longestMs, unstoredJobs, inTransit },
+      { longestMs: 3100, unstoredJobs: 1, inTransit: 0 },
     );
   });
 
@@ -259,18 +259,18 @@ describe("checkpoints", () => {
   it("are kept twice until then, where they take too long to make again", () => {
     const checkpoints = lead();
     const first = make("/a");
-    assert.equal(checkpoints.keepersFor(first, 3000), 1);
+    assert.equal(checkpoints.writeReplicasFor(first, 3000), 1);
     const second = record("/b", "/a");
-    assert.equal(checkpoints.keepersFor(second, 3000), 1);
-    assert.equal(checkpoints.keepersFor(second, 9000), 2);
+    assert.equal(checkpoints.writeReplicasFor(second, 3000), 1);
+    assert.equal(checkpoints.writeReplicasFor(second, 9000), 2);
   });
 
   it("come first to what was made of a file that was changed, and its store keeps that until then", async () => {
     const checkpoints = lead();
     const { machine, locations } = fixture;
     const session = machine.openSession();
-    const of = { keepers: [worker], session, writeType: "CACHE_THROUGH" } as const;
-    const { inode } = machine.write("/in", 50, of);
+    const options = { holders: [worker], session, writeType: "CACHE_THROUGH" } as const;
+    const { inode } = machine.write("/in", 50, options);
     machine.settle("former");
     const input = { version: machine.at("/in").version };
     make("/a", "/in");
@@ -281,7 +281,7 @@ describe("checkpoints", () => {
       writeId: writeId!,
       size: 50,
       extents,
-      keepers: [worker],
+      holders: [worker],
       release: true,
     };
     machine.done({ ...commitCommand(commit), baseVersion: input.version }, session);
@@ -307,11 +307,11 @@ describe("checkpoints", () => {
   });
 
   /** A file in its store; answers how to change it, and what is queued for that. */
-  function stored(path: string): (size: number) => UfsOp {
+  function stored(path: string): (size: number) => WritebackOp {
     const { machine } = fixture;
     const session = machine.openSession();
-    const of = { keepers: [worker], session, writeType: "CACHE_THROUGH" } as const;
-    const { inode } = machine.write(path, 100, of);
+    const options = { holders: [worker], session, writeType: "CACHE_THROUGH" } as const;
+    const { inode } = machine.write(path, 100, options);
     machine.settle();
     return (size) => {
       machine.done({ kind: "truncate", inode, size }, session);
@@ -398,12 +398,12 @@ describe("checkpoints", () => {
   it("look at few jobs in one turn, however many there are", async () => {
     for (let i = 0; i < 12; i++) make(`/a${i}`);
     const checkpoints = lead({ isSlow: true });
-    let most = 0;
+    let max = 0;
     for (let turns = 0; turns < 200 && !checkpoints.bound.isComplete; turns++) {
       const before = reads;
       await pass(500);
-      most = Math.max(most, reads - before);
+      max = Math.max(max, reads - before);
     }
-    assert.deepEqual([checkpoints.bound.isComplete, most < 20], [true, true], `${most} reads`);
+    assert.deepEqual([checkpoints.bound.isComplete, max < 20], [true, true], `${max} reads`);
   });
 });

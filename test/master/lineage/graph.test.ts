@@ -17,12 +17,12 @@ describe("The graph of recorded jobs", () => {
       job: { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false },
       ...{ uid: 0, gid: 0 },
     }).id as LineageId;
-  const parentsIn = async (of: Parameters<typeof graphOf>[1]) =>
-    (await graphOf(machine.state, of)).map(({ id, parents }) => [id, parents]);
+  const parentsIn = async (options: Parameters<typeof graphOf>[1]) =>
+    (await graphOf(machine.state, options)).map(({ id, parents }) => [id, parents]);
 
   // /in → a → b → d, a → c → d, /in → alone
   const { inode: input } = machine.write("/in", 10, {
-    ...{ keepers: [machine.worker("one")], session, writeType: "CACHE_THROUGH" },
+    ...{ holders: [machine.worker("one")], session, writeType: "CACHE_THROUGH" },
   });
   machine.settle();
   const a = record(["/in"], "a");

@@ -17,7 +17,7 @@ const able = { limitsJobs: false };
 
 describe("The scheduler of jobs", () => {
   let clock: ManualClock;
-  let reign: AbortController;
+  let leaderTerm: AbortController;
   let hosts: JobHost[];
   let expectsLimits: boolean;
   let scheduler: JobScheduler;
@@ -26,21 +26,21 @@ describe("The scheduler of jobs", () => {
 
   beforeEach(() => {
     clock = new ManualClock();
-    reign = new AbortController();
+    leaderTerm = new AbortController();
     hosts = [one, two].map((id) => ({ id, slots: 2, ...able }));
     expectsLimits = false;
     scheduler = new JobScheduler({
       hosts: () => hosts,
       expectsLimits: () => expectsLimits,
-      ...{ clock, reign },
+      ...{ clock, leaderTerm },
     });
     given = [];
   });
-  afterEach(() => reign.abort(new WeirError("NotLeader", "Another leads")));
+  afterEach(() => leaderTerm.abort(new WeirError("NotLeader", "Another leads")));
 
-  function take(name: string, of: Partial<JobWish> = {}): void {
+  function take(name: string, overrides: Partial<JobWish> = {}): void {
     const plain = { prefer: [], avoid: undefined, isRead: () => false };
-    const wish = { ...plain, job, ...of };
+    const wish = { ...plain, job, ...overrides };
     scheduler.take(wish).then(
       (slot) => given.push({ name, slot }),
       () => undefined,

@@ -8,12 +8,12 @@ import type { InodeId, LineageId, SessionId, WorkerId } from "../../../src/lib/i
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { JobAssignment } from "../../../src/master/lineage/job-attempts.ts";
 import { RecoveryService } from "../../../src/master/lineage/recovery.ts";
-import { containerRange, writeIdOfContainer } from "../../../src/master/state/core/keys.ts";
+import { blockFileRange, writeIdOfBlockFile } from "../../../src/master/state/core/keys.ts";
 import * as model from "../../../src/master/state/core/model.ts";
 import {
   hasFormer,
   inodeOf,
-  isContainerLost,
+  isBlockFileLost,
   lineageOf,
   statusOf,
   workersOf,
@@ -68,20 +68,20 @@ class Cluster {
   /** How often it was asked whether a file is missing. */
   looked = 0;
   /** How many extents of an input were asked for last. */
-  most = 0;
+  max = 0;
   /** Whether a job can be given former contents: they are not too large for a page. */
   givesFormer = true;
   behaviour: Behaviour = (assignment) => Promise.resolve(done(assignment));
   proposing: (commands: readonly Command[]) => void = () => undefined;
-  #reign = new AbortController();
+  #leaderTerm = new AbortController();
   service = this.lead();
 
   /** As a new leader would. */
   lead(): RecoveryService {
-    const reign = new AbortController();
-    this.#reign = reign;
+    const leaderTerm = new AbortController();
+    this.#leaderTerm = leaderTerm;
     this.service = new RecoveryService({
-      reign,
+      leaderTerm,
       reader: this.machine.state,
       propose: async (commands) => {
         this.proposing(commands);
@@ -89,7 +89,7 @@ class Cluster {
       },
       runJob: (assignment, cancel) => {
         this.ran.push(assignment);
-        return this.behaviour(assignment, reign.signal, cancel);
+        return this.behaviour(assignment, leaderTerm.signal, cancel);
       },
       mayResume: async (worker) => this.live().includes(worker),
       hosts: () => {
@@ -98,16 +98,16 @@ class Cluster {
       },
       expectsLimits: () => false,
       untilMayRun: async () => undefined,
-      mayGetRoom: () => false,
-      keepersFor: () => 1,
+      mayGetSpace: () => false,
+      writeReplicasFor: () => 1,
       formerLayoutOf: (inode, input) => {
         const file = inodeOf(this.machine.state, inode);
         if (!this.givesFormer || file === undefined || !hasFormer(file, input)) return undefined;
         const status = { ...statusOf(file), version: input.version };
         return { status, blockSizeBytes: 100, segments: [], ufs: undefined };
       },
-      layoutOf: async (inode, most) => {
-        this.most = most;
+      layoutOf: async (inode, max) => {
+        this.max = max;
         return { ...(await this.layoutOf(inode)), end: this.layoutsEnd };
       },
       isMissing: async (inode) => this.isMissing(inode),
@@ -118,9 +118,9 @@ class Cluster {
     return this.service;
   }
 
-  /** The reign ends. */
+  /** The leader term ends. */
   depose(): void {
-    this.#reign.abort(new WeirError("NotLeader", "Cannot serve this call: another leads"));
+    this.#leaderTerm.abort(new WeirError("NotLeader", "Cannot serve this call: another leads"));
   }
 
   live(): WorkerId[] {
@@ -137,36 +137,36 @@ class Cluster {
     this.looked++;
     if (this.freed.has(inode)) return true;
     if (inodeOf(this.machine.state, inode)?.form === "source") return false;
-    return (await this.#containers(inode)).some((each) =>
-      isContainerLost(this.machine.state, each),
+    return (await this.#blockFiles(inode)).some((each) =>
+      isBlockFileLost(this.machine.state, each),
     );
   }
 
   async layoutOf(inode: InodeId): Promise<FileLayout> {
     const file = inodeOf(this.machine.state, inode)!;
-    const containers = await this.#containers(inode);
+    const blockFiles = await this.#blockFiles(inode);
     return {
       status: statusOf(file),
       blockSizeBytes: 100,
-      segments: containers.map((each) => ({
+      segments: blockFiles.map((each) => ({
         fileOffset: 0,
         length: each.size,
         block: undefined,
-        locations: each.keepers,
+        locations: each.holders,
       })),
       ufs: undefined,
     };
   }
 
-  async #containers(inode: InodeId) {
-    const found = await this.machine.state.iterate(containerRange(inode), 100);
-    return found.map(([key, value]) => decode(model.container, value, key));
+  async #blockFiles(inode: InodeId) {
+    const found = await this.machine.state.iterate(blockFileRange(inode), 100);
+    return found.map(([key, value]) => decode(model.blockFile, value, key));
   }
 
   /** A file that under storage has. */
   input(path: string): InodeId {
     const { inode } = this.machine.write(path, 50, {
-      keepers: [this.workers[0]!],
+      holders: [this.workers[0]!],
       session: this.session,
       writeType: "CACHE_THROUGH",
     });
@@ -205,9 +205,9 @@ class Cluster {
   }
 
   /** Loses all workers that keep a file. */
-  async loseKeepers(path: string): Promise<void> {
-    for (const { keepers } of await this.#containers(this.machine.at(path).id)) {
-      for (const keeper of keepers) if (this.live().includes(keeper)) this.lose(keeper);
+  async loseHolders(path: string): Promise<void> {
+    for (const { holders } of await this.#blockFiles(this.machine.at(path).id)) {
+      for (const holder of holders) if (this.live().includes(holder)) this.lose(holder);
     }
   }
 
@@ -292,8 +292,8 @@ describe("the recovery of lost files", () => {
     const { session } = cluster;
     const writeId = cluster.machine.done({ kind: "lease", inode }, session).writeId!;
     const extents = extentsOver(writeId, 0, 50);
-    const keepers = [cluster.live()[0]!];
-    const content = { inode, writeId, baseVersion, size: 50, extents, keepers, release: true };
+    const holders = [cluster.live()[0]!];
+    const content = { inode, writeId, baseVersion, size: 50, extents, holders, release: true };
     cluster.machine.done(commitCommand(content), session);
   };
 
@@ -315,7 +315,7 @@ describe("the recovery of lost files", () => {
   it("rebuilds a lost file by the smallest set of jobs, parents first, at the version it had", async () => {
     const ids = await chain();
     const { version } = cluster.machine.at("/c");
-    await cluster.loseKeepers("/c");
+    await cluster.loseHolders("/c");
     assert.equal(await cluster.isMissing(cluster.machine.at("/c").id), true);
     assert.deepEqual(await cluster.recover("/c"), { jobs: 3 });
     assert.deepEqual(cluster.order(), ids);
@@ -323,15 +323,15 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.machine.at("/c").version, version);
   });
 
-  it("rebuilds what its only keeper no longer has, although that worker is live", async () => {
+  it("rebuilds what its only holder no longer has, although that worker is live", async () => {
     const ids = await chain();
     const { id: inode } = cluster.machine.at("/c");
-    const [[key, value]] = (await cluster.machine.state.iterate(containerRange(inode), 1)) as [
+    const [[key, value]] = (await cluster.machine.state.iterate(blockFileRange(inode), 1)) as [
       [string, Uint8Array],
     ];
-    const [worker] = decode(model.container, value, key).keepers;
-    const containers = [{ inode, writeId: writeIdOfContainer(key) }];
-    cluster.machine.done({ kind: "keeperGone", worker: worker!, containers });
+    const [worker] = decode(model.blockFile, value, key).holders;
+    const blockFiles = [{ inode, writeId: writeIdOfBlockFile(key) }];
+    cluster.machine.done({ kind: "holderGone", worker: worker!, blockFiles });
     assert.deepEqual(cluster.live(), cluster.workers);
     assert.deepEqual(await cluster.recover("/c"), { jobs: 1 });
     assert.deepEqual(cluster.order(), [ids[2]]);
@@ -342,7 +342,7 @@ describe("the recovery of lost files", () => {
   it("never makes other bytes in the place of those that were lost", async () => {
     const id = cluster.record([], ["/drawn"], { deterministic: false });
     await cluster.service.run(id, never);
-    await cluster.loseKeepers("/drawn");
+    await cluster.loseHolders("/drawn");
     const why = /makes other bytes each time: remove it, and record the job anew/;
     await assert.rejects(cluster.recover("/drawn"), rejected("Lost", why));
     assert.equal(cluster.ran.length, 1);
@@ -403,7 +403,7 @@ describe("the recovery of lost files", () => {
 
   it("L3: gives every job to a worker, preferring one that holds the inputs", async () => {
     await chain();
-    await cluster.loseKeepers("/c");
+    await cluster.loseHolders("/c");
     await cluster.recover("/c");
     for (const assignment of cluster.ran) assert(cluster.live().includes(assignment.worker));
     const { segments } = await cluster.layoutOf(cluster.machine.at("/c").id);
@@ -418,11 +418,11 @@ describe("the recovery of lost files", () => {
     cluster.record(["/a"], ["/x"]);
     cluster.record(["/a", "/b", "/c"], ["/y"]);
     await cluster.recover("/x");
-    assert.equal(cluster.most, layoutPageExtents);
+    assert.equal(cluster.max, layoutPageExtents);
     cluster.layoutsEnd = 10;
     const waiting = cluster.recover("/y");
-    await eventually("its inputs were looked at", () => cluster.most < layoutPageExtents);
-    assert.equal(cluster.most, Math.floor(layoutPageExtents / 3));
+    await eventually("its inputs were looked at", () => cluster.max < layoutPageExtents);
+    assert.equal(cluster.max, Math.floor(layoutPageExtents / 3));
     assert.deepEqual(await waiting, { jobs: 1 });
   });
 
@@ -550,7 +550,9 @@ describe("the recovery of lost files", () => {
     const said = new Set<string | undefined>();
     // Each time he waits for one turn.
     for (let i = 0; i < 20; i++) {
-      said.add(await cluster.service.untilReadable(inode, { patienceMs: 1000, signal: never }));
+      said.add(
+        await cluster.service.untilReadable(inode, { attemptTimeoutMs: 1000, signal: never }),
+      );
     }
     assert.match([...said].join(), /yet to end, after one was cut short: .* the disk is full/);
   });
@@ -598,7 +600,7 @@ describe("the recovery of lost files", () => {
 
   it("refuses outputs that differ from those of the first time", async () => {
     const [first] = await chain();
-    await cluster.loseKeepers("/a");
+    await cluster.loseHolders("/a");
     cluster.behaviour = async (assignment) => done(assignment, { hash: "another" });
     await assert.rejects(
       cluster.recover("/a"),
@@ -612,7 +614,8 @@ describe("the recovery of lost files", () => {
     cluster.record(["/in"], ["/a"]);
     for (const worker of cluster.workers) cluster.lose(worker);
     const { id: inode } = cluster.machine.at("/a");
-    const read = () => cluster.service.untilReadable(inode, { patienceMs: 10_000, signal: never });
+    const read = () =>
+      cluster.service.untilReadable(inode, { attemptTimeoutMs: 10_000, signal: never });
     // For longer than a job waits for one by itself.
     for (let i = 0; i < 100; i++) assert.equal(await read(), "no live worker takes jobs");
     let release = () => undefined as unknown;
@@ -650,7 +653,7 @@ describe("the recovery of lost files", () => {
     return { id, epoch: cluster.lineage(id).running!.epoch };
   };
 
-  it("L9: a new leader goes on with the attempt that the old one had under way", async () => {
+  it("L9: a new leader goes on with the attempt that the old one had in flight", async () => {
     const { id, epoch } = await deposedWhileRunning();
     cluster.behaviour = async (assignment) => done(assignment);
     assert.deepEqual(await cluster.recover("/a"), { jobs: 1 });
@@ -676,10 +679,10 @@ describe("the recovery of lost files", () => {
     for (const worker of cluster.workers) cluster.lose(worker);
     for (const uuid of ["d", "e"]) cluster.machine.worker(uuid);
     cluster.ran.length = 0;
-    cluster.behaviour = async (assignment, reign) => {
+    cluster.behaviour = async (assignment, leaderTerm) => {
       if (cluster.ran.length % 100 === 0) cluster.depose();
       await new Promise(setImmediate);
-      reign.throwIfAborted();
+      leaderTerm.throwIfAborted();
       return done(assignment);
     };
     const isWhole = () =>
@@ -742,12 +745,12 @@ describe("the recovery of lost files", () => {
 
   it("plans again when an input is lost while its reader waits for a worker", async () => {
     const ids = await chain();
-    await cluster.loseKeepers("/c");
+    await cluster.loseHolders("/c");
     let lost = false;
     cluster.behaviour = async (assignment) => {
       if (assignment.lineage === ids[1] && !lost) {
         lost = true;
-        await cluster.loseKeepers("/a");
+        await cluster.loseHolders("/a");
         throw new WeirError("Unavailable", "Cannot reach the worker");
       }
       return done(assignment);
@@ -760,7 +763,7 @@ describe("the recovery of lost files", () => {
   it("says why a file cannot be rebuilt", async () => {
     await chain();
     cluster.machine.write("/plain", 50, {
-      keepers: [cluster.workers[1]!],
+      holders: [cluster.workers[1]!],
       session: cluster.session,
       writeType: "MUST_CACHE",
     });
@@ -785,11 +788,11 @@ describe("the recovery of lost files", () => {
     const lineage = cluster.record(["/in"], ["/a"]);
     await cluster.service.run(lineage, never);
     overwrite("/in");
-    await cluster.loseKeepers("/a");
+    await cluster.loseHolders("/a");
     assert.deepEqual(await cluster.recover("/a"), { jobs: 1 });
     assert.equal(cluster.ran.at(-1)!.inputs[0]!.layout.status.version, version);
     cluster.machine.settle();
-    await cluster.loseKeepers("/a");
+    await cluster.loseHolders("/a");
     await assert.rejects(cluster.recover("/a"), rejected("Lost", /"\/in", and its content is of/));
   });
 
@@ -798,7 +801,7 @@ describe("the recovery of lost files", () => {
     const { version } = cluster.machine.at("/in");
     await cluster.service.run(cluster.record(["/in"], ["/a"]), never);
     cluster.machine.done({ kind: "punch", inode, from: 10, to: 20 }, cluster.session);
-    await cluster.loseKeepers("/a");
+    await cluster.loseHolders("/a");
     assert.deepEqual(await cluster.recover("/a"), { jobs: 1 });
     assert.equal(cluster.ran.at(-1)!.inputs[0]!.layout.status.version, version);
   });
@@ -810,14 +813,14 @@ describe("the recovery of lost files", () => {
     cluster.machine.settle();
     const { fingerprint } = cluster.machine.at("/a").source!;
     overwrite("/a");
-    await cluster.loseKeepers("/b");
+    await cluster.loseHolders("/b");
     assert.deepEqual(await cluster.recover("/b"), { jobs: 1 });
     assert.equal(cluster.machine.at("/a").former?.fingerprint, fingerprint);
   });
 
   it("gives up no job that has run before while only workers are there that cannot run it", async () => {
     await cluster.service.run(cluster.record([], ["/a"]), never);
-    await cluster.loseKeepers("/a");
+    await cluster.loseHolders("/a");
     cluster.behaviour = async (...asked) => ({
       ...(await fullDisk(...asked)),
       code: "NotSupported",
@@ -831,7 +834,7 @@ describe("the recovery of lost files", () => {
     const [first] = await chain();
     const parent = cluster.machine.at("/").id;
     cluster.machine.done({ kind: "unlink", parent, name: "a", held: false });
-    await cluster.loseKeepers("/c");
+    await cluster.loseHolders("/c");
     cluster.behaviour = async (assignment) => exited(assignment, 1, "broken");
     await assert.rejects(cluster.recover("/c"), rejected("JobFailed", /broken/));
     cluster.behaviour = async (assignment) => done(assignment);
@@ -844,7 +847,7 @@ describe("the recovery of lost files", () => {
     await cluster.service.run(cluster.record(["/in"], ["/a"]), never);
     overwrite("/in");
     cluster.givesFormer = false;
-    await cluster.loseKeepers("/a");
+    await cluster.loseHolders("/a");
     await assert.rejects(cluster.recover("/a"), rejected("Lost", /"\/in", and its content is of/));
   });
 
@@ -879,7 +882,7 @@ describe("the recovery of lost files", () => {
     reap();
     assert.equal((await cluster.layoutOf(deleted)).segments.length, 0, "its bytes are gone");
     await assert.rejects(cluster.service.run(ids[1]!, never), rejected("NotFound", /deleted/));
-    await cluster.loseKeepers("/c");
+    await cluster.loseHolders("/c");
     const needed: boolean[] = [];
     cluster.behaviour = async (assignment) => {
       needed.push(cluster.service.isInput(deleted));

@@ -5,14 +5,14 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Level } from "level";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { openStateStore } from "../../../src/master/metastore/level-store.ts";
+import { openMetastore } from "../../../src/master/metastore/level-store.ts";
 import type { KeyValue } from "../../../src/master/metastore/types.ts";
-import { bytes } from "../../contract/state-store.ts";
+import { bytes } from "../../contract/metastore.ts";
 
 describe("state store on LevelDB, cases", () => {
   let root: string;
   const open = (name: string) =>
-    openStateStore({
+    openMetastore({
       directory: join(root, name),
       clock: { monotonicMs: () => 0, wallMs: () => 0, after: () => () => undefined },
       logger: silentLogger,
@@ -23,21 +23,21 @@ describe("state store on LevelDB, cases", () => {
   });
   afterEach(() => rm(root, { recursive: true, force: true }));
 
-  it("flushes no half of an entry, also when one is begun while another flush is under way", async () => {
-    const store = await open("state");
-    store.put("inode/1", bytes("a"));
-    store.applied(1, 1);
-    const first = store.flush();
-    store.put("inode/2", bytes("b"));
-    store.applied(2, 1);
-    const second = store.flush();
+  it("flushes no half of an entry, also when one is begun while another flush is in flight", async () => {
+    const metastore = await open("state");
+    metastore.put("inode/1", bytes("a"));
+    metastore.applied(1, 1);
+    const first = metastore.flush();
+    metastore.put("inode/2", bytes("b"));
+    metastore.applied(2, 1);
+    const second = metastore.flush();
     // Entry 3 is half done when the first flush ends and the second one could begin.
-    store.put("inode/3", bytes("half"));
+    metastore.put("inode/3", bytes("half"));
     await first;
     await cp(join(root, "state"), join(root, "crashed"), { recursive: true });
-    store.applied(3, 1);
+    metastore.applied(3, 1);
     await second;
-    await store.close();
+    await metastore.close();
     const crashed = await open("crashed");
     assert.equal(crashed.get("inode/3"), undefined);
     assert.ok(crashed.flushedIndex < 3);
@@ -50,20 +50,20 @@ describe("state store on LevelDB, cases", () => {
       synced.push(options?.sync === true);
     });
     try {
-      const store = await open("state");
+      const metastore = await open("state");
       for (let index = 1; index <= 3; index++) {
-        store.put(`inode/${index}`, bytes("a"));
-        store.applied(index, 1);
-        await store.flush();
+        metastore.put(`inode/${index}`, bytes("a"));
+        metastore.applied(index, 1);
+        await metastore.flush();
       }
       const flushes = synced.length;
       assert.ok(flushes >= 3);
       async function* rows(): AsyncGenerator<readonly KeyValue[]> {
         for (let i = 0; i < 3; i++) yield [[`inode/${i}`, new Uint8Array(600_000)]];
       }
-      await store.install(50, 1, rows());
+      await metastore.install(50, 1, rows());
       assert.ok(synced.length >= flushes + 3);
-      await store.close();
+      await metastore.close();
       assert.ok(synced.every(Boolean), `not all of ${synced.length} batches are synced`);
     } finally {
       undo();

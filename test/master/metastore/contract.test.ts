@@ -4,9 +4,9 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Clock } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { openStateStore } from "../../../src/master/metastore/level-store.ts";
-import { describeStateStore } from "../../contract/state-store.ts";
-import { MemoryStateStore } from "../../support/fakes/memory-state-store.ts";
+import { openMetastore } from "../../../src/master/metastore/level-store.ts";
+import { describeStateStore } from "../../contract/metastore.ts";
+import { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
 
 /** No flush comes by itself: the tests say when. */
 const stoppedClock: Clock = {
@@ -32,17 +32,17 @@ describeStateStore("on LevelDB", async () => {
   const root = await mkdtemp(join(tmpdir(), "weir-state-"));
   let generation = 0;
   const open = () =>
-    openStateStore({
+    openMetastore({
       directory: join(root, String(generation)),
       clock: stoppedClock,
       logger: silentLogger,
     });
   return {
     open,
-    crash: async (store) => {
+    crash: async (metastore) => {
       const from = join(root, String(generation++));
       await copyWhileRunning(from, join(root, String(generation)));
-      await store.close();
+      await metastore.close();
       return open();
     },
     dispose: () => rm(root, { recursive: true, force: true }),
@@ -50,10 +50,10 @@ describeStateStore("on LevelDB", async () => {
 });
 
 describeStateStore("in memory", async () => ({
-  open: async () => new MemoryStateStore(),
-  crash: async (store) => {
-    assert(store instanceof MemoryStateStore);
-    return store.crash();
+  open: async () => new MemoryMetastore(),
+  crash: async (metastore) => {
+    assert(metastore instanceof MemoryMetastore);
+    return metastore.crash();
   },
   dispose: async () => undefined,
 }));

@@ -11,17 +11,10 @@ import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { name, struct, unsigned } from "../../../src/lib/codec/schema.ts";
 import { Database } from "../../../src/master/metastore/database.ts";
-import {
-  openStateStore,
-  type StateStoreOptions,
-} from "../../../src/master/metastore/level-store.ts";
-import {
-  type KeyValue,
-  prefixRange,
-  type StateStore,
-} from "../../../src/master/metastore/types.ts";
-import { bytes, scanned, texts } from "../../contract/state-store.ts";
-import { MemoryStateStore } from "../../support/fakes/memory-state-store.ts";
+import { openMetastore, type MetastoreOptions } from "../../../src/master/metastore/level-store.ts";
+import { type KeyValue, prefixRange, type Metastore } from "../../../src/master/metastore/types.ts";
+import { bytes, scanned, texts } from "../../contract/metastore.ts";
+import { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
 import { applyNumbered } from "../../support/state-store-child.ts";
 
 const childPath = fileURLToPath(new URL("../../support/state-store-child.ts", import.meta.url));
@@ -67,8 +60,8 @@ async function until(condition: () => boolean): Promise<void> {
 describe("state store on LevelDB", () => {
   let root: string;
   let clock: HandClock;
-  const open = (options: Partial<StateStoreOptions> = {}, name = "state"): Promise<StateStore> =>
-    openStateStore({ directory: join(root, name), clock, logger: silentLogger, ...options });
+  const open = (options: Partial<MetastoreOptions> = {}, name = "state"): Promise<Metastore> =>
+    openMetastore({ directory: join(root, name), clock, logger: silentLogger, ...options });
 
   beforeEach(async () => {
     root = await mkdtemp(join(tmpdir(), "weir-store-"));
@@ -77,145 +70,146 @@ describe("state store on LevelDB", () => {
   afterEach(() => rm(root, { recursive: true, force: true }));
 
   it("encodes few rows in a turn of the event loop when they are large", async () => {
-    const store = await open();
+    const metastore = await open();
     const record = struct({ count: unsigned(), label: name });
     const rowBytes = 128 * 1024;
     let inTurn = 0;
-    let most = 0;
+    let max = 0;
     for (let i = 0; i < 40; i++) {
       const value = {
         count: i,
         get label() {
-          most = Math.max(most, ++inTurn);
+          max = Math.max(max, ++inTurn);
           return "x".repeat(rowBytes);
         },
       };
-      store.write(record, `inode/${String(i)}`, value);
+      metastore.write(record, `inode/${String(i)}`, value);
     }
-    store.applied(1, 1);
-    inTurn = most = 0;
+    metastore.applied(1, 1);
+    inTurn = max = 0;
     let isOver = false;
     const onTurn = () => {
       inTurn = 0;
       if (!isOver) setImmediate(onTurn);
     };
     onTurn();
-    await store.flush();
+    await metastore.flush();
     isOver = true;
-    assert.ok(most > 0 && most <= 8, `${String(most)} rows in one turn`);
-    await store.close();
+    assert.ok(max > 0 && max <= 8, `${String(max)} rows in one turn`);
+    await metastore.close();
   });
 
   it("goes through rows that were removed once, however many ranges of an entry lie among them", async () => {
-    const store = await open();
+    const metastore = await open();
     const keyOf = (i: number) => `a/${String(i).padStart(6, "0")}`;
     const count = 2000;
-    for (let i = 0; i < count; i++) store.put(keyOf(i), bytes("gone"));
-    store.applied(1, 1);
-    await store.flush();
-    for (let i = 1; i < count; i++) store.delete(keyOf(i));
-    store.applied(2, 1);
-    await store.flush();
+    for (let i = 0; i < count; i++) metastore.put(keyOf(i), bytes("gone"));
+    metastore.applied(1, 1);
+    await metastore.flush();
+    for (let i = 1; i < count; i++) metastore.delete(keyOf(i));
+    metastore.applied(2, 1);
+    await metastore.flush();
     const ranges = Array.from({ length: 500 }, (_, i) => {
       const from = count - 1 - 2 * i;
       return { since: keyOf(0), from: keyOf(from), to: keyOf(from + 1), limit: 10 };
     });
     const cursors = mock.method(Database.prototype, "openBackwards");
-    await store.load(ranges).finally(() => cursors.mock.restore());
-    for (const range of ranges) assert.deepEqual(texts(store.scan(range)), [[keyOf(0), "gone"]]);
-    await store.close();
+    await metastore.load(ranges).finally(() => cursors.mock.restore());
+    for (const range of ranges)
+      assert.deepEqual(texts(metastore.scan(range)), [[keyOf(0), "gone"]]);
+    await metastore.close();
     assert.equal(cursors.mock.callCount(), 1);
   });
 
   it("flushes by itself when its timer fires, and sets none while there is nothing to flush", async () => {
-    const store = await open();
+    const metastore = await open();
     assert.equal(clock.timers, 0);
-    store.put("inode/1", bytes("a"));
-    store.applied(1, 1);
-    store.applied(2, 1);
+    metastore.put("inode/1", bytes("a"));
+    metastore.applied(1, 1);
+    metastore.applied(2, 1);
     assert.equal(clock.timers, 1);
-    assert.equal(store.flushedIndex, 0);
+    assert.equal(metastore.flushedIndex, 0);
     clock.fire();
-    await until(() => store.flushedIndex === 2);
+    await until(() => metastore.flushedIndex === 2);
     assert.equal(clock.timers, 0);
-    await store.close();
+    await metastore.close();
   });
 
   it("never flushes half an entry", async () => {
-    const store = await open();
-    store.put("inode/1", bytes("a"));
-    store.applied(1, 1);
-    store.put("inode/1", bytes("b"));
+    const metastore = await open();
+    metastore.put("inode/1", bytes("a"));
+    metastore.applied(1, 1);
+    metastore.put("inode/1", bytes("b"));
     clock.fire();
-    assert.equal(store.flushedIndex, 0);
-    store.applied(2, 1);
-    assert.deepEqual(await store.flush(), { index: 2, term: 1 });
-    await store.close();
+    assert.equal(metastore.flushedIndex, 0);
+    metastore.applied(2, 1);
+    assert.deepEqual(await metastore.flush(), { index: 2, term: 1 });
+    await metastore.close();
   });
 
   it("flushes at its bound of bytes without a timer, and reads rightly over all generations", async () => {
-    const store = await open({ flushBytes: 2000 });
-    const model = new MemoryStateStore();
+    const metastore = await open({ flushBytes: 2000 });
+    const model = new MemoryMetastore();
     for (let index = 1; index <= 400; index++) {
-      applyNumbered(store, index);
+      applyNumbered(metastore, index);
       applyNumbered(model, index);
-      store.applied(index, 1);
+      metastore.applied(index, 1);
       if (index % 90 !== 0) continue;
       assert.deepEqual(
-        await scanned(store, prefixRange("inode/")),
+        await scanned(metastore, prefixRange("inode/")),
         await scanned(model, prefixRange("inode/")),
       );
-      assert.equal(store.hash(), model.hash());
+      assert.equal(metastore.hash(), model.hash());
     }
-    await until(() => store.flushedIndex > 390);
+    await until(() => metastore.flushedIndex > 390);
     assert.deepEqual(
-      texts(await store.iterate(everything, 1000)),
+      texts(await metastore.iterate(everything, 1000)),
       texts(await model.iterate(everything, 1000)),
     );
-    await store.close();
+    await metastore.close();
   });
 
   it("flushes at a quarter of that bound while the disk is idle, and gathers more while it is not", async () => {
-    const store = await open({ flushBytes: 40_000 });
+    const metastore = await open({ flushBytes: 40_000 });
     const put = (index: number) => {
-      store.put(`inode/${String(index)}`, new Uint8Array(6000));
-      store.applied(index, 1);
+      metastore.put(`inode/${String(index)}`, new Uint8Array(6000));
+      metastore.applied(index, 1);
     };
     const batches = mock.method(Database.prototype, "batch");
     try {
       put(1);
       assert.equal(batches.mock.callCount(), 0);
       for (let index = 2; index <= 8; index++) put(index);
-      await until(() => store.flushedIndex === 8);
+      await until(() => metastore.flushedIndex === 8);
       assert.equal(batches.mock.callCount(), 2);
     } finally {
       batches.mock.restore();
     }
-    await store.close();
+    await metastore.close();
   });
 
   it("keeps in the heap what was made and used, and what was only made until it is on disk", async () => {
-    const store = await open();
+    const metastore = await open();
     const record = struct({ count: unsigned() });
     const [unused, read, changed] = ["inode/1", "inode/2", "inode/3"];
-    for (const key of [unused, read, changed]) store.add(record, key, { count: 1 });
-    store.read(record, read);
-    store.applied(1, 1);
-    const flushing = store.flush();
-    store.write(record, changed, { count: 2 });
-    store.applied(2, 1);
+    for (const key of [unused, read, changed]) metastore.add(record, key, { count: 1 });
+    metastore.read(record, read);
+    metastore.applied(1, 1);
+    const flushing = metastore.flush();
+    metastore.write(record, changed, { count: 2 });
+    metastore.applied(2, 1);
     await flushing;
-    assert.deepEqual(store.read(record, read), { count: 1 });
-    assert.deepEqual(store.read(record, changed), { count: 2 });
-    assert.equal(store.rowsWaitedFor, 0);
-    assert.deepEqual(store.read(record, unused), { count: 1 });
-    assert.equal(store.rowsWaitedFor, 1);
-    await store.close();
+    assert.deepEqual(metastore.read(record, read), { count: 1 });
+    assert.deepEqual(metastore.read(record, changed), { count: 2 });
+    assert.equal(metastore.rowsWaitedFor, 0);
+    assert.deepEqual(metastore.read(record, unused), { count: 1 });
+    assert.equal(metastore.rowsWaitedFor, 1);
+    await metastore.close();
   });
 
   it("tells hash, records and ranges of the newest state at every moment of a flush", async () => {
-    const store = await open({ flushBytes: 400_000, cacheBytes: 200_000 });
-    const model = new MemoryStateStore();
+    const metastore = await open({ flushBytes: 400_000, cacheBytes: 200_000 });
+    const model = new MemoryMetastore();
     const record = struct({ count: unsigned(), label: name });
     const random = seededRandom(11);
     let made = 0;
@@ -224,7 +218,7 @@ describe("state store on LevelDB", () => {
       for (let round = 0; round < 3; round++) {
         const steps = Array.from({ length: 40 }, () => [random.below(4), random.below(3000)]);
         const isTakenBack = round === 1;
-        for (const state of [store, model]) {
+        for (const state of [metastore, model]) {
           const savepoint = state.savepoint();
           steps.forEach(([kind, place], i) => {
             const key = `inode/${String(place)}`;
@@ -239,25 +233,25 @@ describe("state store on LevelDB", () => {
         }
         if (!isTakenBack) made += steps.length;
       }
-      store.applied(index, 1);
+      metastore.applied(index, 1);
       model.applied(index, 1);
-      assert.equal(store.hash(), model.hash());
+      assert.equal(metastore.hash(), model.hash());
       if (index % 3 === 0) clock.fire();
       await new Promise((resolve) => setImmediate(resolve));
       if (index % 10 !== 0) continue;
-      assert.equal(store.hash(), model.hash());
+      assert.equal(metastore.hash(), model.hash());
       for (const range of [prefixRange("inode/1"), prefixRange("new/")]) {
-        const rows = texts(await store.iterate(range, 1e6));
+        const rows = texts(await metastore.iterate(range, 1e6));
         assert.deepEqual(rows, texts(await model.iterate(range, 1e6)));
       }
       for (let i = made - 10; i < made; i++) {
         const key = `new/${String(i)}`;
-        assert.deepEqual(store.read(record, key), model.read(record, key));
+        assert.deepEqual(metastore.read(record, key), model.read(record, key));
       }
     }
-    assert.ok(store.flushedIndex > 0);
-    const hash = store.hash();
-    await store.close();
+    assert.ok(metastore.flushedIndex > 0);
+    const hash = metastore.hash();
+    await metastore.close();
     const again = await open();
     assert.equal(again.hash(), hash);
     const rows = texts(await again.iterate(everything, 1e6));
@@ -266,28 +260,28 @@ describe("state store on LevelDB", () => {
   });
 
   it("is full when more is written than it may hold, until that is on disk", async () => {
-    const store = await open({ maxOverlayBytes: 10_000 });
-    for (let index = 1; !store.full; index++) {
+    const metastore = await open({ maxOverlayBytes: 10_000 });
+    for (let index = 1; !metastore.full; index++) {
       assert.ok(index < 1000);
-      store.put(`inode/${index}`, new Uint8Array(500));
-      store.applied(index, 1);
+      metastore.put(`inode/${index}`, new Uint8Array(500));
+      metastore.applied(index, 1);
     }
-    await store.flush();
-    assert.equal(store.full, false);
-    await store.close();
+    await metastore.flush();
+    assert.equal(metastore.full, false);
+    await metastore.close();
   });
 
-  it("A10: closes only after snapshots and iterations under way have ended", async () => {
-    const store = await open();
-    for (let i = 0; i < 3000; i++) store.put(`inode/${i}`, new Uint8Array(100));
-    store.applied(1, 1);
-    const snapshot = await store.snapshot();
+  it("A10: closes only after snapshots and iterations in flight have ended", async () => {
+    const metastore = await open();
+    for (let i = 0; i < 3000; i++) metastore.put(`inode/${i}`, new Uint8Array(100));
+    metastore.applied(1, 1);
+    const snapshot = await metastore.snapshot();
     const chunks = snapshot.rows()[Symbol.asyncIterator]();
     const first = await chunks.next();
     assert.equal(first.done, false);
-    const iteration = store.iterate(everything, 5000);
+    const iteration = metastore.iterate(everything, 5000);
     let closed = false;
-    const closing = store.close().then(() => {
+    const closing = metastore.close().then(() => {
       closed = true;
     });
     assert.equal((await iteration).length, 3000);
@@ -299,7 +293,7 @@ describe("state store on LevelDB", () => {
     assert.equal(closed, false);
     await snapshot.close();
     await closing;
-    await assert.rejects(store.iterate(everything, 1), { code: "Unavailable" });
+    await assert.rejects(metastore.iterate(everything, 1), { code: "Unavailable" });
   });
 
   it("settles every flush and snapshot that waits while it is closed", async () => {
@@ -308,15 +302,18 @@ describe("state store on LevelDB", () => {
         () => "done",
         (thrown: unknown) => (hasCode(thrown, "Unavailable") ? "closed" : String(thrown)),
       );
-    const store = await open();
-    store.put("inode/1", bytes("a"));
-    store.applied(1, 1);
-    const waiting = [ended(store.flush()), ended(store.snapshot().then((each) => each.close()))];
-    const closing = store.close();
-    // Comes to be while that is under way.
-    store.put("inode/1", bytes("b"));
-    store.applied(2, 1);
-    waiting.push(ended(store.flush()), ended(store.snapshot()), ended(store.close()));
+    const metastore = await open();
+    metastore.put("inode/1", bytes("a"));
+    metastore.applied(1, 1);
+    const waiting = [
+      ended(metastore.flush()),
+      ended(metastore.snapshot().then((each) => each.close())),
+    ];
+    const closing = metastore.close();
+    // Comes to be while that is in flight.
+    metastore.put("inode/1", bytes("b"));
+    metastore.applied(2, 1);
+    waiting.push(ended(metastore.flush()), ended(metastore.snapshot()), ended(metastore.close()));
     await closing;
     const ends = await Promise.all(waiting);
     assert.deepEqual(ends, ["done", "closed", "closed", "closed", "done"]);
@@ -324,153 +321,153 @@ describe("state store on LevelDB", () => {
   });
 
   it("settles a flush of entries behind which another one was begun when it is closed", async () => {
-    const store = await open();
-    store.put("inode/1", bytes("a"));
-    store.applied(1, 1);
-    const first = store.flush();
-    store.applied(2, 1);
-    const second = assert.rejects(store.flush(), { code: "Unavailable" });
-    store.put("inode/1", bytes("half"));
-    await store.close();
+    const metastore = await open();
+    metastore.put("inode/1", bytes("a"));
+    metastore.applied(1, 1);
+    const first = metastore.flush();
+    metastore.applied(2, 1);
+    const second = assert.rejects(metastore.flush(), { code: "Unavailable" });
+    metastore.put("inode/1", bytes("half"));
+    await metastore.close();
     await first;
     await second;
   });
 
   it("reads the first rows of a part and the last one before it, be there few or very many", async () => {
-    const store = await open();
+    const metastore = await open();
     const keyOf = (i: number) => `a/${String(i).padStart(4, "0")}`;
-    for (let i = 0; i < 1000; i++) store.put(keyOf(i), bytes(""));
-    store.applied(1, 1);
-    await store.flush();
-    for (const i of [499, 501]) store.delete(keyOf(i));
+    for (let i = 0; i < 1000; i++) metastore.put(keyOf(i), bytes(""));
+    metastore.applied(1, 1);
+    await metastore.flush();
+    for (const i of [499, 501]) metastore.delete(keyOf(i));
     for (const end of [504, 1000]) {
       const part = { since: keyOf(3), from: keyOf(500), to: keyOf(end), limit: 3 };
-      const found = (await scanned(store, part)).map(([key]) => key);
+      const found = (await scanned(metastore, part)).map(([key]) => key);
       assert.deepEqual(found, [498, 500, 502, 503].map(keyOf));
     }
-    store.applied(2, 1);
-    await store.close();
+    metastore.applied(2, 1);
+    await metastore.close();
   });
 
   it("takes a row that was read ahead for what it was only until something else reached the disk", async () => {
-    const store = await open();
+    const metastore = await open();
     const range = prefixRange("a/");
-    store.put("a/1", bytes("one"));
-    store.applied(1, 1);
-    await store.flush();
-    store.delete("a/1");
-    store.applied(2, 1);
-    await store.load([range]);
-    await store.flush();
-    assert.equal(store.get("a/1"), undefined);
-    store.release([range]);
-    await store.close();
+    metastore.put("a/1", bytes("one"));
+    metastore.applied(1, 1);
+    await metastore.flush();
+    metastore.delete("a/1");
+    metastore.applied(2, 1);
+    await metastore.load([range]);
+    await metastore.flush();
+    assert.equal(metastore.get("a/1"), undefined);
+    metastore.release([range]);
+    await metastore.close();
   });
 
   it("keeps the rows that it has read ahead while others are changed, and one of them", async () => {
     const keys = Array.from({ length: 20 }, (_, i) => `inode/${String(i)}`);
-    let store = await open();
-    for (const key of keys) store.put(key, bytes("old"));
-    store.applied(1, 1);
-    await store.close();
-    store = await open();
-    const reading = store.readAhead(keys);
+    let metastore = await open();
+    for (const key of keys) metastore.put(key, bytes("old"));
+    metastore.applied(1, 1);
+    await metastore.close();
+    metastore = await open();
+    const reading = metastore.readAhead(keys);
     assert(reading !== undefined);
-    store.put(keys[0]!, bytes("new"));
-    store.put("inode/other", bytes("other"));
-    store.applied(2, 1);
+    metastore.put(keys[0]!, bytes("new"));
+    metastore.put("inode/other", bytes("other"));
+    metastore.applied(2, 1);
     await reading;
-    const { rowsWaitedFor } = store;
-    const values = keys.map((key) => Buffer.from(store.get(key)!).toString());
+    const { rowsWaitedFor } = metastore;
+    const values = keys.map((key) => Buffer.from(metastore.get(key)!).toString());
     assert.deepEqual(values, ["new", ...keys.slice(1).map(() => "old")]);
-    assert.equal(store.rowsWaitedFor, rowsWaitedFor);
-    await store.close();
+    assert.equal(metastore.rowsWaitedFor, rowsWaitedFor);
+    await metastore.close();
   });
 
   describe("of rows that were read ahead", () => {
     const keys = Array.from({ length: 20 }, (_, i) => `inode/${String(i)}`);
     const [inUse, changed, other] = keys as [string, string, string];
-    let store: StateStore;
+    let metastore: Metastore;
 
     /** What each row says, and whether that came from the heap. */
     function look(...wanted: string[]): string[] {
       return wanted.map((key) => {
-        const { rowsWaitedFor } = store;
-        const text = Buffer.from(store.get(key)!).toString();
-        return `${text} ${store.rowsWaitedFor === rowsWaitedFor ? "in the heap" : "on disk"}`;
+        const { rowsWaitedFor } = metastore;
+        const text = Buffer.from(metastore.get(key)!).toString();
+        return `${text} ${metastore.rowsWaitedFor === rowsWaitedFor ? "in the heap" : "on disk"}`;
       });
     }
 
     beforeEach(async () => {
-      store = await open();
-      for (const key of keys) store.put(key, bytes("old"));
-      store.applied(1, 1);
-      await store.close();
-      store = await open();
-      store.get(inUse);
-      await store.readAhead(keys);
-      store.put(changed, bytes("new"));
-      store.applied(2, 1);
+      metastore = await open();
+      for (const key of keys) metastore.put(key, bytes("old"));
+      metastore.applied(1, 1);
+      await metastore.close();
+      metastore = await open();
+      metastore.get(inUse);
+      await metastore.readAhead(keys);
+      metastore.put(changed, bytes("new"));
+      metastore.applied(2, 1);
     });
-    afterEach(() => store.close());
+    afterEach(() => metastore.close());
 
     it("lets go of those that are left behind, unless they were there before or are not on disk", () => {
-      store.leaveBehind(keys);
+      metastore.leaveBehind(keys);
       const found = look(inUse, changed, other);
       assert.deepEqual(found, ["old in the heap", "new in the heap", "old on disk"]);
     });
 
     it("lets go of those that were changed when that is on disk", async () => {
-      await store.flush();
+      await metastore.flush();
       const found = look(inUse, changed, other);
       assert.deepEqual(found, ["old in the heap", "new on disk", "old in the heap"]);
     });
   });
 
   it("finds what is written where something was scanned and taken back", async () => {
-    const store = await open();
+    const metastore = await open();
     const range = prefixRange("inode/");
-    await store.load([range]);
-    store.put("inode/1", bytes("a"));
-    const savepoint = store.savepoint();
-    for (let i = 2; i < 6; i++) store.put(`inode/${i}`, bytes("taken back"));
-    assert.equal(store.scan(range).length, 5);
+    await metastore.load([range]);
+    metastore.put("inode/1", bytes("a"));
+    const savepoint = metastore.savepoint();
+    for (let i = 2; i < 6; i++) metastore.put(`inode/${i}`, bytes("taken back"));
+    assert.equal(metastore.scan(range).length, 5);
     savepoint.rollback();
-    store.put("inode/9", bytes("b"));
-    store.put("inode/4", bytes("c"));
+    metastore.put("inode/9", bytes("b"));
+    metastore.put("inode/4", bytes("c"));
     const rows = [
       ["inode/1", "a"],
       ["inode/4", "c"],
       ["inode/9", "b"],
     ];
-    assert.deepEqual(texts(store.scan(range)), rows);
-    store.applied(1, 1);
-    await store.flush();
-    assert.deepEqual(texts(await store.iterate(range, 9)), rows);
-    await store.close();
+    assert.deepEqual(texts(metastore.scan(range)), rows);
+    metastore.applied(1, 1);
+    await metastore.flush();
+    assert.deepEqual(texts(await metastore.iterate(range, 9)), rows);
+    await metastore.close();
   });
 
   it("lets readers of a replaced state read on, and removes it behind them", async () => {
-    const store = await open();
-    for (let i = 0; i < 2000; i++) store.put(`inode/${i}`, bytes("old"));
-    store.applied(1, 1);
-    const old = await store.snapshot();
+    const metastore = await open();
+    for (let i = 0; i < 2000; i++) metastore.put(`inode/${i}`, bytes("old"));
+    metastore.applied(1, 1);
+    const old = await metastore.snapshot();
     async function* fresh(): AsyncGenerator<readonly KeyValue[]> {
       yield [["inode/1", bytes("new")]];
     }
-    await store.install(50, 2, fresh());
-    assert.deepEqual(texts(await store.iterate(everything, 9)), [["inode/1", "new"]]);
+    await metastore.install(50, 2, fresh());
+    assert.deepEqual(texts(await metastore.iterate(everything, 9)), [["inode/1", "new"]]);
     let rows = 0;
     for await (const chunk of old.rows()) rows += chunk.length;
     assert.equal(rows, 2000);
     assert.ok((await readdir(join(root, "state"))).includes("state-1"));
     await old.close();
-    await store.close();
+    await metastore.close();
     assert.deepEqual((await readdir(join(root, "state"))).sort(), ["CURRENT", "state-2"]);
   });
 
   it("lets others have turns while it installs a chunk of many rows", async () => {
-    const store = await open();
+    const metastore = await open();
     let turns = 0;
     async function* one(): AsyncGenerator<readonly KeyValue[]> {
       let next = setImmediate(function count() {
@@ -481,23 +478,23 @@ describe("state store on LevelDB", () => {
       yield Array.from({ length: 5000 }, (_, i) => [`inode/${String(i)}`, bytes("")] as const);
       clearImmediate(next);
     }
-    await store.install(50, 2, one());
+    await metastore.install(50, 2, one());
     assert.ok(turns >= 4, `${String(turns)} turns`);
-    await store.close();
+    await metastore.close();
   });
 
   it("R17: keeps the old state when it was killed while a snapshot was being installed", async () => {
-    const store = await open();
-    store.put("inode/1", bytes("old"));
-    store.applied(3, 1);
-    await store.flush();
+    const metastore = await open();
+    metastore.put("inode/1", bytes("old"));
+    metastore.applied(3, 1);
+    await metastore.flush();
     async function* stuck(): AsyncGenerator<readonly KeyValue[]> {
       yield [["inode/1", new Uint8Array(600_000)]];
       await cp(join(root, "state"), join(root, "killed"), { recursive: true });
       yield [["inode/2", bytes("new")]];
     }
-    await store.install(50, 2, stuck());
-    await store.close();
+    await metastore.install(50, 2, stuck());
+    await metastore.close();
     assert.ok((await readdir(join(root, "killed"))).includes("state-2"));
     const again = await open({}, "killed");
     assert.equal(again.flushedIndex, 3);
@@ -507,8 +504,8 @@ describe("state store on LevelDB", () => {
   });
 
   it("refuses a damaged pointer, and a database that is missing, with the ways back", async () => {
-    const store = await open();
-    await store.close();
+    const metastore = await open();
+    await metastore.close();
     const message = /weir cluster replace NAME.*weir backup restore FILE/;
     for (const text of ["", "state-x", "../other", "state-9"]) {
       await writeFile(join(root, "state", "CURRENT"), text);
@@ -528,16 +525,16 @@ describe("state store on LevelDB", () => {
   });
 
   it("lets nobody else open it", async () => {
-    const store = await open();
+    const metastore = await open();
     await assert.rejects(open(), { code: "Busy" });
-    await store.close();
+    await metastore.close();
     await (await open()).close();
   });
 
   it("is at exactly the index that it says after a kill at random, with all that it told of", async function () {
     this.timeout(60_000);
     const random = seededRandom(7);
-    const model = new MemoryStateStore();
+    const model = new MemoryMetastore();
     let modelIndex = 0;
     for (let round = 0; round < 4; round++) {
       const child = spawn(process.execPath, ["--import", "tsx", childPath, join(root, "state")], {
@@ -552,15 +549,18 @@ describe("state store on LevelDB", () => {
       });
       await ended;
       assert.ok(lines >= killAfter, "the child ended by itself");
-      const store = await open();
-      assert.ok(store.appliedIndex >= told, `${store.appliedIndex} is on disk, told was ${told}`);
-      while (modelIndex < store.appliedIndex) applyNumbered(model, ++modelIndex);
+      const metastore = await open();
+      assert.ok(
+        metastore.appliedIndex >= told,
+        `${metastore.appliedIndex} is on disk, told was ${told}`,
+      );
+      while (modelIndex < metastore.appliedIndex) applyNumbered(model, ++modelIndex);
       assert.deepEqual(
-        texts(await store.iterate(everything, 1000)),
+        texts(await metastore.iterate(everything, 1000)),
         texts(await model.iterate(everything, 1000)),
       );
-      assert.equal(store.hash(), model.hash());
-      await store.close();
+      assert.equal(metastore.hash(), model.hash());
+      await metastore.close();
     }
   });
 });

@@ -4,7 +4,7 @@ import { randomBytes } from "node:crypto";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { Database } from "../../../src/master/metastore/database.ts";
-import { openStateStore } from "../../../src/master/metastore/level-store.ts";
+import { openMetastore } from "../../../src/master/metastore/level-store.ts";
 import { everything } from "../../../src/master/metastore/types.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
@@ -16,8 +16,8 @@ describe("rows that are overwritten again and again", function () {
 
   it("keep their last values while a snapshot is open", () =>
     withTempDir(async (directory) => {
-      const store = await openStateStore({ ...common, directory });
-      const snapshot = await store.snapshot();
+      const metastore = await openMetastore({ ...common, directory });
+      const snapshot = await metastore.snapshot();
       const filler = randomBytes(256 * 1024);
       const last = new Map<string, number>();
       try {
@@ -25,18 +25,18 @@ describe("rows that are overwritten again and again", function () {
         for (let index = 1; index <= 1200; index++) {
           const key = `inode/${String((Math.floor(index / 30) * 7) % 41)}`;
           filler.writeUInt32BE(index);
-          store.put(key, Buffer.from(filler));
-          store.applied(index, 1);
-          await store.flush();
+          metastore.put(key, Buffer.from(filler));
+          metastore.applied(index, 1);
+          await metastore.flush();
           last.set(key, index);
           if (index % 10 !== 0) continue;
           for (const [each, wanted] of last) {
-            assert.equal(Buffer.from(store.get(each)!).readUInt32BE(), wanted, each);
+            assert.equal(Buffer.from(metastore.get(each)!).readUInt32BE(), wanted, each);
           }
         }
       } finally {
         await snapshot.close();
-        await store.close();
+        await metastore.close();
       }
     }));
 

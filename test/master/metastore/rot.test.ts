@@ -6,7 +6,7 @@ import { systemClock } from "../../../src/lib/clock.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { Cell } from "../../../src/master/metastore/cache/cell.ts";
-import { openStateStore } from "../../../src/master/metastore/level-store.ts";
+import { openMetastore } from "../../../src/master/metastore/level-store.ts";
 import { RowTable } from "../../../src/master/metastore/cache/row-table.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
@@ -20,15 +20,15 @@ describe("a state that rots", () => {
   ] as const) {
     it(`is not handed out as a snapshot where the disk has ${what}`, () =>
       withTempDir(async (directory) => {
-        let store = await openStateStore({ ...common, directory });
-        for (let i = 0; i < 20; i++) store.put(`inode/${String(i)}`, Buffer.from([i]));
-        store.applied(1, 1);
-        await store.close();
+        let metastore = await openMetastore({ ...common, directory });
+        for (let i = 0; i < 20; i++) metastore.put(`inode/${String(i)}`, Buffer.from([i]));
+        metastore.applied(1, 1);
+        await metastore.close();
         const level = new Level(join(directory, "state-1"));
         await rot(level);
         await level.close();
-        store = await openStateStore({ ...common, directory, scrubs });
-        const snapshot = await store.snapshot();
+        metastore = await openMetastore({ ...common, directory, scrubs });
+        const snapshot = await metastore.snapshot();
         await assert.rejects(
           async () => {
             for await (const rows of snapshot.rows()) assert.ok(rows.length > 0);
@@ -36,16 +36,16 @@ describe("a state that rots", () => {
           (thrown) => hasCode(thrown, "Corrupt") && thrown.message.includes("cluster replace"),
         );
         await snapshot.close();
-        await store.close();
+        await metastore.close();
       }));
   }
 
   it("answers no flipped bit of its rows as if it had been written, and says whose end it is", () =>
     withTempDir(async (directory) => {
-      let store = await openStateStore({ ...common, directory });
-      for (let i = 0; i < 20; i++) store.put(`inode/${String(i)}`, Buffer.from([i, i, i]));
-      store.applied(1, 1);
-      await store.close();
+      let metastore = await openMetastore({ ...common, directory });
+      for (let i = 0; i < 20; i++) metastore.put(`inode/${String(i)}`, Buffer.from([i, i, i]));
+      metastore.applied(1, 1);
+      await metastore.close();
       const level = new Level<Uint8Array, Uint8Array>(join(directory, "state-1"), {
         keyEncoding: "view",
         valueEncoding: "view",
@@ -57,27 +57,27 @@ describe("a state that rots", () => {
       await level.close();
       const failures: Error[] = [];
       const onFailure = (error: Error) => failures.push(error);
-      store = await openStateStore({ ...common, directory, onFailure });
-      assert.deepEqual([...store.get("inode/8")!], [8, 8, 8]);
+      metastore = await openMetastore({ ...common, directory, onFailure });
+      assert.deepEqual([...metastore.get("inode/8")!], [8, 8, 8]);
       const isNamed = (thrown: unknown) =>
         hasCode(thrown, "Corrupt") &&
         /"inode\/7" .* cluster replace .* backup restore/.test(thrown.message);
-      assert.throws(() => store.get("inode/7"), isNamed);
+      assert.throws(() => metastore.get("inode/7"), isNamed);
       const range = { from: "inode/6", to: "inode/8" };
-      await assert.rejects(store.iterate(range, 9), isNamed);
-      await assert.rejects(store.load([range]), isNamed);
+      await assert.rejects(metastore.iterate(range, 9), isNamed);
+      await assert.rejects(metastore.load([range]), isNamed);
       assert.equal(failures.length, 1);
       assert(isNamed(failures[0]));
-      await assert.rejects(store.flush(), isNamed);
-      await store.close();
+      await assert.rejects(metastore.flush(), isNamed);
+      await metastore.close();
     }));
 
   it("is refused where it no longer says which entry it reflects", () =>
     withTempDir(async (directory) => {
-      const store = await openStateStore({ ...common, directory });
-      store.put("inode/1", Buffer.from([1]));
-      store.applied(1, 1);
-      await store.close();
+      const metastore = await openMetastore({ ...common, directory });
+      metastore.put("inode/1", Buffer.from([1]));
+      metastore.applied(1, 1);
+      await metastore.close();
       for (const rot of [
         (level: Level) => level.put("meta/applied", "\x02 and 12 others"),
         (level: Level) => level.put("meta/applied", "\x01 and 11 more"),
@@ -86,7 +86,7 @@ describe("a state that rots", () => {
         const level = new Level(join(directory, "state-1"));
         await rot(level);
         await level.close();
-        await assert.rejects(openStateStore({ ...common, directory }), (thrown) =>
+        await assert.rejects(openMetastore({ ...common, directory }), (thrown) =>
           hasCode(thrown, "Corrupt"),
         );
       }
@@ -94,34 +94,34 @@ describe("a state that rots", () => {
 
   it("does not take the place of a state when it does not sum to what was said", () =>
     withTempDir(async (directory) => {
-      const store = await openStateStore({ ...common, directory });
-      store.put("inode/1", Buffer.from([1]));
-      store.applied(1, 1);
-      const snapshot = await store.snapshot();
+      const metastore = await openMetastore({ ...common, directory });
+      metastore.put("inode/1", Buffer.from([1]));
+      metastore.applied(1, 1);
+      const snapshot = await metastore.snapshot();
       const rows = async function* () {
         yield [["inode/1", Buffer.from([2])]] as const;
       };
-      await assert.rejects(store.install(5, 2, rows(), snapshot.hash), (thrown) =>
+      await assert.rejects(metastore.install(5, 2, rows(), snapshot.hash), (thrown) =>
         hasCode(thrown, "Corrupt"),
       );
-      assert.deepEqual([store.appliedIndex, store.get("inode/1")?.[0]], [1, 1]);
-      await store.install(5, 2, snapshot.rows(), snapshot.hash);
-      assert.equal(store.appliedIndex, 5);
+      assert.deepEqual([metastore.appliedIndex, metastore.get("inode/1")?.[0]], [1, 1]);
+      await metastore.install(5, 2, snapshot.rows(), snapshot.hash);
+      assert.equal(metastore.appliedIndex, 5);
       await snapshot.close();
-      await store.close();
+      await metastore.close();
     }));
 
   it("hands out large rows in pieces of their own", () =>
     withTempDir(async (directory) => {
-      const store = await openStateStore({ ...common, directory });
-      for (let i = 0; i < 12; i++) store.put(`inode/${String(i)}`, Buffer.alloc(400 * 1024, i));
-      store.applied(1, 1);
-      const snapshot = await store.snapshot();
+      const metastore = await openMetastore({ ...common, directory });
+      for (let i = 0; i < 12; i++) metastore.put(`inode/${String(i)}`, Buffer.alloc(400 * 1024, i));
+      metastore.applied(1, 1);
+      const snapshot = await metastore.snapshot();
       const pieces: number[] = [];
       for await (const rows of snapshot.rows()) pieces.push(rows.length);
       assert.deepEqual(pieces, new Array<number>(12).fill(1));
       await snapshot.close();
-      await store.close();
+      await metastore.close();
     }));
 });
 

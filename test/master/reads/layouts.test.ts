@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
-import type { UfsOp } from "../../../src/master/state/core/model.ts";
+import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import type { FileLayout, Segment } from "../../../src/rpc/protocol/namespace.ts";
 import { commitCommand, entryOf, extentsOver, pageOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
@@ -10,7 +10,7 @@ import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
 describe("Layouts", () => {
   let fixture: LeaderFixture;
   let layouts: Layouts;
-  let renames: UfsOp[];
+  let renames: WritebackOp[];
 
   function start(machine = ObservedMachine.start()) {
     fixture = new LeaderFixture(machine);
@@ -60,14 +60,14 @@ describe("Layouts", () => {
     const machine = start(ObservedMachine.start({ rootLoaded: false }));
     machine.done(pageOf(rootInodeId, [entryOf("f", { size: 1050 })]));
     const { id } = machine.at("/f");
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     const session = machine.openSession();
     const { writeId } = machine.done({ kind: "lease", inode: id }, session);
     const extents = [1, 3, 5, 7].map((place) => ({
       ...{ fileOffset: place * 10, length: 10, writeId: writeId!, blockIndex: 0 },
       offset: place * 10,
     }));
-    const commit = commitCommand({ inode: id, writeId: writeId!, size: 1050, extents, keepers });
+    const commit = commitCommand({ inode: id, writeId: writeId!, size: 1050, extents, holders });
     machine.done({ ...commit, baseVersion: machine.inode(id).version }, session);
     const whole = await layouts.layoutOf(id);
     const segments: Segment[] = [];
@@ -122,10 +122,10 @@ describe("Layouts", () => {
     assert.deepEqual((await layouts.layoutOf(id, 1e9, 10)).segments, []);
   });
 
-  it("shows holes, and keepers before cached copies", async () => {
+  it("shows holes, and holders before cached copies", async () => {
     const machine = start();
     const session = machine.openSession();
-    const [keeper, cache] = [machine.worker("keeper"), machine.worker("cache")];
+    const [holder, cache] = [machine.worker("holder"), machine.worker("cache")];
     const made = machine.create("/f", { lease: true }, session);
     const { writeId } = machine.inode(made.inode).lease!;
     machine.done(
@@ -134,7 +134,7 @@ describe("Layouts", () => {
         writeId,
         size: 300,
         extents: extentsOver(writeId, 120, 180),
-        keepers: [keeper],
+        holders: [holder],
         release: true,
       }),
       session,
@@ -150,19 +150,19 @@ describe("Layouts", () => {
       ]),
       [
         [0, 120, undefined, []],
-        [120, 60, 20, [keeper, cache]],
+        [120, 60, 20, [holder, cache]],
         [180, 120, undefined, []],
       ],
     );
   });
 
-  it("is lost when no live worker and no store has some byte, and whole again when the keeper returns", async () => {
+  it("is lost when no live worker and no store has some byte, and whole again when the holder returns", async () => {
     const machine = start();
     const session = machine.openSession();
-    const keeper = machine.worker("keeper");
-    const { inode, writeId } = machine.write("/f", 150, { keepers: [keeper], session });
+    const holder = machine.worker("holder");
+    const { inode, writeId } = machine.write("/f", 150, { holders: [holder], session });
     assert.equal(await layouts.isMissing(inode), false);
-    machine.done({ kind: "workerLost", worker: keeper });
+    machine.done({ kind: "workerLost", worker: holder });
     assert.equal(await layouts.isMissing(inode), true);
     const cache = machine.worker("cache");
     fixture.locations.put(cache, inode, writeId, [0]);
@@ -170,7 +170,7 @@ describe("Layouts", () => {
     fixture.locations.put(cache, inode, writeId, [0, 1]);
     assert.equal(await layouts.isMissing(inode), false);
     fixture.locations.removeWorker(cache);
-    machine.worker("keeper");
+    machine.worker("holder");
     assert.equal(await layouts.isMissing(inode), false);
   });
 
@@ -211,12 +211,12 @@ describe("Layouts", () => {
     const machine = start();
     const worker = machine.worker("w");
     const session = machine.openSession();
-    const { inode, writeId } = machine.write("/f", 10, { keepers: [worker], session });
+    const { inode, writeId } = machine.write("/f", 10, { holders: [worker], session });
     const lease = machine.done({ kind: "lease", inode }, session);
     const extents = [20, 40, 60].map((fileOffset, blockIndex) => {
       return { fileOffset, length: 5, writeId: lease.writeId!, blockIndex, offset: 0 };
     });
-    const of = { inode, writeId: lease.writeId!, size: 90, extents, keepers: [worker] };
+    const of = { inode, writeId: lease.writeId!, size: 90, extents, holders: [worker] };
     machine.done(commitCommand({ ...of, baseVersion: 2 }), session);
     assert.notEqual(writeId, lease.writeId);
     const whole = await layouts.layoutOf(inode);

@@ -2,14 +2,14 @@ import assert from "node:assert/strict";
 import { mock } from "node:test";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import {
-  countUfsOpsAt,
-  isAnyUfsOpAlive,
+  countWritebackOpsAt,
+  isAnyWritebackOpAlive,
   listDirectory,
   turnToList,
 } from "../../../src/master/reads/listings.ts";
 import { TreeWalk } from "../../../src/master/reads/tree-walk.ts";
 import { inodeKey } from "../../../src/master/state/core/keys.ts";
-import { inode, type UfsOp } from "../../../src/master/state/core/model.ts";
+import { inode, type WritebackOp } from "../../../src/master/state/core/model.ts";
 import { entryOf, Machine, pageOf } from "../state/machine-fixture.ts";
 import { ObservedMachine } from "../support/leader-fixture.ts";
 
@@ -72,8 +72,8 @@ describe("the rows of inodes that were gone through", () => {
 describe("changes of stores", () => {
   it("count for a path as long as a directory above it is on its way, and in mounts below it", async () => {
     const machine = Machine.make();
-    const of = { session: machine.openSession(), keepers: [machine.worker("w")] };
-    const count = (path: string) => countUfsOpsAt(machine.state, machine.at(path));
+    const of = { session: machine.openSession(), holders: [machine.worker("w")] };
+    const count = (path: string) => countWritebackOpsAt(machine.state, machine.at(path));
     const parent = machine.mkdir("/top").inode;
     const store = { uri: "file:///other", readOnly: false, options: {} };
     machine.done({ kind: "mount", parent, name: "m", ...store });
@@ -91,13 +91,13 @@ describe("changes of stores", () => {
 
   it("that were given up make no room for anybody", async () => {
     const machine = Machine.make();
-    const of = { session: machine.openSession(), keepers: [machine.worker("w")] };
+    const of = { session: machine.openSession(), holders: [machine.worker("w")] };
     machine.write("/f", 10, of);
-    assert.equal(await isAnyUfsOpAlive(machine.state), true);
-    const [{ id: op }] = machine.pending() as [UfsOp];
+    assert.equal(await isAnyWritebackOpAlive(machine.state), true);
+    const [{ id: op }] = machine.pending() as [WritebackOp];
     machine.done({ kind: "ufsFailed", op, error: "no", attempts: 5 });
-    assert.equal(await isAnyUfsOpAlive(machine.state), false);
+    assert.equal(await isAnyWritebackOpAlive(machine.state), false);
     machine.write("/g", 10, of);
-    assert.equal(await isAnyUfsOpAlive(machine.state), true);
+    assert.equal(await isAnyWritebackOpAlive(machine.state), true);
   });
 });

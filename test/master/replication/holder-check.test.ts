@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { KeeperCheck } from "../../../src/master/replication/holder-check.ts";
+import { HolderCheck } from "../../../src/master/replication/holder-check.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
 import { isLost } from "../../../src/master/reads/listings.ts";
 import type { Heartbeat } from "../../../src/master/workers/registry.ts";
-import { containerOf } from "../../../src/master/state/core/queries.ts";
+import { blockFileOf } from "../../../src/master/state/core/queries.ts";
 import { commitCommand, extentsOver } from "../state/machine-fixture.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
@@ -33,7 +33,7 @@ class Reports {
     this.#sequence = 0;
   }
 
-  tell(of: Partial<Heartbeat> = {}): void {
+  tell(overrides: Partial<Heartbeat> = {}): void {
     const sequence = this.#sequence++;
     const taken = this.#fixture.registry.report({
       worker: this.#worker,
@@ -47,7 +47,7 @@ class Reports {
       waitMs: 0,
       complete: true,
       jobs: undefined,
-      ...of,
+      ...overrides,
     });
     assert.ok(taken);
   }
@@ -61,9 +61,9 @@ const copy = (of: Copy, blocks: number[], length?: number) => ({
   length,
 });
 
-describe("KeeperCheck", () => {
+describe("HolderCheck", () => {
   let fixture: LeaderFixture;
-  let check: KeeperCheck;
+  let check: HolderCheck;
   let worker: WorkerId;
   let reports: Reports;
   let isRepairable: boolean;
@@ -73,15 +73,15 @@ describe("KeeperCheck", () => {
   let session: ReturnType<LeaderFixture["machine"]["openSession"]>;
 
   const newCheck = (of: LeaderFixture) => {
-    const { machine, locations, registry, propose, clock, reign } = of;
+    const { machine, locations, registry, propose, clock, leaderTerm } = of;
     const reader = machine.state;
-    return new KeeperCheck({
+    return new HolderCheck({
       reader,
       locations,
       registry,
       propose,
       clock,
-      reign,
+      leaderTerm,
       logger: silentLogger,
       repair: (of, { inode, writeId }) => {
         clock.advance(decisionMs);
@@ -91,7 +91,7 @@ describe("KeeperCheck", () => {
     });
   };
   const write = (path: string, size = 150, at = [worker]): Copy =>
-    fixture.machine.write(path, size, { keepers: at, session, writeType: "MUST_CACHE" });
+    fixture.machine.write(path, size, { holders: at, session, writeType: "MUST_CACHE" });
   const layouts = () =>
     new Layouts({
       reader: fixture.machine.state,
@@ -99,8 +99,8 @@ describe("KeeperCheck", () => {
       pendingRenames: () => [],
       silentMs: () => 0,
     });
-  const keepers = ({ inode, writeId }: Copy) =>
-    containerOf(fixture.machine.state, inode, writeId)!.keepers;
+  const holders = ({ inode, writeId }: Copy) =>
+    blockFileOf(fixture.machine.state, inode, writeId)!.holders;
   /** Some reports, and steps after each. */
   const beats = async (count = 4) => {
     for (let i = 0; i < count; i++) {
@@ -132,8 +132,8 @@ describe("KeeperCheck", () => {
     reports.tell({ changed: [copy(there, [0, 1], 150)] });
     await check.step();
     await beats();
-    assert.deepEqual(fixture.proposed, [{ kind: "keeperGone", worker, containers: [gone] }]);
-    assert.deepEqual([keepers(there), keepers(gone)], [[worker], []]);
+    assert.deepEqual(fixture.proposed, [{ kind: "holderGone", worker, blockFiles: [gone] }]);
+    assert.deepEqual([holders(there), holders(gone)], [[worker], []]);
     assert.equal(await isLost(fixture.machine.state, gone.inode), true);
     assert.equal(await isLost(fixture.machine.state, there.inode), false);
   });
@@ -166,7 +166,7 @@ describe("KeeperCheck", () => {
     await check.step();
     await beats();
     assert.deepEqual(fixture.proposed, []);
-    assert.deepEqual(keepers(late), [worker]);
+    assert.deepEqual(holders(late), [worker]);
   });
 
   it("believes a worker that says a copy is gone, or shorter than what was committed", async () => {
@@ -182,11 +182,11 @@ describe("KeeperCheck", () => {
     assert.deepEqual(fixture.proposed, []);
     reports.tell({ removed: [removed], changed: [copy(cut!, [0]), copy(short!, [0, 1], 149)] });
     await beats();
-    assert.deepEqual(all.map(keepers), [[], [other], [other]]);
+    assert.deepEqual(all.map(holders), [[], [other], [other]]);
     assert.equal(await layouts().isMissing(removed.inode), true);
   });
 
-  it("leaves to its keeper what is whole of the only copy, unless a job makes the file anew", async () => {
+  it("leaves to its holder what is whole of the only copy, unless a job makes the file anew", async () => {
     const { machine } = fixture;
     const damaged = write("/damaged");
     const [parent, job] = [
@@ -206,15 +206,15 @@ describe("KeeperCheck", () => {
     await check.step();
     reports.tell({ changed: [copy(damaged, [1]), copy(made, [1])] });
     await beats();
-    assert.deepEqual([keepers(damaged), keepers(made)], [[worker], []]);
+    assert.deepEqual([holders(damaged), holders(made)], [[worker], []]);
     assert.equal(await layouts().isMissing(damaged.inode), false);
     assert.equal(await layouts().isMissing(made.inode), true);
     reports.tell({ changed: [copy(damaged, [])] });
     await beats();
-    assert.deepEqual(keepers(damaged), [], "nothing of it is whole");
+    assert.deepEqual(holders(damaged), [], "nothing of it is whole");
   });
 
-  it("leaves a damaged copy to its keeper while the only other one is silent, or damaged as well", async () => {
+  it("leaves a damaged copy to its holder while the only other one is silent, or damaged as well", async () => {
     const other = fixture.machine.worker("other");
     const file = write("/file", 150, [worker, other]);
     const others = new Reports(fixture, other);
@@ -224,15 +224,15 @@ describe("KeeperCheck", () => {
     fixture.clock.advance(5000);
     reports.tell({ changed: [copy(file, [1])] });
     await beats();
-    assert.deepEqual(keepers(file), [worker, other]);
+    assert.deepEqual(holders(file), [worker, other]);
     others.tell({ changed: [copy(file, [0])] });
     reports.tell({ changed: [copy(file, [1])] });
     await beats();
-    assert.deepEqual(keepers(file), [worker, other]);
+    assert.deepEqual(holders(file), [worker, other]);
     others.tell({ changed: [copy(file, [0, 1], 150)] });
     reports.tell({ changed: [copy(file, [1])] });
     await beats();
-    assert.deepEqual(keepers(file), [other]);
+    assert.deepEqual(holders(file), [other]);
   });
 
   it("has a damaged copy repaired, and takes the duty only where that does not come about", async () => {
@@ -247,14 +247,14 @@ describe("KeeperCheck", () => {
     reports.tell({ changed: [copy(damaged, [1])] });
     await beats();
     assert.equal(repairs.length, 2);
-    assert.deepEqual(keepers(damaged), [worker]);
+    assert.deepEqual(holders(damaged), [worker]);
     reports.tell({ changed: [copy(damaged, [0, 1], 150)] });
     await beats();
     assert.equal(repairs.length, 2);
     isRepairable = false;
     reports.tell({ changed: [copy(damaged, [])] });
     await beats();
-    assert.deepEqual(keepers(damaged), []);
+    assert.deepEqual(holders(damaged), []);
   });
 
   it("leaves alone what is being written, until the write is over", async () => {
@@ -262,7 +262,7 @@ describe("KeeperCheck", () => {
     const { inode } = machine.create("/open", {}, session);
     const { writeId } = machine.done({ kind: "lease", inode }, session);
     const extents = extentsOver(writeId!, 0, 50);
-    const open = { inode, writeId: writeId!, size: 50, extents, keepers: [worker] };
+    const open = { inode, writeId: writeId!, size: 50, extents, holders: [worker] };
     machine.done(commitCommand({ ...open, baseVersion: machine.inode(inode).version }), session);
     reports.tell();
     await check.step();
@@ -271,16 +271,16 @@ describe("KeeperCheck", () => {
     machine.done({ kind: "releaseLease", inode, writeId: writeId! }, session);
     fixture.clock.advance(60_000);
     await beats();
-    assert.deepEqual(keepers({ inode, writeId: writeId! }), []);
+    assert.deepEqual(holders({ inode, writeId: writeId! }), []);
   });
 
-  it("starts over with a leader that knows the reports from before its reign", async () => {
+  it("starts over with a leader that knows the reports from before its leader term", async () => {
     const [there, gone] = [write("/there"), write("/gone")];
     reports.tell({ changed: [copy(there, [0, 1])] });
     check = newCheck(fixture);
     await check.step();
     await beats();
-    assert.deepEqual([keepers(there), keepers(gone)], [[worker], []]);
+    assert.deepEqual([holders(there), holders(gone)], [[worker], []]);
   });
 
   it("compares all of very many, in bounded commands", async () => {
@@ -291,10 +291,10 @@ describe("KeeperCheck", () => {
     await check.step();
     await beats();
     const sizes = fixture.proposed.map((each) =>
-      each.kind === "keeperGone" ? each.containers.length : -1,
+      each.kind === "holderGone" ? each.blockFiles.length : -1,
     );
     assert.deepEqual(sizes, [500, 500, 200]);
-    assert.deepEqual(keepers(left), [worker]);
+    assert.deepEqual(holders(left), [worker]);
   });
 
   it("decides on a few milliseconds' worth of them in a turn of the event loop", async () => {

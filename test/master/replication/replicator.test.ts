@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { InodeId, MountId, WorkerId } from "../../../src/lib/ids.ts";
-import { dropCopies } from "../../../src/master/replication/cached-replicas.ts";
-import { Copies } from "../../../src/master/replication/replicator.ts";
+import { dropReplicas } from "../../../src/master/replication/cached-replicas.ts";
+import { Replicas } from "../../../src/master/replication/replicator.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
 import { pinOf } from "../../../src/master/replication/target-replicas.ts";
-import { containerOf, isStaying } from "../../../src/master/state/core/queries.ts";
+import { blockFileOf, isStaying } from "../../../src/master/state/core/queries.ts";
 import type { Medium } from "../../../src/rpc/protocol/namespace.ts";
 import { noPolicy, type PathPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
@@ -13,7 +13,7 @@ import { createCommand, entryOf, pageOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
 
-type CopyTask = Extract<Task, { kind: "copyContainer" }>;
+type CopyTask = Extract<Task, { kind: "copyBlockFile" }>;
 
 describe("policies of copies", () => {
   let fixture: LeaderFixture;
@@ -41,23 +41,23 @@ describe("policies of copies", () => {
   function workers(...names: string[]): WorkerId[] {
     return names.map((name) =>
       fixture.worker(name, (task) => {
-        if (task.kind !== "copyContainer") return obey(task);
+        if (task.kind !== "copyBlockFile") return obey(task);
         tasks.push(task);
         return answer(task);
       }),
     );
   }
 
-  function start(all: readonly WorkerId[]): Copies {
-    const { machine, locations, dispatcher, reign, clock, propose } = fixture;
-    const copies = new Copies({
-      ...{ reader: machine.state, locations, propose, reign, clock, logger: silentLogger },
+  function start(all: readonly WorkerId[]): Replicas {
+    const { machine, locations, dispatcher, leaderTerm, clock, propose } = fixture;
+    const replicas = new Replicas({
+      ...{ reader: machine.state, locations, propose, leaderTerm, clock, logger: silentLogger },
       objectOf: (inode) => {
         const { source } = machine.inode(inode);
         return Promise.resolve(source && { mountId: 1 as MountId, path: "x", ...source });
       },
       run: (task, placement, signal) => dispatcher.run(task, placement, signal),
-      drop: (some, signal) => dropCopies(dispatcher, locations, some, signal),
+      drop: (some, signal) => dropReplicas(dispatcher, locations, some, signal),
       load: (directory) => {
         loaded.push(directory);
         machine.done(pageOf(directory, [entryOf("below")], { listedAtIndex: machine.index }));
@@ -76,8 +76,8 @@ describe("policies of copies", () => {
             media: mediaOf(id),
           })),
     });
-    machine.onApplied = ({ events }) => copies.applied(events);
-    return copies;
+    machine.onApplied = ({ events }) => replicas.applied(events);
+    return replicas;
   }
 
   /** The second worker has disks alone. */
@@ -94,24 +94,28 @@ describe("policies of copies", () => {
   function stored(path: string, at: readonly WorkerId[], size = 10) {
     const { machine, locations } = fixture;
     const session = machine.openSession();
-    const written = machine.write(path, size, { session, keepers: at });
+    const written = machine.write(path, size, { session, holders: at });
     machine.settle();
     for (const worker of at) locations.put(worker, written.inode, written.writeId, [0], size);
     return written;
   }
 
   /** One that no store has. */
-  function unstored(path: string, keepers: readonly WorkerId[], wanted?: number) {
+  function unstored(path: string, holders: readonly WorkerId[], wanted?: number) {
     const { machine, locations } = fixture;
     const session = machine.openSession();
-    const of = { session, keepers, writeType: "MUST_CACHE" } as const;
-    const written = machine.write(path, 10, wanted === undefined ? of : { ...of, wanted });
-    for (const worker of keepers) locations.put(worker, written.inode, written.writeId, [0], 10);
+    const options = { session, holders, writeType: "MUST_CACHE" } as const;
+    const written = machine.write(
+      path,
+      10,
+      wanted === undefined ? options : { ...options, wanted },
+    );
+    for (const worker of holders) locations.put(worker, written.inode, written.writeId, [0], 10);
     return written;
   }
 
   const holdersOf = (inode: InodeId) =>
-    fixture.locations.containersOf(inode).map(({ worker }) => worker);
+    fixture.locations.blockFilesOf(inode).map(({ worker }) => worker);
 
   it("drop cached copies beyond the most, never those that have to be kept", async () => {
     const all = workers("u", "v", "w");
@@ -164,67 +168,67 @@ describe("policies of copies", () => {
     const { inode, writeId } = unstored("/a/x", all.slice(0, 2));
     const elsewhere = fixture.machine.mkdir("/b").inode;
     const free = unstored("/b/x", all.slice(0, 2));
-    set({ keepers: 2 });
-    const copies = start(all);
-    const keepers = (of = inode, at = writeId) =>
-      containerOf(fixture.machine.state, of, at)!.keepers;
+    set({ writeReplicas: 2 });
+    const replicas = start(all);
+    const holders = (inodeId = inode, at = writeId) =>
+      blockFileOf(fixture.machine.state, inodeId, at)!.holders;
     answer = ({ taskId }) => {
-      assert.deepEqual(keepers(), all.slice(0, 2));
-      assert.equal(copies.isBeingCopied(all[2]!, inode, writeId), true);
+      assert.deepEqual(holders(), all.slice(0, 2));
+      assert.equal(replicas.isBeingCopied(all[2]!, inode, writeId), true);
       return { kind: "copied", taskId };
     };
     await pass();
     fixture.machine.done({ kind: "workerLost", worker: all[0]! });
     await pass(1);
-    assert.deepEqual(keepers(), [all[1], all[2]]);
-    assert.equal(copies.isBeingCopied(all[2]!, inode, writeId), false);
+    assert.deepEqual(holders(), [all[1], all[2]]);
+    assert.equal(replicas.isBeingCopied(all[2]!, inode, writeId), false);
     assert.deepEqual(
-      keepers(free.inode, free.writeId),
+      holders(free.inode, free.writeId),
       all.slice(0, 2),
       `no policy in ${elsewhere}`,
     );
     assert.deepEqual(tasks[0]!.ufs, undefined);
   });
 
-  it("are made where a keeper is gone, without a policy too, until there are as many as the writer wanted", async () => {
+  it("are made where a holder is gone, without a policy too, until there are as many as the writer wanted", async () => {
     const { machine, locations } = fixture;
     const all = workers("u", "v", "w", "x");
     const [u, v, w, x] = all as [WorkerId, WorkerId, WorkerId, WorkerId];
     const file = unstored("/a/two", [u, v], 2);
     const plain = unstored("/a/plain", [u, v]);
-    const keepers = ({ inode, writeId } = file) =>
-      containerOf(machine.state, inode, writeId)!.keepers;
+    const holders = ({ inode, writeId } = file) =>
+      blockFileOf(machine.state, inode, writeId)!.holders;
     const told = () => {
-      for (const keeper of keepers()) locations.put(keeper, file.inode, file.writeId, [0], 10);
+      for (const holder of holders()) locations.put(holder, file.inode, file.writeId, [0], 10);
     };
     // Before this leader came.
     machine.done({ kind: "workerLost", worker: u });
     start(all);
     await pass();
-    assert.deepEqual(keepers(), [v, w]);
+    assert.deepEqual(holders(), [v, w]);
     told();
     machine.done({ kind: "workerLost", worker: v });
     await pass(1);
-    assert.deepEqual(keepers(), [w, x]);
+    assert.deepEqual(holders(), [w, x]);
     told();
     locations.remove(w, file.inode, file.writeId);
-    machine.done({ kind: "keeperGone", worker: w, containers: [file] });
-    assert.deepEqual(keepers(), [x]);
+    machine.done({ kind: "holderGone", worker: w, blockFiles: [file] });
+    assert.deepEqual(holders(), [x]);
     await pass();
-    assert.deepEqual(keepers(), [x, w]);
-    assert.deepEqual(keepers(plain), [u, v], "nobody wanted more");
+    assert.deepEqual(holders(), [x, w]);
+    assert.deepEqual(holders(plain), [u, v], "nobody wanted more");
   });
 
-  it("are made of what was written with fewer keepers than wanted, as soon as there is a further worker", async () => {
+  it("are made of what was written with fewer holders than wanted, as soon as there is a further worker", async () => {
     const all = workers("u");
     const file = unstored("/a/x", all, 2);
-    const copies = start(all);
+    const replicas = start(all);
     await pass();
-    assert.deepEqual([tasks.length, copies.short], [0, []]);
+    assert.deepEqual([tasks.length, replicas.short], [0, []]);
     all.push(...workers("v"));
     await pass(1);
     const { inode, writeId } = file;
-    assert.deepEqual(containerOf(fixture.machine.state, inode, writeId)!.keepers, all);
+    assert.deepEqual(blockFileOf(fixture.machine.state, inode, writeId)!.holders, all);
   });
 
   it("A23: are taken over from a worker that is drained, as far as there are others, and only when they have them", async () => {
@@ -236,39 +240,39 @@ describe("policies of copies", () => {
       unstored("/a/two", [u, v], 2),
       unstored("/a/three", all, 3),
     ];
-    const keepers = ({ inode, writeId }: typeof one) =>
-      containerOf(machine.state, inode, writeId)!.keepers;
+    const holders = ({ inode, writeId }: typeof one) =>
+      blockFileOf(machine.state, inode, writeId)!.holders;
     start(all);
     locations.remove(w, three.inode, three.writeId);
     machine.done({ kind: "drainWorker", worker: u, end: false });
     await pass();
-    assert.equal(keepers(one).includes(u), false);
-    assert.deepEqual(keepers(two), [v, w]);
-    assert.deepEqual(keepers(three), all, "one of the others has not told of its copy");
+    assert.equal(holders(one).includes(u), false);
+    assert.deepEqual(holders(two), [v, w]);
+    assert.deepEqual(holders(three), all, "one of the others has not told of its copy");
     locations.put(w, three.inode, three.writeId, [0], 10);
     await pass();
-    assert.deepEqual(keepers(three), [v, w], "there is no third one");
+    assert.deepEqual(holders(three), [v, w], "there is no third one");
     machine.done({ kind: "drainWorker", worker: u, end: true });
     await pass();
-    assert.deepEqual(keepers(three), [v, w, u]);
+    assert.deepEqual(holders(three), [v, w, u]);
   });
 
-  it("are kept by others where the disk of a keeper fails, which keeps its own until they have them", async () => {
+  it("are kept by others where the disk of a holder fails, which keeps its own until they have them", async () => {
     const { machine, locations } = fixture;
     const all = workers("u", "v");
     const [u, v] = all as [WorkerId, WorkerId];
     const files = [unstored("/a/alone", [u]), unstored("/a/both", [u, v], 2)];
-    const keepers = () =>
-      files.map(({ inode, writeId }) => containerOf(machine.state, inode, writeId)!.keepers);
+    const holders = () =>
+      files.map(({ inode, writeId }) => blockFileOf(machine.state, inode, writeId)!.holders);
     for (const file of files) locations.endangered.note(u, file, true);
-    const copies = start(all);
+    const replicas = start(all);
     await pass();
-    assert.deepEqual(keepers(), [
+    assert.deepEqual(holders(), [
       [u, v],
       [u, v],
     ]);
     assert.deepEqual(
-      copies.short.map(({ inode }) => inode),
+      replicas.short.map(({ inode }) => inode),
       [files[1]!.inode],
       "there is no third worker",
     );
@@ -276,14 +280,14 @@ describe("policies of copies", () => {
     all.push(w);
     for (const file of files) locations.put(v, file.inode, file.writeId, [0], 10);
     await pass();
-    assert.deepEqual(keepers(), [[v], [u, v, w]], "the last one has not told of its copy");
+    assert.deepEqual(holders(), [[v], [u, v, w]], "the last one has not told of its copy");
     locations.put(w, files[1]!.inode, files[1]!.writeId, [0], 10);
     await pass();
-    assert.deepEqual(keepers(), [[v], [v, w]]);
-    assert.ok(tasks.every(({ kind }) => kind === "copyContainer") && tasks.length === 2);
+    assert.deepEqual(holders(), [[v], [v, w]]);
+    assert.ok(tasks.every(({ kind }) => kind === "copyBlockFile") && tasks.length === 2);
   });
 
-  it("are kept by others where a keeper cannot tell what it has, since a disk hangs from its start on", async () => {
+  it("are kept by others where a holder cannot tell what it has, since a disk hangs from its start on", async () => {
     const { machine, locations } = fixture;
     const all = workers("u", "v", "w");
     const [u, v, w] = all as [WorkerId, WorkerId, WorkerId];
@@ -293,10 +297,10 @@ describe("policies of copies", () => {
     locations.endangered.untold.add(u);
     start(all);
     await pass();
-    const keepers = ({ inode, writeId }: typeof told) =>
-      containerOf(machine.state, inode, writeId)!.keepers;
-    assert.deepEqual(keepers(told), [u, v]);
-    assert.ok(keepers(untold).includes(w));
+    const holders = ({ inode, writeId }: typeof told) =>
+      blockFileOf(machine.state, inode, writeId)!.holders;
+    assert.deepEqual(holders(told), [u, v]);
+    assert.ok(holders(untold).includes(w));
   });
 
   it("are taken over at once from a disk that fails, though its worker leaves slowly", async () => {
@@ -310,7 +314,7 @@ describe("policies of copies", () => {
     machine.done({ kind: "drainWorker", worker: u, end: false, bytesPerSecond: 1 });
     start(all);
     await pass();
-    assert.ok(containerOf(machine.state, file.inode, file.writeId)!.keepers.includes(v));
+    assert.ok(blockFileOf(machine.state, file.inode, file.writeId)!.holders.includes(v));
   });
 
   it("are taken over one by one where a drain has a limit, and at once what a lost worker kept", async () => {
@@ -320,9 +324,9 @@ describe("policies of copies", () => {
     const slow = ["/a/1", "/a/2", "/a/3"].map((path) => unstored(path, [u]));
     const urgent = unstored("/a/urgent", [u, v], 2);
     start(all);
-    const keepers = ({ inode, writeId }: typeof urgent) =>
-      containerOf(machine.state, inode, writeId)!.keepers;
-    const left = () => slow.filter((each) => keepers(each).includes(u)).length;
+    const holders = ({ inode, writeId }: typeof urgent) =>
+      blockFileOf(machine.state, inode, writeId)!.holders;
+    const left = () => slow.filter((each) => holders(each).includes(u)).length;
     const seconds = async (count: number) => {
       for (let i = 0; i < count * 10; i++) {
         clock.advance(100);
@@ -335,7 +339,7 @@ describe("policies of copies", () => {
     assert.equal(left(), 2);
     machine.done({ kind: "workerLost", worker: v });
     await seconds(2);
-    assert.deepEqual([keepers(urgent).includes(w), left()], [true, 2]);
+    assert.deepEqual([holders(urgent).includes(w), left()], [true, 2]);
     machine.done({ kind: "drainWorker", worker: u, end: false, bytesPerSecond: 1000 });
     await seconds(5);
     assert.equal(left(), 0);
@@ -345,22 +349,22 @@ describe("policies of copies", () => {
     const all = workers("u", "v");
     const { inode } = stored("/a/x", [all[0]!]);
     set({ replication: { min: 2, max: undefined } });
-    const copies = start(all);
+    const replicas = start(all);
     const succeed = answer;
     answer = ({ taskId }) => ({ kind: "failed", taskId, code: "NoSpace", message: "it is full" });
     await pass();
-    assert.equal(copies.short.length, 1);
-    assert.equal(copies.short[0]!.inode, inode);
-    assert.match(copies.short[0]!.reason, /to worker 2: it is full/);
+    assert.equal(replicas.short.length, 1);
+    assert.equal(replicas.short[0]!.inode, inode);
+    assert.match(replicas.short[0]!.reason, /to worker 2: it is full/);
     const { length } = tasks;
     assert.ok(length >= 2 && length < 5, `${String(length)} attempts`);
     answer = succeed;
     await pass(10);
     assert.equal(holdersOf(inode).length, 2);
-    assert.deepEqual(copies.short, []);
+    assert.deepEqual(replicas.short, []);
     set({ replication: { min: 3, max: undefined } });
     await pass();
-    assert.deepEqual(copies.short, [{ inode, reason: "no further worker answers" }]);
+    assert.deepEqual(replicas.short, [{ inode, reason: "no further worker answers" }]);
   });
 
   it("are repaired from all that others have, and given up where nobody has any of it or it fails again and again", async () => {
@@ -368,26 +372,26 @@ describe("policies of copies", () => {
     const [damaged, other, without] = all as [WorkerId, WorkerId, WorkerId];
     const { inode, writeId } = unstored("/a/x", all.slice(0, 2));
     const of = { inode, writeId, size: 10 };
-    const copies = start(all);
+    const replicas = start(all);
     const { machine, locations } = fixture;
     locations.put(damaged, inode, writeId, []);
-    assert.equal(copies.repair(damaged, of), true);
-    assert.equal(copies.isBeingCopied(damaged, inode, writeId), true);
-    assert.equal(copies.repair(damaged, of), true);
-    assert.equal(copies.repair(without, of), false, "there is nothing to be repaired");
+    assert.equal(replicas.repair(damaged, of), true);
+    assert.equal(replicas.isBeingCopied(damaged, inode, writeId), true);
+    assert.equal(replicas.repair(damaged, of), true);
+    assert.equal(replicas.repair(without, of), false, "there is nothing to be repaired");
     await pass(1);
     assert.deepEqual(
       tasks.map(({ from, ufs }) => ({ from, ufs })),
       [{ from: [other], ufs: undefined }],
     );
-    assert.deepEqual(containerOf(machine.state, inode, writeId)!.keepers, [damaged, other]);
+    assert.deepEqual(blockFileOf(machine.state, inode, writeId)!.holders, [damaged, other]);
 
     answer = ({ taskId }) => ({ kind: "failed", taskId, code: "Unavailable", message: "no" });
     let asked = 0;
-    for (; copies.repair(damaged, of) && asked < 100; asked++) await pass(1);
+    for (; replicas.repair(damaged, of) && asked < 100; asked++) await pass(1);
     assert.ok(tasks.length > 2 && asked < 100, `${String(tasks.length)} attempts`);
     locations.remove(other, inode, writeId);
-    assert.equal(copies.repair(damaged, of), false, "nobody else has it");
+    assert.equal(replicas.repair(damaged, of), false, "nobody else has it");
   });
 
   it("are met elsewhere when a worker does not come to an end with its copies, the later the larger they are", async () => {
@@ -396,9 +400,11 @@ describe("policies of copies", () => {
     const large = stored("/a/large", [all[1]!], 10_000);
     const small = [...Array(20).keys()].map((each) => stored(`/a/x${each}`, [all[1]!]));
     set({ replication: { min: 2, max: undefined } });
-    const copies = start(all);
+    const replicas = start(all);
     const waitedFor = () =>
-      [large, ...small].filter(({ inode, writeId }) => copies.isBeingCopied(hung, inode, writeId));
+      [large, ...small].filter(({ inode, writeId }) =>
+        replicas.isBeingCopied(hung, inode, writeId),
+      );
     // All begin at one time.
     for (let i = 0; i < 100 && waitedFor().length < 8; i++) {
       if (waitedFor().length === 0) fixture.clock.advance(100);
@@ -480,13 +486,13 @@ describe("policies of copies", () => {
     const session = machine.openSession();
     const make = (name: string) =>
       machine.done(createCommand(machine.at("/a").id, name, { lease: true }), session).status!;
-    assert.equal(make("x").keepers, undefined);
-    set({ keepers: 2, replication: { min: 3, max: undefined } });
-    const { keepers, inode } = make("y");
-    assert.equal(keepers, 3);
-    assert.equal(machine.done({ kind: "lease", inode }, session).status!.keepers, 3);
+    assert.equal(make("x").writeReplicas, undefined);
+    set({ writeReplicas: 2, replication: { min: 3, max: undefined } });
+    const { writeReplicas, inode } = make("y");
+    assert.equal(writeReplicas, 3);
+    assert.equal(machine.done({ kind: "lease", inode }, session).status!.writeReplicas, 3);
     machine.done({ kind: "clearPathPolicy", inode: machine.at("/a").id, keys: ["replication"] });
-    assert.equal(make("z").keepers, 2);
+    assert.equal(make("z").writeReplicas, 2);
   });
 
   it("tell readers with the layout whether they leave copies", async () => {

@@ -13,7 +13,7 @@ import { encode } from "../../../src/lib/codec/schema.ts";
 import { MachineHost } from "../../../src/master/runtime/machine-host.ts";
 import { clearStepLimit } from "../../../src/master/state/content/extent-rows.ts";
 import { clearingOfKey } from "../../../src/master/state/core/keys.ts";
-import { openStateStore } from "../../../src/master/metastore/level-store.ts";
+import { openMetastore } from "../../../src/master/metastore/level-store.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import { entryPayload } from "../../../src/rpc/protocol/commands.ts";
 import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
@@ -43,7 +43,7 @@ class Tree {
   constructor() {
     const { machine, session, worker } = this;
     machine.isChecked = false;
-    const how = { keepers: [worker], session, writeType: "MUST_CACHE" } as const;
+    const how = { holders: [worker], session, writeType: "MUST_CACHE" } as const;
     this.files = this.names.map((name) => machine.write(`/d/${name}`, 50, how));
   }
 
@@ -97,7 +97,7 @@ const cases: Readonly<Record<string, (tree: Tree) => readonly Command[]>> = {
     return [{ kind: "touchAtimes", reads }];
   },
   "a worker has lost its copies": ({ files, worker }) => {
-    return [{ kind: "keeperGone", worker, containers: files as never }];
+    return [{ kind: "holderGone", worker, blockFiles: files as never }];
   },
   "a writer of many files is gone": (tree) => {
     const { machine, session } = tree;
@@ -119,9 +119,9 @@ const cases: Readonly<Record<string, (tree: Tree) => readonly Command[]>> = {
   },
   "who has locked many files is gone": (tree) => {
     const { machine, session } = tree;
-    const of = { family: "fcntl", owner: "p", from: 0, to: 1, isExclusive: true } as const;
+    const options = { family: "fcntl", owner: "p", from: 0, to: 1, isExclusive: true } as const;
     machine.allDone(
-      tree.each((inode) => ({ kind: "lock", inode, ...of, process: 1, waits: false })),
+      tree.each((inode) => ({ kind: "lock", inode, ...options, process: 1, waits: false })),
       session,
     );
     return [{ kind: "closeSession", session }];
@@ -137,7 +137,7 @@ const cases: Readonly<Record<string, (tree: Tree) => readonly Command[]>> = {
       });
       const of = { inode, writeId: writeId!, baseVersion: status!.version, extents };
       const size = 2 * each * (i + 1);
-      const commit = commitCommand({ ...of, size, keepers: [worker], release: true });
+      const commit = commitCommand({ ...of, size, holders: [worker], release: true });
       machine.done(commit, session);
     }
     machine.done({ kind: "truncate", inode, size: 0 }, session);
@@ -159,22 +159,22 @@ describe("rows that are on disk alone", () => {
         const { machine } = tree;
         const commands = prepare(tree);
         const options = { directory, clock: systemClock, logger: silentLogger };
-        const before = await openStateStore(options);
+        const before = await openMetastore(options);
         const ignore = (): void => undefined;
         const entries = () =>
           machine.entries.map((each, i) => entryOf(i + 1, "command", encode(entryPayload, each)));
-        const host = new MachineHost({ store: before, onApplied: ignore, onInstalled: ignore });
+        const host = new MachineHost({ metastore: before, onApplied: ignore, onInstalled: ignore });
         await host.apply(entries());
         await before.close();
 
         const { results } = machine.apply(requestOf(commands));
         assert.ok(results[0]!.every(({ ok }) => ok));
-        const store = await openStateStore(options);
-        const cold = new MachineHost({ store, onApplied: ignore, onInstalled: ignore });
+        const metastore = await openMetastore(options);
+        const cold = new MachineHost({ metastore, onApplied: ignore, onInstalled: ignore });
         await cold.apply(entries().slice(-1));
-        const waited = store.rowsWaitedFor;
-        assert.equal(store.hash(), machine.state.hash());
-        await store.close();
+        const waited = metastore.rowsWaitedFor;
+        assert.equal(metastore.hash(), machine.state.hash());
+        await metastore.close();
         assert.ok(waited <= few, `${String(waited)} rows were waited for`);
       }));
   }

@@ -23,7 +23,7 @@ describe("what is reclaimed", () => {
       [1, 30],
     ] as const) {
       const fixture = new LeaderFixture();
-      const { machine, clock, reign } = fixture;
+      const { machine, clock, leaderTerm } = fixture;
       machine.isChecked = false;
       const { inode } = machine.mkdir("/many", cacheOnly);
       const names = Array.from({ length: 200 }, (_, i) => `f${String(i)}`);
@@ -31,7 +31,13 @@ describe("what is reclaimed", () => {
       machine.done({ kind: "deleteTree", parent: rootInodeId, name: "many" });
       let [busyMs, taken] = [0, 0];
       new Reaper({
-        ...{ reader: machine.state, reign, clock, logger: silentLogger, graceMs: () => 60_000 },
+        ...{
+          reader: machine.state,
+          leaderTerm,
+          clock,
+          logger: silentLogger,
+          graceMs: () => 60_000,
+        },
         leadership: { clusterTimeMs: () => machine.clusterTimeMs },
         isRetained: () => false,
         propose: (commands) => {
@@ -63,11 +69,11 @@ describe("Housekeeping", () => {
   beforeEach(() => {
     retained = new Set();
     fixture = new LeaderFixture();
-    const { machine, locations, registry, dispatcher, propose, reign, clock } = fixture;
+    const { machine, locations, registry, dispatcher, propose, leaderTerm, clock } = fixture;
     const leadership = { clusterTimeMs: () => machine.clusterTimeMs };
     const { state: reader } = machine;
     new Reaper({
-      ...{ reader, propose, leadership, reign, clock, logger: silentLogger },
+      ...{ reader, propose, leadership, leaderTerm, clock, logger: silentLogger },
       graceMs: () => 60_000,
       isRetained: (inode) => retained.has(inode),
       busyMs: () => 0,
@@ -82,7 +88,7 @@ describe("Housekeeping", () => {
       dispatcher,
       propose,
       leadership,
-      reign,
+      leaderTerm,
       clock,
       logger: silentLogger,
       workerTimeoutMs: 10_000,
@@ -126,7 +132,7 @@ describe("Housekeeping", () => {
     );
   });
 
-  it("gives a worker that registers late in a reign, or anew, as much time as others to be heard of", async () => {
+  it("gives a worker that registers late in a leader term, or anew, as much time as others to be heard of", async () => {
     const { machine, clock } = fixture;
     const state = () => workerOf(machine.state, late)?.state;
     clock.advance(60_000);
@@ -142,7 +148,7 @@ describe("Housekeeping", () => {
     }
   });
 
-  it("declares a worker lost after its silence during this reign, not before", async () => {
+  it("declares a worker lost after its silence during this leader term, not before", async () => {
     const { machine, clock, registry } = fixture;
     const [silent, heard] = [machine.worker("silent"), machine.worker("heard")];
     const beat = {
@@ -209,19 +215,19 @@ describe("Housekeeping", () => {
     const { machine, locations } = fixture;
     const dropped: string[] = [];
     const worker = fixture.worker("w", (task) => {
-      assert(task.kind === "dropContainers" && task.kept);
-      dropped.push(...task.containers.map(({ inode, writeId }) => `${inode}.${writeId}`));
-      for (const { inode, writeId } of task.containers) locations.remove(worker, inode, writeId);
+      assert(task.kind === "dropBlockFiles" && task.kept);
+      dropped.push(...task.blockFiles.map(({ inode, writeId }) => `${inode}.${writeId}`));
+      for (const { inode, writeId } of task.blockFiles) locations.remove(worker, inode, writeId);
       return obey(task);
     });
     const session = machine.openSession(10_000_000);
     const { inode, writeId } = machine.write("/f", 100, {
-      keepers: [worker],
+      holders: [worker],
       session,
       writeType: "MUST_CACHE",
     });
     const kept = machine.write("/g", 100, {
-      keepers: [worker],
+      holders: [worker],
       session,
       writeType: "MUST_CACHE",
     });
@@ -232,7 +238,7 @@ describe("Housekeeping", () => {
     for (let i = 0; i < 5; i++) await steps("a step", () => true);
     assert.deepEqual(dropped, []);
     machine.clusterTimeMs += 1001;
-    await steps("the container to be dropped", () => dropped.length > 0);
+    await steps("the block file to be dropped", () => dropped.length > 0);
     for (let i = 0; i < 5; i++) await steps("a step", () => true);
     assert.deepEqual(dropped, [`${String(inode)}.${String(writeId)}`]);
     assert.equal(machine.inode(kept.inode).size, 100);
@@ -273,8 +279,8 @@ describe("Housekeeping", () => {
     const { machine } = fixture;
     const worker = machine.worker("w");
     const session = machine.openSession(10_000_000);
-    const of = { keepers: [worker], session, writeType: "MUST_CACHE" } as const;
-    const { inode } = machine.write("/f", 100, of);
+    const options = { holders: [worker], session, writeType: "MUST_CACHE" } as const;
+    const { inode } = machine.write("/f", 100, options);
     retained.add(inode);
     machine.done({ kind: "unlink", parent: rootInodeId, name: "f", held: false }, session);
     for (let graces = 0; graces < 3; graces++) {
@@ -291,7 +297,7 @@ describe("Housekeeping", () => {
   it("keeps a removed file until its store has followed: it alone knows which object is to go", async () => {
     const { machine } = fixture;
     const session = machine.openSession();
-    const { inode } = machine.write("/f", 100, { keepers: [machine.worker("w")], session });
+    const { inode } = machine.write("/f", 100, { holders: [machine.worker("w")], session });
     machine.settle();
     machine.done({ kind: "unlink", parent: rootInodeId, name: "f", held: false }, session);
     machine.clusterTimeMs += 61_000;

@@ -6,18 +6,18 @@ import { ManualClock, turn } from "../../support/manual-clock.ts";
 
 describe("what a leader does again and again", () => {
   let clock: ManualClock;
-  let reign: AbortController;
+  let leaderTerm: AbortController;
   let told: string[];
   let steps: number;
 
   beforeEach(() => {
     clock = new ManualClock();
-    reign = new AbortController();
+    leaderTerm = new AbortController();
     told = [];
     steps = 0;
   });
 
-  afterEach(() => reign.abort());
+  afterEach(() => leaderTerm.abort());
 
   async function countStep(): Promise<void> {
     steps++;
@@ -31,8 +31,8 @@ describe("what a leader does again and again", () => {
       },
     };
     return repeatWhileLeading(
-      { reign: { signal: reign.signal }, clock, logger },
-      { doing: "Cannot tidy up", pauseMs: 1000, step: countStep, ...loop },
+      { leaderTerm: { signal: leaderTerm.signal }, clock, logger },
+      { operation: "Cannot tidy up", pauseMs: 1000, step: countStep, ...loop },
     );
   }
 
@@ -64,9 +64,9 @@ describe("what a leader does again and again", () => {
     assert.equal(steps, 2);
   });
 
-  it("ends with the reign, also in a step that fails for that, and says nothing of it", async () => {
+  it("ends with the leader term, also in a step that fails for that, and says nothing of it", async () => {
     const step = async () => {
-      reign.abort();
+      leaderTerm.abort();
       throw new Error("gone");
     };
     const resting = repeat({ pauseMs: 5000 });

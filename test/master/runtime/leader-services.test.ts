@@ -11,10 +11,10 @@ describe("the workers for jobs", () => {
   });
   afterEach(() => fixture.end());
 
-  const heard = (worker: WorkerId, of: Partial<Heartbeat> = {}) =>
+  const heard = (worker: WorkerId, overrides: Partial<Heartbeat> = {}) =>
     fixture.registry.report({
       ...{ worker, incarnation: "x", sequence: 0, full: true, changed: [], removed: [] },
-      ...{ usedBytes: [], freeSlots: 4, waitMs: 0, complete: true, jobs: true, ...of },
+      ...{ usedBytes: [], freeSlots: 4, waitMs: 0, complete: true, jobs: true, ...overrides },
     });
   const hosts = () => jobHosts(fixture.machine.state, fixture.registry);
 

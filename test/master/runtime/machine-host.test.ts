@@ -2,13 +2,19 @@
 import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { MachineHost } from "../../../src/master/runtime/machine-host.ts";
-import { MemoryStateStore } from "../../support/fakes/memory-state-store.ts";
+import { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
 import { bootstrapCommand, createCommand } from "../state/machine-fixture.ts";
 import { commandEntry, entryOf } from "../support/log-entries.ts";
 
-function hostOf(store = new MemoryStateStore()): { host: MachineHost; store: MemoryStateStore } {
+function hostOf(metastore = new MemoryMetastore()): {
+  host: MachineHost;
+  metastore: MemoryMetastore;
+} {
   const ignore = (): void => undefined;
-  return { store, host: new MachineHost({ store, onApplied: ignore, onInstalled: ignore }) };
+  return {
+    metastore,
+    host: new MachineHost({ metastore, onApplied: ignore, onInstalled: ignore }),
+  };
 }
 
 function configurationOf(host: MachineHost): [number, ...number[]] | undefined {
@@ -28,15 +34,15 @@ describe("the state machine's host", () => {
     await first.host.apply(entries);
     await second.host.apply(entries);
     assert.deepEqual(configurationOf(first.host), [3, 1, 2, 3]);
-    assert.equal(first.store.hash(), second.store.hash());
-    const before = first.store.hash();
+    assert.equal(first.metastore.hash(), second.metastore.hash());
+    const before = first.metastore.hash();
     await first.host.apply([entryOf(4, "configuration", new Uint8Array([9]))]);
-    assert.notEqual(first.store.hash(), before);
+    assert.notEqual(first.metastore.hash(), before);
     await first.host.apply([commandEntry(5, createCommand(rootInodeId, "f"))]);
     const snapshot = await first.host.snapshot();
     await second.host.install(snapshot.meta, snapshot.chunks());
     await snapshot.close();
     assert.deepEqual(configurationOf(second.host), [4, 9]);
-    assert.deepEqual(configurationOf(hostOf(first.store.crash()).host), [4, 9]);
+    assert.deepEqual(configurationOf(hostOf(first.metastore.crash()).host), [4, 9]);
   });
 });

@@ -59,7 +59,7 @@ describe("Proposer, cases", () => {
     assert.deepEqual((await second).results, [{ ok: true, id: 2 }]);
   });
 
-  it("lets cluster time go on in a second reign, though the state is not there yet", async () => {
+  it("lets cluster time go on in a second leader term, though the state is not there yet", async () => {
     clock.advance(1000);
     submit().catch(() => undefined);
     await turn();

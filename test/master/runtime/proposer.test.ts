@@ -181,7 +181,7 @@ describe("Proposer", () => {
     });
   });
 
-  it("does not give up an entry of the next reign at the index of one of the last", async () => {
+  it("does not give up an entry of the next leader term at the index of one of the last", async () => {
     const old = proposer.submit(request(1), never);
     const isLost = assert.rejects(old, (error) => hasCode(error, "NotLeader"));
     await turn();
@@ -232,7 +232,7 @@ describe("Proposer", () => {
   });
 
   it("refuses with NotLeader on a follower and with Busy when the store is behind", async () => {
-    stage.isStoreFull = true;
+    stage.isMetastoreFull = true;
     await assert.rejects(proposer.submit(request(1), never), (error) => hasCode(error, "Busy"));
     stage.become("follower", 3);
     await assert.rejects(proposer.submit(request(1), never), (error) =>

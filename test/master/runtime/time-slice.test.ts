@@ -15,11 +15,11 @@ describe("the time of a turn", () => {
       after: (delayMs: number, callback: () => void) => clock.after(delayMs, callback),
     };
     const time = new TurnTime(counting, 5);
-    const reign = new AbortController();
+    const leaderTerm = new AbortController();
     assert(!time.isSpent);
     clock.advance(5);
-    const resting = time.rest(reign.signal);
-    reign.abort(new Error("it is over"));
+    const resting = time.rest(leaderTerm.signal);
+    leaderTerm.abort(new Error("it is over"));
     await assert.rejects(resting, /it is over/);
   });
 });

@@ -16,7 +16,7 @@ describe("exactly once, cases", () => {
     const answer = ask(after, "second");
     assert.deepEqual(answer.replayed, [false]);
     assert.ok(machine.exists("/first") && machine.exists("/second"));
-    // And what the earlier life still has under way is answered as its own.
+    // And what the earlier life still has in flight is answered as its own.
     assert.deepEqual(ask(before, "first").replayed, [true]);
   });
 });

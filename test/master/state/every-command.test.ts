@@ -7,8 +7,8 @@ import { join } from "node:path";
 import fc from "fast-check";
 import { seededRandom, systemClock } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { openStateStore } from "../../../src/master/metastore/level-store.ts";
-import type { StateStore } from "../../../src/master/metastore/types.ts";
+import { openMetastore } from "../../../src/master/metastore/level-store.ts";
+import type { Metastore } from "../../../src/master/metastore/types.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 import { follow, followInMemory } from "./history/another-master.ts";
@@ -37,18 +37,18 @@ describe("every command", () => {
 
   it("comes to the same in a store on disk, opened anew and filled from snapshots", () =>
     withTempDir(async (parent) => {
-      const directories = new Map<StateStore, string>();
+      const directories = new Map<Metastore, string>();
       const openIn = async (directory: string) => {
         const options = { directory, clock: systemClock, logger: silentLogger, flushIntervalMs: 1 };
-        const store = await openStateStore(options);
-        directories.set(store, directory);
-        return store;
+        const metastore = await openMetastore(options);
+        directories.set(metastore, directory);
+        return metastore;
       };
       const disk = {
         open: () => openIn(join(parent, String(directories.size))),
-        crash: async (store: StateStore) => {
-          await store.close();
-          return openIn(directories.get(store)!);
+        crash: async (metastore: Metastore) => {
+          await metastore.close();
+          return openIn(directories.get(metastore)!);
         },
       };
       const random = seededRandom(7);

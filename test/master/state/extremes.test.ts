@@ -6,9 +6,9 @@ import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { decode, encode, list } from "../../../src/lib/codec/schema.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../../../src/master/state/machine.ts";
-import { openStateStore } from "../../../src/master/metastore/level-store.ts";
+import { openMetastore } from "../../../src/master/metastore/level-store.ts";
 import { StateHash } from "../../../src/master/metastore/state-hash.ts";
-import type { StateStore } from "../../../src/master/metastore/types.ts";
+import type { Metastore } from "../../../src/master/metastore/types.ts";
 import { commandResult } from "../../../src/rpc/protocol/command-result.ts";
 import {
   type Command,
@@ -66,7 +66,7 @@ function clientCommand({ writes }: Known): fc.Arbitrary<unknown> {
         fc.record({ ...extent, writeId: fc.constant(writeId), offset: fc.constantFrom(0, 50) }),
         { maxLength: 1 },
       ),
-      ...{ keepers: fc.constant([1]), mtime: maybe(time), release: flag },
+      ...{ holders: fc.constant([1]), mtime: maybe(time), release: flag },
     }),
   );
   const create = {
@@ -117,7 +117,7 @@ function clientCommand({ writes }: Known): fc.Arbitrary<unknown> {
 
 function leaderCommand({ sessions, writes }: Known): fc.Arbitrary<unknown> {
   const session = fc.constantFrom(...sessions, 1);
-  const containers = writes.slice(-2).map(([of, writeId]) => ({ inode: of, writeId }));
+  const blockFiles = writes.slice(-2).map(([of, writeId]) => ({ inode: of, writeId }));
   return fc.oneof(
     fc.record({
       ...{ kind: is("registerWorker"), uuid: text, host: text, address: text },
@@ -127,10 +127,10 @@ function leaderCommand({ sessions, writes }: Known): fc.Arbitrary<unknown> {
     fc.record({ kind: is("openSession"), clientName: text, timeoutMs: number }),
     fc.record({ kind: is("closeSession"), session }),
     fc.record({ kind: is("workerLost"), worker: id }),
-    fc.record({ kind: is("keeperGone"), worker: id, containers: fc.constant(containers) }),
+    fc.record({ kind: is("holderGone"), worker: id, blockFiles: fc.constant(blockFiles) }),
     fc.record({
-      ...{ kind: is("addKeeper"), worker: id },
-      containers: fc.constant(containers.map((each) => ({ ...each, size: 100 }))),
+      ...{ kind: is("addHolder"), worker: id },
+      blockFiles: fc.constant(blockFiles.map((each) => ({ ...each, size: 100 }))),
     }),
     fc.record({
       ...{ kind: is("ufsDone"), op: fc.integer({ min: 1, max: 6 }) },
@@ -190,12 +190,16 @@ function learn(known: Known, { requests }: EntryPayload, { results }: AppliedEnt
   }
 }
 
-async function apply(store: StateStore, index: number, entry: EntryPayload): Promise<AppliedEntry> {
-  const ranges = rangesOf(entry, store);
-  await store.load(ranges);
-  const applied = applyEntry(store, index, entry);
-  store.applied(index, 1);
-  store.release(ranges);
+async function apply(
+  metastore: Metastore,
+  index: number,
+  entry: EntryPayload,
+): Promise<AppliedEntry> {
+  const ranges = rangesOf(entry, metastore);
+  await metastore.load(ranges);
+  const applied = applyEntry(metastore, index, entry);
+  metastore.applied(index, 1);
+  metastore.release(ranges);
   return applied;
 }
 
@@ -205,8 +209,8 @@ function told({ results, positions, replayed, changes }: AppliedEntry) {
   return { sent, positions, replayed, inodes: changes.inodes, links: changes.links };
 }
 
-async function sumOf(store: StateStore): Promise<string> {
-  const snapshot = await store.snapshot();
+async function sumOf(metastore: Metastore): Promise<string> {
+  const snapshot = await metastore.snapshot();
   const sum = new StateHash();
   for await (const rows of snapshot.rows()) for (const [key, value] of rows) sum.add(key, value);
   assert.equal(sum.digest(), snapshot.hash);
@@ -220,10 +224,10 @@ describe("commands with extreme values", () => {
     const property = fc.asyncProperty(fc.gen(), (draw) =>
       withTempDir(async (directory) => {
         const common = { clock: systemClock, logger: silentLogger };
-        const steady = await openStateStore({
+        const steady = await openMetastore({
           ...{ ...common, directory: `${directory}/a`, flushIntervalMs: 1e8 },
         });
-        const open = () => openStateStore({ ...common, directory: `${directory}/b` });
+        const open = () => openMetastore({ ...common, directory: `${directory}/b` });
         let restarted = await open();
         const known: Known = { sessions: [], writes: [] };
         let index = 0;

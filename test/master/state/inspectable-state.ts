@@ -7,9 +7,9 @@ import {
   prefixRange,
   type ScanRange,
 } from "../../../src/master/metastore/types.ts";
-import { MemoryStateStore } from "../../support/fakes/memory-state-store.ts";
+import { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
 
-export class InspectableState extends MemoryStateStore {
+export class InspectableState extends MemoryMetastore {
   /** Rows that were read, scanned, written or deleted. */
   rowsUsed = 0;
 

@@ -10,8 +10,8 @@ import {
   clearingOfKey,
   arrivalKey,
   compactKey,
-  containerKey,
-  containerRange,
+  blockFileKey,
+  blockFileRange,
   treeKey,
   edgeKey,
   extentRange,
@@ -27,11 +27,11 @@ import {
   recallKey,
   retainedKey,
   shortKey,
-  tombKey,
+  tombstoneKey,
   syncIntervalsKey,
-  ufsOpRange,
+  writebackOpRange,
   wholeInode,
-  writeIdOfContainer,
+  writeIdOfBlockFile,
   xattrRange,
 } from "../../../src/master/state/core/keys.ts";
 import { checkRows } from "../../../src/master/fsck/run-check.ts";
@@ -55,7 +55,7 @@ import {
   modeOfAcl,
 } from "../../../src/rpc/posix/acl.ts";
 import { isHeld, obstacleTo } from "../../../src/rpc/posix/locks.ts";
-import { mostHeld } from "../../../src/master/state/sessions/locks.ts";
+import { maxHeld } from "../../../src/master/state/sessions/locks.ts";
 import { maxXattrBytes, maxXattrs, xattrBytesOf } from "../../../src/rpc/posix/xattr.ts";
 import { accumulate, noUsage, type Sum, weightOf } from "../../../src/master/state/quotas/usage.ts";
 import {
@@ -79,9 +79,9 @@ export function checkInvariants(state: InspectableState): void {
   checkXattrs(state, inodes);
   checkOwners(state, inodes);
   checkSyncing(state, inodes);
-  const ops = new Map<number, model.UfsOp>();
+  const ops = new Map<number, model.WritebackOp>();
   for (const mount of mountsOf(state)) {
-    const queued = state.entries(ufsOpRange(mount.id).from);
+    const queued = state.entries(writebackOpRange(mount.id).from);
     assert.equal(queued.length, mount.pendingOps, "pendingOps is wrong");
     const root = inodeOf(state, mount.root);
     assert.ok(root?.mountPoint === true && root.mountId === mount.id, "a mount without its root");
@@ -89,17 +89,20 @@ export function checkInvariants(state: InspectableState): void {
       assert.equal(root.mode & 0o077, 0, "others may enter a mount that is not shared");
     }
     for (const [key, value] of queued) {
-      const op = decode(model.ufsOp, value, key);
+      const op = decode(model.writebackOp, value, key);
       ops.set(op.id, op);
     }
   }
-  checkEffects(inodes, ops);
+  checkWriteback(inodes, ops);
   checkPendingNames(state, ops.values());
   checkAsFsckDoes(state);
 }
 
 /** What stores are to do, and what waits for it. */
-function checkEffects(inodes: readonly model.Inode[], ops: ReadonlyMap<number, model.UfsOp>): void {
+function checkWriteback(
+  inodes: readonly model.Inode[],
+  ops: ReadonlyMap<number, model.WritebackOp>,
+): void {
   for (const inode of inodes) {
     if (inode.aside === true) assert.equal(inode.nlink, 0, "a file with a name lies aside");
     if (inode.removeOp !== undefined) {
@@ -132,22 +135,22 @@ function checkAsFsckDoes(state: InspectableState): void {
 }
 
 /** Names that side effects take out of stores or bring into them are told as long as any of these is pending, and no longer. */
-function checkPendingNames(state: InspectableState, ops: Iterable<model.UfsOp>): void {
+function checkPendingNames(state: InspectableState, ops: Iterable<model.WritebackOp>): void {
   const last = new Map<string, number>();
-  for (const { id, tomb, arrival } of ops) {
-    if (tomb !== undefined) last.set(tombKey(tomb.directory, tomb.name), id);
+  for (const { id, tombstone, arrival } of ops) {
+    if (tombstone !== undefined) last.set(tombstoneKey(tombstone.directory, tombstone.name), id);
     if (arrival !== undefined) last.set(arrivalKey(arrival.directory, arrival.name), id);
   }
-  const rows = [...state.entries("tomb/"), ...state.entries("arrival/")];
+  const rows = [...state.entries("tombstone/"), ...state.entries("arrival/")];
   const found = rows.map(([key, value]) => [key, decode(model.storedId, value, key)] as const);
   const wanted = [...last].sort();
   assert.deepEqual(found.sort(), wanted, "the names of pending side effects are others");
 }
 
 function checkSyncing(state: InspectableState, inodes: readonly model.Inode[]): void {
-  for (const of of inodes) {
-    if (of.kind !== "directory") assert.equal(of.syncedAtMs, undefined);
-    const interval = ownPolicy(state, of)?.syncIntervalMs;
+  for (const inode of inodes) {
+    if (inode.kind !== "directory") assert.equal(inode.syncedAtMs, undefined);
+    const interval = ownPolicy(state, inode)?.syncIntervalMs;
     if (interval !== undefined) assert.ok(state.get(syncIntervalsKey), "nobody would look");
   }
 }
@@ -232,9 +235,9 @@ function checkPolicies(state: InspectableState, inodes: readonly model.Inode[]):
   const counts = { ...countsOf(undefined) };
   for (const [key, value] of state.entries("policy/")) {
     const policy = decode(pathPolicy, value, key);
-    const of = inodeOf(state, inodeAtEnd(key));
-    assert.ok(of, "a policy of nobody");
-    assert.equal(of.policies, bitsOf(policy), "an inode does not know its policy");
+    const inode = inodeOf(state, inodeAtEnd(key));
+    assert.ok(inode, "a policy of nobody");
+    assert.equal(inode.policies, bitsOf(policy), "an inode does not know its policy");
     for (const name of Object.keys(counts) as (keyof PolicyCounts)[]) {
       counts[name] += countsOf(policy)[name];
     }
@@ -281,24 +284,24 @@ function checkInode(
       assert.equal(place, extent.fileOffset, "a part of the source moved");
       assert.ok(end <= inode.source.size, "a part of the source is beyond its end");
     } else {
-      const key = containerKey(inode.id, extent.writeId);
-      assert.ok(state.get(key), `container ${String(extent.writeId)} has no record`);
+      const key = blockFileKey(inode.id, extent.writeId);
+      assert.ok(state.get(key), `block file ${String(extent.writeId)} has no record`);
     }
   }
   assert.ok(end <= inode.size, "extents end beyond the file");
-  for (const [key, value] of state.entries(containerRange(inode.id).from)) {
-    const container = decode(model.container, value, key);
-    const writeId = writeIdOfContainer(key);
-    assert.equal(container.references, references.get(writeId) ?? 0, "references are wrong");
-    for (const keeper of container.keepers) {
-      assert.ok(state.get(keptKey(keeper, inode.id, writeId)), "a keeper does not know");
+  for (const [key, value] of state.entries(blockFileRange(inode.id).from)) {
+    const blockFile = decode(model.blockFile, value, key);
+    const writeId = writeIdOfBlockFile(key);
+    assert.equal(blockFile.references, references.get(writeId) ?? 0, "references are wrong");
+    for (const holder of blockFile.holders) {
+      assert.ok(state.get(keptKey(holder, inode.id, writeId)), "a holder does not know");
     }
     const isShort =
-      container.staged === undefined && container.keepers.length < (container.wanted ?? 1);
-    const mark = state.get(shortKey(container.keepers.length, inode.id, writeId));
-    assert.equal(mark !== undefined, isShort, "too few keepers, or enough, and nobody is told");
-    if (container.references === 0 && inode.lease?.writeId !== writeId) {
-      assert.ok(garbage.has(garbageOf(inode.id, writeId)), "a container leaks");
+      blockFile.staged === undefined && blockFile.holders.length < (blockFile.wanted ?? 1);
+    const mark = state.get(shortKey(blockFile.holders.length, inode.id, writeId));
+    assert.equal(mark !== undefined, isShort, "too few holders, or enough, and nobody is told");
+    if (blockFile.references === 0 && inode.lease?.writeId !== writeId) {
+      assert.ok(garbage.has(garbageOf(inode.id, writeId)), "a block file leaks");
     }
   }
   const isForReaders = inode.isHollow === true && inode.readers !== undefined;
@@ -343,12 +346,12 @@ function checkClearing(state: InspectableState, { id, cleared }: model.Inode): v
 }
 
 /** Who is to be compacted is found by the leader, and what is being put together is still there. */
-function checkCompaction(state: InspectableState, of: model.Inode): void {
-  const { isWanted = false, running } = of.compaction ?? {};
-  assert.equal(state.get(compactKey(of.id)) !== undefined, isWanted, "a row of no compaction");
+function checkCompaction(state: InspectableState, inode: model.Inode): void {
+  const { isWanted = false, running } = inode.compaction ?? {};
+  assert.equal(state.get(compactKey(inode.id)) !== undefined, isWanted, "a row of no compaction");
   if (running === undefined) return;
-  assert.ok(isWanted && of.form === "extents", "nothing is to be put together");
-  const end = Math.min(of.size, of.cleared?.tailFrom ?? of.size);
+  assert.ok(isWanted && inode.form === "extents", "nothing is to be put together");
+  const end = Math.min(inode.size, inode.cleared?.tailFrom ?? inode.size);
   assert.ok(running.from < running.to && running.to <= end, "what is put together is gone");
 }
 
@@ -409,7 +412,7 @@ function checkLocks(state: InspectableState, inodes: ReadonlySet<InodeId>): void
       lockers.add(lockerKey(lock.session, inode));
     }
     for (const { lock } of waiting) {
-      const isFull = held.length >= mostHeld;
+      const isFull = held.length >= maxHeld;
       assert.ok(isFull || obstacleTo(lock, held), "somebody waits for what he could have");
       lockers.add(lockerKey(lock.session, inode));
       if (lock.family === "fcntl") waits.push(`${lock.session} ${lock.owner} ${inode}`);
@@ -420,9 +423,9 @@ function checkLocks(state: InspectableState, inodes: ReadonlySet<InodeId>): void
     [...lockers].sort(),
   );
   const known = state.entries("session/").flatMap(([key, value]) => {
-    const of = decode(model.session, value, key);
-    assert.notEqual(of.waits?.length, 0);
-    return (of.waits ?? []).map((wait) => `${inodeAtEnd(key)} ${wait.owner} ${wait.inode}`);
+    const session = decode(model.session, value, key);
+    assert.notEqual(session.waits?.length, 0);
+    return (session.waits ?? []).map((wait) => `${inodeAtEnd(key)} ${wait.owner} ${wait.inode}`);
   });
   assert.deepEqual(known.sort(), waits.sort());
 }
@@ -450,7 +453,7 @@ function checkOwners(state: InspectableState, inodes: readonly model.Inode[]): v
     "compact/",
     "sparse/",
     "staging/",
-    "container/",
+    "blockFile/",
     "recall/",
     "reading/",
   ]) {
@@ -460,8 +463,8 @@ function checkOwners(state: InspectableState, inodes: readonly model.Inode[]): v
     }
   }
   const kept = state.entries("kept/").length;
-  const keepers = state
-    .entries("container/")
-    .reduce((sum, [key, value]) => sum + decode(model.container, value, key).keepers.length, 0);
-  assert.equal(kept, keepers, "kept keys and keepers differ");
+  const writeReplicas = state
+    .entries("blockFile/")
+    .reduce((sum, [key, value]) => sum + decode(model.blockFile, value, key).holders.length, 0);
+  assert.equal(kept, writeReplicas, "kept keys and holders differ");
 }

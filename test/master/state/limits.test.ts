@@ -5,7 +5,7 @@ import { encode, list } from "../../../src/lib/codec/schema.ts";
 import type { AppliedEntry } from "../../../src/master/state/machine.ts";
 import { mountOf, sessionOf } from "../../../src/master/state/core/queries.ts";
 import { sequenceEnd } from "../../../src/master/state/sessions/session-table.ts";
-import { mostEffects } from "../../../src/master/state/writeback/queue.ts";
+import { maxWritebackOps } from "../../../src/master/state/writeback/queue.ts";
 import { commandResult } from "../../../src/rpc/protocol/command-result.ts";
 import type { Command, Request } from "../../../src/rpc/protocol/commands.ts";
 import {
@@ -57,16 +57,16 @@ describe("limits of commands", () => {
     assert.equal(sessionOf(machine.state, session)?.expiresAtMs, largest);
   });
 
-  it("refuses a commit whose block no container can hold", () => {
+  it("refuses a commit whose block no block file can hold", () => {
     const machine = Machine.make();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     const session = machine.openSession();
     const made = machine.done(createCommand(rootInodeId, "f", { lease: true }), session);
     const { inode } = made.status!;
     const writeId = made.writeId!;
     const commit = (blockIndex: number): Command => {
       const extents = [{ fileOffset: 0, length: 10, writeId, blockIndex, offset: 0 }];
-      return commitCommand({ inode, writeId, size: 10, extents, keepers });
+      return commitCommand({ inode, writeId, size: 10, extents, holders });
     };
     machine.refused("InvalidArgument", commit(largest), session);
     machine.refused("InvalidArgument", commit(Math.ceil(largest / blockSizeBytes)), session);
@@ -173,7 +173,7 @@ describe("limits of commands", () => {
       for (let i = 0; i < 3; i++) {
         const before = queued();
         machine.allDone(commands);
-        assert.ok(queued() - before <= mostEffects, `${queued() - before} in one entry`);
+        assert.ok(queued() - before <= maxWritebackOps, `${queued() - before} in one entry`);
       }
       assert.equal(queued(), fileCount * nameCount);
       assert.deepEqual(machine.state.entries("lease/"), []);
@@ -193,10 +193,10 @@ describe("limits of commands", () => {
     machine.done(pageOf(rootInodeId, [entryOf("huge", { size: blocks * blockSizeBytes })]));
     const { id: inode, version } = machine.at("/huge");
     const session = machine.openSession();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     const { writeId } = machine.done({ kind: "lease", inode }, session);
     const extent = { fileOffset: 1000, length: 10, writeId: writeId!, blockIndex: 0, offset: 0 };
-    const commit = commitCommand({ inode, writeId: writeId!, keepers, extents: [extent] });
+    const commit = commitCommand({ inode, writeId: writeId!, holders, extents: [extent] });
     const size = blocks * blockSizeBytes;
     machine.done({ ...commit, baseVersion: version, size }, session);
     assert.deepEqual(

@@ -69,16 +69,16 @@ class Model {
   /** Outputs that outlived their lineages have their names still. */
   readonly taken = new Set<number>();
 
-  apply(of: Step): void {
+  apply(step: Step): void {
     const { driver, slots, worker } = this;
-    const known = slots.get(of.slot);
-    if (of.kind === "record") {
-      this.#record(of.slot, known);
+    const known = slots.get(step.slot);
+    if (step.kind === "record") {
+      this.#record(step.slot, known);
       return;
     }
     const lineage = known?.id ?? (999 as LineageId);
     const wanted = (code: string) => (known === undefined ? "NotFound" : code);
-    switch (of.kind) {
+    switch (step.kind) {
       case "reset":
         assert.equal(driver.answer({ kind: "resetLineage", lineage }), wanted("done"));
         if (known !== undefined) Object.assign(known, { isFailed: false, failures: 0 });
@@ -99,19 +99,19 @@ class Model {
       }
       case "fail": {
         const epoch = known?.epoch ?? (1 as WriteId);
-        const how = { error: "no", exitCode: 1, durationMs: 1, blameless: of.blameless };
+        const how = { error: "no", exitCode: 1, durationMs: 1, blameless: step.blameless };
         const answer = driver.answer({
-          ...{ kind: "failAttempt", lineage, epoch, ...how, final: of.isFinal },
+          ...{ kind: "failAttempt", lineage, epoch, ...how, final: step.isFinal },
         });
         assert.equal(answer, wanted(known?.epoch === undefined ? "Stale" : "done"));
         if (answer !== "done") return;
         known!.epoch = undefined;
-        known!.isFailed = of.isFinal;
-        known!.failures += of.blameless ? 0 : 1;
+        known!.isFailed = step.isFinal;
+        known!.failures += step.blameless ? 0 : 1;
         return;
       }
       case "commit":
-        this.#commit(of.size, known, wanted);
+        this.#commit(step.size, known, wanted);
         return;
       case "invalidate": {
         // What was written over it is not to be on its way to the store.
@@ -145,8 +145,8 @@ class Model {
         assert.equal(driver.answer({ kind: "deleteLineage", lineage }), wanted(code));
         if (known === undefined || isNeeded) return;
         // What was never made would read as a file that nobody wrote.
-        if (known.made === undefined && known.isDerived) this.taken.delete(of.slot);
-        slots.delete(of.slot);
+        if (known.made === undefined && known.isDerived) this.taken.delete(step.slot);
+        slots.delete(step.slot);
       }
     }
   }

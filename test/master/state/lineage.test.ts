@@ -9,8 +9,8 @@ import {
 } from "../../../src/lib/ids.ts";
 import { extentsOf, isLost, lineagesPage } from "../../../src/master/reads/listings.ts";
 import {
-  containerOf,
-  containerUse,
+  blockFileOf,
+  blockFileUse,
   edgeOf,
   inodeOf,
   isAsRecorded,
@@ -38,7 +38,7 @@ function prepared() {
   const machine = Machine.make();
   const workers: [WorkerId, WorkerId] = [machine.worker("w1"), machine.worker("w2")];
   const session = machine.openSession();
-  const { inode } = machine.write("/in", 50, { keepers: workers, session });
+  const { inode } = machine.write("/in", 50, { holders: workers, session });
   machine.settle();
   return { machine, workers, session, input: inode };
 }
@@ -129,11 +129,11 @@ describe("recording a lineage", () => {
 
   it("binds inputs to their version, and refuses those that nothing could bring back", () => {
     const { machine, workers, session } = prepared();
-    machine.write("/fragile", 10, { keepers: workers, session, writeType: "MUST_CACHE" });
+    machine.write("/fragile", 10, { holders: workers, session, writeType: "MUST_CACHE" });
     const said = machine.refused("InvalidArgument", recordCommand(machine, ["/fragile"], ["x"]));
     assert.match(said, /neither persisted nor derived/);
     // It is on its way to the store, and may be lost before it comes there.
-    machine.write("/late", 10, { keepers: workers, session, writeType: "ASYNC_THROUGH" });
+    machine.write("/late", 10, { holders: workers, session, writeType: "ASYNC_THROUGH" });
     machine.refused("InvalidArgument", recordCommand(machine, ["/late"], ["x"]));
     machine.settle();
     record(machine, ["/late"], ["from late"]);
@@ -164,7 +164,7 @@ describe("attempts", () => {
     const epoch = start(machine, lineage, workers[0]);
     machine.refused("Busy", { kind: "startAttempt", lineage, worker: workers[1] });
     const inode = machine.at("/x").id;
-    assert.equal(containerUse(machine.state, { inode, writeId: epoch }), "writing");
+    assert.equal(blockFileUse(machine.state, { inode, writeId: epoch }), "writing");
     const info = lineageInfoOf(lineage, lineageOf(machine.state, lineage)!);
     assert.equal(info.state, "running");
     assert.deepEqual(
@@ -185,7 +185,7 @@ describe("attempts", () => {
     for (const path of ["/x", "/y"]) {
       const file = machine.at(path);
       assert.deepEqual([file.size, file.version, file.lineageId], [120, 2, lineage]);
-      assert.deepEqual(containerOf(machine.state, file.id, epoch)!.keepers, [workers[0]]);
+      assert.deepEqual(blockFileOf(machine.state, file.id, epoch)!.holders, [workers[0]]);
       assert.deepEqual(
         await extentsOf(machine.state, file.id, { from: 0, to: 120 }),
         extentsOver(epoch, 0, 120),
@@ -227,7 +227,7 @@ describe("attempts", () => {
     machine.done(attemptCommit(machine, { lineage, epoch: second, worker: workers[1] }));
     machine.refused("Stale", attemptCommit(machine, { lineage, epoch: first, worker: workers[0] }));
     machine.refused("Stale", failure({ lineage, epoch: first }));
-    assert.ok(containerOf(machine.state, machine.at("/x").id, second));
+    assert.ok(blockFileOf(machine.state, machine.at("/x").id, second));
   });
 
   it("that make other bytes than the first are ended and publish nothing", () => {
@@ -273,7 +273,7 @@ describe("attempts", () => {
     machine.done(commit);
     assert.equal(machine.at("/y").size, 7);
     assert.equal(machine.at("/z").size, 120);
-    assert.equal(containerOf(machine.state, machine.at("/y").id, epoch), undefined);
+    assert.equal(blockFileOf(machine.state, machine.at("/y").id, epoch), undefined);
   });
 });
 
@@ -306,13 +306,13 @@ function overwrite(
   machine: Machine,
   path: string,
   session: SessionId,
-  keepers: readonly WorkerId[],
+  holders: readonly WorkerId[],
 ): void {
   const { id: inode, version: baseVersion } = machine.at(path);
   const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
   const extents = extentsOver(writeId, 0, 7);
   machine.done(
-    commitCommand({ inode, writeId, baseVersion, size: 7, extents, keepers, release: true }),
+    commitCommand({ inode, writeId, baseVersion, size: 7, extents, holders, release: true }),
     session,
   );
 }
@@ -391,7 +391,7 @@ describe("the link between an output and its lineage", () => {
     machine.settle();
   });
 
-  it("survives a persist, after which the output needs no keeper", () => {
+  it("survives a persist, after which the output needs no holder", () => {
     const { machine, workers } = prepared();
     const lineage = record(machine, ["/in"], ["x"]);
     const epoch = start(machine, lineage, workers[0]);
@@ -469,14 +469,15 @@ describe("a lineage that is invalidated", () => {
 });
 
 describe("what a job says of itself", () => {
-  const recorded = (machine: Machine, of: Partial<Job>): Of<"recordLineage"> => {
+  const recorded = (machine: Machine, overrides: Partial<Job>): Of<"recordLineage"> => {
     const command = recordCommand(machine, ["/in"], ["x"]);
-    return { ...command, job: { ...command.job, ...of } };
+    return { ...command, job: { ...command.job, ...overrides } };
   };
 
   it("is refused where it could not be run, with what would be right", () => {
     const { machine } = prepared();
-    const refusal = (of: Partial<Job>) => machine.refused("InvalidArgument", recorded(machine, of));
+    const refusal = (overrides: Partial<Job>) =>
+      machine.refused("InvalidArgument", recorded(machine, overrides));
     assert.match(refusal({ shell: true, argv: ["sort {in:1} > x"] }), /wanted "\$WEIR_IN_1"/);
     for (const directory of ["/etc", "a/../../b", ""]) {
       assert.match(refusal({ directory }), /wanted a path below/);

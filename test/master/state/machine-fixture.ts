@@ -5,7 +5,7 @@ import {
   type InodeId,
   rootInodeId,
   type SessionId,
-  type UfsOpId,
+  type WritebackOpId,
   type WorkerId,
   type WriteId,
 } from "../../../src/lib/ids.ts";
@@ -18,8 +18,8 @@ import {
   inodeKey,
   nameOfEdge,
 } from "../../../src/master/state/core/keys.ts";
-import type { Inode, UfsOp } from "../../../src/master/state/core/model.ts";
-import { inode, treeDirectory, ufsOp } from "../../../src/master/state/core/model.ts";
+import type { Inode, WritebackOp } from "../../../src/master/state/core/model.ts";
+import { inode, treeDirectory, writebackOp } from "../../../src/master/state/core/model.ts";
 import { edgeOf, inodeOf } from "../../../src/master/state/core/queries.ts";
 import { resolvePath } from "../../../src/master/state/namespace/path-walk.ts";
 import { type CommandResult, commandResult } from "../../../src/rpc/protocol/command-result.ts";
@@ -42,8 +42,15 @@ export const leader = 0 as SessionId;
 export const blockSizeBytes = 100;
 
 /** A request with what tests rarely say. */
-export function requestOf(commands: readonly Command[], of: Partial<Request> = {}): Request {
-  return { session: leader, sequence: 0, acknowledgedBelow: 0, atomic: false, commands, ...of };
+export function requestOf(commands: readonly Command[], overrides: Partial<Request> = {}): Request {
+  return {
+    session: leader,
+    sequence: 0,
+    acknowledgedBelow: 0,
+    atomic: false,
+    commands,
+    ...overrides,
+  };
 }
 
 /** Answers as clients get them: whether a field is absent or undefined depends on where a record came from. */
@@ -160,23 +167,28 @@ export class Machine {
   }
 
   /** The status of a new file, directory … at an absolute path whose parent exists. */
-  create(path: string, of: Partial<Of<"create">> = {}, session: SessionId = leader): FileStatus {
-    return this.done(createCommand(this.at(parentOf(path)).id, nameOf(path), of), session).status!;
+  create(
+    path: string,
+    overrides: Partial<Of<"create">> = {},
+    session: SessionId = leader,
+  ): FileStatus {
+    return this.done(createCommand(this.at(parentOf(path)).id, nameOf(path), overrides), session)
+      .status!;
   }
 
-  mkdir(path: string, of: Partial<Of<"create">> = {}): FileStatus {
-    return this.create(path, { fileKind: "directory", ...of });
+  mkdir(path: string, overrides: Partial<Of<"create">> = {}): FileStatus {
+    return this.create(path, { fileKind: "directory", ...overrides });
   }
 
   /** A file with `size` bytes in one write, as a client leaves it behind. */
   write(
     path: string,
     size: number,
-    of: { keepers: readonly WorkerId[]; wanted?: number; session: SessionId } & Partial<
+    of: { holders: readonly WorkerId[]; wanted?: number; session: SessionId } & Partial<
       Of<"create">
     >,
   ): { inode: InodeId; writeId: WriteId } {
-    const { keepers, wanted, session, ...rest } = of;
+    const { holders, wanted, session, ...rest } = of;
     const made = this.done(
       createCommand(this.at(parentOf(path)).id, nameOf(path), { lease: true, ...rest }),
       session,
@@ -184,7 +196,7 @@ export class Machine {
     const inode = made.status!.inode;
     const writeId = made.writeId!;
     const extents = extentsOver(writeId, 0, size);
-    const commit = { inode, writeId, size, extents, keepers, wanted, release: true };
+    const commit = { inode, writeId, size, extents, holders, wanted, release: true };
     this.done(commitCommand(commit), session);
     return { inode, writeId };
   }
@@ -237,8 +249,8 @@ export class Machine {
   }
 
   /** Side effects that wait, in order. */
-  pending(): UfsOp[] {
-    return this.state.entries("ufsop/").map(([key, value]) => decode(ufsOp, value, key));
+  pending(): WritebackOp[] {
+    return this.state.entries("ufsop/").map(([key, value]) => decode(writebackOp, value, key));
   }
 
   /** Executes all that waits, as if a store did it. */
@@ -246,7 +258,7 @@ export class Machine {
     for (const op of this.pending()) this.ufsDone(op.id, { fingerprint });
   }
 
-  ufsDone(op: UfsOpId, how: { fingerprint?: string; error?: string } = {}): CommandResult {
+  ufsDone(op: WritebackOpId, how: { fingerprint?: string; error?: string } = {}): CommandResult {
     return this.run({ kind: "ufsDone", op, fingerprint: how.fingerprint, error: how.error });
   }
 }
@@ -268,7 +280,7 @@ export const bootstrapCommand: Of<"bootstrap"> = {
 export function createCommand(
   parent: InodeId,
   name: string,
-  of: Partial<Of<"create">> = {},
+  overrides: Partial<Of<"create">> = {},
 ): Of<"create"> {
   return {
     kind: "create",
@@ -282,7 +294,7 @@ export function createCommand(
     lease: false,
     exclusive: true,
     writeType: undefined,
-    ...of,
+    ...overrides,
   };
 }
 
@@ -294,14 +306,14 @@ export function commitCommand(
     baseVersion: 1,
     size: 0,
     extents: [],
-    keepers: [],
+    holders: [],
     mtime: undefined,
     release: false,
     ...of,
   };
 }
 
-/** Bytes [from, to) of a file, at the same place in the container. */
+/** Bytes [from, to) of a file, at the same place in the block file. */
 export function extentsOver(writeId: WriteId, from: number, to: number): Extent[] {
   const extents: Extent[] = [];
   for (let at = from; at < to; ) {
@@ -314,7 +326,7 @@ export function extentsOver(writeId: WriteId, from: number, to: number): Extent[
   return extents;
 }
 
-export function entryOf(name: string, of: Partial<UfsEntry> = {}): UfsEntry {
+export function entryOf(name: string, overrides: Partial<UfsEntry> = {}): UfsEntry {
   return {
     name,
     kind: "file",
@@ -325,16 +337,23 @@ export function entryOf(name: string, of: Partial<UfsEntry> = {}): UfsEntry {
     mtime: { sec: 5, nsec: 6 },
     fingerprint: `print of ${name}`,
     target: undefined,
-    ...of,
+    ...overrides,
   };
 }
 
 export function pageOf(
   directory: InodeId,
   entries: readonly UfsEntry[],
-  of: Partial<Of<"loadPage">> = {},
+  overrides: Partial<Of<"loadPage">> = {},
 ): Of<"loadPage"> {
-  return { kind: "loadPage", directory, entries, listedAtIndex: 1_000_000, last: true, ...of };
+  return {
+    kind: "loadPage",
+    directory,
+    entries,
+    listedAtIndex: 1_000_000,
+    last: true,
+    ...overrides,
+  };
 }
 
 export function parentOf(path: string): string {

@@ -4,25 +4,25 @@ import { systemClock } from "../../../src/lib/clock.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { applyEntry, rangesOf } from "../../../src/master/state/machine.ts";
-import { openStateStore } from "../../../src/master/metastore/level-store.ts";
+import { openMetastore } from "../../../src/master/metastore/level-store.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 import { commitCommand, extentsOver, Machine } from "./machine-fixture.ts";
 
 /** Files written, overwritten, persisted, removed and reclaimed, and a session that ends. */
 function lived(): Machine {
   const machine = Machine.make();
-  const keepers = [machine.worker("w1"), machine.worker("w2")] as const;
+  const holders = [machine.worker("w1"), machine.worker("w2")] as const;
   const session = machine.openSession();
   machine.mkdir("/d");
   for (let i = 0; i < 5; i++) {
     const path = `/d/f${String(i)}`;
-    const { inode } = machine.write(path, 250, { keepers, session });
+    const { inode } = machine.write(path, 250, { holders, session });
     const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
     const extents = extentsOver(writeId, 100, 150);
-    const commit = commitCommand({ inode, writeId, baseVersion: 2, size: 300, extents, keepers });
+    const commit = commitCommand({ inode, writeId, baseVersion: 2, size: 300, extents, holders });
     machine.done({ ...commit, release: i % 2 === 0 }, session);
-    const containers = [{ inode, writeId }];
-    machine.done({ kind: "keeperGone", worker: keepers[i % 2]!, containers });
+    const blockFiles = [{ inode, writeId }];
+    machine.done({ kind: "holderGone", worker: holders[i % 2]!, blockFiles });
   }
   machine.settle();
   machine.done({ kind: "unlink", parent: machine.at("/d").id, name: "f0", held: false });
@@ -40,22 +40,22 @@ describe("the state machine over the store on disk", () => {
     withTempDir(async (directory) => {
       const machine = lived();
       const options = { directory, clock: systemClock, logger: silentLogger, flushIntervalMs: 1 };
-      let store = await openStateStore(options);
+      let metastore = await openMetastore(options);
       for (const [i, entry] of machine.entries.entries()) {
         const index = i + 1;
-        const ranges = rangesOf(entry, store);
-        await store.load(ranges);
-        applyEntry(store, index, entry);
-        store.applied(index, 1);
-        store.release(ranges);
-        if (index % 10 === 0) await store.flush();
+        const ranges = rangesOf(entry, metastore);
+        await metastore.load(ranges);
+        applyEntry(metastore, index, entry);
+        metastore.applied(index, 1);
+        metastore.release(ranges);
+        if (index % 10 === 0) await metastore.flush();
         if (index % 25 === 0) {
-          await store.close();
-          store = await openStateStore(options);
-          assert.equal(store.appliedIndex, index);
+          await metastore.close();
+          metastore = await openMetastore(options);
+          assert.equal(metastore.appliedIndex, index);
         }
       }
-      assert.equal(store.hash(), machine.state.hash());
-      await store.close();
+      assert.equal(metastore.hash(), machine.state.hash());
+      await metastore.close();
     }));
 });

@@ -1,27 +1,27 @@
-/** A file whose containers are overwritten in part, for the tests of evacuation. */
+/** A file whose block files are overwritten in part, for the tests of evacuation. */
 import type { InodeId, SessionId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { extentsOf } from "../../../src/master/reads/listings.ts";
 import { sparseKey } from "../../../src/master/state/core/keys.ts";
-import { containerOf } from "../../../src/master/state/core/queries.ts";
+import { blockFileOf } from "../../../src/master/state/core/queries.ts";
 import type { Extent } from "../../../src/rpc/protocol/namespace.ts";
 import { blockSizeBytes, commitCommand, type Machine } from "./machine-fixture.ts";
 
 interface Writing {
   readonly release?: boolean;
-  /** Bytes in front of them in the container, that were overwritten before the commit. */
+  /** Bytes in front of them in the block file, that were overwritten before the commit. */
   readonly unnamed?: number;
-  readonly keepers?: readonly WorkerId[];
+  readonly holders?: readonly WorkerId[];
 }
 
 export class OverwrittenFile {
   readonly inode: InodeId;
   readonly #machine: Machine;
   readonly #session: SessionId;
-  readonly #keepers: readonly WorkerId[];
+  readonly #holders: readonly WorkerId[];
 
-  constructor(machine: Machine, path: string, keepers: readonly WorkerId[]) {
+  constructor(machine: Machine, path: string, holders: readonly WorkerId[]) {
     this.#machine = machine;
-    this.#keepers = keepers;
+    this.#holders = holders;
     this.#session = machine.openSession(1e9);
     this.inode = machine.create(path, { writeType: "MUST_CACHE" }).inode;
   }
@@ -34,21 +34,21 @@ export class OverwrittenFile {
     return this.#machine.state.get(sparseKey(this.inode)) !== undefined;
   }
 
-  container(writeId: WriteId) {
-    return containerOf(this.#machine.state, this.inode, writeId);
+  blockFile(writeId: WriteId) {
+    return blockFileOf(this.#machine.state, this.inode, writeId);
   }
 
   extents(): Promise<Extent[]> {
     return extentsOf(this.#machine.state, this.inode, { from: 0, to: this.of.size });
   }
 
-  /** Bytes [from, to) in one commit; answers the container. */
+  /** Bytes [from, to) in one commit; answers the block file. */
   write(from: number, to: number, how: Writing = {}): WriteId {
-    const { release = true, unnamed = 0, keepers = this.#keepers } = how;
+    const { release = true, unnamed = 0, holders = this.#holders } = how;
     const { inode } = this;
     const leased = this.#machine.done({ kind: "lease", inode }, this.#session);
     const writeId = leased.writeId!;
-    const shift = (this.container(writeId)?.size ?? 0) + unnamed - from;
+    const shift = (this.blockFile(writeId)?.size ?? 0) + unnamed - from;
     const extents: Extent[] = [];
     for (let fileOffset = from; fileOffset < to; ) {
       const offset = (fileOffset + shift) % blockSizeBytes;
@@ -58,7 +58,7 @@ export class OverwrittenFile {
       fileOffset += length;
     }
     const { size, version: baseVersion } = leased.status!;
-    const commit = { inode, writeId, baseVersion, extents, keepers, release };
+    const commit = { inode, writeId, baseVersion, extents, holders, release };
     this.#machine.done(commitCommand({ ...commit, size: Math.max(size, to) }), this.#session);
     return writeId;
   }
@@ -67,7 +67,7 @@ export class OverwrittenFile {
     this.#machine.done({ kind: "truncate", inode: this.inode, size }, this.#session);
   }
 
-  /** Writes the first block again and again, each time a container, until the file is to be looked at. */
+  /** Writes the first block again and again, each time a block file, until the file is to be looked at. */
   churn(): void {
     while (!this.isWanted) this.write(0, blockSizeBytes - 10, { unnamed: 10 * blockSizeBytes });
   }

@@ -24,7 +24,7 @@ describe("what is loaded for an entry", () => {
   };
 
   it("is all of a file's extents, once, however many of its commands change them", () => {
-    const { inode } = machine.write("/a", 250, { keepers: [worker], session });
+    const { inode } = machine.write("/a", 250, { holders: [worker], session });
     const commands = Array.from({ length: 1024 }, (_, i): Command => {
       return i % 2 === 0
         ? { kind: "punch", inode, from: 0, to: i + 1 }
@@ -38,23 +38,23 @@ describe("what is loaded for an entry", () => {
 
   it("is all that a session has, when commands before its end may take some of that away", () => {
     machine.isChecked = false;
-    const of = { family: "fcntl", owner: "p", from: 0, to: endless } as const;
+    const options = { family: "fcntl", owner: "p", from: 0, to: endless } as const;
     const names = Array.from({ length: closeStepLimit + 2 }, (_, i) => `f${String(i)}`);
     machine.allDone(names.map((name) => createCommand(rootInodeId, name)));
     const files = names.map((name) => machine.child(rootInodeId, name)!);
-    const wanted = { ...of, isExclusive: true, process: 1, waits: false };
+    const wanted = { ...options, isExclusive: true, process: 1, waits: false };
     machine.allDone(
       files.map((inode) => ({ kind: "lock", inode, ...wanted })),
       session,
     );
-    const unlock = { kind: "unlock", inode: files[0]!, ...of } as const;
+    const unlock = { kind: "unlock", inode: files[0]!, ...options } as const;
     const close = { kind: "closeSession", session } as const;
     const { results } = machine.apply(request([unlock], session), request([close]));
     assert.deepEqual(results[1], [{ ok: true, id: 1 }]);
     assert.equal(machine.state.entries("locker/").length, 1);
   });
 
-  it("is all containers of a file that goes, when some of them go before it", () => {
+  it("is all block files of a file that goes, when some of them go before it", () => {
     machine.isChecked = false;
     const { inode } = machine.create("/a");
     for (let i = 0; i < 260; i++) write(inode);
@@ -65,14 +65,14 @@ describe("what is loaded for an entry", () => {
     machine.clusterTimeMs += 1000;
     const keys = machine.state.entries("garbage/").map(([key]) => key);
     machine.done({ kind: "reapGarbage", keys });
-    assert.deepEqual(machine.state.entries("container/"), []);
+    assert.deepEqual(machine.state.entries("blockFile/"), []);
   });
 
-  /** Over all that is there: the container of the write before is garbage. */
+  /** Over all that is there: the block file of the write before is garbage. */
   function write(inode: InodeId): void {
     const { writeId, status } = machine.done({ kind: "lease", inode }, session);
     const extents = extentsOver(writeId!, 0, 1);
-    const of = { inode, writeId: writeId!, size: 1, extents, keepers: [worker], release: true };
+    const of = { inode, writeId: writeId!, size: 1, extents, holders: [worker], release: true };
     machine.done({ ...commitCommand(of), baseVersion: status!.version }, session);
   }
 });

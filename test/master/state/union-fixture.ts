@@ -7,9 +7,9 @@ const layer = (name: string, readOnly = false): MountLayer => ({
   ...{ name, uri: `file:///${name}`, readOnly, options: {} },
 });
 
-export const migrationOf = (of: Partial<Migration> = {}): Migration => ({
+export const migrationOf = (overrides: Partial<Migration> = {}): Migration => ({
   ...{ from: "hot", to: "cold", keep: false },
-  ...{ olderThanMs: undefined, pattern: undefined, atLeastBytes: undefined, ...of },
+  ...{ olderThanMs: undefined, pattern: undefined, atLeastBytes: undefined, ...overrides },
 });
 
 export const day = 86_400_000;

@@ -1,7 +1,7 @@
 /** A leader's services on a real state machine in the heap, with workers that answer as a test tells them. */
 import { setMaxListeners } from "node:events";
 import { type InodeId, type MountId, rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
-import type { Reign } from "../../../src/master/runtime/leadership.ts";
+import type { LeaderTerm } from "../../../src/master/runtime/leadership.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import { fullQueue } from "../../../src/master/writeback/backlog.ts";
 import { TaskDispatcher } from "../../../src/master/workers/task-dispatcher.ts";
@@ -40,10 +40,10 @@ export class LeaderFixture {
   readonly clock = new ManualClock();
   readonly locations = new Locations();
   readonly registry = new WorkerRegistry({ clock: this.clock, locations: this.locations });
-  readonly #reign = new AbortController();
-  readonly reign: Reign = {
+  readonly #leaderTerm = new AbortController();
+  readonly leaderTerm: LeaderTerm = {
     term: 1,
-    signal: this.#reign.signal,
+    signal: this.#leaderTerm.signal,
     sinceMs: this.clock.monotonicMs(),
   };
   readonly dispatcher: TaskDispatcher;
@@ -53,13 +53,13 @@ export class LeaderFixture {
   refusal: Error | undefined;
 
   constructor(machine = ObservedMachine.start()) {
-    setMaxListeners(0, this.#reign.signal);
+    setMaxListeners(0, this.#leaderTerm.signal);
     this.machine = machine;
     this.dispatcher = new TaskDispatcher({
       clock: this.clock,
       registry: this.registry,
       isLive: (worker) => workerOf(machine.state, worker)?.state === "live",
-      reign: this.reign,
+      leaderTerm: this.leaderTerm,
     });
   }
 
@@ -78,7 +78,7 @@ export class LeaderFixture {
     const worker = this.machine.worker(uuid);
     let free = slots;
     const poll = async () => {
-      while (!this.reign.signal.aborted) {
+      while (!this.leaderTerm.signal.aborted) {
         const beat = {
           worker,
           incarnation: uuid,
@@ -92,7 +92,7 @@ export class LeaderFixture {
           complete: undefined,
           jobs: undefined,
         };
-        for (const task of await this.registry.poll(beat, worker, this.reign.signal)) {
+        for (const task of await this.registry.poll(beat, worker, this.leaderTerm.signal)) {
           free--;
           void Promise.resolve(answer(task)).then((result) => {
             free++;
@@ -105,22 +105,25 @@ export class LeaderFixture {
     return worker;
   }
 
-  /** A mount that counts so many queued effects as leave `room` for more, and no more these from `catchUp` on. */
-  mountBehind(name: string, room = 0): { readonly root: InodeId; catchUp(): void } {
+  /** A mount that counts so many queued effects as leave `space` for more, and no more these from `catchUp` on. */
+  mountBehind(name: string, space = 0): { readonly root: InodeId; catchUp(): void } {
     const { machine } = this;
     machine.isChecked = false;
     const store = { uri: `file:///${name}`, readOnly: false, options: {} };
     const { id, status } = machine.done({ kind: "mount", parent: rootInodeId, name, ...store });
     const count = (more: number) => {
-      const of = mountOf(machine.state, id as MountId)!;
-      machine.state.write(mount, mountKey(of.id), { ...of, pendingOps: of.pendingOps + more });
+      const mountRow = mountOf(machine.state, id as MountId)!;
+      machine.state.write(mount, mountKey(mountRow.id), {
+        ...mountRow,
+        pendingOps: mountRow.pendingOps + more,
+      });
     };
-    count(fullQueue - room);
-    return { root: status!.inode, catchUp: () => count(room - fullQueue) };
+    count(fullQueue - space);
+    return { root: status!.inode, catchUp: () => count(space - fullQueue) };
   }
 
   end(): void {
-    this.#reign.abort(new Error("the test is over"));
+    this.#leaderTerm.abort(new Error("the test is over"));
   }
 }
 
@@ -130,14 +133,14 @@ export function obey(task: Task): TaskResult {
   switch (task.kind) {
     case "listDirectory":
       return { kind: "listed", taskId, entries: [], last: true };
-    case "ufsOp":
+    case "writebackOp":
       return { kind: "ufsDone", taskId, op: task.op, fingerprint: `print ${String(task.op)}` };
     case "stage":
       return { kind: "staged", taskId, fingerprint: "staged" };
     case "deleteStaging":
-    case "dropContainers":
+    case "dropBlockFiles":
       return { kind: "dropped", taskId };
-    case "copyContainer":
+    case "copyBlockFile":
       return { kind: "copied", taskId };
     case "freeSpace":
     case "compact":

@@ -12,7 +12,7 @@ export class ProposerFixture {
   readonly log: { index: number; term: number; payload: EntryPayload }[] = [];
   /** What consensus says to the next proposals, if it does not take them. */
   refusal: Error | undefined;
-  isStoreFull = false;
+  isMetastoreFull = false;
   isHandingOver = false;
   /** Of the log, as consensus has it. */
   lastIndex = 0;
@@ -27,8 +27,8 @@ export class ProposerFixture {
       lastClusterTimeMs: () => 5000,
       isBootstrapped: () => true,
       onEmpty: () => true,
-      onReign: (reign) =>
-        reign.signal.addEventListener("abort", () => this.proposer.leadershipLost()),
+      onLeaderTerm: (leaderTerm) =>
+        leaderTerm.signal.addEventListener("abort", () => this.proposer.leadershipLost()),
     });
     this.proposer = new Proposer({
       clock: this.clock,
@@ -40,7 +40,7 @@ export class ProposerFixture {
         return place;
       },
       contentOf: (command) => (command.kind === "truncate" ? command.inode : undefined),
-      isStoreFull: () => this.isStoreFull,
+      isMetastoreFull: () => this.isMetastoreFull,
       isHandingOver: () => this.isHandingOver,
       beforeTurn: (callback) => setImmediate(callback),
     });

@@ -11,19 +11,19 @@ import { Layouts } from "../../../src/master/reads/layouts.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import { PendingMoves } from "../../../src/master/reads/pending-moves.ts";
 import { TaskDispatcher } from "../../../src/master/workers/task-dispatcher.ts";
-import { UfsOpQueue } from "../../../src/master/writeback/queue.ts";
+import { WritebackQueue } from "../../../src/master/writeback/queue.ts";
 import { WorkerRegistry } from "../../../src/master/workers/registry.ts";
 import { inodeOf, workerOf } from "../../../src/master/state/core/queries.ts";
 import type { StateReader } from "../../../src/master/metastore/types.ts";
 import type { CommandResult } from "../../../src/rpc/protocol/command-result.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
-import { effectLeasePart, type Task, type TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import { writebackLeasePart, type Task, type TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
 import { TaskExecutor } from "../../../src/worker/tasks/executor.ts";
 import { WorkerTasks } from "../../../src/worker/tasks/task-table.ts";
-import { MemoryStore } from "../../support/fakes/memory-store.ts";
+import { MemoryUfs } from "../../support/fakes/memory-ufs.ts";
 import {
   commitCommand,
   createCommand,
@@ -68,7 +68,7 @@ class Leader {
   readonly registry: WorkerRegistry;
   readonly dispatcher: TaskDispatcher;
   readonly layouts: Layouts;
-  readonly queue: UfsOpQueue;
+  readonly queue: WritebackQueue;
   readonly term: number;
 
   constructor(world: World, term: number) {
@@ -76,18 +76,18 @@ class Leader {
     setMaxListeners(0, this.#controller.signal);
     this.term = term;
     const locations = new Locations();
-    const reign = { term, signal: this.#controller.signal, sinceMs: clock.monotonicMs() };
+    const leaderTerm = { term, signal: this.#controller.signal, sinceMs: clock.monotonicMs() };
     const registry = new WorkerRegistry({ clock, locations });
     this.registry = registry;
     const isLive = (worker: WorkerId) => workerOf(machine.state, worker)?.state === "live";
-    this.dispatcher = new TaskDispatcher({ clock, registry, isLive, reign });
+    this.dispatcher = new TaskDispatcher({ clock, registry, isLive, leaderTerm });
     this.layouts = new Layouts({
       reader: machine.state,
       locations,
       pendingRenames: (file) => moves.renamesOf(file.mountId),
       silentMs: (worker) => registry.silentMs(worker),
     });
-    this.queue = new UfsOpQueue({
+    this.queue = new WritebackQueue({
       resync: () => undefined,
       reader: world.slowly(machine.state),
       dispatcher: this.dispatcher,
@@ -97,16 +97,16 @@ class Leader {
       isAwaited: () => false,
       isNeeded: () => false,
       endingElsewhere: () =>
-        endingElsewhere({ reader: machine.state, registry, reign, clock, workerTimeoutMs }),
+        endingElsewhere({ reader: machine.state, registry, leaderTerm, clock, workerTimeoutMs }),
       clusterTimeMs: () => machine.clusterTimeMs,
       clock,
       logger: silentLogger,
-      reign,
+      leaderTerm,
     });
   }
 
   end(): void {
-    this.#controller.abort(new WeirError("NotLeader", "The reign is over"));
+    this.#controller.abort(new WeirError("NotLeader", "The leader term is over"));
   }
 }
 
@@ -175,8 +175,8 @@ class WorkerProcess {
         if (world.loses()) connection++;
         continue;
       }
-      const effectLeaseMs = workerTimeoutMs * effectLeasePart;
-      this.tasks.take({ term: leader.term, tasks, cancelled, effectLeaseMs }, sentMs);
+      const writebackLeaseMs = workerTimeoutMs * writebackLeasePart;
+      this.tasks.take({ term: leader.term, tasks, cancelled, writebackLeaseMs }, sentMs);
     }
   }
 
@@ -233,10 +233,10 @@ export class World {
   readonly clock = new ManualClock();
   readonly steps = new Steps();
   /** Where what is written goes. */
-  readonly store = new MemoryStore();
+  readonly ufs = new MemoryUfs();
   /** What is mounted: that store, or a union of it and another one. */
-  readonly mounted: UnderFileSystem = this.store;
-  readonly layers: readonly MemoryStore[] = [this.store];
+  readonly mounted: UnderFileSystem = this.ufs;
+  readonly layers: readonly MemoryUfs[] = [this.ufs];
   /** Its root. */
   readonly top: InodeId = rootInodeId;
   /** Calls that a store will execute, whatever becomes of who sent them. */
@@ -264,20 +264,20 @@ export class World {
     this.#random = random;
     this.machine.isChecked = false;
     if (isUnion) {
-      const cold = new MemoryStore();
-      this.layers = [this.store, cold];
-      const layers = this.layers.map((store, i) => ({ name: layerNames[i]!, store }));
+      const cold = new MemoryUfs();
+      this.layers = [this.ufs, cold];
+      const layers = this.layers.map((ufs, i) => ({ name: layerNames[i]!, ufs }));
       this.mounted = new UnionFileSystem({ uri: "union", layers, writeLayer: layerNames[0] });
       this.top = this.#mountUnion();
     }
     if (real !== undefined) this.mounted = real;
-    for (const store of this.layers) {
-      store.beforeStep = () => this.#storeStep("it could not be reached");
-      store.inFlight = () =>
+    for (const ufs of this.layers) {
+      ufs.beforeStep = () => this.#storeStep("it could not be reached");
+      ufs.inFlight = () =>
         new Promise((land) => {
           this.#calls.push({ sinceMs: this.clock.monotonicMs(), land });
         });
-      store.afterStep = () => this.#storeStep("its answer was lost");
+      ufs.afterStep = () => this.#storeStep("its answer was lost");
     }
     this.leader = new Leader(this, 1);
     this.formerLeader = this.leader;
@@ -347,8 +347,8 @@ export class World {
 
   /** The worker reports to the leader: one that was lost is live again. */
   registered(worker: WorkerId): void {
-    const of = workerOf(this.machine.state, worker)!;
-    if (of.state === "lost") this.machine.worker(of.uuid);
+    const workerRow = workerOf(this.machine.state, worker)!;
+    if (workerRow.state === "lost") this.machine.worker(workerRow.uuid);
   }
 
   newLeader(): void {
@@ -404,8 +404,8 @@ export class World {
     const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
     const baseVersion = machine.inode(inode).version;
     const extents = extentsOver(writeId, from, to);
-    const keepers = this.workers.map(({ worker }) => worker);
-    const commit = { inode, writeId, baseVersion, size: to, extents, keepers, release };
+    const holders = this.workers.map(({ worker }) => worker);
+    const commit = { inode, writeId, baseVersion, size: to, extents, holders, release };
     const { version } = machine.done(commitCommand(commit), session).status!;
     const key = [version, inode].join();
     this.#contents.set(
@@ -462,7 +462,10 @@ export class World {
   decide(): void {
     for (const { id: op, action, failed } of this.machine.pending()) {
       if (failed === undefined) continue;
-      this.machine.run({ kind: action.kind === "rename" ? "discardEffect" : "retryEffect", op });
+      this.machine.run({
+        kind: action.kind === "rename" ? "discardWriteback" : "retryWriteback",
+        op,
+      });
     }
   }
 

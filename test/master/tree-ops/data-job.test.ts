@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import type { InodeId, MountId, TreeOpId, WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { dropCopies } from "../../../src/master/replication/cached-replicas.ts";
-import { ContainerCopier } from "../../../src/master/replication/block-file-copier.ts";
+import { dropReplicas } from "../../../src/master/replication/cached-replicas.ts";
+import { BlockFileCopier } from "../../../src/master/replication/block-file-copier.ts";
 import { runDataJob } from "../../../src/master/tree-ops/data-job.ts";
-import { fileCopies } from "../../../src/master/replication/target-replicas.ts";
+import { fileReplicas } from "../../../src/master/replication/target-replicas.ts";
 import { TreeOps } from "../../../src/master/tree-ops/runner.ts";
-import { containerOf, treeOpOf } from "../../../src/master/state/core/queries.ts";
+import { blockFileOf, treeOpOf } from "../../../src/master/state/core/queries.ts";
 import type { DataJob } from "../../../src/rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { blocksInRange } from "../../../src/master/replication/under-replicated-ranges.ts";
@@ -14,7 +14,7 @@ import { eventually } from "../../support/eventually.ts";
 import { blockSizeBytes } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 
-type CopyTask = Extract<Task, { kind: "copyContainer" }>;
+type CopyTask = Extract<Task, { kind: "copyBlockFile" }>;
 
 const perRange = blocksInRange(blockSizeBytes);
 const rangeBytes = perRange * blockSizeBytes;
@@ -35,7 +35,7 @@ describe("jobs on the bytes of files", () => {
     load = () => assert.fail("all names are known");
     workers = ["u", "v"].map((name) =>
       fixture.worker(name, (task) => {
-        if (task.kind !== "copyContainer") return obey(task);
+        if (task.kind !== "copyBlockFile") return obey(task);
         copied.push(task);
         return answer(task);
       }),
@@ -45,11 +45,11 @@ describe("jobs on the bytes of files", () => {
   afterEach(() => fixture.end());
 
   /** A leader of before had the clock, the state and the workers, but not what it did here. */
-  function reign(): void {
+  function leaderTerm(): void {
     const { machine, propose, locations, dispatcher, clock } = fixture;
     const common = { reader: machine.state, locations, propose, clock, logger: silentLogger };
-    const copier = new ContainerCopier({
-      ...{ ...common, reign: fixture.reign },
+    const copier = new BlockFileCopier({
+      ...{ ...common, leaderTerm: fixture.leaderTerm },
       objectOf: (inode) => {
         const { source } = machine.inode(inode);
         return Promise.resolve(source && { mountId: 1 as MountId, path: "x", ...source });
@@ -66,13 +66,13 @@ describe("jobs on the bytes of files", () => {
     });
     const service = new TreeOps({
       loadAttributes: () => Promise.resolve(),
-      ...{ ...common, reign: fixture.reign },
+      ...{ ...common, leaderTerm: fixture.leaderTerm },
       load: (directory) => load(directory),
       runDataJob: (id, signal) =>
         runDataJob(id, signal, {
           loadAttributes: () => Promise.resolve(),
           ...common,
-          drop: (some, ending) => dropCopies(dispatcher, locations, some, ending),
+          drop: (some, ending) => dropReplicas(dispatcher, locations, some, ending),
           load: (directory) => load(directory),
           copier,
           isInformed: () => isInformed,
@@ -88,16 +88,19 @@ describe("jobs on the bytes of files", () => {
     const session = machine.openSession();
     machine.isChecked = false;
     for (const path of paths) {
-      const { inode, writeId } = machine.write(path, size, { session, keepers: [workers[0]!] });
+      const { inode, writeId } = machine.write(path, size, { session, holders: [workers[0]!] });
       for (const worker of at) locations.put(worker, inode, writeId, [0], 10);
     }
     machine.settle();
     machine.isChecked = true;
   }
 
-  const start = (path: string, of: Partial<DataJob>) => {
+  const start = (path: string, overrides: Partial<DataJob>) => {
     const { machine } = fixture;
-    const job = { ...{ what: "load", pattern: undefined, bytesPerSecond: undefined }, ...of };
+    const job = {
+      ...{ what: "load", pattern: undefined, bytesPerSecond: undefined },
+      ...overrides,
+    };
     const command = { kind: "startDataJob", inode: machine.at(path).id, job } as const;
     return machine.done(command as Parameters<typeof machine.done>[0]).id as TreeOpId;
   };
@@ -105,13 +108,13 @@ describe("jobs on the bytes of files", () => {
   const end = (id: TreeOpId) =>
     eventually("the end", () => (stateOf(id).state === "done" ? stateOf(id) : undefined));
   const holdersOf = (path: string) =>
-    fixture.locations.containersOf(fixture.machine.at(path).id).map(({ worker }) => worker);
+    fixture.locations.blockFilesOf(fixture.machine.at(path).id).map(({ worker }) => worker);
 
   it("load what no worker has, each file once, spread over the workers", async () => {
     const paths = Array.from({ length: 40 }, (_, i) => `/t/${["a", "b", "b/c"][i % 3]!}/${i}`);
     stored(paths);
     stored(["/t/there"], [workers[1]!]);
-    reign();
+    leaderTerm();
     const { done, failed, matched, matchedBytes, movedBytes } = await end(start("/t", {}));
     assert.deepEqual(
       { done, failed, matched, matchedBytes, movedBytes },
@@ -137,7 +140,7 @@ describe("jobs on the bytes of files", () => {
       if (blocks!.from >= 10 * perRange) await released;
       return { kind: "copied", taskId };
     };
-    reign();
+    leaderTerm();
     const id = start("/t", {});
     const { movedBytes, matched } = await eventually("what is there to count", () =>
       stateOf(id).matchedBytes === 10 * rangeBytes ? stateOf(id) : undefined,
@@ -156,21 +159,21 @@ describe("jobs on the bytes of files", () => {
     assert.ok(copied.every(({ from }) => from.length === 0));
     assert.deepEqual(new Set(holdersOf("/t/a/large")), new Set(workers));
     const { state } = fixture.machine;
-    const copies = await fileCopies(state, fixture.locations, fixture.machine.inode(inode));
-    assert.equal(copies?.present, 1);
+    const replicas = await fileReplicas(state, fixture.locations, fixture.machine.inode(inode));
+    assert.equal(replicas?.present, 1);
   });
 
   it("have as many workers as wanted have each byte, from each other where one has it", async () => {
     const { machine, locations } = fixture;
     stored(["/t/a/stored"], [], 2 * rangeBytes);
     stored(["/t/b/there"], workers);
-    const of = { session: machine.openSession(), keepers: [workers[1]!] };
+    const of = { session: machine.openSession(), holders: [workers[1]!] };
     const kept = machine.write("/t/kept", 10, { ...of, writeType: "MUST_CACHE" });
     locations.put(workers[1]!, kept.inode, kept.writeId, [0], 10);
-    reign();
-    const { done, failed, movedBytes } = await end(start("/t", { what: "replicate", copies: 2 }));
+    leaderTerm();
+    const { done, failed, movedBytes } = await end(start("/t", { what: "replicate", replicas: 2 }));
     assert.deepEqual([done, failed, movedBytes], [3, 0, 4 * rangeBytes + 10]);
-    assert.deepEqual(containerOf(machine.state, kept.inode, kept.writeId)?.keepers, [
+    assert.deepEqual(blockFileOf(machine.state, kept.inode, kept.writeId)?.holders, [
       workers[1],
       workers[0],
     ]);
@@ -182,7 +185,7 @@ describe("jobs on the bytes of files", () => {
 
   it("are about files whose path fits, or about one file", async () => {
     stored(["/t/a/x.log", "/t/a/y", "/t/b/c/z.log", "/t/top.log"]);
-    reign();
+    leaderTerm();
     const { matched, scanned } = await end(start("/t", { pattern: "b/**/*.log" }));
     // Three names in the first directory, and one in each of "b" and "b/c": none is looked at in "a".
     assert.deepEqual({ matched, scanned }, { matched: 1, scanned: 5 });
@@ -197,14 +200,14 @@ describe("jobs on the bytes of files", () => {
   it("drop cached copies, but none that a store does not have", async () => {
     stored(["/t/a/1", "/t/a/2"], workers);
     const { machine, locations } = fixture;
-    const of = {
+    const options = {
       session: machine.openSession(),
-      keepers: workers,
+      holders: workers,
       writeType: "MUST_CACHE",
     } as const;
-    const kept = machine.write("/t/kept", 10, of);
+    const kept = machine.write("/t/kept", 10, options);
     for (const worker of workers) locations.put(worker, kept.inode, kept.writeId, [0], 10);
-    reign();
+    leaderTerm();
     const { done, movedBytes } = await end(start("/t", { what: "free" }));
     assert.deepEqual({ done, movedBytes }, { done: 3, movedBytes: 20 });
     assert.deepEqual([holdersOf("/t/a/1"), holdersOf("/t/a/2")], [[], []]);
@@ -214,11 +217,11 @@ describe("jobs on the bytes of files", () => {
   it("have files written that no store has, and end when they are there", async () => {
     const { machine } = fixture;
     const session = machine.openSession();
-    const of = { session, keepers: workers, writeType: "MUST_CACHE" } as const;
-    machine.write("/t/a/1", 10, of);
-    machine.write("/t/2", 10, of);
+    const options = { session, holders: workers, writeType: "MUST_CACHE" } as const;
+    machine.write("/t/a/1", 10, options);
+    machine.write("/t/2", 10, options);
     stored(["/t/stored"]);
-    reign();
+    leaderTerm();
     const id = start("/t", { what: "persist" });
     await eventually("both to be queued", () => machine.pending().length === 2);
     assert.equal(stateOf(id).state, "running");
@@ -233,7 +236,7 @@ describe("jobs on the bytes of files", () => {
     stored(["/t/a/1"], [workers[0]!]);
     isInformed = false;
     fixture.locations.remove(workers[0]!, fixture.machine.at("/t/a/1").id, writeIdOf("/t/a/1"));
-    reign();
+    leaderTerm();
     const id = start("/t", {});
     await new Promise((resolve) => setImmediate(resolve));
     fixture.locations.put(workers[0]!, fixture.machine.at("/t/a/1").id, writeIdOf("/t/a/1"), [0]);
@@ -258,17 +261,17 @@ describe("jobs on the bytes of files", () => {
       ...{ ...step, directory: machine.at("/t/a").id, names: [], scanned: 2 },
       ...{ upTo: "01", last: false, files: two },
     });
-    reign();
+    leaderTerm();
     assert.equal((await end(id)).done, 30);
     assert.equal(copied.length, 28);
   });
 
-  it("end at once when they are cancelled, with what is under way at the workers", async () => {
+  it("end at once when they are cancelled, with what is in flight at the workers", async () => {
     stored(Array.from({ length: 40 }, (_, i) => `/t/a/${i}`));
     answer = () => new Promise<TaskResult>(() => undefined);
-    reign();
+    leaderTerm();
     const id = start("/t", {});
-    await eventually("loads to be under way", () => copied.length > 0);
+    await eventually("loads to be in flight", () => copied.length > 0);
     fixture.machine.done({ kind: "cancelTreeOp", treeOp: id });
     await eventually("nothing to be left of it", () => stateOf(id).openDirectories === 0);
     const cancelled = workers.flatMap((worker) => fixture.dispatcher.cancelledOf(worker));
@@ -289,7 +292,7 @@ describe("jobs on the bytes of files", () => {
         : { kind: "copied", taskId };
     machine.unload(machine.at("/t/b/c").id);
     load = () => Promise.reject(new Error("the store is away"));
-    reign();
+    leaderTerm();
     const { done, failed, failures } = await end(start("/t", {}));
     assert.deepEqual({ done, failed }, { done: 2, failed: 2 });
     assert.match(failures.map(({ detail }) => detail).join(), /no tier has room/);
@@ -298,7 +301,7 @@ describe("jobs on the bytes of files", () => {
 
   it("begin no file before those before it had their time", async () => {
     stored(["/t/a/1", "/t/a/2", "/t/a/3"]);
-    reign();
+    leaderTerm();
     const beganMs = performance.now();
     await end(start("/t", { bytesPerSecond: 100 }));
     // 10 bytes take 100 ms.

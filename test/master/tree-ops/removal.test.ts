@@ -41,8 +41,8 @@ function left(parent: Node, node: Node): Node | undefined {
 }
 
 /** Without the missing prototypes of what fast-check makes. */
-function plain(of: Node | undefined): unknown {
-  return of === undefined ? undefined : JSON.parse(JSON.stringify(of));
+function plain(inode: Node | undefined): unknown {
+  return inode === undefined ? undefined : JSON.parse(JSON.stringify(inode));
 }
 
 function bitsOf({ isAnns, mode }: Node): number {
@@ -57,11 +57,11 @@ describe("a tree that a user removes", () => {
   });
   afterEach(() => fixture.end());
 
-  const reign = (of = fixture) => {
+  const leaderTerm = (of = fixture) => {
     const { machine, propose, clock } = of;
     const service = new TreeOps({
       loadAttributes: () => Promise.resolve(),
-      ...{ reader: machine.state, propose, reign: of.reign, clock, logger: silentLogger },
+      ...{ reader: machine.state, propose, leaderTerm: of.leaderTerm, clock, logger: silentLogger },
       load: () => assert.fail("all is loaded"),
       runDataJob: () => assert.fail("no job was begun"),
     });
@@ -107,7 +107,7 @@ describe("a tree that a user removes", () => {
   };
 
   it("loses what rm would take by the rights of each directory, and what stays is told", async () => {
-    reign();
+    leaderTerm();
     fixture.machine.done({
       ...{ kind: "setAttributes", inode: rootInodeId, mode: 0o777 },
       ...{ uid: undefined, gid: undefined, atime: undefined, mtime: undefined },
@@ -148,7 +148,7 @@ describe("a tree that a user removes", () => {
     const directory = machine.at("/d").id;
     machine.done({ ...step, directory, names: ["kept"], scanned: 1, last: true, error: undefined });
     assert.equal(treeOpOf(machine.state, id)!.failed, 1);
-    reign();
+    leaderTerm();
     const { failed, failures, done } = await ended(id);
     assert.deepEqual([failed, done], [1, 302]);
     assert.deepEqual(failures, [
@@ -176,7 +176,7 @@ describe("a tree that a user removes", () => {
       ...{ kind: "rename", sourceParent: rootInodeId, sourceName: "b", noReplace: true },
       ...{ targetParent: rootInodeId, targetName: "c" },
     });
-    reign();
+    leaderTerm();
     assert.deepEqual([(await ended(a)).state, (await ended(b)).state], ["cancelled", "done"]);
     while (machine.openTreeDirectories().length > 0) await turn();
     machine.at("/a/c/d");

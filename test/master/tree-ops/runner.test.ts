@@ -26,7 +26,7 @@ describe("operations on trees", () => {
   });
   afterEach(() => fixture.end());
 
-  const reign = (of = fixture) => {
+  const leaderTerm = (of = fixture) => {
     const { machine, propose, clock } = of;
     const service = new TreeOps({
       loadAttributes: () => Promise.resolve(),
@@ -34,7 +34,7 @@ describe("operations on trees", () => {
       propose,
       load: (directory) => load(directory),
       runDataJob: noJobs,
-      reign: of.reign,
+      leaderTerm: of.leaderTerm,
       clock,
       logger: silentLogger,
     });
@@ -57,7 +57,7 @@ describe("operations on trees", () => {
     for (let i = 0; i < 1000; i++) machine.create(`/wide/${i}`);
     let path = "/deep";
     for (let i = 0; i < 50; i++) machine.mkdir((path += "/d"));
-    reign();
+    leaderTerm();
     const ids = [start("/wide"), start("/deep")];
     for (const id of ids) await isOver(id);
     assert.deepEqual(
@@ -74,7 +74,7 @@ describe("operations on trees", () => {
     const paths = Array.from({ length: 30 }, (_, i) => `/slow/${i}`);
     for (const path of paths) machine.mkdir(path, { writeType: "MUST_CACHE" });
     for (const path of ["/t", "/t/a", "/t/a/b", "/t/a/b/c"]) machine.mkdir(path);
-    reign();
+    leaderTerm();
     const waiting = paths.map(start);
     await isOver(start("/t"));
     assert.ok(waiting.every((id) => treeOpOf(machine.state, id)!.state === "running"));
@@ -97,7 +97,7 @@ describe("operations on trees", () => {
       ...{ treeOp: id, directory, after, error: undefined },
       ...{ names: ["0", "1", "10"], upTo: "10", scanned: 3, last: false },
     });
-    reign();
+    leaderTerm();
     await isOver(id);
     assert.equal(treeOpOf(machine.state, id)?.done, 301);
   });
@@ -109,7 +109,7 @@ describe("operations on trees", () => {
     machine.unload(inode);
     let endLoad: (() => void) | undefined;
     load = () => new Promise((resolve) => (endLoad = resolve));
-    reign();
+    leaderTerm();
     const waiting = start("/huge");
     await eventually("the load to begin", () => endLoad !== undefined);
     await isOver(start("/t"));
@@ -122,7 +122,7 @@ describe("operations on trees", () => {
   it("end where the store has a directory no more", async () => {
     const { inode } = fixture.machine.mkdir("/gone");
     fixture.machine.unload(inode);
-    reign();
+    leaderTerm();
     await isOver(start("/gone"));
     assert.deepEqual(loaded, [inode]);
   });
@@ -136,7 +136,7 @@ describe("operations on trees", () => {
       loaded.push(directory);
       return Promise.reject(new Error("the store is away"));
     };
-    reign();
+    leaderTerm();
     const id = start("/t");
     await isOver(id);
     assert.deepEqual(loaded, [unloaded.inode]);
@@ -156,20 +156,20 @@ describe("runs of data policies", () => {
   });
   afterEach(() => fixture.end());
 
-  const set = (of: Partial<Migration>, everyMs?: number) => {
+  const set = (overrides: Partial<Migration>, everyMs?: number) => {
     const { machine } = fixture;
     const inode = machine.at("/u").id;
-    const migration = migrationOf(of);
+    const migration = migrationOf(overrides);
     machine.done({ kind: "setDataPolicy", name: "cool", inode, migration, everyMs });
   };
   const policy = () => dataPoliciesOf(fixture.machine.state)[0]!;
 
   const serve = () => {
-    const { machine, propose, clock, reign } = fixture;
+    const { machine, propose, clock, leaderTerm } = fixture;
     const service = new TreeOps({
       loadAttributes: () => Promise.resolve(),
       ...{ reader: machine.state, propose, load: () => Promise.resolve(), runDataJob: noJobs },
-      ...{ reign, clock, logger: silentLogger },
+      ...{ leaderTerm, clock, logger: silentLogger },
     });
     machine.onApplied = ({ events }) => service.applied(events);
   };
@@ -200,8 +200,8 @@ describe("runs of data policies", () => {
   it("find files by their path, their age and their size, and nothing else", async () => {
     const { machine } = fixture;
     serve();
-    const found = async (of: Partial<Migration>) => {
-      set(of);
+    const found = async (overrides: Partial<Migration>) => {
+      set(overrides);
       machine.done({ kind: "runDataPolicy", name: "cool", isTrial: true });
       await eventually("the end of the trial", () => policy().running === undefined);
       return policy().runs.at(-1)!.samples;
@@ -216,11 +216,11 @@ describe("runs of data policies", () => {
   });
 
   it("begin by themselves when their time has come, and only then", async () => {
-    const { machine, propose, clock, reign } = fixture;
+    const { machine, propose, clock, leaderTerm } = fixture;
     set({}, day);
     new PolicySchedule({
       reader: machine.state,
-      ...{ propose, reign, clock, logger: silentLogger },
+      ...{ propose, leaderTerm, clock, logger: silentLogger },
     });
     const passes = async (ms: number) => {
       clock.advance(ms);

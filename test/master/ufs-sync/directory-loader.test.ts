@@ -3,7 +3,7 @@ import { hasCode } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { DirectoryLoader } from "../../../src/master/ufs-sync/directory-loader.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import type { UfsOp } from "../../../src/master/state/core/model.ts";
+import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { eventually } from "../../support/eventually.ts";
 import { entryOf } from "../state/machine-fixture.ts";
@@ -14,20 +14,20 @@ type ListTask = Extract<Task, { kind: "listDirectory" }>;
 describe("DirectoryLoader", () => {
   let fixture: LeaderFixture;
   let loader: DirectoryLoader;
-  let move: UfsOp | undefined;
+  let move: WritebackOp | undefined;
   const never = new AbortController().signal;
 
   beforeEach(() => {
     fixture = new LeaderFixture(ObservedMachine.start({ rootLoaded: false }));
     move = undefined;
-    const { machine, dispatcher, propose, reign } = fixture;
+    const { machine, dispatcher, propose, leaderTerm } = fixture;
     loader = new DirectoryLoader({
       reader: machine.state,
       appliedIndex: () => machine.index,
       dispatcher,
       propose,
       moveOf: () => move,
-      reign,
+      leaderTerm,
       clock: fixture.clock,
       clusterTimeMs: () => Math.floor(fixture.clock.monotonicMs()),
       logger: silentLogger,
@@ -153,7 +153,7 @@ describe("DirectoryLoader", () => {
   });
 
   it("waits for moves that the store has not seen", async () => {
-    move = { moves: true } as UfsOp;
+    move = { moves: true } as WritebackOp;
     const asked = lister(({ taskId }) => ({ kind: "listed", taskId, entries: [], last: true }));
     const load = loader.load(rootInodeId, never);
     await new Promise((resolve) => setImmediate(resolve));

@@ -24,14 +24,14 @@ describe("a listing among moves of directories", () => {
     fixture = new LeaderFixture(machine);
     const moves = new PendingMoves(machine.state);
     machine.onApplied = ({ events }) => moves.applied(events);
-    const { dispatcher, propose, reign, clock } = fixture;
+    const { dispatcher, propose, leaderTerm, clock } = fixture;
     loader = new DirectoryLoader({
       reader: machine.state,
       appliedIndex: () => machine.index,
       dispatcher,
       propose,
       moveOf: (mount, path) => moves.moveOf(mount, path),
-      reign,
+      leaderTerm,
       clock,
       clusterTimeMs: () => clock.monotonicMs(),
       logger: silentLogger,

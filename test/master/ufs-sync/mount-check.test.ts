@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { type ErrorCode, WeirError } from "../../../src/lib/errors.ts";
 import { type MountId, rootInodeId } from "../../../src/lib/ids.ts";
-import { checkStore, storeToCheck } from "../../../src/master/ufs-sync/mount-check.ts";
+import { checkUfs, ufsToCheck } from "../../../src/master/ufs-sync/mount-check.ts";
 import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";
 import { type Task, type TaskResult, unmountedId } from "../../../src/rpc/protocol/tasks.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
@@ -38,9 +38,9 @@ describe("checking a store before it is mounted", () => {
 
   const check = async (of: ClientCommand = mount) => {
     const { machine, dispatcher } = fixture;
-    const wanted = storeToCheck(machine.state, of);
+    const wanted = ufsToCheck(machine.state, of);
     if (wanted === undefined) return;
-    await checkStore({ reader: machine.state, dispatcher }, wanted, never);
+    await checkUfs({ reader: machine.state, dispatcher }, wanted, never);
   };
   const withWorker = (answer: (task: Task) => TaskResult) => {
     fixture.worker("w", (task) => {

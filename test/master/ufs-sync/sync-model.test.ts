@@ -1,5 +1,5 @@
 /**
- * The namespace against a store that is changed from outside and from here, with side effects and listings under way for
+ * The namespace against a store that is changed from outside and from here, with side effects and listings in flight for
  * any time: names that were made here and not touched outside never vanish, what was deleted here never comes back, and
  * once all is quiet the namespace is the store, with what is not in it yet.
  */
@@ -10,8 +10,8 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { DirectoryLoader } from "../../../src/master/ufs-sync/directory-loader.ts";
 import type { SyncCounts } from "../../../src/master/ufs-sync/directory-sync.ts";
 import { isContentName } from "../../../src/master/state/mounts/load-commands.ts";
-import type { UfsOp } from "../../../src/master/state/core/model.ts";
-import { isMoot } from "../../../src/master/state/writeback/superseded.ts";
+import type { WritebackOp } from "../../../src/master/state/core/model.ts";
+import { isSuperseded } from "../../../src/master/state/writeback/superseded.ts";
 import { movesPath } from "../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../src/rpc/protocol/leader-commands.ts";
@@ -60,20 +60,20 @@ class World {
   readonly removed = new Set<string>();
   readonly #asked: { task: ListTask; answer: (result: TaskResult) => void; result?: TaskResult }[] =
     [];
-  #executed: { op: UfsOp; fingerprint: string | undefined } | undefined;
+  #executed: { op: WritebackOp; fingerprint: string | undefined } | undefined;
   #prints = 0;
   /** Workers answer at once. */
   isQuiet = false;
 
   constructor() {
-    const { machine, dispatcher, propose, reign, clock } = this.fixture;
+    const { machine, dispatcher, propose, leaderTerm, clock } = this.fixture;
     this.loader = new DirectoryLoader({
       reader: machine.state,
       appliedIndex: () => machine.index,
       dispatcher,
       propose,
       moveOf: (_mount, at) => machine.pending().find((op) => movesPath(op, at)),
-      reign,
+      leaderTerm,
       clock,
       clusterTimeMs: () => ++this.#now,
       logger: silentLogger,
@@ -265,7 +265,7 @@ class World {
     if (op === undefined) return;
     let fingerprint: string | undefined;
     const { action } = op;
-    if (action.kind === "persist" && !isMoot(machine.state, op)) {
+    if (action.kind === "persist" && !isSuperseded(machine.state, op)) {
       fingerprint = this.#print();
       this.store.set(`/${action.path}`, fingerprint);
       this.foreign.delete(`/${action.path}`);
@@ -288,7 +288,7 @@ class World {
     this.#executed = undefined;
   }
 
-  /** All that is under way ends, and what is in the store is looked at once more. */
+  /** All that is in flight ends, and what is in the store is looked at once more. */
   async settle(): Promise<void> {
     const { machine } = this.fixture;
     this.isQuiet = true;

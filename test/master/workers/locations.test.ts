@@ -49,45 +49,54 @@ describe("Locations", () => {
         (steps, more) => {
           const locations = new Locations();
           // So that this inode comes to have too many for one list, sooner or later.
-          let copies: Copy[] = Array.from({ length: more }, (_, i) => {
+          let replicas: Copy[] = Array.from({ length: more }, (_, i) => {
             locations.put(3 as WorkerId, 1 as InodeId, (10 + i) as WriteId, [0]);
             return { worker: 3, inode: 1, writeId: 10 + i, blocks: [0], length: undefined };
           });
-          for (const of of steps) {
+          for (const step of steps) {
             const is = (copy: Copy) =>
-              "inode" in of &&
-              copy.worker === of.worker &&
-              copy.inode === of.inode &&
-              copy.writeId === of.writeId;
-            if ("blocks" in of) {
-              const { blocks, length } = of;
+              "inode" in step &&
+              copy.worker === step.worker &&
+              copy.inode === step.inode &&
+              copy.writeId === step.writeId;
+            if ("blocks" in step) {
+              const { blocks, length } = step;
               locations.put(
-                of.worker as WorkerId,
-                of.inode as InodeId,
-                of.writeId as WriteId,
+                step.worker as WorkerId,
+                step.inode as InodeId,
+                step.writeId as WriteId,
                 blocks,
                 length,
               );
-              const known = copies.find(is);
-              if (known === undefined) copies.push({ ...of });
+              const known = replicas.find(is);
+              if (known === undefined) replicas.push({ ...step });
               else Object.assign(known, { blocks, length });
-            } else if ("from" in of) {
-              const { from, count } = of;
-              locations.add(of.worker as WorkerId, of.inode as InodeId, of.writeId as WriteId, {
-                ...{ from, to: from + count },
-              });
+            } else if ("from" in step) {
+              const { from, count } = step;
+              locations.add(
+                step.worker as WorkerId,
+                step.inode as InodeId,
+                step.writeId as WriteId,
+                {
+                  ...{ from, to: from + count },
+                },
+              );
               const added = Array.from({ length: count }, (_, i) => from + i);
-              const known = copies.find(is);
-              if (known === undefined) copies.push({ ...of, blocks: added, length: undefined });
+              const known = replicas.find(is);
+              if (known === undefined) replicas.push({ ...step, blocks: added, length: undefined });
               else Object.assign(known, { blocks: [...known.blocks, ...added], length: undefined });
-            } else if ("inode" in of) {
-              locations.remove(of.worker as WorkerId, of.inode as InodeId, of.writeId as WriteId);
-              copies = copies.filter((copy) => !is(copy));
+            } else if ("inode" in step) {
+              locations.remove(
+                step.worker as WorkerId,
+                step.inode as InodeId,
+                step.writeId as WriteId,
+              );
+              replicas = replicas.filter((copy) => !is(copy));
             } else {
-              locations.removeWorker(of.worker as WorkerId);
-              copies = copies.filter((copy) => copy.worker !== of.worker);
+              locations.removeWorker(step.worker as WorkerId);
+              replicas = replicas.filter((copy) => copy.worker !== step.worker);
             }
-            compare(locations, copies);
+            compare(locations, replicas);
           }
         },
       ),
@@ -95,21 +104,21 @@ describe("Locations", () => {
   });
 
   // With one list for the file this takes minutes.
-  it("of a file with a container for each of 100,000 appends are told, found and taken back one by one", () => {
+  it("of a file with a block file for each of 100,000 appends are told, found and taken back one by one", () => {
     const locations = new Locations();
-    const [keeper, log] = [1 as WorkerId, 7 as InodeId];
+    const [holder, log] = [1 as WorkerId, 7 as InodeId];
     const writeIds = Array.from({ length: 100_000 }, (_, i) => (i + 1) as WriteId);
-    for (const each of writeIds) locations.put(keeper, log, each, [0], 10);
+    for (const each of writeIds) locations.put(holder, log, each, [0], 10);
     assert.ok(writeIds.every((each) => locations.workersWith(log, each, 0).length === 1));
-    for (const each of writeIds.reverse()) locations.remove(keeper, log, each);
+    for (const each of writeIds.reverse()) locations.remove(holder, log, each);
     assert.deepEqual([...locations.inodes()].filter(Boolean), []);
   });
 
-  it("A12: of two million containers are taken in pages, in little memory, and forgotten at once", function () {
+  it("A12: of two million block files are taken in pages, in little memory, and forgotten at once", function () {
     this.timeout(120_000);
     const locations = new Locations();
     const registry = new WorkerRegistry({ clock: new ManualClock(), locations });
-    const containers = 2_000_000;
+    const blockFiles = 2_000_000;
     const pageSize = 5000;
     const report = (incarnation: string, sequence: number, from: number, count: number) => {
       const changed = Array.from({ length: count }, (_, i) => ({
@@ -121,11 +130,11 @@ describe("Locations", () => {
       }));
       const of = { worker: 1 as WorkerId, incarnation, sequence, full: true, changed, removed: [] };
       const rest = { usedBytes: [], freeSlots: 0, waitMs: 0, jobs: undefined };
-      const complete = from + count === containers;
+      const complete = from + count === blockFiles;
       assert.ok(registry.report({ ...of, ...rest, complete }));
     };
     const tell = (incarnation: string) => {
-      for (let from = 0, page = 0; from < containers; from += pageSize) {
+      for (let from = 0, page = 0; from < blockFiles; from += pageSize) {
         report(incarnation, page++, from, pageSize);
       }
     };
@@ -135,37 +144,37 @@ describe("Locations", () => {
     globalThis.gc?.();
     const bytesOf = ({ arrayBuffers }: NodeJS.MemoryUsage) => arrayBuffers;
     const grown = bytesOf(process.memoryUsage()) - bytesOf(before);
-    assert.ok(grown < containers * 64, `${grown / containers} bytes a container`);
+    assert.ok(grown < blockFiles * 64, `${grown / blockFiles} bytes a block file`);
     const has = (of: number) =>
       locations.workersWith((of + 1) as InodeId, (of + 1024) as WriteId, 0, 1000);
-    for (const of of [0, 1, 65_535, 65_536, 1_234_567, containers - 1])
+    for (const of of [0, 1, 65_535, 65_536, 1_234_567, blockFiles - 1])
       assert.deepEqual(has(of), [1]);
     assert.notEqual(registry.standingOf(1 as WorkerId), undefined);
     // A new life begins with its first page: what the one before told is over, and its room is used again.
     report("second", 0, 0, 1);
-    assert.deepEqual([has(0), has(1), has(containers - 1)], [[1], [], []]);
+    assert.deepEqual([has(0), has(1), has(blockFiles - 1)], [[1], [], []]);
     const walk = [...locations.inodes()];
     assert.deepEqual(new Set(walk), new Set([1, undefined]));
-    assert.ok(walk.length >= containers / 5000, "whoever walks over them all may rest");
+    assert.ok(walk.length >= blockFiles / 5000, "whoever walks over them all may rest");
     tell("third");
     const again = bytesOf(process.memoryUsage()) - bytesOf(before);
-    assert.ok(again < containers * 96, `${again / containers} bytes a container`);
-    assert.deepEqual(has(containers - 1), [1]);
+    assert.ok(again < blockFiles * 96, `${again / blockFiles} bytes a block file`);
+    assert.deepEqual(has(blockFiles - 1), [1]);
   });
 });
 
-function byContainer(one: { writeId: number }, other: { writeId: number }): number {
+function byBlockFile(one: { writeId: number }, other: { writeId: number }): number {
   return one.writeId - other.writeId;
 }
 
-function compare(locations: Locations, copies: readonly Copy[]): void {
-  const inodes = new Set(copies.map((copy) => copy.inode));
+function compare(locations: Locations, replicas: readonly Copy[]): void {
+  const inodes = new Set(replicas.map((copy) => copy.inode));
   assert.deepEqual(new Set([undefined, ...locations.inodes()]), new Set([undefined, ...inodes]));
   for (const of of [1, 2, 3, 4, 5, 6, 2 ** 32 + 1, 2 ** 40]) {
-    const own = copies.filter((copy) => copy.inode === of);
+    const own = replicas.filter((copy) => copy.inode === of);
     assert.deepEqual(
-      locations.containersOf(of as InodeId).toSorted(byContainer),
-      own.map((copy) => ({ worker: copy.worker, writeId: copy.writeId })).sort(byContainer),
+      locations.blockFilesOf(of as InodeId).toSorted(byBlockFile),
+      own.map((copy) => ({ worker: copy.worker, writeId: copy.writeId })).sort(byBlockFile),
     );
     for (const write of [1, 2, 3]) {
       for (const block of [0, 1, 4]) {

@@ -8,7 +8,7 @@ const worker = 1 as WorkerId;
 const inode = 7 as InodeId;
 const writeId = 3 as WriteId;
 
-function beat(of: Partial<Heartbeat> = {}): Heartbeat {
+function beat(overrides: Partial<Heartbeat> = {}): Heartbeat {
   return {
     worker,
     incarnation: "first",
@@ -21,7 +21,7 @@ function beat(of: Partial<Heartbeat> = {}): Heartbeat {
     waitMs: 1000,
     complete: undefined,
     jobs: undefined,
-    ...of,
+    ...overrides,
   };
 }
 const has = (...blocks: number[]) => [
@@ -56,7 +56,7 @@ describe("WorkerRegistry", () => {
   });
 
   it("knows who cannot tell all that he has, as long as a disk hangs from his start on", () => {
-    const hanging = { path: "/d", reason: "its disk does not answer", containers: 0, hangs: true };
+    const hanging = { path: "/d", reason: "its disk does not answer", blockFiles: 0, hangs: true };
     const disks = { damagedBlocks: 0, repairedBlocks: 0, failing: [hanging] };
     const isUntold = () => locations.isEndangered(worker, { inode, writeId });
     registry.report(beat({ full: true, disks }));

@@ -7,7 +7,7 @@ import { ChangeLog } from "../../../src/worker/heartbeat/change-log.ts";
 import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
-const containers = 2100;
+const blockFiles = 2100;
 /** That has to be kept. */
 const none = function* (): Generator<never, undefined> {};
 
@@ -22,16 +22,16 @@ describe("full reports", () => {
     registry = new WorkerRegistry({ clock, locations });
   });
 
-  /** A worker with `count` containers. Its heartbeat answers whether it made a page of a long report. */
-  function worker(id: number, count = containers) {
+  /** A worker with `count` block files. Its heartbeat answers whether it made a page of a long report. */
+  function worker(id: number, count = blockFiles) {
     const changes = new ChangeLog();
     for (let inode = 1; inode <= count; inode++) {
-      const container = { inode: inode as InodeId, writeId: id as WriteId };
-      changes.note(String(inode), container, false);
+      const blockFile = { inode: inode as InodeId, writeId: id as WriteId };
+      changes.note(String(inode), blockFile, false);
     }
     const reporter = new Reporter({
       ...{ changes, isScanned: true, keptInTurn: () => none() },
-      report: (container) => ({ ...container, blocks: [0], kept: false, length: 1 }),
+      report: (blockFile) => ({ ...blockFile, blocks: [0], kept: false, length: 1 }),
     });
     const of = { worker: id as WorkerId, incarnation: "a" };
     const beat = (): boolean => {
@@ -56,7 +56,7 @@ describe("full reports", () => {
       assert.ok(pages <= 3, `${String(pages)} at once`);
       clock.advance(1000);
     }
-    assert.equal(locations.containersOf(containers as InodeId).length, 7);
+    assert.equal(locations.blockFilesOf(blockFiles as InodeId).length, 7);
   });
 
   it("of one page need no slot, whoever has them", () => {

@@ -5,7 +5,7 @@ import type {
   InodeId,
   LineageId,
   MountId,
-  UfsOpId,
+  WritebackOpId,
   WorkerId,
   WriteId,
 } from "../../../src/lib/ids.ts";
@@ -23,26 +23,26 @@ describe("TaskDispatcher", () => {
   let clock: ManualClock;
   let registry: WorkerRegistry;
   let dispatcher: TaskDispatcher;
-  let reign: AbortController;
+  let leaderTerm: AbortController;
   let live: Set<WorkerId>;
 
   beforeEach(() => {
     clock = new ManualClock();
     registry = new WorkerRegistry({ clock, locations: new Locations() });
-    reign = new AbortController();
+    leaderTerm = new AbortController();
     live = new Set([one, two]);
     dispatcher = new TaskDispatcher({
       clock,
       registry,
       isLive: (worker) => live.has(worker),
-      reign: { term: 3, signal: reign.signal, sinceMs: 0 },
+      leaderTerm: { term: 3, signal: leaderTerm.signal, sinceMs: 0 },
     });
   });
 
   function run(placement: Partial<Placement> = {}, signal = new AbortController().signal) {
-    const containers = [{ inode: 1 as InodeId, writeId: 1 as WriteId }];
+    const blockFiles = [{ inode: 1 as InodeId, writeId: 1 as WriteId }];
     return dispatcher.run(
-      { kind: "dropContainers", containers, kept: false },
+      { kind: "dropBlockFiles", blockFiles, kept: false },
       { urgent: false, ...placement },
       signal,
     );
@@ -52,7 +52,7 @@ describe("TaskDispatcher", () => {
     const mount = { id: 1 as MountId, uri: "file:///x", readOnly: false, options: {} };
     const action = { kind: "delete" as const, of: "file" as const, path: "a" };
     return dispatcher.run(
-      { kind: "ufsOp", op: 5 as UfsOpId, mount, action },
+      { kind: "writebackOp", op: 5 as WritebackOpId, mount, action },
       { urgent: false, ...placement },
       new AbortController().signal,
     );
@@ -94,12 +94,12 @@ describe("TaskDispatcher", () => {
     return dispatcher.run({ ...task, after: undefined }, { urgent: true }, signal);
   }
 
-  function effect(mount: number): Promise<unknown> {
+  function writebackEntry(mount: number): Promise<unknown> {
     const target = { id: mount as MountId, uri: "file:///x", readOnly: false, options: {} };
     const action = { kind: "delete" as const, of: "file" as const, path: "x" };
     const { signal } = new AbortController();
     return dispatcher.run(
-      { kind: "ufsOp", op: 1 as UfsOpId, mount: target, action },
+      { kind: "writebackOp", op: 1 as WritebackOpId, mount: target, action },
       { urgent: false },
       signal,
     );
@@ -118,7 +118,7 @@ describe("TaskDispatcher", () => {
         dispatcher.run(task, { urgent: false }, signal).catch(() => undefined);
       }
     }
-    effect(8).catch(() => undefined);
+    writebackEntry(8).catch(() => undefined);
     assert.deepEqual(mountsIn(await poll(one, { slots: 32 })), [...Array<number>(16).fill(7), 8]);
   });
 
@@ -126,10 +126,10 @@ describe("TaskDispatcher", () => {
     live = new Set([one]);
     for (let i = 0; i < 30; i++) {
       list(7).catch(() => undefined);
-      effect(7).catch(() => undefined);
+      writebackEntry(7).catch(() => undefined);
     }
     list(8).catch(() => undefined);
-    effect(8).catch(() => undefined);
+    writebackEntry(8).catch(() => undefined);
     const counted = (await poll(one, { slots: 32 })).reduce<Record<string, number>>((all, task) => {
       const key = `${task.kind} ${String(mountsIn([task])[0])}`;
       return { ...all, [key]: (all[key] ?? 0) + 1 };
@@ -137,8 +137,8 @@ describe("TaskDispatcher", () => {
     assert.deepEqual(counted, {
       "listDirectory 7": 4,
       "listDirectory 8": 1,
-      "ufsOp 7": 16,
-      "ufsOp 8": 1,
+      "writebackOp 7": 16,
+      "writebackOp 8": 1,
     });
   });
 
@@ -156,8 +156,8 @@ describe("TaskDispatcher", () => {
     report(one, [7, 8]);
     report(two, [8]);
     for (let i = 0; i < 3; i++) {
-      effect(7).catch(() => undefined);
-      effect(8).catch(() => undefined);
+      writebackEntry(7).catch(() => undefined);
+      writebackEntry(8).catch(() => undefined);
     }
     const polls = [poll(one, { slots: 20 }), poll(two, { slots: 10 })];
     const [atOne, atTwo] = await Promise.all(polls);
@@ -237,7 +237,7 @@ describe("TaskDispatcher", () => {
     assert.deepEqual(kinds(await poll(one, { slots: 0 })), ["runJob"]);
     for (let i = 0; i < 50; i++) runJob();
     const rest = kinds(await poll(one, { slots: 1 }));
-    assert.deepEqual([rest.length, rest.includes("dropContainers")], [51, true]);
+    assert.deepEqual([rest.length, rest.includes("dropBlockFiles")], [51, true]);
   });
 
   it("leaves a task for one worker to that worker", async () => {
@@ -283,7 +283,7 @@ describe("TaskDispatcher", () => {
     // Somebody else took its answer.
     assert.deepEqual(await poll(one, { taskIds: [], connection: 2 }), [task]);
     dispatcher.results(one, [
-      { kind: "ufsDone", taskId, op: 5 as UfsOpId, fingerprint: undefined },
+      { kind: "ufsDone", taskId, op: 5 as WritebackOpId, fingerprint: undefined },
     ]);
     assert.equal((await result).kind, "ufsDone");
   });
@@ -339,9 +339,9 @@ describe("TaskDispatcher", () => {
     await assert.rejects(run({ only: one }), (error) => hasCode(error, "Unavailable"));
   });
 
-  it("ends all tasks with the reign, and those that come later", async () => {
+  it("ends all tasks with the leader term, and those that come later", async () => {
     const queued = run();
-    reign.abort(new WeirError("NotLeader", "over"));
+    leaderTerm.abort(new WeirError("NotLeader", "over"));
     await assert.rejects(queued, (error) => hasCode(error, "NotLeader"));
     await assert.rejects(run(), (error) => hasCode(error, "NotLeader"));
   });

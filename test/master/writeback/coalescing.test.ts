@@ -1,14 +1,14 @@
 import assert from "node:assert/strict";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
-import { WriteBackDelay } from "../../../src/master/writeback/coalescing.ts";
-import { isMoot } from "../../../src/master/state/writeback/superseded.ts";
+import { WritebackDelay } from "../../../src/master/writeback/coalescing.ts";
+import { isSuperseded } from "../../../src/master/state/writeback/superseded.ts";
 import { ObservedMachine } from "../support/leader-fixture.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
 describe("coalescing of write-back", () => {
   let machine: ObservedMachine;
   let clock: ManualClock;
-  let delay: WriteBackDelay;
+  let delay: WritebackDelay;
   let inode: InodeId;
   let isCrowded: boolean;
 
@@ -16,7 +16,7 @@ describe("coalescing of write-back", () => {
     machine = ObservedMachine.start();
     clock = new ManualClock();
     isCrowded = false;
-    delay = new WriteBackDelay({
+    delay = new WritebackDelay({
       ...{ reader: machine.state, clock, delayMs: 5000 },
       isCrowded: () => isCrowded,
       onDue: () => undefined,
@@ -31,7 +31,7 @@ describe("coalescing of write-back", () => {
     let count = 0;
     for (const op of machine.pending()) {
       if (delay.isDelayed(op)) break;
-      const isUpload = op.action.kind === "persist" && !isMoot(machine.state, op);
+      const isUpload = op.action.kind === "persist" && !isSuperseded(machine.state, op);
       machine.ufsDone(op.id, isUpload ? { fingerprint: "print" } : {});
       if (isUpload) count++;
     }
@@ -83,6 +83,6 @@ describe("coalescing of write-back", () => {
     change();
     renameTo("target");
     change();
-    assert.equal(isMoot(machine.state, machine.pending()[0]!), false);
+    assert.equal(isSuperseded(machine.state, machine.pending()[0]!), false);
   });
 });

@@ -20,7 +20,7 @@ import {
   Revalidation,
   type RevalidationOptions,
 } from "../../../src/master/ufs-sync/revalidation.ts";
-import { StoreLister } from "../../../src/master/ufs-sync/ufs-lister.ts";
+import { UfsLister } from "../../../src/master/ufs-sync/ufs-lister.ts";
 import { conflictName } from "../../../src/master/state/writeback/conflicts.ts";
 import { conflict } from "../../../src/master/state/core/model.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
@@ -55,10 +55,8 @@ async function bucket(): Promise<UnderFileSystem> {
 }
 
 async function union(): Promise<UnderFileSystem> {
-  const layers = await Promise.all(
-    layerNames.map(async (name) => ({ name, store: await local() })),
-  );
-  lowerLayer = layers[1]!.store;
+  const layers = await Promise.all(layerNames.map(async (name) => ({ name, ufs: await local() })));
+  lowerLayer = layers[1]!.ufs;
   return new UnionFileSystem({ uri: "union", layers, writeLayer: layerNames[0] });
 }
 
@@ -337,7 +335,7 @@ for (const [title, open] of Object.entries(stores)) {
       const reader = machine.state;
       const syncer = new DirectorySync({
         reader,
-        lister: new StoreLister({
+        lister: new UfsLister({
           reader,
           clock,
           dispatcher: leader.dispatcher,

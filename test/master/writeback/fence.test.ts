@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { UfsOpId, WorkerId } from "../../../src/lib/ids.ts";
+import type { WritebackOpId, WorkerId } from "../../../src/lib/ids.ts";
 import { endingElsewhere } from "../../../src/master/writeback/fence.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
 
@@ -16,9 +16,9 @@ describe("what goes on for earlier leaders", () => {
   afterEach(() => fixture.end());
 
   const ending = () => {
-    const { machine, registry, reign, clock } = fixture;
+    const { machine, registry, leaderTerm, clock } = fixture;
     const found = endingElsewhere({
-      ...{ reader: machine.state, registry, reign, clock, workerTimeoutMs },
+      ...{ reader: machine.state, registry, leaderTerm, clock, workerTimeoutMs },
     });
     return found && [...found];
   };
@@ -26,7 +26,7 @@ describe("what goes on for earlier leaders", () => {
     fixture.registry.report({
       ...{ worker, incarnation: "first", sequence: 0, full: true, changed: [], removed: [] },
       ...{ usedBytes: [], freeSlots: 4, waitMs: 0, complete: true, jobs: false },
-      ...{ term: fixture.reign.term, ending: ops as UfsOpId[] },
+      ...{ term: fixture.leaderTerm.term, ending: ops as WritebackOpId[] },
     });
 
   it("is not known before each live worker has said it, or was silent for too long", () => {

@@ -1,39 +1,42 @@
 import assert from "node:assert/strict";
-import type { InodeId, MountId, UfsOpId } from "../../../src/lib/ids.ts";
-import { MountEffects } from "../../../src/master/writeback/mount-queue.ts";
-import type { UfsOp, UfsOpAction } from "../../../src/master/state/core/model.ts";
+import type { InodeId, MountId, WritebackOpId } from "../../../src/lib/ids.ts";
+import { MountQueue } from "../../../src/master/writeback/mount-queue.ts";
+import type { WritebackOp, WritebackOpAction } from "../../../src/master/state/core/model.ts";
 
 const inode = 7 as InodeId;
 const failed = { error: "no", attempts: 5, sinceMs: 0, code: undefined };
 
-function make(id: number, path: string): UfsOp {
+function make(id: number, path: string): WritebackOp {
   return opOf(id, { kind: "mkdir", path, inode, mode: 0o755, uid: 0, gid: 0 });
 }
 
-function remove(id: number, path: string): UfsOp {
+function remove(id: number, path: string): WritebackOp {
   return opOf(id, { kind: "delete", path, of: "emptyDirectory", inode: undefined });
 }
 
-function opOf(id: number, action: UfsOpAction): UfsOp {
-  const none = { tomb: undefined, arrival: undefined, tombChain: undefined };
+function opOf(id: number, action: WritebackOpAction): WritebackOp {
+  const none = { tombstone: undefined, arrival: undefined, tombstoneChain: undefined };
   return {
-    ...{ id: id as UfsOpId, mountId: 1 as MountId, action, directories: [], moves: false },
+    ...{ id: id as WritebackOpId, mountId: 1 as MountId, action, directories: [], moves: false },
     ...{ ...none, queuedMs: 0, failed: undefined, arrivalChain: undefined },
   };
 }
 
-describe("MountEffects", () => {
-  let effects: MountEffects;
-  const start = (now: number, most = 64, barred: number[] = []) =>
-    effects.startReady(now, most, new Set(barred as UfsOpId[])).map(({ op }) => op.id as number);
-  const end = (id: number) => effects.delete(id as UfsOpId);
+describe("MountQueue", () => {
+  let writeback: MountQueue;
+  const start = (now: number, max = 64, barred: number[] = []) =>
+    writeback
+      .startReady(now, max, new Set(barred as WritebackOpId[]))
+      .map(({ op }) => op.id as number);
+  const end = (id: number) => writeback.delete(id as WritebackOpId);
 
   beforeEach(() => {
-    effects = new MountEffects();
+    writeback = new MountQueue();
   });
 
   it("starts the oldest of those that may, however late they came to that", () => {
-    for (const op of [make(1, "a"), make(2, "a/b"), make(3, "c"), make(4, "d")]) effects.put(op, 0);
+    for (const op of [make(1, "a"), make(2, "a/b"), make(3, "c"), make(4, "d")])
+      writeback.put(op, 0);
     assert.deepEqual(start(0, 1), [1]);
     end(1);
     assert.deepEqual(start(0, 2), [2, 3]);
@@ -41,56 +44,56 @@ describe("MountEffects", () => {
   });
 
   it("leaves alone what is barred, and what waits behind it", () => {
-    for (const op of [make(1, "a"), make(2, "a/b"), make(3, "c")]) effects.put(op, 0);
+    for (const op of [make(1, "a"), make(2, "a/b"), make(3, "c")]) writeback.put(op, 0);
     assert.deepEqual(start(0, 64, [1]), [3]);
     assert.deepEqual(start(0), [1]);
   });
 
   it("starts nothing before its pause is over, and knows when that is", () => {
-    effects.put(make(1, "a"), 50);
-    effects.put(make(2, "b"), 30);
+    writeback.put(make(1, "a"), 50);
+    writeback.put(make(2, "b"), 30);
     assert.deepEqual(start(29), []);
-    assert.equal(effects.pausedUntilMs, 30);
+    assert.equal(writeback.pausedUntilMs, 30);
     assert.deepEqual(start(30), [2]);
-    assert.equal(effects.pausedUntilMs, 50);
-    const pending = effects.get(2 as UfsOpId)!;
+    assert.equal(writeback.pausedUntilMs, 50);
+    const pending = writeback.get(2 as WritebackOpId)!;
     pending.error = "no answer";
     pending.notBeforeMs = 1000;
-    effects.stop(pending);
+    writeback.stop(pending);
     assert.deepEqual(start(50), [1]);
-    effects.tryAgain();
+    writeback.tryAgain();
     assert.deepEqual(start(51), [2]);
   });
 
   it("has what was given up hold up others only if it takes something away", () => {
     for (const op of [make(1, "a"), make(2, "a/b"), remove(3, "c"), make(4, "c")]) {
-      effects.put(op, 0);
+      writeback.put(op, 0);
     }
     assert.deepEqual(start(0), [1, 3]);
-    effects.put({ ...make(1, "a"), failed }, 0);
-    effects.put({ ...remove(3, "c"), failed }, 0);
+    writeback.put({ ...make(1, "a"), failed }, 0);
+    writeback.put({ ...remove(3, "c"), failed }, 0);
     assert.deepEqual(start(0), [2]);
     assert.deepEqual(
-      effects.nextStuck(9).map(({ op }) => op.id),
+      writeback.nextStuck(9).map(({ op }) => op.id),
       [1],
     );
-    effects.put(remove(3, "c"), 0);
+    writeback.put(remove(3, "c"), 0);
     assert.deepEqual(start(0), [3], "it is tried again at its old place");
     end(3);
     assert.deepEqual(start(0), [4]);
   });
 
   it("has room for others behind any number that were given up", () => {
-    for (let id = 1; id <= 110_000; id++) effects.put({ ...make(id, String(id)), failed }, 0);
-    assert.ok(effects.isLow && !effects.isFull);
-    assert.equal(effects.stuck().count, 110_000);
+    for (let id = 1; id <= 110_000; id++) writeback.put({ ...make(id, String(id)), failed }, 0);
+    assert.ok(writeback.isLow && !writeback.isFull);
+    assert.equal(writeback.stuck().count, 110_000);
   });
 
   it("starts an independent operation behind 110,000 that wait, and these after the failure", () => {
-    effects.put({ ...remove(1, "d"), failed }, 0);
-    for (let id = 2; id <= 110_001; id++) effects.put(make(id, `d/${String(id)}`), 0);
-    assert.ok(effects.isLow && !effects.isFull);
-    effects.put(make(200_000, "other"), 0);
+    writeback.put({ ...remove(1, "d"), failed }, 0);
+    for (let id = 2; id <= 110_001; id++) writeback.put(make(id, `d/${String(id)}`), 0);
+    assert.ok(writeback.isLow && !writeback.isFull);
+    writeback.put(make(200_000, "other"), 0);
     assert.deepEqual(start(0), [200_000]);
     end(1);
     let count = 0;
@@ -99,33 +102,33 @@ describe("MountEffects", () => {
   }).timeout(60_000);
 
   it("leaves half of the slots to new operations, however many are retried", () => {
-    for (let id = 1; id <= 1000; id++) effects.put(make(id, String(id)), 0);
-    for (const pending of effects.startReady(0, 1000, new Set())) {
+    for (let id = 1; id <= 1000; id++) writeback.put(make(id, String(id)), 0);
+    for (const pending of writeback.startReady(0, 1000, new Set())) {
       pending.attempts++;
-      effects.stop(pending);
+      writeback.stop(pending);
     }
     assert.deepEqual(start(10, 4), [1, 2]);
-    assert.ok(effects.isLow);
-    effects.put(make(1001, "new"), 0);
+    assert.ok(writeback.isLow);
+    writeback.put(make(1001, "new"), 0);
     assert.deepEqual(start(10, 4), [1001]);
   });
 
   for (const path of ["", "d"]) {
     it(`does not chain other files to a stuck one by a chmod of directory "${path}"`, () => {
       const rest = { uid: undefined, gid: undefined, mtime: undefined };
-      effects.put(remove(1, "d/bad"), 0);
-      effects.put(opOf(2, { kind: "setAttributes", path, inode, mode: 0o700, ...rest }), 0);
-      effects.put(make(3, "d/good"), 0);
-      effects.put(remove(4, "d"), 0);
+      writeback.put(remove(1, "d/bad"), 0);
+      writeback.put(opOf(2, { kind: "setAttributes", path, inode, mode: 0o700, ...rest }), 0);
+      writeback.put(make(3, "d/good"), 0);
+      writeback.put(remove(4, "d"), 0);
       assert.deepEqual(start(0), [1]);
-      effects.put({ ...remove(1, "d/bad"), failed }, 0);
+      writeback.put({ ...remove(1, "d/bad"), failed }, 0);
       assert.deepEqual(start(0), [2, 3]);
     });
   }
 
   it("hands out what was given up in turn", () => {
-    for (const id of [1, 2, 3]) effects.put({ ...make(id, String(id)), failed }, 0);
-    const next = (most: number) => effects.nextStuck(most).map(({ op }) => op.id);
+    for (const id of [1, 2, 3]) writeback.put({ ...make(id, String(id)), failed }, 0);
+    const next = (max: number) => writeback.nextStuck(max).map(({ op }) => op.id);
     assert.deepEqual(
       [next(2), next(2), next(5)],
       [
@@ -137,21 +140,21 @@ describe("MountEffects", () => {
   });
 
   it("holds up again what was about to start when an earlier one comes to its path", () => {
-    for (const op of [make(1, "a"), remove(2, "b"), make(3, "c")]) effects.put(op, 0);
+    for (const op of [make(1, "a"), remove(2, "b"), make(3, "c")]) writeback.put(op, 0);
     assert.deepEqual(start(0, 1), [1]);
-    effects.put(remove(2, "c"), 0);
+    writeback.put(remove(2, "c"), 0);
     assert.deepEqual(start(0), [2]);
     end(2);
     assert.deepEqual(start(0), [3]);
   });
 
   it("is full of those that may run, not of those that wait", () => {
-    effects.put(make(1, "d"), 0);
-    for (let id = 2; id <= 1000; id++) effects.put(make(id, `d/${String(id)}`), 0);
-    assert.ok(!effects.isFull && effects.isLow);
-    for (let id = 1001; id < 1256; id++) effects.put(make(id, String(id)), 0);
-    assert.ok(effects.isFull && !effects.isLow);
+    writeback.put(make(1, "d"), 0);
+    for (let id = 2; id <= 1000; id++) writeback.put(make(id, `d/${String(id)}`), 0);
+    assert.ok(!writeback.isFull && writeback.isLow);
+    for (let id = 1001; id < 1256; id++) writeback.put(make(id, String(id)), 0);
+    assert.ok(writeback.isFull && !writeback.isLow);
     for (let id = 1001; id < 1256; id++) end(id);
-    assert.ok(!effects.isFull && effects.isLow);
+    assert.ok(!writeback.isFull && writeback.isLow);
   });
 });

@@ -7,7 +7,7 @@ import {
   intervalMs,
   persistLongWrites,
 } from "../../../src/master/writeback/open-file-writeback.ts";
-import { UfsOpQueue } from "../../../src/master/writeback/queue.ts";
+import { WritebackQueue } from "../../../src/master/writeback/queue.ts";
 import { commitCommand, createCommand, extentsOver } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
@@ -33,10 +33,10 @@ describe("files that are written for long", () => {
     onPersist = () => undefined;
     movesOn = true;
     strangers = 0;
-    const { machine, dispatcher, propose, clock, reign, locations } = fixture;
+    const { machine, dispatcher, propose, clock, leaderTerm, locations } = fixture;
     const reader = machine.state;
     worker = fixture.worker("w", (task) => {
-      if (task.kind === "ufsOp" && task.action.kind === "persist") {
+      if (task.kind === "writebackOp" && task.action.kind === "persist") {
         stored.push(task.action.layout.status.version);
         onPersist();
         const { taskId } = task;
@@ -46,9 +46,9 @@ describe("files that are written for long", () => {
     });
     const pendingRenames = () => [];
     const layouts = new Layouts({ reader, locations, pendingRenames, silentMs: () => 0 });
-    const queue = new UfsOpQueue({
+    const queue = new WritebackQueue({
       resync: () => undefined,
-      ...{ reader, dispatcher, propose, clock, reign, logger: silentLogger },
+      ...{ reader, dispatcher, propose, clock, leaderTerm, logger: silentLogger },
       layoutOf: (op) => {
         if (op.action.kind === "persist" && movesOn) append("/log");
         return layouts.layoutToPersist(op);
@@ -60,7 +60,7 @@ describe("files that are written for long", () => {
       clusterTimeMs: () => machine.clusterTimeMs,
     });
     machine.onApplied = ({ events }) => queue.applied(events);
-    void persistLongWrites({ reader, propose, reign, clock, logger: silentLogger });
+    void persistLongWrites({ reader, propose, leaderTerm, clock, logger: silentLogger });
     session = machine.openSession();
   });
   afterEach(() => fixture.end());
@@ -73,7 +73,7 @@ describe("files that are written for long", () => {
     const { inode } = status!;
     const { size = 10 } = of;
     const extents = extentsOver(writeId!, 0, 10);
-    const commit = commitCommand({ inode, writeId: writeId!, size, extents, keepers: [worker] });
+    const commit = commitCommand({ inode, writeId: writeId!, size, extents, holders: [worker] });
     machine.done({ ...commit, baseVersion: status!.version }, session);
   }
 
@@ -83,7 +83,7 @@ describe("files that are written for long", () => {
     if (lease === undefined) return;
     const { writeId } = lease;
     const extents = extentsOver(writeId, size, 10);
-    const commit = { inode, writeId, size: size + 10, extents, keepers: [worker] };
+    const commit = { inode, writeId, size: size + 10, extents, holders: [worker] };
     machine.done({ ...commitCommand(commit), baseVersion }, session);
   }
 
@@ -120,7 +120,7 @@ describe("files that are written for long", () => {
       const { version: baseVersion, lease } = machine.inode(inode);
       const { writeId } = lease!;
       const extents = extentsOver(writeId, 0, 10);
-      const commit = { inode, writeId, baseVersion, size: 10, extents, keepers: [worker] };
+      const commit = { inode, writeId, baseVersion, size: 10, extents, holders: [worker] };
       machine.done(commitCommand(commit), session);
     };
     write();
@@ -189,7 +189,7 @@ describe("files that are written for long", () => {
     await pass(50);
     const queued: number[] = [];
     machine.onApplied = ({ events }) => {
-      queued.push(events.filter(({ kind }) => kind === "ufsOpQueued").length);
+      queued.push(events.filter(({ kind }) => kind === "writebackOpQueued").length);
     };
     await pass(30);
     assert.deepEqual(

@@ -16,7 +16,7 @@ import {
 } from "../../../src/master/state/core/keys.ts";
 import { inodeOf } from "../../../src/master/state/core/queries.ts";
 import type { Migration } from "../../../src/rpc/protocol/namespace.ts";
-import { isHidden, type MemoryStore } from "../../support/fakes/memory-store.ts";
+import { isHidden, type MemoryUfs } from "../../support/fakes/memory-ufs.ts";
 import { checkInvariants } from "../state/invariants.ts";
 import { createCommand } from "../state/machine-fixture.ts";
 import { migrationOf } from "../state/union-fixture.ts";
@@ -44,7 +44,7 @@ class Client {
     this.#world = world;
     this.#random = random;
     this.#links = links;
-    this.#names = world.store.refused === undefined ? names : [...names, badName];
+    this.#names = world.ufs.refused === undefined ? names : [...names, badName];
     if (world.layers.length < 2) return;
     this.#names = [...names, "c", "d"];
     const [hot, cold] = layerNames;
@@ -240,17 +240,17 @@ async function shownTree(world: World): Promise<Map<string, string>> {
   const tree = new Map<string, string>();
   const walk = async (directory: InodeId, path: string) => {
     for (const { name, child } of await namesBelow(machine.state, directory, 100)) {
-      const of = machine.inode(child);
+      const inode = machine.inode(child);
       const below = path === "" ? name : `${path}/${name}`;
-      const mode = of.mode.toString(8);
-      if (of.kind === "directory") {
+      const mode = inode.mode.toString(8);
+      if (inode.kind === "directory") {
         tree.set(below, `directory ${mode}`);
         await walk(child, below);
-      } else if (of.kind === "symlink") {
-        tree.set(below, of.target!);
+      } else if (inode.kind === "symlink") {
+        tree.set(below, inode.target!);
       } else {
-        tree.set(below, `${world.contentOf(of.id)} ${mode}`);
-        assert.equal(of.persistence, "persisted", `${below} is not persisted`);
+        tree.set(below, `${world.contentOf(inode.id)} ${mode}`);
+        assert.equal(inode.persistence, "persisted", `${below} is not persisted`);
       }
     }
   };
@@ -284,9 +284,9 @@ async function unionTree({ machine, mounted, top }: World): Promise<Map<string, 
   return tree;
 }
 
-function storedTree(store: MemoryStore, hidden: boolean): Map<string, string> {
+function storedTree(ufs: MemoryUfs, hidden: boolean): Map<string, string> {
   const tree = new Map<string, string>();
-  for (const [path, { stat, content }] of [...store.nodes].sort(([a], [b]) => (a < b ? -1 : 1))) {
+  for (const [path, { stat, content }] of [...ufs.nodes].sort(([a], [b]) => (a < b ? -1 : 1))) {
     if (path === "" || isHidden(path) !== hidden) continue;
     const mode = stat.mode.toString(8);
     if (stat.kind === "symlink") tree.set(path, stat.target!);
@@ -298,10 +298,10 @@ function storedTree(store: MemoryStore, hidden: boolean): Map<string, string> {
 async function live(world: World, random: Random, client: Client, rounds = 1500): Promise<void> {
   for (let round = 0; round < rounds; round++) {
     await turn();
-    if (world.store.refused !== undefined && random.below(100) === 0) world.decide();
+    if (world.ufs.refused !== undefined && random.below(100) === 0) world.decide();
     const chance = random.below(1000);
     const place = random.below(world.workers.length);
-    if (chance < 3 && world.store.refused === undefined) {
+    if (chance < 3 && world.ufs.refused === undefined) {
       // What is in the store goes together, and is written anew before that is over.
       for (let files = 0; files < 6; files++) client.write();
       client.closeAll();
@@ -376,7 +376,7 @@ async function check(
 ): Promise<void> {
   const random = seededRandom(seed);
   const world = new World(random, { isUnion });
-  world.store.refused = refused;
+  world.ufs.refused = refused;
   try {
     const client = new Client(world, random, links);
     if (links && refused === undefined) await outliveTrees(world, random, client);
@@ -385,7 +385,7 @@ async function check(
     await settleRefused(world);
     await world.settle();
     const shown = await shownTree(world);
-    const stored = isUnion ? await unionTree(world) : storedTree(world.store, false);
+    const stored = isUnion ? await unionTree(world) : storedTree(world.ufs, false);
     const inOrder = (tree: Map<string, string>) => [...tree].sort(([a], [b]) => (a < b ? -1 : 1));
     assert.deepEqual(inOrder(stored), inOrder(shown));
     if (!isUnion && refused === undefined) needReadable(world, client.read);
@@ -395,7 +395,7 @@ async function check(
     reapGarbage(world);
     await world.settle();
     const aside = world.layers
-      .flatMap((store) => [...storedTree(store, true).keys()])
+      .flatMap((ufs) => [...storedTree(ufs, true).keys()])
       .filter((path) => path.startsWith(`${unlinkedDirectory}/`));
     assert.deepEqual(aside, [], "objects of files that are gone lie aside for ever");
     assert.deepEqual(world.machine.state.entries("conflict/"), [], "a conflict with itself");
@@ -423,7 +423,7 @@ function needNoStrayBases({ machine }: World): void {
 async function checkWithOutsider(seed: number): Promise<number> {
   const random = seededRandom(seed);
   const world = new World(random);
-  const { store, machine } = world;
+  const { ufs, machine } = world;
   const theirs = new Set<string>();
   try {
     const client = new Client(world, random, true);
@@ -433,15 +433,15 @@ async function checkWithOutsider(seed: number): Promise<number> {
       const path = Array.from({ length: 1 + random.below(3) }, () => names[random.below(2)]).join(
         "/",
       );
-      const before = store.nodes.get(path)?.content.toString() ?? "";
-      if (!store.writeFromOutside(path, `outside ${round}`)) continue;
+      const before = ufs.nodes.get(path)?.content.toString() ?? "";
+      if (!ufs.writeFromOutside(path, `outside ${round}`)) continue;
       theirs.delete(before);
       theirs.add(`outside ${round}`);
     }
     client.closeAll();
     await world.settle();
-    const visible = [...storedTree(store, false).keys()].map((path) =>
-      store.nodes.get(path)!.content.toString(),
+    const visible = [...storedTree(ufs, false).keys()].map((path) =>
+      ufs.nodes.get(path)!.content.toString(),
     );
     assert.deepEqual(
       [...theirs].filter((each) => !visible.includes(each)),
@@ -462,12 +462,12 @@ async function checkWithOutsider(seed: number): Promise<number> {
 
 /** Who has a file open that has no name any more finds its bytes, where no worker has to keep them. */
 function needReadable(world: World, read: ReadonlySet<InodeId>): void {
-  const { machine, store, session } = world;
+  const { machine, ufs, session } = world;
   for (const [key] of machine.state.entries(retainedRange(session).from)) {
-    const of = machine.inode(inodeAtEnd(key));
-    if (!read.has(of.id) || of.form !== "source") continue;
-    const aside = store.nodes.get(unlinkedPath(of.id))?.content.toString();
-    assert.equal(aside, world.contentOf(of.id), "an open file is lost");
+    const inode = machine.inode(inodeAtEnd(key));
+    if (!read.has(inode.id) || inode.form !== "source") continue;
+    const aside = ufs.nodes.get(unlinkedPath(inode.id))?.content.toString();
+    assert.equal(aside, world.contentOf(inode.id), "an open file is lost");
   }
 }
 

@@ -1,10 +1,16 @@
 import assert from "node:assert/strict";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import type { InodeId, LineageId, TreeOpId, UfsOpId, WorkerId } from "../../../src/lib/ids.ts";
+import type {
+  InodeId,
+  LineageId,
+  TreeOpId,
+  WritebackOpId,
+  WorkerId,
+} from "../../../src/lib/ids.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
-import { UfsOpQueue } from "../../../src/master/writeback/queue.ts";
-import type { UfsOp } from "../../../src/master/state/core/model.ts";
+import { WritebackQueue } from "../../../src/master/writeback/queue.ts";
+import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { eventually } from "../../support/eventually.ts";
 import { extentsOver, pageOf } from "../state/machine-fixture.ts";
@@ -12,14 +18,14 @@ import { migrationOf, union } from "../state/union-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
 
-type UfsTask = Extract<Task, { kind: "ufsOp" }>;
+type UfsTask = Extract<Task, { kind: "writebackOp" }>;
 type UfsDone = Extract<TaskResult, { kind: "ufsDone" }>;
 
 const restMs = 100;
 
-describe("UfsOpQueue", () => {
+describe("WritebackQueue", () => {
   let fixture: LeaderFixture;
-  let ending: ReadonlySet<UfsOpId> | undefined;
+  let ending: ReadonlySet<WritebackOpId> | undefined;
   let remake: (inode: InodeId) => Promise<void>;
 
   beforeEach(() => {
@@ -31,14 +37,14 @@ describe("UfsOpQueue", () => {
   afterEach(() => fixture.end());
 
   function makeQueue() {
-    const { machine, dispatcher, propose, clock, reign, locations, registry } = fixture;
+    const { machine, dispatcher, propose, clock, leaderTerm, locations, registry } = fixture;
     const layouts = new Layouts({
       reader: machine.state,
       locations,
       pendingRenames: () => [],
       silentMs: (worker) => registry.silentMs(worker),
     });
-    const queue = new UfsOpQueue({
+    const queue = new WritebackQueue({
       resync: () => undefined,
       reader: machine.state,
       dispatcher,
@@ -51,7 +57,7 @@ describe("UfsOpQueue", () => {
       clusterTimeMs: () => machine.clusterTimeMs,
       clock,
       logger: silentLogger,
-      reign,
+      leaderTerm,
     });
     machine.onApplied = ({ events }) => queue.applied(events);
     return queue;
@@ -76,7 +82,7 @@ describe("UfsOpQueue", () => {
   function recorder(answer: (task: UfsTask) => TaskResult | Promise<TaskResult> = obey) {
     const seen: string[] = [];
     const worker = fixture.worker("recorder", (task) => {
-      assert(task.kind === "ufsOp");
+      assert(task.kind === "writebackOp");
       seen.push(shown(task));
       return answer(task);
     });
@@ -87,9 +93,9 @@ describe("UfsOpQueue", () => {
     const { machine } = fixture;
     const { seen, worker } = recorder();
     const session = machine.openSession();
-    machine.write("/before", 10, { keepers: [worker], session });
+    machine.write("/before", 10, { holders: [worker], session });
     startQueue();
-    machine.write("/after", 10, { keepers: [worker], session });
+    machine.write("/after", 10, { holders: [worker], session });
     await drained();
     assert.deepEqual(seen.sort(), ["persist /after", "persist /before"].map(withoutSlash));
     assert.equal(machine.at("/before").persistence, "persisted");
@@ -130,7 +136,7 @@ describe("UfsOpQueue", () => {
     startQueue();
     machine.mkdir("/d");
     const session = machine.openSession();
-    const { inode } = machine.write("/d/a", 10, { keepers: [worker], session });
+    const { inode } = machine.write("/d/a", 10, { holders: [worker], session });
     await drained();
     const parent = machine.at("/").id;
     machine.done({ kind: "link", inode, parent, name: "b" });
@@ -154,7 +160,7 @@ describe("UfsOpQueue", () => {
     startQueue();
     machine.mkdir("/d");
     const session = machine.openSession();
-    const { inode } = machine.write("/d/a", 10, { keepers: [worker], session });
+    const { inode } = machine.write("/d/a", 10, { holders: [worker], session });
     await drained();
     const parent = machine.at("/").id;
     machine.done({ kind: "link", inode, parent, name: "b" });
@@ -170,7 +176,7 @@ describe("UfsOpQueue", () => {
     await turn();
     assert.ok(!seen.includes("delete d"), "the only bytes of the file went with the directory");
     refused = "none";
-    machine.done({ kind: "retryEffect", op: failed()!.id });
+    machine.done({ kind: "retryWriteback", op: failed()!.id });
     await eventually("the directory to go", () => seen.includes("delete d"));
     assert.deepEqual(seen.slice(-2), ["rename d/a b", "delete d"]);
   });
@@ -186,7 +192,7 @@ describe("UfsOpQueue", () => {
     startQueue();
     const session = machine.openSession();
     const names = ["a", "b", "c", "held"];
-    for (const name of names) machine.write(`/${name}`, 10, { keepers: [worker], session });
+    for (const name of names) machine.write(`/${name}`, 10, { holders: [worker], session });
     await drained();
     fixture.proposed.length = 0;
     const parent = machine.at("/").id;
@@ -225,13 +231,13 @@ describe("UfsOpQueue", () => {
     });
   });
 
-  it("leaves the first moments of a reign to the clients that waited for it", async () => {
+  it("leaves the first moments of a leader term to the clients that waited for it", async () => {
     const { machine, clock } = fixture;
     const { seen, worker } = recorder();
     const session = machine.openSession();
-    machine.write("/before", 10, { keepers: [worker], session });
+    machine.write("/before", 10, { holders: [worker], session });
     makeQueue();
-    machine.write("/after", 10, { keepers: [worker], session });
+    machine.write("/after", 10, { holders: [worker], session });
     await turn();
     clock.advance(restMs - 1);
     await turn();
@@ -249,9 +255,9 @@ describe("UfsOpQueue", () => {
     const session = machine.openSession();
     startQueue();
     machine.mkdir("/d");
-    machine.write("/d/a", 10, { keepers: [worker], session });
-    machine.write("/d/b", 10, { keepers: [worker], session });
-    machine.write("/other", 10, { keepers: [worker], session });
+    machine.write("/d/a", 10, { holders: [worker], session });
+    machine.write("/d/b", 10, { holders: [worker], session });
+    machine.write("/other", 10, { holders: [worker], session });
     await eventually("the first two", () => seen.length === 2);
     await turn();
     assert.deepEqual(seen, ["mkdir d", "persist other"]);
@@ -271,7 +277,7 @@ describe("UfsOpQueue", () => {
         : obey(task),
     );
     startQueue();
-    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    machine.write("/f", 10, { holders: [worker], session: machine.openSession() });
     for (const pauseMs of [1000, 2000, 4000]) {
       const before = seen.length;
       await eventually("the attempt", async () => {
@@ -298,7 +304,7 @@ describe("UfsOpQueue", () => {
         : obey(task),
     );
     startQueue();
-    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    machine.write("/f", 10, { holders: [worker], session: machine.openSession() });
     for (let attempt = 1; attempt <= 8; attempt++) {
       await eventually(`attempt ${String(attempt)}`, () => seen.length === attempt);
       await turn();
@@ -325,7 +331,7 @@ describe("UfsOpQueue", () => {
       await turn();
     };
     startQueue();
-    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    machine.write("/f", 10, { holders: [worker], session: machine.openSession() });
     await attempts(1);
     for (let count = 2; count <= 6; count++) {
       clock.advance(60_000);
@@ -360,9 +366,9 @@ describe("UfsOpQueue", () => {
       await new Promise<void>((resolve) => (end = resolve));
       make(worker);
     };
-    const keeper = machine.worker("keeper");
-    make(keeper);
-    machine.done({ kind: "workerLost", worker: keeper });
+    const holder = machine.worker("holder");
+    make(holder);
+    machine.done({ kind: "workerLost", worker: holder });
     machine.done({ kind: "persist", inode });
     const queue = startQueue();
     const pass = async (ms: number) => {
@@ -392,7 +398,7 @@ describe("UfsOpQueue", () => {
         : obey(task),
     );
     const queue = startQueue();
-    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    machine.write("/f", 10, { holders: [worker], session: machine.openSession() });
     for (let count = 1; count <= 7; count++) {
       await eventually(`attempt ${String(count)}`, () => seen.length === count);
       await turn();
@@ -407,7 +413,7 @@ describe("UfsOpQueue", () => {
     const { machine, clock } = fixture;
     const { state } = machine;
     const { worker } = recorder();
-    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    machine.write("/f", 10, { holders: [worker], session: machine.openSession() });
     const iterate = state.iterate.bind(state);
     let reads = 0;
     state.iterate = (range, limit) =>
@@ -458,7 +464,7 @@ describe("UfsOpQueue", () => {
         : obey(task),
     );
     const queue = startQueue();
-    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    machine.write("/f", 10, { holders: [worker], session: machine.openSession() });
     const { id, mountId } = machine.pending()[0]!;
     for (let attempts = 1; attempts <= 5; attempts++) {
       clock.advance(60_000);
@@ -484,7 +490,7 @@ describe("UfsOpQueue", () => {
         : obey(task),
     );
     startQueue();
-    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    machine.write("/f", 10, { holders: [worker], session: machine.openSession() });
     const failed = () => machine.pending()[0]?.failed;
     await eventually("it to be given up", async () => {
       clock.advance(60_000);
@@ -498,7 +504,7 @@ describe("UfsOpQueue", () => {
     await turn();
     assert.equal(seen.length, 5, "what was given up was tried again by itself");
     refuses = false;
-    machine.done({ kind: "retryEffect", op: machine.pending()[0]!.id });
+    machine.done({ kind: "retryWriteback", op: machine.pending()[0]!.id });
     await drained();
     assert.equal(machine.at("/f").persistence, "persisted");
   });
@@ -506,8 +512,8 @@ describe("UfsOpQueue", () => {
   it("drops a persist whose file is gone or was written again, without asking a worker", async () => {
     const { machine } = fixture;
     const session = machine.openSession();
-    const keepers = [machine.worker("silent")];
-    const { inode } = machine.write("/f", 10, { keepers, session });
+    const holders = [machine.worker("silent")];
+    const { inode } = machine.write("/f", 10, { holders, session });
     machine.done({ kind: "unlink", parent: machine.at("/").id, name: "f", held: false }, session);
     assert(machine.pending().some(({ action }) => action.kind === "persist"));
     startQueue();
@@ -518,14 +524,14 @@ describe("UfsOpQueue", () => {
     assert.equal(machine.inode(inode).persistedVersion, 0);
   });
 
-  it("tells for how long the oldest persist has been under way", async () => {
+  it("tells for how long the oldest persist has been in flight", async () => {
     const { machine, clock } = fixture;
     let end = (): void => undefined;
     const { seen, worker } = recorder(
       (task) => new Promise((resolve) => (end = () => resolve(obey(task)))),
     );
     const queue = startQueue();
-    machine.write("/f", 10, { keepers: [worker], session: machine.openSession() });
+    machine.write("/f", 10, { holders: [worker], session: machine.openSession() });
     await eventually("it to begin", () => seen.length === 1);
     clock.advance(700);
     assert.equal(queue.persistingMs, 700);
@@ -537,9 +543,9 @@ describe("UfsOpQueue", () => {
   it("rests before it tries again to tell of an end that the log did not take", async () => {
     const { machine, clock } = fixture;
     const session = machine.openSession();
-    machine.write("/f", 10, { keepers: [machine.worker("silent")], session });
+    machine.write("/f", 10, { holders: [machine.worker("silent")], session });
     machine.done({ kind: "unlink", parent: machine.at("/").id, name: "f", held: false }, session);
-    const [{ id }] = machine.pending() as [UfsOp];
+    const [{ id }] = machine.pending() as [WritebackOp];
     fixture.refusal = new WeirError("DiskFull", "the journal has no room");
     startQueue();
     for (let i = 0; i < 20; i++) await turn();
@@ -553,10 +559,10 @@ describe("UfsOpQueue", () => {
     const { machine, clock } = fixture;
     const { seen, worker } = recorder();
     const session = machine.openSession();
-    machine.write("/f", 10, { keepers: [worker], session });
+    machine.write("/f", 10, { holders: [worker], session });
     machine.done({ kind: "unlink", parent: machine.at("/").id, name: "f", held: false }, session);
-    machine.write("/f", 10, { keepers: [worker], session });
-    machine.write("/other", 10, { keepers: [worker], session });
+    machine.write("/f", 10, { holders: [worker], session });
+    machine.write("/other", 10, { holders: [worker], session });
     const deletion = machine.pending().find(({ action }) => action.kind === "delete")!;
     ending = undefined;
     startQueue();
@@ -589,9 +595,9 @@ describe("UfsOpQueue", () => {
     );
     const session = machine.openSession();
     for (let i = 0; i < 600; i++) {
-      machine.write(`/f${String(i)}`, 1, { keepers: [worker], session });
+      machine.write(`/f${String(i)}`, 1, { holders: [worker], session });
     }
-    machine.write("/behind", 1, { keepers: [worker], session });
+    machine.write("/behind", 1, { holders: [worker], session });
     startQueue();
     await eventually("the one behind them", () => seen.includes("persist behind"));
     assert.equal(machine.at("/behind").persistence, "persisted");
@@ -605,7 +611,7 @@ describe("UfsOpQueue", () => {
     );
     const session = machine.openSession();
     startQueue();
-    const { inode } = machine.write("/f", 10, { keepers: [worker], session });
+    const { inode } = machine.write("/f", 10, { holders: [worker], session });
     await eventually("the persist", () => seen.length === 1);
     assert.deepEqual(dispatcher.cancelledOf(worker), []);
     machine.done({ kind: "truncate", inode, size: 5 });
@@ -647,7 +653,7 @@ describe("UfsOpQueue", () => {
     });
     const session = machine.openSession();
     startQueue();
-    const { inode } = machine.write("/log", 10, { keepers: [worker], session });
+    const { inode } = machine.write("/log", 10, { holders: [worker], session });
     let size = 10;
     const writeOn = () => {
       for (let i = 0; i < 9; i++) machine.done({ kind: "truncate", inode, size: ++size });
@@ -671,11 +677,11 @@ describe("UfsOpQueue", () => {
     const { seen, worker } = recorder();
     const session = machine.openSession();
     for (let i = 0; i < 400; i++) {
-      machine.write(`/f${String(i)}`, 1, { keepers: [worker], session });
+      machine.write(`/f${String(i)}`, 1, { holders: [worker], session });
     }
     startQueue();
     for (let i = 400; i < 600; i++) {
-      machine.write(`/f${String(i)}`, 1, { keepers: [worker], session });
+      machine.write(`/f${String(i)}`, 1, { holders: [worker], session });
     }
     await drained();
     assert.equal(new Set(seen).size, 600);

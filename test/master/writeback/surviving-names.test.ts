@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
-import { isMoot } from "../../../src/master/state/writeback/superseded.ts";
+import { isSuperseded } from "../../../src/master/state/writeback/superseded.ts";
 import { cacheOnly, entryOf, pageOf } from "../state/machine-fixture.ts";
 import { World } from "../support/writeback-world.ts";
 import { pathOf } from "../../../src/master/state/core/queries.ts";
@@ -36,8 +36,7 @@ describe("a name that outlives the tree of the first one", function () {
   async function needStored(...paths: string[]): Promise<void> {
     await world.settle();
     const content = world.contentOf(inode);
-    for (const path of paths)
-      assert.equal(world.store.nodes.get(path)?.content.toString(), content);
+    for (const path of paths) assert.equal(world.ufs.nodes.get(path)?.content.toString(), content);
     assert.equal(world.machine.inode(inode).persistence, "persisted");
     assert.equal(await world.read(inode), content);
   }
@@ -91,8 +90,8 @@ describe("a name that outlives the tree of the first one", function () {
   });
 
   it("keeps the only object when refused names lose two trees in a row", async () => {
-    const { machine, top, store } = world;
-    store.refused = "bad";
+    const { machine, top, ufs } = world;
+    ufs.refused = "bad";
     machine.done({ kind: "unlink", parent: top, name: "b", held: false });
     machine.done({ kind: "link", inode, parent: machine.mkdir("/e").inode, name: "bad" });
     link("bad");
@@ -104,9 +103,9 @@ describe("a name that outlives the tree of the first one", function () {
   });
 
   it("gets a substitute for each refused name on its path", async () => {
-    const { machine, store } = world;
+    const { machine, ufs } = world;
     await world.settle();
-    store.refused = "bad";
+    ufs.refused = "bad";
     machine.done({ ...move("b", "bad"), targetParent: machine.mkdir("/bad").inode });
     removeTree();
     await world.settleFailed();
@@ -116,29 +115,29 @@ describe("a name that outlives the tree of the first one", function () {
   });
 
   it("recreates a symbolic link whose refused name was renamed and became the first", async () => {
-    const { machine, top, store } = world;
-    store.refused = "bad";
+    const { machine, top, ufs } = world;
+    ufs.refused = "bad";
     ({ inode } = machine.create("/d/s", { fileKind: "symlink", target: "there" }));
     link("bad");
     machine.done(move("bad", "good"));
     removeTree();
     await world.settleFailed();
-    assert.equal(store.nodes.get("good")?.stat.target, "there");
+    assert.equal(ufs.nodes.get("good")?.stat.target, "there");
     assert.equal(machine.child(top, "good"), inode);
   });
 
   it("moves the copy of a file that was never stored under its first name", async () => {
-    const { machine, store, top } = world;
-    store.refused = "bad";
+    const { machine, ufs, top } = world;
+    ufs.refused = "bad";
     world.write(directory, "bad");
     inode = machine.at("/d/bad").id;
     link("copy");
-    await world.runUntil(() => store.nodes.has("copy"));
+    await world.runUntil(() => ufs.nodes.has("copy"));
     const [first] = machine.pending().filter(({ failed }) => failed !== undefined);
-    machine.done({ kind: "discardEffect", op: first!.id });
+    machine.done({ kind: "discardWriteback", op: first!.id });
     machine.done(move("copy", "moved"));
     await world.settle();
-    assert.deepEqual([store.nodes.has("copy"), store.nodes.has("moved")], [false, true]);
+    assert.deepEqual([ufs.nodes.has("copy"), ufs.nodes.has("moved")], [false, true]);
     machine.removeTree(top, "d");
     machine.done({ kind: "persist", inode });
     await needStored("moved");
@@ -153,14 +152,14 @@ describe("a name that outlives the tree of the first one", function () {
     machine.removeTree(top, "cache");
     machine.done({ kind: "persist", inode });
     await world.settle();
-    assert.ok(world.store.nodes.has("kept"));
+    assert.ok(world.ufs.nodes.has("kept"));
   });
 
   it("is written once for all versions that wait", () => {
     for (const to of [30, 40]) world.writeEnd(inode, { from: 24, to, release: true });
     const { machine } = world;
-    const moot = machine.pending().map((op) => isMoot(machine.state, op));
-    assert.deepEqual(moot, [true, true, true, false, false]);
+    const superseded = machine.pending().map((op) => isSuperseded(machine.state, op));
+    assert.deepEqual(superseded, [true, true, true, false, false]);
   });
 
   it("gives its bytes to a further name", async () => {
@@ -198,7 +197,7 @@ describe("a name that outlives the tree of the first one", function () {
     const { ufs } = await world.leader.layouts.layoutOf(inode);
     assert.deepEqual(
       [ufs?.path, ufs?.fingerprint],
-      ["b", world.store.nodes.get("b")!.stat.fingerprint],
+      ["b", world.ufs.nodes.get("b")!.stat.fingerprint],
     );
   });
 });

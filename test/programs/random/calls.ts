@@ -23,7 +23,7 @@ export interface Call {
 
 const names = ["a", "b", "c", "d", "e"];
 const flags = ["r", "r+", "w", "w+", "a", "a+", "wx"];
-const mostOpen = 8;
+const maxOpen = 8;
 const noise = Buffer.alloc(1 << 20);
 
 /** Draws calls, and remembers what they leave open. */
@@ -95,7 +95,7 @@ export class Calls {
   }
 
   get isFull(): boolean {
-    return this.#open.size >= mostOpen;
+    return this.#open.size >= maxOpen;
   }
 
   #of<T>(values: readonly T[]): T {

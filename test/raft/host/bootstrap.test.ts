@@ -5,7 +5,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { decode, encode } from "../../../src/lib/codec/schema.ts";
 import { Forming } from "../../../src/raft/host/bootstrap.ts";
 import { FramedSocket } from "../../../src/raft/host/framed-socket.ts";
-import { admitted, formation } from "../../../src/raft/host/handshake.ts";
+import { admitted, bootstrap } from "../../../src/raft/host/handshake.ts";
 import type { Term } from "../../../src/raft/types.ts";
 import { MemoryJournal } from "../../support/fakes/memory-journal.ts";
 
@@ -27,7 +27,7 @@ async function admit(wasMember: boolean | undefined) {
   const { port } = server.address() as { port: number };
   const leader = new FramedSocket(connect(port, "127.0.0.1"));
   try {
-    leader.write([encode(formation, { clusterId: "c", members, lastIndex: 9 })]);
+    leader.write([encode(bootstrap, { clusterId: "c", members, lastIndex: 9 })]);
     return decode(admitted, await leader.next(5000), "admitted");
   } finally {
     leader.close();

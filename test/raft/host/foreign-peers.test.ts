@@ -55,7 +55,7 @@ describe("raft transport among strangers", function () {
       roster: () => roster,
       onMessage: (message) => received.push(message),
       onSnapshot: (socket) => socket.close(),
-      onFormation: (socket) => void socket.next(60_000).catch(() => undefined),
+      onBootstrap: (socket) => void socket.next(60_000).catch(() => undefined),
       onAdmission: (socket) => socket.close(),
       onGone: () => undefined,
       onRefused: () => undefined,
@@ -129,7 +129,7 @@ describe("raft transport among strangers", function () {
     behind.socket.write(Buffer.concat([helloAs("messages", "c"), announcing(2 ** 20)]));
     await eventually("the connection to end", () => behind.isClosed);
     const forming = stranger();
-    forming.socket.write(helloAs("formation", "b"));
+    forming.socket.write(helloAs("bootstrap", "b"));
     await eventually("an answer", () => forming.socket.bytesRead > 0);
     forming.socket.write(announcing(2 ** 20));
     await eventually("the connection to end", () => forming.isClosed);
@@ -175,7 +175,7 @@ describe("raft transport among strangers", function () {
     const guests: Stranger[] = [];
     for (let i = 0; i < 80; i++) {
       const guest = stranger();
-      guest.socket.write(helloAs("formation", "b"));
+      guest.socket.write(helloAs("bootstrap", "b"));
       guests.push(guest);
       // One after the other, so that it is known who is oldest.
       await once(guest.socket, "data");

@@ -200,7 +200,7 @@ describe("raft: a full disk", () => {
     const none = { hardState: undefined, reset: undefined };
     persister.submit({ ...none, sequence: 1, entries: [entry(3, 1), entry(4, 1)] }, []);
     persister.submit({ ...none, sequence: 2, entries: [entry(5, 1)] }, []);
-    // Asked for while the first write is under way: nobody knows yet that it finds no room.
+    // Asked for while the first write is in flight: nobody knows yet that it finds no room.
     persister.compact(4 as Index, () => 1 as Term);
     await eventually("the compaction", () => done.includes("compacted to 4"));
     assert.deepEqual(done, ["compacted to 2", "wrote 2", "compacted to 4"]);

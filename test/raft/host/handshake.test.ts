@@ -52,7 +52,7 @@ describe("raft handshake", () => {
   });
 
   it("refuses a node of another cluster for good, whatever it wants", () => {
-    for (const purpose of ["messages", "snapshot", "formation", "admission"] as const) {
+    for (const purpose of ["messages", "snapshot", "bootstrap", "admission"] as const) {
       const { reason, permanent } = refusal({ purpose, clusterId: "cluster-2" });
       assert.match(reason, /its data is of cluster cluster-2, wanted cluster-1/);
       assert.equal(permanent, true);
@@ -81,7 +81,7 @@ describe("raft handshake", () => {
 
   it("takes no messages from who has no data, and tells it whom its name is bound to", () => {
     assert.equal(refusal({ clusterId: undefined, nodeId: undefined }).permanent, true);
-    const reply = answer({ purpose: "formation", clusterId: undefined, nodeId: undefined });
+    const reply = answer({ purpose: "bootstrap", clusterId: undefined, nodeId: undefined });
     assert.equal(reply.kind === "accepted" && reply.boundTo, "node-2");
   });
 
@@ -89,7 +89,7 @@ describe("raft handshake", () => {
     assert.equal(refusal({}, { stage: "forming" }).permanent, false);
     const empty = { stage: "empty", nodeId: undefined, clusterId: undefined } as const;
     const early = {
-      purpose: "formation",
+      purpose: "bootstrap",
       name: "master-9",
       nodeId: undefined,
       clusterId: undefined,

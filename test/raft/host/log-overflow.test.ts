@@ -19,9 +19,9 @@ describe("the overflow of the log", () => {
   let overflow: LogOverflow;
   let isDiskFull: boolean;
 
-  const open = (at: string, mostBytes = 10_000_000) =>
+  const open = (at: string, maxBytes = 10_000_000) =>
     new LogOverflow({
-      ...{ directory: at, mostBytes, logger: silentLogger },
+      ...{ directory: at, maxBytes, logger: silentLogger },
       isDiskFull: () => isDiskFull,
     });
 

@@ -5,13 +5,13 @@ import type { Index } from "../../../src/raft/types.ts";
 
 describe("raft host: weight of the log", () => {
   it("keeps what is asked for and little more, whatever the sizes, and never goes beyond a limit or back", () => {
-    const keptBytes = 1600;
+    const dirtyBytes = 1600;
     const sizes = fc.array(fc.record({ bytes: fc.nat(400), limit: fc.nat(300) }), {
       maxLength: 200,
     });
     fc.assert(
       fc.property(sizes, (entries) => {
-        const weight = new LogWeight(keptBytes);
+        const weight = new LogWeight(dirtyBytes);
         const all: number[] = [];
         const behind = (index: number) => all.slice(index).reduce((sum, each) => sum + each, 0);
         let last = 0;
@@ -23,9 +23,9 @@ describe("raft host: weight of the log", () => {
           if (index === 0) continue;
           assert(index >= last, "it goes back");
           last = index;
-          assert(behind(index) >= keptBytes, "too little is kept");
+          assert(behind(index) >= dirtyBytes, "too little is kept");
           // A step, and the entry that ends it.
-          if (limit > place) assert(behind(index) <= keptBytes + keptBytes / 16 + 2 * 400);
+          if (limit > place) assert(behind(index) <= dirtyBytes + dirtyBytes / 16 + 2 * 400);
         }
       }),
     );

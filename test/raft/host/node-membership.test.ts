@@ -49,7 +49,7 @@ describe("raft node: members", function () {
   }
   /** Has the leader do what it refuses for as long as the change before, or its own beginning, is not committed. */
   function afterOtherChanges(change: (leader: RaftNode) => Promise<unknown>): Promise<unknown> {
-    return eventually("no other change to be under way", async () => {
+    return eventually("no other change to be in flight", async () => {
       try {
         await change(await cluster.leading());
         return true;
@@ -351,7 +351,7 @@ describe("raft node: members", function () {
       await afterOtherChanges((leader) => leader.removeMember("master-4"));
       await cluster.write("c");
       await cluster.converged();
-      // A leader of another reign has no word for who has left.
+      // A leader of another leader term has no word for who has left.
       for (const founder of [0, 1, 2]) {
         cluster.members[founder]!.machine.flush();
         await cluster.crash(founder);
@@ -562,7 +562,7 @@ describe("raft node: members", function () {
       await cluster.write("a");
       await cluster.converged();
       for (let place = 0; place < 4; place++) await cluster.crash(place);
-      // Each but the last is where the next one was, as containers that are started again may be.
+      // Each but the last is where the next one was, as block files that are started again may be.
       const peers = cluster.places.map(({ name }, place) => {
         return { ...cluster.places[place < 3 ? (place + 1) % 3 : place]!, name };
       });

@@ -168,7 +168,7 @@ export class CoreWorld {
     this.#take();
   }
 
-  /** The first of the writes under way is durable. */
+  /** The first of the writes in flight is durable. */
   sync(id: NodeId): void {
     const node = this.#nodes.get(id)!;
     const write = node.writes.shift();
@@ -353,7 +353,7 @@ function writeTo(node: Node, { hardState, reset, entries }: Persist): void {
   }
   const [first] = entries;
   if (first === undefined) return;
-  // A compaction may have passed entries whose write was still under way.
+  // A compaction may have passed entries whose write was still in flight.
   const kept = node.entries.filter(({ index }) => index < first.index);
   node.entries = [...kept, ...entries.filter(({ index }) => index > node.base.index)];
 }

@@ -137,7 +137,7 @@ export class LoopbackCluster {
       return;
     }
     member.journal = journal.crash();
-    // A write that was under way when it crashed never ends, and so the stop may not: only its port has to be free.
+    // A write that was in flight when it crashed never ends, and so the stop may not: only its port has to be free.
     await Promise.race([node?.stop(), this.#portIsFree(place)]);
   }
 

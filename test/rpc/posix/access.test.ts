@@ -132,7 +132,7 @@ describe("access", () => {
     });
 
   /** The text of POSIX 1003.1e, 23.1.7, for one inode and one caller, as sets of letters. */
-  function plainAnswer(who: Caller, of: Guarded, wanted: readonly string[], acl: Acl): boolean {
+  function plainAnswer(who: Caller, inode: Guarded, wanted: readonly string[], acl: Acl): boolean {
     const setOf = (value: number) => new Set<string>(letters.filter((_, i) => value & (4 >> i)));
     const find = (tag: string, key?: number) => {
       const entry = acl.find((each) => each.tag === tag && each.id === key);
@@ -140,12 +140,12 @@ describe("access", () => {
     };
     const mask = find("mask") ?? setOf(7);
     const hasAll = (granted: Set<string>) => wanted.every((each) => granted.has(each));
-    if (who.uid === of.uid) return hasAll(find("userObj")!);
+    if (who.uid === inode.uid) return hasAll(find("userObj")!);
     const named = find("user", who.uid);
     if (named !== undefined) return hasAll(named) && hasAll(mask);
     let belongs = false;
     for (const group of new Set([who.gid, ...who.groups])) {
-      if (group === of.gid) {
+      if (group === inode.gid) {
         belongs = true;
         if (hasAll(find("groupObj")!) && hasAll(mask)) return true;
       }
@@ -168,9 +168,9 @@ describe("access", () => {
   it("is what the standard's text says, whatever the list and the caller", () => {
     fc.assert(
       fc.property(caller, list, id, id, wanted, (who, acl, uid, gid, asked) => {
-        const of = inode(modeOfAcl(acl, 0), uid, gid);
-        const expected = plainAnswer(who, of, asked, acl);
-        assert.equal(mayAccess(who, of, bits(asked.join("")), acl), expected);
+        const node = inode(modeOfAcl(acl, 0), uid, gid);
+        const expected = plainAnswer(who, node, asked, acl);
+        assert.equal(mayAccess(who, node, bits(asked.join("")), acl), expected);
       }),
       { numRuns: 3000 },
     );
@@ -180,10 +180,10 @@ describe("access", () => {
     const mode = fc.integer({ min: 0, max: 0o7777 });
     fc.assert(
       fc.property(caller, mode, id, id, wanted, (who, bitsOf, uid, gid, asked) => {
-        const of = inode(bitsOf, uid, gid);
+        const node = inode(bitsOf, uid, gid);
         const value = bits(asked.join(""));
-        assert.equal(mayAccess(who, of, value), mayAccess(who, of, value, aclOfMode(bitsOf)));
-        assert.equal(mayAccess(who, of, value), plainAnswer(who, of, asked, aclOfMode(bitsOf)));
+        assert.equal(mayAccess(who, node, value), mayAccess(who, node, value, aclOfMode(bitsOf)));
+        assert.equal(mayAccess(who, node, value), plainAnswer(who, node, asked, aclOfMode(bitsOf)));
       }),
       { numRuns: 2000 },
     );

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import {
   changedMode,
-  flawOfModeChange,
+  validateModeChange,
   modeChange,
   parseModeChange,
 } from "../../../src/rpc/posix/mode-change.ts";
@@ -84,7 +84,7 @@ describe("changes of permission bits", () => {
         fc.boolean(),
         ([who, sign, what], mode, isDirectory) => {
           const change = parseModeChange(`${who}${sign}${what}`);
-          assert.equal(flawOfModeChange(change), undefined);
+          assert.equal(validateModeChange(change), undefined);
           const once = changedMode(change, mode, isDirectory);
           assert.ok(once >= 0 && once <= 0o7777);
           // X looks at the mode that it changes.
@@ -95,14 +95,14 @@ describe("changes of permission bits", () => {
   });
 
   it("of a stranger are looked at before they are taken", () => {
-    const flaw = (who: number, permissions: number) =>
-      flawOfModeChange({
+    const validationError = (who: number, permissions: number) =>
+      validateModeChange({
         absolute: undefined,
         clauses: [{ who, operation: "add", permissions, copied: undefined }],
       });
-    assert.match(flaw(8, 1) ?? "", /8 of 1/);
-    assert.match(flaw(0, 1) ?? "", /0 of 1/);
-    assert.match(flaw(1, 64) ?? "", /1 of 64/);
-    assert.match(flawOfModeChange({ absolute: 0o10000, clauses: [] }) ?? "", /4096/);
+    assert.match(validationError(8, 1) ?? "", /8 of 1/);
+    assert.match(validationError(0, 1) ?? "", /0 of 1/);
+    assert.match(validationError(1, 64) ?? "", /1 of 64/);
+    assert.match(validateModeChange({ absolute: 0o10000, clauses: [] }) ?? "", /4096/);
   });
 });

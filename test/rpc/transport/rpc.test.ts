@@ -281,7 +281,7 @@ describe("RPC", () => {
     assert.equal((await client.call(double, { value: 3 }, { deadlineMs: 5000 })).value, 6);
   });
 
-  it("answers Busy beyond the bound of calls under way", async () => {
+  it("answers Busy beyond the bound of calls in flight", async () => {
     const refused: unknown[] = [];
     const calls = Array.from({ length: 1030 }, () =>
       client

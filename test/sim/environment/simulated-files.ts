@@ -39,7 +39,7 @@ export class SimulatedFiles {
   /** Changes of names since the last sync of the directory. */
   #changes: Change[] = [];
   readonly #writing = new Set<Write>();
-  /** Counts restarts: what was under way before one is void. */
+  /** Counts restarts: what was in flight before one is void. */
   #generation = 0;
   /** How long writes take now, times. */
   slowness = 1;
@@ -99,7 +99,7 @@ export class SimulatedFiles {
     };
   }
 
-  /** The process is gone; what it wrote stays, of a write under way perhaps a part. */
+  /** The process is gone; what it wrote stays, of a write in flight perhaps a part. */
   kill(): void {
     this.#generation++;
     for (const write of this.#writing) this.#writeSome(write);
@@ -177,7 +177,7 @@ export class SimulatedFiles {
   }
 
   /** Does it when the disk gets there, unless the process is killed before. */
-  #later(effect: () => void): Promise<void> {
+  #later(writebackEntry: () => void): Promise<void> {
     const world = this.#world;
     const { syncMs, stallOneIn } = world.faults;
     const factor = this.slowness * (world.oneIn(stallOneIn) ? 50 : 1);
@@ -193,7 +193,7 @@ export class SimulatedFiles {
         }
         world.stir();
         try {
-          effect();
+          writebackEntry();
           resolve();
         } catch (error) {
           reject(error instanceof Error ? error : new Error(String(error)));

@@ -109,8 +109,8 @@ class PlainMachine implements StateMachine {
   async apply(entry: Entry): Promise<Outcome> {
     const { state, position, served } = applied(this.#state, entry, this.#remembers);
     this.#state = state;
-    const of = served === undefined ? undefined : requestOf(entry.payload);
-    return { of, served, position, answer: "" };
+    const request = served === undefined ? undefined : requestOf(entry.payload);
+    return { of: request, served, position, answer: "" };
   }
 
   flush(): () => void {

@@ -57,7 +57,7 @@ export class Promised {
     change(this.#shape);
   }
 
-  /** A restart found this: all that was promised, and of what was under way a part from the front. */
+  /** A restart found this: all that was promised, and of what was in flight a part from the front. */
   recover(id: string, state: JournalState): void {
     const found: LogShape = { ...state, terms: state.entries.map(({ term }) => term) };
     const promised = shown(this.#shape);

@@ -14,7 +14,7 @@ describe("A swarm of seeds", function () {
   this.timeout(60_000);
 
   it("ends a seed that hangs, names it, and goes on with the others", async () => {
-    const options = { first: 1, seeds: 14, steps: 200, jobs: 1, patienceMs: 5000, program };
+    const options = { first: 1, seeds: 14, steps: 200, jobs: 1, attemptTimeoutMs: 5000, program };
     const { totals } = await runSwarm(options);
     const claim = "no end within 5 s";
     assert.deepEqual(totals.failed, [

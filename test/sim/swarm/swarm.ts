@@ -32,7 +32,7 @@ export interface SwarmOptions {
   readonly budgetMs?: number;
   readonly fewestSeeds?: number;
   /** A seed that takes longer hangs; many times what any takes on a busy machine, by default. */
-  readonly patienceMs?: number;
+  readonly attemptTimeoutMs?: number;
   /** Ends the run early, with what is known by then. */
   readonly signal?: AbortSignal;
   /** Called with what came of each seed, in the order in which they end. */
@@ -61,7 +61,7 @@ interface ShareEnd {
  */
 export async function runSwarm(options: SwarmOptions): Promise<SwarmResult> {
   const { first, seeds, steps, signal, fewestSeeds = 0 } = options;
-  const { budgetMs = Number.POSITIVE_INFINITY, patienceMs = 60_000 + 4 * steps } = options;
+  const { budgetMs = Number.POSITIVE_INFINITY, attemptTimeoutMs = 60_000 + 4 * steps } = options;
   const { program = new URL("./swarm-child.ts", import.meta.url) } = options;
   const end = first + seeds;
   const totals = emptyTotals();
@@ -86,10 +86,10 @@ export async function runSwarm(options: SwarmOptions): Promise<SwarmResult> {
         next = to;
         while (from < to && signal?.aborted !== true) {
           const share = { from, to, steps };
-          const { how, at } = await runShare({ child, share, patienceMs, signal, tell });
+          const { how, at } = await runShare({ child, share, attemptTimeoutMs, signal, tell });
           from = at;
           if (how !== "stuck") continue;
-          const claim = `no end within ${patienceMs / 1000} s`;
+          const claim = `no end within ${attemptTimeoutMs / 1000} s`;
           tell({ ...emptyTotals(), seeds: 1, failed: [{ seed: at, claim }] });
           from++;
           child.kill("SIGKILL");
@@ -112,13 +112,13 @@ const toldLaterMs = 2000;
 interface Work {
   readonly child: ChildProcess;
   readonly share: Share;
-  readonly patienceMs: number;
+  readonly attemptTimeoutMs: number;
   readonly signal: AbortSignal | undefined;
   /** Called with what came of one seed. */
   readonly tell: (totals: Totals) => void;
 }
 
-function runShare({ child, share, patienceMs, signal, tell }: Work): Promise<ShareEnd> {
+function runShare({ child, share, attemptTimeoutMs, signal, tell }: Work): Promise<ShareEnd> {
   return new Promise((resolve, reject) => {
     let at = share.from;
     const leave = () => {
@@ -132,7 +132,7 @@ function runShare({ child, share, patienceMs, signal, tell }: Work): Promise<Sha
     };
     const onMessage = (message: unknown) => {
       clearTimeout(watchdog);
-      watchdog = setTimeout(endAs, patienceMs, "stuck");
+      watchdog = setTimeout(endAs, attemptTimeoutMs, "stuck");
       const told = message as Told;
       if (told === "begun") return;
       at++;

@@ -1,22 +1,22 @@
-/** Containers in the heap behind the interface of the block client, with workers that can be made to fail. */
+/** Block files in the heap behind the interface of the block client, with workers that can be made to fail. */
 import type {
   BlockClient,
   BlockRead,
-  ContainerId,
-  ContainerWriter,
+  BlockFileId,
+  BlockFileWriter,
 } from "../../../src/blocks/types.ts";
-import { containerName } from "../../../src/blocks/types.ts";
+import { blockFileName } from "../../../src/blocks/types.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 
 export class MemoryBlocks implements BlockClient {
   readonly blockSizeBytes: number;
-  /** Container name → what was flushed to it. */
-  readonly containers = new Map<string, Buffer>();
+  /** Block file name → what was flushed to it. */
+  readonly blockFiles = new Map<string, Buffer>();
   readonly down = new Set<WorkerId>();
   /** Workers that fall out of every chain that others begin. */
   readonly unreliable = new Set<WorkerId>();
-  /** Calls to a container until one fails, with its worker; 0 never. */
+  /** Calls to a block file until one fails, with its worker; 0 never. */
   failAfter = 0;
   failWith: WeirError = new WeirError("Unavailable", "Cannot write: the worker died");
 
@@ -24,13 +24,13 @@ export class MemoryBlocks implements BlockClient {
     this.blockSizeBytes = blockSizeBytes;
   }
 
-  async openContainer(
+  async openBlockFile(
     chain: readonly WorkerId[],
-    container: ContainerId,
+    blockFile: BlockFileId,
     options: { resumeAt: number },
-  ): Promise<ContainerWriter> {
-    const name = containerName(container);
-    const held = this.containers.get(name) ?? Buffer.alloc(0);
+  ): Promise<BlockFileWriter> {
+    const name = blockFileName(blockFile);
+    const held = this.blockFiles.get(name) ?? Buffer.alloc(0);
     if (options.resumeAt !== held.length) {
       throw new WeirError("InvalidArgument", `Cannot resume: it has ${held.length} bytes`);
     }
@@ -59,25 +59,25 @@ export class MemoryBlocks implements BlockClient {
       },
       flush: async () => {
         await alive();
-        this.containers.set(name, Buffer.concat(chunks));
+        this.blockFiles.set(name, Buffer.concat(chunks));
       },
       close: async ({ keep }) => {
-        if (!keep) this.containers.delete(name);
+        if (!keep) this.blockFiles.delete(name);
       },
       abort: async () => undefined,
     };
   }
 
   async *read(_worker: WorkerId, request: BlockRead): AsyncGenerator<Uint8Array> {
-    const bytes = this.containers.get(containerName(request.container));
+    const bytes = this.blockFiles.get(blockFileName(request.blockFile));
     const start = request.blockIndex * this.blockSizeBytes + request.offset;
     if (bytes === undefined || bytes.length < start + request.length) {
-      throw new WeirError("NotFound", `Cannot read ${containerName(request.container)}: not here`);
+      throw new WeirError("NotFound", `Cannot read ${blockFileName(request.blockFile)}: not here`);
     }
     yield bytes.subarray(start, start + request.length);
   }
 
   async close(): Promise<void> {
-    this.containers.clear();
+    this.blockFiles.clear();
   }
 }

@@ -13,7 +13,7 @@ import type {
   OpenOptions,
   Ownership,
   RenameOptions,
-  Room,
+  Capacity,
 } from "../../../src/client/file-system.ts";
 import { type ErrorCode, WeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId, rootMountId, type SessionId } from "../../../src/lib/ids.ts";
@@ -47,8 +47,8 @@ export class MemoryFileSystem implements FileSystem {
   readonly readBytes = { local: 0, remote: 0 };
   /** How often it was asked to unlock anything. */
   unlocks = 0;
-  /** Reads under way, and the most there ever were at once. */
-  reads = { now: 0, most: 0 };
+  /** Reads in flight, and the most there ever were at once. */
+  reads = { now: 0, max: 0 };
 
   constructor() {
     this.#nodes.set(
@@ -245,13 +245,13 @@ export class MemoryFileSystem implements FileSystem {
     return true;
   }
 
-  async statFs(): Promise<Room> {
+  async statFs(): Promise<Capacity> {
     return { inodes: this.#nodes.size, capacityBytes: 2 ** 46, usedBytes: 2 ** 40 };
   }
 
   #handle(node: Node, options: OpenOptions): FileHandle {
     const readInto = async (target: Uint8Array, offset: number): Promise<number> => {
-      this.reads.most = Math.max(this.reads.most, ++this.reads.now);
+      this.reads.max = Math.max(this.reads.max, ++this.reads.now);
       await new Promise((resolve) => setImmediate(resolve));
       this.reads.now--;
       return offset >= node.bytes.length ? 0 : node.bytes.copy(target, 0, offset);

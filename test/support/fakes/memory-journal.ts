@@ -1,6 +1,6 @@
 /**
  * A journal in memory for simulations: durable after a simulated sync, everything else is lost by `crash`. Appends that
- * arrive while a sync is under way go out together with the next one, as on disk.
+ * arrive while a sync is in flight go out together with the next one, as on disk.
  */
 import assert from "node:assert/strict";
 import { WeirError } from "../../../src/lib/errors.ts";
@@ -52,7 +52,7 @@ export class MemoryJournal implements Journal {
     return this.#state;
   }
 
-  /** Loses what is not synced and returns what a restart finds; calls under way on this one never settle. */
+  /** Loses what is not synced and returns what a restart finds; calls in flight on this one never settle. */
   crash(): MemoryJournal {
     this.#crashed = true;
     this.#pending = [];

@@ -42,12 +42,13 @@ export class S3Tap {
   readonly #scheme: "http" | "https";
   readonly requests: TappedRequest[] = [];
   /** Before the server sees it; false: it never does, and the connection breaks. Nor does it with an answer. */
-  beforeCall: (of: TappedRequest) => Promise<boolean | TappedAnswer> = () => Promise.resolve(true);
+  beforeCall: (request: TappedRequest) => Promise<boolean | TappedAnswer> = () =>
+    Promise.resolve(true);
   /** When the server has answered, before the sender hears of it: never, if this rejects. */
-  afterCall: (of: TappedRequest) => Promise<void> = () => Promise.resolve();
+  afterCall: (request: TappedRequest) => Promise<void> = () => Promise.resolve();
   /** Observes each request that reaches the server, whatever the two hooks above are set to. */
   onForward:
-    | ((of: TappedRequest, body: IncomingMessage, onward: ClientRequest) => void)
+    | ((request: TappedRequest, body: IncomingMessage, onward: ClientRequest) => void)
     | undefined;
   /** As a server that gives one etag to all objects. */
   etag: string | undefined;
@@ -65,7 +66,7 @@ export class S3Tap {
       const { method = "GET", url = "/", headers } = from;
       const parsed = new URL(url, target);
       const copied = headers["x-amz-copy-source"];
-      const of: TappedRequest = {
+      const sentRequest: TappedRequest = {
         method,
         path: decodeURIComponent(parsed.pathname),
         query: parsed.search,
@@ -74,8 +75,8 @@ export class S3Tap {
       };
       const fail = () => to.destroy();
       const pass = async () => {
-        tap.requests.push(of);
-        const passes = await tap.beforeCall(of);
+        tap.requests.push(sentRequest);
+        const passes = await tap.beforeCall(sentRequest);
         if (passes === false || from.destroyed) {
           fail();
           return;
@@ -94,10 +95,10 @@ export class S3Tap {
         onward.on("error", fail);
         from.on("error", fail);
         to.on("close", () => onward.destroy());
-        tap.onForward?.(of, from, onward);
+        tap.onForward?.(sentRequest, from, onward);
         from.pipe(onward);
         const [answer] = (await once(onward, "response")) as [IncomingMessage];
-        await tap.afterCall(of);
+        await tap.afterCall(sentRequest);
         answer.on("error", fail);
         if (tap.etag !== undefined) {
           await answerAlike(answer, to, tap.etag);

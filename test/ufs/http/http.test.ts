@@ -26,23 +26,23 @@ describe("a web server as under storage", () => {
   const openWriter = () => openUfs({ uri: `file://${directory}`, readOnly: false, options: {} });
 
   describe("by the contract of reading", () => {
-    describeReadingContract(async () => ({ store: await open(), writer: await openWriter() }));
+    describeReadingContract(async () => ({ ufs: await open(), writer: await openWriter() }));
   });
 
   it("reads a range where the server knows none, and sends the whole file", async () => {
-    const store = await open();
+    const ufs = await open();
     writeFileSync(join(directory, "f"), "0123456789");
     server.before = ({ headers }) => {
       delete headers.range;
       return false;
     };
-    assert.equal((await readWhole(store, "f", { offset: 3, length: 4 })).toString(), "3456");
-    assert.equal((await readWhole(store, "f", { offset: 12, length: 4 })).toString(), "");
-    await store.close();
+    assert.equal((await readWhole(ufs, "f", { offset: 3, length: 4 })).toString(), "3456");
+    assert.equal((await readWhole(ufs, "f", { offset: 12, length: 4 })).toString(), "");
+    await ufs.close();
   });
 
   it("goes on where a connection broke, and repeats what is refused for a while", async () => {
-    const store = await open();
+    const ufs = await open();
     const content = Buffer.alloc(3_000_000, "0123456789abc");
     writeFileSync(join(directory, "f"), content);
     let count = 0;
@@ -53,9 +53,9 @@ describe("a web server as under storage", () => {
       else if (count === 3) to.on("pipe", (file) => file.once("data", () => to.destroy()));
       return count < 3;
     };
-    assert.equal(Buffer.compare(await readWhole(store, "f"), content), 0);
+    assert.equal(Buffer.compare(await readWhole(ufs, "f"), content), 0);
     assert.ok(count > 3);
-    await store.close();
+    await ufs.close();
   });
 
   it("lists by an index where the server has no listings", async () => {
@@ -71,8 +71,8 @@ describe("a web server as under storage", () => {
       assert.match(thrown.message, /option index/);
       return true;
     });
-    const store = await open({ index: "files.txt" });
-    const { entries } = await store.list("", { limit: 9 });
+    const ufs = await open({ index: "files.txt" });
+    const { entries } = await ufs.list("", { limit: 9 });
     assert.deepEqual(
       entries.map(({ name, kind, size }) => [name, kind, size]),
       [
@@ -81,14 +81,14 @@ describe("a web server as under storage", () => {
         ["empty", "directory", 0],
       ],
     );
-    assert.equal((await store.stat("d"))?.kind, "directory");
-    await Promise.all([closed.close(), store.close()]);
+    assert.equal((await ufs.stat("d"))?.kind, "directory");
+    await Promise.all([closed.close(), ufs.close()]);
   });
 
   it("says what it cannot do: change files, and list a page that is no listing", async () => {
-    const store = await openUfs({ uri: server.url, readOnly: false, options: {} });
-    assert.equal(store.readOnly, true);
-    await assert.rejects(store.write("f", chunksOf("x"), { size: 1 }), (thrown) => {
+    const ufs = await openUfs({ uri: server.url, readOnly: false, options: {} });
+    assert.equal(ufs.readOnly, true);
+    await assert.rejects(ufs.write("f", chunksOf("x"), { size: 1 }), (thrown) => {
       assert.ok(hasCode(thrown, "ReadOnly"));
       assert.match(thrown.message, /a web server is only read/);
       return true;
@@ -97,8 +97,8 @@ describe("a web server as under storage", () => {
       to.end("<html><title>Welcome</title><a href='a'>a</a></html>");
       return true;
     };
-    await assert.rejects(store.list("", { limit: 0 }), (thrown) => hasCode(thrown, "NotSupported"));
-    await store.close();
+    await assert.rejects(ufs.list("", { limit: 0 }), (thrown) => hasCode(thrown, "NotSupported"));
+    await ufs.close();
   });
 
   it("gives credentials to the server alone, and shows them to nobody", async () => {
@@ -115,19 +115,19 @@ describe("a web server as under storage", () => {
       to.writeHead(302, { location: `${other.url}f` }).end();
       return true;
     };
-    const store = await open({ token: "secret-token" });
-    assert.equal((await readWhole(store, "f")).toString(), "x");
+    const ufs = await open({ token: "secret-token" });
+    assert.equal((await readWhole(ufs, "f")).toString(), "x");
     assert.deepEqual(seen, ["Bearer secret-token", undefined]);
     server.before = (_, to) => {
       to.writeHead(401).end();
       return true;
     };
-    await assert.rejects(store.stat("f"), (thrown) => {
+    await assert.rejects(ufs.stat("f"), (thrown) => {
       assert.ok(thrown instanceof WeirError && thrown.code === "PermissionDenied");
       assert.doesNotMatch(thrown.message, /secret-token/);
       return true;
     });
-    await store.close();
+    await ufs.close();
     await other.close();
   });
 

@@ -35,7 +35,7 @@ describe("the names of a large local directory", () => {
 
   const next = (after: string, limit = 100) => {
     const onProgress = () => progress++;
-    return listing.next("", anchor, { after, limit, onProgress, doing: "Cannot list" });
+    return listing.next("", anchor, { after, limit, onProgress, operation: "Cannot list" });
   };
   const listed = async (
     betweenPages: (seen: number) => Promise<void> = () => Promise.resolve(),

@@ -18,7 +18,7 @@ import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { exchangePath, unlinkedPath } from "../../../src/lib/reserved-names.ts";
-import type { InodeId, UfsOpId } from "../../../src/lib/ids.ts";
+import type { InodeId, WritebackOpId } from "../../../src/lib/ids.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { chunksOf, describeUfsContract, put, readWhole } from "../../contract/ufs.ts";
@@ -48,18 +48,18 @@ describe("a local directory as under storage", () => {
     const directory = await freshDirectory();
     await symlink(outside, join(directory, "out"));
     await symlink(join(outside, "secret"), join(directory, "file"));
-    const store = await openAt(directory);
-    await assert.rejects(readWhole(store, "out/secret"), (e) => hasCode(e, "NotDirectory"));
-    await assert.rejects(readWhole(store, "file"), (e) => hasCode(e, "InvalidArgument"));
-    await assert.rejects(put(store, "out/new", "x"), (e) => hasCode(e, "NotDirectory"));
-    await assert.rejects(store.list("out", { limit: 9 }), (e) => hasCode(e, "NotDirectory"));
-    await assert.rejects(store.rename("file", "out/moved", { of: "file" }), (e) =>
+    const ufs = await openAt(directory);
+    await assert.rejects(readWhole(ufs, "out/secret"), (e) => hasCode(e, "NotDirectory"));
+    await assert.rejects(readWhole(ufs, "file"), (e) => hasCode(e, "InvalidArgument"));
+    await assert.rejects(put(ufs, "out/new", "x"), (e) => hasCode(e, "NotDirectory"));
+    await assert.rejects(ufs.list("out", { limit: 9 }), (e) => hasCode(e, "NotDirectory"));
+    await assert.rejects(ufs.rename("file", "out/moved", { of: "file" }), (e) =>
       hasCode(e, "NotDirectory"),
     );
-    assert.equal(await store.stat("out/secret"), undefined);
-    await store.delete("out/secret", { of: "file" });
-    await store.setAttributes("file", { mode: 0o777, mtime: { sec: 1, nsec: 0 } });
-    await store.delete("out", { of: "file" });
+    assert.equal(await ufs.stat("out/secret"), undefined);
+    await ufs.delete("out/secret", { of: "file" });
+    await ufs.setAttributes("file", { mode: 0o777, mtime: { sec: 1, nsec: 0 } });
+    await ufs.delete("out", { of: "file" });
     assert.deepEqual(await readdir(outside), ["secret"]);
     assert.equal(await readFile(join(outside, "secret"), "utf8"), "secret");
     assert.deepEqual(await readdir(directory), ["file"]);
@@ -69,8 +69,8 @@ describe("a local directory as under storage", () => {
     const directory = await freshDirectory();
     await symlink(directory, `${directory}-link`);
     made.push(`${directory}-link`);
-    const store = await openAt(`${directory}-link`);
-    await put(store, "a/b", "x");
+    const ufs = await openAt(`${directory}-link`);
+    await put(ufs, "a/b", "x");
     assert.equal(await readFile(join(directory, "a/b"), "utf8"), "x");
   });
 
@@ -86,9 +86,9 @@ describe("a local directory as under storage", () => {
     const directory = await freshDirectory();
     const file = join(directory, "big");
     await writeFile(file, Buffer.alloc(4 * 1024 ** 2, 1));
-    const store = await openAt(directory);
-    const { fingerprint } = (await store.stat("big"))!;
-    const reader = store
+    const ufs = await openAt(directory);
+    const { fingerprint } = (await ufs.stat("big"))!;
+    const reader = ufs
       .read("big", { offset: 0, length: 4 * 1024 ** 2, fingerprint })
       [Symbol.asyncIterator]();
     assert.equal((await reader.next()).done, false);
@@ -106,35 +106,35 @@ describe("a local directory as under storage", () => {
     await writeFile(fresh, "x");
     await writeFile(old, "x");
     await utimes(old, 1, 1);
-    const store = await openAt(directory);
-    assert.deepEqual(await store.list("", { limit: 9 }), { entries: [], last: true });
+    const ufs = await openAt(directory);
+    assert.deepEqual(await ufs.list("", { limit: 9 }), { entries: [], last: true });
     assert.deepEqual(await readdir(directory), [".weir-tmp-fresh"]);
-    await assert.rejects(put(store, ".weir-tmp-x", "y"), (e) => hasCode(e, "InvalidArgument"));
+    await assert.rejects(put(ufs, ".weir-tmp-x", "y"), (e) => hasCode(e, "InvalidArgument"));
   });
 
   it("never takes what lies between two places for what a write left behind", async () => {
     const directory = await freshDirectory();
-    const store = await openAt(directory);
-    await put(store, "a", "old content");
+    const ufs = await openAt(directory);
+    await put(ufs, "a", "old content");
     await utimes(join(directory, "a"), 1, 1);
-    const between = exchangePath("a", 3 as UfsOpId);
-    await store.rename("a", between, { of: "file" });
-    await store.list("", { limit: 9 });
-    assert.equal((await readWhole(store, between)).toString(), "old content");
+    const between = exchangePath("a", 3 as WritebackOpId);
+    await ufs.rename("a", between, { of: "file" });
+    await ufs.list("", { limit: 9 });
+    assert.equal((await readWhole(ufs, between)).toString(), "old content");
   });
 
   it("keeps no hidden file after writes that failed", async () => {
     const directory = await freshDirectory();
-    const store = await openAt(directory);
-    await assert.rejects(store.write("f", chunksOf("long"), { size: 1 }));
+    const ufs = await openAt(directory);
+    await assert.rejects(ufs.write("f", chunksOf("long"), { size: 1 }));
     await mkdir(join(directory, "d"));
-    await assert.rejects(put(store, "d", "x"), (e) => hasCode(e, "IsDirectory"));
+    await assert.rejects(put(ufs, "d", "x"), (e) => hasCode(e, "IsDirectory"));
     assert.deepEqual(await readdir(directory), ["d"]);
   });
 
   it("gives no room of the disk to zeros: 8 GiB with a few bytes in them take next to none", async () => {
     const directory = await freshDirectory();
-    const store = await openAt(directory);
+    const ufs = await openAt(directory);
     const zeros = new Uint8Array(1024 * 1024);
     const size = 8 * 1024 ** 3;
     let turns = 0;
@@ -152,7 +152,7 @@ describe("a local directory as under storage", () => {
       next = setImmediate(turn);
     };
     turn();
-    await store.write("sparse", source(), { size }).finally(() => clearImmediate(next));
+    await ufs.write("sparse", source(), { size }).finally(() => clearImmediate(next));
     const path = join(directory, "sparse");
     const { size: length, blocks } = await stat(path);
     assert.deepEqual([length, blocks * 512 <= 4 * 1024 * 1024], [size, true]);
@@ -166,20 +166,20 @@ describe("a local directory as under storage", () => {
   it("shows fifos as what they are and does not wait for their writers", async () => {
     const directory = await freshDirectory();
     execFileSync("mkfifo", [join(directory, "fifo")]);
-    const store = await openAt(directory);
-    assert.equal((await store.stat("fifo"))?.kind, "fifo");
-    await assert.rejects(readWhole(store, "fifo"), (e) => hasCode(e, "InvalidArgument"));
+    const ufs = await openAt(directory);
+    assert.equal((await ufs.stat("fifo"))?.kind, "fifo");
+    await assert.rejects(readWhole(ufs, "fifo"), (e) => hasCode(e, "InvalidArgument"));
   });
 
   it("pages through a large directory while names come and go, never skipping those that stay", async () => {
     const directory = await freshDirectory();
     const wanted = Array.from({ length: 300 }, (_, index) => `f${String(index).padStart(4, "0")}`);
     for (const name of wanted) await writeFile(join(directory, name), "");
-    const store = await openAt(directory);
+    const ufs = await openAt(directory);
     const seen: string[] = [];
     let after: string | undefined;
     for (let page = 0; ; page++) {
-      const { entries, last } = await store.list("", { after, limit: 40 });
+      const { entries, last } = await ufs.list("", { after, limit: 40 });
       seen.push(...entries.map((entry) => entry.name));
       if (last) break;
       after = seen.at(-1);
@@ -193,15 +193,15 @@ describe("a local directory as under storage", () => {
     const directory = await freshDirectory();
     await writeFile(join(directory, "f"), "x");
     const uri = pathToFileURL(directory).href;
-    const store = await openUfs({ uri, readOnly: true, options: {} });
+    const ufs = await openUfs({ uri, readOnly: true, options: {} });
     const readOnly = (thrown: unknown) => hasCode(thrown, "ReadOnly");
-    await assert.rejects(put(store, "g", "x"), readOnly);
-    await assert.rejects(store.delete("f", { of: "file" }), readOnly);
-    await assert.rejects(store.rename("f", "g", { of: "file" }), readOnly);
-    await assert.rejects(store.mkdir("d"), readOnly);
-    await assert.rejects(store.symlink("l", "f"), readOnly);
-    await assert.rejects(store.setAttributes("f", { mode: 0 }), readOnly);
-    assert.equal((await readWhole(store, "f")).toString(), "x");
+    await assert.rejects(put(ufs, "g", "x"), readOnly);
+    await assert.rejects(ufs.delete("f", { of: "file" }), readOnly);
+    await assert.rejects(ufs.rename("f", "g", { of: "file" }), readOnly);
+    await assert.rejects(ufs.mkdir("d"), readOnly);
+    await assert.rejects(ufs.symlink("l", "f"), readOnly);
+    await assert.rejects(ufs.setAttributes("f", { mode: 0 }), readOnly);
+    assert.equal((await readWhole(ufs, "f")).toString(), "x");
     assert.deepEqual(await readdir(directory), ["f"]);
   });
 
@@ -283,8 +283,8 @@ describe("a local directory as under storage", () => {
   });
 
   it("asks once more when it has made room aside, right before a file is taken out", async () => {
-    const store = await openAt(await freshDirectory());
-    await put(store, "f", "somebody's new file");
+    const ufs = await openAt(await freshDirectory());
+    await put(ufs, "f", "somebody's new file");
     let asked = 0;
     const permit = () => {
       if (++asked > 1) throw new WeirError("Cancelled", "Cannot go on: time is up");
@@ -292,22 +292,22 @@ describe("a local directory as under storage", () => {
     const aside = { path: unlinkedPath(7 as InodeId), must: false };
     for (const how of [{ aside }, {}]) {
       asked = 0;
-      const removed = store.delete("f", { of: "file", permit, ...how });
+      const removed = ufs.delete("f", { of: "file", permit, ...how });
       await assert.rejects(removed, (e) => hasCode(e, "Cancelled"));
-      assert.equal((await readWhole(store, "f")).toString(), "somebody's new file");
+      assert.equal((await readWhole(ufs, "f")).toString(), "somebody's new file");
     }
   });
 
   it("keeps the setuid bit and a mode that the owner cannot read", async () => {
     const directory = await freshDirectory();
-    const store = await openAt(directory);
-    await store.write("f", chunksOf("x"), {
+    const ufs = await openAt(directory);
+    await ufs.write("f", chunksOf("x"), {
       size: 1,
       attributes: { mode: 0o4711, uid: 0, gid: 0 },
     });
-    assert.equal((await store.stat("f"))?.mode, 0o4711);
-    await store.setAttributes("f", { mode: 0 });
-    assert.equal((await store.stat("f"))?.mode, 0);
+    assert.equal((await ufs.stat("f"))?.mode, 0o4711);
+    await ufs.setAttributes("f", { mode: 0 });
+    assert.equal((await ufs.stat("f"))?.mode, 0);
     await chmod(join(directory, "f"), 0o600);
   });
 });

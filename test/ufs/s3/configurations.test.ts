@@ -74,7 +74,7 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
       Reflect.deleteProperty(process.env, name);
     }
     Object.assign(process.env, environment);
-    await Promise.all(stores.splice(0).map((store) => store.close()));
+    await Promise.all(stores.splice(0).map((ufs) => ufs.close()));
     const { Contents = [] } = await s3.listObjectsV2({ Bucket });
     await Promise.all(Contents.map(({ Key }) => s3.deleteObject({ Bucket, Key })));
     rmSync(directory, { recursive: true });
@@ -87,9 +87,9 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
   async function open(given: Record<string, string> = owner, prefix = "", readOnly = false) {
     const options = { endpoint: tap.endpoint, ...given };
     const warn = (message: string) => warnings.push(message);
-    const store = await openUfs({ uri: `s3://${Bucket}/${prefix}`, readOnly, options, warn });
-    stores.push(store);
-    return store;
+    const ufs = await openUfs({ uri: `s3://${Bucket}/${prefix}`, readOnly, options, warn });
+    stores.push(ufs);
+    return ufs;
   }
 
   function openLocal(name: string) {
@@ -98,7 +98,7 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
   }
 
   function unionOf(named: Record<string, UnderFileSystem>) {
-    const layers = Object.entries(named).map(([name, store]) => ({ name, store }));
+    const layers = Object.entries(named).map(([name, ufs]) => ({ name, ufs }));
     return new UnionFileSystem({ uri: "union", layers, writeLayer: layers[0]!.name });
   }
 
@@ -129,7 +129,7 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
 
   /** Lets the guest list the prefix `team/`, and do `actions` below it. */
   async function allowGuest(...actions: string[]) {
-    const allow = { Effect: "Allow", Principal: { AWS: ["arn:aws:iam:::user/guest"] } };
+    const allow = { WritebackEntry: "Allow", Principal: { AWS: ["arn:aws:iam:::user/guest"] } };
     const arn = `arn:aws:s3:::${Bucket}`;
     const Condition = { StringLike: { "s3:prefix": "team/*" } };
     const Statement = [
@@ -143,17 +143,17 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
   }
 
   /** The second read takes the path of ufs/s3/quick-get.ts. */
-  async function readTwice(store: UnderFileSystem, path: string) {
-    for (let i = 0; i < 2; i++) assert.equal(String(await readWhole(store, path)), "old");
+  async function readTwice(ufs: UnderFileSystem, path: string) {
+    for (let i = 0; i < 2; i++) assert.equal(String(await readWhole(ufs, path)), "old");
   }
 
   describe("credentials", () => {
     it("reads a public bucket without signing", async () => {
       await s3.putBucketAcl({ Bucket, ACL: "public-read" });
       await putOutside("f");
-      const store = await open({ anonymous: "true" });
-      assert.equal((await store.list("", { limit: 10 })).entries.length, 1);
-      await readTwice(store, "f");
+      const ufs = await open({ anonymous: "true" });
+      assert.equal((await ufs.list("", { limit: 10 })).entries.length, 1);
+      await readTwice(ufs, "f");
       assert.deepEqual(
         tap.requests.map(({ headers }) => headers.authorization),
         [undefined, undefined, undefined],
@@ -163,39 +163,39 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
     it("works below a prefix where a missing key gives 403, also as a layer", async () => {
       await allowGuest("GetObject", "PutObject", "DeleteObject");
       const plain = await open(guest, "team");
-      for (const store of [plain, unionOf({ plain, local: await openLocal("a") })]) {
-        assert.equal(await store.stat("f"), undefined);
-        await assert.rejects(readWhole(store, "f"), { code: "NotFound" });
-        await store.mkdir("d");
-        await put(store, "d/f", "old");
-        await store.rename("d/f", "d/g", { of: "file" });
-        await store.rename("d", "e", { of: "directory" });
-        await store.setAttributes("e/g", { mode: 0o600 });
-        await readTwice(store, "e/g");
-        await store.delete("e/g", { of: "file" });
-        await store.delete("e", { of: "emptyDirectory" });
-        assert.deepEqual((await store.list("", { limit: 10 })).entries, []);
+      for (const ufs of [plain, unionOf({ plain, local: await openLocal("a") })]) {
+        assert.equal(await ufs.stat("f"), undefined);
+        await assert.rejects(readWhole(ufs, "f"), { code: "NotFound" });
+        await ufs.mkdir("d");
+        await put(ufs, "d/f", "old");
+        await ufs.rename("d/f", "d/g", { of: "file" });
+        await ufs.rename("d", "e", { of: "directory" });
+        await ufs.setAttributes("e/g", { mode: 0o600 });
+        await readTwice(ufs, "e/g");
+        await ufs.delete("e/g", { of: "file" });
+        await ufs.delete("e", { of: "emptyDirectory" });
+        assert.deepEqual((await ufs.list("", { limit: 10 })).entries, []);
       }
     });
 
     it("never takes a forbidden object for a missing one", async () => {
       await allowGuest("PutObject");
       await putOutside("team/f", {});
-      const store = await open(guest, "team");
-      assert.equal((await store.stat("f"))?.mode, 0o600);
-      await assert.rejects(readWhole(store, "f"), { code: "PermissionDenied" });
-      await assert.rejects(put(store, "f", "new"), { code: "PermissionDenied" });
+      const ufs = await open(guest, "team");
+      assert.equal((await ufs.stat("f"))?.mode, 0o600);
+      await assert.rejects(readWhole(ufs, "f"), { code: "PermissionDenied" });
+      await assert.rejects(put(ufs, "f", "new"), { code: "PermissionDenied" });
     });
 
     it("warns once and continues when tags and ACLs cannot be read", async () => {
       await allowGuest("GetObject", "PutObject");
-      const store = await open(guest, "team");
+      const ufs = await open(guest, "team");
       for (const name of ["f", "g"]) {
         await putOutside(`team/${name}`, { ...decorations, ACL: undefined });
-        await put(store, name, "new");
+        await put(ufs, name, "new");
       }
       assert.match(warnings.sort().join("\n"), /^Cannot read the ACL.*\nCannot read the tags.*$/);
-      assert.equal((await store.propertiesOf!("g"))?.metadata?.["team"], "blue");
+      assert.equal((await ufs.propertiesOf!("g"))?.metadata?.["team"], "blue");
     });
 
     it("keeps the tags and warns when the ACL cannot be written", async () => {
@@ -245,15 +245,15 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
           answer(({ headers }) => headers.authorization!.includes(keys.accessKey) || refusal);
         };
         publish(owner);
-        const store = await open({ profile: "p" }, "team");
-        await readTwice(store, "f");
+        const ufs = await open({ profile: "p" }, "team");
+        await readTwice(ufs, "f");
         rotateTo(guest, { status: 400, code: "ExpiredToken" });
-        await readTwice(store, "f");
+        await readTwice(ufs, "f");
         tap.requests.length = 0;
-        await readTwice(store, "f");
+        await readTwice(ufs, "f");
         assert.equal(tap.requests.length, 2);
         rotateTo(owner, { status: 403, code: "InvalidAccessKeyId" });
-        await put(store, "f", "new");
+        await put(ufs, "f", "new");
         assert.deepEqual(warnings, []);
       });
     }
@@ -261,26 +261,26 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
 
   describe("mount options", () => {
     it("sends requesterPays with every request, and the storage class with uploads", async () => {
-      const store = await open({ ...owner, requesterPays: "true", storageClass: "STANDARD" });
-      await put(store, "f", "old");
-      await readTwice(store, "f");
-      await store.rename("f", "g", { of: "file" });
+      const ufs = await open({ ...owner, requesterPays: "true", storageClass: "STANDARD" });
+      await put(ufs, "f", "old");
+      await readTwice(ufs, "f");
+      await ufs.rename("f", "g", { of: "file" });
       assert(tap.requests.every(({ headers }) => headers["x-amz-request-payer"] === "requester"));
       assert.equal(tap.requests.find(isChange)?.headers["x-amz-storage-class"], "STANDARD");
     });
 
     it("asks for encryption of every kind of new object", async () => {
       await putOutside("f");
-      const store = await open({ ...owner, sseKmsKeyId: "alias/k" });
+      const ufs = await open({ ...owner, sseKmsKeyId: "alias/k" });
       const size = smallestPartBytes + 1;
       // The test server has no key service, so only the requests can be checked.
       for (const create of [
-        () => put(store, "g", "new"),
-        () => store.write("g", chunksOf(Buffer.alloc(size)), { size }),
-        () => store.rename("f", "g", { of: "file" }),
-        () => store.setAttributes("f", { mode: 0o600 }),
-        () => store.mkdir("d"),
-        () => store.symlink("l", "f"),
+        () => put(ufs, "g", "new"),
+        () => ufs.write("g", chunksOf(Buffer.alloc(size)), { size }),
+        () => ufs.rename("f", "g", { of: "file" }),
+        () => ufs.setAttributes("f", { mode: 0o600 }),
+        () => ufs.mkdir("d"),
+        () => ufs.symlink("l", "f"),
       ]) {
         answer((request) => !isChange(request) || { status: 400, code: "InvalidRequest" });
         await assert.rejects(create());
@@ -329,32 +329,32 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
           await putOutside("d/f"),
           await putOutside("d/", { ...decorations, Body: Buffer.alloc(0) }),
         ];
-        const store = await open();
-        const keeps = (await store.stat("d/f"))!.fingerprint;
-        const fingerprint = await store.write("d/f", chunksOf(Buffer.alloc(size)), { size, keeps });
+        const ufs = await open();
+        const keeps = (await ufs.stat("d/f"))!.fingerprint;
+        const fingerprint = await ufs.write("d/f", chunksOf(Buffer.alloc(size)), { size, keeps });
         assert.deepEqual(await propertiesAt("d/f"), file);
-        await store.setAttributes("d/f", { mode: 0o600, uid: 7 });
-        await store.setAttributes("d", { mode: 0o700 });
+        await ufs.setAttributes("d/f", { mode: 0o600, uid: 7 });
+        await ufs.setAttributes("d", { mode: 0o700 });
         assert.deepEqual(await propertiesAt("d/f"), file);
-        await store.rename("d/f", "d/g.html", { of: "file" });
-        await store.rename("d", "e", { of: "directory" });
+        await ufs.rename("d/f", "d/g.html", { of: "file" });
+        await ufs.rename("d", "e", { of: "directory" });
         assert.deepEqual(
           [await propertiesAt("e/g.html"), await propertiesAt("e/")],
           [file, marker],
         );
-        assert.equal((await readWhole(store, "e/g.html", { fingerprint })).length, size);
+        assert.equal((await readWhole(ufs, "e/g.html", { fingerprint })).length, size);
         assert.deepEqual(warnings, []);
       });
     }
 
     it("survive saving through a temporary file, unless that has its own", async () => {
       const before = await putOutside("f");
-      const store = await open();
-      await put(store, "sedXYZ", "new");
-      await store.rename("sedXYZ", "f", { of: "file" });
+      const ufs = await open();
+      await put(ufs, "sedXYZ", "new");
+      await ufs.rename("sedXYZ", "f", { of: "file" });
       assert.deepEqual(await propertiesAt("f"), before);
       const other = await putOutside("g", { Metadata: { team: "red" } });
-      await store.rename("g", "f", { of: "file" });
+      await ufs.rename("g", "f", { of: "file" });
       assert.deepEqual(await propertiesAt("f"), other);
     });
 
@@ -381,10 +381,10 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
       answer(
         ({ copiedFrom }) => copiedFrom === undefined || { status: 501, code: "NotImplemented" },
       );
-      const store = await open();
-      await store.rename("f", "g", { of: "file" });
+      const ufs = await open();
+      await ufs.rename("f", "g", { of: "file" });
       assert.deepEqual(await propertiesAt("g"), before);
-      await readTwice(store, "g");
+      await readTwice(ufs, "g");
     });
 
     it("survive moves between layers, also through a local one", async () => {
@@ -411,8 +411,8 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
     });
 
     it("survive as extended attributes and ACL of a replaced local file", async () => {
-      const store = await openLocal("a");
-      await put(store, "f", "old");
+      const ufs = await openLocal("a");
+      await put(ufs, "f", "old");
       const set = koffi.load(null).func("int setxattr(str, str, void *, size_t, int)");
       // user::rw- user:1234:r-- group::--- mask::r-- other::r--
       const acl =
@@ -423,15 +423,15 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
       ]);
       for (const [name, value] of xattrs)
         assert.equal(set(`${directory}/a/f`, name, value, value.length, 0), 0);
-      await put(store, "f", "new");
-      const after = (await store.propertiesOf!("f"))?.xattrs;
+      await put(ufs, "f", "new");
+      const after = (await ufs.propertiesOf!("f"))?.xattrs;
       for (const [name, value] of xattrs) assert.deepEqual(after?.get(name), value);
     });
 
     it("include a type by extension for new objects", async () => {
-      const store = await open();
-      for (const name of ["a.HTML", "json", ".b.png.Xy12Zq"]) await put(store, name, "x");
-      await store.rename(".b.png.Xy12Zq", "b.png", { of: "file" });
+      const ufs = await open();
+      for (const name of ["a.HTML", "json", ".b.png.Xy12Zq"]) await put(ufs, name, "x");
+      await ufs.rename(".b.png.Xy12Zq", "b.png", { of: "file" });
       const all = await Promise.all(["a.HTML", "json", "b.png"].map(propertiesAt));
       assert.deepEqual(
         all.map(({ type }) => type),
@@ -455,8 +455,8 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
         ...upload,
         MultipartUpload: { Parts: [{ ETag, PartNumber: 1 }] },
       });
-      const store = await open();
-      const { fingerprint, mtime } = (await store.stat("f"))!;
+      const ufs = await open();
+      const { fingerprint, mtime } = (await ufs.stat("f"))!;
       const permit = () => assert(tap.requests.every(({ copiedFrom }) => copiedFrom === undefined));
       // This server keeps the etag in a copy; AWS does not.
       tap.afterCall = async ({ copiedFrom }) => {
@@ -465,13 +465,13 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
         await putOutside("f", { Metadata });
         tap.etag = "f".repeat(32);
       };
-      await assert.rejects(store.setAttributes("f", { mode: 0o600 }, { permit }));
+      await assert.rejects(ufs.setAttributes("f", { mode: 0o600 }, { permit }));
       tap.afterCall = () => Promise.resolve();
       tap.etag = undefined;
-      assert.equal(String(await readWhole(store, "f", { fingerprint })), "old");
-      assert.deepEqual((await store.stat("f"))?.mtime, mtime);
+      assert.equal(String(await readWhole(ufs, "f", { fingerprint })), "old");
+      assert.deepEqual((await ufs.stat("f"))?.mtime, mtime);
       await putOutside("f", { Body: "new" });
-      await assert.rejects(readWhole(store, "f", { fingerprint }), (error) =>
+      await assert.rejects(readWhole(ufs, "f", { fingerprint }), (error) =>
         hasCode(error, "Stale"),
       );
     });

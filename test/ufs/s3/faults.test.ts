@@ -32,7 +32,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
   let server: S3Server;
   let direct: S3Client;
   let tap: S3Tap;
-  let store: UnderFileSystem;
+  let ufs: UnderFileSystem;
   let top: string;
 
   before(async function () {
@@ -59,10 +59,10 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
   beforeEach(async () => {
     top = randomUUID();
     tap = await S3Tap.start(server.endpoint);
-    store = await openBy({ endpoint: tap.endpoint, ...keys() });
+    ufs = await openBy({ endpoint: tap.endpoint, ...keys() });
   });
   afterEach(async () => {
-    await store.close();
+    await ufs.close();
     await tap.close();
   });
 
@@ -87,12 +87,12 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
       failed.set(id, times + 1);
       return Promise.resolve(times > 0 || troubles[next++ % troubles.length]!);
     };
-    await put(store, "d/f", "content");
-    assert.equal((await readWhole(store, "d/f")).toString(), "content");
-    assert.equal((await store.list("d", { limit: 9 })).entries[0]?.name, "f");
-    await store.rename("d/f", "d/g", { of: "file" });
-    await removeTree(store, "d");
-    assert.equal(await store.stat("d"), undefined);
+    await put(ufs, "d/f", "content");
+    assert.equal((await readWhole(ufs, "d/f")).toString(), "content");
+    assert.equal((await ufs.list("d", { limit: 9 })).entries[0]?.name, "f");
+    await ufs.rename("d/f", "d/g", { of: "file" });
+    await removeTree(ufs, "d");
+    assert.equal(await ufs.stat("d"), undefined);
     assert.ok(next > troubles.length);
   });
 
@@ -106,7 +106,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
     };
     const names = ["first", "a (b)'s*!", "+&=%20?#;", "last"];
     for (const name of names) await putDirectly(name, name);
-    for (const name of names) assert.equal((await readWhole(store, name)).toString(), name);
+    for (const name of names) assert.equal((await readWhole(ufs, name)).toString(), name);
     assert.deepEqual(asked, ["long", "short", "short", "short"]);
 
     asked.length = 0;
@@ -114,9 +114,9 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
       { status: 503, code: "SlowDown" },
       { status: 500, code: "InternalError" },
     ];
-    assert.equal((await readWhole(store, "first")).toString(), "first");
+    assert.equal((await readWhole(ufs, "first")).toString(), "first");
     assert.deepEqual(asked, ["short", "long", "long"]);
-    await assert.rejects(readWhole(store, "no such"), (thrown) => hasCode(thrown, "NotFound"));
+    await assert.rejects(readWhole(ufs, "no such"), (thrown) => hasCode(thrown, "NotFound"));
   });
 
   it("A7: ends a write that is given up only when a slow store has answered: its object comes behind no removal", async () => {
@@ -130,7 +130,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
       isAnswered ||= method === "PUT";
     };
     const options = { size: 1, signal: ending.signal };
-    await store.write("f", chunksOf("x"), options).catch(() => undefined);
+    await ufs.write("f", chunksOf("x"), options).catch(() => undefined);
     assert.ok(isAnswered);
   });
 
@@ -144,54 +144,54 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
     const source = async function* () {
       yield Buffer.from("x");
     };
-    const written = store.write("f", source(), { size: 1, signal: ending.signal });
+    const written = ufs.write("f", source(), { size: 1, signal: ending.signal });
     await assert.rejects(written, (thrown) => hasCode(thrown, "Cancelled"));
   });
 
   for (const etag of ["", `${"0".repeat(32)}-1`]) {
     it(`A14: tells objects from each other where all have the etag "${etag}"`, async () => {
       tap.etag = etag;
-      const fingerprint = await put(store, "f", "former");
-      const [listed] = (await store.list("", { limit: 9 })).entries;
+      const fingerprint = await put(ufs, "f", "former");
+      const [listed] = (await ufs.list("", { limit: 9 })).entries;
       assert.equal(listed?.fingerprint, fingerprint);
-      assert.equal((await store.stat("f"))?.fingerprint, fingerprint);
-      assert.equal((await readWhole(store, "f", { fingerprint: etag })).toString(), "former");
+      assert.equal((await ufs.stat("f"))?.fingerprint, fingerprint);
+      assert.equal((await readWhole(ufs, "f", { fingerprint: etag })).toString(), "former");
       await putDirectly("f", "changed");
-      assert.notEqual((await store.stat("f"))?.fingerprint, fingerprint);
-      await assert.rejects(readWhole(store, "f", { fingerprint }), (error) =>
+      assert.notEqual((await ufs.stat("f"))?.fingerprint, fingerprint);
+      await assert.rejects(readWhole(ufs, "f", { fingerprint }), (error) =>
         hasCode(error, "Stale"),
       );
-      await store.delete("f", { of: "file", fingerprint });
-      assert.equal((await readWhole(store, "f")).toString(), "changed");
+      await ufs.delete("f", { of: "file", fingerprint });
+      assert.equal((await readWhole(ufs, "f")).toString(), "changed");
 
-      await put(store, "g", "another");
-      await store.rename("f", "g", { of: "file" });
-      assert.equal((await readWhole(store, "g")).toString(), "changed");
-      await put(store, "from/x", "moved on");
-      await put(store, "to/x", "in place");
-      await store.rename("from", "to", { of: "directory" });
-      assert.equal((await readWhole(store, "to/x")).toString(), "moved on");
-      assert.equal(await store.stat("from"), undefined);
+      await put(ufs, "g", "another");
+      await ufs.rename("f", "g", { of: "file" });
+      assert.equal((await readWhole(ufs, "g")).toString(), "changed");
+      await put(ufs, "from/x", "moved on");
+      await put(ufs, "to/x", "in place");
+      await ufs.rename("from", "to", { of: "directory" });
+      assert.equal((await readWhole(ufs, "to/x")).toString(), "moved on");
+      assert.equal(await ufs.stat("from"), undefined);
     });
   }
 
   it("A14: keeps what was replaced or removed apart from what came later where etags tell nothing", async () => {
     tap.etag = "";
-    const first = await put(store, "h", "replaced");
+    const first = await put(ufs, "h", "replaced");
     const write = (text: string, keeps: string) =>
-      store.write("h", chunksOf(text), { size: text.length, keeps });
+      ufs.write("h", chunksOf(text), { size: text.length, keeps });
     const second = await write("2nd text", first);
     const old = async (fingerprint: string) =>
-      (await readWhole(store, "h", { fingerprint })).toString();
+      (await readWhole(ufs, "h", { fingerprint })).toString();
     assert.equal(await old(first), "replaced");
     await write("3rd text", second);
     await assert.rejects(old(first), (error) => hasCode(error, "Stale"), "two versions behind");
     assert.equal(await old(second), "2nd text");
 
-    const removed = await put(store, "i", "removed");
+    const removed = await put(ufs, "i", "removed");
     const aside = { path: unlinkedPath(7 as InodeId), must: true };
-    await store.delete("i", { of: "file", aside });
-    const kept = await readWhole(store, aside.path, { fingerprint: removed });
+    await ufs.delete("i", { of: "file", aside });
+    const kept = await readWhole(ufs, aside.path, { fingerprint: removed });
     assert.equal(kept.toString(), "removed");
   });
 
@@ -199,8 +199,8 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
     const now = Date.now;
     Date.now = () => now() + 3_600_000;
     try {
-      await put(store, "f", "late");
-      assert.equal((await readWhole(store, "f")).toString(), "late");
+      await put(ufs, "f", "late");
+      assert.equal((await readWhole(ufs, "f")).toString(), "late");
     } finally {
       Date.now = now;
     }
@@ -239,7 +239,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
     });
     const trusting = await openBy({ ...options, caFile: file("authority.pem") });
     await put(trusting, "f", "x");
-    assert.equal((await store.stat("f"))?.size, 1);
+    assert.equal((await ufs.stat("f"))?.size, 1);
     for (const caFile of ["/no/such/file", file("local-key.pem")]) {
       await assert.rejects(openBy({ ...options, caFile }), (thrown) =>
         hasCode(thrown, "InvalidArgument"),
@@ -293,7 +293,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
     it("does not write over what came after its permit, but asks for it again", async () => {
       for (const isNew of [true, false]) {
         const name = `f-${String(isNew)}`;
-        if (!isNew) await put(store, name, "old");
+        if (!isNew) await put(ufs, name, "old");
         let isLate = true;
         tap.beforeCall = async ({ method, path }) => {
           if (method === "PUT" && path === at(name) && isLate) {
@@ -305,13 +305,13 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
         const source = async function* () {
           yield Buffer.from("late");
         };
-        const late = store.write(name, source(), { size: 4, permit: permitOnce() });
+        const late = ufs.write(name, source(), { size: 4, permit: permitOnce() });
         await assert.rejects(late, (thrown) => hasCode(thrown, "Cancelled"));
-        assert.equal((await readWhole(store, name)).toString(), "newer");
+        assert.equal((await readWhole(ufs, name)).toString(), "newer");
         isLate = true;
         // Who is still permitted writes over what came from outside.
-        await put(store, name, "ours");
-        assert.equal((await readWhole(store, name)).toString(), "ours");
+        await put(ufs, name, "ours");
+        assert.equal((await readWhole(ufs, name)).toString(), "ours");
       }
     });
 
@@ -327,10 +327,10 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
         const isFirst = conditions.length === 1;
         return Promise.resolve(isFirst ? { status: 412, code: "PreconditionFailed" } : true);
       };
-      const fingerprint = await store.write("f", large(size), { size });
-      await store.delete("f", { of: "file", fingerprint });
+      const fingerprint = await ufs.write("f", large(size), { size });
+      await ufs.delete("f", { of: "file", fingerprint });
       assert.deepEqual(conditions, ["*", "*", fingerprint]);
-      assert.equal(await store.stat("f"), undefined);
+      assert.equal(await ufs.stat("f"), undefined);
     });
 
     it("writes without conditions where the store knows none", async () => {
@@ -339,9 +339,9 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
         const refusal = { status: 501, code: "NotImplemented" };
         return Promise.resolve(method === "PUT" && isConditional !== undefined ? refusal : true);
       };
-      await put(store, "f", "1");
-      await put(store, "f", "2");
-      assert.equal((await readWhole(store, "f")).toString(), "2");
+      await put(ufs, "f", "1");
+      await put(ufs, "f", "2");
+      assert.equal((await readWhole(ufs, "f")).toString(), "2");
     });
   });
 
@@ -360,26 +360,26 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
         method === "POST" && query.includes("uploadId") && lost++ === 0
           ? Promise.reject(new Error("The connection is cut"))
           : Promise.resolve();
-      const fingerprint = await store.write("f", large(size), { size });
+      const fingerprint = await ufs.write("f", large(size), { size });
       assert.ok(lost > 1);
-      assert.equal((await store.stat("f"))?.fingerprint, fingerprint);
+      assert.equal((await ufs.stat("f"))?.fingerprint, fingerprint);
     });
 
     it("is never in memory with more than two parts", async () => {
       const size = 4 * partBytes;
-      let [given, taken, most] = [0, 0, 0];
+      let [given, taken, max] = [0, 0, 0];
       tap.afterCall = ({ method, query }) => {
         if (method === "PUT" && query.includes("partNumber")) taken += partBytes;
         return Promise.resolve();
       };
       async function* counted() {
         for await (const chunk of large(size)) {
-          most = Math.max(most, (given += chunk.length) - taken);
+          max = Math.max(max, (given += chunk.length) - taken);
           yield chunk;
         }
       }
-      await store.write("f", counted(), { size });
-      assert.ok(most <= 2 * partBytes + mebibyte, String(most));
+      await ufs.write("f", counted(), { size });
+      assert.ok(max <= 2 * partBytes + mebibyte, String(max));
     });
 
     it("is aborted a day after its worker was killed, and no upload of others is", async () => {
@@ -397,10 +397,10 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
           yield chunk;
         }
       }
-      await assert.rejects(store.write("f", killed(), { size }));
+      await assert.rejects(ufs.write("f", killed(), { size }));
       isDead = false;
       assert.deepEqual(await uploads(), ["f", "foreign"]);
-      assert.deepEqual((await store.list("", { limit: 9 })).entries, []);
+      assert.deepEqual((await ufs.list("", { limit: 9 })).entries, []);
       const options = { endpoint: tap.endpoint, ...keys() };
       for (const [hours, left] of [
         [23, ["f", "foreign"]],

@@ -39,7 +39,7 @@ describe("the address of a bucket", () => {
   });
 
   const readTwice = async (pathStyle: string) => {
-    const store = await openUfs({
+    const ufs = await openUfs({
       ...{ uri: "s3://bucket/top", readOnly: true },
       options: {
         ...{ endpoint: `http://store.test:${port}`, region: "r", pathStyle },
@@ -47,17 +47,17 @@ describe("the address of a bucket", () => {
       },
     });
     try {
-      const { fingerprint } = (await store.stat("a b"))!;
+      const { fingerprint } = (await ufs.stat("a b"))!;
       const signal = new AbortController().signal;
       // The second one is asked for without the client library.
       for (let i = 0; i < 2; i++) {
         const parts: Uint8Array[] = [];
         const range = { offset: 0, length: 5, fingerprint, signal };
-        for await (const part of store.read("a b", range)) parts.push(part);
+        for await (const part of ufs.read("a b", range)) parts.push(part);
         assert.equal(Buffer.concat(parts).toString(), "hello");
       }
     } finally {
-      await store.close();
+      await ufs.close();
     }
     return [...new Set(asked.filter((each) => each.includes("a%20b")))];
   };

@@ -73,59 +73,59 @@ describe("a bucket as under storage [needs: s3]", function () {
 
   it("gets zeros for few holes, and nothing of a file with more than the mount allows", async () => {
     const uri = `s3://${bucket}/holes`;
-    const store = await openUfs({
+    const ufs = await openUfs({
       uri,
       readOnly: false,
       options: { ...options(), maxHoleBytes: "100" },
     });
     const zeros = () => chunksOf(Buffer.alloc(200));
-    await store.write("few", zeros(), { size: 200, holeBytes: async () => 100 });
-    assert.equal((await readWhole(store, "few")).length, 200);
+    await ufs.write("few", zeros(), { size: 200, holeBytes: async () => 100 });
+    assert.equal((await readWhole(ufs, "few")).length, 200);
     await assert.rejects(
-      store.write("many", zeros(), { size: 200, holeBytes: async () => 101 }),
+      ufs.write("many", zeros(), { size: 200, holeBytes: async () => 101 }),
       (error) => hasCode(error, "TooLarge"),
     );
-    assert.equal(await store.stat("many"), undefined);
+    assert.equal(await ufs.stat("many"), undefined);
   });
 
   it("uploads large files in parts, reads ranges across them, and keeps the fingerprint through a rename", async () => {
-    const store = await open();
+    const ufs = await open();
     const size = 40 * mebibyte + 7;
-    const fingerprint = await store.write("big", large(size), {
+    const fingerprint = await ufs.write("big", large(size), {
       size,
       attributes: { mode: 0o640 },
     });
     assert.match(fingerprint, /-3$/);
-    assert.equal((await store.stat("big"))?.size, size);
-    await store.rename("big", "moved", { of: "file" });
-    const stat = await store.stat("moved");
+    assert.equal((await ufs.stat("big"))?.size, size);
+    await ufs.rename("big", "moved", { of: "file" });
+    const stat = await ufs.stat("moved");
     assert.equal(stat?.fingerprint, fingerprint);
     assert.equal(stat.mode, 0o640);
     const offset = 31 * mebibyte + 5;
-    const part = await readWhole(store, "moved", { offset, length: 2 * mebibyte, fingerprint });
+    const part = await readWhole(ufs, "moved", { offset, length: 2 * mebibyte, fingerprint });
     const whole: Uint8Array[] = [];
     for await (const piece of large(size)) whole.push(piece);
     assert.equal(
       Buffer.compare(part, Buffer.concat(whole).subarray(offset, offset + 2 * mebibyte)),
       0,
     );
-    assert.equal((await readWhole(store, "moved")).length, size);
-    await store.close();
+    assert.equal((await readWhole(ufs, "moved")).length, size);
+    await ufs.close();
   });
 
   describe("A24: asks for no change twice", () => {
     let tap: S3Tap;
-    let store: UnderFileSystem;
+    let ufs: UnderFileSystem;
     let top: string;
 
     beforeEach(async () => {
       tap = await S3Tap.start(server.endpoint);
       top = `once-${String(opened++)}`;
       const options = { endpoint: tap.endpoint, ...keys() };
-      store = await openUfs({ uri: `s3://${bucket}/${top}`, readOnly: false, options });
+      ufs = await openUfs({ uri: `s3://${bucket}/${top}`, readOnly: false, options });
     });
     afterEach(async () => {
-      await store.close();
+      await ufs.close();
       await tap.close();
     });
 
@@ -133,12 +133,12 @@ describe("a bucket as under storage [needs: s3]", function () {
     const at = (key: string) => `/${bucket}/${top}/${key}`;
 
     it("A24: a write is one PUT to its own key, new or over another, and parts of one upload when it is large", async () => {
-      await put(store, "d/f", "new");
+      await put(ufs, "d/f", "new");
       assert.deepEqual(tap.takeChanges(), [`PUT ${at("d/f")}`]);
-      await put(store, "d/f", "over it");
+      await put(ufs, "d/f", "over it");
       assert.deepEqual(tap.takeChanges(), [`PUT ${at("d/f")}`]);
       const size = 40 * mebibyte;
-      await store.write("d/f", large(size), { size });
+      await ufs.write("d/f", large(size), { size });
       const [begin, ...parts] = tap.takeChanges().filter((each) => !each.includes("/.weir-tmp-"));
       assert.deepEqual([begin, parts.pop()], [`POST ${at("d/f")}`, `POST ${at("d/f")}`]);
       assert.deepEqual(parts, Array<string>(3).fill(`PUT ${at("d/f")}`));
@@ -146,39 +146,39 @@ describe("a bucket as under storage [needs: s3]", function () {
 
     it("A24: a rename is one COPY and one DELETE, goes on where it stopped, and is nothing once it is done", async () => {
       for (const replaced of [undefined, "other", "content"]) {
-        if (replaced !== undefined) await put(store, "to", replaced);
+        if (replaced !== undefined) await put(ufs, "to", replaced);
         const attributes = { mode: 0o640 };
         const source = () => chunksOf("content");
-        const fingerprint = await store.write("from", source(), { size: 7, attributes });
+        const fingerprint = await ufs.write("from", source(), { size: 7, attributes });
         tap.takeChanges();
         let steps = 0;
         const permit = () => {
           if (++steps === 2) throw new WeirError("Cancelled", "Cannot go on");
         };
-        const stopped = store.rename("from", "to", { of: "file", permit });
+        const stopped = ufs.rename("from", "to", { of: "file", permit });
         await assert.rejects(stopped, (thrown) => hasCode(thrown, "Cancelled"));
         assert.deepEqual(tap.takeChanges(), [`COPY ${at("to")}`]);
-        await store.rename("from", "to", { of: "file" });
+        await ufs.rename("from", "to", { of: "file" });
         assert.deepEqual(tap.takeChanges(), [`DELETE ${at("from")}`]);
-        await store.rename("from", "to", { of: "file" });
+        await ufs.rename("from", "to", { of: "file" });
         assert.deepEqual(tap.takeChanges(), []);
-        const stat = await store.stat("to");
+        const stat = await ufs.stat("to");
         assert.deepEqual([stat?.fingerprint, stat?.mode], [fingerprint, 0o640]);
       }
-      await put(store, "once", "x");
+      await put(ufs, "once", "x");
       tap.takeChanges();
-      await store.rename("once", "more", { of: "file" });
+      await ufs.rename("once", "more", { of: "file" });
       assert.deepEqual(tap.takeChanges(), [`COPY ${at("more")}`, `DELETE ${at("once")}`]);
     });
 
     it("many files go with one listing and one request, and what is not as it was known is looked at by itself", async () => {
       const paths = Array.from({ length: 12 }, (_, i) => `d/${String(i)}`);
       const files = await Promise.all(
-        paths.map(async (path) => ({ path, fingerprint: await put(store, path, path) })),
+        paths.map(async (path) => ({ path, fingerprint: await put(ufs, path, path) })),
       );
-      await put(store, "d/3", "from outside");
+      await put(ufs, "d/3", "from outside");
       tap.requests.length = 0;
-      await store.deleteFiles(files, {});
+      await ufs.deleteFiles(files, {});
       const asked = tap.requests.map(({ method, path }) => `${method} ${path}`);
       const ofAll = [`GET /${bucket}/`, `POST /${bucket}/`];
       assert.deepEqual(asked, [
@@ -186,25 +186,25 @@ describe("a bucket as under storage [needs: s3]", function () {
         `HEAD ${at("d/3")}`,
         `HEAD ${at(".weir-tmp-former/d/3")}`,
       ]);
-      assert.equal((await readWhole(store, "d/3")).toString(), "from outside");
+      assert.equal((await readWhole(ufs, "d/3")).toString(), "from outside");
 
       const [first, last] = ["e/0", "e/9"];
       const apart = [first, last].map(async (path) => ({
         path,
-        fingerprint: await put(store, path, path),
+        fingerprint: await put(ufs, path, path),
       }));
-      for (const path of ["e/1", "e/2", "e/3", "e/4"]) await put(store, path, "of others");
+      for (const path of ["e/1", "e/2", "e/3", "e/4"]) await put(ufs, path, "of others");
       const known = await Promise.all(apart);
       tap.requests.length = 0;
-      await store.deleteFiles(known, {});
+      await ufs.deleteFiles(known, {});
       const steps = tap.requests.map(({ method, path }) => `${method} ${path}`);
       assert.deepEqual(steps, [...ofAll, ...ofAll], "none is deleted long after the look at it");
     });
 
     it("the rename of a directory copies nothing twice, wherever it stopped, and takes nothing away before all is copied", async () => {
       const names = ["a", "b", "c/d"];
-      for (const name of names) await put(store, `from/${name}`, name);
-      await store.symlink("from/link", "a");
+      for (const name of names) await put(ufs, `from/${name}`, name);
+      await ufs.symlink("from/link", "a");
       const copies: string[] = [];
       for (let steps = 1, isDone = false; !isDone; steps++) {
         tap.takeChanges();
@@ -212,7 +212,7 @@ describe("a bucket as under storage [needs: s3]", function () {
         const permit = () => {
           if (left-- === 0) throw new WeirError("Cancelled", "Cannot go on");
         };
-        isDone = await store.rename("from", "to", { of: "directory", permit }).then(
+        isDone = await ufs.rename("from", "to", { of: "directory", permit }).then(
           () => true,
           (thrown: unknown) => !hasCode(thrown, "Cancelled"),
         );
@@ -225,37 +225,37 @@ describe("a bucket as under storage [needs: s3]", function () {
         copies.sort(),
         [...names, "link"].map((name) => `COPY ${at(`to/${name}`)}`),
       );
-      assert.equal(await store.stat("from"), undefined);
+      assert.equal(await ufs.stat("from"), undefined);
       for (const name of names) {
-        assert.equal((await readWhole(store, `to/${name}`)).toString(), name);
+        assert.equal((await readWhole(ufs, `to/${name}`)).toString(), name);
       }
-      assert.equal((await store.stat("to/link"))?.target, "a");
+      assert.equal((await ufs.stat("to/link"))?.target, "a");
     });
 
     it("the rename of a directory loses nothing that others write there meanwhile", async () => {
-      for (const name of ["a", "b", "c", "d"]) await put(store, `from/${name}`, "old");
+      for (const name of ["a", "b", "c", "d"]) await put(ufs, `from/${name}`, "old");
       const keyOf = (name: string) => ({ Bucket: bucket, Key: `${top}/from/${name}` });
       const write = (name: string) =>
         direct.send(new PutObjectCommand({ ...keyOf(name), Body: "new" }));
       const seen = new Set<string>();
       const isFirstCopy = ({ copiedFrom, path }: TappedRequest, name: string) =>
         copiedFrom !== undefined && path === at(`to/${name}`) && !seen.has(name) && seen.add(name);
-      tap.beforeCall = async (of) => {
+      tap.beforeCall = async (request) => {
         // Between the look at it and the copy.
-        if (isFirstCopy(of, "c")) await write("c");
-        if (isFirstCopy(of, "d")) await direct.send(new DeleteObjectCommand(keyOf("d")));
+        if (isFirstCopy(request, "c")) await write("c");
+        if (isFirstCopy(request, "d")) await direct.send(new DeleteObjectCommand(keyOf("d")));
         return true;
       };
-      tap.afterCall = async (of) => {
-        if (isFirstCopy(of, "a")) await Promise.all([write("a"), write("0")]);
+      tap.afterCall = async (request) => {
+        if (isFirstCopy(request, "a")) await Promise.all([write("a"), write("0")]);
       };
-      await store.rename("from", "to", { of: "directory" });
+      await ufs.rename("from", "to", { of: "directory" });
       const contents: Record<string, string> = {};
-      for (const { name } of (await store.list("to", { limit: 9 })).entries) {
-        contents[name] = (await readWhole(store, `to/${name}`)).toString();
+      for (const { name } of (await ufs.list("to", { limit: 9 })).entries) {
+        contents[name] = (await readWhole(ufs, `to/${name}`)).toString();
       }
       assert.deepEqual(contents, { 0: "new", a: "new", b: "old", c: "new" });
-      assert.equal(await store.stat("from"), undefined);
+      assert.equal(await ufs.stat("from"), undefined);
     });
 
     it("the rename of a directory copies once what others uploaded in parts of their own size", async () => {
@@ -269,26 +269,26 @@ describe("a bucket as under storage [needs: s3]", function () {
       }
       const MultipartUpload = { Parts };
       await direct.send(new CompleteMultipartUploadCommand({ ...of, UploadId, MultipartUpload }));
-      const before = await store.stat("from/parts");
-      await store.rename("from", "to", { of: "directory" });
+      const before = await ufs.stat("from/parts");
+      await ufs.rename("from", "to", { of: "directory" });
       const copies = tap.takeChanges().filter((each) => each.startsWith("COPY"));
       assert.deepEqual(copies, [`COPY ${at("to/parts")}`]);
-      const after = await store.stat("to/parts");
+      const after = await ufs.stat("to/parts");
       assert.equal(after?.size, before?.size);
-      assert.equal(await store.stat("from"), undefined);
+      assert.equal(await ufs.stat("from"), undefined);
     });
   });
 
   describe("an object whose copy has another etag", () => {
     const size = 17 * mebibyte;
     const aside = { path: unlinkedPath(7 as InodeId), must: true };
-    let store: UnderFileSystem;
+    let ufs: UnderFileSystem;
     let top: string;
     let fingerprint: string;
 
     const keyOf = (path: string) => ({ Bucket: bucket, Key: `${top}/${path}` });
     const firstByte = async (path: string, known = fingerprint) =>
-      (await readWhole(store, path, { offset: 0, length: 1, fingerprint: known }))[0];
+      (await readWhole(ufs, path, { offset: 0, length: 1, fingerprint: known }))[0];
     const allKeys = async () => {
       const all = new ListObjectsV2Command({ Bucket: bucket, Prefix: `${top}/` });
       return ((await direct.send(all)).Contents ?? []).map(({ Key }) => Key);
@@ -297,7 +297,7 @@ describe("a bucket as under storage [needs: s3]", function () {
     // In as many parts as Weir would take, of other sizes.
     beforeEach(async () => {
       top = `other-etag-${String(opened++)}`;
-      store = await open(`s3://${bucket}/${top}`);
+      ufs = await open(`s3://${bucket}/${top}`);
       const of = keyOf("d/a");
       const { UploadId } = await direct.send(new CreateMultipartUploadCommand(of));
       const Parts: CompletedPart[] = [];
@@ -308,26 +308,26 @@ describe("a bucket as under storage [needs: s3]", function () {
       }
       const MultipartUpload = { Parts };
       await direct.send(new CompleteMultipartUploadCommand({ ...of, UploadId, MultipartUpload }));
-      fingerprint = (await store.stat("d/a"))!.fingerprint;
+      fingerprint = (await ufs.stat("d/a"))!.fingerprint;
     });
-    afterEach(() => store.close());
+    afterEach(() => ufs.close());
 
     it("is read and removed by the fingerprint from before it and its directory were renamed", async () => {
-      await store.rename("d/a", "d/b", { of: "file" });
-      assert.notEqual((await store.stat("d/b"))?.fingerprint, fingerprint);
+      await ufs.rename("d/a", "d/b", { of: "file" });
+      assert.notEqual((await ufs.stat("d/b"))?.fingerprint, fingerprint);
       assert.equal(await firstByte("d/b"), 1);
-      await store.rename("d", "e", { of: "directory" });
-      const { entries } = await store.list("", { limit: 9 });
+      await ufs.rename("d", "e", { of: "directory" });
+      const { entries } = await ufs.list("", { limit: 9 });
       assert.deepEqual(
         entries.map(({ name }) => name),
         ["e"],
       );
-      await store.delete("e/b", { of: "file", fingerprint });
+      await ufs.delete("e/b", { of: "file", fingerprint });
       assert.deepEqual(await allKeys(), []);
     });
 
     it("is known still when its removal has failed", async () => {
-      await store.rename("d/a", "b", { of: "file" });
+      await ufs.rename("d/a", "b", { of: "file" });
       const tap = await S3Tap.start(server.endpoint);
       const uri = `s3://${bucket}/${top}`;
       const tapped = await openUfs({
@@ -350,35 +350,35 @@ describe("a bucket as under storage [needs: s3]", function () {
     });
 
     it("goes with others of a directory that was renamed", async () => {
-      const other = { path: "e/b", fingerprint: await put(store, "d/b", "small") };
-      await store.rename("d", "e", { of: "directory" });
-      await store.deleteFiles([{ path: "e/a", fingerprint }, other], {});
+      const other = { path: "e/b", fingerprint: await put(ufs, "d/b", "small") };
+      await ufs.rename("d", "e", { of: "directory" });
+      await ufs.deleteFiles([{ path: "e/a", fingerprint }, other], {});
       assert.deepEqual(await allKeys(), []);
     });
 
     it("is read on where it lies aside", async () => {
-      await store.delete("d/a", { of: "file", fingerprint, aside });
+      await ufs.delete("d/a", { of: "file", fingerprint, aside });
       assert.equal(await firstByte(aside.path), 1);
     });
 
     it("is kept for a write that reads it, after a rename", async () => {
-      await store.rename("d/a", "d/b", { of: "file" });
-      await store.write("d/b", chunksOf("new"), { size: 3, keeps: fingerprint });
+      await ufs.rename("d/a", "d/b", { of: "file" });
+      await ufs.write("d/b", chunksOf("new"), { size: 3, keeps: fingerprint });
       assert.equal(await firstByte("d/b"), 1);
-      await store.forgetReplaced("d/b", fingerprint);
+      await ufs.forgetReplaced("d/b", fingerprint);
       await assert.rejects(firstByte("d/b"), (thrown) => hasCode(thrown, "Stale"));
-      await removeTree(store, "d");
+      await removeTree(ufs, "d");
       assert.deepEqual(await allKeys(), []);
     });
 
     it("does not take the place of what it replaced when its rename is repeated", async () => {
-      const replaced = await put(store, "b", "r");
+      const replaced = await put(ufs, "b", "r");
       let steps = 0;
       const permit = () => {
         if (++steps === 3) throw new WeirError("Cancelled", "Cannot go on");
       };
-      await assert.rejects(store.rename("d/a", "b", { of: "file", aside, permit }), /Cannot go on/);
-      await store.rename("d/a", "b", { of: "file", aside });
+      await assert.rejects(ufs.rename("d/a", "b", { of: "file", aside, permit }), /Cannot go on/);
+      await ufs.rename("d/a", "b", { of: "file", aside });
       assert.equal(await firstByte(aside.path, replaced), "r".charCodeAt(0));
       assert.equal(await firstByte("b"), 1);
     });
@@ -386,33 +386,33 @@ describe("a bucket as under storage [needs: s3]", function () {
     it("is known in a union, also by what it was in another layer", async () => {
       const other = await open();
       const layers = [
-        { name: "w", store },
-        { name: "o", store: other },
+        { name: "w", ufs },
+        { name: "o", ufs: other },
       ];
       const union = new UnionFileSystem({ uri: "union:test", layers, writeLayer: "w" });
       const former = ["o:elsewhere"];
-      await putProvenance(store, "d/a", { former, now: fingerprint }, {});
+      await putProvenance(ufs, "d/a", { former, now: fingerprint }, {});
       await union.rename("d", "e", { of: "directory" });
       const now = (await union.stat("e/a"))?.fingerprint;
       assert.equal(await union.presentOf("e/a", "o:elsewhere"), now);
       await union.delete("e/a", { of: "file", fingerprint: `w:${fingerprint}` });
-      assert.equal(await store.stat("e/a"), undefined);
+      assert.equal(await ufs.stat("e/a"), undefined);
       await other.close();
     });
 
     it("is not what others write over it with its size and metadata", async () => {
-      await store.rename("d/a", "b", { of: "file" });
+      await ufs.rename("d/a", "b", { of: "file" });
       const { Metadata } = await direct.send(new HeadObjectCommand(keyOf("b")));
       const Body = Buffer.alloc(size, 9);
       await direct.send(new PutObjectCommand({ ...keyOf("b"), Metadata, Body }));
       await assert.rejects(firstByte("b"), (thrown) => hasCode(thrown, "Stale"));
-      await store.delete("b", { of: "file", fingerprint });
-      assert.equal((await store.stat("b"))?.size, size);
+      await ufs.delete("b", { of: "file", fingerprint });
+      assert.equal((await ufs.stat("b"))?.size, size);
     });
   });
 
   it("leaves no unfinished upload behind when a large write fails", async () => {
-    const store = await open();
+    const ufs = await open();
     const size = 40 * mebibyte;
     async function* breaking() {
       let given = 0;
@@ -421,31 +421,31 @@ describe("a bucket as under storage [needs: s3]", function () {
         yield piece;
       }
     }
-    await assert.rejects(store.write("big", breaking(), { size }), /the source broke/);
-    await assert.rejects(store.write("big", large(size - 1), { size }), (thrown) =>
+    await assert.rejects(ufs.write("big", breaking(), { size }), /the source broke/);
+    await assert.rejects(ufs.write("big", large(size - 1), { size }), (thrown) =>
       hasCode(thrown, "InvalidArgument"),
     );
     const { Uploads = [] } = await direct.send(new ListMultipartUploadsCommand({ Bucket: bucket }));
     assert.deepEqual(Uploads, []);
-    assert.equal(await store.stat("big"), undefined);
-    await store.close();
+    assert.equal(await ufs.stat("big"), undefined);
+    await ufs.close();
   });
 
   it("says Stale when the object is replaced in the middle of a read", async () => {
-    const store = await open(`s3://${bucket}/replaced`);
+    const ufs = await open(`s3://${bucket}/replaced`);
     const size = 24 * mebibyte;
-    const fingerprint = await store.write("f", large(size), { size });
-    await put(store, "f", "other");
-    await assert.rejects(readWhole(store, "f", { offset: 10, length: 5, fingerprint }), (thrown) =>
+    const fingerprint = await ufs.write("f", large(size), { size });
+    await put(ufs, "f", "other");
+    await assert.rejects(readWhole(ufs, "f", { offset: 10, length: 5, fingerprint }), (thrown) =>
       hasCode(thrown, "Stale"),
     );
-    await store.close();
+    await ufs.close();
   });
 
   it("goes on where a connection was cut in the middle of a read", async () => {
     const size = 8 * mebibyte;
-    const store = await open(`s3://${bucket}/cut`);
-    const fingerprint = await store.write("f", large(size), { size });
+    const ufs = await open(`s3://${bucket}/cut`);
+    const fingerprint = await ufs.write("f", large(size), { size });
     const { port } = new URL(server.endpoint);
     let cuts = 2;
     const proxy = createServer((near) => {
@@ -467,7 +467,7 @@ describe("a bucket as under storage [needs: s3]", function () {
     }).listen(0, "127.0.0.1");
     await once(proxy, "listening");
     const through = await openUfs({
-      uri: store.uri,
+      uri: ufs.uri,
       readOnly: true,
       options: {
         ...options(),
@@ -480,13 +480,13 @@ describe("a bucket as under storage [needs: s3]", function () {
     assert.equal(cuts, 0);
     assert.equal(Buffer.compare(read, Buffer.concat(whole)), 0);
     await through.close();
-    await store.close();
+    await ufs.close();
     proxy.close();
   });
 
   it("lists and deletes more objects than the store shows at once, in byte order", async () => {
     const top = `many-${String(opened++)}`;
-    const store = await open(`s3://${bucket}/${top}`);
+    const ufs = await open(`s3://${bucket}/${top}`);
     const names = Array.from(
       { length: 1203 },
       (_, index) => `f${String(index).padStart(5, "0")}-x`,
@@ -498,40 +498,40 @@ describe("a bucket as under storage [needs: s3]", function () {
       );
     }
     // Sorts before all others as a name, in their middle as a key.
-    await put(store, "d/f00600/below", "1");
+    await put(ufs, "d/f00600/below", "1");
     const seen: string[] = [];
     for (let after: string | undefined, last = false; !last; after = seen.at(-1)) {
-      const page = await store.list("d", { after, limit: 500 });
+      const page = await ufs.list("d", { after, limit: 500 });
       seen.push(...page.entries.map((entry) => entry.name));
       last = page.last;
     }
     assert.deepEqual(seen, [...names, "f00600"].sort());
-    await removeTree(store, "d");
-    assert.equal(await store.stat("d"), undefined);
-    await store.close();
+    await removeTree(ufs, "d");
+    assert.equal(await ufs.stat("d"), undefined);
+    await ufs.close();
   });
 
   it("deletes and moves a file alone where objects lie below its name as if it were a directory", async () => {
     for (const Key of ["twin/a", "twin/a/b", "twin/a/c"])
       await direct.send(new PutObjectCommand({ Bucket: bucket, Key, Body: "x" }));
-    const store = await open(`s3://${bucket}/twin`);
-    await store.rename("a", "moved", { of: "file" });
-    assert.equal((await store.stat("a"))?.kind, "directory");
-    assert.equal((await readWhole(store, "a/b")).toString(), "x");
-    await store.rename("moved", "a", { of: "file" });
-    await removeTree(store, "a");
-    assert.equal((await readWhole(store, "a")).toString(), "x");
-    await put(store, "a/b", "y");
-    await store.delete("a", { of: "file" });
-    assert.equal((await readWhole(store, "a/b")).toString(), "y");
-    await store.close();
+    const ufs = await open(`s3://${bucket}/twin`);
+    await ufs.rename("a", "moved", { of: "file" });
+    assert.equal((await ufs.stat("a"))?.kind, "directory");
+    assert.equal((await readWhole(ufs, "a/b")).toString(), "x");
+    await ufs.rename("moved", "a", { of: "file" });
+    await removeTree(ufs, "a");
+    assert.equal((await readWhole(ufs, "a")).toString(), "x");
+    await put(ufs, "a/b", "y");
+    await ufs.delete("a", { of: "file" });
+    assert.equal((await readWhole(ufs, "a/b")).toString(), "y");
+    await ufs.close();
   });
 
   it("shows objects that others put there", async () => {
     for (const Key of ["foreign/a", "foreign/b/c"])
       await direct.send(new PutObjectCommand({ Bucket: bucket, Key, Body: "x" }));
-    const store = await open(`s3://${bucket}/foreign`);
-    const { entries, last } = await store.list("", { limit: 100 });
+    const ufs = await open(`s3://${bucket}/foreign`);
+    const { entries, last } = await ufs.list("", { limit: 100 });
     assert.equal(last, true);
     assert.deepEqual(
       entries.map((entry) => [entry.name, entry.kind]),
@@ -540,10 +540,10 @@ describe("a bucket as under storage [needs: s3]", function () {
         ["b", "directory"],
       ],
     );
-    assert.equal((await store.stat("a"))?.mode, 0o644);
+    assert.equal((await ufs.stat("a"))?.mode, 0o644);
     await direct.send(new DeleteObjectCommand({ Bucket: bucket, Key: "foreign/a" }));
-    await assert.rejects(readWhole(store, "a"), (thrown) => hasCode(thrown, "NotFound"));
-    await store.close();
+    await assert.rejects(readWhole(ufs, "a"), (thrown) => hasCode(thrown, "NotFound"));
+    await ufs.close();
   });
 
   describe("with keys that are no paths", function () {
@@ -568,7 +568,7 @@ describe("a bucket as under storage [needs: s3]", function () {
     ];
     const pathOf = new Map<string, string>();
     let prefix: string;
-    let store: UnderFileSystem;
+    let ufs: UnderFileSystem;
 
     beforeEach(async () => {
       prefix = `odd-${String(opened++)}`;
@@ -577,9 +577,9 @@ describe("a bucket as under storage [needs: s3]", function () {
           direct.send(new PutObjectCommand({ Bucket: bucket, Key: `${prefix}/${key}`, Body: key })),
         ),
       );
-      store = await open(`s3://${bucket}/${prefix}`);
+      ufs = await open(`s3://${bucket}/${prefix}`);
     });
-    afterEach(() => store.close());
+    afterEach(() => ufs.close());
 
     /** Every file of the store by its path, read in pages of `limit`. */
     async function filesBelow(limit: number): Promise<Map<string, string>> {
@@ -588,13 +588,13 @@ describe("a bucket as under storage [needs: s3]", function () {
       for (let path = directories.pop(); path !== undefined; path = directories.pop()) {
         let after: string | undefined;
         for (let last = false; !last; ) {
-          const page = await store.list(path, { after, limit });
+          const page = await ufs.list(path, { after, limit });
           const looks = page.entries.map(async ({ name, kind }) => {
             const below: string = path === "" ? name : `${path}/${name}`;
             assert.ok(name.length <= 255 && !name.includes("/") && name !== "..", name);
-            assert.equal((await store.stat(below))?.kind, kind, below);
+            assert.equal((await ufs.stat(below))?.kind, kind, below);
             if (kind === "directory") directories.push(below);
-            else files.set(below, (await readWhole(store, below)).toString());
+            else files.set(below, (await readWhole(ufs, below)).toString());
           });
           await Promise.all(looks);
           last = page.last;
@@ -629,10 +629,10 @@ describe("a bucket as under storage [needs: s3]", function () {
       const inOrder = [...left.keys()];
       for (const key of inOrder) {
         const path = left.get(key)!;
-        await put(store, path, `new ${key}`);
-        await store.rename(path, "moved", { of: "file" });
-        assert.equal((await readWhole(store, "moved")).toString(), `new ${key}`);
-        await store.delete("moved", { of: "file" });
+        await put(ufs, path, `new ${key}`);
+        await ufs.rename(path, "moved", { of: "file" });
+        assert.equal((await readWhole(ufs, "moved")).toString(), `new ${key}`);
+        await ufs.delete("moved", { of: "file" });
         left.delete(key);
         const files = await filesBelow(1000);
         assert.deepEqual([...files.values()].sort(), [...left.keys()].sort(), `after ${key}`);
@@ -642,12 +642,12 @@ describe("a bucket as under storage [needs: s3]", function () {
     });
 
     it("moves and deletes a directory without the object that has its name", async () => {
-      await store.rename("a", "z", { of: "directory" });
-      assert.equal((await readWhole(store, "a")).toString(), "a");
-      assert.equal((await readWhole(store, "z/%S3%/b")).toString(), "a//b");
-      await removeTree(store, "z");
-      assert.equal(await store.stat("z"), undefined);
-      assert.equal((await readWhole(store, "a")).toString(), "a");
+      await ufs.rename("a", "z", { of: "directory" });
+      assert.equal((await readWhole(ufs, "a")).toString(), "a");
+      assert.equal((await readWhole(ufs, "z/%S3%/b")).toString(), "a//b");
+      await removeTree(ufs, "z");
+      assert.equal(await ufs.stat("z"), undefined);
+      assert.equal((await readWhole(ufs, "a")).toString(), "a");
     });
   });
 

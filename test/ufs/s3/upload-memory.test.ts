@@ -54,7 +54,7 @@ class SlowBucket {
         signal,
         permit: undefined,
         fence: new Fence(),
-        doing: "Cannot write",
+        operation: "Cannot write",
       },
       uploads: {
         run: (target: object, _: unknown, use: (begun: object, onPart: () => void) => unknown) =>
@@ -72,10 +72,10 @@ describe("uploads to buckets", () => {
     const bucket = new SlowBucket();
     const size = 2 * smallestPartBytes;
     const uploads = Promise.all([1, 2, 3].map(() => bucket.upload(size)));
-    const most: number[] = [];
-    while (bucket.parts < 6 || most.at(-1) !== 0) most.push(await bucket.arrive());
+    const max: number[] = [];
+    while (bucket.parts < 6 || max.at(-1) !== 0) max.push(await bucket.arrive());
     await uploads;
-    assert(Math.max(...most) <= 2, `${most.join()} parts at once`);
+    assert(Math.max(...max) <= 2, `${max.join()} parts at once`);
     assert(bucket.memory.tryTake(2 * smallestPartBytes), "something was not given back");
   });
 

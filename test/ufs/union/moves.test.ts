@@ -6,94 +6,94 @@ import { atEveryCut, orders, text, withUnion } from "./watched-union.ts";
 for (const order of orders) {
   describe(`moves in a union of ${order.join(", ")}`, () => {
     it("show the file in the place of what it replaced, wherever they were cut short", () =>
-      atEveryCut(order, async ({ store, cold }, retried) => {
+      atEveryCut(order, async ({ ufs, cold }, retried) => {
         await put(cold, "f", "old");
         await put(cold, "tmp", "new");
         await retried((union) => union.rename("tmp", "f", { of: "file" }));
-        assert.equal(await text(store, "f"), "new");
+        assert.equal(await text(ufs, "f"), "new");
         assert.equal(await cold.stat("tmp"), undefined);
       }));
 
     it("take files to another layer out of a directory that was removed and made again", () =>
-      atEveryCut(order, async ({ store, cold }, retried) => {
+      atEveryCut(order, async ({ ufs, cold }, retried) => {
         const down = { from: "hot", to: "cold" };
-        await put(store, "logs/x", "x");
-        await store.relocate("logs/x", down);
-        await store.delete("logs/x", { of: "file" });
+        await put(ufs, "logs/x", "x");
+        await ufs.relocate("logs/x", down);
+        await ufs.delete("logs/x", { of: "file" });
         await retried((union) => union.delete("logs", { of: "emptyDirectory" }));
-        await store.mkdir("logs");
+        await ufs.mkdir("logs");
         const paths = ["logs/y", "logs/z"];
-        for (const path of paths) await put(store, path, path);
-        await Promise.all(paths.map((path) => store.relocate(path, down)));
+        for (const path of paths) await put(ufs, path, path);
+        await Promise.all(paths.map((path) => ufs.relocate(path, down)));
         for (const path of paths) {
-          assert.deepEqual([await text(store, path), await text(cold, path)], [path, path]);
+          assert.deepEqual([await text(ufs, path), await text(cold, path)], [path, path]);
         }
       }));
 
     it("leave all files of a directory readable where they were, up to the last step", () =>
-      withUnion(order, async ({ store, hot, cold, archive, watched }) => {
+      withUnion(order, async ({ ufs, hot, cold, archive, watched }) => {
         const places = { a: hot, b: cold, c: archive, "sub/d": cold, "sub/e": archive };
         const known = new Map<string, string>();
         for (const [name, layer] of Object.entries(places)) {
           await put(layer, `d/${name}`, name);
-          known.set(name, (await store.stat(`d/${name}`))!.fingerprint);
+          known.set(name, (await ufs.stat(`d/${name}`))!.fingerprint);
         }
         const readAll = async (directory: string) => {
           for (const [name, fingerprint] of known) {
-            assert.equal(await text(store, `${directory}/${name}`, fingerprint), name);
+            assert.equal(await text(ufs, `${directory}/${name}`, fingerprint), name);
           }
         };
         await watched(() => readAll("d")).rename("d", "e", { of: "directory" });
         await readAll("e");
         assert.equal(await cold.stat("d"), undefined);
-        assert.match(await store.relocate("e/sub/e", { from: "hot", to: "cold" }), /^cold:/);
+        assert.match(await ufs.relocate("e/sub/e", { from: "hot", to: "cold" }), /^cold:/);
       }));
 
     it("take along what others put into the directory meanwhile", () =>
-      withUnion(order, async ({ store, hot, cold, watched }) => {
+      withUnion(order, async ({ ufs, hot, cold, watched }) => {
         await put(cold, "d/b", "b");
         let late: string | undefined;
         await watched(async () => {
           if ((await hot.stat("d/b")) !== undefined) late ??= await put(cold, "d/a", "late");
         }).rename("d", "e", { of: "directory" });
-        assert.equal(await text(store, "e/a"), "late");
+        assert.equal(await text(ufs, "e/a"), "late");
       }));
 
     it("leave a file below a directory known as it was, wherever they were cut short", () =>
-      atEveryCut(order, async ({ store, cold }, retried) => {
+      atEveryCut(order, async ({ ufs, cold }, retried) => {
         const known = `cold:${await put(cold, "d/f", "content")}`;
         await retried((union) => union.rename("d", "e", { of: "directory" }));
-        assert.equal(await text(store, "e/f", known), "content");
+        assert.equal(await text(ufs, "e/f", known), "content");
       }));
 
     it("leave a file known as it was when it gets another time, and no other one", () =>
-      atEveryCut(order, async ({ store, hot, cold }, retried) => {
+      atEveryCut(order, async ({ ufs, hot, cold }, retried) => {
         const known = `cold:${await put(cold, "d/f", "content")}`;
         const replaced = `cold:${await put(cold, "d/g", "content")}`;
-        await store.rename("d", "e", { of: "directory" });
+        await ufs.rename("d", "e", { of: "directory" });
         const touch = { mtime: { sec: 5, nsec: 123_456_789 } };
         await retried((union) => union.setAttributes("e/f", touch));
-        assert.equal(await text(store, "e/f", known), "content");
-        await store.delete("e/f", { of: "file", fingerprint: known });
-        assert.equal(await store.stat("e/f"), undefined);
-        await store.setAttributes("e/g", touch);
+        assert.equal(await text(ufs, "e/f", known), "content");
+        await ufs.delete("e/f", { of: "file", fingerprint: known });
+        assert.equal(await ufs.stat("e/f"), undefined);
+        await ufs.setAttributes("e/g", touch);
         await put(hot, "e/g", "another");
-        await store.setAttributes("e/g", touch);
-        await assert.rejects(text(store, "e/g", replaced), (e) => hasCode(e, "NotFound"));
+        await ufs.setAttributes("e/g", touch);
+        await assert.rejects(text(ufs, "e/g", replaced), (e) => hasCode(e, "NotFound"));
       }));
 
     it("leave what a write replaces readable as it was known, until that is forgotten", () =>
-      atEveryCut(order, async ({ store, cold }, retried) => {
+      atEveryCut(order, async ({ ufs, cold }, retried) => {
         const keeps = `cold:${await put(cold, "d/f", "old")}`;
-        await store.rename("d", "e", { of: "directory" });
-        await store.setAttributes("e/f", { mode: 0o600 });
+        await ufs.rename("d", "e", { of: "directory" });
+        await ufs.setAttributes("e/f", { mode: 0o600 });
         await retried(async (union) => {
           const appended = `${await text(union, "e/f", keeps)}new`;
           await union.write("e/f", chunksOf(appended), { size: 6, keeps });
         });
-        assert.equal(await text(store, "e/f"), "oldnew");
-        await store.forgetReplaced("e/f", keeps);
-        await assert.rejects(text(store, "e/f", keeps), (e) => hasCode(e, "NotFound"));
+        assert.equal(await text(ufs, "e/f"), "oldnew");
+        await ufs.forgetReplaced("e/f", keeps);
+        await assert.rejects(text(ufs, "e/f", keeps), (e) => hasCode(e, "NotFound"));
       }));
   });
 }

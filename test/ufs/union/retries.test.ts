@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { InodeId, UfsOpId } from "../../../src/lib/ids.ts";
+import type { InodeId, WritebackOpId } from "../../../src/lib/ids.ts";
 import { exchangePath, unlinkedPath } from "../../../src/lib/reserved-names.ts";
 import type { UnionFileSystem } from "../../../src/ufs/union/union.ts";
 import { chunksOf, put, removeTree } from "../../contract/ufs.ts";
@@ -11,45 +11,43 @@ const files = {
   archive: ["archive", "all", "lower", "d/lower", "emptied/gone"],
 };
 const aside = { path: unlinkedPath(7 as InodeId), must: true };
-const between = exchangePath("d", 5 as UfsOpId);
+const between = exchangePath("d", 5 as WritebackOpId);
 
 /** Fingerprints of files before the change, by their paths. */
 type Known = ReadonlyMap<string, string>;
-type Change = (store: UnionFileSystem, known: Known) => Promise<unknown>;
+type Change = (ufs: UnionFileSystem, known: Known) => Promise<unknown>;
 
 const changes: Record<string, Change> = {
-  "a write below directories of others": (store) => put(store, "d/sub/new", "new"),
-  "a new directory": (store) => store.mkdir("d/sub/new", { mode: 0o700 }),
-  "a link in the place of a file": (store) => store.symlink("lower", "target"),
-  "a change of a directory's mode": (store) => store.setAttributes("d", { mode: 0o700 }),
-  "a removal of an empty directory": (store) => store.delete("emptied", { of: "emptyDirectory" }),
-  "a removal of a tree": (store) => removeTree(store, "d"),
-  "a removal of several files": (store) =>
-    store.deleteFiles([{ path: "all" }, { path: "d/lower" }], {}),
+  "a write below directories of others": (ufs) => put(ufs, "d/sub/new", "new"),
+  "a new directory": (ufs) => ufs.mkdir("d/sub/new", { mode: 0o700 }),
+  "a link in the place of a file": (ufs) => ufs.symlink("lower", "target"),
+  "a change of a directory's mode": (ufs) => ufs.setAttributes("d", { mode: 0o700 }),
+  "a removal of an empty directory": (ufs) => ufs.delete("emptied", { of: "emptyDirectory" }),
+  "a removal of a tree": (ufs) => removeTree(ufs, "d"),
+  "a removal of several files": (ufs) =>
+    ufs.deleteFiles([{ path: "all" }, { path: "d/lower" }], {}),
 };
 for (const to of ["new", "emptied", "full", between]) {
-  changes[`a move of a directory to "${to}"`] = (store) =>
-    store.rename("d", to, { of: "directory" });
+  changes[`a move of a directory to "${to}"`] = (ufs) => ufs.rename("d", to, { of: "directory" });
 }
 for (const path of ["hot", "cold", "archive", "lower", "all"]) {
-  changes[`a write over "${path}"`] = (store, known) =>
-    store.write(path, chunksOf("new"), { size: 3, keeps: known.get(path) });
-  changes[`a change of the attributes of "${path}"`] = (store) =>
-    store.setAttributes(path, { mode: 0o600, mtime: { sec: 5, nsec: 0 } });
-  changes[`a removal of "${path}"`] = (store, known) =>
-    store.delete(path, { of: "file", fingerprint: known.get(path) });
-  changes[`a removal of "${path}", which is open`] = (store, known) =>
-    store.delete(path, { of: "file", fingerprint: known.get(path), aside });
-  changes[`a move of "${path}" over a file`] = (store) =>
-    store.rename(path, "d/lower", { of: "file" });
+  changes[`a write over "${path}"`] = (ufs, known) =>
+    ufs.write(path, chunksOf("new"), { size: 3, keeps: known.get(path) });
+  changes[`a change of the attributes of "${path}"`] = (ufs) =>
+    ufs.setAttributes(path, { mode: 0o600, mtime: { sec: 5, nsec: 0 } });
+  changes[`a removal of "${path}"`] = (ufs, known) =>
+    ufs.delete(path, { of: "file", fingerprint: known.get(path) });
+  changes[`a removal of "${path}", which is open`] = (ufs, known) =>
+    ufs.delete(path, { of: "file", fingerprint: known.get(path), aside });
+  changes[`a move of "${path}" over a file`] = (ufs) => ufs.rename(path, "d/lower", { of: "file" });
 }
 for (const keep of [false, true]) {
   for (const [from, to] of [
     ["hot", "cold"],
     ["cold", "hot"],
   ] as const) {
-    changes[`a ${keep ? "copy" : "move"} to layer "${to}"`] = (store, known) =>
-      store.relocate(from, { from, to, keep, fingerprint: known.get(from) });
+    changes[`a ${keep ? "copy" : "move"} to layer "${to}"`] = (ufs, known) =>
+      ufs.relocate(from, { from, to, keep, fingerprint: known.get(from) });
   }
 }
 
@@ -59,30 +57,30 @@ async function fill(of: WatchedUnion): Promise<Known> {
   }
   const known = new Map<string, string>();
   for (const path of new Set(Object.values(files).flat())) {
-    known.set(path, (await of.store.stat(path))!.fingerprint);
+    known.set(path, (await of.ufs.stat(path))!.fingerprint);
   }
-  await of.store.delete("emptied/gone", { of: "file" });
+  await of.ufs.delete("emptied/gone", { of: "file" });
   return known;
 }
 
 /** A line for each name below a directory; of a file also whether it is known as it was before. */
-async function linesOf(store: UnionFileSystem, known: Known, directory: string): Promise<string[]> {
+async function linesOf(ufs: UnionFileSystem, known: Known, directory: string): Promise<string[]> {
   const lines: string[] = [];
-  for (const { name, kind, mode, target } of (await store.list(directory, { limit: 99 })).entries) {
+  for (const { name, kind, mode, target } of (await ufs.list(directory, { limit: 99 })).entries) {
     const path = directory === "" ? name : `${directory}/${name}`;
-    const content = kind === "file" ? await text(store, path) : (target ?? "");
+    const content = kind === "file" ? await text(ufs, path) : (target ?? "");
     const before = known.get(content.split(" ")[0]!);
-    const isKnown = before !== undefined && (await store.presentOf(path, before)) !== undefined;
+    const isKnown = before !== undefined && (await ufs.presentOf(path, before)) !== undefined;
     lines.push(`${path}: ${kind} ${mode.toString(8)} "${content}"${isKnown ? " known" : ""}`);
-    if (kind === "directory") lines.push(...(await linesOf(store, known, path)));
+    if (kind === "directory") lines.push(...(await linesOf(ufs, known, path)));
   }
   return lines;
 }
 
-async function shownBy({ store, hot, cold }: WatchedUnion, known: Known) {
+async function shownBy({ ufs, hot, cold }: WatchedUnion, known: Known) {
   return {
-    listed: await linesOf(store, known, ""),
-    between: (await store.stat(between)) && (await linesOf(store, known, between)),
+    listed: await linesOf(ufs, known, ""),
+    between: (await ufs.stat(between)) && (await linesOf(ufs, known, between)),
     aside: await Promise.all(
       [hot, cold].map(async (layer) => (await layer.stat(aside.path))?.size),
     ),
@@ -96,12 +94,12 @@ for (const order of orders) {
       it(`shows the same after ${name}`, async () => {
         const wanted = await withUnion(order, async (of) => {
           const known = await fill(of);
-          await change(of.store, known);
+          await change(of.ufs, known);
           return shownBy(of, known);
         });
         await atEveryCut(order, async (of, retried) => {
           const known = await fill(of);
-          await retried((store) => change(store, known));
+          await retried((ufs) => change(ufs, known));
           assert.deepEqual(await shownBy(of, known), wanted);
         });
       });

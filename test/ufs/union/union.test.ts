@@ -7,7 +7,7 @@ import { pathToFileURL } from "node:url";
 import { CreateBucketCommand, S3Client } from "@aws-sdk/client-s3";
 import fc from "fast-check";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
-import type { UfsOpId } from "../../../src/lib/ids.ts";
+import type { WritebackOpId } from "../../../src/lib/ids.ts";
 import { exchangePath } from "../../../src/lib/reserved-names.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import { readOnlyView } from "../../../src/ufs/read-only.ts";
@@ -34,32 +34,32 @@ function union(
 ): UnionFileSystem {
   return new UnionFileSystem({
     uri: `union://${Object.keys(layers).join("+")}`,
-    layers: Object.entries(layers).map(([name, store]) => ({ name, store })),
+    layers: Object.entries(layers).map(([name, ufs]) => ({ name, ufs })),
     writeLayer,
   });
 }
 
-async function namesIn(store: UnderFileSystem, path: string, limit = 100): Promise<string[]> {
+async function namesIn(ufs: UnderFileSystem, path: string, limit = 100): Promise<string[]> {
   const names: string[] = [];
   let after: string | undefined;
   for (;;) {
-    const { entries, last } = await store.list(path, { after, limit });
+    const { entries, last } = await ufs.list(path, { after, limit });
     names.push(...entries.map(({ name }) => name));
     if (last) return names;
     after = entries.at(-1)!.name;
   }
 }
-const text = async (store: UnderFileSystem, path: string, fingerprint?: string) =>
-  (await readWhole(store, path, fingerprint === undefined ? {} : { fingerprint })).toString();
+const text = async (ufs: UnderFileSystem, path: string, fingerprint?: string) =>
+  (await readWhole(ufs, path, fingerprint === undefined ? {} : { fingerprint })).toString();
 
 /** As the namespace asks for it, which knows what it is. */
-async function remove(store: UnderFileSystem, path: string): Promise<void> {
-  if ((await store.stat(path))?.kind === "directory") await removeTree(store, path);
-  else await store.delete(path, { of: "file" });
+async function remove(ufs: UnderFileSystem, path: string): Promise<void> {
+  if ((await ufs.stat(path))?.kind === "directory") await removeTree(ufs, path);
+  else await ufs.delete(path, { of: "file" });
 }
-async function move(store: UnderFileSystem, from: string, to: string): Promise<void> {
-  const of = (await store.stat(from))?.kind === "directory" ? "directory" : "file";
-  await store.rename(from, to, { of });
+async function move(ufs: UnderFileSystem, from: string, to: string): Promise<void> {
+  const of = (await ufs.stat(from))?.kind === "directory" ? "directory" : "file";
+  await ufs.rename(from, to, { of });
 }
 
 describe("a union of stores", () => {
@@ -85,13 +85,13 @@ describe("a union of stores", () => {
     let hot: UnderFileSystem;
     let cold: UnderFileSystem;
     let archive: UnderFileSystem;
-    let store: UnionFileSystem;
+    let ufs: UnionFileSystem;
 
     beforeEach(async () => {
       [hot, cold, archive] = [await localStore(), await localStore(), await localStore()];
-      store = union({ hot, cold, archive: readOnlyView(archive) });
+      ufs = union({ hot, cold, archive: readOnlyView(archive) });
     });
-    afterEach(() => store.close());
+    afterEach(() => ufs.close());
 
     it("merges directories, shows the first of a name, and says which layer it is from", async () => {
       await put(archive, "d/a", "archive");
@@ -101,12 +101,12 @@ describe("a union of stores", () => {
       await put(cold, "file", "cold");
       await put(archive, "file/below", "hidden by a file");
       for (const limit of [1, 2, 10]) {
-        assert.deepEqual(await namesIn(store, "d", limit), ["a", "b", "c"]);
+        assert.deepEqual(await namesIn(ufs, "d", limit), ["a", "b", "c"]);
       }
-      assert.equal(await text(store, "d/a"), "cold");
-      assert.match((await store.stat("d/a"))!.fingerprint, /^cold:/);
-      assert.equal((await store.stat("file"))!.kind, "file");
-      assert.equal(await store.stat("file/below"), undefined);
+      assert.equal(await text(ufs, "d/a"), "cold");
+      assert.match((await ufs.stat("d/a"))!.fingerprint, /^cold:/);
+      assert.equal((await ufs.stat("file"))!.kind, "file");
+      assert.equal(await ufs.stat("file/below"), undefined);
     });
 
     it("hides what was removed, however much that is", async () => {
@@ -131,24 +131,24 @@ describe("a union of stores", () => {
 
     it("writes to its layer alone, and shows what was written over what others have", async () => {
       for (const layer of [cold, archive]) await put(layer, "d/f", "old");
-      await store.setAttributes("d", { mode: 0o711 });
-      const before = (await store.stat("d/f"))!.fingerprint;
-      const after = await put(store, "d/f", "new");
+      await ufs.setAttributes("d", { mode: 0o711 });
+      const before = (await ufs.stat("d/f"))!.fingerprint;
+      const after = await put(ufs, "d/f", "new");
       assert.match(after, /^hot:/);
-      assert.equal(await text(store, "d/f", after), "new");
-      assert.equal(await text(store, "d/f", before), "old", "who reads the old version goes on");
+      assert.equal(await text(ufs, "d/f", after), "new");
+      assert.equal(await text(ufs, "d/f", before), "old", "who reads the old version goes on");
       assert.equal((await hot.stat("d"))!.mode, 0o711, "a directory above is as it was shown");
     });
 
     it("shows what was written also where other layers come first", async () => {
-      store = union({ archive: readOnlyView(archive), cold, hot }, "hot");
+      ufs = union({ archive: readOnlyView(archive), cold, hot }, "hot");
       for (const layer of [archive, cold]) await put(layer, "d/f", "old");
-      await put(store, "d/f", "new");
-      assert.equal(await text(store, "d/f"), "new");
-      assert.deepEqual(await namesIn(store, "d"), ["f"]);
-      await store.mkdir("e");
-      await store.symlink("e/l", "target");
-      assert.equal((await store.stat("e/l"))!.target, "target");
+      await put(ufs, "d/f", "new");
+      assert.equal(await text(ufs, "d/f"), "new");
+      assert.deepEqual(await namesIn(ufs, "d"), ["f"]);
+      await ufs.mkdir("e");
+      await ufs.symlink("e/l", "target");
+      assert.equal((await ufs.stat("e/l"))!.target, "target");
     });
 
     describe("with a hidden file in the write layer", () => {
@@ -158,17 +158,17 @@ describe("a union of stores", () => {
       let expected: string;
 
       beforeEach(async () => {
-        store = union({ cold, hot, archive }, "hot");
+        ufs = union({ cold, hot, archive }, "hot");
         expected = `cold:${await write(cold, "shown")}`;
       });
 
       const changes: Record<string, () => Promise<unknown>> = {
-        "a write": () => write(store, "new", expected),
-        "a symbolic link": () => store.symlink("f", "target", { expected }),
-        "a rename onto the name": () => store.rename("g", "f", { of: "file", expected }),
-        "a rename of the visible file": () => store.rename("f", "h", { of: "file" }),
-        "a move between layers": () => store.relocate("f", { from: "cold", to: "hot" }),
-        "a delete": () => store.delete("f", { of: "file", fingerprint: expected }),
+        "a write": () => write(ufs, "new", expected),
+        "a symbolic link": () => ufs.symlink("f", "target", { expected }),
+        "a rename onto the name": () => ufs.rename("g", "f", { of: "file", expected }),
+        "a rename of the visible file": () => ufs.rename("f", "h", { of: "file" }),
+        "a move between layers": () => ufs.relocate("f", { from: "cold", to: "hot" }),
+        "a delete": () => ufs.delete("f", { of: "file", fingerprint: expected }),
       };
       for (const [name, change] of Object.entries(changes)) {
         it(`keeps it under a free name after ${name}`, async () => {
@@ -176,21 +176,21 @@ describe("a union of stores", () => {
           await put(hot, "f", "someone else's");
           await put(archive, "f.hidden-1", "taken");
           await change();
-          assert.equal(await text(store, "f.hidden-1"), "taken");
-          assert.equal(await text(store, "f.hidden-2"), "someone else's");
+          assert.equal(await text(ufs, "f.hidden-1"), "taken");
+          assert.equal(await text(ufs, "f.hidden-2"), "someone else's");
         });
       }
 
       const own: Record<string, () => Promise<unknown>> = {
-        "a policy's copy": () => store.relocate("f", { from: "cold", to: "hot", keep: true }),
+        "a policy's copy": () => ufs.relocate("f", { from: "cold", to: "hot", keep: true }),
         "an earlier attempt of the same write": () => write(hot, "new"),
       };
       for (const [name, make] of Object.entries(own)) {
         it(`replaces ${name}`, async () => {
           await make();
-          await write(store, "new", expected);
-          assert.deepEqual(await namesIn(store, ""), ["f"]);
-          assert.equal(await text(store, "f"), "new");
+          await write(ufs, "new", expected);
+          assert.deepEqual(await namesIn(ufs, ""), ["f"]);
+          assert.equal(await text(ufs, "f"), "new");
         });
       }
     });
@@ -199,46 +199,46 @@ describe("a union of stores", () => {
       await put(hot, "f", "shown");
       await hot.setAttributes("f", { mtime: { sec: 5, nsec: 0 } });
       await put(cold, "f", "someone else's");
-      await store.relocate("f", { from: "hot", to: "cold" });
-      assert.equal(await text(store, "f.hidden-1"), "someone else's");
+      await ufs.relocate("f", { from: "hot", to: "cold" });
+      assert.equal(await text(ufs, "f.hidden-1"), "someone else's");
     });
 
     it("removes from every layer that it may change, and hides what stays", async () => {
       for (const layer of [hot, cold, archive]) await put(layer, "d/f", "x");
       await put(archive, "d/g", "x");
-      await remove(store, "d/f");
-      assert.equal(await store.stat("d/f"), undefined);
-      assert.deepEqual(await namesIn(store, "d"), ["g"]);
+      await remove(ufs, "d/f");
+      assert.equal(await ufs.stat("d/f"), undefined);
+      assert.deepEqual(await namesIn(ufs, "d"), ["g"]);
       assert.equal(await cold.stat("d/f"), undefined);
       assert.notEqual(await archive.stat("d/f"), undefined);
-      await remove(store, "d");
-      await remove(store, "d");
-      assert.deepEqual(await namesIn(store, ""), []);
-      await assert.rejects(text(store, "d/g"), (e) => hasCode(e, "NotFound"));
+      await remove(ufs, "d");
+      await remove(ufs, "d");
+      assert.deepEqual(await namesIn(ufs, ""), []);
+      await assert.rejects(text(ufs, "d/g"), (e) => hasCode(e, "NotFound"));
     });
 
     it("begins a directory that was removed and made again empty", async () => {
       await put(archive, "d/old", "x");
-      await remove(store, "d");
-      await store.mkdir("d");
-      assert.deepEqual(await namesIn(store, "d"), []);
-      await put(store, "d/new", "x");
-      assert.deepEqual(await namesIn(store, "d"), ["new"]);
-      await put(store, "d/old", "again");
-      assert.equal(await text(store, "d/old"), "again");
+      await remove(ufs, "d");
+      await ufs.mkdir("d");
+      assert.deepEqual(await namesIn(ufs, "d"), []);
+      await put(ufs, "d/new", "x");
+      assert.deepEqual(await namesIn(ufs, "d"), ["new"]);
+      await put(ufs, "d/old", "again");
+      assert.equal(await text(ufs, "d/old"), "again");
     });
 
     it("moves what other layers have by a copy that is found by its former fingerprint", async () => {
       await put(archive, "d/f", "content");
-      const { fingerprint } = (await store.stat("d/f"))!;
-      await move(store, "d/f", "e/g");
-      await move(store, "d/f", "e/g");
-      assert.equal(await store.stat("d/f"), undefined);
-      assert.equal(await text(store, "e/g", fingerprint), "content");
-      await move(store, "e/g", "e/h");
-      assert.equal(await text(store, "e/h", fingerprint), "content");
-      await put(store, "e/h", "changed");
-      await assert.rejects(text(store, "e/h", fingerprint), (e) => hasCode(e, "NotFound"));
+      const { fingerprint } = (await ufs.stat("d/f"))!;
+      await move(ufs, "d/f", "e/g");
+      await move(ufs, "d/f", "e/g");
+      assert.equal(await ufs.stat("d/f"), undefined);
+      assert.equal(await text(ufs, "e/g", fingerprint), "content");
+      await move(ufs, "e/g", "e/h");
+      assert.equal(await text(ufs, "e/h", fingerprint), "content");
+      await put(ufs, "e/h", "changed");
+      await assert.rejects(text(ufs, "e/h", fingerprint), (e) => hasCode(e, "NotFound"));
     });
 
     it("moves a tree that lies in several layers, each name with what was shown", async () => {
@@ -246,34 +246,34 @@ describe("a union of stores", () => {
       await put(archive, "d/both", "archive");
       await put(archive, "d/sub/deep", "archive");
       await put(cold, "d/cold", "cold");
-      await store.symlink("d/link", "both");
+      await ufs.symlink("d/link", "both");
       await put(archive, "e/hidden", "was removed");
-      await remove(store, "e");
-      await move(store, "d", "e");
-      assert.equal(await store.stat("d"), undefined);
-      assert.deepEqual(await namesIn(store, "e"), ["both", "cold", "link", "sub"]);
-      assert.equal(await text(store, "e/both"), "hot");
-      assert.equal(await text(store, "e/sub/deep"), "archive");
-      assert.equal((await store.stat("e/link"))!.target, "both");
+      await remove(ufs, "e");
+      await move(ufs, "d", "e");
+      assert.equal(await ufs.stat("d"), undefined);
+      assert.deepEqual(await namesIn(ufs, "e"), ["both", "cold", "link", "sub"]);
+      assert.equal(await text(ufs, "e/both"), "hot");
+      assert.equal(await text(ufs, "e/sub/deep"), "archive");
+      assert.equal((await ufs.stat("e/link"))!.target, "both");
     });
 
     it("has a directory that lies in several layers change places with another one", async () => {
       const [hot, cold] = [await localStore(), await localStore()];
-      const store = union({ hot, cold });
+      const ufs = union({ hot, cold });
       await put(hot, "a/x", "1");
       await put(cold, "a/y", "2");
       await put(cold, "b/z", "3");
-      const between = exchangePath("a", 5 as UfsOpId);
+      const between = exchangePath("a", 5 as WritebackOpId);
       for (const [from, to] of [
         ["a", between],
         ["b", "a"],
         [between, "b"],
       ] as const) {
-        await store.rename(from, to, { of: "directory" });
-        await store.rename(from, to, { of: "directory" });
+        await ufs.rename(from, to, { of: "directory" });
+        await ufs.rename(from, to, { of: "directory" });
       }
-      assert.deepEqual(await namesIn(store, ""), ["a", "b"]);
-      assert.deepEqual([await namesIn(store, "a"), await namesIn(store, "b")], [["z"], ["x", "y"]]);
+      assert.deepEqual(await namesIn(ufs, ""), ["a", "b"]);
+      assert.deepEqual([await namesIn(ufs, "a"), await namesIn(ufs, "b")], [["z"], ["x", "y"]]);
     });
 
     it("takes up the move of a tree where it was cut short", async () => {
@@ -286,7 +286,7 @@ describe("a union of stores", () => {
         const permit = () => {
           if (left-- === 0) throw new WeirError("Cancelled", "Cannot go on: it is cut short");
         };
-        isDone = await store.rename("d", "e", { of: "directory", permit }).then(
+        isDone = await ufs.rename("d", "e", { of: "directory", permit }).then(
           () => true,
           (thrown: unknown) => {
             assert(hasCode(thrown, "Cancelled"), String(thrown));
@@ -295,26 +295,26 @@ describe("a union of stores", () => {
         );
       }
       assert(attempts > 5, "it was cut short");
-      await move(store, "d", "e");
-      assert.equal(await store.stat("d"), undefined);
-      assert.deepEqual(await namesIn(store, "e"), ["sub", "x"]);
-      assert.deepEqual(await namesIn(store, "e/sub"), ["a", "b", "c"]);
-      for (const name of ["a", "b", "c"]) assert.equal(await text(store, `e/sub/${name}`), name);
+      await move(ufs, "d", "e");
+      assert.equal(await ufs.stat("d"), undefined);
+      assert.deepEqual(await namesIn(ufs, "e"), ["sub", "x"]);
+      assert.deepEqual(await namesIn(ufs, "e/sub"), ["a", "b", "c"]);
+      for (const name of ["a", "b", "c"]) assert.equal(await text(ufs, `e/sub/${name}`), name);
     });
 
     it("puts a directory in the place of an empty one that hides names", async () => {
       await put(archive, "to/hidden", "x");
-      await remove(store, "to/hidden");
-      await put(store, "from/f", "x");
-      await move(store, "from", "to");
-      assert.deepEqual(await namesIn(store, "to"), ["f"]);
+      await remove(ufs, "to/hidden");
+      await put(ufs, "from/f", "x");
+      await move(ufs, "from", "to");
+      assert.deepEqual(await namesIn(ufs, "to"), ["f"]);
     });
 
     it("says so where a file of the write layer is in the way of a directory of others", async () => {
-      store = union({ cold, hot }, "hot");
+      ufs = union({ cold, hot }, "hot");
       await put(cold, "d/f", "x");
       await put(hot, "d", "a file, hidden");
-      await assert.rejects(put(store, "d/g", "x"), (thrown) => {
+      await assert.rejects(put(ufs, "d/g", "x"), (thrown) => {
         assert(hasCode(thrown, "NotDirectory"));
         assert.match(thrown.message, /layer "hot" has a file there/);
         return true;
@@ -325,20 +325,20 @@ describe("a union of stores", () => {
     it("changes attributes where the object lies, and only in Weir where that is read-only", async () => {
       await put(cold, "c", "x");
       await put(archive, "a", "x");
-      const changed = await store.setAttributes("c", { mode: 0o600 });
-      assert.equal((await store.stat("c"))!.mode, 0o600);
-      assert.equal((await store.stat("c"))!.fingerprint, changed);
-      assert.equal(await store.setAttributes("a", { mode: 0o600 }), undefined);
+      const changed = await ufs.setAttributes("c", { mode: 0o600 });
+      assert.equal((await ufs.stat("c"))!.mode, 0o600);
+      assert.equal((await ufs.stat("c"))!.fingerprint, changed);
+      assert.equal(await ufs.setAttributes("a", { mode: 0o600 }), undefined);
       assert.equal(await hot.stat("c"), undefined, "nothing was copied");
     });
 
     it("takes no name that it keeps for itself, and lists none", async () => {
       await put(archive, "f", "x");
-      await remove(store, "f");
-      assert.deepEqual(await namesIn(store, ""), []);
+      await remove(ufs, "f");
+      assert.deepEqual(await namesIn(ufs, ""), []);
       const [mark] = (await hot.list("", { limit: 1 })).entries;
       for (const path of [mark!.name, `d/${mark!.name}`]) {
-        await assert.rejects(put(store, path, "x"), (e) => hasCode(e, "InvalidArgument"));
+        await assert.rejects(put(ufs, path, "x"), (e) => hasCode(e, "InvalidArgument"));
       }
     });
 
@@ -346,7 +346,7 @@ describe("a union of stores", () => {
       let stubborn: StubbornStore;
       beforeEach(async () => {
         stubborn = new StubbornStore(cold);
-        store = union({ hot, cold: stubborn.store, archive: readOnlyView(archive) });
+        ufs = union({ hot, cold: stubborn.ufs, archive: readOnlyView(archive) });
         await put(hot, "d/hot", "hot");
         await put(archive, "d/archive", "archive");
         await put(cold, "d/cold", "cold");
@@ -354,25 +354,25 @@ describe("a union of stores", () => {
 
       it("lists nothing rather than too little, and names the layer", async () => {
         stubborn.mood = "away";
-        await assert.rejects(store.list("d", { limit: 9 }), (thrown) => {
+        await assert.rejects(ufs.list("d", { limit: 9 }), (thrown) => {
           assert(hasCode(thrown, "Unavailable"));
           assert.match(thrown.message, /layer "cold"/);
           return true;
         });
-        await assert.rejects(store.stat("d/archive"), /layer "cold"/);
+        await assert.rejects(ufs.stat("d/archive"), /layer "cold"/);
       });
 
       it("reads on what others have, by its fingerprint, and goes on writing", async () => {
-        const of = async (path: string) => (await store.stat(path))!.fingerprint;
+        const of = async (path: string) => (await ufs.stat(path))!.fingerprint;
         const [inHot, inArchive] = [await of("d/hot"), await of("d/archive")];
         stubborn.mood = "away";
-        assert.equal(await text(store, "d/hot", inHot), "hot");
-        assert.equal(await text(store, "d/archive", inArchive), "archive");
-        await put(store, "d/cold", "new");
-        await put(store, "new/f", "new");
+        assert.equal(await text(ufs, "d/hot", inHot), "hot");
+        assert.equal(await text(ufs, "d/archive", inArchive), "archive");
+        await put(ufs, "d/cold", "new");
+        await put(ufs, "new/f", "new");
         stubborn.mood = "well";
-        assert.equal(await text(store, "d/cold"), "new");
-        assert.deepEqual(await namesIn(store, "d"), ["archive", "cold", "hot"]);
+        assert.equal(await text(ufs, "d/cold"), "new");
+        assert.deepEqual(await namesIn(ufs, "d"), ["archive", "cold", "hot"]);
       });
 
       it("does not call removed what lies in a layer whose root is gone", async () => {
@@ -381,11 +381,11 @@ describe("a union of stores", () => {
           ...{ uri: pathToFileURL(directory).href, readOnly: false, options: {} },
         });
         await put(gone, "f", "x");
-        store = union({ hot, gone });
-        assert.deepEqual(await namesIn(store, ""), ["d", "f"]);
+        ufs = union({ hot, gone });
+        assert.deepEqual(await namesIn(ufs, ""), ["d", "f"]);
         await rename(directory, `${directory}-away`);
         made.push(`${directory}-away`);
-        await assert.rejects(store.list("", { limit: 9 }), (thrown) => {
+        await assert.rejects(ufs.list("", { limit: 9 }), (thrown) => {
           assert(hasCode(thrown, "Unavailable"));
           assert.match(thrown.message, /layer "gone"/);
           return true;
@@ -395,41 +395,41 @@ describe("a union of stores", () => {
 
     describe("moving an object between layers", () => {
       it("takes it there whole, shows it all the time, and keeps who reads it", async () => {
-        await store.write("d/f", chunksOf("content"), {
+        await ufs.write("d/f", chunksOf("content"), {
           ...{ size: 7, attributes: { mode: 0o640, mtime: { sec: 5, nsec: 0 } } },
         });
-        const before = (await store.stat("d/f"))!;
-        const fingerprint = await store.relocate("d/f", { from: "hot", to: "cold" });
+        const before = (await ufs.stat("d/f"))!;
+        const fingerprint = await ufs.relocate("d/f", { from: "hot", to: "cold" });
         assert.match(fingerprint, /^cold:/);
         assert.equal(await hot.stat("d/f"), undefined);
-        const after = (await store.stat("d/f"))!;
+        const after = (await ufs.stat("d/f"))!;
         assert.deepEqual([after.mode, after.mtime], [before.mode, before.mtime]);
         assert.equal(after.fingerprint, fingerprint);
-        assert.equal(await text(store, "d/f", before.fingerprint), "content");
-        assert.equal(await store.relocate("d/f", { from: "hot", to: "cold" }), fingerprint);
-        const back = await store.relocate("d/f", { from: "cold", to: "hot" });
+        assert.equal(await text(ufs, "d/f", before.fingerprint), "content");
+        assert.equal(await ufs.relocate("d/f", { from: "hot", to: "cold" }), fingerprint);
+        const back = await ufs.relocate("d/f", { from: "cold", to: "hot" });
         assert.match(back, /^hot:/);
-        assert.equal(await text(store, "d/f", fingerprint), "content");
-        assert.equal(await text(store, "d/f", before.fingerprint), "content");
+        assert.equal(await text(ufs, "d/f", fingerprint), "content");
+        assert.equal(await text(ufs, "d/f", before.fingerprint), "content");
       });
 
       it("takes neither setuid nor setgid along: whoever may write to a bucket can say any mode and owner there", async () => {
         const attributes = { mode: 0o6755, uid: process.getuid!(), gid: process.getgid!() };
         await cold.write("f", chunksOf("program"), { size: 7, attributes });
-        await store.relocate("f", { from: "cold", to: "hot" });
+        await ufs.relocate("f", { from: "cold", to: "hot" });
         assert.equal((await hot.stat("f"))?.mode, 0o755);
       });
 
       it("copies where it is to be kept, and says where all of them are", async () => {
         await put(cold, "f", "content");
-        await store.relocate("f", { from: "cold", to: "hot", keep: true });
-        const { shown, layers } = await store.whereIs("f");
+        await ufs.relocate("f", { from: "cold", to: "hot", keep: true });
+        const { shown, layers } = await ufs.whereIs("f");
         assert.equal(shown, "hot");
         assert.deepEqual(
           layers.map(({ name }) => name),
           ["hot", "cold"],
         );
-        assert.deepEqual(await store.whereIs("nothing"), { shown: undefined, layers: [] });
+        assert.deepEqual(await ufs.whereIs("nothing"), { shown: undefined, layers: [] });
       });
 
       it("removes a copy whose making was cut short anywhere, and lets nothing come back", async () => {
@@ -446,13 +446,13 @@ describe("a union of stores", () => {
         let steps = 0;
         for (let isCut = true; isCut; steps++) {
           await put(cold, `f${steps}`, "content");
-          const known = (await store.stat(`f${steps}`))!.fingerprint;
+          const known = (await ufs.stat(`f${steps}`))!.fingerprint;
           isCut = await cutShort(steps, (permit) =>
-            store.rename(`f${steps}`, "g", { of: "file", permit }),
+            ufs.rename(`f${steps}`, "g", { of: "file", permit }),
           );
-          await move(store, `f${steps}`, "g").catch(() => undefined);
-          await store.delete("g", { of: "file", fingerprint: known });
-          assert.deepEqual(await namesIn(store, ""), [], `a move cut short after ${steps} steps`);
+          await move(ufs, `f${steps}`, "g").catch(() => undefined);
+          await ufs.delete("g", { of: "file", fingerprint: known });
+          assert.deepEqual(await namesIn(ufs, ""), [], `a move cut short after ${steps} steps`);
         }
         assert(steps > 4);
         const up = union({ cold, hot }, "hot");
@@ -470,67 +470,67 @@ describe("a union of stores", () => {
       });
 
       it("copies nothing again that is there", async () => {
-        await put(store, "d/f", "content");
+        await put(ufs, "d/f", "content");
         const way = { from: "hot", to: "cold", keep: true };
-        const shown = await store.relocate("d/f", way);
+        const shown = await ufs.relocate("d/f", way);
         const copy = (await cold.stat("d/f"))!.fingerprint;
-        assert.equal(await store.relocate("d/f", way), shown);
+        assert.equal(await ufs.relocate("d/f", way), shown);
         assert.equal((await cold.stat("d/f"))!.fingerprint, copy);
-        await put(store, "d/f", "changed");
-        await store.relocate("d/f", way);
+        await put(ufs, "d/f", "changed");
+        await ufs.relocate("d/f", way);
         assert.equal(await text(cold, "d/f"), "changed");
       });
 
       it("A14: takes along nothing that somebody else has put there", async () => {
-        const known = await put(store, "d/f", "known");
+        const known = await put(ufs, "d/f", "known");
         await put(hot, "d/f", "other");
         const way = { from: "hot", to: "cold", fingerprint: known };
-        await assert.rejects(store.relocate("d/f", way), (thrown) => hasCode(thrown, "Stale"));
-        assert.deepEqual((await store.whereIs("d/f")).layers.length, 1);
+        await assert.rejects(ufs.relocate("d/f", way), (thrown) => hasCode(thrown, "Stale"));
+        assert.deepEqual((await ufs.whereIs("d/f")).layers.length, 1);
         assert.equal(await text(hot, "d/f"), "other");
-        const fingerprint = (await store.stat("d/f"))!.fingerprint;
-        const moved = await store.relocate("d/f", { ...way, fingerprint });
-        assert.equal(await store.relocate("d/f", { ...way, fingerprint }), moved, "asked twice");
+        const fingerprint = (await ufs.stat("d/f"))!.fingerprint;
+        const moved = await ufs.relocate("d/f", { ...way, fingerprint });
+        assert.equal(await ufs.relocate("d/f", { ...way, fingerprint }), moved, "asked twice");
       });
 
       it("says what is known by which fingerprint after moves, and of nothing else", async () => {
-        const known = await put(store, "d/f", "known");
-        await store.relocate("d/f", { from: "hot", to: "cold" });
-        await move(store, "d/f", "d/g");
-        const now = (await store.stat("d/g"))!.fingerprint;
+        const known = await put(ufs, "d/f", "known");
+        await ufs.relocate("d/f", { from: "hot", to: "cold" });
+        await move(ufs, "d/f", "d/g");
+        const now = (await ufs.stat("d/g"))!.fingerprint;
         assert.match(now, /^hot:/);
-        assert.equal(await store.presentOf("d/g", known), now);
+        assert.equal(await ufs.presentOf("d/g", known), now);
         await put(hot, "d/g", "other");
-        assert.equal(await store.presentOf("d/g", known), undefined);
-        assert.equal(await store.presentOf("d/f", known), undefined);
+        assert.equal(await ufs.presentOf("d/g", known), undefined);
+        assert.equal(await ufs.presentOf("d/f", known), undefined);
       });
 
       it("goes down past a mask of its own", async () => {
-        store = union({ cold, hot }, "hot");
+        ufs = union({ cold, hot }, "hot");
         await put(cold, "f", "old");
-        await put(store, "f", "new");
-        await store.relocate("f", { from: "hot", to: "cold" });
-        assert.equal(await text(store, "f"), "new");
+        await put(ufs, "f", "new");
+        await ufs.relocate("f", { from: "hot", to: "cold" });
+        assert.equal(await text(ufs, "f"), "new");
         assert.deepEqual(await namesIn(cold, ""), await namesIn(cold, ""));
         assert.equal(await text(cold, "f"), "new");
       });
 
       it("is refused where something else would be shown than what was moved", async () => {
         await put(archive, "f", "archived");
-        store = union({ hot, archive: readOnlyView(archive), cold }, "hot");
-        await put(store, "f", "new");
+        ufs = union({ hot, archive: readOnlyView(archive), cold }, "hot");
+        await put(ufs, "f", "new");
         const down = { from: "hot", to: "cold" };
-        await assert.rejects(store.relocate("f", down), /"archive", which comes before it/);
+        await assert.rejects(ufs.relocate("f", down), /"archive", which comes before it/);
         await put(archive, "d/x", "x");
-        await remove(store, "d");
-        await put(store, "d/y", "y");
-        await assert.rejects(store.relocate("d/y", down), /"hot" alone is shown/);
-        await assert.rejects(store.relocate("g", down), /it is not there/);
+        await remove(ufs, "d");
+        await put(ufs, "d/y", "y");
+        await assert.rejects(ufs.relocate("d/y", down), /"hot" alone is shown/);
+        await assert.rejects(ufs.relocate("g", down), /it is not there/);
         const toArchive = { from: "hot", to: "archive" };
-        await assert.rejects(store.relocate("f", toArchive), (e) => hasCode(e, "ReadOnly"));
-        await assert.rejects(store.relocate("d", down), (e) => hasCode(e, "InvalidArgument"));
-        await assert.rejects(store.relocate("f", { from: "hot", to: "x" }), /wanted one of hot/);
-        assert.equal(await text(store, "f"), "new");
+        await assert.rejects(ufs.relocate("f", toArchive), (e) => hasCode(e, "ReadOnly"));
+        await assert.rejects(ufs.relocate("d", down), (e) => hasCode(e, "InvalidArgument"));
+        await assert.rejects(ufs.relocate("f", { from: "hot", to: "x" }), /wanted one of hot/);
+        assert.equal(await text(ufs, "f"), "new");
       });
     });
 
@@ -571,14 +571,14 @@ describe("a union of stores", () => {
                 name === "archive" ? readOnlyView(stores.archive) : stores[name as "hot"],
               ]),
             );
-            const store = union(layers, "hot");
-            const model = await treeOf(store);
+            const ufs = union(layers, "hot");
+            const model = await treeOf(ufs);
             let count = 0;
             for (const each of steps) {
               const wanted = stepOf(model, each, count++);
               if (wanted === undefined) continue;
-              for (let time = 0; time < 2; time++) await wanted(store);
-              const tree = await treeOf(store);
+              for (let time = 0; time < 2; time++) await wanted(ufs);
+              const tree = await treeOf(ufs);
               // A rescued file is an ordinary one from now on. It never duplicates a visible file.
               for (const [name, content] of tree) {
                 const isRescued = /\.hidden-\d+$/.test(name) && !model.has(name);
@@ -595,12 +595,12 @@ describe("a union of stores", () => {
 });
 
 /** Everything that a store shows: the content of files, and undefined for directories. */
-async function treeOf(store: UnderFileSystem, path = ""): Promise<Map<string, string | undefined>> {
+async function treeOf(ufs: UnderFileSystem, path = ""): Promise<Map<string, string | undefined>> {
   const all = new Map<string, string | undefined>();
-  for (const { name, kind } of (await store.list(path, { limit: 100 })).entries) {
+  for (const { name, kind } of (await ufs.list(path, { limit: 100 })).entries) {
     const at = path === "" ? name : `${path}/${name}`;
-    all.set(at, kind === "directory" ? undefined : await text(store, at));
-    if (kind === "directory") for (const [k, v] of await treeOf(store, at)) all.set(k, v);
+    all.set(at, kind === "directory" ? undefined : await text(ufs, at));
+    if (kind === "directory") for (const [k, v] of await treeOf(ufs, at)) all.set(k, v);
   }
   return new Map([...all].sort(([a], [b]) => (a < b ? -1 : 1)));
 }
@@ -615,7 +615,7 @@ function stepOf(
   model: Map<string, string | undefined>,
   step: Step,
   count: number,
-): ((store: UnionFileSystem) => Promise<unknown>) | undefined {
+): ((ufs: UnionFileSystem) => Promise<unknown>) | undefined {
   const isDirectory = (path: string) =>
     path === "" || (model.has(path) && model.get(path) === undefined);
   const parentOf = (path: string) => path.slice(0, Math.max(0, path.lastIndexOf("/")));
@@ -631,25 +631,25 @@ function stepOf(
     const content = `put ${count}`;
     model.set(path, content);
     resort();
-    return (store) => put(store, path, content);
+    return (ufs) => put(ufs, path, content);
   }
   if (step.kind === "mkdir") {
     if (!isDirectory(parentOf(path)) || model.has(path)) return undefined;
     model.set(path, undefined);
     resort();
-    return (store) => store.mkdir(path);
+    return (ufs) => ufs.mkdir(path);
   }
   if (!model.has(path)) return undefined;
   if (step.kind === "delete") {
     for (const each of [path, ...below(path)]) model.delete(each);
-    return (store) => remove(store, path);
+    return (ufs) => remove(ufs, path);
   }
   if (step.kind === "relocate") {
     if (isDirectory(path)) return undefined;
     const { from, into } = step;
     // Refused or not: what is shown stays.
-    return (store) =>
-      store.relocate(path, { from: from, to: into }).catch((thrown: unknown) => {
+    return (ufs) =>
+      ufs.relocate(path, { from, to: into }).catch((thrown: unknown) => {
         assert(hasCode(thrown, "NotFound", "InvalidArgument", "ReadOnly"), String(thrown));
       });
   }
@@ -663,7 +663,7 @@ function stepOf(
   for (const [each] of moved) model.delete(each);
   for (const [each, value] of moved) model.set(to + each.slice(path.length), value);
   resort();
-  return (store) => move(store, path, to);
+  return (ufs) => move(ufs, path, to);
 }
 
 describe("a union with a bucket [needs: s3]", function () {
@@ -712,7 +712,7 @@ describe("a union with a bucket [needs: s3]", function () {
   ] as const) {
     it(`lists keys that are no paths beside ${what}, each name once by its first layer, in pages of any size`, async () => {
       const [first, second] = [place === "hot" ? await localStore() : await open(), await open()];
-      const store = union({ first, second });
+      const ufs = union({ first, second });
       for (const name of ["!early", "B", "both", "z"]) await put(first, name, "first");
       // Shown as "%S3%a%" and "%S3%k%": where "a" and "k" sort, not where their names do.
       for (const key of ["a", "k"]) {
@@ -727,7 +727,7 @@ describe("a union with a bucket [needs: s3]", function () {
         let after: string | undefined;
         for (let pages = 0; ; pages++) {
           assert(pages < 20, `pages of ${limit} come to an end`);
-          const page = await store.list("", { after, limit });
+          const page = await ufs.list("", { after, limit });
           for (const { name, fingerprint } of page.entries) {
             listed.set(name, fingerprint.slice(0, fingerprint.indexOf(":")));
           }
@@ -737,21 +737,21 @@ describe("a union with a bucket [needs: s3]", function () {
         assert.deepEqual([...listed.keys()].sort(), wanted, `pages of ${limit}`);
         assert.equal(listed.get("both"), "first");
       }
-      await store.close();
+      await ufs.close();
     });
   }
 
   it("moves objects between the two", async () => {
     const [hot, cold] = [await localStore(), await open()];
-    const store = union({ hot, cold });
-    const fingerprint = await put(store, "d/f", "content");
-    await store.relocate("d/f", { from: "hot", to: "cold" });
+    const ufs = union({ hot, cold });
+    const fingerprint = await put(ufs, "d/f", "content");
+    await ufs.relocate("d/f", { from: "hot", to: "cold" });
     assert.equal(await text(cold, "d/f"), "content");
-    assert.equal(await text(store, "d/f", fingerprint), "content");
-    await move(store, "d/f", "d/g");
-    assert.equal(await text(store, "d/g", fingerprint), "content");
-    await remove(store, "d");
+    assert.equal(await text(ufs, "d/f", fingerprint), "content");
+    await move(ufs, "d/f", "d/g");
+    assert.equal(await text(ufs, "d/g", fingerprint), "content");
+    await remove(ufs, "d");
     assert.deepEqual(await namesIn(cold, ""), []);
-    await store.close();
+    await ufs.close();
   });
 });

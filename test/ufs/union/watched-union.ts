@@ -19,19 +19,19 @@ export const orders = [
 type Order = (typeof orders)[number];
 
 export interface WatchedUnion extends Record<Order[number], UnderFileSystem> {
-  readonly store: UnionFileSystem;
+  readonly ufs: UnionFileSystem;
   /** The same union, which waits for `before` ahead of each call that may change a layer. */
   readonly watched: (before: () => Promise<void>) => UnionFileSystem;
 }
 
 const looks = new Set<string | symbol>(["list", "stat", "read", "formerOf"]);
 
-function watch(store: UnderFileSystem, before: () => Promise<void>): UnderFileSystem {
-  return new Proxy(store, {
+function watch(ufs: UnderFileSystem, before: () => Promise<void>): UnderFileSystem {
+  return new Proxy(ufs, {
     get: (_target, key) => {
-      const value: unknown = Reflect.get(store, key);
+      const value: unknown = Reflect.get(ufs, key);
       if (typeof value !== "function") return value;
-      const call = (...args: unknown[]): unknown => Reflect.apply(value, store, args);
+      const call = (...args: unknown[]): unknown => Reflect.apply(value, ufs, args);
       return looks.has(key) ? call : (...args: unknown[]) => before().then(() => call(...args));
     },
   });
@@ -52,16 +52,16 @@ export function withUnion<T>(order: Order, use: (of: WatchedUnion) => Promise<T>
     const watched = (before: () => Promise<void>) => {
       const layers = order.map((name) => ({
         name,
-        store: name === "archive" ? readOnlyView(stores[name]) : watch(stores[name], before),
+        ufs: name === "archive" ? readOnlyView(stores[name]) : watch(stores[name], before),
       }));
       return new UnionFileSystem({ uri: "union://watched", layers, writeLayer: "hot" });
     };
-    return use({ ...stores, watched, store: watched(() => Promise.resolve()) });
+    return use({ ...stores, watched, ufs: watched(() => Promise.resolve()) });
   });
 }
 
 /** Does something up to a cut, and then once more, whole. */
-type Retried = <T>(act: (store: UnionFileSystem) => Promise<T>) => Promise<T>;
+type Retried = <T>(act: (ufs: UnionFileSystem) => Promise<T>) => Promise<T>;
 
 /**
  * Runs `use` on a new union for each cut: before each call that may change a layer, and behind the last. One at a call that only
@@ -78,7 +78,7 @@ export async function atEveryCut(
       use(of, async (act) => {
         const dying = of.watched(() => (left-- > 0 ? Promise.resolve() : Promise.reject(dead)));
         await act(dying).catch((thrown: unknown) => assert(left < 0, String(thrown)));
-        return act(of.store);
+        return act(of.ufs);
       }),
     ).catch((cause: unknown) => {
       throw new Error(`Cut short after ${cut} changes`, { cause });
@@ -88,11 +88,9 @@ export async function atEveryCut(
 }
 
 export async function text(
-  store: UnderFileSystem,
+  ufs: UnderFileSystem,
   path: string,
   fingerprint?: string,
 ): Promise<string> {
-  return (
-    await readWhole(store, path, fingerprint === undefined ? {} : { fingerprint })
-  ).toString();
+  return (await readWhole(ufs, path, fingerprint === undefined ? {} : { fingerprint })).toString();
 }

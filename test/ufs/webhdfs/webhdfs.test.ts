@@ -24,8 +24,8 @@ describe("a directory of HDFS as under storage", () => {
 
   const open = async (options: Record<string, string> = {}) => {
     const uri = `webhdfs://${server.host}/user/weir`;
-    const store = await openUfs({ uri, readOnly: false, options });
-    return store;
+    const ufs = await openUfs({ uri, readOnly: false, options });
+    return ufs;
   };
   const openEmpty = async () => {
     const top = await openUfs({
@@ -41,9 +41,9 @@ describe("a directory of HDFS as under storage", () => {
   });
 
   it("goes on where a datanode broke off", async () => {
-    const store = await openEmpty();
+    const ufs = await openEmpty();
     const content = "0123456789".repeat(100_000);
-    const fingerprint = await put(store, "f", content);
+    const fingerprint = await put(ufs, "f", content);
     let cuts = 2;
     server.before = ({ url }, to) => {
       // Only what comes from a datanode is a stream.
@@ -56,25 +56,25 @@ describe("a directory of HDFS as under storage", () => {
       }
       return false;
     };
-    assert.equal((await readWhole(store, "f", { fingerprint })).toString(), content);
+    assert.equal((await readWhole(ufs, "f", { fingerprint })).toString(), content);
     assert.ok(cuts <= 0);
-    await store.close();
+    await ufs.close();
   });
 
   it("does not take a file for another one that replaced it while it was opened", async () => {
-    const store = await openEmpty();
-    const fingerprint = await put(store, "f", "first");
+    const ufs = await openEmpty();
+    const fingerprint = await put(ufs, "f", "first");
     let replacing: Promise<unknown> | undefined;
     server.before = (from, to) => {
       if (replacing !== undefined || from.url?.includes("op=OPEN") !== true) return false;
-      replacing = put(store, "f", "other").then(() => server.handle(from, to));
+      replacing = put(ufs, "f", "other").then(() => server.handle(from, to));
       return true;
     };
-    await assert.rejects(readWhole(store, "f", { fingerprint }), (thrown) =>
+    await assert.rejects(readWhole(ufs, "f", { fingerprint }), (thrown) =>
       hasCode(thrown, "Stale"),
     );
     await replacing;
-    await store.close();
+    await ufs.close();
   });
 
   it("asks as the user that it is told, or with a token, and says when that is refused", async () => {
@@ -86,9 +86,9 @@ describe("a directory of HDFS as under storage", () => {
       return false;
     };
     for (const options of [{ user: "ann" }, { delegation: "good-token" }]) {
-      const store = await open(options);
-      assert.equal((await store.stat(""))?.kind, "directory");
-      await store.close();
+      const ufs = await open(options);
+      assert.equal((await ufs.stat(""))?.kind, "directory");
+      await ufs.close();
     }
     assert.deepEqual(users, ["ann", null]);
     const refused = await open({ delegation: "bad-token" });
@@ -108,29 +108,29 @@ describe("a directory of HDFS as under storage", () => {
       ["ann", 65_534],
     ] as const) {
       await (await openEmpty()).close();
-      const store = await open({ user });
-      await store.write(user, chunksOf("x"), { size: 1, attributes: daemon });
-      assert.equal((await store.stat(user))?.uid, uid);
-      await store.close();
+      const ufs = await open({ user });
+      await ufs.write(user, chunksOf("x"), { size: 1, attributes: daemon });
+      assert.equal((await ufs.stat(user))?.uid, uid);
+      await ufs.close();
     }
   });
 
   it("removes what a killed writer left after a day, unless it may only read", async () => {
-    const store = await openEmpty();
+    const ufs = await openEmpty();
     const left = join(directory, "user/weir/.weir-tmp-write-left");
     const fresh = join(directory, "user/weir/.weir-tmp-write-fresh");
     for (const path of [left, fresh]) writeFileSync(path, "part");
     utimesSync(left, new Date(), new Date(Date.now() - 25 * 3_600_000));
     const uri = `webhdfs://${server.host}/user/weir`;
     const reader = await openUfs({ uri, readOnly: true, options: {} });
-    for (const each of [reader, store]) {
+    for (const each of [reader, ufs]) {
       server.asked.length = 0;
       assert.deepEqual((await each.list("", { limit: 9 })).entries, []);
       if (each === reader) assert.deepEqual(server.asked, ["GET LISTSTATUS_BATCH"]);
     }
     await eventually("the old one is gone", () => !existsSync(left));
     assert.deepEqual(readdirSync(join(directory, "user/weir")), [".weir-tmp-write-fresh"]);
-    await Promise.all([reader.close(), store.close()]);
+    await Promise.all([reader.close(), ufs.close()]);
   });
 });
 

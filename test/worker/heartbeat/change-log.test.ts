@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { containerName } from "../../../src/blocks/types.ts";
+import { blockFileName } from "../../../src/blocks/types.ts";
 import { type Change, ChangeLog, ChangeReader } from "../../../src/worker/heartbeat/change-log.ts";
-import { containerOf } from "../tools.ts";
+import { blockFileOf } from "../tools.ts";
 
-/** A log of `count` containers that counts the changes which readers walk over. */
+/** A log of `count` block files that counts the changes which readers walk over. */
 class WalkedLog extends ChangeLog {
   steps = 0;
 
@@ -14,7 +14,7 @@ class WalkedLog extends ChangeLog {
   }
 
   add(inode: number): void {
-    this.note(containerName(containerOf(inode)), containerOf(inode), false);
+    this.note(blockFileName(blockFileOf(inode)), blockFileOf(inode), false);
   }
 
   override *values(): Generator<Change, undefined> {
@@ -39,8 +39,8 @@ describe("change log", () => {
     told = log.sequence;
     log.add(1);
     assert.deepEqual(
-      reader.since(told, 20_000)!.map(({ container }) => container),
-      [containerOf(1)],
+      reader.since(told, 20_000)!.map(({ blockFile }) => blockFile),
+      [blockFileOf(1)],
     );
     assert(log.steps < 200, `${log.steps} steps`);
   });
@@ -62,18 +62,18 @@ describe("change log", () => {
         const read = ({ isLost } = { isLost: false }): number => {
           const page = reader.since(told, limit)!;
           if (isLost) return page.length;
-          for (const { container, removed, sequence } of page) {
-            if (removed) seen.delete(containerName(container));
-            else seen.add(containerName(container));
+          for (const { blockFile, removed, sequence } of page) {
+            if (removed) seen.delete(blockFileName(blockFile));
+            else seen.add(blockFileName(blockFile));
             told = sequence;
           }
           return page.length;
         };
         for (const { inode, removed, read: now, lost: isLost } of steps) {
-          const id = containerOf(inode);
-          log.note(containerName(id), id, removed);
-          if (removed) real.delete(containerName(id));
-          else real.add(containerName(id));
+          const id = blockFileOf(inode);
+          log.note(blockFileName(id), id, removed);
+          if (removed) real.delete(blockFileName(id));
+          else real.add(blockFileName(id));
           if (now) read({ isLost });
         }
         while (read() > 0);

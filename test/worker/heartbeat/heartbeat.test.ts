@@ -6,24 +6,24 @@ import { openStore, temporaryDirectory, twoTiers } from "../tools.ts";
 describe("a worker's line to the masters", () => {
   it("ends at once though it is not known yet what the disks hold", async () => {
     const root = await temporaryDirectory();
-    const { store } = await openStore(twoTiers(root.path, [1e6, 1e6]));
-    const scanning = Object.create(store) as typeof store;
+    const { blockStore } = await openStore(twoTiers(root.path, [1e6, 1e6]));
+    const scanning = Object.create(blockStore) as typeof blockStore;
     const never = new Promise<void>(() => undefined);
     Object.defineProperties(scanning, {
       scanned: { value: never },
-      usage: { value: store.usage },
+      usage: { value: blockStore.usage },
     });
     const registration = { worker: 1 as WorkerId, clusterId: "c", blockSizeBytes: 1, term: 1 };
     const heartbeat = new WorkerHeartbeat({
       masters: { each: [], call: () => Promise.resolve(registration) },
-      store: scanning,
+      blockStore: scanning,
       identity: { uuid: "u", host: "h", address: "h:1" },
       logger: silentLogger,
     } as unknown as HeartbeatOptions);
     await heartbeat.register();
     heartbeat.start();
     await heartbeat.stop();
-    await store.close();
+    await blockStore.close();
     await root.remove();
   });
 });

@@ -1,38 +1,38 @@
 import assert from "node:assert/strict";
-import type { ContainerId } from "../../../src/blocks/types.ts";
+import type { BlockFileId } from "../../../src/blocks/types.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import { WorkerRegistry } from "../../../src/master/workers/registry.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import { ChangeLog } from "../../../src/worker/heartbeat/change-log.ts";
-import type { ContainerWriters } from "../../../src/worker/storage/sink.ts";
+import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
-import { containerOf, openStore, temporaryDirectory, twoTiers } from "../tools.ts";
+import { blockFileOf, openStore, temporaryDirectory, twoTiers } from "../tools.ts";
 
 const worker = 1 as WorkerId;
 
-describe("what a master is told of a worker's containers", () => {
+describe("what a master is told of a worker's block files", () => {
   let directory: Awaited<ReturnType<typeof temporaryDirectory>>;
-  let store: BlockStore;
-  let writers: ContainerWriters;
+  let blockStore: BlockStore;
+  let writers: BlockFileWriters;
   let reporter: Reporter;
   let locations: Locations;
   let registry: WorkerRegistry;
   beforeEach(async () => {
     directory = await temporaryDirectory();
-    ({ store, writers } = await openStore(twoTiers(directory.path, [1e6, 1e6])));
-    reporter = new Reporter(store);
+    ({ blockStore, writers } = await openStore(twoTiers(directory.path, [1e6, 1e6])));
+    reporter = new Reporter(blockStore);
     locations = new Locations();
     registry = new WorkerRegistry({ clock: new ManualClock(), locations });
   });
   afterEach(async () => {
-    await store.close();
+    await blockStore.close();
     await directory.remove();
   });
 
   async function write(inode: number): Promise<void> {
-    const sink = await writers.open(containerOf(inode), { resumeAt: 0 });
+    const sink = await writers.open(blockFileOf(inode), { resumeAt: 0 });
     await sink.append(Buffer.from("content"));
     await sink.close({ keep: true });
   }
@@ -49,16 +49,16 @@ describe("what a master is told of a worker's containers", () => {
     else reporter.reset();
   }
 
-  const known = () => [1, 2].filter((inode) => locations.containersOf(containerOf(inode).inode)[0]);
+  const known = () => [1, 2].filter((inode) => locations.blockFilesOf(blockFileOf(inode).inode)[0]);
 
-  it("comes to an end with many containers, whatever went before it began", () => {
+  it("comes to an end with many block files, whatever went before it began", () => {
     const changes = new ChangeLog();
     const note = (inode: number, removed: boolean) => {
-      changes.note(String(inode), containerOf(inode), removed);
+      changes.note(String(inode), blockFileOf(inode), removed);
     };
     for (let inode = 1; inode <= 6_000; inode++) note(inode, false);
     for (let inode = 20_000; inode < 120_500; inode++) note(inode, true);
-    const report = (id: ContainerId) =>
+    const report = (id: BlockFileId) =>
       id.inode > 6_000 ? undefined : { ...id, blocks: [0], kept: false, length: 1 };
     const keptInTurn = function* (): Generator<never, undefined> {};
     const paged = new Reporter({ changes, isScanned: true, report, keptInTurn });
@@ -78,7 +78,7 @@ describe("what a master is told of a worker's containers", () => {
   it("is what has to be kept, again and again, all of it in turn", () => {
     const keptInTurn = function* () {
       for (let inode = 1; inode <= 1200; inode++) {
-        yield { ...containerOf(inode), blocks: [0], kept: true, length: 1 };
+        yield { ...blockFileOf(inode), blocks: [0], kept: true, length: 1 };
       }
       return undefined;
     };
@@ -98,14 +98,14 @@ describe("what a master is told of a worker's containers", () => {
   });
 
   for (const isEmpty of [false, true]) {
-    const first = isEmpty ? "one that tells of the first containers" : "the first one";
+    const first = isEmpty ? "one that tells of the first block files" : "the first one";
     it(`leaves out nothing that went while the answer to a report was lost: ${first}`, async () => {
       if (isEmpty) report();
       await write(1);
       await write(2);
       report({ isAnswered: false });
       assert.deepEqual(known(), [1, 2]);
-      store.drop(store.peek(containerOf(1))!);
+      blockStore.drop(blockStore.peek(blockFileOf(1))!);
       report();
       assert.deepEqual(known(), [2]);
       report();

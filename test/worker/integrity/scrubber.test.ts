@@ -3,10 +3,10 @@ import { randomBytes } from "node:crypto";
 import type { Clock } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
-import type { ContainerWriters } from "../../../src/worker/storage/sink.ts";
+import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { scrub } from "../../../src/worker/integrity/scrubber.ts";
 import {
-  containerOf,
+  blockFileOf,
   flipByte,
   openStore,
   temporaryDirectory,
@@ -19,8 +19,8 @@ const MiB = 1024 * 1024;
 
 describe("scrubber", () => {
   let root: { path: string; remove(): Promise<void> };
-  let store: BlockStore;
-  let writers: ContainerWriters;
+  let blockStore: BlockStore;
+  let writers: BlockFileWriters;
   let ending: AbortController;
   /** Sleeps take no time, and are counted; that to the next round has no end. */
   let sleptMs: number;
@@ -35,72 +35,72 @@ describe("scrubber", () => {
     },
   };
   const run = (bytesPerSecond: number) =>
-    scrub({ store, bytesPerSecond, clock, logger: silentLogger }, ending.signal);
+    scrub({ blockStore, bytesPerSecond, clock, logger: silentLogger }, ending.signal);
 
   beforeEach(async () => {
     root = await temporaryDirectory();
-    ({ store, writers } = await openStore(twoTiers(root.path, [16 * MiB, MiB])));
+    ({ blockStore, writers } = await openStore(twoTiers(root.path, [16 * MiB, MiB])));
     ending = new AbortController();
     sleptMs = 0;
   });
   afterEach(async () => {
     ending.abort();
-    await store.close();
+    await blockStore.close();
     await root.remove();
   });
 
   it("finds damage that nobody has met, no faster than it may read", async () => {
     for (const inode of [1, 2, 3]) {
-      await write(writers, containerOf(inode), randomBytes(2 * MiB));
-      await flipByte(store.peek(containerOf(inode))!.path, MiB + 500_000);
+      await write(writers, blockFileOf(inode), randomBytes(2 * MiB));
+      await flipByte(blockStore.peek(blockFileOf(inode))!.path, MiB + 500_000);
     }
-    await store.release(containerOf(2));
-    await flipByte(store.peek(containerOf(3))!.path, MiB + 500_000);
+    await blockStore.release(blockFileOf(2));
+    await flipByte(blockStore.peek(blockFileOf(3))!.path, MiB + 500_000);
     const scrubbing = run(MiB);
     await until(() => sleptMs >= 6000, "all to be read");
-    await until(() => store.diskTrouble?.damagedBlocks === 2, "the damage to be known");
-    assert.deepEqual(store.report(containerOf(1))?.blocks, [0]);
+    await until(() => blockStore.diskTrouble?.damagedBlocks === 2, "the damage to be known");
+    assert.deepEqual(blockStore.report(blockFileOf(1))?.blocks, [0]);
     assert.deepEqual(
-      [...store.peek(containerOf(2))!.blocks.keys()],
+      [...blockStore.peek(blockFileOf(2))!.blocks.keys()],
       [0],
       "the store has the other",
     );
-    assert.deepEqual(store.report(containerOf(3))?.blocks, [0, 1]);
+    assert.deepEqual(blockStore.report(blockFileOf(3))?.blocks, [0, 1]);
     assert.equal(sleptMs, 6000);
     ending.abort();
     await scrubbing;
   });
 
   it("comes back to what is being written, or repaired, when it gets there", async () => {
-    await write(writers, containerOf(1), randomBytes(MiB));
-    const container = store.peek(containerOf(1))!;
-    await flipByte(container.path, 500_000);
-    container.writers += 1;
+    await write(writers, blockFileOf(1), randomBytes(MiB));
+    const blockFile = blockStore.peek(blockFileOf(1))!;
+    await flipByte(blockFile.path, 500_000);
+    blockFile.writers += 1;
     const scrubbing = run(MiB);
     await until(() => sleptMs >= 3000, "it to have been there");
-    assert.equal(store.diskTrouble, undefined);
-    container.writers -= 1;
-    await until(() => store.diskTrouble?.damagedBlocks === 1, "the damage to be known");
+    assert.equal(blockStore.diskTrouble, undefined);
+    blockFile.writers -= 1;
+    await until(() => blockStore.diskTrouble?.damagedBlocks === 1, "the damage to be known");
     ending.abort();
     await scrubbing;
   });
 
   it("begins the next round in time though something is written all the time", async () => {
-    for (const inode of [1, 2]) await write(writers, containerOf(inode), randomBytes(MiB));
-    store.peek(containerOf(1))!.writers += 1;
+    for (const inode of [1, 2]) await write(writers, blockFileOf(inode), randomBytes(MiB));
+    blockStore.peek(blockFileOf(1))!.writers += 1;
     const scrubbing = run(MiB);
     await until(() => sleptMs >= 3000, "the first round to have been there");
-    await flipByte(store.peek(containerOf(2))!.path, 500_000);
-    await until(() => store.diskTrouble?.damagedBlocks === 1, "the damage to be known");
+    await flipByte(blockStore.peek(blockFileOf(2))!.path, 500_000);
+    await until(() => blockStore.diskTrouble?.damagedBlocks === 1, "the damage to be known");
     assert(sleptMs >= 24 * 3_600_000, "it is found in the next round");
     ending.abort();
     await scrubbing;
   });
 
   it("reads nothing when it may not", async () => {
-    await write(writers, containerOf(1), randomBytes(MiB));
-    await flipByte(store.peek(containerOf(1))!.path, 0);
+    await write(writers, blockFileOf(1), randomBytes(MiB));
+    await flipByte(blockStore.peek(blockFileOf(1))!.path, 0);
     await run(0);
-    assert.equal(store.diskTrouble, undefined);
+    assert.equal(blockStore.diskTrouble, undefined);
   });
 });

@@ -11,11 +11,11 @@ import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { BlockLoader } from "../../../src/worker/read/block-loader.ts";
 import { WorkerBlockService } from "../../../src/worker/block-service.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
-import type { ContainerWriters } from "../../../src/worker/storage/sink.ts";
+import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import {
   blockSizeBytes,
   collect,
-  containerOf,
+  blockFileOf,
   failToRead,
   flipByte,
   never,
@@ -33,8 +33,8 @@ setMaxListeners(0, never);
 describe("blocks from under storage", () => {
   let root: { path: string; remove(): Promise<void> };
   let ufs: UnderFileSystem;
-  let store: BlockStore;
-  let writers: ContainerWriters;
+  let blockStore: BlockStore;
+  let writers: BlockFileWriters;
   let service: WorkerBlockService;
   let loader: BlockLoader;
   let storeReads: { offset: number; length: number }[];
@@ -43,7 +43,7 @@ describe("blocks from under storage", () => {
   let fingerprint: string;
 
   const start = async (quotas: [number, number]) => {
-    ({ store, writers } = await openStore(twoTiers(root.path, quotas)));
+    ({ blockStore, writers } = await openStore(twoTiers(root.path, quotas)));
     const counted: UnderFileSystem = Object.assign(Object.create(ufs) as UnderFileSystem, {
       read: async function* (path: string, options: Parameters<UnderFileSystem["read"]>[1]) {
         storeReads.push({ offset: options.offset, length: options.length });
@@ -57,11 +57,11 @@ describe("blocks from under storage", () => {
       },
     });
     loader = new BlockLoader({
-      store,
+      blockStore,
       mounts: { get: () => Promise.resolve(counted) },
       logger: silentLogger,
     });
-    service = new WorkerBlockService(store, loader, writers);
+    service = new WorkerBlockService(blockStore, loader, writers);
   };
   beforeEach(async () => {
     root = await temporaryDirectory();
@@ -75,20 +75,20 @@ describe("blocks from under storage", () => {
   });
   afterEach(async () => {
     await loader.close();
-    await store.close();
+    await blockStore.close();
     await ufs.close();
     await root.remove();
   });
   /** It is here whole, and nobody is at it any more: who reads while the load ends still reads what the load holds. */
   const loaded = (inode: number) => {
-    const id = containerOf(inode);
-    const isOver = () => store.report(id) !== undefined && store.peek(id)?.writers === 0;
-    return until(isOver, `container ${inode} to be loaded`);
+    const id = blockFileOf(inode);
+    const isOver = () => blockStore.report(id) !== undefined && blockStore.peek(id)?.writers === 0;
+    return until(isOver, `block file ${inode} to be loaded`);
   };
   const read = (inode: number, blockIndex: number, offset: number, length: number) => {
     const blockLength = Math.min(blockSizeBytes, bytes.length - blockIndex * blockSizeBytes);
     const range = { blockIndex, offset, length, blockLength };
-    const request = readOf(containerOf(inode), range, { path: "file", fingerprint });
+    const request = readOf(blockFileOf(inode), range, { path: "file", fingerprint });
     return collect(service.read(request, never));
   };
   const expected = (blockIndex: number, offset: number, length: number) => {
@@ -104,10 +104,10 @@ describe("blocks from under storage", () => {
       }),
     );
     await Promise.all(readers);
-    await until(() => store.report(containerOf(1)) !== undefined, "the block is published");
+    await until(() => blockStore.report(blockFileOf(1)) !== undefined, "the block is published");
     assert.deepEqual(storeReads, [{ offset: MiB, length: MiB }]);
-    assert.deepEqual(store.report(containerOf(1)), {
-      ...containerOf(1),
+    assert.deepEqual(blockStore.report(blockFileOf(1)), {
+      ...blockFileOf(1),
       blocks: [1],
       kept: false,
       length: undefined,
@@ -122,28 +122,28 @@ describe("blocks from under storage", () => {
       const length = index === 3 ? 5000 : MiB;
       assert.ok((await read(1, index, 0, length)).equals(expected(index, 0, length)));
     }
-    await until(() => store.report(containerOf(1))?.blocks.length === 2, "both are published");
+    await until(() => blockStore.report(blockFileOf(1))?.blocks.length === 2, "both are published");
     await loader.close();
-    await store.close();
+    await blockStore.close();
     await start([16 * MiB, MiB]);
-    assert.deepEqual(store.report(containerOf(1))!.blocks, [0, 3]);
+    assert.deepEqual(blockStore.report(blockFileOf(1))!.blocks, [0, 3]);
     storeReads = [];
     assert.ok((await read(1, 3, 100, 4900)).equals(expected(3, 100, 4900)));
     assert.equal(storeReads.length, 0);
-    assert.equal(store.usage[0]!.usedBytes, MiB + 5000);
+    assert.equal(blockStore.usage[0]!.usedBytes, MiB + 5000);
   });
 
   it("reads without caching when the tiers are full of kept data", async () => {
     await start([MiB, 1]);
-    await write(writers, containerOf(9), randomBytes(MiB));
+    await write(writers, blockFileOf(9), randomBytes(MiB));
     assert.ok((await read(1, 0, 10, 100)).equals(expected(0, 10, 100)));
     assert.deepEqual(storeReads, [{ offset: 10, length: 100 }]);
-    assert.equal(store.report(containerOf(1)), undefined);
+    assert.equal(blockStore.report(blockFileOf(1)), undefined);
   });
 
   it("reads a small block once for all who want it at a time, though no tier takes it", async () => {
     await start([MiB, 1]);
-    await write(writers, containerOf(9), randomBytes(MiB));
+    await write(writers, blockFileOf(9), randomBytes(MiB));
     const readers = Array.from({ length: 10 }, (_, i) =>
       read(1, 3, i * 100, 2000).then((got) => {
         assert.ok(got.equals(expected(3, i * 100, 2000)));
@@ -151,14 +151,14 @@ describe("blocks from under storage", () => {
     );
     await Promise.all(readers);
     assert.deepEqual(storeReads, [{ offset: 3 * MiB, length: 5000 }]);
-    assert.equal(store.report(containerOf(1)), undefined);
+    assert.equal(blockStore.report(blockFileOf(1)), undefined);
   });
 
   it("keeps a small block for its readers when it is in its file", async () => {
     await start([8 * MiB, MiB]);
     const length = 100 * 1024;
     const range = { blockIndex: 0, offset: 0, length, blockLength: length };
-    const request = readOf(containerOf(1), range, { path: "file", fingerprint });
+    const request = readOf(blockFileOf(1), range, { path: "file", fingerprint });
     const pieces: Uint8Array[] = [];
     for await (const piece of service.read(request, never)) pieces.push(piece);
     await loaded(1);
@@ -169,28 +169,28 @@ describe("blocks from under storage", () => {
     await start([2 * MiB, 1]);
     for (let inode = 1; inode <= 5; inode++) {
       assert.ok((await read(inode, 0, 0, MiB)).equals(expected(0, 0, MiB)));
-      await until(() => store.report(containerOf(inode)) !== undefined, "it is published");
-      assert.ok(store.usage[0]!.usedBytes <= 2 * MiB);
+      await until(() => blockStore.report(blockFileOf(inode)) !== undefined, "it is published");
+      assert.ok(blockStore.usage[0]!.usedBytes <= 2 * MiB);
     }
-    assert.equal(store.report(containerOf(1)), undefined);
-    assert.equal(store.room.evictions, 3);
+    assert.equal(blockStore.report(blockFileOf(1)), undefined);
+    assert.equal(blockStore.space.evictions, 3);
   });
 
-  it("does not evict a container to make room for its own next block", async () => {
+  it("does not evict a block file to make room for its own next block", async () => {
     await start([2 * MiB, 1]);
     for (const index of [0, 1, 2]) {
       assert.ok((await read(1, index, 0, MiB)).equals(expected(index, 0, MiB)));
-      await until(() => store.peek(containerOf(1))?.writers === 0, "the load has ended");
+      await until(() => blockStore.peek(blockFileOf(1))?.writers === 0, "the load has ended");
     }
-    assert.deepEqual(store.report(containerOf(1))!.blocks, [0, 1]);
-    assert.equal(store.usage[0]!.usedBytes, 2 * MiB);
+    assert.deepEqual(blockStore.report(blockFileOf(1))!.blocks, [0, 1]);
+    assert.equal(blockStore.usage[0]!.usedBytes, 2 * MiB);
   });
 
-  it("moves a cached container to a lower tier when it outgrows its own", async () => {
+  it("moves a cached block file to a lower tier when it outgrows its own", async () => {
     await start([2 * MiB, 8 * MiB]);
     for (const index of [0, 1, 2]) {
       assert.ok((await read(1, index, 0, MiB)).equals(expected(index, 0, MiB)));
-      await until(() => store.peek(containerOf(1))?.writers === 0, "the load has ended");
+      await until(() => blockStore.peek(blockFileOf(1))?.writers === 0, "the load has ended");
     }
     storeReads = [];
     for (const index of [0, 1, 2]) {
@@ -198,7 +198,7 @@ describe("blocks from under storage", () => {
     }
     assert.equal(storeReads.length, 0);
     assert.deepEqual(
-      store.usage.map(({ usedBytes }) => usedBytes),
+      blockStore.usage.map(({ usedBytes }) => usedBytes),
       [0, 3 * MiB],
     );
   });
@@ -207,8 +207,8 @@ describe("blocks from under storage", () => {
     await start([16 * MiB, MiB]);
     await writeFile(join(root.path, "under", "file"), randomBytes(bytes.length));
     await assert.rejects(read(1, 0, 0, 1000), (error) => hasCode(error, "Stale"));
-    assert.equal(store.report(containerOf(1)), undefined);
-    await until(() => store.usage[0]!.usedBytes === 0, "its room is free again");
+    assert.equal(blockStore.report(blockFileOf(1)), undefined);
+    await until(() => blockStore.usage[0]!.usedBytes === 0, "its room is free again");
   });
 
   it("lets a reader in the middle of a block follow its load", async () => {
@@ -228,7 +228,7 @@ describe("blocks from under storage", () => {
     await start([16 * MiB, MiB]);
     await read(1, 0, 0, MiB);
     await loaded(1);
-    const { path } = store.peek(containerOf(1))!;
+    const { path } = blockStore.peek(blockFileOf(1))!;
     const at = 700_000;
     await flipByte(path, at);
     assert.ok((await read(1, 0, 0, MiB)).equals(expected(0, 0, MiB)));
@@ -238,18 +238,18 @@ describe("blocks from under storage", () => {
 
   it("gives all bytes to readers though the disk here takes none of them", async () => {
     await start([16 * MiB, MiB]);
-    const { containersPath } = store.tiers[0]!.directories[0]!;
-    await symlink("/dev/full", join(containersPath, "1.100"));
+    const { blockFilesPath } = blockStore.tiers[0]!.directories[0]!;
+    await symlink("/dev/full", join(blockFilesPath, "1.100"));
     assert.ok((await read(1, 0, 5, 700_000)).equals(expected(0, 5, 700_000)));
-    await until(() => store.peek(containerOf(1)) === undefined, "the load to be given up");
-    assert.equal(store.usage[0]!.usedBytes, 0);
+    await until(() => blockStore.peek(blockFileOf(1)) === undefined, "the load to be given up");
+    assert.equal(blockStore.usage[0]!.usedBytes, 0);
   });
 
   it("falls back to under storage where the disk does not give a copy, and has it anew", async () => {
     await start([16 * MiB, MiB]);
     await read(1, 0, 0, MiB);
     await loaded(1);
-    await failToRead(store.peek(containerOf(1))!.path);
+    await failToRead(blockStore.peek(blockFileOf(1))!.path);
     assert.ok((await read(1, 0, 5, 50)).equals(expected(0, 5, 50)));
     await loaded(1);
     const before = storeReads.length;
@@ -261,7 +261,7 @@ describe("blocks from under storage", () => {
     await start([16 * MiB, MiB]);
     await read(1, 0, 0, MiB);
     await loaded(1);
-    await rm(store.peek(containerOf(1))!.path);
+    await rm(blockStore.peek(blockFileOf(1))!.path);
     assert.ok((await read(1, 0, 5, 50)).equals(expected(0, 5, 50)));
     await loaded(1);
     assert.ok((await read(1, 0, 5, 50)).equals(expected(0, 5, 50)));
@@ -269,7 +269,7 @@ describe("blocks from under storage", () => {
 
   it("says NotFound for what is neither here nor in a store", async () => {
     await start([16 * MiB, MiB]);
-    const request = readOf(containerOf(1), { length: 10 });
+    const request = readOf(blockFileOf(1), { length: 10 });
     await assert.rejects(collect(service.read(request, never)), (error) =>
       hasCode(error, "NotFound"),
     );

@@ -40,7 +40,7 @@ function master({
   return { first: page(0), ask, asked };
 }
 
-/** A worker that has all bytes itself: byte n of the container is n. */
+/** A worker that has all bytes itself: byte n of the block file is n. */
 function worker(ask: LayoutSourceOptions["ask"]): LayoutSourceOptions {
   return {
     ask,

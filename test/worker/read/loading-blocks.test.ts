@@ -20,7 +20,7 @@ import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import { serveControl } from "../../../src/worker/control-server.ts";
 import { BlockLeases } from "../../../src/worker/leases.ts";
 import { layoutInStore, readerOf, writeId } from "../../client/reader-of.ts";
-import { containerOf, openStore, temporaryDirectory, twoTiers, until } from "../tools.ts";
+import { blockFileOf, openStore, temporaryDirectory, twoTiers, until } from "../tools.ts";
 
 const KiB = 1024;
 const MiB = KiB * KiB;
@@ -30,7 +30,7 @@ const worker = 1 as WorkerId;
 describe("a cold file beside the worker that loads it", () => {
   let root: { path: string; remove(): Promise<void> };
   let ufs: UnderFileSystem;
-  let store: BlockStore;
+  let blockStore: BlockStore;
   let loader: BlockLoader;
   let leases: BlockLeases;
   let server: RpcServer;
@@ -64,7 +64,7 @@ describe("a cold file beside the worker that loads it", () => {
     size = bytes.length,
   ) => {
     const opened = await openStore(twoTiers(root.path, quotas), 1, blockBytes);
-    ({ store } = opened);
+    ({ blockStore } = opened);
     const held: UnderFileSystem = Object.assign(Object.create(ufs) as UnderFileSystem, {
       read: async function* (path: string, options: Parameters<UnderFileSystem["read"]>[1]) {
         let at = options.offset;
@@ -77,11 +77,11 @@ describe("a cold file beside the worker that loads it", () => {
       },
     });
     loader = new BlockLoader({
-      store,
+      blockStore,
       mounts: { get: () => Promise.resolve(held) },
       logger: silentLogger,
     });
-    leases = new BlockLeases({ store, clock: systemClock, leaseMs: 30_000 });
+    leases = new BlockLeases({ blockStore, clock: systemClock, leaseMs: 30_000 });
     server = await RpcServer.listen({ host: "127.0.0.1", port: 0, logger: silentLogger });
     const shown = { uuid: "u", worker: () => worker, counters: () => [] };
     serveControl(server, {
@@ -98,7 +98,7 @@ describe("a cold file beside the worker that loads it", () => {
       workers: { get: () => info, refresh: async () => undefined, connection: () => client },
       clock: systemClock,
       logger: silentLogger,
-      ...{ enabled: true, diskPatienceMs: 30_000 },
+      ...{ enabled: true, diskTimeoutMs: 30_000 },
     });
     const { fingerprint } = (await ufs.stat("file"))!;
     const layout = layoutInStore({
@@ -132,7 +132,7 @@ describe("a cold file beside the worker that loads it", () => {
     await server.close();
     leases.close();
     await loader.close();
-    await store.close();
+    await blockStore.close();
     await ufs.close();
     await root.remove();
   });
@@ -147,7 +147,7 @@ describe("a cold file beside the worker that loads it", () => {
     const { fingerprint } = (await ufs.stat("file"))!;
     const blockOffset = blockIndex * blockBytes;
     return {
-      ...{ container: containerOf(inode, writeId), blockIndex, blockLength: blockBytes },
+      ...{ blockFile: blockFileOf(inode, writeId), blockIndex, blockLength: blockBytes },
       ...{ ufs: { mountId: 1 as MountId, path: "file", fingerprint, blockOffset }, locations: [] },
     };
   };
@@ -157,7 +157,10 @@ describe("a cold file beside the worker that loads it", () => {
     for (let at = 0; at < bytes.length; at += 128 * KiB) await read(at, 128 * KiB);
     assert.equal(streamed, 0);
     assert.equal(loader.storeBytes, bytes.length);
-    await until(() => store.report(containerOf(1, writeId))?.blocks.length === 4, "all to be here");
+    await until(
+      () => blockStore.report(blockFileOf(1, writeId))?.blocks.length === 4,
+      "all to be here",
+    );
   });
 
   it("is copied from another worker that has it, once, and not read from the store", async () => {
@@ -173,7 +176,7 @@ describe("a cold file beside the worker that loads it", () => {
     await read(0, 4 * KiB);
     assert.equal(copiedBytes, size, "some of it was not read in a row");
     await read(4 * KiB, 6 * KiB);
-    const isHere = () => store.report(containerOf(1, writeId))?.blocks.length === 1;
+    const isHere = () => blockStore.report(blockFileOf(1, writeId))?.blocks.length === 1;
     await until(isHere, "it to be here");
     assert.equal(loader.storeBytes, 0);
     const before = streamed;
@@ -208,7 +211,10 @@ describe("a cold file beside the worker that loads it", () => {
       assert.equal(asked.length, blocks, `after ${upTo} bytes`);
     }
     tide = Infinity;
-    await until(() => store.report(containerOf(1, writeId))?.blocks.length === 3, "all of them");
+    await until(
+      () => blockStore.report(blockFileOf(1, writeId))?.blocks.length === 3,
+      "all of them",
+    );
     assert.equal(loader.storeBytes, 3 * blockBytes);
   });
 
@@ -251,7 +257,7 @@ describe("a cold file beside the worker that loads it", () => {
     await start([64 * MiB, MiB]);
     tide = MiB;
     await read(0, 128 * KiB);
-    store.drop(store.peek(containerOf(1, writeId))!);
+    blockStore.drop(blockStore.peek(blockFileOf(1, writeId))!);
     tide = Infinity;
     let whole = 0;
     for (let at = 128 * KiB; at < bytes.length; at += 128 * KiB) {

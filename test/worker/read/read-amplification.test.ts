@@ -13,7 +13,7 @@ import { WorkerBlockService } from "../../../src/worker/block-service.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import type { FileReader } from "../../../src/client/read/file-reader.ts";
 import { layoutInStore, readerOf, writeId } from "../../client/reader-of.ts";
-import { containerOf, never, openStore, temporaryDirectory, twoTiers, until } from "../tools.ts";
+import { blockFileOf, never, openStore, temporaryDirectory, twoTiers, until } from "../tools.ts";
 
 const MiB = 1024 * 1024;
 const blockBytes = 64 * MiB;
@@ -23,7 +23,7 @@ setMaxListeners(0, never);
 describe("what is read of a large cold file", () => {
   let root: { path: string; remove(): Promise<void> };
   let ufs: UnderFileSystem;
-  let store: BlockStore;
+  let blockStore: BlockStore;
   let loader: BlockLoader;
   let reader: FileReader;
 
@@ -38,13 +38,13 @@ describe("what is read of a large cold file", () => {
     await file.close();
     ufs = await openUfs({ uri: `file://${under}`, readOnly: false, options: {} });
     const opened = await openStore(twoTiers(root.path, [4 * blockBytes, MiB]), 1, blockBytes);
-    store = opened.store;
+    blockStore = opened.blockStore;
     loader = new BlockLoader({
-      store,
+      blockStore,
       mounts: { get: () => Promise.resolve(ufs) },
       logger: silentLogger,
     });
-    const service = new WorkerBlockService(store, loader, opened.writers);
+    const service = new WorkerBlockService(blockStore, loader, opened.writers);
     const { fingerprint } = (await ufs.stat("file"))!;
     const layout = layoutInStore({ size, blockSizeBytes: blockBytes, fingerprint });
     const blocks = {
@@ -56,7 +56,7 @@ describe("what is read of a large cold file", () => {
   afterEach(async () => {
     reader.close();
     await loader.close();
-    await store.close();
+    await blockStore.close();
     await ufs.close();
     await root.remove();
   });
@@ -66,7 +66,7 @@ describe("what is read of a large cold file", () => {
     assert.equal(await reader.readInto(target, offset), length);
     if (offset % MiB === 0) assert.ok(target.subarray(0, 8).equals(pageAt(offset)));
   };
-  const cached = () => store.report(containerOf(1, writeId))?.blocks ?? [];
+  const cached = () => blockStore.report(blockFileOf(1, writeId))?.blocks ?? [];
 
   it("A22: random small reads take from the store a few times what they ask, not whole blocks", async () => {
     const random = seededRandom(22);

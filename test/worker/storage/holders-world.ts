@@ -5,7 +5,7 @@
 import { setMaxListeners } from "node:events";
 import { cp, rm } from "node:fs/promises";
 import { join } from "node:path";
-import type { BlockClient, ContainerId } from "../../../src/blocks/types.ts";
+import type { BlockClient, BlockFileId } from "../../../src/blocks/types.ts";
 import type { Random } from "../../../src/lib/clock.ts";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
@@ -21,22 +21,22 @@ import type { Proposer } from "../../../src/master/runtime/proposer.ts";
 import { serveWorkers } from "../../../src/master/handlers/workers.ts";
 import { WorkerProofs } from "../../../src/master/auth/worker-auth.ts";
 import { type Heartbeat, WorkerRegistry } from "../../../src/master/workers/registry.ts";
-import { containerOfKept } from "../../../src/master/state/core/keys.ts";
+import { blockFileOfKept } from "../../../src/master/state/core/keys.ts";
 import { applyEntry, rangesOf } from "../../../src/master/state/machine.ts";
-import { type Container, container } from "../../../src/master/state/core/model.ts";
-import { liveKeepersOf, workerOf } from "../../../src/master/state/core/queries.ts";
+import { type BlockFile, blockFile } from "../../../src/master/state/core/model.ts";
+import { liveHoldersOf, workerOf } from "../../../src/master/state/core/queries.ts";
 import type { CommandResult } from "../../../src/rpc/protocol/command-result.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../../src/rpc/transport/server.ts";
 import type { HeartbeatReply } from "../../../src/rpc/protocol/tasks.ts";
 import { BlockStore } from "../../../src/worker/storage/block-store.ts";
-import { ContainerWriters } from "../../../src/worker/storage/sink.ts";
+import { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";
 import { TaskExecutor } from "../../../src/worker/tasks/executor.ts";
 import { openTiers } from "../../../src/worker/tiers/tiers.ts";
 import { WorkerTasks } from "../../../src/worker/tasks/task-table.ts";
-import type { MemoryStateStore } from "../../support/fakes/memory-state-store.ts";
+import type { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
 import { Steps } from "../../master/support/writeback-world.ts";
 import { obey, ObservedMachine } from "../../master/support/leader-fixture.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
@@ -62,12 +62,12 @@ class Master {
   readonly term: number;
   readonly services: LeaderServices;
   readonly #world: World;
-  readonly #state: MemoryStateStore;
+  readonly #state: MemoryMetastore;
   readonly #moves: PendingMoves;
   readonly #controller = new AbortController();
   readonly #handlers = new Map<string, Handler>();
 
-  constructor(world: World, term: number, state: MemoryStateStore) {
+  constructor(world: World, term: number, state: MemoryMetastore) {
     const { clock, machine } = world;
     const { signal } = this.#controller;
     setMaxListeners(0, signal);
@@ -77,12 +77,12 @@ class Master {
     this.#moves = new PendingMoves(state);
     const locations = new Locations();
     const registry = new WorkerRegistry({ clock, locations });
-    const reign = { term, signal, sinceMs: clock.monotonicMs() };
+    const leaderTerm = { term, signal, sinceMs: clock.monotonicMs() };
     const propose = (commands: readonly Command[]) => world.propose(this, commands);
     const proposer = { propose } as unknown as Proposer;
     const clusterTimeMs = () => machine.clusterTimeMs;
     this.services = new LeaderServices({
-      ...{ config, reader: state, proposer, locations, registry, reign, clock },
+      ...{ config, reader: state, proposer, locations, registry, leaderTerm, clock },
       ...{ moves: this.#moves, logger: silentLogger },
       appliedIndex: () => state.appliedIndex,
       leadership: { clusterTimeMs } as unknown as Leadership,
@@ -93,9 +93,9 @@ class Master {
     serveWorkers(
       server as unknown as RpcServer,
       {
-        ...{ store: state, registry, locations, proposer, config },
+        ...{ ufs: state, registry, locations, proposer, config },
         proofs: new WorkerProofs(undefined),
-        leadership: { reign, status: { term }, whenReigning: () => Promise.resolve() },
+        leadership: { leaderTerm, status: { term }, whenLeading: () => Promise.resolve() },
         raft: { members: () => [], status: {} },
         leading: () => this.services,
         leader: () => Promise.resolve(this.services),
@@ -130,15 +130,15 @@ class Master {
   }
 
   end(): void {
-    this.#controller.abort(new WeirError("NotLeader", "The reign is over"));
+    this.#controller.abort(new WeirError("NotLeader", "The leader term is over"));
   }
 }
 
 /** One process of a worker, in a directory of its own. */
 class WorkerProcess {
   readonly uuid: string;
-  readonly store: BlockStore;
-  readonly writers: ContainerWriters;
+  readonly blockStore: BlockStore;
+  readonly writers: BlockFileWriters;
   readonly directory: string;
   worker: WorkerId;
   isDead = false;
@@ -149,20 +149,25 @@ class WorkerProcess {
 
   constructor(
     world: World,
-    of: Pick<WorkerProcess, "uuid" | "worker" | "directory"> & { store: BlockStore },
+    of: Pick<WorkerProcess, "uuid" | "worker" | "directory"> & { blockStore: BlockStore },
   ) {
     this.#world = world;
     this.uuid = of.uuid;
     this.worker = of.worker;
-    this.store = of.store;
+    this.blockStore = of.blockStore;
     this.directory = of.directory;
-    this.writers = new ContainerWriters(of.store);
+    this.writers = new BlockFileWriters(of.blockStore);
     const executor = new TaskExecutor({
-      ...{ store: of.store, writers: this.writers, client: this.#client, logger: silentLogger },
+      ...{
+        blockStore: of.blockStore,
+        writers: this.writers,
+        client: this.#client,
+        logger: silentLogger,
+      },
     } as unknown as ConstructorParameters<typeof TaskExecutor>[0]);
     this.#tasks = new WorkerTasks({
       execute: async (task, attempt) =>
-        task.kind === "copyContainer" || task.kind === "dropContainers"
+        task.kind === "copyBlockFile" || task.kind === "dropBlockFiles"
           ? await world.working(() => executor.execute(task, attempt))
           : obey(task),
       onResult: () => void this.#deliver(),
@@ -183,7 +188,7 @@ class WorkerProcess {
   async reportTo(master: Master): Promise<void> {
     if (!this.#isRegistered) return;
     const { steps, clock } = this.#world;
-    const reporter = new Reporter(this.store);
+    const reporter = new Reporter(this.blockStore);
     const incarnation = this.directory;
     let connection = this.#world.connect();
     while (!this.isDead && !master.isOver) {
@@ -193,7 +198,7 @@ class WorkerProcess {
       const sentMs = clock.monotonicMs();
       const beat: Heartbeat = {
         ...{ worker: this.worker, incarnation, ...report, complete: !more, waitMs: beatMs },
-        ...{ usedBytes: [], keptBytes: this.store.keptBytes, freeSlots: 8, jobs: false },
+        ...{ usedBytes: [], dirtyBytes: this.blockStore.dirtyBytes, freeSlots: 8, jobs: false },
         ...{ term: this.#tasks.term, ending: this.#tasks.ending },
       };
       await steps.next();
@@ -232,7 +237,7 @@ class WorkerProcess {
     if (reply.register) await this.#register(master);
     if (this.isDead || !reply.leader || !this.#tasks.take(reply, sentMs)) return;
     for (const id of reply.released ?? []) {
-      await this.#world.working(() => this.store.release(id));
+      await this.#world.working(() => this.blockStore.release(id));
     }
   }
 
@@ -252,23 +257,23 @@ class WorkerProcess {
     const world = this.#world;
     const isDead = () => this.isDead;
     return {
-      async *read(worker, { container: of, blockIndex, offset, length }) {
+      async *read(worker, { blockFile, blockIndex, offset, length }) {
         await world.pause();
         const other = world.workers.find((each) => each.worker === worker);
         if (isDead() || other === undefined || other.isCutOff) {
           throw new WeirError("Unavailable", "Cannot read: it does not answer");
         }
-        yield* other.store.read(of, blockIndex, { offset, length });
+        yield* other.blockStore.read(blockFile, blockIndex, { offset, length });
       },
-      openContainer: () => Promise.reject(new Error("not used")),
+      openBlockFile: () => Promise.reject(new Error("not used")),
       close: () => Promise.resolve(),
     };
   }
 }
 
-/** A container that files name and no under storage has. */
-export interface Unstored extends Container {
-  readonly id: ContainerId;
+/** A block file that files name and no under storage has. */
+export interface Unstored extends BlockFile {
+  readonly id: BlockFileId;
 }
 
 export class World {
@@ -317,18 +322,18 @@ export class World {
     return [...this.#deposed, this.leader];
   }
 
-  /** What the state says of all containers that count. */
+  /** What the state says of all block files that count. */
   get unstored(): Unstored[] {
-    return this.machine.state.entries("container/").flatMap(([key, value]) => {
-      const of = decode(container, value, key);
-      return of.references === 0 ? [] : [{ ...of, id: containerOfKept(key) }];
+    return this.machine.state.entries("blockFile/").flatMap(([key, value]) => {
+      const usage = decode(blockFile, value, key);
+      return usage.references === 0 ? [] : [{ ...usage, id: blockFileOfKept(key) }];
     });
   }
 
-  /** Workers that have all bytes of a container, whether they are reached or not. */
+  /** Workers that have all bytes of a block file, whether they are reached or not. */
   holdersOf({ id, size: wanted }: Unstored): WorkerId[] {
     return this.workers
-      .filter(({ store }) => (store.peek(id)?.prefixLength ?? 0) >= wanted)
+      .filter(({ blockStore }) => (blockStore.peek(id)?.prefixLength ?? 0) >= wanted)
       .map(({ worker }) => worker);
   }
 
@@ -390,7 +395,7 @@ export class World {
   async restart(place: number, { isWiped = false } = {}): Promise<void> {
     const [process] = this.workers.splice(place, 1);
     process!.kill();
-    this.#left.push(process!.store);
+    this.#left.push(process!.blockStore);
     await this.#startWorker(process!.uuid, process!.worker, isWiped ? undefined : process);
   }
 
@@ -407,7 +412,7 @@ export class World {
     const { state } = this.machine;
     const isAlone = (worker: WorkerId) =>
       this.unstored.some(
-        (of) => of.keepers.includes(worker) && liveKeepersOf(state, of).length === 0,
+        (of) => of.holders.includes(worker) && liveHoldersOf(state, of).length === 0,
       );
     const place = this.workers.findIndex(
       ({ worker }) => workerOf(state, worker)?.state === "lost" && !isAlone(worker),
@@ -426,19 +431,19 @@ export class World {
 
   /** The worker needs all the room that it can get, for a moment. */
   async press(place: number): Promise<void> {
-    const { store } = this.workers[place]!;
+    const { blockStore } = this.workers[place]!;
     const inode = 2 ** 40;
     for (let writeId = 1; ; writeId++) {
-      const id = { inode, writeId } as ContainerId;
+      const id = { inode, writeId } as BlockFileId;
       const options = { loaded: true, kept: false, bytes: 100 };
-      const made = await store.create(id, options).catch(() => undefined);
+      const made = await blockStore.create(id, options).catch(() => undefined);
       if (made === undefined || writeId > quotaBytes / 100) break;
       made.writers++;
     }
     for (let writeId = 1; ; writeId++) {
-      const made = store.peek({ inode, writeId } as ContainerId);
+      const made = blockStore.peek({ inode, writeId } as BlockFileId);
       if (made === undefined) return;
-      store.drop(made);
+      blockStore.drop(made);
     }
   }
 
@@ -462,10 +467,10 @@ export class World {
       });
       await this.steps.next();
     }
-    const keepers = chain.filter(({ isDead }) => !isDead).map(({ worker }) => worker);
-    if (keepers.length === 0) return;
+    const holders = chain.filter(({ isDead }) => !isDead).map(({ worker }) => worker);
+    if (holders.length === 0) return;
     const extents = extentsOver(writeId, 0, size);
-    const commit = { inode, writeId, size, extents, keepers, wanted: 2, release: true };
+    const commit = { inode, writeId, size, extents, holders, wanted: 2, release: true };
     machine.done(commitCommand(commit), session);
   }
 
@@ -497,8 +502,8 @@ export class World {
       this.steps.runOne(this.#random);
       await this.quiet();
     }
-    for (const store of [...this.#left, ...this.workers.map((each) => each.store)]) {
-      await store.close();
+    for (const blockStore of [...this.#left, ...this.workers.map((each) => each.blockStore)]) {
+      await blockStore.close();
     }
   }
 
@@ -508,11 +513,11 @@ export class World {
     if (before !== undefined) await copyDirectory(before.directory, directory);
     // Processes die, the machine goes on.
     const tiers = await openTiers([{ medium: "MEM", directories: [directory], quotaBytes }], 1);
-    const store = await BlockStore.open({
+    const blockStore = await BlockStore.open({
       ...{ tiers, blockSizeBytes, ...evictionOptions, logger: silentLogger },
     });
-    await store.scanned;
-    const process = new WorkerProcess(this, { uuid, worker, directory, store });
+    await blockStore.scanned;
+    const process = new WorkerProcess(this, { uuid, worker, directory, blockStore });
     this.workers.push(process);
     void process.begin();
   }

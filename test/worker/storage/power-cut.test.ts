@@ -12,7 +12,7 @@ import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import {
   blockSizeBytes,
   collect,
-  containerOf,
+  blockFileOf,
   openStore,
   temporaryDirectory,
   twoTiers,
@@ -20,7 +20,7 @@ import {
 
 const MiB = 1024 * 1024;
 const pageBytes = 4096;
-const id = containerOf(1);
+const id = blockFileOf(1);
 
 /** Files of a directory by name. */
 type Image = ReadonlyMap<string, Buffer>;
@@ -80,11 +80,11 @@ function withoutSomePages(file: Buffer, synced: number, random: Random): Buffer 
   return left;
 }
 
-/** All that the store has of the container, read block by block. */
-async function readAll(store: BlockStore): Promise<Buffer> {
+/** All that the store has of the block file, read block by block. */
+async function readAll(blockStore: BlockStore): Promise<Buffer> {
   const parts: Buffer[] = [];
-  for (const [index, { length }] of store.peek(id)?.blocks ?? []) {
-    parts.push(await collect(store.read(id, index, { offset: 0, length })));
+  for (const [index, { length }] of blockStore.peek(id)?.blocks ?? []) {
+    parts.push(await collect(blockStore.read(id, index, { offset: 0, length })));
   }
   return Buffer.concat(parts);
 }
@@ -102,7 +102,7 @@ describe("power cut", () => {
     const life = async (written: readonly Step[], seed: number): Promise<void> => {
       const run = String(runs++);
       const first = await openStore(tiersAt(`${run}-before`));
-      const { containersPath } = first.store.tiers[0]!.directories[0]!;
+      const { blockFilesPath } = first.blockStore.tiers[0]!.directories[0]!;
       let synced: Image = new Map();
       let syncedBytes = 0;
       let all = Buffer.alloc(0);
@@ -113,34 +113,34 @@ describe("power cut", () => {
         await sink.append(chunk);
         await sink.flush({ sync: end === "sync" });
         if (end === "sync") {
-          synced = await imageOf(containersPath);
+          synced = await imageOf(blockFilesPath);
           syncedBytes = all.length;
         }
         if (end !== "reopen") continue;
         await sink.close({ keep: true });
         sink = await first.writers.open(id, { resumeAt: all.length });
       }
-      const left = afterPowerCut(synced, await imageOf(containersPath), seededRandom(seed));
+      const left = afterPowerCut(synced, await imageOf(blockFilesPath), seededRandom(seed));
       await sink.close({ keep: true });
-      await first.store.close();
+      await first.blockStore.close();
 
       const [tier] = tiersAt(`${run}-after`);
-      const restored = join(tier!.directories[0]!, "containers");
+      const restored = join(tier!.directories[0]!, "blockFiles");
       await mkdir(restored, { recursive: true });
       for (const [name, bytes] of left) await writeFile(join(restored, name), bytes);
-      const { store, writers } = await openStore([tier!], 2);
+      const { blockStore, writers } = await openStore([tier!], 2);
       try {
-        const got = await readAll(store);
+        const got = await readAll(blockStore);
         assert.ok(got.length >= syncedBytes, `${got.length} of ${syncedBytes} synced bytes`);
         assert.ok(got.equals(all.subarray(0, got.length)), "other bytes than were written");
         if (got.length === 0) return;
-        assert.equal(store.peek(id)!.kept, true);
+        assert.equal(blockStore.peek(id)!.kept, true);
         const again = await writers.open(id, { resumeAt: got.length });
         await again.append(all.subarray(got.length));
         await again.close({ keep: true });
-        assert.ok((await readAll(store)).equals(all));
+        assert.ok((await readAll(blockStore)).equals(all));
       } finally {
-        await store.close();
+        await blockStore.close();
       }
     };
     await fc.assert(fc.asyncProperty(steps, fc.nat(), life), { numRuns: 60 });
@@ -157,12 +157,12 @@ describe("power cut", () => {
     await second.append(randomBytes(blockSizeBytes));
     await second.flush({ sync: true });
     await second.close({ keep: false });
-    await first.store.close();
-    const { store } = await openStore(tiersAt("disowned"), 2);
+    await first.blockStore.close();
+    const { blockStore } = await openStore(tiersAt("disowned"), 2);
     try {
-      assert.ok((await readAll(store)).equals(kept));
+      assert.ok((await readAll(blockStore)).equals(kept));
     } finally {
-      await store.close();
+      await blockStore.close();
     }
   });
 });

@@ -1,4 +1,4 @@
-/** A start with very many containers: threads read their files, and what is not as it is described is looked at by itself. */
+/** A start with very many block files: threads read their files, and what is not as it is described is looked at by itself. */
 import assert from "node:assert/strict";
 import { appendFile, copyFile, readdir, stat, truncate } from "node:fs/promises";
 import { join } from "node:path";
@@ -7,13 +7,13 @@ import { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import { openTiers } from "../../../src/worker/tiers/tiers.ts";
 import {
   firstInodeOfMany,
-  makeManyContainers,
+  makeManyBlockFiles,
   writeIdOfMany,
 } from "../../support/many-block-files.ts";
 import {
   blockSizeBytes,
   collect,
-  containerOf,
+  blockFileOf,
   evictionOptions,
   flipByte,
   openStore,
@@ -24,13 +24,13 @@ import {
 const count = 1200;
 const data = Buffer.alloc(100, "x");
 
-describe("a start with very many containers", () => {
+describe("a start with very many block files", () => {
   it("takes over each once, be it as it is described or not, while it serves them", async () => {
     const root = await temporaryDirectory();
     const configs = twoTiers(root.path, [2 ** 30, 2 ** 30]);
     const first = await openStore(configs);
     const [released, longer, shorter, illegible, twice] = [1, 2, 3, 4, 5].map((i) =>
-      containerOf(i),
+      blockFileOf(i),
     );
     for (const id of [released!, longer!, shorter!, illegible!, twice!]) {
       const sink = await first.writers.open(id, { resumeAt: 0 });
@@ -38,49 +38,52 @@ describe("a start with very many containers", () => {
       await sink.flush({ sync: true });
       await sink.close({ keep: true });
     }
-    await first.store.release(released!);
-    const [fast, slow] = first.store.tiers.map(({ directories }) => directories[0]!);
-    await first.store.close();
+    await first.blockStore.release(released!);
+    const [fast, slow] = first.blockStore.tiers.map(({ directories }) => directories[0]!);
+    await first.blockStore.close();
     const file = (inode: number, ending = "") => fast!.dataPath(`${String(inode)}.100${ending}`);
     await appendFile(file(2), "never flushed");
     await truncate(file(3), 150_000);
     await flipByte(file(4, ".meta"), 10);
     for (const ending of ["", ".meta"]) {
-      await copyFile(file(5, ending), join(slow!.containersPath, `5.100${ending}`));
+      await copyFile(file(5, ending), join(slow!.blockFilesPath, `5.100${ending}`));
     }
-    makeManyContainers(fast!.containersPath, { count, data, blockSizeBytes });
+    makeManyBlockFiles(fast!.blockFilesPath, { count, data, blockSizeBytes });
 
     const troubles: string[] = [];
     const warn = (_: object, message: string) => troubles.push(message);
     const logger = { ...silentLogger, warn, error: warn };
     const tiers = await openTiers(configs, 2);
-    const store = await BlockStore.open({ tiers, blockSizeBytes, ...evictionOptions, logger });
+    const blockStore = await BlockStore.open({ tiers, blockSizeBytes, ...evictionOptions, logger });
     try {
       const asked = Array.from({ length: 150 }, (_, i) =>
-        containerOf(firstInodeOfMany + 8 * i, writeIdOfMany),
+        blockFileOf(firstInodeOfMany + 8 * i, writeIdOfMany),
       );
       for (const id of asked) {
-        assert.deepEqual(await collect(store.read(id, 0, { offset: 0, length: 100 })), data);
+        assert.deepEqual(await collect(blockStore.read(id, 0, { offset: 0, length: 100 })), data);
       }
-      await store.scanned;
-      assert.equal(store.isScanned, true);
-      assert.equal(store.count, count + 4);
-      const lengths = [released, longer, shorter, twice].map((id) => store.peek(id!)?.bytes);
+      await blockStore.scanned;
+      assert.equal(blockStore.isScanned, true);
+      assert.equal(blockStore.count, count + 4);
+      const lengths = [released, longer, shorter, twice].map((id) => blockStore.peek(id!)?.bytes);
       assert.deepEqual(lengths, [200_000, 200_000, 131_072, 200_000]);
-      assert.equal(store.usage[0]!.usedBytes + store.usage[1]!.usedBytes, 731_072 + count * 100);
-      const kept = [...store.containers].filter((each) => each.kept).length;
+      assert.equal(
+        blockStore.usage[0]!.usedBytes + blockStore.usage[1]!.usedBytes,
+        731_072 + count * 100,
+      );
+      const kept = [...blockStore.blockFiles].filter((each) => each.kept).length;
       assert.equal(kept, 3 + 0.9 * count);
-      const { kept: isKept, isUnsure } = store.peek(released!)!;
+      const { kept: isKept, isUnsure } = blockStore.peek(released!)!;
       assert.deepEqual({ isKept, isUnsure }, { isKept: false, isUnsure: true });
       assert.equal((await stat(file(2))).size, 200_000);
       assert.equal((await readdir(fast!.asidePath)).length, 2);
       assert.deepEqual(troubles.sort(), [
-        "a container cannot be taken over",
-        "a container was there twice",
-        "the end of a container was never synced",
+        "a block file cannot be taken over",
+        "a block file was there twice",
+        "the end of a block file was never synced",
       ]);
     } finally {
-      await store.close();
+      await blockStore.close();
       await root.remove();
     }
   });

@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { setMaxListeners } from "node:events";
 import { mkdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import type { BlockClient, ContainerId } from "../../../src/blocks/types.ts";
+import type { BlockClient, BlockFileId } from "../../../src/blocks/types.ts";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import type { MountId, WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -11,12 +11,12 @@ import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { BlockLoader } from "../../../src/worker/read/block-loader.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
-import type { ContainerWriters } from "../../../src/worker/storage/sink.ts";
-import { copyContainer } from "../../../src/worker/tasks/replicate-task.ts";
+import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
+import { copyBlockFile } from "../../../src/worker/tasks/replicate-task.ts";
 import {
   blockSizeBytes,
   collect,
-  containerOf,
+  blockFileOf,
   flipByte,
   never,
   openStore,
@@ -31,11 +31,11 @@ const [first, second] = [1 as WorkerId, 2 as WorkerId];
 
 describe("copies that a worker is asked to have", () => {
   const bytes = randomBytes(2 * MiB + 5000);
-  const id = containerOf(7);
+  const id = blockFileOf(7);
   let root: { path: string; remove(): Promise<void> };
   let ufs: UnderFileSystem;
-  let store: BlockStore;
-  let writers: ContainerWriters;
+  let blockStore: BlockStore;
+  let writers: BlockFileWriters;
   let loader: BlockLoader;
   let fingerprint: string;
   /** How many bytes of a block each of the others gives before it fails. */
@@ -53,14 +53,14 @@ describe("copies that a worker is asked to have", () => {
       }
       if (end < offset + length) throw new WeirError("Unavailable", "Cannot read: it died");
     },
-    openContainer: () => Promise.reject(new Error("not used")),
+    openBlockFile: () => Promise.reject(new Error("not used")),
     close: () => Promise.resolve(),
   };
 
   const start = async (quotas: [number, number] = [10 * MiB, 10 * MiB]) => {
-    ({ store, writers } = await openStore(twoTiers(root.path, quotas)));
+    ({ blockStore, writers } = await openStore(twoTiers(root.path, quotas)));
     const mounts = { get: () => Promise.resolve(ufs) };
-    loader = new BlockLoader({ store, mounts, logger: silentLogger });
+    loader = new BlockLoader({ blockStore, mounts, logger: silentLogger });
   };
   beforeEach(async () => {
     root = await temporaryDirectory();
@@ -78,7 +78,7 @@ describe("copies that a worker is asked to have", () => {
   });
   afterEach(async () => {
     await loader.close();
-    await store.close();
+    await blockStore.close();
     await ufs.close();
     await root.remove();
   });
@@ -91,16 +91,16 @@ describe("copies that a worker is asked to have", () => {
   ) => {
     const object = { mountId: 1 as MountId, path: "file", fingerprint, writeId: id.writeId };
     const task = {
-      ...({ kind: "copyContainer", taskId: 1, ...id, size: bytes.length, from } as const),
+      ...({ kind: "copyBlockFile", taskId: 1, ...id, size: bytes.length, from } as const),
       ufs: isStored ? object : undefined,
       ...{ medium: undefined, bytesPerSecond, blocks },
     };
-    return copyContainer(task, { store, writers, loader, client }, never);
+    return copyBlockFile(task, { blockStore, writers, loader, client }, never);
   };
-  const content = async (of: ContainerId) => {
+  const content = async (blockFile: BlockFileId) => {
     const parts: Buffer[] = [];
-    for (const [index, { length }] of store.peek(of)!.blocks) {
-      parts[index] = await collect(store.read(of, index, { offset: 0, length }));
+    for (const [index, { length }] of blockStore.peek(blockFile)!.blocks) {
+      parts[index] = await collect(blockStore.read(blockFile, index, { offset: 0, length }));
     }
     return Buffer.concat(parts);
   };
@@ -109,66 +109,66 @@ describe("copies that a worker is asked to have", () => {
     others.set(first, MiB / 3);
     await copy(false);
     assert.ok(bytes.equals(await content(id)));
-    assert.equal(store.peek(id)!.kept, true);
-    await store.close();
+    assert.equal(blockStore.peek(id)!.kept, true);
+    await blockStore.close();
     await start();
-    assert.equal(store.peek(id)?.kept, true);
+    assert.equal(blockStore.peek(id)?.kept, true);
     assert.ok(bytes.equals(await content(id)));
   });
 
   it("are made of what is here, as far as it is whole", async () => {
     await write(writers, id, bytes);
-    await store.release(id);
+    await blockStore.release(id);
     await copy(false);
-    assert.deepEqual([given, store.peek(id)!.kept], [0, true]);
-    await flipByte(store.peek(id)!.path, MiB + 77);
-    await flipByte(store.peek(id)!.path, bytes.length - 1);
+    assert.deepEqual([given, blockStore.peek(id)!.kept], [0, true]);
+    await flipByte(blockStore.peek(id)!.path, MiB + 77);
+    await flipByte(blockStore.peek(id)!.path, bytes.length - 1);
     await copy(false);
     assert.equal(given, 64 * 1024 + 5000, "only what is damaged is fetched");
     assert.ok(bytes.equals(await content(id)));
-    assert.equal(store.report(id)!.length, bytes.length);
-    assert.deepEqual(store.diskTrouble, { damagedBlocks: 2, repairedBlocks: 2, failing: [] });
+    assert.equal(blockStore.report(id)!.length, bytes.length);
+    assert.deepEqual(blockStore.diskTrouble, { damagedBlocks: 2, repairedBlocks: 2, failing: [] });
   });
 
   it("are repaired as far as others give the bytes", async () => {
     await write(writers, id, bytes);
-    await flipByte(store.peek(id)!.path, 77);
-    await flipByte(store.peek(id)!.path, MiB - 1);
-    await flipByte(store.peek(id)!.path, 2 * MiB + 77);
+    await flipByte(blockStore.peek(id)!.path, 77);
+    await flipByte(blockStore.peek(id)!.path, MiB - 1);
+    await flipByte(blockStore.peek(id)!.path, 2 * MiB + 77);
     others = new Map([[first, MiB / 2]]);
     await assert.rejects(copy(false), (error) => hasCode(error, "Unavailable"));
-    assert.deepEqual(store.report(id)!.blocks, [1, 2]);
+    assert.deepEqual(blockStore.report(id)!.blocks, [1, 2]);
   });
 
   it("get no other bytes than were written, whatever others have", async () => {
     await write(writers, id, randomBytes(bytes.length));
-    const { path } = store.peek(id)!;
+    const { path } = blockStore.peek(id)!;
     await flipByte(path, MiB + 77);
     const before = await readFile(path);
     await assert.rejects(copy(false), (error) => hasCode(error, "Corrupt"));
     assert.ok(before.equals(await readFile(path)));
-    assert.deepEqual(store.report(id)!.blocks, [0, 2]);
+    assert.deepEqual(blockStore.report(id)!.blocks, [0, 2]);
   });
 
   it("stay as they are when they are damaged and nobody gives the bytes", async () => {
     await write(writers, id, bytes);
-    await flipByte(store.peek(id)!.path, MiB + 77);
+    await flipByte(blockStore.peek(id)!.path, MiB + 77);
     others = new Map([[first, 0]]);
     await assert.rejects(copy(false), (error) => hasCode(error, "Unavailable"));
-    assert.deepEqual(store.report(id)!.blocks, [0, 2]);
-    const got = await collect(store.read(id, 1, { offset: 100_000, length: 5 }));
+    assert.deepEqual(blockStore.report(id)!.blocks, [0, 2]);
+    const got = await collect(blockStore.read(id, 1, { offset: 100_000, length: 5 }));
     assert.ok(got.equals(bytes.subarray(MiB + 100_000, MiB + 100_005)));
   });
 
   it("leave nothing behind when nobody gives the bytes", async () => {
     others = new Map([[first, MiB / 2]]);
     await assert.rejects(copy(false), (error) => hasCode(error, "Unavailable"));
-    assert.equal(store.peek(id), undefined);
+    assert.equal(blockStore.peek(id), undefined);
   });
 
   it("are of the blocks alone that are wanted, with those that came before", async () => {
     await copy(true, [], undefined, { from: 2, to: 3 });
-    assert.deepEqual([loader.storeBytes, store.report(id)!.blocks], [5000, [2]]);
+    assert.deepEqual([loader.storeBytes, blockStore.report(id)!.blocks], [5000, [2]]);
     await copy(true, [], undefined, { from: 0, to: 3 });
     assert.equal(loader.storeBytes, bytes.length);
     assert.ok(bytes.equals(await content(id)));
@@ -184,24 +184,24 @@ describe("copies that a worker is asked to have", () => {
   it("are cached where a store has the bytes, which is asked only for what the others do not give", async () => {
     await copy(true);
     assert.ok(bytes.equals(await content(id)));
-    assert.deepEqual([loader.storeBytes, store.peek(id)!.kept], [0, false]);
-    store.drop(store.peek(id)!);
+    assert.deepEqual([loader.storeBytes, blockStore.peek(id)!.kept], [0, false]);
+    blockStore.drop(blockStore.peek(id)!);
     others = new Map([[first, MiB / 2]]);
     given = 0;
     await copy(true);
     assert.ok(bytes.equals(await content(id)));
     assert.equal(loader.storeBytes, bytes.length - given);
-    store.drop(store.peek(id)!);
+    blockStore.drop(blockStore.peek(id)!);
     await copy(true, []);
     assert.ok(bytes.equals(await content(id)));
   });
 
   it("are refused where the tiers are full of what has to be kept", async () => {
-    await store.close();
+    await blockStore.close();
     await start([3 * MiB, 1]);
-    await write(writers, containerOf(8), bytes);
+    await write(writers, blockFileOf(8), bytes);
     await assert.rejects(copy(true), (error) => hasCode(error, "NoSpace"));
     await assert.rejects(copy(false), (error) => hasCode(error, "NoSpace"));
-    assert.equal(store.peek(id), undefined);
+    assert.equal(blockStore.peek(id), undefined);
   });
 });

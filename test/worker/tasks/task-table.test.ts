@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { WeirError } from "../../../src/lib/errors.ts";
-import type { LineageId, MountId, UfsOpId, WriteId } from "../../../src/lib/ids.ts";
+import type { LineageId, MountId, WritebackOpId, WriteId } from "../../../src/lib/ids.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import type { Attempt } from "../../../src/worker/tasks/executor.ts";
 import { WorkerTasks } from "../../../src/worker/tasks/task-table.ts";
@@ -28,21 +28,21 @@ describe("the tasks of a worker", () => {
   afterEach(() => tasks.stop(new WeirError("Cancelled", "The test is over")));
 
   const deletion = (taskId: number, op = 7): Task => ({
-    kind: "ufsOp",
+    kind: "writebackOp",
     taskId,
-    op: op as UfsOpId,
+    op: op as WritebackOpId,
     mount: { id: 1 as MountId, uri: "file:///x", readOnly: false, options: {} },
     action: { kind: "delete", path: "a", of: "file" },
   });
   const take = (term: number, handed: Task[], of: { sentMs?: number; cancelled?: number[] } = {}) =>
     tasks.take(
-      { term, tasks: handed, cancelled: of.cancelled, effectLeaseMs: leaseMs },
+      { term, tasks: handed, cancelled: of.cancelled, writebackLeaseMs: leaseMs },
       of.sentMs ?? clock.monotonicMs(),
     );
   const done = (taskId: number): TaskResult => ({
     kind: "ufsDone",
     taskId,
-    op: 7 as UfsOpId,
+    op: 7 as WritebackOpId,
     fingerprint: undefined,
   });
 
@@ -106,7 +106,7 @@ describe("the tasks of a worker", () => {
 
   it("do the removal of many files after each earlier attempt at one of them, and tell of all that go on", async () => {
     const files = [8, 7].map((op) => {
-      return { op: op as UfsOpId, path: String(op), base: undefined, aside: undefined };
+      return { op: op as WritebackOpId, path: String(op), base: undefined, aside: undefined };
     });
     take(1, [deletion(1), { ...deletion(2, 8), action: { kind: "deleteFiles", files } } as Task]);
     await turn();

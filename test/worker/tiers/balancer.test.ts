@@ -4,11 +4,11 @@ import { systemClock } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { Balancer } from "../../../src/worker/tiers/balancer.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
-import type { ContainerWriters } from "../../../src/worker/storage/sink.ts";
+import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import {
   blockSizeBytes,
   collect,
-  containerOf,
+  blockFileOf,
   never,
   openStore,
   temporaryDirectory,
@@ -20,37 +20,37 @@ const MiB = 1024 * 1024;
 
 describe("tiers in balance", () => {
   let root: { path: string; remove(): Promise<void> };
-  let store: BlockStore;
-  let writers: ContainerWriters;
+  let blockStore: BlockStore;
+  let writers: BlockFileWriters;
   let balancer: Balancer;
   let nowMs = 0;
   const clock = { ...systemClock, monotonicMs: () => nowMs };
   beforeEach(async () => {
     root = await temporaryDirectory();
     const tiers = twoTiers(root.path, [10 * MiB, 10 * MiB]);
-    ({ store, writers } = await openStore(tiers, 1, blockSizeBytes, clock));
-    balancer = new Balancer({ store, clock, logger: silentLogger });
+    ({ blockStore, writers } = await openStore(tiers, 1, blockSizeBytes, clock));
+    balancer = new Balancer({ blockStore, clock, logger: silentLogger });
   });
   afterEach(async () => {
-    await store.close();
+    await blockStore.close();
     await root.remove();
   });
 
   const round = () => balancer.round(never);
-  const placeOf = (inode: number) => store.peek(containerOf(inode))?.tier.place;
+  const placeOf = (inode: number) => blockStore.peek(blockFileOf(inode))?.tier.place;
   const placesOf = (inodes: readonly number[]) => inodes.map(placeOf);
   /** Each of 1 MiB, a minute between one and the next. */
   const fill = async (inodes: readonly number[], { kept }: { kept: boolean }) => {
     for (const inode of inodes) {
       nowMs += 60_000;
-      await write(writers, containerOf(inode), Buffer.alloc(MiB, inode));
-      if (!kept) await store.release(containerOf(inode));
+      await write(writers, blockFileOf(inode), Buffer.alloc(MiB, inode));
+      if (!kept) await blockStore.release(blockFileOf(inode));
     }
   };
   const use = (inode: number, times: number) => {
     for (let i = 0; i < times; i++) {
       nowMs += 60_000;
-      assert.ok(store.find(containerOf(inode), 0, 1));
+      assert.ok(blockStore.find(blockFileOf(inode), 0, 1));
     }
   };
 
@@ -62,9 +62,9 @@ describe("tiers in balance", () => {
     assert.deepEqual(placesOf([1, 2, 3, 4]), [0, 1, 0, 0]);
     await fill([11], { kept: false });
     await fill([12, 13, 14, 15, 16, 17, 18, 19, 20], { kept: false });
-    assert.ok(store.usage.every(({ usedBytes, quotaBytes }) => usedBytes === quotaBytes));
+    assert.ok(blockStore.usage.every(({ usedBytes, quotaBytes }) => usedBytes === quotaBytes));
     await round();
-    for (const { usedBytes } of store.usage) assert.ok(usedBytes <= 9.5 * MiB);
+    for (const { usedBytes } of blockStore.usage) assert.ok(usedBytes <= 9.5 * MiB);
     assert.equal(placeOf(2), 1, "nobody else has it");
     const lost = Array.from({ length: 20 }, (_, i) => i + 1).filter(
       (inode) => placeOf(inode) === undefined,
@@ -72,14 +72,14 @@ describe("tiers in balance", () => {
     assert.ok(lost.length > 0 && lost.length <= 2, `gone: ${lost.join()}`);
   });
 
-  it("leaves a tier alone that one container fills, and what is pinned there", async () => {
-    await write(writers, containerOf(1), randomBytes(9.8 * MiB));
-    await store.release(containerOf(1));
+  it("leaves a tier alone that one block file fills, and what is pinned there", async () => {
+    await write(writers, blockFileOf(1), randomBytes(9.8 * MiB));
+    await blockStore.release(blockFileOf(1));
     await round();
     assert.equal(placeOf(1), 0);
-    store.drop(store.peek(containerOf(1))!);
+    blockStore.drop(blockStore.peek(blockFileOf(1))!);
     await fill([2, 3, 4, 5, 6, 7, 8, 9, 10, 11], { kept: false });
-    store.room.pinned.set(containerOf(2).inode, "SSD");
+    blockStore.space.pinned.set(blockFileOf(2).inode, "SSD");
     await round();
     assert.deepEqual(placesOf([2, 3, 4]), [0, 1, 0]);
   });
@@ -90,14 +90,14 @@ describe("tiers in balance", () => {
     await fill([11], { kept: true });
     assert.deepEqual(placesOf([9, 10, 11]), [0, 0, 1], "there is no room for it above");
     use(11, 1);
-    assert.deepEqual([...store.takeReadAgain()], [], "one read alone changes nothing");
+    assert.deepEqual([...blockStore.takeReadAgain()], [], "one read alone changes nothing");
     let isReading = true;
     let reads = 0;
     const reading = (async () => {
       for (; isReading; reads++) {
         for (const inode of [9, 11]) {
           const range = { offset: 0, length: MiB };
-          const got = await collect(store.read(containerOf(inode), 0, range));
+          const got = await collect(blockStore.read(blockFileOf(inode), 0, range));
           assert.ok(got.equals(Buffer.alloc(MiB, inode)));
         }
       }
@@ -108,17 +108,21 @@ describe("tiers in balance", () => {
     await reading;
     assert.ok(reads > 0);
     assert.deepEqual(placesOf([9, 10, 11]), [1, 1, 0]);
-    for (const { usedBytes, quotaBytes } of store.usage) assert.ok(usedBytes <= quotaBytes);
+    for (const { usedBytes, quotaBytes } of blockStore.usage) assert.ok(usedBytes <= quotaBytes);
   });
 
   it("brings up what a reader asks for, in exchange for anything colder, once it is loaded", async () => {
     await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10], { kept: false });
     await round();
     await fill([11, 12], { kept: false });
-    const asked = store.peek(containerOf(12))!;
-    assert.equal(await store.placement.promote(asked), false, "it is hardly warmer than others");
+    const asked = blockStore.peek(blockFileOf(12))!;
+    assert.equal(
+      await blockStore.placement.promote(asked),
+      false,
+      "it is hardly warmer than others",
+    );
     asked.writers += 1;
-    store.promoteSoon(asked);
+    blockStore.promoteSoon(asked);
     await round();
     assert.equal(asked.tier.place, 1);
     asked.writers -= 1;
@@ -129,7 +133,7 @@ describe("tiers in balance", () => {
   it("tries again later what could not be moved", async () => {
     await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10], { kept: true });
     const tried: string[] = [];
-    store.placement.leave = ({ key }) => {
+    blockStore.placement.leave = ({ key }) => {
       tried.push(key);
       return Promise.reject(new Error("the disk is full"));
     };
@@ -142,52 +146,56 @@ describe("tiers in balance", () => {
 
   it("moves nothing onto itself: neither what is where it is pinned by now, nor over a file that is still read", async () => {
     await fill([1], { kept: true });
-    const container = store.peek(containerOf(1))!;
+    const blockFile = blockStore.peek(blockFileOf(1))!;
     // A list of what is misplaced may be old.
-    assert.equal(await store.placement.place(container, "SSD"), true);
-    container.leases += 1;
-    assert.equal(await store.placement.place(container, "HDD"), true);
-    assert.equal(container.tier.place, 1);
-    assert.equal(await store.placement.place(container, "SSD"), false, "its former file is there");
-    assert.equal(await store.placement.promote(container), false);
-    container.leases -= 1;
-    store.settleLeases(container);
-    await store.settle();
-    assert.equal(await store.placement.place(container, "SSD"), true);
-    const got = await collect(store.read(container.id, 0, { offset: 0, length: MiB }));
+    assert.equal(await blockStore.placement.place(blockFile, "SSD"), true);
+    blockFile.leases += 1;
+    assert.equal(await blockStore.placement.place(blockFile, "HDD"), true);
+    assert.equal(blockFile.tier.place, 1);
+    assert.equal(
+      await blockStore.placement.place(blockFile, "SSD"),
+      false,
+      "its former file is there",
+    );
+    assert.equal(await blockStore.placement.promote(blockFile), false);
+    blockFile.leases -= 1;
+    blockStore.settleLeases(blockFile);
+    await blockStore.settle();
+    assert.equal(await blockStore.placement.place(blockFile, "SSD"), true);
+    const got = await collect(blockStore.read(blockFile.id, 0, { offset: 0, length: MiB }));
     assert.ok(got.equals(Buffer.alloc(MiB, 1)));
   });
 
   it("leaves alone what somebody began to write to while there was room made for it", async () => {
     await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11], { kept: true });
     use(11, 4);
-    const promoting = store.placement.promote(store.peek(containerOf(11))!);
-    const sink = await writers.open(containerOf(11), { resumeAt: MiB });
+    const promoting = blockStore.placement.promote(blockStore.peek(blockFileOf(11))!);
+    const sink = await writers.open(blockFileOf(11), { resumeAt: MiB });
     await sink.append(Buffer.alloc(1000, 7));
     assert.equal(await promoting, false);
     await sink.close({ keep: true });
-    const got = await collect(store.read(containerOf(11), 1, { offset: 0, length: 1000 }));
+    const got = await collect(blockStore.read(blockFileOf(11), 1, { offset: 0, length: 1000 }));
     assert.ok(got.equals(Buffer.alloc(1000, 7)));
   });
 
   it("takes nothing away from a new copy when the former one was dropped on its way", async () => {
-    await write(writers, containerOf(1), Buffer.alloc(4 * MiB, 1));
-    const moving = store.placement.place(store.peek(containerOf(1))!, "HDD");
-    store.drop(store.peek(containerOf(1))!);
-    const writing = write(writers, containerOf(1), Buffer.alloc(MiB, 2));
+    await write(writers, blockFileOf(1), Buffer.alloc(4 * MiB, 1));
+    const moving = blockStore.placement.place(blockStore.peek(blockFileOf(1))!, "HDD");
+    blockStore.drop(blockStore.peek(blockFileOf(1))!);
+    const writing = write(writers, blockFileOf(1), Buffer.alloc(MiB, 2));
     await assert.rejects(moving, { code: "NotFound" });
     await writing;
-    await store.settle();
-    const got = await collect(store.read(containerOf(1), 0, { offset: 0, length: MiB }));
+    await blockStore.settle();
+    const got = await collect(blockStore.read(blockFileOf(1), 0, { offset: 0, length: MiB }));
     assert.ok(got.equals(Buffer.alloc(MiB, 2)));
   });
 
   it("lets a repair that comes meanwhile wait for its turn", async () => {
-    await write(writers, containerOf(1), Buffer.alloc(4 * MiB, 1));
-    const container = store.peek(containerOf(1))!;
-    const moving = store.placement.place(container, "HDD");
-    await store.repair(container, () => assert.fail("nothing is damaged"));
-    assert.equal(container.tier.place, 1);
+    await write(writers, blockFileOf(1), Buffer.alloc(4 * MiB, 1));
+    const blockFile = blockStore.peek(blockFileOf(1))!;
+    const moving = blockStore.placement.place(blockFile, "HDD");
+    await blockStore.repair(blockFile, () => assert.fail("nothing is damaged"));
+    assert.equal(blockFile.tier.place, 1);
     assert.equal(await moving, true);
   });
 });

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { Ranking } from "../../../src/lib/collections/indexed-heap.ts";
-import { warmthOfUse } from "../../../src/worker/tiers/eviction-order.ts";
+import { IndexedHeap } from "../../../src/lib/collections/indexed-heap.ts";
+import { evictionScoreOfUse } from "../../../src/worker/tiers/eviction-order.ts";
 import { byFuture, byOrder, hitRate, readTrace } from "../../support/access-trace.ts";
 
 const lru = { halfLifeMs: 0 };
@@ -11,12 +11,12 @@ describe("order of eviction", () => {
   it("LRU: what was used last goes last", () => {
     fc.assert(
       fc.property(steps, (uses) => {
-        const ranking = new Ranking<number>();
+        const ranking = new IndexedHeap<number>();
         let model: number[] = [];
         let nowMs = 0;
         for (const { file, afterMs } of uses) {
           nowMs += afterMs;
-          ranking.set(file, warmthOfUse(lru, nowMs, ranking.rankOf(file)));
+          ranking.set(file, evictionScoreOfUse(lru, nowMs, ranking.rankOf(file)));
           model = [...model.filter((each) => each !== file), file];
           assert.deepEqual([...ranking], model);
         }
@@ -28,17 +28,20 @@ describe("order of eviction", () => {
     const halfLifeMs = 10_000;
     fc.assert(
       fc.property(steps, (uses) => {
-        const warmth = new Map<number, number>();
+        const evictionScore = new Map<number, number>();
         const history = new Map<number, number[]>();
         let nowMs = 0;
         for (const { file, afterMs } of uses) {
           nowMs += afterMs;
-          warmth.set(file, warmthOfUse({ halfLifeMs }, nowMs, warmth.get(file)));
+          evictionScore.set(
+            file,
+            evictionScoreOfUse({ halfLifeMs }, nowMs, evictionScore.get(file)),
+          );
           history.set(file, [...(history.get(file) ?? []), nowMs]);
         }
         for (const [file, usedMs] of history) {
           const weight = usedMs.reduce((sum, at) => sum + 2 ** ((at - nowMs) / halfLifeMs), 0);
-          const shown = 2 ** (warmth.get(file)! - nowMs / halfLifeMs);
+          const shown = 2 ** (evictionScore.get(file)! - nowMs / halfLifeMs);
           assert.ok(Math.abs(shown - weight) < 1e-6 * weight, `${shown} instead of ${weight}`);
         }
       }),

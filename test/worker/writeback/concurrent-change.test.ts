@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
-import { isHidden } from "../../support/fakes/memory-store.ts";
+import { isHidden } from "../../support/fakes/memory-ufs.ts";
 import { World } from "../../master/support/writeback-world.ts";
 
 /** The bytes have been read, and nothing is under the name; or the store is about to put them there, whoever calls it back. */
@@ -16,11 +16,11 @@ describe("a file that is being persisted", () => {
   ): Promise<Map<string, string>> {
     const world = new World(seededRandom(1));
     try {
-      const { store } = world;
-      const usual = store[moment];
+      const { ufs } = world;
+      const usual = ufs[moment];
       let goOn: (() => void) | undefined;
-      store[moment] = async () => {
-        store[moment] = usual;
+      ufs[moment] = async () => {
+        ufs[moment] = usual;
         await new Promise<void>((resolve) => (goOn = resolve));
       };
       world.write(rootInodeId, "a");
@@ -28,14 +28,10 @@ describe("a file that is being persisted", () => {
       change(world);
       let rounds = 0;
       await world.runUntil(() => ++rounds > 50);
-      assert.deepEqual(
-        [...store.nodes.keys()],
-        [""],
-        "something was done before the persist ended",
-      );
+      assert.deepEqual([...ufs.nodes.keys()], [""], "something was done before the persist ended");
       goOn!();
       await world.settle();
-      const files = [...store.nodes].filter(([path]) => path !== "" && !isHidden(path));
+      const files = [...ufs.nodes].filter(([path]) => path !== "" && !isHidden(path));
       return new Map(files.map(([path, { content }]) => [path, content.toString("latin1")]));
     } finally {
       world.end();

@@ -3,7 +3,12 @@ import { mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
-import { type InodeId, type MountId, rootInodeId, type UfsOpId } from "../../../src/lib/ids.ts";
+import {
+  type InodeId,
+  type MountId,
+  rootInodeId,
+  type WritebackOpId,
+} from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
 import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
@@ -18,17 +23,17 @@ const never = new AbortController().signal;
 
 describe("a persist that was done and never reported", () => {
   let directory: string;
-  let store: UnderFileSystem;
+  let ufs: UnderFileSystem;
   let fixture: LeaderFixture;
 
   beforeEach(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-persist-"));
-    store = await openUfs({ uri: pathToFileURL(directory).href, readOnly: false, options: {} });
+    ufs = await openUfs({ uri: pathToFileURL(directory).href, readOnly: false, options: {} });
     fixture = new LeaderFixture();
   });
   afterEach(async () => {
     fixture.end();
-    await store.close();
+    await ufs.close();
     await rm(directory, { recursive: true, force: true });
   });
 
@@ -40,13 +45,13 @@ describe("a persist that was done and never reported", () => {
       kind: "mount",
       parent: rootInodeId,
       name: "m",
-      uri: store.uri,
+      uri: ufs.uri,
       readOnly: false,
       options: {},
     });
     const mountId = mounted.id as number as MountId;
     await writeFile(join(directory, "f"), "a".repeat(250));
-    const { fingerprint } = (await store.stat("f"))!;
+    const { fingerprint } = (await ufs.stat("f"))!;
     machine.done(pageOf(mounted.status!.inode, [entryOf("f", { size: 250, fingerprint })]));
     const { id: inode } = machine.at("/m/f");
     const layouts = new Layouts({
@@ -55,29 +60,30 @@ describe("a persist that was done and never reported", () => {
       pendingRenames: () => [],
       silentMs: () => 0,
     });
-    const layoutOf = (of: InodeId) => layouts.layoutOf(of);
+    const layoutOf = (inode: InodeId) => layouts.layoutOf(inode);
     const overwrite = (from: number, to: number) => {
       const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
       const extents = extentsOver(writeId, from, to);
       const { version: baseVersion } = machine.at("/m/f");
-      const commit = { inode, writeId, baseVersion, size: 250, extents, keepers: [worker] };
+      const commit = { inode, writeId, baseVersion, size: 250, extents, holders: [worker] };
       machine.done(commitCommand({ ...commit, release: true }), session);
     };
 
     /** What the store's object has, and "b" where the worker has newer bytes. */
     async function* readFileOf(layout: FileLayout, signal: AbortSignal) {
       for (const { block, length, fileOffset } of layout.segments) {
-        const { ufs } = layout;
-        if (ufs === undefined || block?.writeId !== ufs.writeId) yield Buffer.alloc(length, "b");
+        const source = layout.ufs;
+        if (source === undefined || block?.writeId !== source.writeId)
+          yield Buffer.alloc(length, "b");
         else {
-          const range = { offset: fileOffset, length, fingerprint: ufs.fingerprint, signal };
-          yield* store.read(ufs.path, range);
+          const range = { offset: fileOffset, length, fingerprint: source.fingerprint, signal };
+          yield* ufs.read(source.path, range);
         }
       }
     }
     const executor = new TaskExecutor({
       mounts: {
-        use: () => store,
+        use: () => ufs,
         useOnce: () => assert.fail("it is mounted"),
       },
       readFile: readFileOf,
@@ -88,10 +94,10 @@ describe("a persist that was done and never reported", () => {
       logger: silentLogger,
     } as unknown as ConstructorParameters<typeof TaskExecutor>[0]);
     const execute = async (action: UfsAction) => {
-      const mount = { id: mountId, uri: store.uri, readOnly: false, options: {} };
-      const op = 1 as UfsOpId;
+      const mount = { id: mountId, uri: ufs.uri, readOnly: false, options: {} };
+      const op = 1 as WritebackOpId;
       const result = await executor.execute(
-        { kind: "ufsOp", taskId: 1, op, mount, action },
+        { kind: "writebackOp", taskId: 1, op, mount, action },
         { signal: never, permit: () => undefined, outlives: () => undefined },
       );
       assert.equal(result.kind, "ufsDone", JSON.stringify(result));

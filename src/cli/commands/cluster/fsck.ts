@@ -33,7 +33,7 @@ export function registerFsck(program: Command, context: CliContext): void {
   const command = program
     .command("fsck [source]")
     .description(
-      "check all metadata: names, links, trees, extents, keepers, leases, side effects, counts; exit status 65 with findings",
+      "check all metadata: names, links, trees, extents, holders, leases, side effects, counts; exit status 65 with findings",
     )
     .addHelpText(
       "after",
@@ -116,9 +116,9 @@ function textOf(end: FsckEnd): string {
   return lines.join("\n");
 }
 
-function lineOf({ check, path, subject, is, wanted, cure }: Finding): string {
+function lineOf({ check, path, subject, is, wanted, hint }: Finding): string {
   const where = path === undefined ? "" : ` (${path})`;
-  return showMessage(`${check}: ${subject}${where} ${is}, wanted ${wanted}. Cure: ${cure}`);
+  return showMessage(`${check}: ${subject}${where} ${is}, wanted ${wanted}. Hint: ${hint}`);
 }
 
 function countsOf(findings: readonly Finding[]): Map<string, number> {

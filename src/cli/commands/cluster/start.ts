@@ -101,7 +101,7 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
   } finally {
     tell(output, "Stopping. Press Ctrl-C again to skip write-back.", "dim");
     const onProgress = (line: string) => tell(output, line, "dim");
-    const shutdown = { skipWriteBack: secondInterrupt(context), onProgress };
+    const shutdown = { skipWriteback: secondInterrupt(context), onProgress };
     const report = await cluster.stop({ keepLogs: outcome !== "passed", shutdown });
     for (const line of report.messages) tell(output, line);
     if (!report.isSafe) outcome = "failed";
@@ -172,7 +172,7 @@ function diskFull(error: unknown, home: string): WeirError | undefined {
   if (!hasCode(failure, "NoSpace")) return undefined;
   return new WeirError(
     "DiskFull",
-    `Cannot start: the disk of "${home}" is full. Cure: free some space, or start where there is more`,
+    `Cannot start: the disk of "${home}" is full. Hint: free some space, or start where there is more`,
     { cause: error },
   );
 }

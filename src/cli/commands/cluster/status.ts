@@ -72,7 +72,7 @@ function misplacedText(worker: number, { medium, bytes, hasTier }: MisplacedPins
     : `Worker ${String(worker)} has no ${medium} tier: ${size} that are pinned there lie in its others\n`;
 }
 
-function copiesText(short: number): string | undefined {
+function replicasText(short: number): string | undefined {
   return short === 0
     ? undefined
     : `${countOf(short, "file has", "files have")} fewer than asked for: see weir path copies`;
@@ -84,7 +84,7 @@ export function statusText(status: Status): string {
     ["cluster", status.clusterName],
     ["leader", status.leader ?? "none"],
     ["inodes", status.inodes === undefined ? "unknown" : countText(status.inodes)],
-    ["copies", copiesText(status.shortCopies ?? 0)],
+    ["replicas", replicasText(status.underReplicatedPaths ?? 0)],
     ["mount", `${status.mount.path} (${status.mount.mounted ? "mounted" : "not mounted"})`],
   ]);
   const masters = table(

@@ -46,7 +46,7 @@ export function registerWorkers(program: Command, context: CliContext): void {
     "ls --json | jq '.[] | select(.state == \"lost\")'",
   ]).action((options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
-      const all = await client.copies.workers();
+      const all = await client.replicas.workers();
       const shown = await Promise.all(all.map((each) => shownOf(client, each)));
       answer(output, shown, workersText);
     }),
@@ -63,13 +63,13 @@ export function registerWorkers(program: Command, context: CliContext): void {
     .option("--end", "drain it no more: it takes part again")
     .action((name: string, options: DrainOptions) =>
       withPaths(context, options, { verb: "drain", subjects: [name] }, async (client, output) => {
-        const { id } = called(name, await client.copies.workers());
+        const { id } = called(name, await client.replicas.workers());
         const end = options.end === true;
-        await client.copies.drain(id, { end, bytesPerSecond: options.limit });
+        await client.replicas.drain(id, { end, bytesPerSecond: options.limit });
         const isWaitedFor = options.wait && options.background !== true && !end;
         const duties = await (isWaitedFor
           ? drained(context, client, name)
-          : client.copies.dutiesOf(id));
+          : client.replicas.dutiesOf(id));
         answer(output, { id, draining: !end, duties }, () =>
           end ? `Worker ${id} takes part again` : `Worker ${id} keeps ${dutiesText(duties)}`,
         );
@@ -80,21 +80,21 @@ export function registerWorkers(program: Command, context: CliContext): void {
     .option("--lose", "also if it alone keeps data that no store has: that is lost then")
     .action((name: string, options: CommonOptions & { lose?: true }) =>
       withPaths(context, options, { verb: "forget", subjects: [name] }, async (client, output) => {
-        const { id, state } = called(name, await client.copies.workers());
+        const { id, state } = called(name, await client.replicas.workers());
         if (state === "live") {
           throw new WeirError(
             "Busy",
             `Cannot forget "${name}": it is live; run weir workers drain ${id}, then stop it`,
           );
         }
-        const { alone } = await client.copies.dutiesOf(id);
+        const { alone } = await client.replicas.dutiesOf(id);
         if (alone > 0 && options.lose !== true) {
           throw new WeirError(
             "NotEmpty",
             `Cannot forget "${name}": ${aloneText(alone)}; start it again, or give them up by --lose`,
           );
         }
-        await client.copies.forget(id);
+        await client.replicas.forget(id);
         answer(output, { id, lost: alone }, () => `Worker ${id} is forgotten`);
       }),
     );
@@ -136,13 +136,13 @@ async function drained(context: CliContext, client: WeirClient, name: string): P
   const interruption = context.interruption();
   const firstMs = performance.now();
   let toldMs = firstMs;
-  let most = 0;
+  let max = 0;
   for (;;) {
     const beginMs = performance.now();
-    const { id, state } = called(name, await client.copies.workers());
-    const duties = await client.copies.dutiesOf(id);
-    if (duties.containers === 0) return duties;
-    most = Math.max(most, duties.bytes);
+    const { id, state } = called(name, await client.replicas.workers());
+    const duties = await client.replicas.dutiesOf(id);
+    if (duties.blockFiles === 0) return duties;
+    max = Math.max(max, duties.bytes);
     if (state === "lost" && duties.alone > 0) {
       throw new WeirError(
         "Lost",
@@ -151,7 +151,7 @@ async function drained(context: CliContext, client: WeirClient, name: string): P
     }
     if (performance.now() - toldMs >= tellMs) {
       toldMs = performance.now();
-      const moved = { bytes: most - duties.bytes, tookMs: toldMs - firstMs };
+      const moved = { bytes: max - duties.bytes, tookMs: toldMs - firstMs };
       context.stderr.write(
         `Worker ${id} still keeps ${dutiesText(duties)}${wayText(duties, moved)}\n`,
       );
@@ -166,31 +166,31 @@ async function drained(context: CliContext, client: WeirClient, name: string): P
 
 async function shownOf(client: WeirClient, worker: WorkerInfo): Promise<Shown> {
   const state = stateOf(worker);
-  const duties = state === "live" ? undefined : await client.copies.dutiesOf(worker.id);
+  const duties = state === "live" ? undefined : await client.replicas.dutiesOf(worker.id);
   return { ...worker, state, duties };
 }
 
 function workersText(workers: readonly Shown[]): string {
   const all = table(
     ["WORKER", "HOST", "ADDRESS", "STATE", "KEEPS"],
-    workers.map(({ id, host, address, state, duties, keptBytes = 0, drainBytesPerSecond }) => [
+    workers.map(({ id, host, address, state, duties, dirtyBytes = 0, drainBytesPerSecond }) => [
       String(id),
       host,
       address,
       drainBytesPerSecond === undefined
         ? state
         : `${state}, ${bytesText(drainBytesPerSecond)} a second`,
-      duties === undefined ? bytesText(keptBytes) : dutiesText(duties),
+      duties === undefined ? bytesText(dirtyBytes) : dutiesText(duties),
     ]),
   );
   return `${all}${disksText(workers)}`;
 }
 
-function dutiesText({ containers, bytes, alone, more }: Duties): string {
-  if (containers === 0) return "nothing that is needed: it may be stopped and forgotten";
-  const least = more ? "at least " : "";
+function dutiesText({ blockFiles, bytes, alone, more }: Duties): string {
+  if (blockFiles === 0) return "nothing that is needed: it may be stopped and forgotten";
+  const min = more ? "at least " : "";
   const last = alone === 0 ? "" : `, ${countText(alone)} of them alone`;
-  return `${least}${countOf(containers, "container")} with ${bytesText(bytes)}${last}`;
+  return `${min}${countOf(blockFiles, "blockFile")} with ${bytesText(bytes)}${last}`;
 }
 
 /** What others have taken over since somebody looks, and how long the rest takes at that pace. */
@@ -204,5 +204,5 @@ function wayText(
 }
 
 function aloneText(alone: number): string {
-  return `${countOf(alone, "container")} of data that no store has ${alone === 1 ? "is" : "are"} at no other live worker`;
+  return `${countOf(alone, "blockFile")} of data that no store has ${alone === 1 ? "is" : "are"} at no other live worker`;
 }

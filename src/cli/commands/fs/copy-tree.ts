@@ -103,9 +103,13 @@ async function copyFile(
   status: FileStatus,
   options: CopyOptions,
 ): Promise<number> {
-  const { writeType, keepers } = options;
+  const { writeType, writeReplicas } = options;
   const { mode } = status;
-  const made = await client.writeFile(to, client.readFile(from), { writeType, keepers, mode });
+  const made = await client.writeFile(to, client.readFile(from), {
+    writeType,
+    writeReplicas,
+    mode,
+  });
   await setLike(client, to, status, options);
   return made.size;
 }

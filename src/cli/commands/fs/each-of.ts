@@ -4,7 +4,7 @@ const sideBySide = 8;
 
 /**
  * Calls `work` for each item, several at a time, after `inOrder` was awaited for it; the first error ends it, when what
- * is under way has ended.
+ * is in flight has ended.
  */
 export async function eachOf<T>(
   items: AsyncIterable<T>,

@@ -3,7 +3,7 @@ import type { DirectoryEntry } from "../../../client/file-system.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import type { FileLocations } from "../../../client/admin/replicas.ts";
 import { hasCode } from "../../../lib/errors.ts";
-import type { FileCopies, FileStatus, Timestamp } from "../../../rpc/protocol/namespace.ts";
+import type { FileReplicas, FileStatus, Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { bytesText, type Output, sheet, table } from "../../output.ts";
 import { joinPath, lastPart, showPath } from "../../paths.ts";
 
@@ -21,7 +21,7 @@ export function statusValue(status: FileStatus): Record<string, unknown> {
 
 /** What is known of a file beside its status. */
 export interface StateOfFile {
-  readonly copies?: FileCopies | undefined;
+  readonly replicas?: FileReplicas | undefined;
   /** Why its store does not take it. */
   readonly refusal?: string | undefined;
 }
@@ -29,7 +29,7 @@ export interface StateOfFile {
 export function statusSheet(
   path: string,
   status: FileStatus,
-  { copies, refusal }: StateOfFile,
+  { replicas, refusal }: StateOfFile,
 ): string {
   return sheet([
     ["path", path],
@@ -53,7 +53,7 @@ export function statusSheet(
     ["version", status.version],
     ["persistence", status.kind === "file" ? status.persistence : undefined],
     ["refused by the store", refusal],
-    ["copies", copies && copiesText(copies)],
+    ["replicas", replicas && replicasText(replicas)],
     ["write type", status.writeType],
     ["made by", status.lineageId === undefined ? undefined : `lineage ${String(status.lineageId)}`],
     ["mount", `${String(status.mountId)}${status.mountPoint ? " (its root)" : ""}`],
@@ -61,11 +61,11 @@ export function statusSheet(
 }
 
 /** How many workers have a file, and how many are to: `1, wanted at least 2`. */
-export function copiesText({ present, least, most }: FileCopies): string {
-  if (least === most) return `${String(present)}, wanted ${String(least)}`;
+export function replicasText({ present, min, max }: FileReplicas): string {
+  if (min === max) return `${String(present)}, wanted ${String(min)}`;
   const bounds = [
-    ...(least === 0 ? [] : [`at least ${String(least)}`]),
-    ...(most === undefined ? [] : [`at most ${String(most)}`]),
+    ...(min === 0 ? [] : [`at least ${String(min)}`]),
+    ...(max === undefined ? [] : [`at most ${String(max)}`]),
   ];
   return bounds.length === 0
     ? String(present)

@@ -15,10 +15,10 @@ import { withPaths } from "../../attempt.ts";
 import { eachInTurn } from "../../each-path.ts";
 import { answer, bytesText, countOf } from "../../output.ts";
 import { parsePath } from "../../paths.ts";
-import { parseCopies } from "../../units.ts";
+import { parseReplicas } from "../../units.ts";
 import { registerAttributes } from "./attributes.ts";
 import { registerDataJobs } from "../policy/data-jobs.ts";
-import { registerEffects } from "../mounts/writeback.ts";
+import { registerWriteback } from "../mounts/writeback.ts";
 import { registerFiles } from "./files.ts";
 import { registerUsage } from "./usage.ts";
 import {
@@ -70,7 +70,7 @@ export function registerFs(program: Command, context: CliContext): void {
   fs.commandsGroup("Stores:");
   registerMounts(command, context);
   registerSync(command, context);
-  registerEffects(command, context);
+  registerWriteback(command, context);
   fs.commandsGroup("Copies in the tiers:");
   registerDataJobs(command, context);
   registerPlacement(command, context);
@@ -145,10 +145,10 @@ function registerReading(command: FsCommand, context: CliContext): void {
     withPaths(context, options, { verb: "show", subjects: [path] }, async (client, output) => {
       const at = parsePath(path);
       const status = await client.stat(at);
-      const { copies, refusal }: StateOfFile =
+      const { replicas, refusal }: StateOfFile =
         status.kind === "file" ? await client.policies.get(at) : {};
-      answer(output, { path, ...statusValue(status), copies, refusal }, () =>
-        statusSheet(path, status, { copies, refusal }),
+      answer(output, { path, ...statusValue(status), replicas, refusal }, () =>
+        statusSheet(path, status, { replicas, refusal }),
       );
     }),
   );
@@ -177,9 +177,9 @@ function registerWriting(command: FsCommand, context: CliContext): void {
         ).choices(writeTypes),
       )
       .option(
-        "-k, --keepers <count>",
-        "copies until it is persisted (default: client.keepers)",
-        parseCopies,
+        "-k, --write-replicas <count>",
+        "copies until it is persisted (default: client.writeReplicas)",
+        parseReplicas,
       );
   writing(
     command(
@@ -224,7 +224,7 @@ function registerPlacement(command: FsCommand, context: CliContext): void {
           `Cannot locate "${path}": it is a ${status.kind}, wanted a file`,
         );
       }
-      answer(output, { path, ...locationsOf(await client.copies.locations(at)) }, locationsText);
+      answer(output, { path, ...locationsOf(await client.replicas.locations(at)) }, locationsText);
     }),
   );
 }

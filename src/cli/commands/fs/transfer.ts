@@ -28,7 +28,7 @@ export interface Transferred {
 
 export interface WriteOptions {
   readonly writeType?: WriteType;
-  readonly keepers?: number;
+  readonly writeReplicas?: number;
 }
 
 /** Copies one file of the namespace to `local`, replacing what is there. */
@@ -102,7 +102,7 @@ export async function putStream(
 ): Promise<Transferred> {
   const status = await client.writeFile(path, source, {
     writeType: options.writeType,
-    keepers: options.keepers,
+    writeReplicas: options.writeReplicas,
   });
   return { files: 1, bytes: status.size };
 }
@@ -136,7 +136,7 @@ export async function putTree(
       if (kind === "file") {
         const status = await client.writeFile(to, createReadStream(at), {
           writeType: options.writeType,
-          keepers: options.keepers,
+          writeReplicas: options.writeReplicas,
           mode,
         });
         total.files++;

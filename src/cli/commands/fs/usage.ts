@@ -79,7 +79,7 @@ export function registerUsage(command: FsCommand, context: CliContext): void {
   command("df", "the room in the workers' tiers, and what the namespace has", ["df"]).action(
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
-        await attempt({ verb: "show", subjects: ["/"] }, () => showRoom(client, output));
+        await attempt({ verb: "show", subjects: ["/"] }, () => showSpace(client, output));
       }),
   );
 }
@@ -143,7 +143,7 @@ function duTable(lines: readonly Line[]): string {
   );
 }
 
-async function showRoom(client: WeirClient, output: Output): Promise<void> {
+async function showSpace(client: WeirClient, output: Output): Promise<void> {
   const { inodes, capacityBytes, usedBytes } = await client.inodes.statFs();
   const { usage, complete } = await client.policies.usage("/");
   const value = { capacityBytes, usedBytes, freeBytes: capacityBytes - usedBytes, inodes };

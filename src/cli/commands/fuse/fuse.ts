@@ -4,7 +4,7 @@ import { type Command, Option } from "commander";
 import { WeirError } from "../../../lib/errors.ts";
 import { settingsOfOptions } from "../../../lib/config/mount-options.ts";
 import { type CliContext, type CommonOptions, commandsBelow, outputOf } from "../../context.ts";
-import { findConfig, readConfig } from "../../../lib/config/find-config.ts";
+import { findConfig, readConfig } from "../../find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
 import { restartMount } from "../../fuse-mounts/restart.ts";
 import { pathInTable, type SeenMount, seenMounts } from "../../fuse-mounts/seen-mount.ts";
@@ -156,8 +156,8 @@ export function mountsText(mounts: readonly SeenMount[]): string {
     ...[directory, cluster ?? "-", transport ?? "-", pid === undefined ? "-" : String(pid)],
     state,
   ]);
-  const cures = mounts.flatMap(({ directory, state, cure }) =>
-    cure === undefined ? [] : [`${directory} is ${state}. To clean up: ${cure}\n`],
+  const hints = mounts.flatMap(({ directory, state, hint }) =>
+    hint === undefined ? [] : [`${directory} is ${state}. To clean up: ${hint}\n`],
   );
-  return table(["DIRECTORY", "CLUSTER", "TRANSPORT", "PROCESS", "STATE"], rows) + cures.join("");
+  return table(["DIRECTORY", "CLUSTER", "TRANSPORT", "PROCESS", "STATE"], rows) + hints.join("");
 }

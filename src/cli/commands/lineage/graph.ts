@@ -32,8 +32,8 @@ export function registerLineageGraph(
         .default("table"),
     )
     .action((path: string, options: GraphOptions) => {
-      const doing = { verb: "show the graph of", subjects: [path] };
-      return withPaths(context, options, doing, async (client, output) => {
+      const operation = { verb: "show the graph of", subjects: [path] };
+      return withPaths(context, options, operation, async (client, output) => {
         const nodes = await client.lineages.graph(parsePath(path));
         const json = output.json || options.format === "json";
         answer({ ...output, json }, nodes.map(nodeValue), () =>

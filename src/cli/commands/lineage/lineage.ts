@@ -215,14 +215,14 @@ function jobRows(job: Job): (readonly [string, string | number])[] {
 }
 
 export function boundSheet(bound: RecoveryBound): string {
-  const { longestMs, lineage, mostMs, slots, beyondBound, unstoredJobs, onTheirWay } = bound;
+  const { longestMs, lineage, maxMs, slots, beyondBound, unstoredJobs, inTransit } = bound;
   const longest =
     longestMs === Number.MAX_SAFE_INTEGER ? "longer than can be told" : durationText(longestMs);
   return sheet([
     ["longest recovery", lineage === undefined ? "-" : `${longest} (lineage ${String(lineage)})`],
-    ["may take", `${durationText(mostMs)} (master.recoveryTimeMaxMs)`],
+    ["may take", `${durationText(maxMs)} (master.recoveryTimeMaxMs)`],
     ["take longer", countOf(beyondBound, "job")],
-    ["in no store", `${countOf(unstoredJobs, "job")}, ${String(onTheirWay)} on their way there`],
+    ["in no store", `${countOf(unstoredJobs, "job")}, ${String(inTransit)} on their way there`],
     ["job slots", slots],
     ...(bound.isComplete
       ? []

@@ -5,7 +5,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import { isOfWeir, mountAt } from "../../../lib/os/mount-table.ts";
 import { pathBelow } from "../../../lineage/mount-tree.ts";
 import { traceJob } from "../../../lineage/trace/traced-run.ts";
-import { flawOfJob } from "../../../rpc/protocol/job-validation.ts";
+import { validateJob } from "../../../rpc/protocol/job-validation.ts";
 import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { type CliContext, configOf } from "../../context.ts";
 import { pathInTable } from "../../fuse-mounts/seen-mount.ts";
@@ -27,8 +27,8 @@ export async function runTraced(
   const here = pathBelow(realPoint, context.cwd);
   const directory = options.directory ?? (here === "" ? "." : here);
   const job = { ...jobOf(argv, options), directory, mount: { point, directories: undefined } };
-  const flaw = flawOfJob(job);
-  if (flaw !== undefined) throw refusal(flaw);
+  const validationError = validateJob(job);
+  if (validationError !== undefined) throw refusal(validationError);
   const named = (options.in ?? []).map(parsePath);
   const before = await Promise.all(named.map((path) => client.stat(path)));
 

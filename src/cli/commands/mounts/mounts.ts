@@ -14,14 +14,14 @@ import {
 import { answer, countOf, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { layerChangesFrom, layersFrom, splitOptions } from "./layers.ts";
-import { collectPairs, storeOptions } from "./ufs-options.ts";
+import { collectPairs, ufsOptions } from "./ufs-options.ts";
 
-interface StoreFlags {
+interface UfsFlags {
   readonly option?: Record<string, string>;
   readonly optionFile?: string;
 }
 
-interface MountFlags extends CommonOptions, StoreFlags {
+interface MountFlags extends CommonOptions, UfsFlags {
   readonly readOnly?: true;
   readonly private?: true;
   readonly overlap?: true;
@@ -30,7 +30,7 @@ interface MountFlags extends CommonOptions, StoreFlags {
   readonly readOnlyLayer?: readonly string[];
 }
 
-interface UpdateFlags extends CommonOptions, StoreFlags {
+interface UpdateFlags extends CommonOptions, UfsFlags {
   readonly unset?: readonly string[];
   readonly readOnly?: true;
   readonly readWrite?: true;
@@ -46,7 +46,7 @@ export function registerMounts(
   command: ReturnType<typeof commandsBelow>,
   context: CliContext,
 ): void {
-  withStoreOptions(
+  withUfsOptions(
     command(
       "mount <path> [uri]",
       "mount a store at a path: file:///directory, s3://bucket/prefix or https://host/path; or several, with --layer",
@@ -87,7 +87,7 @@ export function registerMounts(
           const readOnly = options.readOnly === true;
           const shared = options.private !== true;
           const rights = { readOnly, shared, overlap: options.overlap === true };
-          const given = storeOptions(context, options.option ?? {}, options.optionFile);
+          const given = ufsOptions(context, options.option ?? {}, options.optionFile);
           if ((uri === undefined) === (options.layer === undefined)) {
             throw new WeirError(
               "InvalidArgument",
@@ -117,7 +117,7 @@ export function registerMounts(
         },
       );
     });
-  withStoreOptions(
+  withUfsOptions(
     command("update-mount <path>", "change a mount while it is in use", [
       "update-mount /photos --option accessKey=@env:ACCESS_KEY --option secretKey=@env:SECRET_KEY",
       "update-mount /photos --unset sessionToken",
@@ -144,7 +144,7 @@ export function registerMounts(
         { verb: "update the mount at", subjects: [path] },
         async (client, output) => {
           const at = parsePath(path);
-          const set = storeOptions(context, options.option ?? {}, options.optionFile);
+          const set = ufsOptions(context, options.option ?? {}, options.optionFile);
           const unset = options.unset ?? [];
           const mount = (await client.mounts.all()).find((each) => each.path === at);
           const isOfLayers = options.addLayer ?? options.removeLayer ?? options.order;
@@ -275,7 +275,7 @@ function healthText(
   return `no answer to worker ${workers} for ${seconds} s: ${worst.reason}`;
 }
 
-function withStoreOptions(command: Command): Command {
+function withUfsOptions(command: Command): Command {
   return command
     .option(
       "-o, --option <key=value>",

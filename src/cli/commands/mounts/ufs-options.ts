@@ -20,7 +20,7 @@ export function collectPairs(
  * a secret need not be where `ps` shows it.
  * @throws WeirError `InvalidArgument` for a line that is no key=value or a variable that is not set
  */
-export function storeOptions(
+export function ufsOptions(
   context: Pick<CliContext, "cwd" | "environment">,
   given: Readonly<Record<string, string>>,
   file: string | undefined,

@@ -10,7 +10,7 @@ import { withPaths } from "../../attempt.ts";
 import type { CliContext, CommonOptions } from "../../context.ts";
 import { answer, countOf } from "../../output.ts";
 import { parsePath } from "../../paths.ts";
-import { parseCopies, parseSize } from "../../units.ts";
+import { parseReplicas, parseSize } from "../../units.ts";
 import { loadNames } from "../mounts/sync.ts";
 import { followTreeOp } from "./tree.ts";
 
@@ -47,15 +47,15 @@ export function registerDataJobs(command: FsCommand, context: CliContext): void 
     "replicate <path>",
     "have several workers have the bytes: of a file, a tree, or a pattern",
     [
-      "replicate --copies 3 /models/current",
-      "replicate --copies 2 '/results/**/*.parquet' --limit 50MB",
+      "replicate --replicas 3 /models/current",
+      "replicate --replicas 2 '/results/**/*.parquet' --limit 50MB",
     ],
   )
-    .requiredOption("--copies <number>", "how many workers, at least", parseCopies)
+    .requiredOption("--replicas <number>", "how many workers, at least", parseReplicas)
     .option(...limitOption)
     .option(...background)
-    .action((path: string, options: JobOptions & { copies: number }) =>
-      run(context, path, options, { what: "replicate", copies: options.copies }),
+    .action((path: string, options: JobOptions & { replicas: number }) =>
+      run(context, path, options, { what: "replicate", replicas: options.replicas }),
     );
   command(
     "free <path>",
@@ -65,9 +65,9 @@ export function registerDataJobs(command: FsCommand, context: CliContext): void 
     .option(...background)
     .action((path: string, options: JobOptions) =>
       run(context, path, options, { what: "free" }, async (client) => {
-        const containers = await client.copies.free(parsePath(path));
-        const text = `${countOf(containers, "cached copy is", "cached copies are")} going`;
-        return [{ path, containers }, text];
+        const blockFiles = await client.replicas.free(parsePath(path));
+        const text = `${countOf(blockFiles, "cached copy is", "cached copies are")} going`;
+        return [{ path, blockFiles }, text];
       }),
     );
   command("persist <path>", "write a file, or all below a directory, to the under storage", [
@@ -80,7 +80,7 @@ export function registerDataJobs(command: FsCommand, context: CliContext): void 
       const { wait = false } = options;
       const how = wait ? options : { ...options, background: true as const };
       return run(context, path, how, { what: "persist" }, async (client) => {
-        const files = await client.copies.persist(parsePath(path), { wait });
+        const files = await client.replicas.persist(parsePath(path), { wait });
         const text = `${countOf(files, "file")} ${wait ? "persisted" : "queued"}`;
         return [{ path, files, persisted: wait }, text];
       });
@@ -92,7 +92,7 @@ function run(
   context: CliContext,
   path: string,
   options: JobOptions,
-  wanted: Pick<DataJob, "what" | "copies">,
+  wanted: Pick<DataJob, "what" | "replicas">,
   ofFile?: (client: WeirClient) => Promise<readonly [object, string]>,
 ): Promise<void> {
   return withPaths(

@@ -15,7 +15,7 @@ import {
   policyLines,
   policyValue,
 } from "./policy-text.ts";
-import { copiesText } from "../fs/file-text.ts";
+import { replicasText } from "../fs/file-text.ts";
 import {
   orNone,
   type OwnerOptions,
@@ -44,7 +44,7 @@ export function registerPath(program: Command, context: CliContext): void {
   );
   const command = commandsBelow(path, "weir path");
   registerReading(command, context);
-  registerCopies(command, context);
+  registerReplicas(command, context);
   registerSetting(command, context);
   registerSingle(command, context);
   registerClock(command, context);
@@ -57,15 +57,15 @@ function registerReading(command: PathCommand, context: CliContext): void {
     .action((path: string, options: CommonOptions & { own?: true }) =>
       withPaths(context, options, { verb: "show", subjects: [path] }, async (client, output) => {
         const at = parsePath(path);
-        const { own, effective, copies } = await client.policies.get(at);
+        const { own, effective, replicas } = await client.policies.get(at);
         if (options.own === true) {
           answer(output, { path, ...policyValue(own) }, () =>
             effectiveSheet({ policy: own, sources: [] }, at),
           );
           return;
         }
-        answer(output, { path, ...effectiveValue(effective), copies }, () =>
-          effectiveSheet(effective, at, copies),
+        answer(output, { path, ...effectiveValue(effective), replicas }, () =>
+          effectiveSheet(effective, at, replicas),
         );
       }),
     );
@@ -103,11 +103,11 @@ function registerReading(command: PathCommand, context: CliContext): void {
   );
 }
 
-function registerCopies(command: PathCommand, context: CliContext): void {
+function registerReplicas(command: PathCommand, context: CliContext): void {
   command(
-    "copies",
+    "replicas",
     "list files that have fewer copies than policies or their writers asked for, and why",
-    ["copies"],
+    ["replicas"],
   ).action((options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
       const { count, files } = await client.policies.short();
@@ -117,7 +117,7 @@ function registerCopies(command: PathCommand, context: CliContext): void {
           ? "All files have the copies that they are to have"
           : table(
               ["PATH", "COPIES", "REASON"],
-              shown.map(({ path, copies, reason }) => [path, copiesText(copies), reason]),
+              shown.map(({ path, replicas, reason }) => [path, replicasText(replicas), reason]),
             ),
       );
     }),
@@ -136,8 +136,8 @@ interface SetOptions extends CommonOptions, OwnerOptions {
   readonly replicationMax?: number | "none";
   readonly writeType?: (typeof writeTypes)[number];
   readonly readType?: (typeof readTypes)[number];
-  readonly keepers?: number;
-  readonly strictKeepers?: "yes" | "no";
+  readonly writeReplicas?: number;
+  readonly strictWriteReplicas?: "yes" | "no";
   readonly immutable?: true;
   readonly syncInterval?: number;
   readonly bytes?: number | "none";
@@ -184,12 +184,11 @@ function registerSetting(command: PathCommand, context: CliContext): void {
           readTypes,
         ),
       )
-      .option("-k, --keepers <count>", "copies of what is not persisted yet", parseNumber)
+      .option("-k, --write-replicas <count>", "copies of what is not persisted yet", parseNumber)
       .addOption(
-        new Option("--strict-keepers <answer>", "fail writes that get fewer copies").choices([
-          "yes",
-          "no",
-        ]),
+        new Option("--strict-write-replicas <answer>", "fail writes that get fewer copies").choices(
+          ["yes", "no"],
+        ),
       )
       .option(
         "--sync-interval <duration>",
@@ -237,7 +236,7 @@ function registerClock(command: PathCommand, context: CliContext): void {
     );
 }
 
-interface CopiesOptions {
+interface ReplicasOptions {
   readonly min?: number | "none";
   readonly max?: number | "none";
 }
@@ -252,7 +251,7 @@ function registerSingle(command: PathCommand, context: CliContext): void {
     .action((path: string, medium: Medium | undefined, options: CommonOptions) =>
       withPaths(context, options, { verb: "pin", subjects: [path] }, async (client, output) => {
         await client.policies.set(parsePath(path), { pin: { medium } });
-        const workers = (await client.copies.workers()).filter(({ state }) => state === "live");
+        const workers = (await client.replicas.workers()).filter(({ state }) => state === "live");
         const able = workers.filter(
           ({ tiers }) => medium === undefined || tiers.some((tier) => tier.medium === medium),
         ).length;
@@ -297,7 +296,7 @@ function registerSingle(command: PathCommand, context: CliContext): void {
   ])
     .option("--min <count>", "copies there are to be, or none", orNone(parseNumber))
     .option("--max <count>", "copies there may be, or none", orNone(parseNumber))
-    .action(async (path: string, options: CommonOptions & CopiesOptions) => {
+    .action(async (path: string, options: CommonOptions & ReplicasOptions) => {
       const { min, max } = options;
       if (min === undefined && max === undefined) {
         throw new WeirError(
@@ -383,8 +382,8 @@ function policyOf(options: SetOptions): Partial<PathPolicy> {
         : { seconds: secondsOf(ttl), action: options.ttlAction ?? "free" },
     writeType: options.writeType,
     readType: options.readType,
-    keepers: options.keepers,
-    strictKeepers: options.strictKeepers && options.strictKeepers === "yes",
+    writeReplicas: options.writeReplicas,
+    strictWriteReplicas: options.strictWriteReplicas && options.strictWriteReplicas === "yes",
     immutable: options.immutable,
     syncIntervalMs: options.syncInterval,
   };

@@ -1,5 +1,5 @@
 /** Policies as the CLI shows them: a line for each key. */
-import type { FileCopies } from "../../../rpc/protocol/namespace.ts";
+import type { FileReplicas } from "../../../rpc/protocol/namespace.ts";
 import {
   type EffectivePolicy,
   type PathPolicy,
@@ -8,7 +8,7 @@ import {
 } from "../../../rpc/protocol/path-policy.ts";
 import { bytesText, countText, sheet } from "../../output.ts";
 import { showPath } from "../../paths.ts";
-import { copiesText } from "../fs/file-text.ts";
+import { replicasText } from "../fs/file-text.ts";
 import { spanText } from "../../units.ts";
 
 /** What people type for a key. */
@@ -18,11 +18,11 @@ export const keyNames: Readonly<Record<PolicyKey, string>> = {
   replication: "replication",
   writeType: "write-type",
   readType: "read-type",
-  keepers: "keepers",
+  writeReplicas: "writeReplicas",
   syncIntervalMs: "sync-interval",
   owner: "owner",
   quota: "quota",
-  strictKeepers: "strict-keepers",
+  strictWriteReplicas: "strict-write-replicas",
   immutable: "immutable",
 };
 
@@ -38,7 +38,7 @@ const texts: { readonly [K in PolicyKey]: (value: NonNullable<PathPolicy[K]>) =>
       .join(", "),
   writeType: (value) => value,
   readType: (value) => value,
-  keepers: (value) => String(value),
+  writeReplicas: (value) => String(value),
   syncIntervalMs: (value) => (value < 0 ? "never" : value === 0 ? "always" : spanText(value)),
   owner: ({ uid, gid, mode, umask }) =>
     [
@@ -56,7 +56,7 @@ const texts: { readonly [K in PolicyKey]: (value: NonNullable<PathPolicy[K]>) =>
     ]
       .filter((part) => part !== "")
       .join(", "),
-  strictKeepers: (value) => (value ? "yes" : "no"),
+  strictWriteReplicas: (value) => (value ? "yes" : "no"),
   immutable: () => "yes",
 };
 
@@ -76,14 +76,14 @@ export function policyLines(policy: PathPolicy): [name: string, value: string][]
 export function effectiveSheet(
   { policy, sources }: EffectivePolicy,
   path: string,
-  copies?: FileCopies,
+  replicas?: FileReplicas,
 ): string {
   const from = new Map(sources.map((source) => [keyNames[source.key], source.path]));
   const lines = policyLines(policy).map(([name, value]): [string, string] => {
     const source = from.get(name) ?? path;
     return [name, source === path ? value : `${value} (from ${showPath(source)})`];
   });
-  const shown = sheet([...lines, ["copies", copies && copiesText(copies)]]);
+  const shown = sheet([...lines, ["replicas", replicas && replicasText(replicas)]]);
   return lines.length === 0 ? `No policy holds here\n${shown}` : shown;
 }
 

@@ -83,7 +83,7 @@ function registerSetting(command: MakeCommand, context: CliContext): void {
         }),
       ),
   );
-  command("delete <name>", "forget a policy; a run that is under way ends", ["delete cool"]).action(
+  command("delete <name>", "forget a policy; a run that is in flight ends", ["delete cool"]).action(
     (name: string, options: CommonOptions) =>
       withClient(context, options, (client, output) =>
         attempt({ verb: "delete policy", subjects: [name] }, async () => {
@@ -174,7 +174,7 @@ function listText(policies: readonly PolicyValue[]): string {
         ruleText(each),
         each.everyMs === undefined ? "-" : spanText(each.everyMs),
         each.nextRunAt ?? "-",
-        each.running === undefined ? lastText : `operation ${String(each.running)} under way`,
+        each.running === undefined ? lastText : `operation ${String(each.running)} in flight`,
       ];
     }),
   );
@@ -187,7 +187,7 @@ function policySheet(of: PolicyValue): string {
     ["rule", ruleText(of)],
     ["every", of.everyMs === undefined ? "when asked for" : spanText(of.everyMs)],
     ["next run", of.nextRunAt],
-    ["under way", of.running],
+    ["in flight", of.running],
   ]);
   const runs = of.runs.map((run) => {
     const kind = run.isTrial ? "trial" : run.state;

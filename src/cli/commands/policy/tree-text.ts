@@ -13,23 +13,23 @@ export function timeText({ sec }: Timestamp): string {
 }
 
 /** As programs get it: paths as text, times as ISO 8601. */
-export function treeOpValue(of: TreeOpInfo) {
-  const { path, startedAt } = of;
+export function treeOpValue(treeOp: TreeOpInfo) {
+  const { path, startedAt } = treeOp;
   return {
-    ...of,
+    ...treeOp,
     path: path === undefined ? undefined : showPath(path),
     startedAt: timeText(startedAt),
-    ...shownPaths(of),
+    ...shownPaths(treeOp),
   };
 }
 
-export function runValue(of: DataPolicyRun) {
-  const { startedAt, endedAt } = of;
+export function runValue(treeOp: DataPolicyRun) {
+  const { startedAt, endedAt } = treeOp;
   return {
-    ...of,
+    ...treeOp,
     startedAt: timeText(startedAt),
     endedAt: timeText(endedAt),
-    ...shownPaths(of),
+    ...shownPaths(treeOp),
   };
 }
 
@@ -44,8 +44,8 @@ function shownPaths({ failures, samples }: Progress) {
 export function workText({ work }: TreeOpInfo): string {
   if (work.kind === "migrate") return work.isTrial ? "trial of a policy" : "run of a policy";
   if (work.kind === "data") {
-    const { what, pattern, copies } = work.job;
-    const job = copies === undefined ? what : `${what} to ${countOf(copies, "worker")}`;
+    const { what, pattern, replicas } = work.job;
+    const job = replicas === undefined ? what : `${what} to ${countOf(replicas, "worker")}`;
     return pattern === undefined ? job : `${job}: ${showPath(pattern)}`;
   }
   if (work.kind === "remove") return "remove";
@@ -78,7 +78,7 @@ export function progressText(of: Progress & Partial<Going>): string {
     ...(of.openDirectories
       ? [`${countOf(of.openDirectories, "directory", "directories")} left`]
       : []),
-    ...(of.pendingFiles ? [`${countOf(of.pendingFiles, "file")} under way`] : []),
+    ...(of.pendingFiles ? [`${countOf(of.pendingFiles, "file")} in flight`] : []),
     ...(of.leftMs === undefined ? [] : [`about ${durationText(of.leftMs)} to go`]),
   ];
   return parts.join(", ");

@@ -20,10 +20,10 @@ export function registerTree(program: Command, context: CliContext): void {
   const tree = program
     .command("tree")
     .helpCommand(false)
-    .description("operations on whole trees, under way in the background");
+    .description("operations on whole trees, in flight in the background");
   tree.addHelpText("after", "\nExamples:\n  $ weir tree ls\n  $ weir tree wait 3");
   const command = commandsBelow(tree, "weir tree");
-  command("ls", "list operations that are under way or ended lately", ["ls", "ls --json"]).action(
+  command("ls", "list operations that are in flight or ended lately", ["ls", "ls --json"]).action(
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
         const operations = await client.treeOps.all();
@@ -77,19 +77,19 @@ function listText(operations: readonly TreeOpInfo[]): string {
   );
 }
 
-function isUnderWay({ openDirectories, pendingFiles }: TreeOpInfo): boolean {
+function isInFlight({ openDirectories, pendingFiles }: TreeOpInfo): boolean {
   return openDirectories > 0 || pendingFiles > 0;
 }
 
 /** Waits for an operation as `finishTreeOp`, or leaves it to the masters. */
 export async function followTreeOp(
   context: CliContext,
-  of: { readonly client: WeirClient; readonly output: Output; readonly isBackground: boolean },
+  options: { readonly client: WeirClient; readonly output: Output; readonly isBackground: boolean },
   begun: TreeOpInfo,
 ): Promise<void> {
-  const { client, output, isBackground } = of;
+  const { client, output, isBackground } = options;
   if (!isBackground) await finishTreeOp(context, output, client, begun);
-  else answer(output, treeOpValue(begun), () => `Operation ${String(begun.id)} is under way`);
+  else answer(output, treeOpValue(begun), () => `Operation ${String(begun.id)} is in flight`);
 }
 
 /**
@@ -106,7 +106,7 @@ export async function finishTreeOp(
   const interruption = context.interruption();
   let told = Date.now();
   let now = begun;
-  while (isUnderWay(now)) {
+  while (isInFlight(now)) {
     try {
       await sleep(lookMs, undefined, { signal: interruption });
     } catch {

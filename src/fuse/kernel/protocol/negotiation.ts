@@ -31,7 +31,7 @@ const wanted =
 /** Without them the kernel keeps locks among the programs of the mount. */
 const locks = initFlag.posixLocks | initFlag.flockLocks;
 
-/** Requests that the kernel may have under way by itself, such as read-ahead, and where it holds back. */
+/** Requests that the kernel may have in flight by itself, such as read-ahead, and where it holds back. */
 const maxBackground = 64;
 const congestion = 48;
 const pageBytes = 4096;
@@ -49,17 +49,17 @@ export function negotiate(
     readonly flags2: number;
   },
   {
-    mostBytes,
+    maxBytes,
     areLocksShared,
     isPassing,
   }: {
-    readonly mostBytes: number;
+    readonly maxBytes: number;
     readonly areLocksShared: boolean;
     readonly isPassing: boolean;
   },
 ): InitAnswer | undefined {
   const { major, minor } = offered;
-  if (major !== protocol.major || minor < protocol.leastMinor) return undefined;
+  if (major !== protocol.major || minor < protocol.minMinor) return undefined;
   return {
     minor: Math.min(minor, protocol.minor),
     maxReadahead: offered.maxReadahead,
@@ -67,8 +67,8 @@ export function negotiate(
     flags2: offered.flags2 & (initFlag2.directMmap | (isPassing ? initFlag2.passthrough : 0)),
     maxBackground,
     congestion,
-    maxWrite: mostBytes,
-    maxPages: mostBytes / pageBytes,
+    maxWrite: maxBytes,
+    maxPages: maxBytes / pageBytes,
     stackDepth: isPassing ? 1 : 0,
   };
 }

@@ -17,7 +17,7 @@ export interface Lifetimes {
   readonly generationOf?: ((inode: InodeId) => number) | undefined;
 }
 
-export interface Room {
+export interface Capacity {
   readonly blockBytes: number;
   readonly blocks: number;
   readonly freeBlocks: number;
@@ -51,7 +51,7 @@ export const emptyReply = Buffer.alloc(outHeader.bytes);
 
 /** An answer whose content is `bytes`. */
 export function bytesReply(bytes: Uint8Array): Buffer {
-  const reply = room(bytes.length);
+  const reply = space(bytes.length);
   reply.set(bytes, outHeader.bytes);
   return reply;
 }
@@ -63,7 +63,7 @@ function attributesMsOf({ kind }: FileStatus, { attributesMs }: Lifetimes): numb
 
 /** The attributes of an inode. */
 export function attrReply(status: FileStatus, lifetimes: Lifetimes): Buffer {
-  const reply = room(output.attr.bytes);
+  const reply = space(output.attr.bytes);
   writeLifetime(
     reply,
     outHeader.bytes + output.attr.valid,
@@ -76,14 +76,14 @@ export function attrReply(status: FileStatus, lifetimes: Lifetimes): Buffer {
 
 /** What a name leads to. */
 export function entryReply(status: FileStatus, lifetimes: Lifetimes): Buffer {
-  const reply = room(output.entry.bytes);
+  const reply = space(output.entry.bytes);
   writeEntry(reply, outHeader.bytes, status, lifetimes);
   return reply;
 }
 
 /** `backing`: the id of the file that the kernel is to read, with `openFlag.passthrough`. */
 export function openReply(handle: number, flags: number, backing = 0): Buffer {
-  const reply = room(output.open.bytes);
+  const reply = space(output.open.bytes);
   writeOpen(reply, outHeader.bytes, handle, flags);
   reply.writeInt32LE(backing, outHeader.bytes + output.open.backing);
   return reply;
@@ -95,7 +95,7 @@ export function createReply(
   lifetimes: Lifetimes,
   opened: { readonly handle: number; readonly flags: number },
 ): Buffer {
-  const reply = room(output.entry.bytes + output.open.bytes);
+  const reply = space(output.entry.bytes + output.open.bytes);
   writeEntry(reply, outHeader.bytes, status, lifetimes);
   writeOpen(reply, outHeader.bytes + output.entry.bytes, opened.handle, opened.flags);
   return reply;
@@ -103,21 +103,21 @@ export function createReply(
 
 /** Where something was found in a file. */
 export function offsetReply(offset: number): Buffer {
-  const reply = room(output.lseek.bytes);
+  const reply = space(output.lseek.bytes);
   writeU64(reply, outHeader.bytes + output.lseek.offset, offset);
   return reply;
 }
 
 /** How many bytes were written, or how many an extended attribute has. */
 export function sizeReply(size: number): Buffer {
-  const reply = room(output.write.bytes);
+  const reply = space(output.write.bytes);
   reply.writeUInt32LE(size, outHeader.bytes + output.write.size);
   return reply;
 }
 
 /** A lock that is in the way of another, or that there is none. */
 export function lockReply(lock: FileLock | undefined): Buffer {
-  const reply = room(output.lock.bytes);
+  const reply = space(output.lock.bytes);
   const at = (offset: number) => outHeader.bytes + offset;
   const type: LockType = lock === undefined ? "unlock" : lock.isExclusive ? "write" : "read";
   reply.writeUInt32LE(lockTypes.indexOf(type), at(output.lock.type));
@@ -130,8 +130,14 @@ export function lockReply(lock: FileLock | undefined): Buffer {
   return reply;
 }
 
-export function statfsReply({ blockBytes, blocks, freeBlocks, inodes, freeInodes }: Room): Buffer {
-  const reply = room(output.statfs.bytes);
+export function statfsReply({
+  blockBytes,
+  blocks,
+  freeBlocks,
+  inodes,
+  freeInodes,
+}: Capacity): Buffer {
+  const reply = space(output.statfs.bytes);
   const at = (offset: number) => outHeader.bytes + offset;
   writeU64(reply, at(output.statfs.blocks), blocks);
   writeU64(reply, at(output.statfs.freeBlocks), freeBlocks);
@@ -152,7 +158,7 @@ export class DirectoryReply {
 
   /** `lifetimes`: of the attributes, where they are wanted. */
   constructor(size: number, lifetimes: Lifetimes | undefined) {
-    this.#reply = room(size);
+    this.#reply = space(size);
     this.#lifetimes = lifetimes;
   }
 
@@ -201,7 +207,7 @@ export interface InitAnswer {
 }
 
 export function initReply(major: number, answer: InitAnswer): Buffer {
-  const reply = room(output.init.bytes);
+  const reply = space(output.init.bytes);
   const at = (offset: number) => outHeader.bytes + offset;
   reply.writeUInt32LE(major, at(output.init.major));
   reply.writeUInt32LE(answer.minor, at(output.init.minor));
@@ -218,7 +224,7 @@ export function initReply(major: number, answer: InitAnswer): Buffer {
 }
 
 /** A message of the header and `size` bytes, which are 0. */
-function room(size: number): Buffer {
+function space(size: number): Buffer {
   return Buffer.alloc(outHeader.bytes + size);
 }
 

@@ -7,7 +7,7 @@
  */
 
 /** FUSE_KERNEL_VERSION, the least minor one that has all that is used here (Linux 5.4), and the latest that is known. */
-export const protocol = { major: 7, leastMinor: 31, minor: 45 } as const;
+export const protocol = { major: 7, minMinor: 31, minor: 45 } as const;
 
 /** enum fuse_opcode. */
 export const opcode = {

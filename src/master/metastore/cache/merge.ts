@@ -20,17 +20,17 @@ export function changesIn(
   const changes: Change[] = [];
   let living = 0;
   while (living < limit) {
-    let least: string | undefined;
+    let min: string | undefined;
     for (const head of heads) {
-      if (head.done !== true && (least === undefined || head.value < least)) least = head.value;
+      if (head.done !== true && (min === undefined || head.value < min)) min = head.value;
     }
-    if (least === undefined) break;
+    if (min === undefined) break;
     for (const [i, head] of heads.entries()) {
-      if (head.done !== true && head.value === least) heads[i] = cursors[i]!.next();
+      if (head.done !== true && head.value === min) heads[i] = cursors[i]!.next();
     }
-    const value = newest(least);
+    const value = newest(min);
     if (value === undefined) continue;
-    changes.push([least, value]);
+    changes.push([min, value]);
     if (value !== null) living++;
   }
   return changes;

@@ -8,11 +8,11 @@
  * 1. A piece has the keys from its `low` on, below that of the next one. The first `low` is "".
  * 2. What was read comes from pieces that are sorted and have no key twice.
  */
-const mostInLeaf = 512;
+const maxInLeaf = 512;
 /** Of a piece, to find a key in its middle. */
 const sampleLength = 31;
 /** A division that leaves less than this part of a piece on one side is none: somebody chose the keys, or a few repeat. */
-const leastPart = 1 / 16;
+const minPart = 1 / 16;
 
 /** Sorted keys, those of each first character by themselves: who asks for the few sessions does not sort a million files. */
 export class KeysByKind {
@@ -137,7 +137,7 @@ export class SortedKeys {
   /** Divides a piece in two; false: it is short enough, and sorted from now on. */
   #divide(c: number): boolean {
     const piece = this.#pieces[c]!;
-    if (piece.keys.length > mostInLeaf) {
+    if (piece.keys.length > maxInLeaf) {
       const halves = piece.isSorted ? cut(piece) : partition(piece);
       if (halves !== undefined) {
         this.#pieces.splice(c, 1, ...halves);
@@ -147,7 +147,7 @@ export class SortedKeys {
     if (piece.isSorted) return false;
     piece.keys = distinct(piece.keys.sort());
     piece.isSorted = true;
-    return piece.keys.length > mostInLeaf && this.#divide(c);
+    return piece.keys.length > maxInLeaf && this.#divide(c);
   }
 }
 
@@ -170,7 +170,7 @@ function partition({ low, keys }: Piece): [Piece, Piece] | undefined {
   const below: string[] = [];
   const others: string[] = [];
   for (const key of keys) (key < pivot ? below : others).push(key);
-  if (Math.min(below.length, others.length) < keys.length * leastPart) return undefined;
+  if (Math.min(below.length, others.length) < keys.length * minPart) return undefined;
   return [
     { low, keys: below, isSorted: false },
     { low: pivot, keys: others, isSorted: false },

@@ -13,7 +13,7 @@ import type { Clock } from "../../../lib/clock.ts";
 /** After a change, until the directory is looked at: a file that lives no longer is removed as ever. */
 const lookMs = 250;
 /** So many are held: tables of 2 MiB of a state of 2 GiB. */
-const mostFiles = 1024;
+const maxFiles = 1024;
 
 export class HeldFiles {
   readonly #directory: string;
@@ -59,7 +59,7 @@ export class HeldFiles {
     let opened = 0;
     for (const name of names) {
       if (!/\.(ldb|log)$/.test(name) || this.#files.has(name)) continue;
-      if (this.#files.size >= mostFiles) break;
+      if (this.#files.size >= maxFiles) break;
       const file = await open(join(this.#directory, name), "r").catch(() => undefined);
       if (file === undefined) continue;
       this.#files.set(name, file);

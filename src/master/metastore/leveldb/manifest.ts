@@ -15,7 +15,7 @@ const edit = {
 
 /** The keys of a table, both included. */
 export interface KeySpan {
-  readonly least: string;
+  readonly min: string;
   readonly greatest: string;
 }
 
@@ -47,7 +47,7 @@ export function liveIn(appends: readonly Buffer[]): Live | undefined {
       } else if (tag === edit.newFile) {
         // Its level, its number, its size.
         const [, number] = [bytes.number(), bytes.number(), bytes.number()];
-        tables.set(number, { least: keyOf(bytes.counted()), greatest: keyOf(bytes.counted()) });
+        tables.set(number, { min: keyOf(bytes.counted()), greatest: keyOf(bytes.counted()) });
       } else return undefined;
     }
   }

@@ -1,7 +1,7 @@
 /** Snappy, with which LevelDB makes the blocks of its tables smaller (format_description.txt of its sources). Pure. */
 
 const literal = 0;
-const nearCopy = 1;
+const nearReplica = 1;
 const copy = 2;
 /** From here on the tag of a literal says in how many bytes its length follows. */
 const longLiteral = 60;
@@ -31,7 +31,7 @@ export function decompressed(input: Buffer): Buffer {
       continue;
     }
     let back = input[from++]!;
-    if (kind === nearCopy) {
+    if (kind === nearReplica) {
       length = 4 + ((tag >>> 2) & 7);
       back |= (tag >>> 5) << 8;
     } else if (kind === copy) {

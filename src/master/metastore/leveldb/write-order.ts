@@ -38,7 +38,7 @@ export class WriteOrder {
     });
   }
 
-  /** Nothing is written while `work` is under way. */
+  /** Nothing is written while `work` is in flight. */
   between(work: () => Promise<void>): Promise<void> {
     const done = this.#last.then(work);
     this.#last = done.catch(() => undefined);

@@ -44,7 +44,7 @@ export function runsOf(files: readonly HeldFile[], damaged: (reason: string) => 
     .filter(({ name }) => name.endsWith(".log") && Number.parseInt(name, 10) >= live.firstLog)
     .flatMap(({ name }) => appendsOf(fileOf(name)).flatMap(entriesOfBatch));
   if (logged.length > 0) runs.push(runOf(logged));
-  return runs.sort((a, b) => compare(a.least, b.least));
+  return runs.sort((a, b) => compare(a.min, b.min));
 }
 
 /** Where the reading of a run stands: at an entry. */
@@ -56,7 +56,7 @@ interface Head {
 
 /** The latest entry of each key of a range, in order. A run is begun when its least key is reached: few are read at once. */
 export function* latestIn(runs: readonly Run[], { from, to }: KeyRange): Generator<Entry, void> {
-  const waiting = runs.filter(({ least, greatest }) => greatest >= from && least < to).reverse();
+  const waiting = runs.filter(({ min, greatest }) => greatest >= from && min < to).reverse();
   let heads: Head[] = [];
   let lastKey: string | undefined;
   for (;;) {
@@ -69,7 +69,7 @@ export function* latestIn(runs: readonly Run[], { from, to }: KeyRange): Generat
       entry = its;
     }
     const next = waiting.at(-1);
-    if (next !== undefined && (entry === undefined || next.least <= entry.key)) {
+    if (next !== undefined && (entry === undefined || next.min <= entry.key)) {
       const head = { pages: waiting.pop()!.pages(from), page: [], place: 0 };
       if (advance(head)) heads.push(head);
       continue;
@@ -107,7 +107,7 @@ function compare(a: string, b: string): number {
 function runOf(entries: Entry[]): Run {
   entries.sort(order);
   return {
-    least: entries[0]!.key,
+    min: entries[0]!.key,
     greatest: entries.at(-1)!.key,
     *pages(from) {
       for (let place = 0; place < entries.length; place += pageEntries) {
@@ -119,7 +119,7 @@ function runOf(entries: Entry[]): Run {
   };
 }
 
-/** The end of a manifest may be an append that was under way. */
+/** The end of a manifest may be an append that was in flight. */
 function appendsOf(log: TableFile): readonly Buffer[] {
   const { appends, broken } = readLog(whole(log));
   if (broken?.isDamage === true) throw log.damaged(broken.offset);

@@ -19,7 +19,7 @@ const chunkBytes = 256 * 1024;
 /** Files that are opened, measured or closed in one turn of the event loop. */
 const filesAtOnce = 32;
 /** Of the files that the process may have open, all checkpoints take so many at most: a LevelDB that cannot open one ends its master. */
-const mostOpenPart = 1 / 2;
+const maxOpenPart = 1 / 2;
 
 /** Files that the checkpoints of this thread have open, or are opening. */
 let openFiles = 0;
@@ -113,9 +113,9 @@ export class Checkpoint {
     const names = new Set((await readdir(this.#directory)).filter(isOfDatabase));
     await this.#letGo([...this.#handles.keys()].filter((name) => !names.has(name)));
     const missing = [...names].filter((name) => !this.#handles.has(name));
-    const mostFiles = (await openFilesLimit()) * mostOpenPart;
+    const maxFiles = (await openFilesLimit()) * maxOpenPart;
     await inTurns(missing, async (name) => {
-      if (openFiles >= mostFiles) throw tooManyFiles(this.#directory);
+      if (openFiles >= maxFiles) throw tooManyFiles(this.#directory);
       openFiles++;
       try {
         this.#handles.set(name, await open(join(this.#directory, name), "r"));
@@ -179,7 +179,7 @@ function isOfDatabase(name: string): boolean {
   return tableName.test(name) || growingName.test(name);
 }
 
-/** The results in order. Nothing is under way any more when it rejects. */
+/** The results in order. Nothing is in flight any more when it rejects. */
 async function inTurns<T, R>(all: readonly T[], work: (each: T) => Promise<R>): Promise<R[]> {
   const results: R[] = [];
   for (let from = 0; from < all.length; from += filesAtOnce) {

@@ -16,7 +16,7 @@ export class ChunkWriter {
   #end = headerBytes;
   #rows = 0;
 
-  /** Of the chunk under way. */
+  /** Of the chunk in flight. */
   get rows(): number {
     return this.#rows;
   }

@@ -11,20 +11,20 @@ import { Database } from "../database.ts";
 import type { CheckerData, CheckerReply } from "./replacement.ts";
 
 const { path, release } = workerData as CheckerData;
-const doing = `Cannot check "${path}"`;
+const operation = `Cannot check "${path}"`;
 
 async function check(): Promise<CheckerReply> {
   try {
-    assertRelease(release, doing);
+    assertRelease(release, operation);
     const database = await Database.open(path, {
       cacheBytes: 0,
       logger: silentLogger,
       clock: undefined,
     });
-    await database.assertSum().finally(() => database.close());
+    await database.assertChecksum().finally(() => database.close());
     return { isSound: true };
   } catch (thrown) {
-    const { code, message } = toWeirError(thrown, doing);
+    const { code, message } = toWeirError(thrown, operation);
     return { isSound: false, code, message };
   }
 }

@@ -18,14 +18,14 @@ interface Reading {
 
 const port = parentPort!;
 const { source, release } = workerData as ThreadData;
-const doing = `Cannot read a snapshot of "${source.path}"`;
+const operation = `Cannot read a snapshot of "${source.path}"`;
 const readings = new Map<number, Reading>();
 /** What was found to be other than it was written. */
 const damages = new WeakSet<WeirError>();
 const rows = new SnapshotRows(source, (error) => damages.add(error));
 
 function* chunksOf(range: KeyRange): Generator<Uint8Array, void> {
-  assertRelease(release, doing);
+  assertRelease(release, operation);
   yield* rows.chunks(range);
 }
 
@@ -34,7 +34,7 @@ function readAhead(cursor: number, chunks: Generator<Uint8Array, void>): Reading
     const { done, value } = chunks.next();
     return { chunks, ahead: { kind: "chunk", cursor, chunk: done === true ? undefined : value } };
   } catch (thrown) {
-    const error = toWeirError(thrown, doing);
+    const error = toWeirError(thrown, operation);
     const { code, message } = error;
     const isDamage = damages.has(error);
     return { chunks, ahead: { kind: "problem", cursor, code, message, isDamage } };

@@ -120,11 +120,13 @@ async function made(path: string, options: DatabaseOptions, { wanted, contents }
 async function copy(path: string, chunks: AsyncIterable<Uint8Array>, { index }: Wanted) {
   await writeCheckpoint(path, chunks);
   await checkInThread(path).catch((cause: unknown) => {
-    const doing = `Cannot install a snapshot of index ${index}`;
+    const operation = `Cannot install a snapshot of index ${index}`;
     // The message of damage is for who has no other state. The sender will name what is wrong with its own when it reads its rows.
     if (hasCode(cause, "Corrupt"))
-      throw new WeirError("Corrupt", `${doing}: its files are damaged`, { cause });
-    throw new WeirError("Unavailable", `${doing}: ${toWeirError(cause, doing).message}`, { cause });
+      throw new WeirError("Corrupt", `${operation}: its files are damaged`, { cause });
+    throw new WeirError("Unavailable", `${operation}: ${toWeirError(cause, operation).message}`, {
+      cause,
+    });
   });
 }
 

@@ -63,18 +63,18 @@ export class SnapshotRows {
       sum.addRow(hash);
       yield [key, value];
     }
-    if (isWhole(range)) assertSum(path, sum.digest(), this.#source.hash);
+    if (isWhole(range)) assertChecksum(path, sum.digest(), this.#source.hash);
   }
 
   /** The same in chunks, each in memory of its own. */
   *chunks(range: KeyRange): Generator<Uint8Array, void> {
-    const leastBytes = isWhole(range) ? gatheredBytes : pageBytes;
+    const minBytes = isWhole(range) ? gatheredBytes : pageBytes;
     const writer = new ChunkWriter();
     for (const row of this.rows(range)) {
       const weight = writer.weight + row[0].length + row[1].length;
       if (writer.rows > 0 && weight > chunkBytes) yield writer.take();
       writer.add(row);
-      if (writer.weight >= leastBytes) yield writer.take();
+      if (writer.weight >= minBytes) yield writer.take();
     }
     if (writer.rows > 0) yield writer.take();
   }
@@ -117,7 +117,7 @@ function isWhole({ from, to }: KeyRange): boolean {
   return from === everything.from && to === everything.to;
 }
 
-function assertSum(path: string, sum: string, wanted: string): void {
+function assertChecksum(path: string, sum: string, wanted: string): void {
   if (sum === wanted) return;
   throw new WeirError(
     "Corrupt",

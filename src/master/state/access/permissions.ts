@@ -53,8 +53,8 @@ function needChangeable(context: Context, directory: Inode, wanted: number): voi
 }
 
 /** Refuses who may not change the content of the inode. */
-export function needWrite(context: Context, of: Inode): void {
-  if (context.caller === undefined || may(context.state, context.caller, of, permission.write))
+export function needWrite(context: Context, inode: Inode): void {
+  if (context.caller === undefined || may(context.state, context.caller, inode, permission.write))
     return;
   refuse("PermissionDenied", `${who(context)} may not write it`);
 }
@@ -64,8 +64,8 @@ export function needWrite(context: Context, of: Inode): void {
  * opened, and a file may have been made or become read-only since; who opened it is not known here, so its owner is taken to
  * have.
  */
-export function needWriteOrOwn(context: Context, of: Inode): void {
-  if (!isOwner(context.caller, of)) needWrite(context, of);
+export function needWriteOrOwn(context: Context, inode: Inode): void {
+  if (!isOwner(context.caller, inode)) needWrite(context, inode);
 }
 
 /** Refuses who may not take the name of `child` out of `directory`, which he may search. */
@@ -98,8 +98,8 @@ export function needMovable(
 }
 
 /** Refuses who does not own the inode. */
-export function needOwner(context: Context, of: Inode): void {
-  if (isOwner(context.caller, of)) return;
+export function needOwner(context: Context, inode: Inode): void {
+  if (isOwner(context.caller, inode)) return;
   refuse("NotPermitted", `${who(context)} does not own it`);
 }
 
@@ -137,11 +137,12 @@ export function ownMode(context: Context, made: NewOwnership, inherits: boolean)
 }
 
 /** As Linux has it with `fs.protected_hardlinks`: who could neither read nor write a file must not hold on to it by a name. */
-export function needLinkable(context: Context, of: Inode): void {
-  needMutable(context, of);
-  if (isOwner(context.caller, of)) return;
-  const isPlain = of.kind === "file" && of.mode === withoutSetId(of);
-  if (isPlain && may(context.state, context.caller, of, permission.read | permission.write)) return;
+export function needLinkable(context: Context, inode: Inode): void {
+  needMutable(context, inode);
+  if (isOwner(context.caller, inode)) return;
+  const isPlain = inode.kind === "file" && inode.mode === withoutSetId(inode);
+  if (isPlain && may(context.state, context.caller, inode, permission.read | permission.write))
+    return;
   refuse("NotPermitted", `${who(context)} neither owns it nor may read and write it`);
 }
 
@@ -153,30 +154,30 @@ interface AttributesWanted {
 }
 
 /** Refuses who may not give the inode this owner or group. */
-export function needMayChown(context: Context, of: Inode, { uid, gid }: AttributesWanted): void {
+export function needMayChown(context: Context, inode: Inode, { uid, gid }: AttributesWanted): void {
   const { caller } = context;
   if (caller === undefined) return;
-  if (uid !== undefined && (uid !== of.uid || caller.uid !== of.uid)) {
+  if (uid !== undefined && (uid !== inode.uid || caller.uid !== inode.uid)) {
     refuse("NotPermitted", `${who(context)} cannot give it to user ${uid}`);
   }
   if (gid === undefined) return;
-  needOwner(context, of);
-  if (gid !== of.gid && !isMember(caller, gid)) {
+  needOwner(context, inode);
+  if (gid !== inode.gid && !isMember(caller, gid)) {
     refuse("NotPermitted", `${who(context)} does not belong to group ${gid}`);
   }
 }
 
 /** The mode after a change of attributes that the caller may make. */
-export function modeAfter(context: Context, of: Inode, wanted: AttributesWanted): number {
+export function modeAfter(context: Context, inode: Inode, wanted: AttributesWanted): number {
   const { mode, uid, gid } = wanted;
-  if (mode !== undefined) return chmodMode(context.caller, mode & 0o7777, gid ?? of.gid);
+  if (mode !== undefined) return chmodMode(context.caller, mode & 0o7777, gid ?? inode.gid);
   const isChown = uid !== undefined || gid !== undefined;
   // As on Linux for the superuser too: his chown must not have what somebody wrote run as another one.
-  return isChown ? withoutSetId(of) : of.mode;
+  return isChown ? withoutSetId(inode) : inode.mode;
 }
 
 /** The mode of a file whose content the caller has changed. */
-export function modeAfterWrite(context: Context, of: Inode): number {
-  const hasSetId = (of.mode & (setUserId | setGroupId)) !== 0;
-  return hasSetId && context.caller !== undefined ? withoutSetId(of) : of.mode;
+export function modeAfterWrite(context: Context, inode: Inode): number {
+  const hasSetId = (inode.mode & (setUserId | setGroupId)) !== 0;
+  return hasSetId && context.caller !== undefined ? withoutSetId(inode) : inode.mode;
 }

@@ -31,46 +31,49 @@ type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** The inode, if the caller may change this attribute of it. */
 function needChangeable(context: Context, command: Of<"setXattr"> | Of<"removeXattr">): Inode {
-  const of = needInode(context, command.inode);
-  needWritable(context, of);
+  const inode = needInode(context, command.inode);
+  needWritable(context, inode);
   const { name } = command;
   if (name.length > maxXattrNameBytes) {
     refuse("NameTooLong", `the name has ${name.length} bytes, wanted at most ${maxXattrNameBytes}`);
   }
   if (name.includes("\0")) refuse("InvalidArgument", "the name has a byte of zero");
-  const refusal = xattrRefusal(context.state, context.caller, of, { name, isWrite: true });
+  const refusal = xattrRefusal(context.state, context.caller, inode, { name, isWrite: true });
   if (refusal !== undefined) throw new Refusal(refusal.code, refusal.detail);
-  return of;
+  return inode;
 }
 
 /** Result: the status. */
 export function setXattr(context: Context, command: Of<"setXattr">): CommandResult {
-  const of = needChangeable(context, command);
+  const inode = needChangeable(context, command);
   const { name, value, how } = command;
   if (value.length > maxXattrValueBytes) {
     const wanted = `wanted at most ${maxXattrValueBytes}`;
     refuse("TooLarge", `the value of "${name}" has ${value.length} bytes, ${wanted}`);
   }
-  const exists = xattrOf(context.state, of.id, name) !== undefined;
+  const exists = xattrOf(context.state, inode.id, name) !== undefined;
   if (exists && how === "create") refuse("AlreadyExists", `it has an attribute "${name}" already`);
   if (!exists && how === "replace") refuse("NoData", `it has no attribute "${name}"`);
-  if (name.startsWith("system.")) return setAcl(context, of, name, needAcl(value));
-  patchInode(context, of.id, { ...putXattr(context, of, name, value), ctime: context.wallTime });
-  return shown(context, of.id);
+  if (name.startsWith("system.")) return setAcl(context, inode, name, needAcl(value));
+  patchInode(context, inode.id, {
+    ...putXattr(context, inode, name, value),
+    ctime: context.wallTime,
+  });
+  return shown(context, inode.id);
 }
 
 /** Result: the status. */
 export function removeXattr(context: Context, command: Of<"removeXattr">): CommandResult {
-  const of = needChangeable(context, command);
+  const inode = needChangeable(context, command);
   const { name } = command;
-  if (xattrOf(context.state, of.id, name) === undefined) {
+  if (xattrOf(context.state, inode.id, name) === undefined) {
     // An access control list is always there: as a list, or as the mode that says the same.
-    if (name.startsWith("system.")) return shown(context, of.id);
+    if (name.startsWith("system.")) return shown(context, inode.id);
     refuse("NoData", `it has no attribute "${name}"`);
   }
-  const fields = putXattr(context, of, name, undefined);
-  patchInode(context, of.id, { ...fields, ctime: context.wallTime });
-  return shown(context, of.id);
+  const fields = putXattr(context, inode, name, undefined);
+  patchInode(context, inode.id, { ...fields, ctime: context.wallTime });
+  return shown(context, inode.id);
 }
 
 /** The list of its binary form, undefined for an empty one. */
@@ -80,23 +83,23 @@ function needAcl(value: Uint8Array): Acl | undefined {
   return decoded.acl.length === 0 ? undefined : decoded.acl;
 }
 
-function setAcl(context: Context, of: Inode, name: string, acl: Acl | undefined): CommandResult {
+function setAcl(context: Context, inode: Inode, name: string, acl: Acl | undefined): CommandResult {
   const { caller, wallTime: ctime } = context;
   if (name !== accessAclName || acl === undefined) {
     const value = acl === undefined ? undefined : encodeAcl(acl);
-    patchInode(context, of.id, { ...putXattr(context, of, name, value), ctime });
-    return shown(context, of.id);
+    patchInode(context, inode.id, { ...putXattr(context, inode, name, value), ctime });
+    return shown(context, inode.id);
   }
-  const mode = chmodMode(caller, modeOfAcl(acl, of.mode), of.gid);
-  needPrivate(context, of, mode);
+  const mode = chmodMode(caller, modeOfAcl(acl, inode.mode), inode.gid);
+  needPrivate(context, inode, mode);
   const value = isEquivalentToMode(acl) ? undefined : encodeAcl(acl);
-  const changed = patchInode(context, of.id, {
-    ...putXattr(context, of, name, value),
+  const changed = patchInode(context, inode.id, {
+    ...putXattr(context, inode, name, value),
     mode,
     ctime,
   });
-  if (mode !== of.mode) {
+  if (mode !== inode.mode) {
     queueAttributes(context, changed, { mode, uid: undefined, gid: undefined, mtime: undefined });
   }
-  return shown(context, of.id);
+  return shown(context, inode.id);
 }

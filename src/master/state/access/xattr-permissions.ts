@@ -21,13 +21,13 @@ interface XattrRefusal {
 export function xattrRefusal(
   reader: PointReader,
   caller: Caller | undefined,
-  of: Inode,
+  inode: Inode,
   wanted: { readonly name: string; readonly isWrite: boolean },
 ): XattrRefusal | undefined {
   const { name, isWrite } = wanted;
   switch (namespaceOf(name)) {
     case "user":
-      return userRefusal(reader, caller, of, wanted);
+      return userRefusal(reader, caller, inode, wanted);
     case "trusted":
       if (caller === undefined) return undefined;
       return isWrite ? { code: "NotPermitted", detail: superuserOnly } : absent(name);
@@ -35,7 +35,7 @@ export function xattrRefusal(
       if (caller === undefined || !isWrite) return undefined;
       return { code: "NotPermitted", detail: superuserOnly };
     case "acl":
-      return aclRefusal(caller, of, wanted);
+      return aclRefusal(caller, inode, wanted);
     case undefined:
       return name === "user." || name === "trusted." || name === "security."
         ? { code: "InvalidArgument", detail: `"${name}" has nothing after its namespace` }
@@ -52,20 +52,20 @@ function absent(name: string): XattrRefusal {
 function userRefusal(
   reader: PointReader,
   caller: Caller | undefined,
-  of: Inode,
+  inode: Inode,
   { name, isWrite }: { readonly name: string; readonly isWrite: boolean },
 ): XattrRefusal | undefined {
-  if (of.kind !== "file" && of.kind !== "directory") {
+  if (inode.kind !== "file" && inode.kind !== "directory") {
     // Permissions of these say who may use what is behind them, not who may fill a disk with attributes.
     if (!isWrite) return absent(name);
-    return { code: "NotPermitted", detail: `a ${of.kind} has no attributes of users` };
+    return { code: "NotPermitted", detail: `a ${inode.kind} has no attributes of users` };
   }
-  const isSticky = of.kind === "directory" && (of.mode & 0o1000) !== 0;
-  if (isWrite && isSticky && !isOwner(caller, of)) {
+  const isSticky = inode.kind === "directory" && (inode.mode & 0o1000) !== 0;
+  if (isWrite && isSticky && !isOwner(caller, inode)) {
     return { code: "NotPermitted", detail: "the directory is sticky, and belongs to another user" };
   }
   const right = isWrite ? permission.write : permission.read;
-  if (may(reader, caller, of, right)) return undefined;
+  if (may(reader, caller, inode, right)) return undefined;
   return {
     code: "PermissionDenied",
     detail: `the caller may not ${isWrite ? "write" : "read"} it`,
@@ -74,18 +74,18 @@ function userRefusal(
 
 function aclRefusal(
   caller: Caller | undefined,
-  of: Inode,
+  inode: Inode,
   { name, isWrite }: { readonly name: string; readonly isWrite: boolean },
 ): XattrRefusal | undefined {
-  if (of.kind === "symlink") {
+  if (inode.kind === "symlink") {
     return { code: "NotSupported", detail: "a symbolic link has no access control list" };
   }
   if (!isWrite) return undefined;
-  if (!isOwner(caller, of)) {
+  if (!isOwner(caller, inode)) {
     return { code: "NotPermitted", detail: "only its owner may change its access control list" };
   }
-  if (name === defaultAclName && of.kind !== "directory") {
-    return { code: "PermissionDenied", detail: `a ${of.kind} has no default list` };
+  if (name === defaultAclName && inode.kind !== "directory") {
+    return { code: "PermissionDenied", detail: `a ${inode.kind} has no default list` };
   }
   return undefined;
 }

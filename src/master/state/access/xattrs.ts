@@ -32,14 +32,14 @@ export type XattrFields = Pick<Inode, "xattrCount" | "xattrBytes" | "acl">;
  */
 export function putXattr(
   context: Context,
-  of: Pick<Inode, "id"> & XattrFields,
+  inode: Pick<Inode, "id"> & XattrFields,
   name: string,
   value: Uint8Array | undefined,
 ): XattrFields {
-  const key = xattrKey(of.id, name);
-  const before = xattrOf(context.state, of.id, name);
-  let count = of.xattrCount ?? 0;
-  let bytes = of.xattrBytes ?? 0;
+  const key = xattrKey(inode.id, name);
+  const before = xattrOf(context.state, inode.id, name);
+  let count = inode.xattrCount ?? 0;
+  let bytes = inode.xattrBytes ?? 0;
   if (before !== undefined) {
     count--;
     bytes -= xattrBytesOf(name, before);
@@ -56,7 +56,7 @@ export function putXattr(
     context.state.write(xattrValue, key, Uint8Array.from(value));
   } else if (before !== undefined) context.state.delete(key);
   const bit = aclBitOf(name);
-  const acl = value === undefined ? (of.acl ?? 0) & ~bit : (of.acl ?? 0) | bit;
+  const acl = value === undefined ? (inode.acl ?? 0) & ~bit : (inode.acl ?? 0) | bit;
   return { xattrCount: noZero(count), xattrBytes: noZero(bytes), acl: noZero(acl) };
 }
 
@@ -70,9 +70,9 @@ function noZero(value: number): number | undefined {
 }
 
 /** Brings the access list of an inode into line with a mode that it is to get. */
-export function chmodList(context: Context, of: Inode, mode: number): void {
-  const acl = aclOf(context.state, of);
-  if (acl !== undefined) putXattr(context, of, accessAclName, encodeAcl(chmodAcl(acl, mode)));
+export function chmodList(context: Context, inode: Inode, mode: number): void {
+  const acl = aclOf(context.state, inode);
+  if (acl !== undefined) putXattr(context, inode, accessAclName, encodeAcl(chmodAcl(acl, mode)));
 }
 
 /** The rights of a new inode, and the lists that are to be entered once it is made. */
@@ -114,7 +114,7 @@ export function putNewRights(context: Context, id: InodeId, rights: NewRights): 
 }
 
 /** Takes the attributes of an inode away that goes for good. `xattrRange` must be loaded if it has any. */
-export function dropXattrs(context: Context, of: Inode): void {
-  if (of.xattrCount === undefined) return;
-  for (const [key] of context.state.scan(xattrRange(of.id))) context.state.delete(key);
+export function dropXattrs(context: Context, inode: Inode): void {
+  if (inode.xattrCount === undefined) return;
+  for (const [key] of context.state.scan(xattrRange(inode.id))) context.state.delete(key);
 }

@@ -4,7 +4,7 @@ import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { isLater, laterOf } from "../../../rpc/posix/relatime.ts";
-import { holdInode, needKeepers, needStaying, retireInode, setKeepers } from "./block-files.ts";
+import { holdInode, needHolders, needStaying, retireInode, setHolders } from "./block-files.ts";
 import { changeContent } from "./content.ts";
 import {
   type Context,
@@ -17,7 +17,7 @@ import {
 } from "../core/context.ts";
 import { beginDraft, noteCommit } from "../writeback/drafts.ts";
 import { replaceLimit } from "./extent-rows.ts";
-import { bytesOf, flawOf, reachOf } from "./extents.ts";
+import { bytesOf, validationErrorOf, reachOf } from "./extents.ts";
 import { holeIn, makeHole, needNameable } from "./holes.ts";
 import { readingKey, retainedKey } from "../core/keys.ts";
 import { endLease, grantLease, needFile, needNoOtherLease } from "./leases.ts";
@@ -33,26 +33,26 @@ import {
   persistFile,
   queueAttributes,
   queueMake,
-  storeMayHold,
+  ufsMayHold,
 } from "../writeback/queue.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Result: the status, and in `writeId` the write that the session may commit now. */
 export function lease(context: Context, command: Of<"lease">): CommandResult {
-  const of = needInode(context, command.inode);
-  needWriteOrOwn(context, of);
-  return shown(context, of.id, grantLease(context, of.id));
+  const inode = needInode(context, command.inode);
+  needWriteOrOwn(context, inode);
+  return shown(context, inode.id, grantLease(context, inode.id));
 }
 
 /** The file whose lease the session has under this write id, or `LeaseLost`. */
 function needLease(context: Context, command: Of<"commit"> | Of<"releaseLease">): Inode {
-  const of = needInode(context, command.inode);
-  const { session, writeId } = of.lease ?? {};
+  const inode = needInode(context, command.inode);
+  const { session, writeId } = inode.lease ?? {};
   if (session !== context.session || writeId !== command.writeId) {
     refuse("LeaseLost", `write ${command.writeId} is over`);
   }
-  return of;
+  return inode;
 }
 
 /**
@@ -60,38 +60,38 @@ function needLease(context: Context, command: Of<"commit"> | Of<"releaseLease">)
  * replaces more extents than go at once does the first part of it and answers `Busy`: sent again it goes on.
  */
 export function commit(context: Context, command: Of<"commit">): CommandResult {
-  const of = needLease(context, command);
-  needWritableMount(context, of);
+  const inode = needLease(context, command);
+  needWritableMount(context, inode);
   const { writeId, size, extents } = command;
-  const keepers = [...new Set(command.keepers)];
-  const part = of.lease?.part;
-  const isRest = part?.of === command.baseVersion && part.is === of.version;
-  if (command.baseVersion !== of.version && !isRest) {
-    refuse("VersionConflict", `it has version ${of.version}, wanted ${command.baseVersion}`);
+  const holders = [...new Set(command.holders)];
+  const part = inode.lease?.part;
+  const isRest = part?.of === command.baseVersion && part.is === inode.version;
+  if (command.baseVersion !== inode.version && !isRest) {
+    refuse("VersionConflict", `it has version ${inode.version}, wanted ${command.baseVersion}`);
   }
   const { blockSizeBytes } = context;
-  const flaw = flawOf(extents, { writeId, size, blockSizeBytes });
-  if (flaw !== undefined) refuse("InvalidArgument", flaw);
+  const validationError = validationErrorOf(extents, { writeId, size, blockSizeBytes });
+  if (validationError !== undefined) refuse("InvalidArgument", validationError);
   needTime(command.mtime);
   let unnamedBytes = 0;
   if (extents.length > 0) {
-    needKeepers(context, keepers);
-    if (!isRest) needStaying(context, keepers);
+    needHolders(context, holders);
+    if (!isRest) needStaying(context, holders);
     const length = reachOf(extents, blockSizeBytes);
-    const keeping = { keepers, size: length, wanted: command.wanted };
-    const grown = setKeepers(context, { inode: of.id, writeId }, keeping);
+    const keeping = { holders, size: length, wanted: command.wanted };
+    const grown = setHolders(context, { inode: inode.id, writeId }, keeping);
     unnamedBytes = Math.max(0, grown - bytesOf(extents));
   }
-  if (extents.length > 0 || size !== of.size) {
-    const { isWhole } = changeContent(context, of, { added: extents, size, unnamedBytes });
-    dropSetId(context, of);
-    if (!isWhole) return partDone(context, of.id, command.baseVersion);
-    keepSeen(context, of, command.seenAt);
+  if (extents.length > 0 || size !== inode.size) {
+    const { isWhole } = changeContent(context, inode, { added: extents, size, unnamedBytes });
+    dropSetId(context, inode);
+    if (!isWhole) return partDone(context, inode.id, command.baseVersion);
+    keepSeen(context, inode, command.seenAt);
   }
-  if (command.mtime !== undefined) patchInode(context, of.id, { mtime: command.mtime });
-  noteCommit(context, of.id, command.release);
-  if (command.release) endLease(context, of.id);
-  return shown(context, of.id);
+  if (command.mtime !== undefined) patchInode(context, inode.id, { mtime: command.mtime });
+  noteCommit(context, inode.id, command.release);
+  if (command.release) endLease(context, inode.id);
+  return shown(context, inode.id);
 }
 
 /** Gives a file that was written to the times that somebody was shown before: not long ago, nor to come. */
@@ -111,10 +111,10 @@ function partDone(context: Context, id: Inode["id"], baseVersion: number): Comma
 }
 
 /** Nobody is to run with the owner's rights what somebody else has written. */
-function dropSetId(context: Context, of: Inode): void {
-  const mode = modeAfterWrite(context, of);
-  if (mode === of.mode) return;
-  const changed = patchInode(context, of.id, { mode });
+function dropSetId(context: Context, inode: Inode): void {
+  const mode = modeAfterWrite(context, inode);
+  if (mode === inode.mode) return;
+  const changed = patchInode(context, inode.id, { mode });
   queueAttributes(context, changed, {
     mode,
     uid: undefined,
@@ -125,51 +125,52 @@ function dropSetId(context: Context, of: Inode): void {
 
 /** Result: the status with the new version. A session that holds the lease itself keeps it, and has shown its right. */
 export function truncate(context: Context, command: Of<"truncate">): CommandResult {
-  const of = needInode(context, command.inode);
-  needFile(of);
-  needWritable(context, of);
-  if (of.lease?.session !== context.session) needWrite(context, of);
-  needNoOtherLease(context, of);
+  const inode = needInode(context, command.inode);
+  needFile(inode);
+  needWritable(context, inode);
+  if (inode.lease?.session !== context.session) needWrite(context, inode);
+  needNoOtherLease(context, inode);
   const { size } = command;
   // Who empties what a job has yet to make wants none of that.
-  const isReplaced = size === 0 && (isUnmade(context.state, of) || of.pendingRestore !== undefined);
+  const isReplaced =
+    size === 0 && (isUnmade(context.state, inode) || inode.pendingRestore !== undefined);
   const isDraft = command.draft === true && size === 0;
-  if (size === of.size && !isReplaced && !isDraft) {
+  if (size === inode.size && !isReplaced && !isDraft) {
     const mtime = context.wallTime;
-    const touched = patchInode(context, of.id, { mtime, ctime: mtime });
+    const touched = patchInode(context, inode.id, { mtime, ctime: mtime });
     // Otherwise the next upload carries the time.
-    if (of.persistence !== "none" && !isUnfinished(of)) {
+    if (inode.persistence !== "none" && !isUnfinished(inode)) {
       queueAttributes(context, touched, { mode: undefined, uid: undefined, gid: undefined, mtime });
     }
-    return shown(context, of.id);
+    return shown(context, inode.id);
   }
-  changeContent(context, of, { added: [], size });
-  if (isReplaced) patchInode(context, of.id, { pendingRestore: undefined });
-  if (isDraft) beginDraft(context, of.id);
-  dropSetId(context, of);
-  if (of.lease === undefined) persistByWriteType(context, of.id);
-  return shown(context, of.id);
+  changeContent(context, inode, { added: [], size });
+  if (isReplaced) patchInode(context, inode.id, { pendingRestore: undefined });
+  if (isDraft) beginDraft(context, inode.id);
+  dropSetId(context, inode);
+  if (inode.lease === undefined) persistByWriteType(context, inode.id);
+  return shown(context, inode.id);
 }
 
 /** Result: the status, with a new version where anything was there. */
 export function punch(context: Context, command: Of<"punch">): CommandResult {
-  const of = needInode(context, command.inode);
-  needFile(of);
-  needWritable(context, of);
-  if (of.lease?.session !== context.session) needWrite(context, of);
-  needNoOtherLease(context, of);
-  const range = holeIn(of, command);
-  if (range.from >= range.to) return shown(context, of.id);
-  needNameable(context, of, range);
-  const { isWhole } = makeHole(context, of, range);
-  const isChanged = inodeOf(context.state, of.id)!.version !== of.version;
-  if (isChanged) dropSetId(context, of);
+  const inode = needInode(context, command.inode);
+  needFile(inode);
+  needWritable(context, inode);
+  if (inode.lease?.session !== context.session) needWrite(context, inode);
+  needNoOtherLease(context, inode);
+  const range = holeIn(inode, command);
+  if (range.from >= range.to) return shown(context, inode.id);
+  needNameable(context, inode, range);
+  const { isWhole } = makeHole(context, inode, range);
+  const isChanged = inodeOf(context.state, inode.id)!.version !== inode.version;
+  if (isChanged) dropSetId(context, inode);
   if (!isWhole) {
     const detail = `it takes more than ${replaceLimit} extents away, the first part is done`;
     return { ok: false, code: "Busy", detail };
   }
-  if (isChanged && of.lease === undefined) persistByWriteType(context, of.id);
-  return shown(context, of.id);
+  if (isChanged && inode.lease === undefined) persistByWriteType(context, inode.id);
+  return shown(context, inode.id);
 }
 
 /** Result: the status. */
@@ -188,21 +189,21 @@ export const maxReadings = 1000;
  */
 export function retain(context: Context, command: Of<"retain">): CommandResult {
   const { session } = context;
-  const of = needInode(context, command.inode);
-  needFile(of);
+  const inode = needInode(context, command.inode);
+  needFile(inode);
   if (session === 0) refuse("InvalidArgument", "a hold needs a session");
   const { version } = command;
-  if (version === 0 || version > of.version) {
-    refuse("InvalidArgument", `it has version ${of.version}, wanted no later one than that`);
+  if (version === 0 || version > inode.version) {
+    refuse("InvalidArgument", `it has version ${inode.version}, wanted no later one than that`);
   }
-  const known = readingsOf(context.state, of.id);
+  const known = readingsOf(context.state, inode.id);
   const isKnown = known.some((each) => each.session === session && each.version === version);
   if (!isKnown) {
     if (known.length >= maxReadings) refuse("Busy", `${known.length} versions of it are held`);
-    context.state.write(readings, readingKey(of.id), [...known, { session, version }]);
-    holdInode(context, of.id);
+    context.state.write(readings, readingKey(inode.id), [...known, { session, version }]);
+    holdInode(context, inode.id);
   }
-  return shown(context, of.id);
+  return shown(context, inode.id);
 }
 
 /** A hold that is not there is released already. With a version that alone; the inode stays held. */
@@ -239,39 +240,39 @@ export function releaseHold(context: Context, session: SessionId, inode: Inode["
 
 /** Result: the status; `persistence` is `pending` unless the store has the present version. */
 export function persist(context: Context, command: Of<"persist">): CommandResult {
-  const of = needInode(context, command.inode);
-  needWritableMount(context, of);
+  const inode = needInode(context, command.inode);
+  needWritableMount(context, inode);
   // fsync may send this for a file that was created read-only.
-  needWriteOrOwn(context, of);
-  if (ufsPathOf(context.state, of) === undefined) refuse("NotFound", "no name leads to it");
-  if (of.draft?.kind === "overwrite") {
+  needWriteOrOwn(context, inode);
+  if (ufsPathOf(context.state, inode) === undefined) refuse("NotFound", "no name leads to it");
+  if (inode.draft?.kind === "overwrite") {
     refuse("Busy", "it is being overwritten; close or fsync it first");
   }
-  if (of.kind === "file") {
-    persistFile(context, of);
-    context.notes.events.push({ kind: "persistRequested", inode: of.id });
-  } else if (of.kind !== "directory" && of.kind !== "symlink") {
-    refuse("NotSupported", `stores have no ${of.kind}`);
-  } else if (!of.mountPoint && !storeMayHold(of)) queueMake(context, of);
-  return shown(context, of.id);
+  if (inode.kind === "file") {
+    persistFile(context, inode);
+    context.notes.events.push({ kind: "persistRequested", inode: inode.id });
+  } else if (inode.kind !== "directory" && inode.kind !== "symlink") {
+    refuse("NotSupported", `stores have no ${inode.kind}`);
+  } else if (!inode.mountPoint && !ufsMayHold(inode)) queueMake(context, inode);
+  return shown(context, inode.id);
 }
 
 /** Returns a file's names to the version in the UFS. Weir's version becomes `NAME.partial-N`. */
 export function revert(context: Context, command: Of<"revert">): CommandResult {
   if (context.caller !== undefined) refuse("NotPermitted", "only the superuser reverts files");
-  const of = needInode(context, command.inode);
-  needFile(of);
-  needWritable(context, of);
-  if (of.lease !== undefined || of.draft !== undefined) {
+  const inode = needInode(context, command.inode);
+  needFile(inode);
+  needWritable(context, inode);
+  if (inode.lease !== undefined || inode.draft !== undefined) {
     refuse("InvalidArgument", "it is being written; close it first");
   }
-  if (of.persistedVersion === of.version) return shown(context, of.id);
-  if (objectToRestore(context, of) === undefined) {
+  if (inode.persistedVersion === inode.version) return shown(context, inode.id);
+  if (objectToRestore(context, inode) === undefined) {
     refuse("InvalidArgument", "Weir knows of no earlier version in the UFS");
   }
-  // A new version makes the queued uploads moot, those of hard links too.
-  changeContent(context, of, { added: [], size: of.size });
-  restoreFromUfs(context, of.id, { keepsBytes: true });
-  persistByWriteType(context, of.id);
-  return shown(context, of.id);
+  // A new version makes the queued uploads superseded, those of hard links too.
+  changeContent(context, inode, { added: [], size: inode.size });
+  restoreFromUfs(context, inode.id, { keepsBytes: true });
+  persistByWriteType(context, inode.id);
+  return shown(context, inode.id);
 }

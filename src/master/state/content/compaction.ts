@@ -1,24 +1,24 @@
 /**
  * Very many small extents become few large ones, without another version: a worker puts the bytes of a range together in
- * one container, and that takes the place of what was there.
+ * one block file, and that takes the place of what was there.
  *
  * Invariants
  * 1. `compact/<inode>` exists exactly if the inode says that compaction is wanted: so any leader finds the file.
  * 2. As long as `running` is there, the bytes of its range are those that the file had when it began: whatever changes a
- *    byte of it ends it, and then its container is nobody's. So bytes that were read since are the ones to put there.
+ *    byte of it ends it, and then its block file is nobody's. So bytes that were read since are the ones to put there.
  * 3. A compaction makes extents fewer, and `done` another: in one version, equal `done` means the same extents.
  */
 import type { WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
-import { needKeepers, needStaying, setKeepers } from "./block-files.ts";
+import { needHolders, needStaying, setHolders } from "./block-files.ts";
 import { type Context, needInode, patchInode, patchUnseen, refuse } from "../core/context.ts";
 import { decodeExtent, ExtentRows, replacedRanges, replaceLimit } from "./extent-rows.ts";
 import { type ByteRange, coveredBy, cut, dataIn } from "./extents.ts";
 import { compactKey } from "../core/keys.ts";
 import { type Inode, presence } from "../core/model.ts";
-import { containerOf, shownSource } from "../core/queries.ts";
+import { blockFileOf, shownSource } from "../core/queries.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 type Compaction = Inode["compaction"];
@@ -27,7 +27,7 @@ type Running = NonNullable<NonNullable<Compaction>["running"]>;
 /** Files with fewer extents are left as they are. */
 export const fewExtents = 1000;
 
-/** The extents of a container that holds the bytes of a range and nothing else. */
+/** The extents of a block file that holds the bytes of a range and nothing else. */
 export function placesOf(running: Running, blockSizeBytes: number): Extent[] {
   const { writeId, from, to } = running;
   const extents: Extent[] = [];
@@ -40,11 +40,11 @@ export function placesOf(running: Running, blockSizeBytes: number): Extent[] {
 }
 
 /** What of the stored extents the end of a compaction looks at. */
-export function rangesOfCompaction(of: Inode, writeId: WriteId, blockSizeBytes: number) {
-  const running = of.compaction?.running;
+export function rangesOfCompaction(inode: Inode, writeId: WriteId, blockSizeBytes: number) {
+  const running = inode.compaction?.running;
   if (running?.writeId !== writeId) return [];
   const added = placesOf(running, blockSizeBytes);
-  return replacedRanges(of, { added, size: of.size }, blockSizeBytes);
+  return replacedRanges(inode, { added, size: inode.size }, blockSizeBytes);
 }
 
 /** Of a file whose content is replaced as a whole: what was put together is of no use. */
@@ -58,14 +58,14 @@ export function withoutRunning(of: Compaction): Compaction {
  */
 export function compactionAfter(
   context: Context,
-  of: Inode,
+  inode: Inode,
   now: {
     readonly removed: readonly ByteRange[];
     readonly extentCount: number;
     readonly size: number;
   },
 ): Compaction {
-  const known = of.compaction;
+  const known = inode.compaction;
   const running = known?.running;
   const isHit =
     running !== undefined &&
@@ -75,70 +75,70 @@ export function compactionAfter(
   if (isWanted || now.extentCount <= above) return after;
   // Extents of a quarter of a block in the mean are large ones.
   if (now.size >= (now.extentCount * context.blockSizeBytes) / 4) return after;
-  context.state.put(compactKey(of.id), presence);
+  context.state.put(compactKey(inode.id), presence);
   return { above, isWanted: true, running: after?.running, done: after?.done };
 }
 
-/** Result: `writeId` names the container. `Busy` while another range is being put together. */
+/** Result: `writeId` names the block file. `Busy` while another range is being put together. */
 export function startCompaction(context: Context, command: Of<"startCompaction">): CommandResult {
-  const of = needInode(context, command.inode);
-  const { compaction } = of;
+  const inode = needInode(context, command.inode);
+  const { compaction } = inode;
   if (compaction?.isWanted !== true) refuse("InvalidArgument", "its extents are few, or large");
   if (compaction.running !== undefined) {
-    refuse("Busy", `compaction ${compaction.running.writeId} is under way`);
+    refuse("Busy", `compaction ${compaction.running.writeId} is in flight`);
   }
   const { from, to } = command;
-  const end = Math.min(of.size, of.cleared?.tailFrom ?? of.size);
-  if (of.form !== "extents" || from >= to || to > end) {
+  const end = Math.min(inode.size, inode.cleared?.tailFrom ?? inode.size);
+  if (inode.form !== "extents" || from >= to || to > end) {
     refuse("InvalidArgument", `bytes ${from} to ${to} are no range of extents up to ${end}`);
   }
   const writeId = context.position as number as WriteId;
-  patchUnseen(context, of.id, { compaction: { ...compaction, running: { writeId, from, to } } });
+  patchUnseen(context, inode.id, { compaction: { ...compaction, running: { writeId, from, to } } });
   return { ok: true, writeId };
 }
 
-/** Puts the container in the place of the range. The bytes are the same: the version stays. */
+/** Puts the block file in the place of the range. The bytes are the same: the version stays. */
 export function compactContent(context: Context, command: Of<"compactContent">): CommandResult {
-  const of = needInode(context, command.inode);
+  const inode = needInode(context, command.inode);
   const { writeId } = command;
-  const { compaction } = of;
+  const { compaction } = inode;
   const running = compaction?.running;
   if (compaction === undefined || running?.writeId !== writeId) {
     refuse("Stale", `compaction ${writeId} is over`);
   }
-  const keepers = [...new Set(command.keepers)];
-  needKeepers(context, keepers);
-  needStaying(context, keepers);
+  const holders = [...new Set(command.holders)];
+  needHolders(context, holders);
+  needStaying(context, holders);
   const added = placesOf(running, context.blockSizeBytes);
-  const found = rangesOfCompaction(of, writeId, context.blockSizeBytes)
+  const found = rangesOfCompaction(inode, writeId, context.blockSizeBytes)
     .flatMap((range) => context.state.scan(range))
     .map(decodeExtent);
   if (found.filter(({ fileOffset }) => fileOffset >= running.from).length > replaceLimit) {
     refuse("InvalidArgument", `the range has more than ${replaceLimit} extents`);
   }
-  const rows = new ExtentRows(context, of);
+  const rows = new ExtentRows(context, inode);
   let wanted: number | undefined;
   for (const { extent, pieces } of cut(found, coveredBy(added))) {
     if (pieces[0] === extent) continue;
-    const before = containerOf(context.state, of.id, extent.writeId)?.wanted;
+    const before = blockFileOf(context.state, inode.id, extent.writeId)?.wanted;
     if (before !== undefined) wanted = Math.max(before, wanted ?? 0);
     rows.delete(extent);
     for (const piece of pieces) rows.put(piece);
   }
-  const keeping = { keepers, size: running.to - running.from, wanted };
-  setKeepers(context, { inode: of.id, writeId }, keeping);
+  const keeping = { holders, size: running.to - running.from, wanted };
+  setHolders(context, { inode: inode.id, writeId }, keeping);
   for (const extent of added) rows.put(extent);
-  if (rows.count >= of.extentCount) refuse("InvalidArgument", "the extents would not be fewer");
+  if (rows.count >= inode.extentCount) refuse("InvalidArgument", "the extents would not be fewer");
   rows.settle();
   // Small holes between them are written now.
-  const filled = running.to - running.from - dataIn([running], found, shownSource(of)?.end ?? 0);
-  const holes = Math.max(0, (of.holes ?? 0) - filled);
-  patchUnseen(context, of.id, {
+  const filled = running.to - running.from - dataIn([running], found, shownSource(inode)?.end ?? 0);
+  const holes = Math.max(0, (inode.holes ?? 0) - filled);
+  patchUnseen(context, inode.id, {
     extentCount: rows.count,
     holes: holes === 0 ? undefined : holes,
     compaction: { ...compaction, running: undefined, done: writeId },
   });
-  patchInode(context, of.id, { placement: context.position });
+  patchInode(context, inode.id, { placement: context.position });
   return { ok: true };
 }
 
@@ -154,7 +154,7 @@ export function endCompaction(context: Context, command: Of<"endCompaction">): C
     return { ok: true };
   }
   if (compaction.running !== undefined) {
-    refuse("Busy", `compaction ${compaction.running.writeId} is under way`);
+    refuse("Busy", `compaction ${compaction.running.writeId} is in flight`);
   }
   if (command.version !== undefined && command.version !== version) {
     refuse("Stale", `it has version ${version}, looked at was ${command.version}`);

@@ -1,5 +1,5 @@
 /**
- * A file's content as it changes: extents in the state, their containers' counts, and the two forms. Overwriting a part
+ * A file's content as it changes: extents in the state, their block files' counts, and the two forms. Overwriting a part
  * of a store's object lets the rest of the object show between the extents; a persist turns extents into the source form
  * again.
  *
@@ -16,7 +16,7 @@ import type { Extent } from "../../../rpc/protocol/namespace.ts";
 import { clearExtents, startClearing } from "./truncation.ts";
 import { compactionAfter, withoutRunning } from "./compaction.ts";
 import { type Context, patchInode, patchUnseen, refuse } from "../core/context.ts";
-import { evacuationAfter } from "./block-file-gc.ts";
+import { blockFileGcAfter } from "./block-file-gc.ts";
 import {
   clearStepLimit,
   type ContentChange,
@@ -42,7 +42,7 @@ import {
 import { extentRange, offsetOfExtent } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
 import { oldObjectOf } from "../writeback/old-objects.ts";
-import { containerOf, holesOf, namedSource, shownSource } from "../core/queries.ts";
+import { blockFileOf, holesOf, namedSource, shownSource } from "../core/queries.ts";
 import { needStorableSize } from "../writeback/ufs-limits.ts";
 import { withoutLineage } from "../without-lineage.ts";
 
@@ -50,9 +50,9 @@ import { withoutLineage } from "../without-lineage.ts";
 const rowsPerRange = 3;
 
 /** All stored extents of a file. */
-function storedExtents(context: Context, of: Inode): Extent[] {
-  if (of.extentCount === 0) return [];
-  return context.state.scan(extentRange(of)).map(decodeExtent);
+function storedExtents(context: Context, inode: Inode): Extent[] {
+  if (inode.extentCount === 0) return [];
+  return context.state.scan(extentRange(inode)).map(decodeExtent);
 }
 
 interface Met {
@@ -64,13 +64,13 @@ interface Met {
 }
 
 /** The stored extents that a change overlaps, and those that end where it begins. */
-function met(context: Context, of: Inode, change: ContentChange): Met {
+function met(context: Context, inode: Inode, change: ContentChange): Met {
   const { state, blockSizeBytes } = context;
-  if (of.extentCount === 0) return { extents: [], isTailLong: false };
+  if (inode.extentCount === 0) return { extents: [], isTailLong: false };
   const byOffset = new Map<number, Extent>();
   const inOrder = () => [...byOffset.values()].sort((a, b) => a.fileOffset - b.fileOffset);
   let left = replaceLimit;
-  for (const range of replacedRanges(of, change, blockSizeBytes)) {
+  for (const range of replacedRanges(inode, change, blockSizeBytes)) {
     const found = state.scan(range).map(decodeExtent);
     for (const row of found.slice(0, left)) byOffset.set(row.fileOffset, row);
     const next = found[left];
@@ -81,7 +81,7 @@ function met(context: Context, of: Inode, change: ContentChange): Met {
     left -= Math.max(0, found.length - rowsPerRange);
   }
   let isTailLong = false;
-  for (const range of cutRanges(of, change, blockSizeBytes)) {
+  for (const range of cutRanges(inode, change, blockSizeBytes)) {
     const found = state.scan(range);
     if (range.limit !== undefined && found.length > clearStepLimit) isTailLong = true;
     else for (const row of found.map(decodeExtent)) byOffset.set(row.fileOffset, row);
@@ -92,23 +92,23 @@ function met(context: Context, of: Inode, change: ContentChange): Met {
 /**
  * The next version of a file: `added` (in order) replaces what it overlaps, all beyond `size` is cut. The link to a lineage
  * is broken, the store has an older version. Of a change that replaces too many extents only the first part is done:
- * `isWhole` false, and the file keeps its size. `unnamedBytes` came to the container with it, and were overwritten before it.
+ * `isWhole` false, and the file keeps its size. `unnamedBytes` came to the block file with it, and were overwritten before it.
  */
 export function changeContent(
   context: Context,
-  of: Inode,
+  inode: Inode,
   change: ContentChange & { readonly unnamedBytes?: number },
 ): { readonly isWhole: boolean } {
-  needStorableSize(context.state, of, change.size);
-  needOutsideTail(of, change.added);
-  const { extents, isTailLong, until } = met(context, of, change);
+  needStorableSize(context.state, inode, change.size);
+  needOutsideTail(inode, change.added);
+  const { extents, isTailLong, until } = met(context, inode, change);
   const isWhole = until === undefined;
   const added = isWhole ? change.added : partBefore(change.added, until);
-  const size = isWhole ? change.size : of.size;
+  const size = isWhole ? change.size : inode.size;
   const removed: ByteRange[] = [...coveredBy(added)];
-  if (size < of.size) removed.push({ from: size, to: Number.MAX_SAFE_INTEGER });
+  if (size < inode.size) removed.push({ from: size, to: Number.MAX_SAFE_INTEGER });
 
-  const rows = new ExtentRows(context, of);
+  const rows = new ExtentRows(context, inode);
   const ends = new Map<number, Extent>();
   for (const { extent, pieces } of cut(extents, removed)) {
     for (const piece of pieces) ends.set(endOf(piece), piece);
@@ -124,56 +124,57 @@ export function changeContent(
     else rows.put({ ...before, length: before.length + extent.length }, before);
   }
   rows.settle();
-  const cleared = isTailLong ? startClearing(context, of, size) : of.cleared;
+  const cleared = isTailLong ? startClearing(context, inode, size) : inode.cleared;
   const extentCount = isTailLong && size === 0 ? 0 : rows.count;
-  const taken = dataIn(removed, counting(of, extents), shownSource(of)?.end ?? 0);
-  const data = of.size - (of.holes ?? 0) - taken + bytesOf(added);
-  const compaction = compactionAfter(context, of, { removed, extentCount, size });
-  const lost = of.extentCount === 0 ? 0 : taken + (isTailLong ? of.size - size : 0);
-  const source = sourceAfter(of, { size, extentCount });
+  const taken = dataIn(removed, counting(inode, extents), shownSource(inode)?.end ?? 0);
+  const data = inode.size - (inode.holes ?? 0) - taken + bytesOf(added);
+  const compaction = compactionAfter(context, inode, { removed, extentCount, size });
+  const lost = inode.extentCount === 0 ? 0 : taken + (isTailLong ? inode.size - size : 0);
+  const source = sourceAfter(inode, { size, extentCount });
   const deadBytes = lost + (change.unnamedBytes ?? 0);
-  patchInode(context, of.id, {
+  patchInode(context, inode.id, {
     form: "extents",
     // Not first: V8 would make a new hidden class each time.
-    ...keepForJobs(context, of),
+    ...keepForJobs(context, inode),
     extentCount,
     size,
-    oldObject: source === undefined ? oldObjectOf(of) : undefined,
-    source: withFewerHoles(source, isTailLong ? of.size : taken),
+    oldObject: source === undefined ? oldObjectOf(inode) : undefined,
+    source: withFewerHoles(source, isTailLong ? inode.size : taken),
     cleared,
     compaction,
-    evacuation: evacuationAfter(context, of, { deadBytes, extentCount }),
+    blockFileGc: blockFileGcAfter(context, inode, { deadBytes, extentCount }),
     holes: isTailLong ? undefined : holesBeside(data, size),
-    version: of.version + 1,
-    persistence: of.persistOp === undefined ? "none" : "pending",
-    ...withoutLineage(of),
+    version: inode.version + 1,
+    persistence: inode.persistOp === undefined ? "none" : "pending",
+    ...withoutLineage(inode),
     mtime: context.wallTime,
     ctime: context.wallTime,
   });
-  if (of.form === "source")
-    context.notes.events.push({ kind: "persistedFileChanged", inode: of.id });
+  if (inode.form === "source")
+    context.notes.events.push({ kind: "persistedFileChanged", inode: inode.id });
   return { isWhole };
 }
 
 /** Tells of a file that is being changed if recorded jobs read it; answers the fields by which they still find what they read. */
-export function keepForJobs(context: Context, of: Inode): Pick<Inode, "former" | "madeVersion"> {
-  if (of.readers !== undefined) context.notes.events.push({ kind: "inputChanged", inode: of.id });
-  const former = formerObject(of);
-  const isOfJob = former !== undefined && of.lineageId !== undefined;
-  return { former, madeVersion: isOfJob ? of.version : of.madeVersion };
+export function keepForJobs(context: Context, inode: Inode): Pick<Inode, "former" | "madeVersion"> {
+  if (inode.readers !== undefined)
+    context.notes.events.push({ kind: "inputChanged", inode: inode.id });
+  const former = formerObject(inode);
+  const isOfJob = former !== undefined && inode.lineageId !== undefined;
+  return { former, madeVersion: isOfJob ? inode.version : inode.madeVersion };
 }
 
 /** What recorded jobs read in the store when the file is changed. With that, no job makes it again that did. */
-function formerObject(of: Inode): Inode["former"] {
-  if (of.readers === undefined) return undefined;
-  if (of.form !== "source" || of.source === undefined) return of.former;
-  const { writeId, fingerprint, size } = of.source;
-  return of.persistedVersion === of.version ? { writeId, fingerprint, size } : undefined;
+function formerObject(inode: Inode): Inode["former"] {
+  if (inode.readers === undefined) return undefined;
+  if (inode.form !== "source" || inode.source === undefined) return inode.former;
+  const { writeId, fingerprint, size } = inode.source;
+  return inode.persistedVersion === inode.version ? { writeId, fingerprint, size } : undefined;
 }
 
 /** Without those of a tail that is being taken away. */
-function counting(of: Inode, extents: readonly Extent[]): readonly Extent[] {
-  const end = of.cleared?.tailFrom;
+function counting(inode: Inode, extents: readonly Extent[]): readonly Extent[] {
+  const end = inode.cleared?.tailFrom;
   return end === undefined ? extents : partBefore(extents, end);
 }
 
@@ -183,8 +184,8 @@ function holesBeside(data: number, size: number): number | undefined {
 }
 
 /** Refuses to add extents where others wait to be taken away. */
-function needOutsideTail(of: Inode, added: readonly Extent[]): void {
-  const from = of.cleared?.tailFrom;
+function needOutsideTail(inode: Inode, added: readonly Extent[]): void {
+  const from = inode.cleared?.tailFrom;
   const last = added[added.length - 1];
   if (from === undefined || last === undefined || endOf(last) <= from) return;
   refuse("Busy", `what was cut off at ${from} is still being taken away`);
@@ -218,19 +219,19 @@ function sourceAfter(
  */
 export function setContent(
   context: Context,
-  of: Inode,
+  inode: Inode,
   content: {
     readonly extents: readonly Extent[];
     readonly size: number;
     readonly version: number;
   },
 ): void {
-  const cleared = clearExtents(context, of);
-  const rows = new ExtentRows(context, { ...of, cleared, extentCount: 0 });
+  const cleared = clearExtents(context, inode);
+  const rows = new ExtentRows(context, { ...inode, cleared, extentCount: 0 });
   for (const extent of content.extents) rows.put(extent);
   rows.settle();
-  const isSame = content.version === of.version;
-  patchInode(context, of.id, {
+  const isSame = content.version === inode.version;
+  patchInode(context, inode.id, {
     form: "extents",
     extentCount: rows.count,
     size: content.size,
@@ -239,9 +240,9 @@ export function setContent(
     source: undefined,
     cleared,
     isHollow: undefined,
-    compaction: withoutRunning(of.compaction),
-    persistence: isSame || of.persistOp !== undefined ? of.persistence : "none",
-    mtime: isSame ? of.mtime : context.wallTime,
+    compaction: withoutRunning(inode.compaction),
+    persistence: isSame || inode.persistOp !== undefined ? inode.persistence : "none",
+    mtime: isSame ? inode.mtime : context.wallTime,
     ctime: context.wallTime,
   });
 }
@@ -256,65 +257,74 @@ export function setContent(
  */
 export function markPersisted(
   context: Context,
-  of: Inode,
+  inode: Inode,
   persisted: { readonly version: number; readonly size: number },
   fingerprint: string,
 ): void {
-  if (of.version === persisted.version) {
-    const writeId = adoptableWrite(context, of) ?? (context.position as number as WriteId);
-    const cleared = of.form === "extents" ? clearExtents(context, of, writeId) : of.cleared;
-    patchInode(context, of.id, {
+  if (inode.version === persisted.version) {
+    const writeId = adoptableWrite(context, inode) ?? (context.position as number as WriteId);
+    const cleared =
+      inode.form === "extents" ? clearExtents(context, inode, writeId) : inode.cleared;
+    patchInode(context, inode.id, {
       form: "source",
       holes: undefined,
       extentCount: 0,
       cleared,
-      compaction: withoutRunning(of.compaction),
-      source: { writeId, fingerprint, size: of.size, holes: holesOf(of) },
+      compaction: withoutRunning(inode.compaction),
+      source: { writeId, fingerprint, size: inode.size, holes: holesOf(inode) },
       former: undefined,
       oldObject: undefined,
       persistence: "persisted",
-      persistedVersion: of.version,
+      persistedVersion: inode.version,
     });
     return;
   }
-  moveSource(context, of, persisted.size, fingerprint);
-  patchInode(context, of.id, { persistedVersion: persisted.version, former: undefined });
+  moveSource(context, inode, persisted.size, fingerprint);
+  patchInode(context, inode.id, { persistedVersion: persisted.version, former: undefined });
 }
 
 /** The store's object is another one: what the file still names of the old one is found in it. */
-export function moveSource(context: Context, of: Inode, size: number, fingerprint: string): void {
-  const source = moveToNewObject(context, of, size, fingerprint);
-  const oldObject = source === undefined ? { fingerprint, size, mtime: of.mtime } : undefined;
-  patchUnseen(context, of.id, { source, oldObject });
+export function moveSource(
+  context: Context,
+  inode: Inode,
+  size: number,
+  fingerprint: string,
+): void {
+  const source = moveToNewObject(context, inode, size, fingerprint);
+  const oldObject = source === undefined ? { fingerprint, size, mtime: inode.mtime } : undefined;
+  patchUnseen(context, inode.id, { source, oldObject });
 }
 
 /**
- * The write under whose id the present content may be read from the store: its container must be exactly the file, and
+ * The write under whose id the present content may be read from the store: its block file must be exactly the file, and
  * nobody may go on writing it.
  */
-function adoptableWrite(context: Context, of: Inode): WriteId | undefined {
-  if (of.form === "source") return of.source!.writeId;
+function adoptableWrite(context: Context, inode: Inode): WriteId | undefined {
+  if (inode.form === "source") return inode.source!.writeId;
   // A file of so many extents gets another id: cached copies are loaded anew.
-  if (!isClearedAtOnce(of)) return undefined;
+  if (!isClearedAtOnce(inode)) return undefined;
   const { blockSizeBytes } = context;
-  const writeId = singleWriteOf(storedExtents(context, of), { size: of.size, blockSizeBytes });
-  if (writeId === undefined || of.lease?.writeId === writeId) return undefined;
-  if (of.source !== undefined && writeId === namedSource(of)) {
-    return of.source.size === of.size ? of.source.writeId : undefined;
+  const writeId = singleWriteOf(storedExtents(context, inode), {
+    size: inode.size,
+    blockSizeBytes,
+  });
+  if (writeId === undefined || inode.lease?.writeId === writeId) return undefined;
+  if (inode.source !== undefined && writeId === namedSource(inode)) {
+    return inode.source.size === inode.size ? inode.source.writeId : undefined;
   }
-  return containerOf(context.state, of.id, writeId)?.size === of.size ? writeId : undefined;
+  return blockFileOf(context.state, inode.id, writeId)?.size === inode.size ? writeId : undefined;
 }
 
 function moveToNewObject(
   context: Context,
-  of: Inode,
+  inode: Inode,
   size: number,
   fingerprint: string,
 ): Inode["source"] {
-  if (of.form === "source" || of.source === undefined) return of.source;
+  if (inode.form === "source" || inode.source === undefined) return inode.source;
   const writeId = context.position as number as WriteId;
-  const { shown, holes } = of.source;
+  const { shown, holes } = inode.source;
   if (shown !== undefined) return { writeId, fingerprint, size, shown, holes };
   // However many extents name it, none is written for that.
-  return { writeId, fingerprint, size, named: namedSource(of), holes };
+  return { writeId, fingerprint, size, named: namedSource(inode), holes };
 }

@@ -34,60 +34,71 @@ export function decodeExtent([key, value]: KeyValue): Extent {
 }
 
 /** The keys of all extents that can reach `fromOffset` or what follows it. */
-export function extentsFrom(of: ExtentOwner, fromOffset: number, blockSizeBytes: number): KeyRange {
-  return extentRange(of, Math.max(0, fromOffset - blockSizeBytes + 1));
+export function extentsFrom(
+  owner: ExtentOwner,
+  fromOffset: number,
+  blockSizeBytes: number,
+): KeyRange {
+  return extentRange(owner, Math.max(0, fromOffset - blockSizeBytes + 1));
 }
 
 /** The extents that overlap bytes [from, to) or end where they begin, and the one before at most. */
-function reaching(of: ExtentOwner, { from, to }: ByteRange, blockSizeBytes: number): ScanRange {
-  const since = extentKey(of, Math.max(0, from - blockSizeBytes));
-  return { ...extentRange(of, from, to), since };
+function reaching(owner: ExtentOwner, { from, to }: ByteRange, blockSizeBytes: number): ScanRange {
+  const since = extentKey(owner, Math.max(0, from - blockSizeBytes));
+  return { ...extentRange(owner, from, to), since };
 }
 
 /** What overlaps a range, and the one before at most: one more than are replaced at once. */
-export function overlapping(of: ExtentOwner, range: ByteRange, blockSizeBytes: number): ScanRange {
-  return { ...reaching(of, range, blockSizeBytes), limit: replaceLimit + 1 };
+export function overlapping(
+  owner: ExtentOwner,
+  range: ByteRange,
+  blockSizeBytes: number,
+): ScanRange {
+  return { ...reaching(owner, range, blockSizeBytes), limit: replaceLimit + 1 };
 }
 
 /** The extents behind the new end of a file, one more than are taken away at once. */
-function behind(of: Inode, size: number): ScanRange {
-  const end = of.cleared?.tailFrom;
-  return { ...extentRange(of, size, end), limit: clearStepLimit + 1 };
+function behind(inode: Inode, size: number): ScanRange {
+  const end = inode.cleared?.tailFrom;
+  return { ...extentRange(inode, size, end), limit: clearStepLimit + 1 };
 }
 
 /** What lies where a change adds something: of each range one row more than are replaced at once. */
 export function replacedRanges(
-  of: Inode,
+  inode: Inode,
   { added }: ContentChange,
   blockSizeBytes: number,
 ): readonly ScanRange[] {
-  return coveredBy(added).map((range) => overlapping(of, range, blockSizeBytes));
+  return coveredBy(added).map((range) => overlapping(inode, range, blockSizeBytes));
 }
 
 /** What a change cuts off, or shortens. */
 export function cutRanges(
-  of: Inode,
+  inode: Inode,
   { size }: ContentChange,
   blockSizeBytes: number,
 ): readonly ScanRange[] {
-  if (size >= of.size) return [];
-  const ranges = [reaching(of, { from: size, to: size }, blockSizeBytes)];
-  if (size < (of.cleared?.tailFrom ?? of.size)) ranges.push(behind(of, size));
+  if (size >= inode.size) return [];
+  const ranges = [reaching(inode, { from: size, to: size }, blockSizeBytes)];
+  if (size < (inode.cleared?.tailFrom ?? inode.size)) ranges.push(behind(inode, size));
   return ranges;
 }
 
 /** What of a file's extents a change looks at. */
 export function rangesOfChange(
-  of: Inode,
+  inode: Inode,
   change: ContentChange,
   blockSizeBytes: number,
 ): readonly ScanRange[] {
-  return [...replacedRanges(of, change, blockSizeBytes), ...cutRanges(of, change, blockSizeBytes)];
+  return [
+    ...replacedRanges(inode, change, blockSizeBytes),
+    ...cutRanges(inode, change, blockSizeBytes),
+  ];
 }
 
 /** Whether no step is needed to take all extents away: then a command may scan all. */
-export function isClearedAtOnce(of: Inode): boolean {
-  return of.extentCount <= clearStepLimit && of.cleared?.tailFrom === undefined;
+export function isClearedAtOnce(inode: Inode): boolean {
+  return inode.extentCount <= clearStepLimit && inode.cleared?.tailFrom === undefined;
 }
 
 /** The rows of a file's extents while one command changes them. */
@@ -97,10 +108,10 @@ export class ExtentRows {
   readonly #deltas = new Map<WriteId, number>();
   count: number;
 
-  constructor(context: Context, of: Inode) {
+  constructor(context: Context, inode: Inode) {
     this.#context = context;
-    this.#of = of;
-    this.count = of.extentCount;
+    this.#of = inode;
+    this.count = inode.extentCount;
   }
 
   /** Adds a row, or puts another extent in the place of `before`, which begins at the same offset. */
@@ -119,7 +130,7 @@ export class ExtentRows {
     this.count--;
   }
 
-  /** Enters into the containers how often they are named now. */
+  /** Enters into the block files how often they are named now. */
   settle(): void {
     addReferences(this.#context, this.#of.id, this.#deltas);
   }

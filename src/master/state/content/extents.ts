@@ -23,19 +23,19 @@ export function bytesOf(extents: readonly Extent[]): number {
   return bytes;
 }
 
-/** Bytes [0, size) of the container of `writeId`, at equal offsets, one extent per block. */
-export function wholeBlocks(of: {
+/** Bytes [0, size) of the block file of `writeId`, at equal offsets, one extent per block. */
+export function wholeBlocks(options: {
   readonly writeId: WriteId;
   readonly size: number;
   readonly blockSizeBytes: number;
 }): Extent[] {
   const extents: Extent[] = [];
-  for (let at = 0; at < of.size; at += of.blockSizeBytes) {
+  for (let at = 0; at < options.size; at += options.blockSizeBytes) {
     extents.push({
       fileOffset: at,
-      length: Math.min(of.blockSizeBytes, of.size - at),
-      writeId: of.writeId,
-      blockIndex: at / of.blockSizeBytes,
+      length: Math.min(options.blockSizeBytes, options.size - at),
+      writeId: options.writeId,
+      blockIndex: at / options.blockSizeBytes,
       offset: 0,
     });
   }
@@ -160,7 +160,7 @@ export function joined(extents: readonly Extent[]): readonly Extent[] {
 }
 
 /** What is wrong with the extents of a commit, or undefined if nothing is. */
-export function flawOf(
+export function validationErrorOf(
   extents: readonly Extent[],
   wanted: { readonly writeId: WriteId; readonly size: number; readonly blockSizeBytes: number },
 ): string | undefined {
@@ -176,7 +176,7 @@ export function flawOf(
       return `${at} crosses the end of its block`;
     }
     if (!Number.isSafeInteger(reachOf([extent], wanted.blockSizeBytes))) {
-      return `${at} lies in block ${extent.blockIndex}, beyond what a container can hold`;
+      return `${at} lies in block ${extent.blockIndex}, beyond what a block file can hold`;
     }
     end = endOf(extent);
   }
@@ -185,7 +185,7 @@ export function flawOf(
     : undefined;
 }
 
-/** The bytes of the container that the extents reach: the end of the last one in it. */
+/** The bytes of the block file that the extents reach: the end of the last one in it. */
 export function reachOf(extents: readonly Extent[], blockSizeBytes: number): number {
   let reach = 0;
   for (const { blockIndex, offset, length } of extents) {
@@ -195,7 +195,7 @@ export function reachOf(extents: readonly Extent[], blockSizeBytes: number): num
 }
 
 /**
- * The one write whose container has the bytes [0, size) at equal offsets, or undefined where the file is made of several,
+ * The one write whose block file has the bytes [0, size) at equal offsets, or undefined where the file is made of several,
  * has holes, or is empty.
  */
 export function singleWriteOf(

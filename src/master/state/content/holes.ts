@@ -6,7 +6,7 @@
 import { compactionAfter } from "./compaction.ts";
 import { keepForJobs, withFewerHoles } from "./content.ts";
 import { type Context, patchInode, refuse } from "../core/context.ts";
-import { evacuationAfter } from "./block-file-gc.ts";
+import { blockFileGcAfter } from "./block-file-gc.ts";
 import {
   decodeExtent,
   ExtentRows,
@@ -22,7 +22,7 @@ import { shownSource } from "../core/queries.ts";
 import { withoutLineage } from "../without-lineage.ts";
 
 /** Most blocks of a store's object that become extents by one command. */
-const mostBlocks = 1000;
+const maxBlocks = 1000;
 
 /**
  * The next version of a file, without the bytes of `range`, which lies within its size; where these are a hole already it stays
@@ -30,18 +30,18 @@ const mostBlocks = 1000;
  */
 export function makeHole(
   context: Context,
-  of: Inode,
+  inode: Inode,
   range: ByteRange,
 ): { readonly isWhole: boolean } {
   const { state, blockSizeBytes } = context;
-  const source = shownSource(of);
+  const source = shownSource(inode);
   const isShown = source !== undefined && range.from < source.end;
-  const rows = new ExtentRows(context, of);
+  const rows = new ExtentRows(context, inode);
   let hole = range;
   let extents =
-    of.extentCount === 0
+    inode.extentCount === 0
       ? []
-      : rangesOfHole(of, range, blockSizeBytes)
+      : rangesOfHole(inode, range, blockSizeBytes)
           .flatMap((each) => state.scan(each))
           .map(decodeExtent);
   if (!isShown && extents.length > replaceLimit) {
@@ -53,7 +53,7 @@ export function makeHole(
   if (taken === 0 && isWhole) return { isWhole };
   if (isShown) {
     const stored = new Set(extents);
-    extents = [...withSource(extents, source, { from: 0, to: of.size, blockSizeBytes })];
+    extents = [...withSource(extents, source, { from: 0, to: inode.size, blockSizeBytes })];
     for (const extent of extents) if (!stored.has(extent)) rows.put(extent);
   }
   for (const { extent, pieces } of cut(extents, [hole])) {
@@ -68,43 +68,43 @@ export function makeHole(
   }
   rows.settle();
   const extentCount = rows.count;
-  patchInode(context, of.id, {
-    ...keepForJobs(context, of),
-    ...{ form: "extents", extentCount, holes: (of.holes ?? 0) + taken },
-    source: withFewerHoles(sourceBeside(of, { isNamed: isShown, extentCount }), taken),
-    compaction: compactionAfter(context, of, { removed: [hole], extentCount, size: of.size }),
-    evacuation: evacuationAfter(context, of, { deadBytes: taken, extentCount }),
-    version: of.version + 1,
-    persistence: of.persistOp === undefined ? "none" : "pending",
-    ...withoutLineage(of),
+  patchInode(context, inode.id, {
+    ...keepForJobs(context, inode),
+    ...{ form: "extents", extentCount, holes: (inode.holes ?? 0) + taken },
+    source: withFewerHoles(sourceBeside(inode, { isNamed: isShown, extentCount }), taken),
+    compaction: compactionAfter(context, inode, { removed: [hole], extentCount, size: inode.size }),
+    blockFileGc: blockFileGcAfter(context, inode, { deadBytes: taken, extentCount }),
+    version: inode.version + 1,
+    persistence: inode.persistOp === undefined ? "none" : "pending",
+    ...withoutLineage(inode),
     ...{ mtime: context.wallTime, ctime: context.wallTime },
   });
   return { isWhole };
 }
 
 /** The bytes that a command takes away: those that the file has, and none that are being taken away already. */
-export function holeIn(of: Inode, { from, to }: ByteRange): ByteRange {
-  return { from, to: Math.min(to, of.size, of.cleared?.tailFrom ?? of.size) };
+export function holeIn(inode: Inode, { from, to }: ByteRange): ByteRange {
+  return { from, to: Math.min(to, inode.size, inode.cleared?.tailFrom ?? inode.size) };
 }
 
 /** What of the extents `makeHole` looks at. */
-export function rangesOfHole(of: Inode, range: ByteRange, blockSizeBytes: number): ScanRange[] {
-  const source = shownSource(of);
+export function rangesOfHole(inode: Inode, range: ByteRange, blockSizeBytes: number): ScanRange[] {
+  const source = shownSource(inode);
   if (source === undefined || range.from >= source.end) {
-    return [overlapping(of, range, blockSizeBytes)];
+    return [overlapping(inode, range, blockSizeBytes)];
   }
-  return isClearedAtOnce(of) ? [extentRange(of)] : [];
+  return isClearedAtOnce(inode) ? [extentRange(inode)] : [];
 }
 
 /** Refuses where what shows of the store's object is too much to be named by extents at once. */
-export function needNameable(context: Context, of: Inode, { from }: ByteRange): void {
-  const source = shownSource(of);
+export function needNameable(context: Context, inode: Inode, { from }: ByteRange): void {
+  const source = shownSource(inode);
   if (source === undefined || from >= source.end) return;
   const blocks = Math.ceil(source.end / context.blockSizeBytes);
-  if (isClearedAtOnce(of) && blocks <= mostBlocks) return;
+  if (isClearedAtOnce(inode) && blocks <= maxBlocks) return;
   refuse(
     "NotSupported",
-    `the file has ${of.extentCount} extents and ${blocks} blocks in the store`,
+    `the file has ${inode.extentCount} extents and ${blocks} blocks in the store`,
   );
 }
 

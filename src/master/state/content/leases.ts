@@ -8,7 +8,7 @@
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
-import { retireContainer, retireInode } from "./block-files.ts";
+import { retireBlockFile, retireInode } from "./block-files.ts";
 import { type Context, needWritable, patchUnseen, refuse } from "../core/context.ts";
 import { leaseKey, recallKey } from "../core/keys.ts";
 import { type Inode, presence } from "../core/model.ts";
@@ -16,21 +16,21 @@ import { inodeOf, isOpen } from "../core/queries.ts";
 import { isEntryFull, persistByWriteType } from "../writeback/queue.ts";
 
 /** Refuses what has no content that could be written. */
-export function needFile(of: Inode): void {
-  if (of.kind === "directory") refuse("IsDirectory", "directories have no content");
-  if (of.kind !== "file") refuse("InvalidArgument", `a ${of.kind} has no content`);
+export function needFile(inode: Inode): void {
+  if (inode.kind === "directory") refuse("IsDirectory", "directories have no content");
+  if (inode.kind !== "file") refuse("InvalidArgument", `a ${inode.kind} has no content`);
 }
 
 /** The write id of the lease that the session has or gets; `LeaseConflict` while another session holds it. */
 export function grantLease(context: Context, id: InodeId): WriteId {
-  const of = inodeOf(context.state, id)!;
+  const inode = inodeOf(context.state, id)!;
   const { session } = context;
-  needFile(of);
-  needWritable(context, of);
+  needFile(inode);
+  needWritable(context, inode);
   if (session === 0) refuse("InvalidArgument", "a write lease needs a session");
-  if (of.lease?.session === session) return of.lease.writeId;
-  needNoOtherLease(context, of);
-  if (of.lease !== undefined) endLease(context, id);
+  if (inode.lease?.session === session) return inode.lease.writeId;
+  needNoOtherLease(context, inode);
+  if (inode.lease !== undefined) endLease(context, id);
   const writeId = context.position as number as WriteId;
   patchUnseen(context, id, { lease: { session, writeId } });
   context.state.put(leaseKey(session, id), presence);
@@ -53,11 +53,11 @@ export function noteFirstLease(
 }
 
 /** `LeaseConflict` while the lease is held by another session that is not gone; that one is to let it go. */
-export function needNoOtherLease(context: Context, of: Inode): void {
-  const holder = of.lease?.session;
+export function needNoOtherLease(context: Context, inode: Inode): void {
+  const holder = inode.lease?.session;
   if (holder === undefined || holder === context.session || !isOpen(context.state, holder)) return;
   refuse("LeaseConflict", `session ${holder} is writing the file`, (after) => {
-    recall(after, of.id);
+    recall(after, inode.id);
   });
 }
 
@@ -97,7 +97,7 @@ export function endLease(
   context.state.delete(leaseKey(lease.session, id));
   if (lease.recalledAtMs !== undefined) context.state.delete(recallKey(id));
   patchUnseen(context, id, { lease: undefined });
-  retireContainer(context, id, lease.writeId);
+  retireBlockFile(context, id, lease.writeId);
   if (continues !== true) persistByWriteType(context, id);
   retireInode(context, id);
 }

@@ -7,12 +7,12 @@
  *    the inode counts these keys, and is not reclaimed before.
  * 2. In the present generation nothing is added behind `tailFrom` until the tail is gone: a step takes no extent that
  *    counts.
- * 3. A container is named by every extent that is there, waiting or not: it becomes garbage when the last one is gone.
+ * 3. A block file is named by every extent that is there, waiting or not: it becomes garbage when the last one is gone.
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
-import { dropContainer } from "./block-files.ts";
+import { dropBlockFile } from "./block-files.ts";
 import { type Context, patchUnseen } from "../core/context.ts";
 import { clearStepLimit, decodeExtent, ExtentRows, isClearedAtOnce } from "./extent-rows.ts";
 import { clearingKey, extentRange, offsetOfExtent } from "../core/keys.ts";
@@ -25,9 +25,9 @@ type Cleared = Inode["cleared"];
  * From now on none of the extents from `from` on counts; they are taken away in steps. From 0 the file has a new generation
  * of extents, where new ones may be put at once. The result is to be put into the inode.
  */
-export function startClearing(context: Context, of: Inode, from: number): NonNullable<Cleared> {
-  const { generation = 0, pending = 0 } = of.cleared ?? {};
-  const key = clearingKey(of.id, generation);
+export function startClearing(context: Context, inode: Inode, from: number): NonNullable<Cleared> {
+  const { generation = 0, pending = 0 } = inode.cleared ?? {};
+  const key = clearingKey(inode.id, generation);
   // What waits already lies behind: nothing was added there since.
   const isNew = context.state.get(key) === undefined;
   context.state.write(clearing, key, { from });
@@ -38,18 +38,18 @@ export function startClearing(context: Context, of: Inode, from: number): NonNul
 }
 
 /**
- * Takes all extents of a file away, at once if they are few; their containers become garbage, but `except` (which loses its
+ * Takes all extents of a file away, at once if they are few; their block files become garbage, but `except` (which loses its
  * record at once). The result is to be put into the inode, and its count is 0.
  */
-export function clearExtents(context: Context, of: Inode, except?: WriteId): Cleared {
-  if (except !== undefined) dropContainer(context, of.id, except);
-  if (!isClearedAtOnce(of)) return startClearing(context, of, 0);
-  const rows = new ExtentRows(context, of);
-  if (of.extentCount > 0) {
-    for (const row of context.state.scan(extentRange(of))) rows.delete(decodeExtent(row));
+export function clearExtents(context: Context, inode: Inode, except?: WriteId): Cleared {
+  if (except !== undefined) dropBlockFile(context, inode.id, except);
+  if (!isClearedAtOnce(inode)) return startClearing(context, inode, 0);
+  const rows = new ExtentRows(context, inode);
+  if (inode.extentCount > 0) {
+    for (const row of context.state.scan(extentRange(inode))) rows.delete(decodeExtent(row));
   }
   rows.settle();
-  return of.cleared;
+  return inode.cleared;
 }
 
 /** The extents that one `clearExtents` takes away. */
@@ -66,11 +66,11 @@ export function clearExtentsStep(
   const { inode, generation } = command;
   const key = clearingKey(inode, generation);
   const from = context.state.read(clearing, key)?.from;
-  const of = inodeOf(context.state, inode);
-  if (from === undefined || of?.cleared === undefined) return { ok: true, id: 0 };
+  const node = inodeOf(context.state, inode);
+  if (from === undefined || node?.cleared === undefined) return { ok: true, id: 0 };
   const found = context.state.scan(clearingStep({ inode, generation, from }));
-  const isPresent = of.cleared.generation === generation;
-  const rows = new ExtentRows(context, { ...of, cleared: { ...of.cleared, generation } });
+  const isPresent = node.cleared.generation === generation;
+  const rows = new ExtentRows(context, { ...node, cleared: { ...node.cleared, generation } });
   for (const row of found) rows.delete(decodeExtent(row));
   rows.settle();
   if (isPresent) patchUnseen(context, inode, { extentCount: rows.count });
@@ -80,8 +80,8 @@ export function clearExtentsStep(
     return { ok: true, id: 1 };
   }
   context.state.delete(key);
-  const pending = of.cleared.pending - 1;
-  const tailFrom = isPresent ? undefined : of.cleared.tailFrom;
-  patchUnseen(context, inode, { cleared: { ...of.cleared, pending, tailFrom } });
+  const pending = node.cleared.pending - 1;
+  const tailFrom = isPresent ? undefined : node.cleared.tailFrom;
+  patchUnseen(context, inode, { cleared: { ...node.cleared, pending, tailFrom } });
   return { ok: true, id: 0 };
 }

@@ -13,7 +13,7 @@ import type {
   Position,
   SessionId,
   TreeOpId,
-  UfsOpId,
+  WritebackOpId,
   WorkerId,
   WriteId,
 } from "../../../lib/ids.ts";
@@ -44,12 +44,12 @@ export interface TransactionalState extends StateWriter {
 
 /** What happened, for the services of the leader: hints to look, the state itself says what is to do. */
 export type StateEvent =
-  /** The upload is moot, and a file returns to its UFS version once that has ended. */
-  | { readonly kind: "restoreWaits"; readonly mount: MountId; readonly op: UfsOpId }
-  | { readonly kind: "ufsOpQueued"; readonly mount: MountId; readonly op: UfsOpId }
+  /** The upload is superseded, and a file returns to its UFS version once that has ended. */
+  | { readonly kind: "restoreWaits"; readonly mount: MountId; readonly op: WritebackOpId }
+  | { readonly kind: "writebackOpQueued"; readonly mount: MountId; readonly op: WritebackOpId }
   /** It was given up, or is to be tried again. */
-  | { readonly kind: "ufsOpChanged"; readonly mount: MountId; readonly op: UfsOpId }
-  | { readonly kind: "ufsOpDone"; readonly mount: MountId; readonly op: UfsOpId }
+  | { readonly kind: "writebackOpChanged"; readonly mount: MountId; readonly op: WritebackOpId }
+  | { readonly kind: "writebackOpDone"; readonly mount: MountId; readonly op: WritebackOpId }
   /** Operations have ended that may have changed these names in the UFS. */
   | { readonly kind: "ufsChanged"; readonly names: readonly Link[] }
   /** Write-back of the file was asked for explicitly, and is not to be delayed. */
@@ -65,13 +65,13 @@ export type StateEvent =
   /** Others are to keep what it keeps, or not any more. */
   | { readonly kind: "workerDrained"; readonly worker: WorkerId }
   /** It has lost copies that it was to keep. */
-  | { readonly kind: "keeperGone"; readonly worker: WorkerId }
-  /** Nobody is to keep the container any more: a store has it, or nothing names it. */
+  | { readonly kind: "holderGone"; readonly worker: WorkerId }
+  /** Nobody is to keep the block file any more: a store has it, or nothing names it. */
   | {
       readonly kind: "dutiesEnded";
       readonly inode: InodeId;
       readonly writeId: WriteId;
-      readonly keepers: readonly WorkerId[];
+      readonly holders: readonly WorkerId[];
     }
   /** What is said for its path. */
   | { readonly kind: "policyChanged"; readonly inode: InodeId }
@@ -288,7 +288,7 @@ export function patchUnseen(
       | "aside"
       | "syncedAtMs"
       | "compaction"
-      | "evacuation"
+      | "blockFileGc"
       | "holes"
       | "height"
       | "readers"
@@ -392,7 +392,7 @@ export function makeInode(context: Context, wanted: NewInode, patch: Partial<Ino
   return made;
 }
 
-/** Takes the record of an inode away, and its policy; its names, extents and containers are the caller's. */
+/** Takes the record of an inode away, and its policy; its names, extents and block files are the caller's. */
 export function deleteInode(context: Context, id: InodeId): void {
   const policy = ownPolicy(context.state, inodeOf(context.state, id)!);
   if (policy !== undefined) {
@@ -428,8 +428,8 @@ export function needMutable(context: Context, inode: Inode): void {
 }
 
 /** Checks the mount alone: writes accepted before a path became immutable must still complete. */
-export function needWritableMount(context: Context, of: Inode): void {
-  const found = mountOf(context.state, of.mountId);
+export function needWritableMount(context: Context, inode: Inode): void {
+  const found = mountOf(context.state, inode.mountId);
   if (found === undefined) refuse("NotFound", "its mount is gone");
   if (found.readOnly) refuse("ReadOnly", `the mount of "${found.uri}" is read-only`);
 }

@@ -11,7 +11,7 @@ import type {
   MountId,
   SessionId,
   TreeOpId,
-  UfsOpId,
+  WritebackOpId,
   WorkerId,
   WriteId,
 } from "../../../lib/ids.ts";
@@ -84,7 +84,7 @@ export type CounterName =
   | "Mount"
   | "Worker"
   | "Lineage"
-  | "UfsOp"
+  | "WritebackOp"
   | "TreeOp"
   | "DataPolicy";
 /** The next id of a kind. */
@@ -96,7 +96,7 @@ const counterKeys: Readonly<Record<CounterName, string>> = {
   Mount: "meta/nextMount",
   Worker: "meta/nextWorker",
   Lineage: "meta/nextLineage",
-  UfsOp: "meta/nextUfsOp",
+  WritebackOp: "meta/nextWritebackOp",
   TreeOp: "meta/nextTreeOp",
   DataPolicy: "meta/nextDataPolicy",
 };
@@ -167,11 +167,11 @@ export function parentKey(inode: InodeId): string {
 }
 
 /** A name in a directory that a pending side effect takes out of the store. */
-export function tombKey(directory: InodeId, name: string): string {
-  return `tomb/${id(directory)}/${name}`;
+export function tombstoneKey(directory: InodeId, name: string): string {
+  return `tombstone/${id(directory)}/${name}`;
 }
-/** The name in a `tombKey`. */
-export function nameOfTomb(key: string): string {
+/** The name in a `tombstoneKey`. */
+export function nameOfTombstone(key: string): string {
   return key.slice(edgePrefixLength);
 }
 
@@ -213,17 +213,22 @@ export interface ExtentOwner {
   readonly id: InodeId;
   readonly cleared?: { readonly generation: number } | undefined;
 }
-function extentPrefix(of: ExtentOwner): string {
-  const generation = of.cleared?.generation ?? 0;
-  return generation === 0 ? `extent/${id(of.id)}/` : `extents/${id(of.id)}/${id(generation)}/`;
+function extentPrefix(owner: ExtentOwner): string {
+  const generation = owner.cleared?.generation ?? 0;
+  return generation === 0
+    ? `extent/${id(owner.id)}/`
+    : `extents/${id(owner.id)}/${id(generation)}/`;
 }
-export function extentKey(of: ExtentOwner, fileOffset: number): string {
-  return extentPrefix(of) + id(fileOffset);
+export function extentKey(owner: ExtentOwner, fileOffset: number): string {
+  return extentPrefix(owner) + id(fileOffset);
 }
 /** Keys of all extents that begin at `fileOffset` or later, but before `end`. */
-export function extentRange(of: ExtentOwner, fileOffset = 0, end?: number): KeyRange {
-  const from = extentKey(of, fileOffset);
-  return { from, to: end === undefined ? prefixRange(extentPrefix(of)).to : extentKey(of, end) };
+export function extentRange(owner: ExtentOwner, fileOffset = 0, end?: number): KeyRange {
+  const from = extentKey(owner, fileOffset);
+  return {
+    from,
+    to: end === undefined ? prefixRange(extentPrefix(owner)).to : extentKey(owner, end),
+  };
 }
 /** Ranges of the extents of all generations. */
 export function allExtents(inode: InodeId): readonly KeyRange[] {
@@ -258,24 +263,24 @@ export function compactKey(inode: InodeId): string {
 }
 export const compactRange = prefixRange("compact/");
 
-/** Says that containers of a file may be mostly overwritten. */
+/** Says that block files of a file may be mostly overwritten. */
 export function sparseKey(inode: InodeId): string {
   return `sparse/${id(inode)}`;
 }
 export const sparseRange = prefixRange("sparse/");
 
-export function containerKey(inode: InodeId, writeId: WriteId): string {
-  return `container/${id(inode)}/${id(writeId)}`;
+export function blockFileKey(inode: InodeId, writeId: WriteId): string {
+  return `blockFile/${id(inode)}/${id(writeId)}`;
 }
-export function containerRange(inode: InodeId): KeyRange {
-  return prefixRange(`container/${id(inode)}/`);
+export function blockFileRange(inode: InodeId): KeyRange {
+  return prefixRange(`blockFile/${id(inode)}/`);
 }
-/** The write id in a `containerKey`. */
-export function writeIdOfContainer(key: string): WriteId {
+/** The write id in a `blockFileKey`. */
+export function writeIdOfBlockFile(key: string): WriteId {
   return idAt(key, key.length - idLength) as WriteId;
 }
 
-/** Says that a worker keeps a container: the reverse of the container's list of workers. */
+/** Says that a worker keeps a block file: the reverse of the block file's list of workers. */
 export function keptKey(worker: WorkerId, inode: InodeId, writeId: WriteId): string {
   return `kept/${id(worker)}/${id(inode)}/${id(writeId)}`;
 }
@@ -283,23 +288,23 @@ export function keptRange(worker: WorkerId): KeyRange {
   return prefixRange(`kept/${id(worker)}/`);
 }
 
-/** Says that a container has only so many keepers, fewer than its writer wanted. */
-export function shortKey(keepers: number, inode: InodeId, writeId: WriteId): string {
-  return `short/${id(keepers)}/${id(inode)}/${id(writeId)}`;
+/** Says that a block file has only so many holders, fewer than its writer wanted. */
+export function shortKey(writeReplicas: number, inode: InodeId, writeId: WriteId): string {
+  return `short/${id(writeReplicas)}/${id(inode)}/${id(writeId)}`;
 }
-/** Containers that have fewer than `keepers`. */
-export function shortRange(keepers: number): KeyRange {
-  return { from: "short/", to: `short/${id(keepers)}/` };
+/** Block files that have fewer than `holders`. */
+export function shortRange(writeReplicas: number): KeyRange {
+  return { from: "short/", to: `short/${id(writeReplicas)}/` };
 }
 
-/** The staging object that exists, or may exist, for a container. */
+/** The staging object that exists, or may exist, for a block file. */
 export function stagingKey(inode: InodeId, writeId: WriteId): string {
   return `staging/${id(inode)}/${id(writeId)}`;
 }
 export const allStagingRange = prefixRange("staging/");
 
-/** The container in a `keptKey`, a `shortKey` or a `stagingKey`. */
-export function containerOfKept(key: string): { inode: InodeId; writeId: WriteId } {
+/** The block file in a `keptKey`, a `shortKey` or a `stagingKey`. */
+export function blockFileOfKept(key: string): { inode: InodeId; writeId: WriteId } {
   return {
     inode: idAt(key, key.length - 2 * idLength - 1) as InodeId,
     writeId: idAt(key, key.length - idLength) as WriteId,
@@ -421,19 +426,19 @@ export function lineageRange(after: LineageId | undefined): KeyRange {
   return { from, to: prefixRange("lineage/").to };
 }
 
-export function ufsOpKey(mount: MountId, op: UfsOpId): string {
+export function writebackOpKey(mount: MountId, op: WritebackOpId): string {
   return `ufsop/${id(mount)}/${id(op)}`;
 }
-export function ufsOpRange(mount: MountId, after?: UfsOpId): KeyRange {
+export function writebackOpRange(mount: MountId, after?: WritebackOpId): KeyRange {
   const prefix = `ufsop/${id(mount)}/`;
   const range = prefixRange(prefix);
   return after === undefined
     ? range
-    : { from: ufsOpKey(mount, (after + 1) as UfsOpId), to: range.to };
+    : { from: writebackOpKey(mount, (after + 1) as WritebackOpId), to: range.to };
 }
 
 /** Index of the queued operations for which `isMove` holds. The value is the operation's id. */
-export function ufsMoveKey(mount: MountId, op: UfsOpId): string {
+export function ufsMoveKey(mount: MountId, op: WritebackOpId): string {
   return `ufsmove/${id(mount)}/${id(op)}`;
 }
 export function ufsMoveRange(mount: MountId): KeyRange {
@@ -468,7 +473,7 @@ export function treeDirectoryRange(treeOp: TreeOpId): KeyRange {
 const garbagePrefix = "garbage/";
 const garbageKeyLength = garbagePrefix.length + 3 * idLength + 2;
 
-/** Retired at a cluster time: a container, or (`writeId` 0) an inode with all that it has. */
+/** Retired at a cluster time: a block file, or (`writeId` 0) an inode with all that it has. */
 export interface GarbageId {
   readonly retiredAtMs: number;
   readonly inode: InodeId;

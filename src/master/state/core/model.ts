@@ -11,7 +11,7 @@ import type {
   LineageId,
   Position,
   TreeOpId,
-  UfsOpId,
+  WritebackOpId,
 } from "../../../lib/ids.ts";
 import {
   appended,
@@ -65,7 +65,7 @@ export const trashInodeId = 2 as InodeId;
 export const cluster = struct({
   clusterId: text,
   clusterName: text,
-  /** For ever: block i of a container begins at i times this. */
+  /** For ever: block i of a block file begins at i times this. */
   blockSizeBytes: unsigned(),
 });
 export type Cluster = Infer<typeof cluster>;
@@ -80,7 +80,7 @@ export const tree = struct({
   quotas: unsigned(),
   /** Number of policies that say what new files and directories are like: a write type, or an owner. */
   defaults: unsigned(),
-  /** Number of policies that readers and writers are to be told of: a read type, keepers, replication. */
+  /** Number of policies that readers and writers are to be told of: a read type, holders, replication. */
   transfers: unsigned(),
   pins: unsigned(),
   ttls: unsigned(),
@@ -125,10 +125,10 @@ export const inode = struct({
   persistence,
   /** The version that the store's object has; 0: the store has none. */
   persistedVersion: unsigned(),
-  /** The latest queued persist (mkdir, symlink); earlier ones are moot. */
-  persistOp: optional(unsigned<UfsOpId>()),
+  /** The latest queued persist (mkdir, symlink); earlier ones are superseded. */
+  persistOp: optional(unsigned<WritebackOpId>()),
   /**
-   * The store's object as far as its bytes count: block i of the container (inode, writeId) is its bytes
+   * The store's object as far as its bytes count: block i of the block file (inode, writeId) is its bytes
    * [i · block size, …), which end at `size`.
    */
   source: optional(
@@ -198,7 +198,7 @@ export const inode = struct({
   /** The keys of its own policy (`policy/<id>`), a bit each as in `policyKeys`; absent: it has none. */
   policies: appended(unsigned()),
   /** The queued operation that takes its object out of the store, of one that lost its last name. */
-  removeOp: appended(unsigned<UfsOpId>()),
+  removeOp: appended(unsigned<WritebackOpId>()),
   /** Its object lies at its `unlinkedPath`, until it is reaped. */
   aside: appended(boolean),
   /** Of a directory: cluster time at which the last whole listing of it in its store began. Absent: unknown, or never. */
@@ -210,7 +210,7 @@ export const inode = struct({
       above: unsigned(),
       /** The key `compact/<id>` is there. */
       isWanted: boolean,
-      /** Bytes [from, to) of the file are being put together in the container of this write. */
+      /** Bytes [from, to) of the file are being put together in the block file of this write. */
       running: optional(struct({ writeId, from: unsigned(), to: unsigned() })),
       /** The last one that took the place of what was there. */
       done: optional(writeId),
@@ -219,7 +219,7 @@ export const inode = struct({
   /** Of a directory: how much deeper than it those below may lie (master/state/namespace/heights.ts); absent: none is in it. */
   height: appended(unsigned()),
   /** The last queued operation that gives its object other attributes: until its end that may look otherwise. */
-  attributesOp: appended(unsigned<UfsOpId>()),
+  attributesOp: appended(unsigned<WritebackOpId>()),
   /** Bytes of its holes, as far as they are counted: not those of a store's object, nor all behind a long tail that was cut off. Absent: 0. */
   holes: appended(unsigned()),
   /**
@@ -245,18 +245,18 @@ export const inode = struct({
   former: appended(struct({ writeId, fingerprint: text, size: unsigned() })),
   /** Of a directory: the last log index at which it got another name or place. */
   movedIndex: appended(unsigned()),
-  /** Of a file that has lost a part of what its containers have. */
-  evacuation: appended(
+  /** Of a file that has lost a part of what its block files have. */
+  blockFileGc: appended(
     struct({
-      /** Overwritten, cut off or made a hole since its containers were last looked at. An estimate. */
+      /** Overwritten, cut off or made a hole since its block files were last looked at. An estimate. */
       deadBytes: unsigned(),
       /** The key `sparse/<id>` is there. */
       isWanted: boolean,
-      /** Extents are being copied into the container of this write. */
+      /** Extents are being copied into the block file of this write. */
       running: optional(writeId),
     }),
   ),
-  /** Position of the last command by which bytes of a file went to another container without another version. */
+  /** Position of the last command by which bytes of a file went to another block file without another version. */
   placement: appended(unsigned()),
   /** A file was to be written under a further name: its store may have that, whatever became of the first. */
   hasFurtherObjects: appended(boolean),
@@ -311,24 +311,24 @@ export const storedExtent = struct({
 /** `clearing/<inode>/<generation>`: extents from this file offset on are to be taken away. */
 export const clearing = struct({ from: unsigned() });
 
-/** `container/<inode>/<writeId>`: bytes that are in no store, and who must keep them. */
-export const container = struct({
+/** `blockFile/<inode>/<writeId>`: bytes that are in no store, and who must keep them. */
+export const blockFile = struct({
   /** Extents that name it; at 0 it is garbage, unless its lease is still held. */
   references: unsigned(),
   /** Its length as far as it was committed. */
   size: unsigned(),
-  keepers: list(workerId),
+  holders: list(workerId),
   /**
    * No version of the file before `since` names it, and none from `until` on, if that is there: then it has no references.
    */
   since: appended(unsigned()),
   until: appended(unsigned()),
-  /** How many keepers its writer wanted. Absent: one. With fewer, lost ones counted, there is a `shortKey`. */
+  /** How many holders its writer wanted. Absent: one. With fewer, lost ones counted, there is a `shortKey`. */
   wanted: appended(unsigned()),
-  /** The staging object that has its bytes; then it has no keepers. */
+  /** The staging object that has its bytes; then it has no holders. */
   staged: appended(stagedObject),
 });
-export type Container = Infer<typeof container>;
+export type BlockFile = Infer<typeof blockFile>;
 
 /** `staging/<inode>/<writeId>`. It has a copy of the mount, to delete the object after unmount. */
 export const staging = struct({ path: name, mount: mountTarget });
@@ -425,7 +425,7 @@ export const worker = struct({
 export type Worker = Infer<typeof worker>;
 
 /** `ufsop/<mount>/<id>`: paths are below the mount's root, as of the command that queued it. */
-export const ufsOpAction = union({
+export const writebackOpAction = union({
   /** Writes the file's content as of `version`. `primary` is false for a further hard link. */
   persist: {
     path: name,
@@ -451,7 +451,7 @@ export const ufsOpAction = union({
     of: appended(word("file", "directory")),
     /** The file whose object it replaces; it has no other name. */
     replaces: appended(inodeId),
-    /** Set by `discardEffect`: a target name that the UFS refuses may be replaced by another. */
+    /** Set by `discardWriteback`: a target name that the UFS refuses may be replaced by another. */
     maySubstitute: appended(boolean),
   },
   mkdir: { path: name, inode: inodeId, mode: unsigned(), uid: unsigned(), gid: unsigned() },
@@ -475,22 +475,22 @@ export const ufsOpAction = union({
     mtime: optional(timestamp),
   },
 });
-export type UfsOpAction = Infer<typeof ufsOpAction>;
+export type WritebackOpAction = Infer<typeof writebackOpAction>;
 
 /** Operations that are queued for the same name, next to one of them. */
 const neighbours = struct({
-  before: optional(unsigned<UfsOpId>()),
-  after: optional(unsigned<UfsOpId>()),
+  before: optional(unsigned<WritebackOpId>()),
+  after: optional(unsigned<WritebackOpId>()),
 });
 
-export const ufsOp = struct({
-  id: unsigned<UfsOpId>(),
+export const writebackOp = struct({
+  id: unsigned<WritebackOpId>(),
   mountId,
-  action: ufsOpAction,
+  action: writebackOpAction,
   /** Directories whose names in the store it changes: of a rename, that of the source first. */
   directories: list(inodeId),
   /** The name that it takes out of the store: loading skips it until then. */
-  tomb: optional(struct({ directory: inodeId, name })),
+  tombstone: optional(struct({ directory: inodeId, name })),
   /** It moves or removes a directory. */
   moves: boolean,
   /** Cluster time at which it was queued. */
@@ -507,17 +507,17 @@ export const ufsOp = struct({
   ),
   /** The name that it brings into the store for an inode that is there under another one already. */
   arrival: appended(struct({ directory: inodeId, name })),
-  /** Others with the same `tomb`, with the same `arrival`; see master/state/writeback/pending-names.ts. Absent: there never were any. */
-  tombChain: appended(neighbours),
+  /** Others with the same `tombstone`, with the same `arrival`; see master/state/writeback/pending-names.ts. Absent: there never were any. */
+  tombstoneChain: appended(neighbours),
   arrivalChain: appended(neighbours),
   /** Of a persist: its object is then renamed over another file. */
   precedesReplacement: appended(boolean),
   /** Of such a persist: the renames that would destroy the only object of another file. */
-  replacements: appended(list(unsigned<UfsOpId>())),
+  replacements: appended(list(unsigned<WritebackOpId>())),
   /** Of such a rename: the persist was dropped, so the source is deleted and the target stays. */
   isOutdated: appended(boolean),
 });
-export type UfsOp = Infer<typeof ufsOp>;
+export type WritebackOp = Infer<typeof writebackOp>;
 
 /** `conflict/<parent>/<name>`. `path` is the contested path below the mount, as it was at the time. */
 export const conflict = struct({
@@ -536,7 +536,7 @@ export const lineage = struct({
   outputs: list(lineageOutput),
   job,
   state: lineageState,
-  /** The attempt under way, if `state` is `running`. */
+  /** The attempt in flight, if `state` is `running`. */
   running: optional(struct({ epoch: writeId, worker: workerId, startedMs: unsigned() })),
   /** An attempt was committed once: sizes and hashes of the outputs are known. */
   committed: boolean,
@@ -600,7 +600,7 @@ export const treeDirectory = struct({
   after: optional(name),
   /** Of a data job: the directories in it have been opened, and it is the files' turn. */
   isOfFiles: appended(boolean),
-  /** Of a data job: bytes of files behind `after` that count as looked at though their files do not: large ones are under way. */
+  /** Of a data job: bytes of files behind `after` that count as looked at though their files do not: large ones are in flight. */
   aheadBytes: appended(unsigned()),
 });
 export type TreeDirectory = Infer<typeof treeDirectory>;

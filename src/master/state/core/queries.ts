@@ -11,7 +11,7 @@ import {
   rootInodeId,
   type SessionId,
   type TreeOpId,
-  type UfsOpId,
+  type WritebackOpId,
   type WorkerId,
   type WriteId,
 } from "../../../lib/ids.ts";
@@ -33,7 +33,7 @@ import { noUsage, weightOf } from "../quotas/usage.ts";
 import {
   clockKey,
   clusterKey,
-  containerKey,
+  blockFileKey,
   type CounterName,
   counterKey,
   dataPolicyIdsKey,
@@ -50,7 +50,7 @@ import {
   sessionKey,
   treeKey,
   treeOpKey,
-  ufsOpKey,
+  writebackOpKey,
   workerKey,
   workerUuidKey,
   xattrKey,
@@ -59,8 +59,8 @@ import {
   accessAclBit,
   type Cluster,
   cluster,
-  type Container,
-  container,
+  type BlockFile,
+  blockFile,
   count,
   type DataPolicy,
   dataPolicy,
@@ -90,8 +90,8 @@ import {
   type Tree,
   tree,
   treeOp,
-  type UfsOp,
-  ufsOp,
+  type WritebackOp,
+  writebackOp,
   type Worker,
   worker,
   xattrValue,
@@ -144,36 +144,40 @@ export function holesOf({ holes, source }: Inode): number | undefined {
 }
 
 /** What `stat` shows of an inode. */
-export function statusOf(of: Inode): FileStatus {
+export function statusOf(inode: Inode): FileStatus {
   return {
-    inode: of.id,
-    kind: of.kind,
-    mode: of.mode,
-    uid: of.uid,
-    gid: of.gid,
+    inode: inode.id,
+    kind: inode.kind,
+    mode: inode.mode,
+    uid: inode.uid,
+    gid: inode.gid,
     size:
-      of.kind === "directory" ? of.childCount : of.kind === "symlink" ? of.target!.length : of.size,
-    nlink: of.nlink,
-    atime: of.atime,
-    mtime: of.mtime,
-    ctime: of.ctime,
-    version: of.version,
-    mountId: of.mountId,
-    persistence: of.persistence,
-    loaded: of.loaded,
-    target: of.target,
-    lineageId: of.lineageId,
-    writeType: of.writeType,
-    mountPoint: of.mountPoint,
-    rdev: of.rdev,
-    hasAcl: ((of.acl ?? 0) & accessAclBit) === 0 ? undefined : true,
-    hasXattrs: of.xattrCount === undefined ? undefined : true,
-    holes: holesOf(of),
-    placement: of.placement,
-    parent: of.kind === "directory" ? of.link?.parent : undefined,
+      inode.kind === "directory"
+        ? inode.childCount
+        : inode.kind === "symlink"
+          ? inode.target!.length
+          : inode.size,
+    nlink: inode.nlink,
+    atime: inode.atime,
+    mtime: inode.mtime,
+    ctime: inode.ctime,
+    version: inode.version,
+    mountId: inode.mountId,
+    persistence: inode.persistence,
+    loaded: inode.loaded,
+    target: inode.target,
+    lineageId: inode.lineageId,
+    writeType: inode.writeType,
+    mountPoint: inode.mountPoint,
+    rdev: inode.rdev,
+    hasAcl: ((inode.acl ?? 0) & accessAclBit) === 0 ? undefined : true,
+    hasXattrs: inode.xattrCount === undefined ? undefined : true,
+    holes: holesOf(inode),
+    placement: inode.placement,
+    parent: inode.kind === "directory" ? inode.link?.parent : undefined,
     isImmutable: undefined,
-    attributesPending: of.attributesPending,
-    draft: of.pendingRestore === undefined ? of.draft?.kind : "overwrite",
+    attributesPending: inode.attributesPending,
+    draft: inode.pendingRestore === undefined ? inode.draft?.kind : "overwrite",
   };
 }
 
@@ -184,11 +188,11 @@ export function treeOf(reader: PointReader): Tree | undefined {
 
 /** What lies below a directory, or what another inode is. */
 export function inodeUsageOf(reader: PointReader, id: InodeId): InodeUsage | undefined {
-  const of = inodeOf(reader, id);
-  if (of === undefined) return undefined;
-  if (of.kind !== "directory") return { inode: id, usage: weightOf(of), complete: true };
-  const usage = of.usage ?? noUsage;
-  const complete = of.loaded && usage.unloadedDirectories === 0;
+  const inode = inodeOf(reader, id);
+  if (inode === undefined) return undefined;
+  if (inode.kind !== "directory") return { inode: id, usage: weightOf(inode), complete: true };
+  const usage = inode.usage ?? noUsage;
+  const complete = inode.loaded && usage.unloadedDirectories === 0;
   return { inode: id, usage, complete };
 }
 
@@ -203,13 +207,17 @@ export function xattrOf(reader: PointReader, id: InodeId, name: string): Uint8Ar
 }
 
 /** The access control list of an inode; undefined where its mode says it all, which reads nothing. */
-export function aclOf(reader: PointReader, of: Inode): Acl | undefined {
-  return ((of.acl ?? 0) & accessAclBit) === 0 ? undefined : readAcl(reader, of.id, accessAclName);
+export function aclOf(reader: PointReader, inode: Inode): Acl | undefined {
+  return ((inode.acl ?? 0) & accessAclBit) === 0
+    ? undefined
+    : readAcl(reader, inode.id, accessAclName);
 }
 
 /** What new names in a directory inherit; undefined, without a read, where there is no such list. */
-export function defaultAclOf(reader: PointReader, of: Inode): Acl | undefined {
-  return ((of.acl ?? 0) & defaultAclBit) === 0 ? undefined : readAcl(reader, of.id, defaultAclName);
+export function defaultAclOf(reader: PointReader, inode: Inode): Acl | undefined {
+  return ((inode.acl ?? 0) & defaultAclBit) === 0
+    ? undefined
+    : readAcl(reader, inode.id, defaultAclName);
 }
 
 function readAcl(reader: PointReader, id: InodeId, name: string): Acl {
@@ -240,10 +248,10 @@ export type Found =
 export function may(
   reader: PointReader,
   caller: Caller | undefined,
-  of: Inode,
+  inode: Inode,
   wanted: number,
 ): boolean {
-  return mayAccess(caller, of, wanted, aclOf(reader, of));
+  return mayAccess(caller, inode, wanted, aclOf(reader, inode));
 }
 
 /**
@@ -339,9 +347,9 @@ export function ufsPathOfLink(reader: PointReader, link: Link): string | undefin
 }
 
 /** The path below the root of its mount ("" is the root) by its first link, or undefined as above. */
-export function ufsPathOf(reader: PointReader, of: Inode): string | undefined {
-  if (of.mountPoint) return isReachable(reader, of.id) ? "" : undefined;
-  const link = firstLinkOf(reader, of.id);
+export function ufsPathOf(reader: PointReader, inode: Inode): string | undefined {
+  if (inode.mountPoint) return isReachable(reader, inode.id) ? "" : undefined;
+  const link = firstLinkOf(reader, inode.id);
   return link === undefined ? undefined : ufsPathOfLink(reader, link);
 }
 
@@ -356,30 +364,30 @@ export function mountsOf(reader: PointReader): Mount[] {
 }
 
 /** A mount as clients see it. */
-export function mountInfoOf(reader: PointReader, of: Mount): MountInfo {
+export function mountInfoOf(reader: PointReader, mount: Mount): MountInfo {
   return {
-    id: of.id,
-    path: pathOf(reader, of.root) ?? "/",
-    uri: of.uri,
-    readOnly: of.readOnly,
-    options: withoutCredentials(of.options),
-    ...(of.layers === undefined
+    id: mount.id,
+    path: pathOf(reader, mount.root) ?? "/",
+    uri: mount.uri,
+    readOnly: mount.readOnly,
+    options: withoutCredentials(mount.options),
+    ...(mount.layers === undefined
       ? {}
       : {
-          layers: of.layers.map((layer) => ({
+          layers: mount.layers.map((layer) => ({
             ...layer,
             options: withoutCredentials(layer.options),
           })),
-          writeLayer: of.writeLayer,
+          writeLayer: mount.writeLayer,
         }),
-    shared: of.sharedMode === undefined,
-    pendingOps: of.pendingOps,
+    shared: mount.sharedMode === undefined,
+    pendingOps: mount.pendingOps,
   };
 }
 
 /** A mount as workers need it. */
-export function mountTargetOf(of: Mount): MountTarget {
-  const { id, uri, readOnly, options, layers, writeLayer } = of;
+export function mountTargetOf(mount: Mount): MountTarget {
+  const { id, uri, readOnly, options, layers, writeLayer } = mount;
   return { id, uri, readOnly, options, ...(layers === undefined ? {} : { layers, writeLayer }) };
 }
 
@@ -410,12 +418,12 @@ export function workersOf(reader: PointReader): Worker[] {
   return workers;
 }
 
-export function containerOf(
+export function blockFileOf(
   reader: PointReader,
-  of: InodeId,
+  inode: InodeId,
   writeId: WriteId,
-): Container | undefined {
-  return reader.read(container, containerKey(of, writeId));
+): BlockFile | undefined {
+  return reader.read(blockFile, blockFileKey(inode, writeId));
 }
 
 /** The versions of an inode that sessions read. */
@@ -437,26 +445,28 @@ export function namedSource({ source }: Pick<Inode, "source">): WriteId | undefi
   return source?.named ?? source?.writeId;
 }
 
-/** Keepers that are not lost. */
-export function liveKeepersOf(reader: PointReader, of: Container): WorkerId[] {
-  return of.keepers.filter((keeper) => workerOf(reader, keeper)?.state === "live");
+/** Holders that are not lost. */
+export function liveHoldersOf(reader: PointReader, usage: BlockFile): WorkerId[] {
+  return usage.holders.filter((holder) => workerOf(reader, holder)?.state === "live");
 }
 
 /** Whether a worker is live and may keep what is new: nobody drains it. */
 export function isStaying(reader: PointReader, id: WorkerId): boolean {
-  const of = workerOf(reader, id);
-  return of?.state === "live" && of.draining !== true;
+  const worker = workerOf(reader, id);
+  return worker?.state === "live" && worker.draining !== true;
 }
 
 /**
- * True while extents name the container and no keeper of it is live: all are lost, which heals when one of them comes
+ * True while extents name the block file and no holder of it is live: all are lost, which heals when one of them comes
  * back, or none is left that has the bytes.
  */
-export function isContainerLost(reader: PointReader, of: Container): boolean {
-  return of.references > 0 && of.staged === undefined && liveKeepersOf(reader, of).length === 0;
+export function isBlockFileLost(reader: PointReader, usage: BlockFile): boolean {
+  return (
+    usage.references > 0 && usage.staged === undefined && liveHoldersOf(reader, usage).length === 0
+  );
 }
 
-/** Whether the worker must not drop the container (inode, writeId). */
+/** Whether the worker must not drop the block file (inode, writeId). */
 export function isKept(
   reader: PointReader,
   of: { worker: WorkerId; inode: InodeId; writeId: WriteId },
@@ -465,41 +475,41 @@ export function isKept(
 }
 
 /**
- * What the state knows of a container that some worker holds: `kept` (the only copies, by its keepers), `source` (blocks
- * of a store's object), `writing` (its write lease or its attempt is under way), `unknown` (nothing names it: it may be
+ * What the state knows of a block file that some worker holds: `kept` (the only copies, by its holders), `source` (blocks
+ * of a store's object), `writing` (its write lease or its attempt is in flight), `unknown` (nothing names it: it may be
  * dropped, if the state has applied at least the entry of its write id).
  */
-export function containerUse(
+export function blockFileUse(
   reader: PointReader,
-  of: { inode: InodeId; writeId: WriteId },
+  blockFile: { inode: InodeId; writeId: WriteId },
 ): "kept" | "source" | "writing" | "unknown" {
-  if (containerOf(reader, of.inode, of.writeId) !== undefined) return "kept";
-  const owner = inodeOf(reader, of.inode);
+  if (blockFileOf(reader, blockFile.inode, blockFile.writeId) !== undefined) return "kept";
+  const owner = inodeOf(reader, blockFile.inode);
   if (owner === undefined) return "unknown";
-  if (owner.source?.writeId === of.writeId) return "source";
-  if (owner.lease?.writeId === of.writeId) return "writing";
-  if (owner.compaction?.running?.writeId === of.writeId) return "writing";
-  if (owner.evacuation?.running === of.writeId) return "writing";
+  if (owner.source?.writeId === blockFile.writeId) return "source";
+  if (owner.lease?.writeId === blockFile.writeId) return "writing";
+  if (owner.compaction?.running?.writeId === blockFile.writeId) return "writing";
+  if (owner.blockFileGc?.running === blockFile.writeId) return "writing";
   if (owner.lineageId === undefined) return "unknown";
   const running = lineageOf(reader, owner.lineageId)?.running;
-  return running?.epoch === of.writeId ? "writing" : "unknown";
+  return running?.epoch === blockFile.writeId ? "writing" : "unknown";
 }
 
 export function lineageOf(reader: PointReader, id: LineageId): Lineage | undefined {
   return reader.read(lineage, lineageKey(id));
 }
 
-/** A lineage as clients see it: the attempt under way is the last of its attempts. */
-export function lineageInfoOf(id: LineageId, of: Lineage): LineageInfo {
-  const under = of.running;
+/** A lineage as clients see it: the attempt in flight is the last of its attempts. */
+export function lineageInfoOf(id: LineageId, lineage: Lineage): LineageInfo {
+  const under = lineage.running;
   const attempts =
     under === undefined
-      ? of.attempts
+      ? lineage.attempts
       : [
-          ...of.attempts,
+          ...lineage.attempts,
           { ...under, durationMs: undefined, exitCode: undefined, error: undefined },
         ].slice(-8);
-  const { inputs, outputs, job, state, failures } = of;
+  const { inputs, outputs, job, state, failures } = lineage;
   return { id, inputs, outputs, job, state, attempts, failures };
 }
 
@@ -507,9 +517,9 @@ export function lineageInfoOf(id: LineageId, of: Lineage): LineageInfo {
  * Whether a file's content is the one that a job was recorded with. What a lineage makes has equal bytes whenever it is made, also
  * where it was not yet when the job was recorded; of other files only that version will do.
  */
-export function isAsRecorded(of: Inode, input: Pick<LineageInput, "version">): boolean {
-  if (of.lineageId !== undefined) return true;
-  return of.version === input.version || of.version === of.madeVersion;
+export function isAsRecorded(inode: Inode, input: Pick<LineageInput, "version">): boolean {
+  if (inode.lineageId !== undefined) return true;
+  return inode.version === input.version || inode.version === inode.madeVersion;
 }
 
 /** Whether the file has moved on since a job was recorded with it, and its store still has the content of then. */
@@ -527,9 +537,9 @@ export function canBeMadeAgain(reader: PointReader, { lineageId }: Inode): boole
 }
 
 /** True of a file that has yet to be made: an output whose lineage never committed an attempt, or one that was reaped. */
-export function isUnmade(reader: PointReader, of: Inode): boolean {
-  if (of.isHollow === true) return true;
-  return of.lineageId !== undefined && lineageOf(reader, of.lineageId)?.committed === false;
+export function isUnmade(reader: PointReader, inode: Inode): boolean {
+  if (inode.isHollow === true) return true;
+  return inode.lineageId !== undefined && lineageOf(reader, inode.lineageId)?.committed === false;
 }
 
 export function treeOpOf(reader: PointReader, id: TreeOpId): TreeOp | undefined {
@@ -550,22 +560,22 @@ export function dataPoliciesOf(reader: PointReader): DataPolicyInfo[] {
 }
 
 /** A queued side effect of any mount. */
-export function ufsOpOf(reader: PointReader, id: UfsOpId): UfsOp | undefined {
+export function writebackOpOf(reader: PointReader, id: WritebackOpId): WritebackOp | undefined {
   for (const mountId of reader.read(mountIds, mountIdsKey) ?? []) {
-    const found = reader.read(ufsOp, ufsOpKey(mountId, id));
+    const found = reader.read(writebackOp, writebackOpKey(mountId, id));
     if (found !== undefined) return found;
   }
   return undefined;
 }
 
 /** Why the store does not take what an inode is now; undefined where it does, or has yet to. */
-export function refusalOf(reader: PointReader, of: Inode): string | undefined {
-  if (of.persistOp === undefined) return undefined;
-  return reader.read(ufsOp, ufsOpKey(of.mountId, of.persistOp))?.failed?.error;
+export function refusalOf(reader: PointReader, inode: Inode): string | undefined {
+  if (inode.persistOp === undefined) return undefined;
+  return reader.read(writebackOp, writebackOpKey(inode.mountId, inode.persistOp))?.failed?.error;
 }
 
 /** The paths below the mount that an operation reads or changes. */
-function pathsOf(op: UfsOp): readonly string[] {
+function pathsOf(op: WritebackOp): readonly string[] {
   return op.action.kind === "rename" ? [op.action.from, op.action.to] : [op.action.path];
 }
 
@@ -575,19 +585,19 @@ function overlap(a: string, b: string): boolean {
 }
 
 /** Whether a listing or a read at `path` would meet the effects of `op` half-way. */
-export function touchesPath(op: UfsOp, path: string): boolean {
+export function touchesPath(op: WritebackOp, path: string): boolean {
   return pathsOf(op).some((each) => overlap(each, path));
 }
 
 /** Whether `op` brings or takes away the directory at `path`, by itself or with one above it. */
-export function movesPath(op: UfsOp, path: string): boolean {
+export function movesPath(op: WritebackOp, path: string): boolean {
   return op.moves && pathsOf(op).some((each) => path === each || path.startsWith(`${each}/`));
 }
 
 /**
  * Where the store has what the namespace shows at `path`, while none of `pending` (in order) was executed.
  */
-export function pathInStore(path: string, pending: readonly UfsOp[]): string {
+export function pathInUfs(path: string, pending: readonly WritebackOp[]): string {
   let at = path;
   for (let i = pending.length - 1; i >= 0; i--) {
     const { action } = pending[i]!;

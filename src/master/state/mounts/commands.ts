@@ -10,7 +10,7 @@ import {
   type MountId,
   rootInodeId,
   rootMountId,
-  type UfsOpId,
+  type WritebackOpId,
 } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
@@ -25,7 +25,7 @@ import {
   refuse,
   takeId,
 } from "../core/context.ts";
-import { needRoomToMake } from "../namespace/heights.ts";
+import { needSpaceToMake } from "../namespace/heights.ts";
 import {
   allDraftsRange,
   allLeasesRange,
@@ -63,11 +63,11 @@ import {
   mountOf,
   mountsOf,
   pathOf,
-  ufsOpOf,
+  writebackOpOf,
   ufsPathOf,
 } from "../core/queries.ts";
 import {
-  flawOfStores,
+  validateLayers,
   overlapOf,
   overlapWithin,
   reachFurther,
@@ -111,12 +111,12 @@ export function bootstrap(context: Context, command: Of<"bootstrap">): CommandRe
 }
 
 /** Adds a mount to the table. */
-function putMount(context: Context, of: Mount): void {
-  context.state.write(mountSchema, mountKey(of.id), of);
+function putMount(context: Context, mount: Mount): void {
+  context.state.write(mountSchema, mountKey(mount.id), mount);
   const ids = context.state.read(mountIds, mountIdsKey) ?? [];
-  context.state.write(mountIds, mountIdsKey, [...ids, of.id]);
-  noteSyncOption(context, of);
-  context.notes.events.push({ kind: "mounted", mount: of.id });
+  context.state.write(mountIds, mountIdsKey, [...ids, mount.id]);
+  noteSyncOption(context, mount);
+  context.notes.events.push({ kind: "mounted", mount: mount.id });
 }
 
 /**
@@ -128,8 +128,8 @@ export function mount(context: Context, command: Of<"mount">): CommandResult {
   const parent = needDirectory(context, command.parent);
   needValidName(command.name);
   const stores = storesOfMount(command);
-  const flaw = flawOfStores(stores);
-  if (flaw !== undefined) refuse("InvalidArgument", flaw);
+  const validationError = validateLayers(stores);
+  if (validationError !== undefined) refuse("InvalidArgument", validationError);
   if (context.depths.of(parent.id) === undefined) {
     refuse("NotFound", `directory ${parent.id} was removed`);
   }
@@ -137,7 +137,7 @@ export function mount(context: Context, command: Of<"mount">): CommandResult {
   const covered = cover(context, name);
   if (covered === undefined) {
     needKnown(context, parent, command.name);
-    needRoomToMake(context, name);
+    needSpaceToMake(context, name);
   }
   if (covered === undefined) needWritable(context, parent);
   if (command.overlap !== true) needStoresOfItsOwn(context, stores);
@@ -189,27 +189,27 @@ function needStoresOfItsOwn(context: Context, wanted: Stores, itself?: MountId):
 /** The superuser's alone. Result: the status of the mount's root. */
 export function updateMount(context: Context, command: Of<"updateMount">): CommandResult {
   needSuperuser(context);
-  const of = mountOf(context.state, command.mount);
-  if (of === undefined) refuse("NotFound", `no mount ${command.mount} exists`);
-  if (command.layers !== undefined && of.layers === undefined) {
-    refuse("InvalidArgument", `"${of.uri}" is one store and has no layers`);
+  const mount = mountOf(context.state, command.mount);
+  if (mount === undefined) refuse("NotFound", `no mount ${command.mount} exists`);
+  if (command.layers !== undefined && mount.layers === undefined) {
+    refuse("InvalidArgument", `"${mount.uri}" is one store and has no layers`);
   }
-  const stores = storesAfter(of, command);
-  const flaw = flawOfStores(stores);
-  if (flaw !== undefined) refuse("InvalidArgument", flaw);
-  if (stores.readOnly && !of.readOnly) needNothingToCome(context, of);
-  if (command.overlap !== true && reachFurther(stores, of)) {
-    needStoresOfItsOwn(context, stores, of.id);
+  const stores = storesAfter(mount, command);
+  const validationError = validateLayers(stores);
+  if (validationError !== undefined) refuse("InvalidArgument", validationError);
+  if (stores.readOnly && !mount.readOnly) needNothingToCome(context, mount);
+  if (command.overlap !== true && reachFurther(stores, mount)) {
+    needStoresOfItsOwn(context, stores, mount.id);
   }
-  patchMount(context, of.id, stores);
+  patchMount(context, mount.id, stores);
   noteSyncOption(context, stores);
-  if (command.shared !== undefined) share(context, of, command.shared);
-  context.notes.events.push({ kind: "mountUpdated", mount: of.id });
-  return shown(context, of.root);
+  if (command.shared !== undefined) share(context, mount, command.shared);
+  context.notes.events.push({ kind: "mountUpdated", mount: mount.id });
+  return shown(context, mount.root);
 }
 
 /** Most write leases that one command looks through. */
-export const mostLeasesSeen = 10_000;
+export const maxLeasesSeen = 10_000;
 
 /**
  * Refuses while the store is still to get something: what is queued, and what would be at the end of a write lease. The totals of
@@ -219,10 +219,10 @@ function needNothingToCome({ state }: Context, { id, pendingOps }: Mount): void 
   if (pendingOps > 0) {
     refuse("Busy", `${pendingOps} changes are not in the store yet, and could not get there`);
   }
-  const leases = state.scan({ ...allLeasesRange, limit: mostLeasesSeen + 1 });
-  const drafts = state.scan({ ...allDraftsRange, limit: mostLeasesSeen + 1 });
-  if (Math.max(leases.length, drafts.length) > mostLeasesSeen) {
-    refuse("Busy", `more than ${mostLeasesSeen} files are being written, wanted fewer to look at`);
+  const leases = state.scan({ ...allLeasesRange, limit: maxLeasesSeen + 1 });
+  const drafts = state.scan({ ...allDraftsRange, limit: maxLeasesSeen + 1 });
+  if (Math.max(leases.length, drafts.length) > maxLeasesSeen) {
+    refuse("Busy", `more than ${maxLeasesSeen} files are being written, wanted fewer to look at`);
   }
   for (const [key] of [...leases, ...drafts]) {
     const file = inodeOf(state, inodeAtEnd(key))!;
@@ -235,14 +235,14 @@ function needNothingToCome({ state }: Context, { id, pendingOps }: Mount): void 
 }
 
 /** Opens the root to whom its mode lets in, or closes it to all but its owner. */
-function share(context: Context, of: Mount, isShared: boolean): void {
-  const isPrivate = of.sharedMode !== undefined;
+function share(context: Context, mount: Mount, isShared: boolean): void {
+  const isPrivate = mount.sharedMode !== undefined;
   if (isShared !== isPrivate) return;
-  const root = inodeOf(context.state, of.root)!;
-  const mode = isShared ? of.sharedMode! : privateMode(root.mode);
+  const root = inodeOf(context.state, mount.root)!;
+  const mode = isShared ? mount.sharedMode! : privateMode(root.mode);
   chmodList(context, root, mode);
   patchInode(context, root.id, { mode, ctime: context.wallTime });
-  patchMount(context, of.id, { sharedMode: isShared ? undefined : root.mode });
+  patchMount(context, mount.id, { sharedMode: isShared ? undefined : root.mode });
 }
 
 /**
@@ -276,30 +276,30 @@ export function unmount(context: Context, command: Of<"unmount">): CommandResult
   const name: Link = { parent: parent.id, name: command.name };
   const root = inodeOf(context.state, needEdge(context, parent, command.name).child)!;
   if (!root.mountPoint) refuse("InvalidArgument", `"${command.name}" is no mount point`);
-  const of = mountOf(context.state, root.mountId)!;
-  if (command.force === undefined) needAllStored(context, of, root);
+  const mount = mountOf(context.state, root.mountId)!;
+  if (command.force === undefined) needAllStored(context, mount, root);
   for (const other of mountsOf(context.state)) {
-    if (other.id === of.id) continue;
+    if (other.id === mount.id) continue;
     for (const ancestor of ancestorsOf(context.state, other.root)) {
       if (ancestor === root.id) refuse("Busy", `"${other.uri}" is mounted below`);
     }
   }
   if (command.force !== undefined) {
-    giveUp(context, of.id, command.force);
-    const { pendingOps } = mountOf(context.state, of.id)!;
+    giveUp(context, mount.id, command.force);
+    const { pendingOps } = mountOf(context.state, mount.id)!;
     if (pendingOps > 0) return { ok: true, id: pendingOps };
   }
   patchInode(context, root.id, { mountPoint: false });
   moveToTrash(context, inodeOf(context.state, root.id)!, name);
-  if (of.covered !== undefined) addLink(context, inodeOf(context.state, of.covered)!, name);
-  context.state.delete(mountKey(of.id));
+  if (mount.covered !== undefined) addLink(context, inodeOf(context.state, mount.covered)!, name);
+  context.state.delete(mountKey(mount.id));
   const ids = context.state.read(mountIds, mountIdsKey)!;
   context.state.write(
     mountIds,
     mountIdsKey,
-    ids.filter((id) => id !== of.id),
+    ids.filter((id) => id !== mount.id),
   );
-  context.notes.events.push({ kind: "unmounted", mount: of.id });
+  context.notes.events.push({ kind: "unmounted", mount: mount.id });
   return { ok: true };
 }
 
@@ -312,7 +312,7 @@ function needAllStored(context: Context, { pendingOps }: Mount, root: Inode): vo
   if (pendingOps > 0) {
     refuse(
       "Busy",
-      `${pendingOps} changes are not in the store yet, wanted none (fs effects), ${orForce}`,
+      `${pendingOps} changes are not in the store yet, wanted none (writeback ls), ${orForce}`,
     );
   }
   const total = context.usage.totalOf(root);
@@ -327,12 +327,12 @@ function needAllStored(context: Context, { pendingOps }: Mount, root: Inode): vo
 }
 
 /** Forgets queued changes of the mount, as if each was discarded. */
-function giveUp(context: Context, mount: MountId, ops: readonly UfsOpId[]): void {
+function giveUp(context: Context, mount: MountId, ops: readonly WritebackOpId[]): void {
   if (ops.length > giveUpLimit) {
     refuse("InvalidArgument", `${ops.length} changes at once, wanted at most ${giveUpLimit}`);
   }
   for (const id of new Set(ops)) {
-    const op = ufsOpOf(context.state, id);
+    const op = writebackOpOf(context.state, id);
     if (op?.mountId === mount) forgetOp(context, op);
   }
 }

@@ -5,7 +5,7 @@
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import { type MountLayer, syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
 import type { Mount } from "../core/model.ts";
-import { flawOfStore, flawOfWriting, isInside, placeOfStore } from "./ufs-address.ts";
+import { validateUfsAddress, validateWriteLayer, isInside, placeOfStore } from "./ufs-address.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
@@ -60,14 +60,15 @@ function optionsAfter(
 }
 
 /** What is wrong with stores, with what would be right; undefined when nothing is. */
-export function flawOfStores({
+export function validateLayers({
   uri,
   readOnly,
   options,
   layers,
   writeLayer,
 }: Stores): string | undefined {
-  if (layers === undefined) return flawOfStore(uri) ?? (readOnly ? undefined : flawOfWriting(uri));
+  if (layers === undefined)
+    return validateUfsAddress(uri) ?? (readOnly ? undefined : validateWriteLayer(uri));
   if (layers.length < 2 || layers.length > maxLayers) {
     return `it has ${layers.length} layers, wanted 2 to ${maxLayers}`;
   }
@@ -82,9 +83,10 @@ export function flawOfStores({
   const twice = names.find((name, place) => names.indexOf(name) !== place);
   if (twice !== undefined) return `it has two layers "${twice}"`;
   for (const layer of layers) {
-    const flaw =
-      flawOfStore(layer.uri) ?? (readOnly || layer.readOnly ? undefined : flawOfWriting(layer.uri));
-    if (flaw !== undefined) return `of layer "${layer.name}": ${flaw}`;
+    const validationError =
+      validateUfsAddress(layer.uri) ??
+      (readOnly || layer.readOnly ? undefined : validateWriteLayer(layer.uri));
+    if (validationError !== undefined) return `of layer "${layer.name}": ${validationError}`;
   }
   if (readOnly && writeLayer === undefined) return undefined;
   const write = layers.find(({ name }) => name === writeLayer);

@@ -19,8 +19,8 @@ import {
   refuse,
 } from "../core/context.ts";
 import { mayBeSameObject } from "./fingerprints.ts";
-import { currentCopies, hasDiverged, unwrittenName } from "../writeback/hard-links.ts";
-import { arrivalKey, tombKey } from "../core/keys.ts";
+import { currentReplicas, hasDiverged, unwrittenName } from "../writeback/hard-links.ts";
+import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import {
   addEdge,
   edgeIfAny,
@@ -30,11 +30,11 @@ import {
   makeFirstLink,
   maxTargetBytes,
 } from "../namespace/links.ts";
-import { needRoomToShow } from "../namespace/heights.ts";
+import { needSpaceToShow } from "../namespace/heights.ts";
 import type { Inode, Link, Mount } from "../core/model.ts";
 import { placeholdersFor } from "./pending-attributes.ts";
 import { edgeOf, firstLinkOf, inodeOf, isReachable, linksOf, mountOf } from "../core/queries.ts";
-import { storeMayHold, writeFurtherName } from "../writeback/queue.ts";
+import { ufsMayHold, writeFurtherName } from "../writeback/queue.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { withoutLineage } from "../without-lineage.ts";
 
@@ -67,8 +67,8 @@ export function loadPage(
 /** The last log index at which a directory came to another path in its mount: by itself, or with one above it. */
 function movedIndexOf(reader: PointReader, directory: Inode): number {
   let index = 0;
-  for (let of = directory; !of.mountPoint; of = parentOf(reader, of)) {
-    index = Math.max(index, of.movedIndex ?? 0);
+  for (let inode = directory; !inode.mountPoint; inode = parentOf(reader, inode)) {
+    index = Math.max(index, inode.movedIndex ?? 0);
   }
   return index;
 }
@@ -84,8 +84,8 @@ interface Place {
 }
 
 /** Whether a side effect is pending that takes the name out of the store. */
-function hasTomb({ state }: Context, { directory, mount }: Place, name: string): boolean {
-  return mount.pendingOps > 0 && state.get(tombKey(directory.id, name)) !== undefined;
+function hasTombstone({ state }: Context, { directory, mount }: Place, name: string): boolean {
+  return mount.pendingOps > 0 && state.get(tombstoneKey(directory.id, name)) !== undefined;
 }
 
 /** Whether a side effect is pending that brings the name into the store. */
@@ -95,38 +95,38 @@ function hasArrival({ state }: Context, { directory, mount }: Place, name: strin
 
 function takeEntry(context: Context, at: Place, entry: UfsEntry): void {
   const { directory } = at;
-  if (hasTomb(context, at, entry.name)) return;
+  if (hasTombstone(context, at, entry.name)) return;
   const existing = edgeIfAny(context, directory.id, entry.name);
   if (existing === undefined) {
     addEntry(context, directory, entry);
     return;
   }
-  const of = inodeOf(context.state, existing.child)!;
+  const inode = inodeOf(context.state, existing.child)!;
   if (hasArrival(context, at, entry.name)) return;
-  if (isSameKind(of, entry) && !hasDiverged(context.state, of, directory.id, entry)) {
+  if (isSameKind(inode, entry) && !hasDiverged(context.state, inode, directory.id, entry)) {
     const link: Link = { parent: directory.id, name: entry.name };
-    if (isContentName(context.state, of, link)) refresh(context, of, entry);
-    takeAsStored(context, of);
-  } else if (takeAway(context, at, entry.name, { inode: of.id, isReplaced: true })) {
+    if (isContentName(context.state, inode, link)) refresh(context, inode, entry);
+    takeAsStored(context, inode);
+  } else if (takeAway(context, at, entry.name, { inode: inode.id, isReplaced: true })) {
     addEntry(context, directory, entry);
   }
 }
 
 /** The store has the directory, and so those above it: it is to see them moved and removed, whoever made them there. */
 function takeAsStored(context: Context, directory: Inode): void {
-  for (let of = directory; isCacheDirectory(of); of = parentOf(context.state, of)) {
-    patchInode(context, of.id, { persistence: "persisted" });
+  for (let inode = directory; isCacheDirectory(inode); inode = parentOf(context.state, inode)) {
+    patchInode(context, inode.id, { persistence: "persisted" });
   }
 }
 
 /** Whether it is a directory that only a listing can show to be in the store. */
-export function isCacheDirectory(of: Inode): boolean {
-  return of.kind === "directory" && !of.mountPoint && !storeMayHold(of);
+export function isCacheDirectory(inode: Inode): boolean {
+  return inode.kind === "directory" && !inode.mountPoint && !ufsMayHold(inode);
 }
 
 /** Whether the inode can stand for what the store shows now: neither kind nor target of an inode ever change. */
-export function isSameKind(of: Inode, entry: UfsEntry): boolean {
-  return of.kind === entry.kind && (of.kind !== "symlink" || of.target === entry.target);
+export function isSameKind(inode: Inode, entry: UfsEntry): boolean {
+  return inode.kind === entry.kind && (inode.kind !== "symlink" || inode.target === entry.target);
 }
 
 /**
@@ -142,7 +142,7 @@ export function isContentName(reader: PointReader, { id }: Inode, { parent, name
 function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
   const { kind, mode, uid, gid, target, mtime, size, fingerprint } = entry;
   if (kind === "symlink" && (target === undefined || target.length > maxTargetBytes)) return;
-  if (kind === "directory") needRoomToShow(context, { parent: directory.id, name: entry.name });
+  if (kind === "directory") needSpaceToShow(context, { parent: directory.id, name: entry.name });
   const isFile = kind === "file";
   const writeId = context.position as number as WriteId;
   const since = context.wallTime.sec;
@@ -180,33 +180,35 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
 }
 
 /** A file whose object changed in the store gets the new content as its next version; a pending change here wins. */
-function refresh(context: Context, of: Inode, entry: UfsEntry): void {
-  if (!isRefreshable(of) || entry.kind !== "file") return;
+function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
+  if (!isRefreshable(inode) || entry.kind !== "file") return;
   const { fingerprint } = entry;
-  const source = of.source!;
+  const source = inode.source!;
   if (source.fingerprint === fingerprint) return;
   // The end of the change that was asked for here says how the object looks with it.
-  const isChanging = of.attributesOp !== undefined;
+  const isChanging = inode.attributesOp !== undefined;
   if (isChanging && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: true })) return;
-  adoptBase(context, firstLinkOf(context.state, of.id)!, { ...entry, mode: of.mode });
-  if (of.nlink > 1 && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: false })) {
+  adoptBase(context, firstLinkOf(context.state, inode.id)!, { ...entry, mode: inode.mode });
+  if (inode.nlink > 1 && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: false })) {
     // A new ctime alone is no reason to write every copy again.
-    patchUnseen(context, of.id, { source: { ...source, fingerprint } });
+    patchUnseen(context, inode.id, { source: { ...source, fingerprint } });
     return;
   }
-  takeContent(context, of, entry);
-  const now = inodeOf(context.state, of.id)!;
-  for (const link of linksOf(context.state, of.id).slice(1)) writeFurtherName(context, now, link);
+  takeContent(context, inode, entry);
+  const now = inodeOf(context.state, inode.id)!;
+  for (const link of linksOf(context.state, inode.id).slice(1))
+    writeFurtherName(context, now, link);
 }
 
 /** Makes an object the next version of a clean file. */
 function takeContent(
   context: Context,
-  of: Inode,
+  inode: Inode,
   { size, fingerprint, mtime, holes }: Pick<UfsEntry, "size" | "fingerprint" | "mtime" | "holes">,
 ): void {
-  if (of.readers !== undefined) context.notes.events.push({ kind: "inputChanged", inode: of.id });
-  patchInode(context, of.id, {
+  if (inode.readers !== undefined)
+    context.notes.events.push({ kind: "inputChanged", inode: inode.id });
+  patchInode(context, inode.id, {
     size,
     mtime,
     ctime: context.wallTime,
@@ -216,21 +218,21 @@ function takeContent(
       size,
       holes,
     },
-    version: of.version + 1,
-    persistedVersion: of.version + 1,
+    version: inode.version + 1,
+    persistedVersion: inode.version + 1,
     // A job that made the former content makes this one no more.
-    ...withoutLineage(of),
+    ...withoutLineage(inode),
   });
 }
 
 /** Whether the content of the inode is nothing but the store's object. */
-export function isRefreshable(of: Inode): boolean {
+export function isRefreshable(inode: Inode): boolean {
   return (
-    of.kind === "file" &&
-    of.form === "source" &&
-    of.persistence === "persisted" &&
-    of.lease === undefined &&
-    of.draft === undefined
+    inode.kind === "file" &&
+    inode.form === "source" &&
+    inode.persistence === "persisted" &&
+    inode.lease === undefined &&
+    inode.draft === undefined
   );
 }
 
@@ -243,14 +245,15 @@ function takeAway(
 ): boolean {
   const { directory, mount } = at;
   if (edgeOf(context.state, directory.id, name)?.child !== inode) return false;
-  if (hasTomb(context, at, name) || hasArrival(context, at, name)) return false;
-  const of = inodeOf(context.state, inode)!;
-  if (of.childCount > 0 || staysWithout(of, mount, { isReplaced })) return false;
+  if (hasTombstone(context, at, name) || hasArrival(context, at, name)) return false;
+  const node = inodeOf(context.state, inode)!;
+  if (node.childCount > 0 || staysWithout(node, mount, { isReplaced })) return false;
   const link: Link = { parent: directory.id, name };
-  const needsHeir = of.kind === "file" && of.nlink > 1 && isContentName(context.state, of, link);
-  if (needsHeir && !promoteCopy(context, of)) return false;
-  if (of.kind === "directory") forgetDirectory(context, of, link);
-  else forgetFileLink(context, of, link);
+  const needsHeir =
+    node.kind === "file" && node.nlink > 1 && isContentName(context.state, node, link);
+  if (needsHeir && !promoteCopy(context, node)) return false;
+  if (node.kind === "directory") forgetDirectory(context, node, link);
+  else forgetFileLink(context, node, link);
   releaseName(context, link);
   return true;
 }
@@ -266,7 +269,9 @@ function promoteCopy(context: Context, file: Inode): boolean {
     state.get(arrivalKey(link.parent, link.name)) !== undefined &&
     unwrittenName(context, file, link) === undefined;
   if (others.some(isArriving)) return false;
-  const current = currentCopies(state, file).find(({ link }) => !isContentName(state, file, link));
+  const current = currentReplicas(state, file).find(
+    ({ link }) => !isContentName(state, file, link),
+  );
   const heir = current?.link ?? others.find((link) => baseOf(state, link).object !== undefined);
   if (heir === undefined) return true;
   const object = baseOf(state, heir).object!;
@@ -283,13 +288,14 @@ function promoteCopy(context: Context, file: Inode): boolean {
  * through here, nobody meant the directory. `isReplaced`: the store has something else under the name.
  */
 export function staysWithout(
-  of: Inode,
+  inode: Inode,
   mount: Pick<Mount, "uri" | "layers" | "writeLayer">,
   { isReplaced }: { readonly isReplaced: boolean },
 ): boolean {
-  if (of.mountPoint || of.persistence !== "persisted" || of.lease !== undefined) return true;
-  if (of.kind !== "directory") return of.kind === "file" && of.form !== "source";
-  return of.hasLostNames === true && !isReplaced && hasOnlyKeys(mount);
+  if (inode.mountPoint || inode.persistence !== "persisted" || inode.lease !== undefined)
+    return true;
+  if (inode.kind !== "directory") return inode.kind === "file" && inode.form !== "source";
+  return inode.hasLostNames === true && !isReplaced && hasOnlyKeys(mount);
 }
 
 /** Whether what is written to the mount's store has keys, and no directories. */

@@ -11,9 +11,9 @@ export function privateMode(mode: number): number {
 }
 
 /** Refuses a mode that would let others into a mount that is not shared. */
-export function needPrivate(context: Context, of: Inode, mode: number): void {
-  if (!of.mountPoint || (mode & ofOthers) === 0) return;
-  if (mountOf(context.state, of.mountId)?.sharedMode === undefined) return;
+export function needPrivate(context: Context, inode: Inode, mode: number): void {
+  if (!inode.mountPoint || (mode & ofOthers) === 0) return;
+  if (mountOf(context.state, inode.mountId)?.sharedMode === undefined) return;
   refuse(
     "NotPermitted",
     "it is the root of a mount that is not shared, wanted it to be shared first",

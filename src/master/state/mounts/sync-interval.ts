@@ -16,8 +16,8 @@ import { ownPolicy } from "../policies/path-policies.ts";
 import { ancestorsOf, inodeOf, mountOf, mountsOf } from "../core/queries.ts";
 
 /** The interval among the options of a mount; undefined when there is none, or none that makes sense. */
-export function syncIntervalOfMount(of: Pick<Mount, "options">): number | undefined {
-  const text = of.options[syncIntervalOption];
+export function syncIntervalOfMount(mount: Pick<Mount, "options">): number | undefined {
+  const text = mount.options[syncIntervalOption];
   return text !== undefined && /^(-1|\d{1,12})$/.test(text) ? Number(text) : undefined;
 }
 
@@ -35,11 +35,11 @@ export function syncIntervalOf(
 ): SyncInterval {
   if (reader.get(syncIntervalsKey) === undefined) return { intervalMs: clusterMs, from: undefined };
   for (const id of ancestorsOf(reader, directory)) {
-    const of = inodeOf(reader, id);
-    const said = of === undefined ? undefined : ownPolicy(reader, of)?.syncIntervalMs;
+    const inode = inodeOf(reader, id);
+    const said = inode === undefined ? undefined : ownPolicy(reader, inode)?.syncIntervalMs;
     if (said !== undefined) return { intervalMs: said, from: id };
-    if (of?.mountPoint !== true) continue;
-    const mount = mountOf(reader, of.mountId);
+    if (inode?.mountPoint !== true) continue;
+    const mount = mountOf(reader, inode.mountId);
     const intervalMs = mount === undefined ? undefined : syncIntervalOfMount(mount);
     if (intervalMs !== undefined) return { intervalMs, from: id };
   }
@@ -47,8 +47,8 @@ export function syncIntervalOf(
 }
 
 /** Notes that a mount has an interval of its own. */
-export function noteSyncOption(context: Context, of: Pick<Mount, "options">): void {
-  if (syncIntervalOfMount(of) !== undefined) noteIntervals(context);
+export function noteSyncOption(context: Context, mount: Pick<Mount, "options">): void {
+  if (syncIntervalOfMount(mount) !== undefined) noteIntervals(context);
 }
 
 /** Notes that a directory or a mount has an interval of its own. */

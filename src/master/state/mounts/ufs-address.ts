@@ -6,7 +6,7 @@
 const maxLength = 4096;
 
 /** What is wrong with the address, with what would be right; undefined when nothing is. */
-export function flawOfStore(uri: string): string | undefined {
+export function validateUfsAddress(uri: string): string | undefined {
   const wanted =
     "wanted file:///DIRECTORY, s3://BUCKET/PREFIX, http(s)://HOST/PATH or (s)webhdfs://HOST:PORT/PATH";
   if (uri.length > maxLength) {
@@ -41,8 +41,8 @@ export function flawOfStore(uri: string): string | undefined {
   return `no store is known for the scheme "${scheme}", ${wanted}`;
 }
 
-/** As `flawOfStore`, of one that is to be written. */
-export function flawOfWriting(uri: string): string | undefined {
+/** As `validateUfsAddress`, of one that is to be written. */
+export function validateWriteLayer(uri: string): string | undefined {
   if (!/^https?:/.test(uri)) return undefined;
   return `"${uri}" can only be read, wanted it read-only (--read-only, or --read-only-layer NAME)`;
 }

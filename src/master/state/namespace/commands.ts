@@ -36,9 +36,9 @@ import {
   needUnreserved,
   needValidName,
 } from "./links.ts";
-import { needRoomToMake, needRoomToMove } from "./heights.ts";
-import { ufsOpKey } from "../core/keys.ts";
-import { type Inode, type Link, ufsOp } from "../core/model.ts";
+import { needSpaceToMake, needSpaceToMove } from "./heights.ts";
+import { writebackOpKey } from "../core/keys.ts";
+import { type Inode, type Link, writebackOp } from "../core/model.ts";
 import {
   modeAfter,
   needLinkable,
@@ -62,7 +62,7 @@ import {
   queueDelete,
   queueMake,
   queueRename,
-  storeMayHold,
+  ufsMayHold,
   takeOut,
   writeFurtherName,
 } from "../writeback/queue.ts";
@@ -74,8 +74,8 @@ type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** The result that shows an inode as it is now. */
 export function shown(context: Context, id: InodeId, writeId?: WriteId): CommandResult {
-  const of = inodeOf(context.state, id)!;
-  const status = writeId === undefined ? statusOf(of) : leasedStatusOf(context.state, of);
+  const inode = inodeOf(context.state, id)!;
+  const status = writeId === undefined ? statusOf(inode) : leasedStatusOf(context.state, inode);
   return { ok: true, status, writeId };
 }
 
@@ -108,7 +108,7 @@ export function create(context: Context, command: Of<"create">): CommandResult {
   needKnown(context, parent, command.name);
   needInTree(context, parent.id);
   const link: Link = { parent: parent.id, name: command.name };
-  if (command.fileKind === "directory") needRoomToMake(context, link);
+  if (command.fileKind === "directory") needSpaceToMake(context, link);
   if ((command.fileKind === "symlink") !== (command.target !== undefined)) {
     refuse("InvalidArgument", "a symbolic link has a target, and nothing else has one");
   }
@@ -232,7 +232,7 @@ export function link(context: Context, command: Of<"link">): CommandResult {
     nlink: child.nlink + 1,
     ctime: context.wallTime,
   });
-  if (storeMayHold(linked)) writeFurtherName(context, linked, name);
+  if (ufsMayHold(linked)) writeFurtherName(context, linked, name);
   return shown(context, child.id);
 }
 
@@ -267,7 +267,7 @@ export function rmdir(context: Context, command: Of<"rmdir">): CommandResult {
 
 /** Takes an empty directory away, from its store too. */
 export function dropDirectory(context: Context, child: Inode, name: Link): void {
-  if (storeMayHold(child)) queueDelete(context, child, name, "emptyDirectory");
+  if (ufsMayHold(child)) queueDelete(context, child, name, "emptyDirectory");
   forgetDirectory(context, child, name);
 }
 
@@ -303,7 +303,7 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
       if (ancestor === source.id) refuse("InvalidArgument", "the target is inside the source");
     }
   }
-  needRoomToMove(context, source, from, to);
+  needSpaceToMove(context, source, from, to);
   needStorableName(context.state, source, to);
   const target = targetEdge === undefined ? undefined : inodeOf(context.state, targetEdge.child)!;
   if (exchanges) {
@@ -323,7 +323,7 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
   const unwritten = isFirstName(context, source, from)
     ? undefined
     : unwrittenName(context, source, from);
-  const isMoved = storeMayHold(source) && unwritten === undefined;
+  const isMoved = ufsMayHold(source) && unwritten === undefined;
   const isReplaced =
     isMoved && target !== undefined && linksOf(context.state, target.id).length === 1;
   if (target !== undefined && target.kind !== "directory") {
@@ -345,8 +345,8 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
   return shown(context, source.id);
 }
 
-function isFirstName(context: Context, of: Inode, { parent, name }: Link): boolean {
-  const first = firstLinkOf(context.state, of.id);
+function isFirstName(context: Context, inode: Inode, { parent, name }: Link): boolean {
+  const first = firstLinkOf(context.state, inode.id);
   return first?.parent === parent && first.name === name;
 }
 
@@ -384,55 +384,55 @@ function changesNothing(command: Of<"setAttributes">): boolean {
 
 /** Result: the status. */
 export function setAttributes(context: Context, command: Of<"setAttributes">): CommandResult {
-  const of = needInode(context, command.inode);
-  needWritable(context, of);
+  const inode = needInode(context, command.inode);
+  needWritable(context, inode);
   const { uid, gid } = command;
   needIds(command);
-  if (changesNothing(command)) return shown(context, of.id);
+  if (changesNothing(command)) return shown(context, inode.id);
   const { atime, mtime } = timesOf(context, command);
-  if (command.touch === true) needWriteOrOwn(context, of);
-  else if (atime !== undefined || mtime !== undefined) needOwner(context, of);
-  if (command.mode !== undefined) needOwner(context, of);
-  if (command.mode !== undefined && of.kind === "symlink") {
+  if (command.touch === true) needWriteOrOwn(context, inode);
+  else if (atime !== undefined || mtime !== undefined) needOwner(context, inode);
+  if (command.mode !== undefined) needOwner(context, inode);
+  if (command.mode !== undefined && inode.kind === "symlink") {
     refuse("NotSupported", "a symbolic link has no mode of its own");
   }
-  needMayChown(context, of, command);
-  const modeNow = modeAfter(context, of, command);
-  const mode = command.mode === undefined && modeNow === of.mode ? undefined : modeNow;
-  if (mode !== undefined) needPrivate(context, of, mode);
-  if (mode !== undefined) chmodList(context, of, mode);
-  const changed = patchInode(context, of.id, {
+  needMayChown(context, inode, command);
+  const modeNow = modeAfter(context, inode, command);
+  const mode = command.mode === undefined && modeNow === inode.mode ? undefined : modeNow;
+  if (mode !== undefined) needPrivate(context, inode, mode);
+  if (mode !== undefined) chmodList(context, inode, mode);
+  const changed = patchInode(context, inode.id, {
     mode: modeNow,
-    uid: uid ?? of.uid,
-    gid: gid ?? of.gid,
-    atime: atime ?? of.atime,
-    mtime: mtime ?? of.mtime,
+    uid: uid ?? inode.uid,
+    gid: gid ?? inode.gid,
+    atime: atime ?? inode.atime,
+    mtime: mtime ?? inode.mtime,
     ctime: context.wallTime,
   });
-  const isSetAnew = mayDifferInStore(context, of, { mode, uid, gid });
+  const isSetAnew = mayDifferInUfs(context, inode, { mode, uid, gid });
   const news = {
-    mode: changed.mode === of.mode && !isSetAnew ? undefined : mode,
-    uid: changed.uid === of.uid && !isSetAnew ? undefined : uid,
-    gid: changed.gid === of.gid && !isSetAnew ? undefined : gid,
-    mtime: isSameTime(changed.mtime, of.mtime) ? undefined : changed.mtime,
+    mode: changed.mode === inode.mode && !isSetAnew ? undefined : mode,
+    uid: changed.uid === inode.uid && !isSetAnew ? undefined : uid,
+    gid: changed.gid === inode.gid && !isSetAnew ? undefined : gid,
+    mtime: isSameTime(changed.mtime, inode.mtime) ? undefined : changed.mtime,
   };
   if (Object.values(news).some((each) => each !== undefined)) {
     queueAttributes(context, changed, news);
   }
-  return shown(context, of.id);
+  return shown(context, inode.id);
 }
 
 /**
  * Whether the store may have another mode or owner than `given`, though that is known here already: what others set there is not
  * noticed. It gets what is given with what is queued, if that is a write, or the same once more.
  */
-function mayDifferInStore(
+function mayDifferInUfs(
   { state }: Context,
   { mountId, persistence, attributesOp }: Inode,
   given: Pick<Of<"setAttributes">, "mode" | "uid" | "gid">,
 ): boolean {
   if (persistence !== "persisted") return false;
-  const queued = attributesOp && state.read(ufsOp, ufsOpKey(mountId, attributesOp));
+  const queued = attributesOp && state.read(writebackOp, writebackOpKey(mountId, attributesOp));
   if (queued?.action.kind !== "setAttributes") return true;
   const { mode, uid, gid } = queued.action;
   const isQueued = (wanted: number | undefined, is: number | undefined) =>

@@ -1,13 +1,13 @@
 /** rename(2) with RENAME_EXCHANGE: two names of one mount, of whatever kind, change their inodes at once. */
 import { longestExchangeName } from "../../../lib/reserved-names.ts";
 import { type Context, refuse } from "../core/context.ts";
-import { needRoomToMove } from "./heights.ts";
+import { needSpaceToMove } from "./heights.ts";
 import { exchangeLinks } from "./links.ts";
 import type { Inode, Link } from "../core/model.ts";
 import { needMovable } from "../access/permissions.ts";
 import { ancestorsOf } from "../core/queries.ts";
 import { needStorableName } from "../writeback/ufs-limits.ts";
-import { queueExchange, queueRename, storeMayHold } from "../writeback/queue.ts";
+import { queueExchange, queueRename, ufsMayHold } from "../writeback/queue.ts";
 
 /** A name, what it names, and where it is. */
 interface Named {
@@ -28,12 +28,12 @@ export function exchange(context: Context, first: Named, second: Named): void {
         refuse("InvalidArgument", "the source is inside the target");
     }
   }
-  needRoomToMove(context, second.inode, second.link, first.link);
+  needSpaceToMove(context, second.inode, second.link, first.link);
   needStorableName(context.state, second.inode, first.link);
   needStorableName(context.state, first.inode, { ...first.link, name: longestExchangeName });
   needMovable(context, moveOf(first, second));
   needMovable(context, moveOf(second, first));
-  const [holdsFirst, holdsSecond] = [storeMayHold(first.inode), storeMayHold(second.inode)];
+  const [holdsFirst, holdsSecond] = [ufsMayHold(first.inode), ufsMayHold(second.inode)];
   if (holdsFirst && holdsSecond) queueExchange(context, first, second);
   else if (holdsFirst) queueRename(context, first.inode, { from: first.link, to: second.link });
   else if (holdsSecond) queueRename(context, second.inode, { from: second.link, to: first.link });

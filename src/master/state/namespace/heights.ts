@@ -7,7 +7,7 @@
  *    until no directory is left in it, or a client asks for that (`lowerHeight`): it may be more than there is, never less.
  * 2. Depth and height of a directory are together no more than `maxMovedDepth`, unless a release before this made it so.
  */
-import { mostLoweredDirectories } from "../../../rpc/protocol/client-commands.ts";
+import { maxLoweredDirectories } from "../../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import { type Context, needDirectory, patchUnseen, refuse } from "../core/context.ts";
@@ -17,34 +17,37 @@ import { needSearch } from "../access/permissions.ts";
 import { firstLinkOf, inodeOf } from "../core/queries.ts";
 
 /** Refuses to make a directory too deep. */
-export function needRoomToMake(context: Context, link: Link): void {
+export function needSpaceToMake(context: Context, link: Link): void {
   const depth = depthOfLink(context, link);
-  if (depth > maxDepth) refuse("NameTooLong", flawOf(depth, maxDepth));
+  if (depth > maxDepth) refuse("NameTooLong", validationErrorOf(depth, maxDepth));
 }
 
 /** Refuses to show a directory of a store that lies too deep. */
-export function needRoomToShow(context: Context, link: Link): void {
+export function needSpaceToShow(context: Context, link: Link): void {
   const depth = depthOfLink(context, link);
   if (depth > maxMovedDepth) {
-    refuse("NameTooLong", `"${link.name}" of the store: ${flawOf(depth, maxMovedDepth)}`);
+    refuse(
+      "NameTooLong",
+      `"${link.name}" of the store: ${validationErrorOf(depth, maxMovedDepth)}`,
+    );
   }
 }
 
 /** Refuses to move a directory down so far that it, or one below, is too deep. One that goes no deeper may go. */
-export function needRoomToMove(context: Context, of: Inode, from: Link, to: Link): void {
-  if (of.kind !== "directory") return;
+export function needSpaceToMove(context: Context, inode: Inode, from: Link, to: Link): void {
+  if (inode.kind !== "directory") return;
   const depth = depthOfLink(context, to);
-  const deepest = depth + (of.height ?? 0);
+  const deepest = depth + (inode.height ?? 0);
   if (deepest <= maxMovedDepth || depth <= depthOfLink(context, from)) return;
-  refuse("NameTooLong", `with what is below ${flawOf(deepest, maxMovedDepth)}`);
+  refuse("NameTooLong", `with what is below ${validationErrorOf(deepest, maxMovedDepth)}`);
 }
 
 function depthOfLink(context: Context, { parent, name }: Link): number {
   return (context.depths.of(parent) ?? 0) + depthOfName(name);
 }
 
-function flawOf(depth: number, most: number): string {
-  return `the path would have ${depth} bytes, wanted at most ${most} (a name counts 8 or more)`;
+function validationErrorOf(depth: number, max: number): string {
+  return `the path would have ${depth} bytes, wanted at most ${max} (a name counts 8 or more)`;
 }
 
 /** Heights are raised as if the deepest directory lay at the next multiple of this: seldom, where trees grow downwards. */
@@ -73,16 +76,16 @@ export function lowerHeight(
   context: Context,
   { directory, below }: Extract<Command, { kind: "lowerHeight" }>,
 ): CommandResult {
-  const of = needDirectory(context, directory);
-  needSearch(context, of);
-  if (below.length > mostLoweredDirectories) {
+  const inode = needDirectory(context, directory);
+  needSearch(context, inode);
+  if (below.length > maxLoweredDirectories) {
     refuse(
       "InvalidArgument",
-      `${below.length} directories, wanted ${mostLoweredDirectories} at most`,
+      `${below.length} directories, wanted ${maxLoweredDirectories} at most`,
     );
   }
   const named = new Set(below);
-  if (named.size !== of.nlink - 2) refuse("Stale", "other directories are in it");
+  if (named.size !== inode.nlink - 2) refuse("Stale", "other directories are in it");
   let height = 0;
   for (const id of named) {
     const child = inodeOf(context.state, id);
@@ -90,7 +93,7 @@ export function lowerHeight(
     if (link?.parent !== directory) refuse("Stale", `directory ${id} is not in it`);
     height = Math.max(height, (child!.height ?? 0) + depthOfName(link.name));
   }
-  const isLower = height < (of.height ?? 0);
+  const isLower = height < (inode.height ?? 0);
   if (isLower) patchUnseen(context, directory, { height });
   return { ok: true, id: isLower ? 1 : 0 };
 }

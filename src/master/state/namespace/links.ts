@@ -23,13 +23,7 @@ import { raiseAbove } from "./heights.ts";
 import { edgeKey, parentKey } from "../core/keys.ts";
 import { type Edge, edge, type Inode, type Link, type Links, links } from "../core/model.ts";
 import { edgeOf, firstLinkOf, inodeOf, linksOf, mountOf } from "../core/queries.ts";
-import {
-  forgetFailed,
-  queueDelete,
-  queueRename,
-  storeMayHold,
-  takeOut,
-} from "../writeback/queue.ts";
+import { forgetFailed, queueDelete, queueRename, ufsMayHold, takeOut } from "../writeback/queue.ts";
 import { countHardLink, unwrittenName } from "../writeback/hard-links.ts";
 
 /** Most names that one inode may have. */
@@ -234,7 +228,7 @@ export function exchangeLinks(
  * the next one, whose content it is; else it is deleted.
  */
 export function dropFileLink(context: Context, child: Inode, link: Link): void {
-  if (storeMayHold(child)) {
+  if (ufsMayHold(child)) {
     const heir = heirOf(context, child, link);
     if (heir === undefined) queueDelete(context, child, link, "file");
     else {

@@ -5,7 +5,7 @@
  * It knows directories from their making on, and for each name that they were given since, a hash of 32 bits. What it does
  * not know it has no opinion on, so it may forget at any time; it decides nothing that the state would decide otherwise.
  * When the names are too many it forgets the directories that have some: who makes a tree first, and fills it then, keeps
- * his pace, up to `mostDirectories` of them.
+ * his pace, up to `maxDirectories` of them.
  *
  * Invariants
  * 1. Every name that a known directory has, or ever had, was entered.
@@ -15,10 +15,10 @@
 import type { InodeId } from "../../../lib/ids.ts";
 
 /** 6 MiB of them lie in 8 MiB. */
-const mostNames = 1.5 * 2 ** 20;
+const maxNames = 1.5 * 2 ** 20;
 const tableBits = 6;
 const fewestSlots = 2 ** 6;
-const mostDirectories = 2 ** 16;
+const maxDirectories = 2 ** 16;
 
 export class NewNames {
   readonly #seed: number;
@@ -39,7 +39,7 @@ export class NewNames {
 
   /** A directory was made: nothing was ever in it. */
   begin(directory: InodeId): void {
-    if (this.#directories.size >= mostDirectories) {
+    if (this.#directories.size >= maxDirectories) {
       this.#untouched.clear();
       this.#forgetNames();
     }
@@ -61,7 +61,7 @@ export class NewNames {
     this.#untouched.delete(directory);
     const hash = hashOf(directory, name, this.#seed);
     if (!this.#tableOf(hash).add(hash)) return false;
-    if (++this.#count > mostNames) this.#forgetNames();
+    if (++this.#count > maxNames) this.#forgetNames();
     return true;
   }
 

@@ -9,7 +9,7 @@ import type { Inode } from "../core/model.ts";
 import { deniedBy, type Found, lookup, type Unknown } from "../core/queries.ts";
 
 /** As on Linux: a path that leads through more is taken for one without an end. */
-const mostLinks = 40;
+const maxLinks = 40;
 const stickyForAll = 0o1002;
 
 export interface PathOptions {
@@ -44,7 +44,7 @@ export function* pathSteps(
     const target: string | undefined = at.found ? at.inode.target : undefined;
     if (!at.found || target === undefined || (rest.length === 0 && !followsLast)) continue;
     if (!mayFollow(caller, above, at.inode)) return deniedBy(above);
-    if (++links > mostLinks) return { found: false, code: "InvalidArgument", unloaded: undefined };
+    if (++links > maxLinks) return { found: false, code: "InvalidArgument", unloaded: undefined };
     rest.push(...namesOf(target));
     at = lookup(reader, target.startsWith("/") ? rootInodeId : above.id, ".");
   }

@@ -10,9 +10,9 @@ import { releaseName } from "../writeback/base-versions.ts";
 import { clearExtents } from "../content/truncation.ts";
 import { withoutRunning } from "../content/compaction.ts";
 import {
-  dropContainer,
+  dropBlockFile,
   isInodeUnused,
-  reapContainer,
+  reapBlockFile,
   retireInode,
 } from "../content/block-files.ts";
 import {
@@ -26,12 +26,12 @@ import {
 import { clearStepLimit, isClearedAtOnce } from "../content/extent-rows.ts";
 import {
   compactKey,
-  containerRange,
+  blockFileRange,
   extentRange,
   parseGarbageKey,
   sparseKey,
   wholeInode,
-  writeIdOfContainer,
+  writeIdOfBlockFile,
 } from "../core/keys.ts";
 import { forgetLocks } from "../sessions/locks.ts";
 import { forgetDirectory, forgetFileLink } from "./links.ts";
@@ -60,16 +60,16 @@ export function reapGarbage(
     if (left <= 0) break;
     left--;
     if (garbage.writeId !== wholeInode) {
-      reapContainer(context, garbage.inode, garbage.writeId);
+      reapBlockFile(context, garbage.inode, garbage.writeId);
     } else {
-      const of = inodeOf(context.state, garbage.inode);
+      const inode = inodeOf(context.state, garbage.inode);
       if (retained.has(garbage.inode)) {
         context.state.delete(key);
         retireInode(context, garbage.inode);
         continue;
       }
-      if (of !== undefined && isInodeUnused(of)) {
-        const reaped = reapInode(context, of);
+      if (inode !== undefined && isInodeUnused(inode)) {
+        const reaped = reapInode(context, inode);
         left -= reaped.rows;
         if (!reaped.isGone) continue;
       }
@@ -80,54 +80,57 @@ export function reapGarbage(
 }
 
 /** Takes an inode away with all that it has; of one that has too much a part of it, and then it is not gone. */
-function reapInode(context: Context, of: Inode): { rows: number; isGone: boolean } {
-  if (!isClearedAtOnce(of) || (of.cleared?.pending ?? 0) > 0) {
+function reapInode(context: Context, inode: Inode): { rows: number; isGone: boolean } {
+  if (!isClearedAtOnce(inode) || (inode.cleared?.pending ?? 0) > 0) {
     // The steps that take the extents away come first; the inode stays garbage.
-    if (of.extentCount > 0) {
-      const compaction = withoutRunning(of.compaction);
-      patchUnseen(context, of.id, {
-        cleared: clearExtents(context, of),
+    if (inode.extentCount > 0) {
+      const compaction = withoutRunning(inode.compaction);
+      patchUnseen(context, inode.id, {
+        cleared: clearExtents(context, inode),
         extentCount: 0,
         compaction,
       });
     }
     return { rows: 1, isGone: false };
   }
-  const containers = context.state.scan(containersToReap(of.id, false));
-  const isGone = containers.length <= clearStepLimit;
+  const blockFiles = context.state.scan(blockFilesToReap(inode.id, false));
+  const isGone = blockFiles.length <= clearStepLimit;
   if (!isGone) {
-    clearExtents(context, of);
-    patchUnseen(context, of.id, { extentCount: 0, compaction: withoutRunning(of.compaction) });
-  } else if (of.extentCount > 0) {
-    for (const [key] of context.state.scan(extentRange(of))) context.state.delete(key);
+    clearExtents(context, inode);
+    patchUnseen(context, inode.id, {
+      extentCount: 0,
+      compaction: withoutRunning(inode.compaction),
+    });
+  } else if (inode.extentCount > 0) {
+    for (const [key] of context.state.scan(extentRange(inode))) context.state.delete(key);
   }
-  for (const [key] of isGone ? containers : containers.slice(0, clearStepLimit)) {
-    dropContainer(context, of.id, writeIdOfContainer(key));
+  for (const [key] of isGone ? blockFiles : blockFiles.slice(0, clearStepLimit)) {
+    dropBlockFile(context, inode.id, writeIdOfBlockFile(key));
   }
   if (isGone) {
-    dropXattrs(context, of);
-    if (of.compaction?.isWanted === true) context.state.delete(compactKey(of.id));
-    if (of.evacuation?.isWanted === true) context.state.delete(sparseKey(of.id));
-    if (of.aside === true) queueForgetAside(context, of.mountId, of.id);
-    forgetLocks(context, of.id);
-    if (of.readers === undefined) deleteInode(context, of.id);
-    else hollowOut(context, of);
+    dropXattrs(context, inode);
+    if (inode.compaction?.isWanted === true) context.state.delete(compactKey(inode.id));
+    if (inode.blockFileGc?.isWanted === true) context.state.delete(sparseKey(inode.id));
+    if (inode.aside === true) queueForgetAside(context, inode.mountId, inode.id);
+    forgetLocks(context, inode.id);
+    if (inode.readers === undefined) deleteInode(context, inode.id);
+    else hollowOut(context, inode);
   }
-  return { rows: of.extentCount + 3 * containers.length, isGone };
+  return { rows: inode.extentCount + 3 * blockFiles.length, isGone };
 }
 
 /** Recorded jobs read the file: its row stays, so that its own lineage can make it again for them. */
 function hollowOut(context: Context, { id }: Inode): void {
   patchInode(context, id, {
     ...{ form: "extents", extentCount: 0, source: undefined, aside: undefined, isHollow: true },
-    ...{ persistence: "none", compaction: undefined, evacuation: undefined },
+    ...{ persistence: "none", compaction: undefined, blockFileGc: undefined },
     ...{ xattrCount: undefined, xattrBytes: undefined, acl: undefined },
   });
 }
 
-/** The containers of an inode that is reclaimed, one more than go at once. */
-export function containersToReap(inode: InodeId, isWhole: boolean): ScanRange {
-  const range = containerRange(inode);
+/** The block files of an inode that is reclaimed, one more than go at once. */
+export function blockFilesToReap(inode: InodeId, isWhole: boolean): ScanRange {
+  const range = blockFileRange(inode);
   return isWhole ? range : { ...range, limit: clearStepLimit + 1 };
 }
 

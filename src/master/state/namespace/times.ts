@@ -48,16 +48,16 @@ export function touchAtimes(context: Context, { reads }: Of<"touchAtimes">): Com
   }
   let moved = 0;
   for (const { inode, agoMs } of reads) {
-    const of = inodeOf(context.state, inode);
-    if (of === undefined || !isWritable(context, of)) continue;
+    const node = inodeOf(context.state, inode);
+    if (node === undefined || !isWritable(context, node)) continue;
     const atime = minus(context.wallTime, agoMs);
-    if (!isLater(atime, of.atime) || !lagsBehind(of, atime)) continue;
+    if (!isLater(atime, node.atime) || !lagsBehind(node, atime)) continue;
     patchInode(context, inode, { atime });
     moved++;
   }
   return { ok: true, id: moved };
 }
 
-function isWritable(context: Context, of: Inode): boolean {
-  return mountOf(context.state, of.mountId)?.readOnly === false;
+function isWritable(context: Context, inode: Inode): boolean {
+  return mountOf(context.state, inode.mountId)?.readOnly === false;
 }

@@ -4,7 +4,7 @@
  *
  * Invariants
  * 1. `meta/dataPolicies` has the ids of all policies, ascending; their names differ.
- * 2. A policy has at most one run under way.
+ * 2. A policy has at most one run in flight.
  */
 import type { DataPolicyId, InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -13,7 +13,7 @@ import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { type Context, needDirectory, refuse, takeId } from "../core/context.ts";
 import { dataPolicyIdsKey, dataPolicyKey } from "../core/keys.ts";
 import { type DataPolicy, dataPolicy, dataPolicyIds } from "../core/model.ts";
-import { flawOfWay } from "./migration-layers.ts";
+import { validateMigrationLayers } from "./migration-layers.ts";
 import { needSuperuser } from "../access/permissions.ts";
 import { dataPolicyOf, inodeOf, mountOf, nextId } from "../core/queries.ts";
 import { beginTreeOp, stopTreeOp } from "../tree-ops/progress.ts";
@@ -39,8 +39,8 @@ export function setDataPolicy(context: Context, command: Of<"setDataPolicy">): C
   }
   if (migration.bytesPerSecond === 0) refuse("InvalidArgument", "0 bytes a second, wanted more");
   const root = needDirectory(context, inode);
-  const flaw = flawOfWay(mountOf(context.state, root.mountId), migration);
-  if (flaw !== undefined) refuse("InvalidArgument", flaw);
+  const validationError = validateMigrationLayers(mountOf(context.state, root.mountId), migration);
+  if (validationError !== undefined) refuse("InvalidArgument", validationError);
   const known = policyOfName(context, name);
   const ids = context.state.read(dataPolicyIds, dataPolicyIdsKey) ?? [];
   if (known === undefined && ids.length >= maxDataPolicies) {
@@ -74,8 +74,8 @@ function policyOfName(
   name: string,
 ): { readonly id: DataPolicyId; readonly of: DataPolicy } | undefined {
   for (const id of context.state.read(dataPolicyIds, dataPolicyIdsKey) ?? []) {
-    const of = dataPolicyOf(context.state, id)!;
-    if (of.name === name) return { id, of };
+    const policy = dataPolicyOf(context.state, id)!;
+    if (policy.name === name) return { id, of: policy };
   }
   return undefined;
 }
@@ -108,8 +108,11 @@ export function runDataPolicy(context: Context, command: Of<"runDataPolicy">): C
   if (of.running !== undefined) refuse("Busy", `operation ${of.running} is a run of it`);
   const root = inodeOf(context.state, of.root);
   if (root === undefined) refuse("NotFound", "its directory is gone");
-  const flaw = flawOfWay(mountOf(context.state, root.mountId), of.migration);
-  if (flaw !== undefined) refuse("InvalidArgument", flaw);
+  const validationError = validateMigrationLayers(
+    mountOf(context.state, root.mountId),
+    of.migration,
+  );
+  if (validationError !== undefined) refuse("InvalidArgument", validationError);
   const migration = bytesPerSecond ? { ...of.migration, bytesPerSecond } : of.migration;
   const age = migration.olderThanMs;
   const before = age === undefined ? undefined : later(context.wallTime, -age);

@@ -29,12 +29,12 @@ export function lifetimeIn(reader: PointReader, directory: InodeId): Lifetime | 
   const below = inodeOf(reader, directory);
   let movedAt: Timestamp | undefined;
   for (let at: InodeId | undefined = directory; at !== undefined; ) {
-    const of = inodeOf(reader, at);
-    if (of === undefined || below === undefined) return undefined;
-    const ttl = ownPolicy(reader, of)?.ttl;
+    const inode = inodeOf(reader, at);
+    if (inode === undefined || below === undefined) return undefined;
+    const ttl = ownPolicy(reader, inode)?.ttl;
     if (ttl !== undefined)
-      return reachesTo(ttl, of, below) ? { ttl, source: at, movedAt } : undefined;
-    if (of.movedAt !== undefined) movedAt = laterOf(movedAt ?? of.movedAt, of.movedAt);
+      return reachesTo(ttl, inode, below) ? { ttl, source: at, movedAt } : undefined;
+    if (inode.movedAt !== undefined) movedAt = laterOf(movedAt ?? inode.movedAt, inode.movedAt);
     at = firstLinkOf(reader, at)?.parent;
   }
   return undefined;
@@ -47,14 +47,14 @@ export function lifetimeOf({ id }: Pick<Inode, "id">, ttl: Ttl): Lifetime {
 
 /** Whether the time of `of` is over at `now`. */
 export function hasEnded(
-  of: Pick<Inode, "mtime" | "ctime" | "movedAt" | "source">,
+  inode: Pick<Inode, "mtime" | "ctime" | "movedAt" | "source">,
   { ttl, movedAt }: Lifetime,
   now: Timestamp,
 ): boolean {
-  let from = laterOf(of.mtime, of.ctime);
-  const foundAt = of.source?.since;
+  let from = laterOf(inode.mtime, inode.ctime);
+  const foundAt = inode.source?.since;
   if (foundAt !== undefined) from = laterOf(from, { sec: foundAt, nsec: 0 });
-  if (of.movedAt !== undefined) from = laterOf(from, of.movedAt);
+  if (inode.movedAt !== undefined) from = laterOf(from, inode.movedAt);
   if (movedAt !== undefined) from = laterOf(from, movedAt);
   return isOver(from, ttl.seconds, now);
 }
@@ -64,9 +64,9 @@ export function hasEnded(
  * ones in the directory that says it, and the ones of another owner than what they are in.
  */
 export function endsWhenEmpty(
-  of: Pick<Inode, "uid">,
+  inode: Pick<Inode, "uid">,
   above: Pick<Inode, "id" | "uid">,
   { source }: Lifetime,
 ): boolean {
-  return above.id !== source && of.uid === above.uid;
+  return above.id !== source && inode.uid === above.uid;
 }

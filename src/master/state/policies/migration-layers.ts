@@ -3,12 +3,12 @@ import type { Migration } from "../../../rpc/protocol/namespace.ts";
 import type { Mount } from "../core/model.ts";
 
 /** What is wrong with the way of a migration on a mount, with what would be right; undefined when nothing is. */
-export function flawOfWay(
-  of: Mount | undefined,
+export function validateMigrationLayers(
+  mount: Mount | undefined,
   { from, to, keep }: Migration,
 ): string | undefined {
-  const layers = of?.layers;
-  if (of === undefined || layers === undefined) {
+  const layers = mount?.layers;
+  if (mount === undefined || layers === undefined) {
     return "it is not on a union mount, wanted a mount with layers";
   }
   const names = layers.map(({ name }) => name).join(", ");
@@ -16,7 +16,7 @@ export function flawOfWay(
     const layer = layers.find(({ name }) => name === wanted);
     if (layer === undefined) return `"${wanted}" is no layer of it, wanted one of ${names}`;
     const isWritten = wanted === to || !keep;
-    if (isWritten && (layer.readOnly || of.readOnly)) return `layer "${wanted}" is read-only`;
+    if (isWritten && (layer.readOnly || mount.readOnly)) return `layer "${wanted}" is read-only`;
   }
   return from === to ? `"${from}" is both layers, wanted two` : undefined;
 }

@@ -24,14 +24,14 @@ type Migrate = Extract<TreeWork, { kind: "migrate" }>;
 /** Has a file go, if it may; its name and age fit, as the leader has seen. */
 export function migrateFile(
   context: Context,
-  of: {
+  options: {
     readonly treeOp: TreeOpId;
     readonly work: Migrate;
     readonly child: Inode;
     readonly progress: TreeProgress;
   },
 ): void {
-  const { treeOp, work, child, progress } = of;
+  const { treeOp, work, child, progress } = options;
   if (isLeft(child, work)) progress.leave(changedAt(child));
   if (!mayMigrate(child) || !fitsMigration(child, work)) return;
   progress.match(child.id, child.size);
@@ -48,30 +48,35 @@ export function unlistedMoveOf(reader: PointReader, directory: Inode): number | 
   if (directory.persistence !== "persisted") return undefined;
   let movedAtMs = -1;
   for (const id of ancestorsOf(reader, directory.id)) {
-    const of = inodeOf(reader, id);
-    if (of === undefined || of.mountPoint) break;
-    movedAtMs = Math.max(movedAtMs, of.gatheredAtMs ?? -1);
+    const inode = inodeOf(reader, id);
+    if (inode === undefined || inode.mountPoint) break;
+    movedAtMs = Math.max(movedAtMs, inode.gatheredAtMs ?? -1);
   }
   return movedAtMs >= (directory.syncedAtMs ?? 0) ? movedAtMs : undefined;
 }
 
 /** Whether the store has exactly what the file is. */
-export function mayMigrate(of: Inode): boolean {
-  const isPersisted = of.form === "source" && of.persistence === "persisted";
-  return of.kind === "file" && isPersisted && of.lease === undefined && of.persistOp === undefined;
+export function mayMigrate(inode: Inode): boolean {
+  const isPersisted = inode.form === "source" && inode.persistence === "persisted";
+  return (
+    inode.kind === "file" &&
+    isPersisted &&
+    inode.lease === undefined &&
+    inode.persistOp === undefined
+  );
 }
 
 /** Whether a run that copies has to leave to the next one what changed, since it is not whole in the store yet. */
-export function isLeft(of: Inode, work: Migrate): boolean {
-  if (!work.migration.keep || work.isTrial || of.kind !== "file") return false;
-  const isOnItsWay = of.lease !== undefined || of.persistOp !== undefined;
-  return isOnItsWay && isSince(of, work);
+export function isLeft(inode: Inode, work: Migrate): boolean {
+  if (!work.migration.keep || work.isTrial || inode.kind !== "file") return false;
+  const isInTransit = inode.lease !== undefined || inode.persistOp !== undefined;
+  return isInTransit && isSince(inode, work);
 }
 
 /** Whether the file is new or changed since the last whole run. */
-function isSince(of: Inode, { after, madeFrom }: Migrate): boolean {
-  if (after === undefined || isLater(changedAt(of), after)) return true;
-  return madeFrom !== undefined && of.id >= madeFrom;
+function isSince(inode: Inode, { after, madeFrom }: Migrate): boolean {
+  if (after === undefined || isLater(changedAt(inode), after)) return true;
+  return madeFrom !== undefined && inode.id >= madeFrom;
 }
 
 /** The later one of the times of content and attributes: nobody can set both back. */
@@ -80,10 +85,11 @@ function changedAt({ mtime, ctime }: Inode): Timestamp {
 }
 
 /** Whether layer, age and size are those that the run is about. */
-export function fitsMigration(of: Inode, work: Migrate): boolean {
+export function fitsMigration(inode: Inode, work: Migrate): boolean {
   const { migration, before } = work;
-  if (of.source === undefined || layerOf(of.source.fingerprint) !== migration.from) return false;
-  if (before !== undefined && isLater(of.mtime, before)) return false;
-  if (!isSince(of, work)) return false;
-  return of.size >= (migration.atLeastBytes ?? 0);
+  if (inode.source === undefined || layerOf(inode.source.fingerprint) !== migration.from)
+    return false;
+  if (before !== undefined && isLater(inode.mtime, before)) return false;
+  if (!isSince(inode, work)) return false;
+  return inode.size >= (migration.atLeastBytes ?? 0);
 }

@@ -46,7 +46,7 @@ export function countsOf(policy: PathPolicy | undefined): PolicyCounts {
   return {
     quotas: one("quota"),
     defaults: one("writeType", "owner"),
-    transfers: one("readType", "keepers", "replication", "strictKeepers"),
+    transfers: one("readType", "writeReplicas", "replication", "strictWriteReplicas"),
     pins: one("pin"),
     ttls: one("ttl"),
     replications: one("replication"),
@@ -55,8 +55,8 @@ export function countsOf(policy: PathPolicy | undefined): PolicyCounts {
 }
 
 /** What the inode itself says. */
-export function ownPolicy(reader: PointReader, of: Inode): PathPolicy | undefined {
-  return of.policies === undefined ? undefined : reader.read(pathPolicy, policyRowKey(of.id));
+export function ownPolicy(reader: PointReader, inode: Inode): PathPolicy | undefined {
+  return inode.policies === undefined ? undefined : reader.read(pathPolicy, policyRowKey(inode.id));
 }
 
 /**
@@ -72,10 +72,10 @@ export function nearest<K extends PolicyKey>(
   let wanted = 0;
   for (const key of keys) wanted += bitOf(key);
   for (let at: InodeId | undefined = from; at !== undefined && wanted !== 0; ) {
-    const of = inodeOf(reader, at);
-    if (of === undefined) break;
-    if (((of.policies ?? 0) & wanted) !== 0) {
-      const policy = ownPolicy(reader, of)!;
+    const inode = inodeOf(reader, at);
+    if (inode === undefined) break;
+    if (((inode.policies ?? 0) & wanted) !== 0) {
+      const policy = ownPolicy(reader, inode)!;
       for (const key of keys) {
         if (policy[key] === undefined || found.has(key)) continue;
         found.set(key, { policy, inode: at });
@@ -108,19 +108,19 @@ export function defaultsBelow(
   };
 }
 
-/** What `stat` shows, for who gets the write lease of a file: with the keepers that a policy asks for. */
-export function leasedStatusOf(reader: PointReader, of: Inode): FileStatus {
-  const status = statusOf(of);
+/** What `stat` shows, for who gets the write lease of a file: with the holders that a policy asks for. */
+export function leasedStatusOf(reader: PointReader, inode: Inode): FileStatus {
+  const status = statusOf(inode);
   if ((treeOf(reader)?.transfers ?? 0) === 0) return status;
-  const found = nearest(reader, of.id, ["keepers", "replication", "strictKeepers"]);
-  const wanted = found.get("keepers")?.policy.keepers ?? 0;
-  const least = found.get("replication")?.policy.replication?.min ?? 0;
-  const keepers = Math.max(wanted, least);
-  const strictKeepers = found.get("strictKeepers")?.policy.strictKeepers;
+  const found = nearest(reader, inode.id, ["writeReplicas", "replication", "strictWriteReplicas"]);
+  const wanted = found.get("writeReplicas")?.policy.writeReplicas ?? 0;
+  const min = found.get("replication")?.policy.replication?.min ?? 0;
+  const writeReplicas = Math.max(wanted, min);
+  const strictWriteReplicas = found.get("strictWriteReplicas")?.policy.strictWriteReplicas;
   return {
     ...status,
-    ...(keepers === 0 ? {} : { keepers }),
-    ...(strictKeepers === undefined ? {} : { strictKeepers }),
+    ...(writeReplicas === 0 ? {} : { writeReplicas }),
+    ...(strictWriteReplicas === undefined ? {} : { strictWriteReplicas }),
   };
 }
 
@@ -135,9 +135,9 @@ export function reachesTo({ action }: Ttl, at: Inode, below: Inode): boolean {
 /** What holds for an inode; of quotas the nearest one. */
 export function effectiveOf(reader: PointReader, id: InodeId): EffectivePolicy {
   const found = nearest(reader, id, policyKeys);
-  const [of, ending] = [inodeOf(reader, id), found.get("ttl")];
+  const [inode, ending] = [inodeOf(reader, id), found.get("ttl")];
   const said = ending && inodeOf(reader, ending.inode);
-  if (of && said && !reachesTo(ending.policy.ttl!, said, of)) found.delete("ttl");
+  if (inode && said && !reachesTo(ending.policy.ttl!, said, inode)) found.delete("ttl");
   const policy = Object.fromEntries(
     policyKeys.map((key) => [key, found.get(key)?.policy[key]]),
   ) as PathPolicy;

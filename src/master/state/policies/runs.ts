@@ -12,13 +12,14 @@ import { earliestSeen } from "../namespace/times.ts";
 export const rememberedRuns = 20;
 
 /** An operation on a tree is over; if it was a run of a policy that is still there, that one remembers it. */
-export function noteRunEnd(context: Context, id: TreeOpId, of: TreeOp): void {
-  const { work } = of;
+export function noteRunEnd(context: Context, id: TreeOpId, treeOp: TreeOp): void {
+  const { work } = treeOp;
   if (work.kind !== "migrate") return;
   const policy = dataPolicyOf(context.state, work.policy);
   if (policy === undefined) return;
-  const { startedAt, state, done, failed, failures, scanned, matched, matchedBytes, samples } = of;
-  const { movedBytes } = of;
+  const { startedAt, state, done, failed, failures, scanned, matched, matchedBytes, samples } =
+    treeOp;
+  const { movedBytes } = treeOp;
   const run = {
     ...{ treeOp: id, isTrial: work.isTrial, startedAt, endedAt: context.wallTime, state },
     ...{ done, failed, failures, scanned, matched, matchedBytes, samples, movedBytes },
@@ -28,12 +29,12 @@ export function noteRunEnd(context: Context, id: TreeOpId, of: TreeOp): void {
   // What is written from its start on may get a time of before that.
   const begunAt = work.before ?? startedAt;
   const whole = earliestSeen(begunAt);
-  const isCopied = isWhole && work.migration.keep && isSameRule(policy, of, work.migration);
+  const isCopied = isWhole && work.migration.keep && isSameRule(policy, treeOp, work.migration);
   context.state.write(dataPolicy, dataPolicyKey(work.policy), {
     ...policy,
     running: policy.running === id ? undefined : policy.running,
     ...(isCopied && {
-      copiedUpTo: copiedUpTo(whole, of),
+      copiedUpTo: copiedUpTo(whole, treeOp),
       madeFrom: work.nextMadeFrom,
     }),
     runs: [...policy.runs, run].slice(-rememberedRuns),

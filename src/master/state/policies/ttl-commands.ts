@@ -60,13 +60,15 @@ export function expire(context: Context, command: Of<"expire">): CommandResult {
 }
 
 /** Nobody writes it; a directory is empty, and nobody said anything of it. */
-function isExpendable(context: Context, of: Inode): boolean {
-  if (isMarkedImmutable(context.state, of)) return false;
-  if (of.kind !== "directory") {
-    if (of.draft !== undefined) return false;
-    return of.lease === undefined || !isOpen(context.state, of.lease.session);
+function isExpendable(context: Context, inode: Inode): boolean {
+  if (isMarkedImmutable(context.state, inode)) return false;
+  if (inode.kind !== "directory") {
+    if (inode.draft !== undefined) return false;
+    return inode.lease === undefined || !isOpen(context.state, inode.lease.session);
   }
-  return of.childCount === 0 && of.loaded && !of.mountPoint && of.policies === undefined;
+  return (
+    inode.childCount === 0 && inode.loaded && !inode.mountPoint && inode.policies === undefined
+  );
 }
 
 /**

@@ -80,12 +80,12 @@ export class LimitedTotals {
 
   /** What was charged below directories with a quota since the mark. */
   since({ charges }: LimitedMark): ReadonlyMap<InodeId, Usage> {
-    const sums = new Map<InodeId, Sum>();
+    const checksums = new Map<InodeId, Sum>();
     for (let i = charges; i < this.#charges.length; i++) {
       const { limit, usage, sign } = this.#charges[i]!;
-      accumulate(sumOf(sums, limit), usage, sign);
+      accumulate(sumOf(checksums, limit), usage, sign);
     }
-    return sums;
+    return checksums;
   }
 
   /** All that waited was added to the totals of the directories. */

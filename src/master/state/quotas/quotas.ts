@@ -27,10 +27,10 @@ export const limitedCommands: ReadonlySet<Command["kind"]> = new Set([
 /** Refuses with `QuotaExceeded` what was done since the mark. */
 export function needQuotas(context: Context, since: LedgerMark): void {
   for (const { directory, quota, total, change } of context.usage.grownSince(since)) {
-    const flaw = excess(quota, total, change);
-    if (flaw === undefined) continue;
+    const validationError = excess(quota, total, change);
+    if (validationError === undefined) continue;
     const path = pathOf(context.state, directory) ?? "";
-    refuse("QuotaExceeded", `the quota of "${path}" is ${flaw}`);
+    refuse("QuotaExceeded", `the quota of "${path}" is ${validationError}`);
   }
 }
 
@@ -49,7 +49,7 @@ function excess(limit: Quota, of: Usage, by: Usage): string | undefined {
 }
 
 /** What a quota allows, and what is used of it. */
-export interface Room {
+export interface Capacity {
   readonly limit: number;
   readonly used: number;
 }
@@ -58,25 +58,25 @@ export interface Room {
 export function tightestQuotas(
   reader: PointReader,
   inode: InodeId,
-): { readonly bytes: Room | undefined; readonly inodes: Room | undefined } {
-  let bytes: Room | undefined;
-  let inodes: Room | undefined;
+): { readonly bytes: Capacity | undefined; readonly inodes: Capacity | undefined } {
+  let bytes: Capacity | undefined;
+  let inodes: Capacity | undefined;
   for (
     let at: InodeId | undefined = inode;
     at !== undefined;
     at = firstLinkOf(reader, at)?.parent
   ) {
-    const of = inodeOf(reader, at);
-    if (of === undefined || ((of.policies ?? 0) & bitOf("quota")) === 0) continue;
-    const { quota } = ownPolicy(reader, of)!;
-    const usage = wholeUsage(of.usage ?? noUsage);
+    const inode = inodeOf(reader, at);
+    if (inode === undefined || ((inode.policies ?? 0) & bitOf("quota")) === 0) continue;
+    const { quota } = ownPolicy(reader, inode)!;
+    const usage = wholeUsage(inode.usage ?? noUsage);
     bytes = tighter(bytes, quota?.bytes, usage.bytes);
     inodes = tighter(inodes, quota?.inodes, usage.files + usage.directories);
   }
   return { bytes, inodes };
 }
 
-function tighter(known: Room | undefined, limit: number | undefined, used: number) {
+function tighter(known: Capacity | undefined, limit: number | undefined, used: number) {
   if (limit === undefined) return known;
   return known === undefined || limit - used < known.limit - known.used ? { limit, used } : known;
 }

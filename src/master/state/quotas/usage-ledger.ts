@@ -131,8 +131,8 @@ export class UsageLedger {
   }
 
   /** The inode was made with its first name in `directory`. */
-  made(of: Inode, directory: InodeId): void {
-    this.#charge(directory, weightOf(of), 1);
+  made(inode: Inode, directory: InodeId): void {
+    this.#charge(directory, weightOf(inode), 1);
   }
 
   /** The inode was `before`, and is `after` now; its first name is the same. */
@@ -144,25 +144,25 @@ export class UsageLedger {
   }
 
   /** The first name of the inode went from one directory to another; undefined: it had none, or has none now. */
-  moved(of: Inode, from: InodeId | undefined, to: InodeId | undefined): void {
+  moved(inode: Inode, from: InodeId | undefined, to: InodeId | undefined): void {
     const whole: Sum = { ...noUsage };
-    accumulate(whole, this.#settledBelow(of), 1);
-    accumulate(whole, weightOf(of), 1);
+    accumulate(whole, this.#settledBelow(inode), 1);
+    accumulate(whole, weightOf(inode), 1);
     if (isNothing(whole)) return;
     if (from !== undefined) this.#charge(from, whole, -1);
     if (to !== undefined) this.#charge(to, whole, 1);
   }
 
   /** The total below a directory as of now. */
-  totalOf(of: Inode): Usage {
+  totalOf(inode: Inode): Usage {
     this.#settle();
-    return this.#settledBelow(of);
+    return this.#settledBelow(inode);
   }
 
   /** What is written and carried for a directory. */
-  #settledBelow(of: Inode): Usage {
-    const written = of.usage ?? noUsage;
-    const carried = this.#totals.get(of.id);
+  #settledBelow(inode: Inode): Usage {
+    const written = inode.usage ?? noUsage;
+    const carried = this.#totals.get(inode.id);
     return carried === undefined ? written : changedUsage(written, carried);
   }
 
@@ -173,12 +173,12 @@ export class UsageLedger {
 
   /** Carries up all charges that wait. */
   #settle(): void {
-    const sums = new Map<InodeId, Sum>();
+    const checksums = new Map<InodeId, Sum>();
     for (; this.#settled < this.#charges.length; this.#settled++) {
       const { directory, usage, sign } = this.#charges[this.#settled]!;
-      accumulate(sumOf(sums, directory), usage, sign);
+      accumulate(sumOf(checksums, directory), usage, sign);
     }
-    for (const [directory, sum] of sums) {
+    for (const [directory, sum] of checksums) {
       if (!isNothing(sum)) this.#carryUp(directory, sum);
     }
     this.#limited.carriedUp();
@@ -215,11 +215,11 @@ export class UsageLedger {
     this.#settle();
     for (const [id, change] of this.#totals) {
       if (isNothing(change)) continue;
-      const of = inodeOf(this.#state, id);
-      if (of === undefined) continue;
-      const total = changedUsage(of.usage ?? noUsage, change);
+      const node = inodeOf(this.#state, id);
+      if (node === undefined) continue;
+      const total = changedUsage(node.usage ?? noUsage, change);
       const usage = isNothing(total) ? undefined : total;
-      this.#state.write(inode, inodeKey(id), inode.with(of, { usage }));
+      this.#state.write(inode, inodeKey(id), inode.with(node, { usage }));
     }
   }
 }

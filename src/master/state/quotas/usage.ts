@@ -23,12 +23,12 @@ const loadedDirectory: Usage = { ...noUsage, directories: 1 };
 const unloadedDirectory: Usage = { ...noUsage, directories: 1, unloadedDirectories: 1 };
 
 /** What an inode adds to the directories above it, without what lies below it. */
-export function weightOf(of: Inode): Usage {
-  if (of.kind === "directory") return of.loaded ? loadedDirectory : unloadedDirectory;
-  if (of.size === 0) return emptyFile;
+export function weightOf(inode: Inode): Usage {
+  if (inode.kind === "directory") return inode.loaded ? loadedDirectory : unloadedDirectory;
+  if (inode.size === 0) return emptyFile;
   return {
-    bytes: of.size,
-    unpersistedBytes: of.persistence === "persisted" ? 0 : of.size,
+    bytes: inode.size,
+    unpersistedBytes: inode.persistence === "persisted" ? 0 : inode.size,
     files: 1,
     directories: 0,
     unloadedDirectories: 0,
@@ -39,9 +39,9 @@ export function weightOf(of: Inode): Usage {
 export type Sum = { -readonly [K in keyof Usage]-?: number };
 
 /** The sum of a directory, which begins with nothing. */
-export function sumOf(sums: Map<InodeId, Sum>, directory: InodeId): Sum {
-  let sum = sums.get(directory);
-  if (sum === undefined) sums.set(directory, (sum = { ...noUsage }));
+export function sumOf(checksums: Map<InodeId, Sum>, directory: InodeId): Sum {
+  let sum = checksums.get(directory);
+  if (sum === undefined) checksums.set(directory, (sum = { ...noUsage }));
   return sum;
 }
 

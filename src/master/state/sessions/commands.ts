@@ -54,10 +54,13 @@ export function putSession(context: Pick<Context, "state">, id: SessionId, value
 export function touchSessions(context: Context, command: Of<"touchSessions">): CommandResult {
   let touched = 0;
   for (const id of command.sessions) {
-    const of = sessionOf(context.state, id);
-    if (of === undefined || of.closing) continue;
-    const expiresAtMs = Math.max(of.expiresAtMs, expiryOf(context.clusterTimeMs, of.timeoutMs));
-    putSession(context, id, { ...of, expiresAtMs });
+    const session = sessionOf(context.state, id);
+    if (session === undefined || session.closing) continue;
+    const expiresAtMs = Math.max(
+      session.expiresAtMs,
+      expiryOf(context.clusterTimeMs, session.timeoutMs),
+    );
+    putSession(context, id, { ...session, expiresAtMs });
     touched++;
   }
   return { ok: true, id: touched };
@@ -66,8 +69,8 @@ export function touchSessions(context: Context, command: Of<"touchSessions">): C
 /** Result: `id` 1 while more is to do: then the same command is to be proposed again. */
 export function closeSession(context: Context, command: Of<"closeSession">): CommandResult {
   const id = command.session;
-  const of = sessionOf(context.state, id);
-  if (of === undefined) return { ok: true, id: 0 };
+  const session = sessionOf(context.state, id);
+  if (session === undefined) return { ok: true, id: 0 };
   let left = closeStepLimit;
   const take = (range: ReturnType<typeof leaseRange>, end: (key: string) => void) => {
     const keys = context.state.scan({ ...range, limit: closeStepLimit }).slice(0, left);

@@ -4,7 +4,7 @@
  *
  * Invariants
  * 1. `locker/<session>/<inode>` exists exactly if the session has a lock on the inode or waits for one: they end with it.
- * 2. Who waits is held up by a lock that is there, or by `mostHeld` of them. Once he is not, he has his own, by the same
+ * 2. Who waits is held up by a lock that is there, or by `maxHeld` of them. Once he is not, he has his own, by the same
  *    command; who came first goes first.
  * 3. `waits` of a session has each wait of its owners for a range of bytes: so circles are found.
  */
@@ -38,11 +38,11 @@ import { may, sessionOf, statusOf } from "../core/queries.ts";
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Of one file: each lock and each unlock looks at all, and at each of those who wait. */
-export const mostHeld = 1024;
-const mostWaiting = 1024;
+export const maxHeld = 1024;
+const maxWaiting = 1024;
 const longestOwner = 64;
 /** A circle through more owners than these is not looked for. */
-const mostOwnersAsked = 100;
+const maxOwnersAsked = 100;
 
 const none: Locks = { held: [], waiting: [] };
 
@@ -54,16 +54,16 @@ export function locksOf(reader: PointReader, inode: InodeId): Locks {
 export function lock(context: Context, command: Of<"lock">): CommandResult {
   const { inode, family, owner, from, to, isExclusive, process } = command;
   const own = { session: context.session, family, owner, from, to, isExclusive, process };
-  const of = needInode(context, inode);
-  needLockable(context, of, own);
+  const node = needInode(context, inode);
+  needLockable(context, node, own);
   const { held: before, waiting } = locksOf(context.state, inode);
   // flock(2): who wants his lock to be of the other kind lets it go first, whatever comes of it.
   const held = family === "flock" ? withoutRange(own, before) : before;
   const obstacle = obstacleTo(own, held);
-  const status = statusOf(of);
+  const status = statusOf(node);
   if (obstacle === undefined) {
     const after = withLock(own, held);
-    if (!isRoomFor(after, held)) refuse("TooManyLocks", `the file has ${held.length} locks`);
+    if (!isSpaceFor(after, held)) refuse("TooManyLocks", `the file has ${held.length} locks`);
     settle(context, inode, { held: after, waiting }, partsWithin(own, before));
     return { ok: true, status };
   }
@@ -73,7 +73,7 @@ export function lock(context: Context, command: Of<"lock">): CommandResult {
     }
     return { ok: false, code: "Locked", detail: `session ${obstacle.session} has a lock on it` };
   }
-  if (waiting.length >= mostWaiting) {
+  if (waiting.length >= maxWaiting) {
     refuse("TooManyLocks", `${waiting.length} wait for a lock on it`);
   }
   if (family === "fcntl" && closesCircle(context.state, own, held)) {
@@ -87,16 +87,16 @@ export function lock(context: Context, command: Of<"lock">): CommandResult {
 }
 
 /** Whether a file may have the locks `after` in the place of `before`. */
-function isRoomFor(after: readonly FileLock[], before: readonly FileLock[]): boolean {
-  return after.length <= Math.max(mostHeld, before.length);
+function isSpaceFor(after: readonly FileLock[], before: readonly FileLock[]): boolean {
+  return after.length <= Math.max(maxHeld, before.length);
 }
 
 function needLockable(
   context: Context,
-  of: Inode,
+  inode: Inode,
   { owner, from, to }: Pick<FileLock, "owner" | "from" | "to">,
 ): void {
-  needFile(of);
+  needFile(inode);
   if (context.session === 0) refuse("InvalidArgument", "a lock needs a session");
   if (owner.length > longestOwner) {
     refuse("InvalidArgument", `an owner of ${owner.length} bytes, wanted ${longestOwner} at most`);
@@ -105,9 +105,9 @@ function needLockable(
   const { caller, state } = context;
   const mayOpen =
     caller === undefined ||
-    caller.uid === of.uid ||
-    may(state, caller, of, permission.read) ||
-    may(state, caller, of, permission.write);
+    caller.uid === inode.uid ||
+    may(state, caller, inode, permission.read) ||
+    may(state, caller, inode, permission.write);
   if (!mayOpen) refuse("PermissionDenied", `user ${caller.uid} may neither read nor write it`);
 }
 
@@ -129,7 +129,7 @@ function closesCircle(state: PointReader, wanted: FileLock, held: readonly FileL
   let asked = 0;
   // Who is met on the way is asked as well.
   for (const [name, { session, owner }] of owners) {
-    if (asked++ === mostOwnersAsked) break;
+    if (asked++ === maxOwnersAsked) break;
     const waits = sessions.get(session) ?? waitsOfSession(state, session);
     sessions.set(session, waits);
     for (const inode of waits.get(owner) ?? []) {
@@ -190,7 +190,7 @@ export function unlock(context: Context, command: Of<"unlock">): CommandResult {
   const { held, waiting } = locksOf(context.state, inode);
   const isOver = isWhole(command) ? waiting.filter((each) => isSameOwner(each.lock, own)) : [];
   const left = withoutRange(own, held);
-  if (!isRoomFor(left, held)) refuse("TooManyLocks", `the file has ${held.length} locks`);
+  if (!isSpaceFor(left, held)) refuse("TooManyLocks", `the file has ${held.length} locks`);
   for (const { position } of isOver) context.notes.changes.endedWaits.push(position);
   const after = { held: left, waiting: waiting.filter((each) => !isOver.includes(each)) };
   settle(context, inode, after, partsWithin(own, held));
@@ -256,7 +256,7 @@ function settle(context: Context, inode: InodeId, wanted: Locks, freed: readonly
 
 /** Whether some may find no room: a lock in the middle of another one of its owner takes two places. */
 function isNearlyFull(held: number): boolean {
-  return held >= mostHeld - 1;
+  return held >= maxHeld - 1;
 }
 
 /** Whether any of the locks from a place on was in the way of `own`. */
@@ -299,7 +299,7 @@ class HeldLocks {
     const own = this.#byOwner.get(name) ?? [];
     const after = withLock(lock, own);
     const size = this.#all.size + after.length - own.length;
-    if (size > Math.max(mostHeld, this.#all.size)) return undefined;
+    if (size > Math.max(maxHeld, this.#all.size)) return undefined;
     const stay = new Set(after);
     for (const each of own) {
       if (stay.has(each)) continue;

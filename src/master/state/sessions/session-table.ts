@@ -46,53 +46,62 @@ function refusal(code: Extract<CommandResult, { ok: false }>["code"], detail: st
 const execute: Admission = { kind: "execute" };
 
 /** Decides about a request; prunes what its client has the answers of. */
-export function admit(state: StateWriter, of: Request, clusterTimeMs: number): Admission {
-  if (of.session === 0) return execute;
-  const found = sessionOf(state, of.session);
+export function admit(state: StateWriter, request: Request, clusterTimeMs: number): Admission {
+  if (request.session === 0) return execute;
+  const found = sessionOf(state, request.session);
   if (found === undefined || found.closing) {
-    return refusal("SessionExpired", `session ${of.session} is over`);
+    return refusal("SessionExpired", `session ${request.session} is over`);
   }
-  if (of.sequence < found.prunedBelow) {
-    return refusal("SequenceForgotten", `the answer to sequence ${of.sequence} was acknowledged`);
+  if (request.sequence < found.prunedBelow) {
+    return refusal(
+      "SequenceForgotten",
+      `the answer to sequence ${request.sequence} was acknowledged`,
+    );
   }
-  if (of.sequence >= sequenceEnd) {
-    return refusal("InvalidArgument", `sequence ${of.sequence}, wanted one below ${sequenceEnd}`);
+  if (request.sequence >= sequenceEnd) {
+    return refusal(
+      "InvalidArgument",
+      `sequence ${request.sequence}, wanted one below ${sequenceEnd}`,
+    );
   }
   // Most requests come in the order of their sequences: then there is nothing to look for.
-  const isFirst = of.sequence >= found.executedBelow;
-  const known = isFirst ? undefined : answerOf(state, of);
+  const isFirst = request.sequence >= found.executedBelow;
+  const known = isFirst ? undefined : answerOf(state, request);
   if (known !== undefined) {
     return { kind: "replay", position: known.position as Position, results: known.results };
   }
   // The own sequence is not acknowledged, whatever the client says.
-  const prunedBelow = Math.max(found.prunedBelow, Math.min(of.acknowledgedBelow, of.sequence));
-  if (of.sequence >= prunedBelow + sequenceWindow) {
+  const prunedBelow = Math.max(
+    found.prunedBelow,
+    Math.min(request.acknowledgedBelow, request.sequence),
+  );
+  if (request.sequence >= prunedBelow + sequenceWindow) {
     return refusal(
       "Busy",
-      `sequence ${of.sequence} is beyond the window of ${sequenceWindow} from ${prunedBelow}`,
+      `sequence ${request.sequence} is beyond the window of ${sequenceWindow} from ${prunedBelow}`,
     );
   }
-  prune(state, found, of.session, prunedBelow);
+  prune(state, found, request.session, prunedBelow);
   const expiresAtMs = Math.max(found.expiresAtMs, expiryOf(clusterTimeMs, found.timeoutMs));
-  state.write(session, sessionKey(of.session), {
+  state.write(session, sessionKey(request.session), {
     clientName: found.clientName,
     timeoutMs: found.timeoutMs,
     expiresAtMs,
     prunedBelow,
     closing: false,
-    executedBelow: isFirst ? of.sequence + 1 : found.executedBelow,
+    executedBelow: isFirst ? request.sequence + 1 : found.executedBelow,
     waits: found.waits,
   });
   return execute;
 }
 
 /** Whether `admit` will not execute a request, whatever it asks for: it was executed before, or its session refuses it. */
-export function isDecided(state: PointReader, of: Request): boolean {
-  if (of.session === 0) return false;
-  const found = sessionOf(state, of.session);
-  if (found === undefined || found.closing || of.sequence < found.prunedBelow) return true;
-  if (of.sequence >= found.executedBelow) return false;
-  return answerOf(state, of) !== undefined;
+export function isDecided(state: PointReader, request: Request): boolean {
+  if (request.session === 0) return false;
+  const found = sessionOf(state, request.session);
+  if (found === undefined || found.closing || request.sequence < found.prunedBelow) return true;
+  if (request.sequence >= found.executedBelow) return false;
+  return answerOf(state, request) !== undefined;
 }
 
 interface Answer {
@@ -100,12 +109,12 @@ interface Answer {
   readonly results: readonly CommandResult[];
 }
 
-function answerOf(state: PointReader, of: Request): Answer | undefined {
-  const answers = state.read(storedAnswers, answersKey(of.session, of.sequence));
-  const answer = answers?.find(({ sequence }) => sequence === of.sequence);
+function answerOf(state: PointReader, request: Request): Answer | undefined {
+  const answers = state.read(storedAnswers, answersKey(request.session, request.sequence));
+  const answer = answers?.find(({ sequence }) => sequence === request.sequence);
   if (answer === undefined) return undefined;
   if (answer.results.length > 0) return answer;
-  return state.read(storedResults, resultKey(of.session, of.sequence)) ?? answer;
+  return state.read(storedResults, resultKey(request.session, request.sequence)) ?? answer;
 }
 
 /** Forgets rows of answers that are wholly below `prunedBelow`; in others they are out of reach. */
@@ -124,13 +133,13 @@ function prune(state: StateWriter, session: Session, id: SessionId, prunedBelow:
 /** Keeps the answer to an executed request. */
 export function remember(
   state: StateWriter,
-  of: Request,
+  request: Request,
   {
     position,
     results,
   }: { readonly position: Position; readonly results: readonly CommandResult[] },
 ): void {
-  const { session: id, sequence } = of;
+  const { session: id, sequence } = request;
   if (id === 0) return;
   // Of the highest sequence so far nothing is there (invariant 3): it is not looked for, which may mean to wait for a disk.
   const isHighest = sessionOf(state, id)?.executedBelow === sequence + 1;

@@ -16,18 +16,18 @@ import { isOwner, permission } from "../../../rpc/posix/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import { maxTreeStep } from "../../../rpc/protocol/leader-commands.ts";
-import { changedMode, flawOfModeChange } from "../../../rpc/posix/mode-change.ts";
+import { changedMode, validateModeChange } from "../../../rpc/posix/mode-change.ts";
 import type { TreeChange, TreeWork } from "../../../rpc/protocol/namespace.ts";
 import { type Context, needInode, Refusal, refuse } from "../core/context.ts";
 import { treeDirectoryKey } from "../core/keys.ts";
 import { migrateFile } from "../policies/migrations.ts";
 import { type Inode, type TreeOp, treeDirectory } from "../core/model.ts";
 import { setAttributes, shown } from "../namespace/commands.ts";
-import { maxCopies } from "../policies/commands.ts";
+import { maxReplicas } from "../policies/commands.ts";
 import { edgeOf, inodeOf, isStaying, may, treeOpOf, workersOf } from "../core/queries.ts";
 import { beginTreeOp, stopTreeOp, TreeProgress } from "./progress.ts";
 import { stepRemoval } from "./removal.ts";
-import { mostEffects } from "../writeback/queue.ts";
+import { maxWritebackOps } from "../writeback/queue.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
@@ -38,8 +38,8 @@ export function startTreeOp(context: Context, command: Of<"startTreeOp">): Comma
   if (change.mode === undefined && change.uid === undefined && change.gid === undefined) {
     refuse("InvalidArgument", "nothing is to be changed");
   }
-  const flaw = change.mode && flawOfModeChange(change.mode);
-  if (flaw !== undefined) refuse("InvalidArgument", flaw);
+  const validationError = change.mode && validateModeChange(change.mode);
+  if (validationError !== undefined) refuse("InvalidArgument", validationError);
   changeOne(context, root, change);
   const isTree = root.kind === "directory";
   const work = { kind: "change", change } as const;
@@ -58,7 +58,7 @@ export function startDataJob(context: Context, command: Of<"startDataJob">): Com
     refuse("InvalidArgument", `it is a ${root.kind}, wanted a file or a directory`);
   }
   if (job.bytesPerSecond === 0) refuse("InvalidArgument", "0 bytes a second, wanted more");
-  if (job.what === "replicate") needWorkersFor(context, job.copies ?? 0);
+  if (job.what === "replicate") needWorkersFor(context, job.replicas ?? 0);
   if (root.kind === "directory" && !mayEnter(context, root)) {
     refuse("PermissionDenied", "who asks may not look into the directory");
   }
@@ -67,21 +67,21 @@ export function startDataJob(context: Context, command: Of<"startDataJob">): Com
   return { ok: true, id };
 }
 
-function needWorkersFor({ state }: Context, copies: number): void {
-  if (copies === 0 || copies > maxCopies) {
-    refuse("InvalidArgument", `${copies} copies are asked for, wanted 1 to ${maxCopies}`);
+function needWorkersFor({ state }: Context, replicas: number): void {
+  if (replicas === 0 || replicas > maxReplicas) {
+    refuse("InvalidArgument", `${replicas} copies are asked for, wanted 1 to ${maxReplicas}`);
   }
   const staying = workersOf(state).filter(({ id }) => isStaying(state, id)).length;
-  if (copies <= staying) return;
-  refuse("Unavailable", `${copies} copies are asked for, and ${staying} workers could have one`);
+  if (replicas <= staying) return;
+  refuse("Unavailable", `${replicas} copies are asked for, and ${staying} workers could have one`);
 }
 
 export function cancelTreeOp(context: Context, command: Of<"cancelTreeOp">): CommandResult {
   const id = command.treeOp;
-  const of = treeOpOf(context.state, id);
-  if (of === undefined) refuse("NotFound", `no operation ${id} is known`);
+  const treeOp = treeOpOf(context.state, id);
+  if (treeOp === undefined) refuse("NotFound", `no operation ${id} is known`);
   const { caller } = context;
-  if (caller !== undefined && caller.uid !== of.caller?.uid) {
+  if (caller !== undefined && caller.uid !== treeOp.caller?.uid) {
     refuse("NotPermitted", `operation ${id} was started by another user`);
   }
   stopTreeOp(context, id);
@@ -94,23 +94,23 @@ export function stepTreeOp(context: Context, command: Of<"stepTreeOp">): Command
   if (Math.max(names.length, scanned) > maxTreeStep) {
     refuse("InvalidArgument", `${names.length} of ${scanned} names, wanted at most ${maxTreeStep}`);
   }
-  const of = treeOpOf(context.state, id);
-  if (of === undefined) refuse("NotFound", `no operation ${id} is known`);
-  const { work } = of;
-  if (work.kind === "remove") return stepRemoval(context, command, of, work);
+  const treeOp = treeOpOf(context.state, id);
+  if (treeOp === undefined) refuse("NotFound", `no operation ${id} is known`);
+  const { work } = treeOp;
+  if (work.kind === "remove") return stepRemoval(context, command, treeOp, work);
   const key = treeDirectoryKey(id, directory);
   const stands = context.state.read(treeDirectory, key);
   const isOfData = work.kind === "data" && command.error === undefined;
   const isOfFiles = isOfData && command.files !== undefined;
-  const isOver = of.state === "running" && stands?.isOfFiles === true && isOfData && !isOfFiles;
+  const isOver = treeOp.state === "running" && stands?.isOfFiles === true && isOfData && !isOfFiles;
   const { ahead } = command.files ?? {};
   const isAhead = ahead !== undefined && ahead.was !== (stands?.aheadBytes ?? 0);
   if (stands === undefined || stands.after !== after || isOver || isAhead) {
     refuse("Stale", `operation ${id} does not stand there in directory ${directory}`);
   }
-  const progress = new TreeProgress(context, id, of);
+  const progress = new TreeProgress(context, id, treeOp);
   const taken =
-    of.state === "running" ? take(context, command, { ...of, work }, progress) : "isGone";
+    treeOp.state === "running" ? take(context, command, { ...treeOp, work }, progress) : "isGone";
   if (taken === "all" && last && isOfData && !isOfFiles) {
     context.state.write(treeDirectory, key, { after: undefined, isOfFiles: true });
   } else if (taken === "isGone" || (taken === "all" && last)) {
@@ -146,7 +146,7 @@ function take(
   const asCaller = { ...context, caller };
   for (const [i, name] of names.entries()) {
     // A change is queued for each name of a file, and there may be a thousand.
-    if (i > 0 && work.kind === "change" && context.notes.events.length >= mostEffects / 2) {
+    if (i > 0 && work.kind === "change" && context.notes.events.length >= maxWritebackOps / 2) {
       progress.scanned += i;
       return { upTo: names[i - 1]! };
     }
@@ -193,17 +193,19 @@ function attempt(progress: TreeProgress, inode: InodeId, act: () => void): boole
 }
 
 /** As `setAttributes` does it, by which it may be refused; symbolic links have no mode. */
-function changeOne(context: Context, of: Inode, change: TreeChange): void {
+function changeOne(context: Context, inode: Inode, change: TreeChange): void {
   const { uid, gid } = change;
   const mode =
-    change.mode === undefined || of.kind === "symlink"
+    change.mode === undefined || inode.kind === "symlink"
       ? undefined
-      : changedMode(change.mode, of.mode, of.kind === "directory");
+      : changedMode(change.mode, inode.mode, inode.kind === "directory");
   // A symbolic link that is to get a mode alone: nothing is asked of it, be it whose it may.
   if (mode === undefined && uid === undefined && gid === undefined) return;
   const isSame =
-    (mode ?? of.mode) === of.mode && (uid ?? of.uid) === of.uid && (gid ?? of.gid) === of.gid;
+    (mode ?? inode.mode) === inode.mode &&
+    (uid ?? inode.uid) === inode.uid &&
+    (gid ?? inode.gid) === inode.gid;
   if (isSame && context.caller === undefined) return;
   const none = { atime: undefined, mtime: undefined };
-  setAttributes(context, { kind: "setAttributes", inode: of.id, mode, uid, gid, ...none });
+  setAttributes(context, { kind: "setAttributes", inode: inode.id, mode, uid, gid, ...none });
 }

@@ -5,18 +5,18 @@ import type { PointReader } from "../../metastore/types.ts";
 import type { TreeOp } from "../core/model.ts";
 import { clockOf, inodeUsageOf, pathOf } from "../core/queries.ts";
 
-export function treeOpInfoOf(reader: PointReader, id: TreeOpId, of: TreeOp): TreeOpInfo {
-  const { root, ...shown } = of;
-  return { id, path: pathOf(reader, root), ...shown, ...outlookOf(reader, of) };
+export function treeOpInfoOf(reader: PointReader, id: TreeOpId, treeOp: TreeOp): TreeOpInfo {
+  const { root, ...shown } = treeOp;
+  return { id, path: pathOf(reader, root), ...shown, ...outlookOf(reader, treeOp) };
 }
 
 type Outlook = Pick<TreeOpInfo, "leftMs" | "totalBytes">;
 
 /** What is still to come if it goes on as it did. */
-function outlookOf(reader: PointReader, of: TreeOp): Outlook {
-  const { work, state, startedAt } = of;
+function outlookOf(reader: PointReader, treeOp: TreeOp): Outlook {
+  const { work, state, startedAt } = treeOp;
   if (work.kind === "change" || state !== "running") return {};
-  const { part, totalBytes } = (work.kind === "data" ? partOfJob : partOfMigration)(reader, of);
+  const { part, totalBytes } = (work.kind === "data" ? partOfJob : partOfMigration)(reader, treeOp);
   if (part === 0) return { totalBytes };
   const tookMs = Math.max(0, clockOf(reader).wallTime.sec - startedAt.sec) * 1000;
   return { totalBytes, leftMs: Math.max(0, Math.round(tookMs / part - tookMs)) };
@@ -40,8 +40,8 @@ function partOfJob(reader: PointReader, { root, work, matchedBytes, scanned }: T
 }
 
 /** By the bytes that went of those that were found, and by the names that were looked at as long as there are others. */
-function partOfMigration(reader: PointReader, of: TreeOp): Way {
-  const { root, openDirectories, scanned, matchedBytes, movedBytes = 0 } = of;
+function partOfMigration(reader: PointReader, treeOp: TreeOp): Way {
+  const { root, openDirectories, scanned, matchedBytes, movedBytes = 0 } = treeOp;
   const { part } = partOf(movedBytes, matchedBytes);
   if (openDirectories === 0) return { part, totalBytes: matchedBytes };
   const below = inodeUsageOf(reader, root);

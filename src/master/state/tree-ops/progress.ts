@@ -19,7 +19,7 @@ import { inodeOf, pathOf, treeOpOf } from "../core/queries.ts";
 
 /** Operations that are remembered when they have ended; the oldest are forgotten first. */
 export const rememberedTreeOps = 100;
-/** Most operations under way at once. */
+/** Most operations in flight at once. */
 export const maxRunningTreeOps = 32;
 /** Failures and samples of which more is kept than their number. */
 const shownPaths = 8;
@@ -28,30 +28,30 @@ const longestDetail = 200;
 /** Makes an operation that begins with `root`, if it is a directory, and is over otherwise. */
 export function beginTreeOp(
   context: Context,
-  of: { readonly root: InodeId; readonly isTree: boolean; readonly work: TreeWork },
+  options: { readonly root: InodeId; readonly isTree: boolean; readonly work: TreeWork },
 ): TreeOpId {
-  makeRoom(context);
+  makeSpace(context);
   const id = takeId(context, "TreeOp") as TreeOpId;
   context.state.write(treeOpIds, treeOpIdsKey, [...idsOf(context), id]);
   putTreeOp(context, id, {
-    root: of.root,
-    work: of.work,
+    root: options.root,
+    work: options.work,
     caller: context.caller,
     startedAt: context.wallTime,
-    state: of.isTree ? "running" : "done",
-    openDirectories: of.isTree ? 1 : 0,
+    state: options.isTree ? "running" : "done",
+    openDirectories: options.isTree ? 1 : 0,
     ...{ pendingFiles: 0, done: 0, failed: 0, failures: [] },
     ...{ scanned: 0, matched: 0, matchedBytes: 0, samples: [] },
   });
-  if (of.isTree) {
-    openDirectory(context, id, of.root);
+  if (options.isTree) {
+    openDirectory(context, id, options.root);
     context.notes.events.push({ kind: "treeOpStarted", treeOp: id });
   }
   return id;
 }
 
-function isOver(of: TreeOp): boolean {
-  return of.openDirectories === 0 && of.pendingFiles === 0;
+function isOver(treeOp: TreeOp): boolean {
+  return treeOp.openDirectories === 0 && treeOp.pendingFiles === 0;
 }
 
 function idsOf({ state }: Context): readonly TreeOpId[] {
@@ -59,18 +59,18 @@ function idsOf({ state }: Context): readonly TreeOpId[] {
 }
 
 /** Whether a removal may begin: they leave room for others, since clients can do without. */
-export function hasRoomForTreeOp(context: Context): boolean {
-  const underWay = idsOf(context).filter((id) => !isOver(treeOpOf(context.state, id)!));
-  return underWay.length < maxRunningTreeOps / 2;
+export function hasSpaceForTreeOp(context: Context): boolean {
+  const inFlight = idsOf(context).filter((id) => !isOver(treeOpOf(context.state, id)!));
+  return inFlight.length < maxRunningTreeOps / 2;
 }
 
-/** Forgets the oldest operations that have ended, and refuses another one while too many are under way. */
-function makeRoom(context: Context): void {
+/** Forgets the oldest operations that have ended, and refuses another one while too many are in flight. */
+function makeSpace(context: Context): void {
   const ids = idsOf(context);
   const over = ids.filter((id) => isOver(treeOpOf(context.state, id)!));
-  const underWay = ids.length - over.length;
-  if (underWay >= maxRunningTreeOps) {
-    refuse("Busy", `${underWay} operations on trees are under way, wanted fewer`);
+  const inFlight = ids.length - over.length;
+  if (inFlight >= maxRunningTreeOps) {
+    refuse("Busy", `${inFlight} operations on trees are in flight, wanted fewer`);
   }
   const forgotten = over.slice(0, Math.max(0, over.length + 1 - rememberedTreeOps));
   if (forgotten.length === 0) return;
@@ -89,25 +89,25 @@ function openDirectory(context: Context, id: TreeOpId, directory: InodeId): void
 
 /** What it has not done yet stays as it is; directories that are open are forgotten by the leader's next steps. */
 export function stopTreeOp(context: Context, id: TreeOpId): void {
-  const of = treeOpOf(context.state, id);
-  if (of?.state !== "running") return;
-  putTreeOp(context, id, { ...of, state: "cancelled" });
+  const treeOp = treeOpOf(context.state, id);
+  if (treeOp?.state !== "running") return;
+  putTreeOp(context, id, { ...treeOp, state: "cancelled" });
   context.notes.events.push({ kind: "treeOpCancelled", treeOp: id });
 }
 
-/** A file that was on its way between stores is there, or stays where it was; `moot`: it is another one by now. */
+/** A file that was on its way between stores is there, or stays where it was; `superseded`: it is another one by now. */
 export function fileArrived(
   context: Context,
   id: TreeOpId,
   file: {
     readonly inode: InodeId;
-    readonly end: "done" | "failed" | "moot";
+    readonly end: "done" | "failed" | "superseded";
     readonly error: string | undefined;
   },
 ): void {
-  const of = treeOpOf(context.state, id);
-  if (of === undefined) return;
-  const progress = new TreeProgress(context, id, of);
+  const treeOp = treeOpOf(context.state, id);
+  if (treeOp === undefined) return;
+  const progress = new TreeProgress(context, id, treeOp);
   progress.pendingFiles--;
   if (file.end === "done") progress.arrive(inodeOf(context.state, file.inode)?.size ?? 0);
   else if (file.end === "failed") progress.fail(file.inode, "Unavailable", file.error ?? "");

@@ -21,8 +21,8 @@ import { type Inode, type Link, type TreeOp, trashInodeId } from "../core/model.
 import { dropDirectory, needWritableDirectory } from "../namespace/commands.ts";
 import { needRemovable, needSearch } from "../access/permissions.ts";
 import { ancestorsOf, edgeOf, inodeOf, may, mountOf, mountsOf } from "../core/queries.ts";
-import { beginTreeOp, hasRoomForTreeOp, TreeProgress } from "./progress.ts";
-import { storeMayHold } from "../writeback/queue.ts";
+import { beginTreeOp, hasSpaceForTreeOp, TreeProgress } from "./progress.ts";
+import { ufsMayHold } from "../writeback/queue.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 type Removal = Extract<TreeWork, { kind: "remove" }>;
@@ -45,7 +45,7 @@ export function deleteTree(context: Context, command: Of<"deleteTree">): Command
     return { ok: true };
   }
   const isInSteps = command.inSteps === true;
-  if (!isInSteps || !hasRoomForTreeOp(context)) refuse("NotEmpty", obstacle);
+  if (!isInSteps || !hasSpaceForTreeOp(context)) refuse("NotEmpty", obstacle);
   const work = { kind: "remove", ...name } as const;
   return { ok: true, id: beginTreeOp(context, { root: child.id, isTree: true, work }) };
 }
@@ -65,7 +65,7 @@ function obstacleOf(context: Context, directory: Inode): string | undefined {
   if (context.caller !== undefined && !mayTakeAll(context, directory)) {
     return "all but the superuser remove the names in it first";
   }
-  if (storeMayHold(directory)) return "names in the UFS are removed one by one";
+  if (ufsMayHold(directory)) return "names in the UFS are removed one by one";
   if ((mountOf(context.state, directory.mountId)?.hardLinks ?? 0) > 0) {
     return "the mount has hard links, so names are removed one by one";
   }
@@ -88,36 +88,36 @@ export function moveToTrash(context: Context, child: Inode, name: Link): void {
   context.notes.events.push({ kind: "trashAdded" });
 }
 
-/** A step of a removal that is under way; see `stepTreeOp`. */
+/** A step of a removal that is in flight; see `stepTreeOp`. */
 export function stepRemoval(
   context: Context,
   command: Of<"stepTreeOp">,
-  of: TreeOp,
+  treeOp: TreeOp,
   work: Removal,
 ): CommandResult {
   const { treeOp: id, directory, names, error, last } = command;
-  const key = treeDirectoryKey(id, of.root);
+  const key = treeDirectoryKey(id, treeOp.root);
   if (context.state.get(key) === undefined) refuse("Stale", `operation ${id} is over`);
-  const isRunning = of.state === "running";
-  const progress = new TreeProgress(context, id, of);
+  const isRunning = treeOp.state === "running";
+  const progress = new TreeProgress(context, id, treeOp);
   if (names.length === 0 && error === undefined) progress.forgetFailures();
   if (error !== undefined) progress.fail(directory, "Unavailable", error);
   const isOfRoot = directory === work.parent;
   const found = inodeOf(context.state, directory);
-  const asCaller = { ...context, caller: of.caller };
-  const isOfTree = isOfRoot || isBelow(context, directory, of.root);
+  const asCaller = { ...context, caller: treeOp.caller };
+  const isOfTree = isOfRoot || isBelow(context, directory, treeOp.root);
   if (isRunning && found !== undefined && isOfTree) {
     for (const name of names) {
       const child = edgeOf(context.state, directory, name)?.child;
-      if (child === undefined || (isOfRoot && child !== of.root)) continue;
+      if (child === undefined || (isOfRoot && child !== treeOp.root)) continue;
       const isTold = last && (isOfRoot || mayEmpty(asCaller, found));
       takeOut(asCaller, { directory: found, name, child, last, isTold }, progress);
     }
   }
-  const isGone = edgeOf(context.state, work.parent, work.name)?.child !== of.root;
+  const isGone = edgeOf(context.state, work.parent, work.name)?.child !== treeOp.root;
   const isOver = !isRunning || isGone || (isOfRoot && last);
   if (isOver && isRunning && !isGone && !progress.hasFailures) {
-    progress.fail(of.root, "NotEmpty", "names came to it while others were removed");
+    progress.fail(treeOp.root, "NotEmpty", "names came to it while others were removed");
   }
   if (isOver) {
     context.state.delete(key);

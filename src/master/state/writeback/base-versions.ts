@@ -19,9 +19,9 @@ import {
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../core/context.ts";
-import { baseKey, conflictKey, tombKey } from "../core/keys.ts";
-import { conflict, type Link, type UfsOp } from "../core/model.ts";
-import { edgeOf, ufsOpOf } from "../core/queries.ts";
+import { baseKey, conflictKey, tombstoneKey } from "../core/keys.ts";
+import { conflict, type Link, type WritebackOp } from "../core/model.ts";
+import { edgeOf, writebackOpOf } from "../core/queries.ts";
 
 const absent: BaseVersion = { object: undefined, target: undefined, uploads: [] };
 /** Temporary names of exchanges are unique, and belong to no directory of the namespace. */
@@ -34,16 +34,16 @@ export function baseOf(reader: PointReader, { parent, name }: Link): BaseVersion
 }
 
 /** The name that an operation reads or removes. Only a rename has another target. */
-export function sourceNameOf({ action, directories }: UfsOp): Link {
+export function sourceNameOf({ action, directories }: WritebackOp): Link {
   return linkAt(directories[0], action.kind === "rename" ? action.from : action.path);
 }
 
 /** The name that an operation writes. */
-export function targetNameOf(op: UfsOp): Link {
+export function targetNameOf(op: WritebackOp): Link {
   return linkAt(op.directories.at(-1), targetPathOf(op));
 }
 
-export function targetPathOf({ action }: UfsOp): string {
+export function targetPathOf({ action }: WritebackOp): string {
   return action.kind === "rename" ? action.to : action.path;
 }
 
@@ -76,7 +76,7 @@ export function adoptBase(context: Context, link: Link, entry: UfsEntry): void {
 export function releaseName(context: Context, link: Link): void {
   const { parent, name } = link;
   if (parent === noDirectory || edgeOf(context.state, parent, name) !== undefined) return;
-  if (context.state.get(tombKey(parent, name)) !== undefined) return;
+  if (context.state.get(tombstoneKey(parent, name)) !== undefined) return;
   dropBase(context, link);
   const key = conflictKey(parent, name);
   // That record explains why the name disappears.
@@ -89,7 +89,7 @@ export function ufsAttempt(
   context: Context,
   { op: id, size, mtime }: Extract<Command, { kind: "ufsAttempt" }>,
 ): CommandResult {
-  const op = ufsOpOf(context.state, id);
+  const op = writebackOpOf(context.state, id);
   if (op?.action.kind !== "persist") refuse("NotFound", `no upload ${id} is queued`);
   const link = targetNameOf(op);
   const base = baseOf(context.state, link);
@@ -102,7 +102,7 @@ export function ufsAttempt(
 /** Updates the base versions for an operation that a worker has finished or skipped. */
 export function advanceBase(
   context: Context,
-  op: UfsOp,
+  op: WritebackOp,
   done: {
     readonly fingerprint?: string | undefined;
     readonly stored?: ObjectVersion | undefined;

@@ -1,10 +1,10 @@
 /**
- * How side effects on stores end: done, moot, given up for now, and then retried or discarded.
+ * How side effects on stores end: done, superseded, given up for now, and then retried or discarded.
  *
  * Invariants
- * 1. What is given up stays in the state, and with it its tomb: nothing that was deleted comes back because a store refused
+ * 1. What is given up stays in the state, and with it its tombstone: nothing that was deleted comes back because a store refused
  *    to delete it.
- * 2. A file whose persist was given up is `none`: its bytes stay with their keepers.
+ * 2. A file whose persist was given up is `none`: its bytes stay with their holders.
  * 3. Only the end of the latest persist of an inode says what its `persistence` is.
  * 4. The version that a file is known to have in the store never goes back.
  */
@@ -17,10 +17,17 @@ import { afterSkipped } from "./conflicts.ts";
 import { markPersisted, moveSource } from "../content/content.ts";
 import { type Context, patchInode, patchUnseen, refuse } from "../core/context.ts";
 import { isOfLocalFile, mayBeSameObject } from "../mounts/fingerprints.ts";
-import { ufsOpKey } from "../core/keys.ts";
-import { type Inode, type Link, type UfsOp, ufsOp } from "../core/model.ts";
+import { writebackOpKey } from "../core/keys.ts";
+import { type Inode, type Link, type WritebackOp, writebackOp } from "../core/model.ts";
 import { keepRenameTargets, noteOldFingerprint, restoreFromUfs } from "./old-objects.ts";
-import { inodeOf, linksOf, mountOf, ufsOpOf, ufsPathOf, ufsPathOfLink } from "../core/queries.ts";
+import {
+  inodeOf,
+  linksOf,
+  mountOf,
+  writebackOpOf,
+  ufsPathOf,
+  ufsPathOfLink,
+} from "../core/queries.ts";
 import { fileArrived } from "../tree-ops/progress.ts";
 import {
   attributesEnded,
@@ -37,19 +44,19 @@ import { isOfFurtherName, needOtherName } from "./hard-links.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-function needOp(context: Context, { op: id }: { readonly op: UfsOp["id"] }): UfsOp {
-  return ufsOpOf(context.state, id) ?? refuse("NotFound", `no operation ${id} is queued`);
+function needOp(context: Context, { op: id }: { readonly op: WritebackOp["id"] }): WritebackOp {
+  return writebackOpOf(context.state, id) ?? refuse("NotFound", `no operation ${id} is queued`);
 }
 
-/** A queued operation was executed, is forgotten (`error`), or was moot (a persist without a fingerprint). */
+/** A queued operation was executed, is forgotten (`error`), or was superseded (a persist without a fingerprint). */
 export function ufsDone(context: Context, done: Of<"ufsDone">): CommandResult {
   const op = needOp(context, done);
   finish(context, op, done);
-  storeChanged(context, [op]);
+  ufsChanged(context, [op]);
   return { ok: true };
 }
 
-function finish(context: Context, op: UfsOp, done: Omit<Of<"ufsDone">, "kind" | "op">): void {
+function finish(context: Context, op: WritebackOp, done: Omit<Of<"ufsDone">, "kind" | "op">): void {
   const { object, target } = baseOf(context.state, sourceNameOf(op));
   if (done.error === undefined) advanceBase(context, op, done);
   takeOut(context, op);
@@ -62,27 +69,27 @@ function finish(context: Context, op: UfsOp, done: Omit<Of<"ufsDone">, "kind" | 
 }
 
 export function filesRemoved(context: Context, { files }: Of<"filesRemoved">): CommandResult {
-  const ended: UfsOp[] = [];
+  const ended: WritebackOp[] = [];
   for (const { op: id, aside, skipped } of files) {
-    const op = ufsOpOf(context.state, id);
+    const op = writebackOpOf(context.state, id);
     if (op?.action.kind !== "delete" || op.action.of !== "file") continue;
     ended.push(op);
     finish(context, op, { fingerprint: undefined, error: undefined, aside, skipped });
   }
   if (ended.length === 0) refuse("NotFound", "no removal of these files is queued");
-  storeChanged(context, ended);
+  ufsChanged(context, ended);
   return { ok: true };
 }
 
 /** A listing from before these ended does not tell what the store has in their directories. */
-function storeChanged(context: Context, ended: readonly UfsOp[]): void {
+function ufsChanged(context: Context, ended: readonly WritebackOp[]): void {
   const names = ended.flatMap((op) => [sourceNameOf(op), targetNameOf(op)]);
   context.notes.events.push({ kind: "ufsChanged", names });
   const left = new Set(ended.map(leftBy));
   for (const directory of new Set(ended.flatMap(({ directories }) => directories))) {
-    const of = inodeOf(context.state, directory);
-    if (of === undefined) continue;
-    const hasLostNames = left.has(directory) ? true : of.hasLostNames;
+    const inode = inodeOf(context.state, directory);
+    if (inode === undefined) continue;
+    const hasLostNames = left.has(directory) ? true : inode.hasLostNames;
     patchUnseen(context, directory, { removedIndex: context.index, hasLostNames });
   }
 }
@@ -98,18 +105,21 @@ export function ufsFailed(context: Context, failed: Of<"ufsFailed">): CommandRes
   return { ok: true };
 }
 
-function putFailed(context: Context, op: UfsOp, failed: UfsOp["failed"]): void {
-  context.state.write(ufsOp, ufsOpKey(op.mountId, op.id), { ...op, failed });
-  context.notes.events.push({ kind: "ufsOpChanged", mount: op.mountId, op: op.id });
+function putFailed(context: Context, op: WritebackOp, failed: WritebackOp["failed"]): void {
+  context.state.write(writebackOp, writebackOpKey(op.mountId, op.id), { ...op, failed });
+  context.notes.events.push({ kind: "writebackOpChanged", mount: op.mountId, op: op.id });
 }
 
 /** The inode that waits for this operation to be persisted. */
-function persistedBy(context: Context, { id, action }: UfsOp): InodeId | undefined {
+function persistedBy(context: Context, { id, action }: WritebackOp): InodeId | undefined {
   if (action.kind === "delete") return undefined;
   return inodeOf(context.state, action.inode)?.persistOp === id ? action.inode : undefined;
 }
 
-function needFailed(context: Context, command: Of<"retryEffect"> | Of<"discardEffect">): UfsOp {
+function needFailed(
+  context: Context,
+  command: Of<"retryWriteback"> | Of<"discardWriteback">,
+): WritebackOp {
   if (context.caller !== undefined) {
     refuse("NotPermitted", "only the superuser decides on changes of stores");
   }
@@ -119,7 +129,7 @@ function needFailed(context: Context, command: Of<"retryEffect"> | Of<"discardEf
 }
 
 /** What makes something in the store is queued anew, as things are now; what removes or moves is tried as it was. */
-export function retryEffect(context: Context, command: Of<"retryEffect">): CommandResult {
+export function retryWriteback(context: Context, command: Of<"retryWriteback">): CommandResult {
   const op = needFailed(context, command);
   const { action } = op;
   if (action.kind === "delete" || action.kind === "rename") {
@@ -130,20 +140,20 @@ export function retryEffect(context: Context, command: Of<"retryEffect">): Comma
   const isAt = (path: string) => (link: Link) => ufsPathOfLink(context.state, link) === path;
   takeOut(context, op);
   settle(context, op, { fingerprint: undefined, error: op.failed?.error });
-  const of = inodeOf(context.state, action.inode);
-  if (of === undefined) return { ok: true };
+  const inode = inodeOf(context.state, action.inode);
+  if (inode === undefined) return { ok: true };
   switch (action.kind) {
     case "persist":
       if (action.primary) {
-        if (isLatest) persistFile(context, of);
+        if (isLatest) persistFile(context, inode);
         break;
       }
-      writeAgain(context, of, isAt(action.path));
+      writeAgain(context, inode, isAt(action.path));
       break;
     case "mkdir":
     case "symlink":
-      if (isLatest) queueMake(context, of);
-      else if (isOfFurtherName(op)) writeAgain(context, of, isAt(action.path));
+      if (isLatest) queueMake(context, inode);
+      else if (isOfFurtherName(op)) writeAgain(context, inode, isAt(action.path));
       break;
     case "migrate":
       // It is never given up for good: the run of its policy counts it as failed.
@@ -151,9 +161,9 @@ export function retryEffect(context: Context, command: Of<"retryEffect">): Comma
     case "setAttributes": {
       // Later changes of the same may have reached the store already.
       const now = <K extends "mode" | "uid" | "gid" | "mtime">(field: K) =>
-        action[field] === undefined ? undefined : of[field];
+        action[field] === undefined ? undefined : inode[field];
       const attributes = { mode: now("mode"), uid: now("uid"), gid: now("gid") };
-      queueAttributes(context, of, { ...attributes, mtime: now("mtime") });
+      queueAttributes(context, inode, { ...attributes, mtime: now("mtime") });
       break;
     }
   }
@@ -164,12 +174,12 @@ export function retryEffect(context: Context, command: Of<"retryEffect">): Comma
  * Has a name of a file written that fits, and that was a further one; where none does, it has another name by now, and all
  * further ones are.
  */
-function writeAgain(context: Context, of: Inode, fits: (link: Link) => boolean): void {
-  const links = linksOf(context.state, of.id);
+function writeAgain(context: Context, inode: Inode, fits: (link: Link) => boolean): void {
+  const links = linksOf(context.state, inode.id);
   const fitting = links.filter(fits);
   // The name may have become the first. A file gets its object there as that happens; a symbolic link does not.
-  const all = of.kind === "symlink" ? links : links.slice(1);
-  for (const link of fitting.length > 0 ? fitting : all) writeFurtherName(context, of, link);
+  const all = inode.kind === "symlink" ? links : links.slice(1);
+  for (const link of fitting.length > 0 ? fitting : all) writeFurtherName(context, inode, link);
 }
 
 /**
@@ -177,7 +187,7 @@ function writeAgain(context: Context, of: Inode, fits: (link: Link) => boolean):
  * namespace and later operations rely on it. Only its target name is given up: it runs again, and a
  * name that is still refused is replaced as in a conflict.
  */
-export function discardEffect(context: Context, command: Of<"discardEffect">): CommandResult {
+export function discardWriteback(context: Context, command: Of<"discardWriteback">): CommandResult {
   const op = needFailed(context, command);
   const { action, failed } = op;
   needOtherName(context, op);
@@ -187,14 +197,14 @@ export function discardEffect(context: Context, command: Of<"discardEffect">): C
   } else {
     refuse(
       "InvalidArgument",
-      "the rename did not fail because of its name: fix the cause, then run weir fs effects-retry",
+      "the rename did not fail because of its name: fix the cause, then run weir writeback retry",
     );
   }
   return { ok: true };
 }
 
 /** Ends an operation that the store will not see. */
-export function forgetOp(context: Context, op: UfsOp): void {
+export function forgetOp(context: Context, op: WritebackOp): void {
   takeOut(context, op);
   settle(context, op, { fingerprint: undefined, error: op.failed?.error ?? "it was given up" });
 }
@@ -209,7 +219,7 @@ interface End {
 }
 
 /** What the end of an operation means for its inode. */
-function settle(context: Context, op: UfsOp, done: End): void {
+function settle(context: Context, op: WritebackOp, done: End): void {
   const { action } = op;
   if (action.kind === "migrate") {
     fileMigrated(context, action, done);
@@ -222,52 +232,52 @@ function settle(context: Context, op: UfsOp, done: End): void {
   if (action.kind === "rename" && action.replaces !== undefined) {
     objectRemoved(context, op, action.replaces, done);
   }
-  const of = inodeOf(context.state, action.inode);
-  if (of === undefined) return;
+  const inode = inodeOf(context.state, action.inode);
+  if (inode === undefined) return;
   const { fingerprint } = done;
   const isWritten = done.error === undefined && fingerprint !== undefined;
   switch (action.kind) {
     case "persist": {
       const { written = action } = done;
-      if (!isWritten) keepRenameTargets(context, op, of);
+      if (!isWritten) keepRenameTargets(context, op, inode);
       if (!isWritten || !action.primary) break;
-      if (isKept(context, of)) markPersisted(context, of, written, fingerprint);
-      else moveSource(context, of, written.size, fingerprint);
+      if (isKept(context, inode)) markPersisted(context, inode, written, fingerprint);
+      else moveSource(context, inode, written.size, fingerprint);
       break;
     }
     case "mkdir":
     case "symlink":
-      if (done.error === undefined && of.nlink > 0) {
-        patchInode(context, of.id, { persistence: "persisted" });
+      if (done.error === undefined && inode.nlink > 0) {
+        patchInode(context, inode.id, { persistence: "persisted" });
       }
       break;
     case "rename":
     case "setAttributes":
-      if (isWritten && isStillIts(context, op, of.oldObject?.fingerprint, done)) {
-        noteOldFingerprint(context, of, fingerprint);
+      if (isWritten && isStillIts(context, op, inode.oldObject?.fingerprint, done)) {
+        noteOldFingerprint(context, inode, fingerprint);
       }
       // Who asks for the former content would not recognise it.
-      if (of.former !== undefined) patchInode(context, of.id, { former: undefined });
+      if (inode.former !== undefined) patchInode(context, inode.id, { former: undefined });
       // The object is the same, but what tells it from others may have changed with its name or times.
-      if (!isStillIts(context, op, of.source?.fingerprint, done)) return;
-      if (isWritten && of.source !== undefined) {
-        patchUnseen(context, of.id, { source: { ...of.source, fingerprint } });
+      if (!isStillIts(context, op, inode.source?.fingerprint, done)) return;
+      if (isWritten && inode.source !== undefined) {
+        patchUnseen(context, inode.id, { source: { ...inode.source, fingerprint } });
       }
       return;
   }
-  const now = inodeOf(context.state, of.id)!;
+  const now = inodeOf(context.state, inode.id)!;
   if (now.persistOp !== op.id || now.nlink === 0) return;
   const persistence = now.persistence === "pending" ? "none" : now.persistence;
-  patchInode(context, of.id, { persistence, persistOp: undefined });
+  patchInode(context, inode.id, { persistence, persistOp: undefined });
   if (now.pendingRestore === undefined) return;
-  restoreFromUfs(context, of.id, now.pendingRestore);
+  restoreFromUfs(context, inode.id, now.pendingRestore);
   // A forced unmount forgets operations, and must not get new ones.
-  if (done.error === undefined) persistByWriteType(context, of.id);
+  if (done.error === undefined) persistByWriteType(context, inode.id);
 }
 
 /** Whether the object under the file's first name stays in the store: not where that was removed. */
-function isKept(context: Context, of: Inode): boolean {
-  return ufsPathOf(context.state, of) !== undefined;
+function isKept(context: Context, inode: Inode): boolean {
+  return ufsPathOf(context.state, inode) !== undefined;
 }
 
 /**
@@ -276,7 +286,7 @@ function isKept(context: Context, of: Inode): boolean {
  */
 function isStillIts(
   context: Context,
-  { action, mountId }: UfsOp,
+  { action, mountId }: WritebackOp,
   before: string | undefined,
   { fingerprint: after, actedOn }: End,
 ): boolean {
@@ -298,27 +308,27 @@ function isStillIts(
 /** The object is in another layer, where it is told from others by another fingerprint; or stays where it was. */
 function fileMigrated(
   context: Context,
-  action: Extract<UfsOp["action"], { kind: "migrate" }>,
+  action: Extract<WritebackOp["action"], { kind: "migrate" }>,
   { fingerprint, error }: End,
 ): void {
-  const of = inodeOf(context.state, action.inode);
-  const isItsObject = of?.source !== undefined && of.persistedVersion === action.version;
+  const inode = inodeOf(context.state, action.inode);
+  const isItsObject = inode?.source !== undefined && inode.persistedVersion === action.version;
   if (isItsObject && fingerprint !== undefined) {
-    patchUnseen(context, of.id, { source: { ...of.source, fingerprint } });
+    patchUnseen(context, inode.id, { source: { ...inode.source, fingerprint } });
   }
-  const end = error !== undefined ? "failed" : fingerprint === undefined ? "moot" : "done";
+  const end = error !== undefined ? "failed" : fingerprint === undefined ? "superseded" : "done";
   fileArrived(context, action.treeOp, { inode: action.inode, end, error });
 }
 
 /** The object of an inode without a name went, or lies aside: then it goes when the inode does. */
-function objectRemoved(context: Context, op: UfsOp, inode: InodeId, done: End): void {
-  const of = inodeOf(context.state, inode);
+function objectRemoved(context: Context, op: WritebackOp, inode: InodeId, done: End): void {
+  const node = inodeOf(context.state, inode);
   const aside = done.aside === true ? true : undefined;
-  if (of === undefined) {
+  if (node === undefined) {
     // Also where nothing is told: an attempt whose answer was lost may have put it aside before the inode was reaped.
     if (done.error === undefined) queueForgetAside(context, op.mountId, inode);
     return;
   }
-  const removeOp = of.removeOp === op.id ? undefined : of.removeOp;
-  patchUnseen(context, inode, { removeOp, aside: aside ?? of.aside });
+  const removeOp = node.removeOp === op.id ? undefined : node.removeOp;
+  patchUnseen(context, inode, { removeOp, aside: aside ?? node.aside });
 }

@@ -6,7 +6,7 @@
  * consistent whatever it holds, because one name is substituted for another throughout. The inode
  * is the same, so open descriptors and other hard links follow Weir's version.
  */
-import type { UfsOpId } from "../../../lib/ids.ts";
+import type { WritebackOpId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import { type ConflictKind, substitutePrefix } from "../../../rpc/protocol/conflicts.ts";
@@ -14,9 +14,15 @@ import { maxNameBytes } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { dropBase, sourceNameOf, targetNameOf, targetPathOf } from "./base-versions.ts";
 import { type Context, patchInode, refuse } from "../core/context.ts";
-import { conflictKey, conflictPrefix, ufsOpKey } from "../core/keys.ts";
+import { conflictKey, conflictPrefix, writebackOpKey } from "../core/keys.ts";
 import { moveLink } from "../namespace/links.ts";
-import { type Conflict, conflict, type Link, type UfsOp, ufsOp } from "../core/model.ts";
+import {
+  type Conflict,
+  conflict,
+  type Link,
+  type WritebackOp,
+  writebackOp,
+} from "../core/model.ts";
 import { enterName, leaveName } from "./pending-names.ts";
 import {
   edgeOf,
@@ -25,7 +31,7 @@ import {
   linksOf,
   mountOf,
   nextId,
-  ufsOpOf,
+  writebackOpOf,
 } from "../core/queries.ts";
 import { queueMake, queuePersist, takeOut, writeFurtherName } from "./queue.ts";
 
@@ -79,7 +85,7 @@ export class NameTracker {
   }
 
   /** Returns the path before this operation if the operation uses or changes that path. */
-  step({ action }: UfsOp): string | undefined {
+  step({ action }: WritebackOp): string | undefined {
     const { path } = this;
     if (path === undefined) return undefined;
     if (action.kind === "rename") {
@@ -100,7 +106,7 @@ export class NameTracker {
 
 /** Resolves what a worker found in the way of an operation. `Stale`: it is resolved already. */
 export function ufsConflict(context: Context, command: Of<"ufsConflict">): CommandResult {
-  const op = ufsOpOf(context.state, command.op);
+  const op = writebackOpOf(context.state, command.op);
   const { reason, path } = command.obstacle;
   if (op === undefined || path === "" || !isWithin(targetPathOf(op), path)) {
     refuse("Stale", `operation ${command.op} no longer writes "${path}"`);
@@ -111,7 +117,7 @@ export function ufsConflict(context: Context, command: Of<"ufsConflict">): Comma
 }
 
 /** Handles an upload that needs bytes of an object which was replaced or deleted from outside. */
-function salvage(context: Context, op: UfsOp, command: Of<"ufsConflict">): void {
+function salvage(context: Context, op: WritebackOp, command: Of<"ufsConflict">): void {
   const { action, mountId } = op;
   const file = action.kind === "persist" ? inodeOf(context.state, action.inode) : undefined;
   if (action.kind !== "persist" || file?.source === undefined) {
@@ -141,7 +147,7 @@ function salvage(context: Context, op: UfsOp, command: Of<"ufsConflict">): void 
  */
 function divertName(
   context: Context,
-  op: UfsOp,
+  op: WritebackOp,
   scan: Pick<Of<"ufsConflict">, "obstacle" | "affected" | "scannedUpTo"> & {
     readonly path: string;
   },
@@ -149,12 +155,13 @@ function divertName(
   const { state } = context;
   const { mountId } = op;
   const ids = new Set([...scan.affected, op.id]);
-  for (let id = scan.scannedUpTo + 1; id < nextId(state, "UfsOp"); id++) ids.add(id as UfsOpId);
+  for (let id = scan.scannedUpTo + 1; id < nextId(state, "WritebackOp"); id++)
+    ids.add(id as WritebackOpId);
   const tracker = new NameTracker(scan.path);
   const uses = [...ids]
     .sort((a, b) => a - b)
     .flatMap((id) => {
-      const each = state.read(ufsOp, ufsOpKey(mountId, id));
+      const each = state.read(writebackOp, writebackOpKey(mountId, id));
       const path = each && tracker.step(each);
       return path === undefined ? [] : [{ id, path }];
     });
@@ -167,7 +174,7 @@ function divertName(
 
   if (scan.path === targetPathOf(op)) dropBase(context, targetNameOf(op));
   for (const { id, path } of uses) {
-    substitute(context, state.read(ufsOp, ufsOpKey(mountId, id))!, { path, name });
+    substitute(context, state.read(writebackOp, writebackOpKey(mountId, id))!, { path, name });
   }
   const edge = from && edgeOf(state, from.parent, from.name);
   const ours = edge && inodeOf(state, edge.child);
@@ -180,7 +187,7 @@ function divertName(
 /** Rewrites one operation so that the last component of `path` is `name`. */
 function substitute(
   context: Context,
-  op: UfsOp,
+  op: WritebackOp,
   { path, name }: { path: string; name: string },
 ): void {
   const instead = (each: string) =>
@@ -188,10 +195,10 @@ function substitute(
   const { action } = op;
   let changed = op;
   const paths = {
-    tomb: action.kind === "rename" ? action.from : action.path,
+    tombstone: action.kind === "rename" ? action.from : action.path,
     arrival: targetPathOf(op),
   };
-  for (const role of ["tomb", "arrival"] as const) {
+  for (const role of ["tombstone", "arrival"] as const) {
     if (op[role] === undefined || paths[role] !== path) continue;
     leaveName(context, op, role);
     const named = { [role]: { ...op[role], name }, [`${role}Chain`]: undefined };
@@ -209,7 +216,7 @@ function substitute(
 }
 
 /** Follows up a delete or rename that was skipped because its base version is gone. */
-export function afterSkipped(context: Context, op: UfsOp): void {
+export function afterSkipped(context: Context, op: WritebackOp): void {
   const { action } = op;
   if (action.kind === "delete") recordSkipped(context, op, "notDeleted");
   if (action.kind !== "rename") return;
@@ -225,21 +232,21 @@ export function afterSkipped(context: Context, op: UfsOp): void {
   }
 }
 
-function recordSkipped(context: Context, op: UfsOp, kind: ConflictKind): void {
+function recordSkipped(context: Context, op: WritebackOp, kind: ConflictKind): void {
   const { action, mountId } = op;
   const path = action.kind === "rename" ? action.from : action.path;
   recordConflict(context, sourceNameOf(op), { kind, mountId, path });
 }
 
-export function putOp(context: Context, op: UfsOp): void {
-  context.state.write(ufsOp, ufsOpKey(op.mountId, op.id), op);
-  context.notes.events.push({ kind: "ufsOpChanged", mount: op.mountId, op: op.id });
+export function putOp(context: Context, op: WritebackOp): void {
+  context.state.write(writebackOp, writebackOpKey(op.mountId, op.id), op);
+  context.notes.events.push({ kind: "writebackOpChanged", mount: op.mountId, op: op.id });
 }
 
 /** Resolves a path below a mount in the namespace; undefined if its directory does not exist. */
 export function linkAt(
   reader: PointReader,
-  { mountId }: Pick<UfsOp, "mountId">,
+  { mountId }: Pick<WritebackOp, "mountId">,
   path: string,
 ): Link | undefined {
   let parent = mountOf(reader, mountId)?.root;

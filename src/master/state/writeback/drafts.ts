@@ -14,12 +14,12 @@ import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import { retireInode } from "../content/block-files.ts";
 import { type Context, needInode, patchInode } from "../core/context.ts";
-import { draftKey, ufsOpKey } from "../core/keys.ts";
+import { draftKey, writebackOpKey } from "../core/keys.ts";
 import { endLease } from "../content/leases.ts";
-import { type Inode, presence, ufsOp } from "../core/model.ts";
+import { type Inode, presence, writebackOp } from "../core/model.ts";
 import { oldObjectOf, restoreFromUfs } from "./old-objects.ts";
 import { inodeOf, statusOf } from "../core/queries.ts";
-import { persistByWriteType, storeMayHold } from "./queue.ts";
+import { persistByWriteType, ufsMayHold } from "./queue.ts";
 
 type EndDraft = Extract<Command, { kind: "endDraft" }>;
 
@@ -31,7 +31,7 @@ export function beginDraft(context: Context, id: InodeId): Inode {
   const earlier = file.draft;
   if (earlier !== undefined) state.delete(draftKey(earlier.session, id));
   state.put(draftKey(session, id), presence);
-  const kind = storeMayHold(file) ? "overwrite" : "new";
+  const kind = ufsMayHold(file) ? "overwrite" : "new";
   const isShared = earlier !== undefined && (earlier.isShared || earlier.session !== session);
   return patchInode(context, id, { draft: { session, kind, version: file.version, isShared } });
 }
@@ -87,11 +87,11 @@ function removeDraft(context: Context, id: InodeId): Inode {
  * unfinished, and has become an overwrite of that object.
  */
 export function prepareReplacement(context: Context, source: Inode, target: Inode): boolean {
-  if (source.kind !== "file" || target.kind !== "file" || !storeMayHold(target)) return false;
+  if (source.kind !== "file" || target.kind !== "file" || !ufsMayHold(target)) return false;
   if (source.writeType === "MUST_CACHE") return false;
   const { id, draft, version } = source;
   if (draft?.kind === "new") {
-    if (!storeMayHold(source) && source.nlink === 1 && target.nlink === 1) {
+    if (!ufsMayHold(source) && source.nlink === 1 && target.nlink === 1) {
       patchInode(context, id, {
         draft: { ...draft, kind: "overwrite" },
         oldObject: oldObjectOf(target),
@@ -102,9 +102,12 @@ export function prepareReplacement(context: Context, source: Inode, target: Inod
   }
   persistByWriteType(context, id);
   const { mountId, persistOp } = inodeOf(context.state, id)!;
-  const op = persistOp && context.state.read(ufsOp, ufsOpKey(mountId, persistOp));
+  const op = persistOp && context.state.read(writebackOp, writebackOpKey(mountId, persistOp));
   if (op?.action.kind === "persist" && op.action.version === version) {
-    context.state.write(ufsOp, ufsOpKey(mountId, op.id), { ...op, precedesReplacement: true });
+    context.state.write(writebackOp, writebackOpKey(mountId, op.id), {
+      ...op,
+      precedesReplacement: true,
+    });
   }
   return false;
 }

@@ -9,15 +9,15 @@
  * 3. No name escapes rule 2: while a mount has hard links, its trees are removed name by name.
  * 4. A name that is changed from outside becomes a separate file. The others keep their content.
  */
-import type { MountId, UfsOpId } from "../../../lib/ids.ts";
+import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
 import type { ObjectVersion } from "../../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { baseOf } from "./base-versions.ts";
 import { type Context, patchMount, refuse } from "../core/context.ts";
 import { mayBeSameObject } from "../mounts/fingerprints.ts";
-import { arrivalKey, ufsOpKey } from "../core/keys.ts";
-import { type Inode, type Link, storedId, type UfsOp, ufsOp } from "../core/model.ts";
+import { arrivalKey, writebackOpKey } from "../core/keys.ts";
+import { type Inode, type Link, storedId, type WritebackOp, writebackOp } from "../core/model.ts";
 import { edgeOf, inodeOf, linksOf, mountOf } from "../core/queries.ts";
 
 /** Counts a further name that was added or removed. The mount may be gone already. */
@@ -27,7 +27,7 @@ export function countHardLink(context: Context, mountId: MountId, delta: 1 | -1)
 }
 
 /** Returns the names of a file whose objects are copies of its last persisted version. */
-export function currentCopies(
+export function currentReplicas(
   reader: PointReader,
   file: Inode,
 ): { link: Link; object: ObjectVersion }[] {
@@ -58,27 +58,34 @@ export function hasDiverged(
 }
 
 /** Whether the operation writes a copy of a file or symbolic link under a further name. */
-export function isOfFurtherName({ action, arrival }: UfsOp): boolean {
+export function isOfFurtherName({ action, arrival }: WritebackOp): boolean {
   return (action.kind === "persist" || action.kind === "symlink") && arrival !== undefined;
 }
 
 /** Returns the failed write of a further name, if it is the latest operation on that name. */
-export function unwrittenName({ state }: Context, of: Inode, link: Link): UfsOp | undefined {
-  if (of.nlink < 2) return undefined;
+export function unwrittenName(
+  { state }: Context,
+  inode: Inode,
+  link: Link,
+): WritebackOp | undefined {
+  if (inode.nlink < 2) return undefined;
   const id = state.read(storedId, arrivalKey(link.parent, link.name));
-  const op = id === undefined ? undefined : state.read(ufsOp, ufsOpKey(of.mountId, id as UfsOpId));
+  const op =
+    id === undefined
+      ? undefined
+      : state.read(writebackOp, writebackOpKey(inode.mountId, id as WritebackOpId));
   if (op?.failed === undefined || !isOfFurtherName(op)) return undefined;
-  return op.action.inode === of.id ? op : undefined;
+  return op.action.inode === inode.id ? op : undefined;
 }
 
 /** Refuses to discard the write of a name that still exists: the next sync would remove it. */
-export function needOtherName(context: Context, { id, action, arrival }: UfsOp): void {
+export function needOtherName(context: Context, { id, action, arrival }: WritebackOp): void {
   if (action.kind !== "persist" || arrival === undefined) return;
   const { directory: parent, name } = arrival;
-  const of = inodeOf(context.state, action.inode);
-  if (of === undefined || of.nlink === 0 || of.persistedVersion !== of.version) return;
-  if (edgeOf(context.state, parent, name)?.child !== of.id) return;
-  if (unwrittenName(context, of, { parent, name })?.id !== id) return;
+  const inode = inodeOf(context.state, action.inode);
+  if (inode === undefined || inode.nlink === 0 || inode.persistedVersion !== inode.version) return;
+  if (edgeOf(context.state, parent, name)?.child !== inode.id) return;
+  if (unwrittenName(context, inode, { parent, name })?.id !== id) return;
   const detail = `the store has the file under another name only, wanted "${name}" moved or removed`;
   refuse("InvalidArgument", detail);
 }

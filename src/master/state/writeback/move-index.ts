@@ -6,19 +6,19 @@
  */
 import type { Context } from "../core/context.ts";
 import { ufsMoveKey } from "../core/keys.ts";
-import { storedId, type UfsOp } from "../core/model.ts";
+import { storedId, type WritebackOp } from "../core/model.ts";
 
 /** Returns whether the operation belongs in the index. */
-export function isMove(op: UfsOp): boolean {
+export function isMove(op: WritebackOp): boolean {
   return op.moves || op.action.kind === "rename";
 }
 
 /** Updates the index for an operation that enters the queue. */
-export function addToMoveIndex({ state }: Context, op: UfsOp): void {
+export function addToMoveIndex({ state }: Context, op: WritebackOp): void {
   if (isMove(op)) state.write(storedId, ufsMoveKey(op.mountId, op.id), op.id);
 }
 
 /** Updates the index for an operation that leaves the queue. */
-export function removeFromMoveIndex({ state }: Context, op: UfsOp): void {
+export function removeFromMoveIndex({ state }: Context, op: WritebackOp): void {
   if (isMove(op)) state.delete(ufsMoveKey(op.mountId, op.id));
 }

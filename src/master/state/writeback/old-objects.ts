@@ -5,10 +5,10 @@ import { startClearing } from "../content/truncation.ts";
 import { withoutRunning } from "../content/compaction.ts";
 import { conflictName, putOp, recordConflict } from "./conflicts.ts";
 import { type Context, makeInode, patchInode, patchUnseen } from "../core/context.ts";
-import { tombKey } from "../core/keys.ts";
+import { tombstoneKey } from "../core/keys.ts";
 import { addEdge, addLink, moveLink, removeLink } from "../namespace/links.ts";
-import type { Inode, Link, UfsOp } from "../core/model.ts";
-import { aclOf, edgeOf, inodeOf, linksOf, ufsOpOf, ufsPathOf } from "../core/queries.ts";
+import type { Inode, Link, WritebackOp } from "../core/model.ts";
+import { aclOf, edgeOf, inodeOf, linksOf, writebackOpOf, ufsPathOf } from "../core/queries.ts";
 import { writeFurtherName } from "./queue.ts";
 import { putNewRights } from "../access/xattrs.ts";
 
@@ -35,7 +35,7 @@ export function objectToRestore(context: Context, file: Inode): Inode["oldObject
 }
 
 function objectStayingAt({ state }: Context, link: Link): Inode["oldObject"] {
-  const isLeaving = state.get(tombKey(link.parent, link.name)) !== undefined;
+  const isLeaving = state.get(tombstoneKey(link.parent, link.name)) !== undefined;
   return isLeaving ? undefined : baseOf(state, link).object;
 }
 
@@ -43,11 +43,11 @@ function objectStayingAt({ state }: Context, link: Link): Inode["oldObject"] {
  * Handles an upload that was dropped because its file was emptied. The renames queued behind it
  * would move an older object over their targets. Instead the file becomes an overwrite of those.
  */
-export function keepRenameTargets(context: Context, upload: UfsOp, file: Inode): void {
+export function keepRenameTargets(context: Context, upload: WritebackOp, file: Inode): void {
   // The renames may have overtaken a failed upload.
   if (file.oldObject === undefined || file.nlink !== 1 || upload.failed !== undefined) return;
   for (const id of upload.replacements ?? []) {
-    const rename = ufsOpOf(context.state, id);
+    const rename = writebackOpOf(context.state, id);
     if (rename === undefined) continue;
     putOp(context, { ...rename, isOutdated: true });
     patchUnseen(context, file.id, { oldObject: objectStayingAt(context, targetNameOf(rename)) });
@@ -65,7 +65,7 @@ export function restoreFromUfs(
 ): void {
   const file = patchInode(context, id, { pendingRestore: undefined });
   if (ufsPathOf(context.state, file) === undefined) return;
-  const upload = file.persistOp && ufsOpOf(context.state, file.persistOp);
+  const upload = file.persistOp && writebackOpOf(context.state, file.persistOp);
   if (upload !== undefined) {
     patchInode(context, id, { pendingRestore: how });
     context.notes.events.push({ kind: "restoreWaits", mount: file.mountId, op: upload.id });

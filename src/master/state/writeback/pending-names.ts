@@ -1,35 +1,35 @@
 /**
- * Names that queued side effects take out of a store (tombs) or bring into it (arrivals): loading leaves them alone until
+ * Names that queued side effects take out of a store (tombstones) or bring into it (arrivals): loading leaves them alone until
  * the store is as the namespace says.
  *
- * Invariant: `tomb/<directory>/<name>` and `arrival/<directory>/<name>` exist exactly as long as an operation with that
+ * Invariant: `tombstone/<directory>/<name>` and `arrival/<directory>/<name>` exist exactly as long as an operation with that
  * name is queued, and have the latest one. Where there are several they are a chain, so that whichever ends first, be it
  * discarded, the name stays for the others, and that costs the same however many there are.
  */
-import type { MountId, UfsOpId } from "../../../lib/ids.ts";
+import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
 import type { Context } from "../core/context.ts";
-import { arrivalKey, tombKey, ufsOpKey } from "../core/keys.ts";
-import { storedId, type UfsOp, ufsOp } from "../core/model.ts";
+import { arrivalKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";
+import { storedId, type WritebackOp, writebackOp } from "../core/model.ts";
 
 const roles = {
-  tomb: { keyOf: tombKey, chain: "tombChain" },
+  tombstone: { keyOf: tombstoneKey, chain: "tombstoneChain" },
   arrival: { keyOf: arrivalKey, chain: "arrivalChain" },
 } as const;
 type Role = keyof typeof roles;
 const roleNames = Object.keys(roles) as readonly Role[];
 
 /** Notes the names of an operation that is about to be queued; returns it as it is to be written. */
-export function enterNames(context: Context, op: UfsOp): UfsOp {
-  return enterName(context, enterName(context, op, "tomb"), "arrival");
+export function enterNames(context: Context, op: WritebackOp): WritebackOp {
+  return enterName(context, enterName(context, op, "tombstone"), "arrival");
 }
 
 /** As `enterNames`, for one of its names. */
-export function enterName(context: Context, op: UfsOp, role: Role): UfsOp {
+export function enterName(context: Context, op: WritebackOp, role: Role): WritebackOp {
   const named = op[role];
   if (named === undefined) return op;
   const { keyOf, chain } = roles[role];
   const key = keyOf(named.directory, named.name);
-  const before = context.state.read(storedId, key) as UfsOpId | undefined;
+  const before = context.state.read(storedId, key) as WritebackOpId | undefined;
   context.state.write(storedId, key, op.id);
   if (before === undefined) return op;
   relink(context, op.mountId, before, role, { after: op.id });
@@ -37,12 +37,12 @@ export function enterName(context: Context, op: UfsOp, role: Role): UfsOp {
 }
 
 /** Takes the names of an operation away that is queued no more, unless another one has them. */
-export function leaveNames(context: Context, op: UfsOp): void {
+export function leaveNames(context: Context, op: WritebackOp): void {
   for (const role of roleNames) leaveName(context, op, role);
 }
 
 /** As `leaveNames`, of one of its names. */
-export function leaveName(context: Context, op: UfsOp, role: Role): void {
+export function leaveName(context: Context, op: WritebackOp, role: Role): void {
   const named = op[role];
   if (named === undefined) return;
   const { keyOf, chain } = roles[role];
@@ -59,13 +59,16 @@ export function leaveName(context: Context, op: UfsOp, role: Role): void {
 function relink(
   context: Context,
   mount: MountId,
-  id: UfsOpId,
+  id: WritebackOpId,
   role: Role,
-  neighbour: { readonly before?: UfsOpId | undefined; readonly after?: UfsOpId | undefined },
+  neighbour: {
+    readonly before?: WritebackOpId | undefined;
+    readonly after?: WritebackOpId | undefined;
+  },
 ): void {
-  const key = ufsOpKey(mount, id);
-  const op = context.state.read(ufsOp, key)!;
+  const key = writebackOpKey(mount, id);
+  const op = context.state.read(writebackOp, key)!;
   const { chain } = roles[role];
   const known = op[chain] ?? { before: undefined, after: undefined };
-  context.state.write(ufsOp, key, { ...op, [chain]: { ...known, ...neighbour } });
+  context.state.write(writebackOp, key, { ...op, [chain]: { ...known, ...neighbour } });
 }

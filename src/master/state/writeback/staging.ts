@@ -1,11 +1,11 @@
 /**
- * Staging objects: hidden UFS objects that hold sealed containers of unpersisted files, so that
+ * Staging objects: hidden UFS objects that hold sealed block files of unpersisted files, so that
  * workers can evict their replicas.
  *
  * Invariants
  * 1. `staging/<inode>/<writeId>` exists from before an upload starts until its object is deleted.
- *    It outlives the container, the file and the mount, so any leader can clean up.
- * 2. A container with `staged` has that row, with the same path, and has no keepers.
+ *    It outlives the block file, the file and the mount, so any leader can clean up.
+ * 2. A block file with `staged` has that row, with the same path, and has no holders.
  * 3. Every upload has a path of its own, so a late upload or delete cannot affect another one.
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
@@ -17,11 +17,11 @@ import { markStaged } from "../content/block-files.ts";
 import { type Context, needInode, needWritableMount, refuse } from "../core/context.ts";
 import { stagingKey } from "../core/keys.ts";
 import { type Staging, staging } from "../core/model.ts";
-import { containerOf, containerUse, mountOf, mountTargetOf } from "../core/queries.ts";
+import { blockFileOf, blockFileUse, mountOf, mountTargetOf } from "../core/queries.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** Returns the staging object that exists, or may exist, for a container. */
+/** Returns the staging object that exists, or may exist, for a block file. */
 export function stagingOf(
   reader: PointReader,
   { inode, writeId }: { readonly inode: InodeId; readonly writeId: WriteId },
@@ -29,24 +29,24 @@ export function stagingOf(
   return reader.read(staging, stagingKey(inode, writeId));
 }
 
-/** Whether a container uses its staging object, or a running job is producing it. */
+/** Whether a block file uses its staging object, or a running job is producing it. */
 export function isStagingInUse(
   reader: PointReader,
   id: { readonly inode: InodeId; readonly writeId: WriteId },
 ): boolean {
-  const isStaged = containerOf(reader, id.inode, id.writeId)?.staged !== undefined;
-  return isStaged || containerUse(reader, id) === "writing";
+  const isStaged = blockFileOf(reader, id.inode, id.writeId)?.staged !== undefined;
+  return isStaged || blockFileUse(reader, id) === "writing";
 }
 
-/** Records that a sealed container, or a job's output, is about to be uploaded. Idempotent. */
+/** Records that a sealed block file, or a job's output, is about to be uploaded. Idempotent. */
 export function startStaging(context: Context, command: Of<"startStaging">): CommandResult {
   const { state } = context;
   const { inode, writeId, path } = command;
   if (!isStagingPath(path)) refuse("InvalidArgument", "the path is not a staging path");
   const file = needInode(context, inode);
   needWritableMount(context, file);
-  if (containerUse(state, command) === "unknown") refuse("NotFound", "no such container");
-  if (file.lease?.writeId === writeId) refuse("Busy", "the container is still being written");
+  if (blockFileUse(state, command) === "unknown") refuse("NotFound", "no such block file");
+  if (file.lease?.writeId === writeId) refuse("Busy", "the block file is still being written");
   if ((stagingOf(state, command)?.path ?? path) !== path)
     refuse("Busy", "it already has a staging object");
   const mount = mountTargetOf(mountOf(state, file.mountId)!);
@@ -54,14 +54,14 @@ export function startStaging(context: Context, command: Of<"startStaging">): Com
   return { ok: true };
 }
 
-/** Records a completed upload, and turns the container's replicas into cache. */
+/** Records a completed upload, and turns the block file's replicas into cache. */
 export function finishStaging(
   context: Context,
   command: Omit<Of<"finishStaging">, "kind">,
 ): CommandResult {
   const { inode, writeId, path, fingerprint } = command;
   const started = stagingOf(context.state, command);
-  if (started?.path !== path || containerOf(context.state, inode, writeId) === undefined) {
+  if (started?.path !== path || blockFileOf(context.state, inode, writeId) === undefined) {
     refuse("Stale", "the staging object is no longer needed");
   }
   markStaged(context, { inode, writeId }, { mountId: started.mount.id, path, fingerprint });

@@ -6,10 +6,10 @@ import { seededRandom, systemClock } from "../../../../src/lib/clock.ts";
 import { crc32c } from "../../../../src/lib/codec/crc32.ts";
 import { hasCode } from "../../../../src/lib/errors.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
-import { openStateStore } from "../../../../src/master/metastore/level-store.ts";
+import { openMetastore } from "../../../../src/master/metastore/level-store.ts";
 import { damageOf, findDamage } from "../../../../src/master/metastore/leveldb/check.ts";
 import { readLog } from "../../../../src/master/metastore/leveldb/log.ts";
-import type { StateStore } from "../../../../src/master/metastore/types.ts";
+import type { Metastore } from "../../../../src/master/metastore/types.ts";
 import { withTempDir } from "../../../support/temp-dir.ts";
 
 const rows = 300;
@@ -17,8 +17,8 @@ const entries = 3;
 const blockBytes = 32_768;
 const headerBytes = 7;
 
-const open = (directory: string): Promise<StateStore> =>
-  openStateStore({ clock: systemClock, logger: silentLogger, directory });
+const open = (directory: string): Promise<Metastore> =>
+  openMetastore({ clock: systemClock, logger: silentLogger, directory });
 
 /** What row `i` is as of an entry: each later one changes a fifth of them. */
 function valueAt(entry: number, i: number): string {
@@ -28,27 +28,27 @@ function valueAt(entry: number, i: number): string {
 
 /** Writes a state; all of it is in LevelDB's log then, or, opened once more, in a table. */
 async function write(directory: string, wanted: "log" | "table"): Promise<void> {
-  const store = await open(directory);
+  const metastore = await open(directory);
   for (let entry = 1; entry <= entries; entry++) {
     for (let i = 0; i < rows; i++) {
       if (entry === 1 || i % 5 === entry) {
-        store.put(`inode/${String(i)}`, Buffer.from(valueAt(entry, i)));
+        metastore.put(`inode/${String(i)}`, Buffer.from(valueAt(entry, i)));
       }
     }
-    store.applied(entry, 1);
-    await store.flush();
+    metastore.applied(entry, 1);
+    await metastore.flush();
   }
-  await store.close();
+  await metastore.close();
   if (wanted === "table") await (await open(directory)).close();
 }
 
 /** All rows, by key and in order: those of the entry that the store says. */
-async function readAll(store: StateStore): Promise<void> {
+async function readAll(metastore: Metastore): Promise<void> {
   for (let i = 0; i < rows; i++) {
-    const value = store.get(`inode/${String(i)}`);
-    assert.equal(value && Buffer.from(value).toString(), valueAt(store.appliedIndex, i));
+    const value = metastore.get(`inode/${String(i)}`);
+    assert.equal(value && Buffer.from(value).toString(), valueAt(metastore.appliedIndex, i));
   }
-  const snapshot = await store.snapshot();
+  const snapshot = await metastore.snapshot();
   try {
     let count = 0;
     for await (const chunk of snapshot.rows()) count += chunk.length;
@@ -60,18 +60,18 @@ async function readAll(store: StateStore): Promise<void> {
 
 /** The index of a state that opens and is right from its first row to its last; "refused" when it does not open. */
 async function verdict(directory: string): Promise<number | "refused"> {
-  let store: StateStore;
+  let metastore: Metastore;
   try {
-    store = await open(directory);
+    metastore = await open(directory);
   } catch (thrown) {
     assert(hasCode(thrown, "Corrupt") && /cluster replace.*backup restore/.test(thrown.message));
     return "refused";
   }
   try {
-    if (store.appliedIndex > 0) await readAll(store);
-    return store.appliedIndex;
+    if (metastore.appliedIndex > 0) await readAll(metastore);
+    return metastore.appliedIndex;
   } finally {
-    await store.close();
+    await metastore.close();
   }
 }
 
@@ -287,14 +287,14 @@ describe("LevelDB's files before they are opened", () => {
 
   it("show every flipped bit of a table with compressed indexes", () =>
     withTempDir(async (root) => {
-      const store = await open(root);
+      const metastore = await open(root);
       const random = seededRandom(7);
       for (let i = 0; i < 800; i++) {
         const value = Buffer.from(Array.from({ length: 900 }, () => random.below(256)));
-        store.put(`inode/${"of one prefix ".repeat(4)}${String(i)}`, value);
+        metastore.put(`inode/${"of one prefix ".repeat(4)}${String(i)}`, value);
       }
-      store.applied(1, 1);
-      await store.close();
+      metastore.applied(1, 1);
+      await metastore.close();
       await (await open(root)).close();
       const names = await readdir(join(root, "state-1"));
       const table = await readFile(

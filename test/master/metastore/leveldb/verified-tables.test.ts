@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { systemClock } from "../../../../src/lib/clock.ts";
 import { hasCode, type WeirError } from "../../../../src/lib/errors.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
-import { openStateStore } from "../../../../src/master/metastore/level-store.ts";
+import { openMetastore } from "../../../../src/master/metastore/level-store.ts";
 import { VerifiedTables } from "../../../../src/master/metastore/leveldb/verified-tables.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { withTempDir } from "../../../support/temp-dir.ts";
@@ -16,10 +16,11 @@ const common = { logger: silentLogger, scrubs: true };
 /** Writes rows, all of which are in tables then; the path of one of these. */
 async function makeTable(directory: string): Promise<string> {
   for (const entry of [1, 2]) {
-    const store = await openStateStore({ ...common, clock: systemClock, directory });
-    for (let i = 0; i < 300; i++) store.put(`inode/${String(i)}`, Buffer.from(`${entry} row ${i}`));
-    store.applied(entry, 1);
-    await store.close();
+    const metastore = await openMetastore({ ...common, clock: systemClock, directory });
+    for (let i = 0; i < 300; i++)
+      metastore.put(`inode/${String(i)}`, Buffer.from(`${entry} row ${i}`));
+    metastore.applied(entry, 1);
+    await metastore.close();
   }
   const files = join(directory, "state-1");
   const table = (await readdir(files)).find((name) => name.endsWith(".ldb"))!;
@@ -59,16 +60,16 @@ describe("tables that were verified", () => {
       const failures: WeirError[] = [];
       const clock = new ManualClock();
       const onFailure = (error: WeirError) => failures.push(error);
-      const store = await openStateStore({ ...common, clock, directory, onFailure });
+      const metastore = await openMetastore({ ...common, clock, directory, onFailure });
       try {
         await eventually("the damage to be found", () => {
           clock.advance(1000);
           return failures.length > 0;
         });
         assert.ok(isDamage(failures[0]));
-        await assert.rejects(store.snapshot(), isDamage);
+        await assert.rejects(metastore.snapshot(), isDamage);
       } finally {
-        await store.close();
+        await metastore.close();
       }
     }));
 
@@ -77,7 +78,7 @@ describe("tables that were verified", () => {
       const table = await makeTable(directory);
       await remember(table, await thisBoot());
       await flip(table, false);
-      await assert.rejects(openStateStore({ ...common, clock: systemClock, directory }), isDamage);
+      await assert.rejects(openMetastore({ ...common, clock: systemClock, directory }), isDamage);
     }));
 
   it("are read again after a boot of the machine: what was verified may never have reached the disk", () =>
@@ -85,7 +86,7 @@ describe("tables that were verified", () => {
       const table = await makeTable(directory);
       await flip(table, true);
       await remember(table, "another boot");
-      await assert.rejects(openStateStore({ ...common, clock: systemClock, directory }), isDamage);
+      await assert.rejects(openMetastore({ ...common, clock: systemClock, directory }), isDamage);
     }));
 
   it("are those of a list that is whole", () =>
@@ -108,23 +109,23 @@ describe("tables that were verified", () => {
         await writeFile(list, whole.slice(0, place), "latin1");
         assert.equal((await load()).has(name, stats), false, `cut at ${place}`);
       }
-      await assert.rejects(openStateStore({ ...common, clock: systemClock, directory }), isDamage);
+      await assert.rejects(openMetastore({ ...common, clock: systemClock, directory }), isDamage);
     }));
 
   it("are remembered while the store is open, new ones too, for the next start", () =>
     withTempDir(async (directory) => {
       const table = await makeTable(directory);
       const clock = new ManualClock();
-      const store = await openStateStore({ ...common, clock, directory, flushBytes: 1 });
+      const metastore = await openMetastore({ ...common, clock, directory, flushBytes: 1 });
       try {
         const files = join(table, "..");
         const tables = async () => (await readdir(files)).filter((name) => name.endsWith(".ldb"));
         const before = (await tables()).length;
         // The second batch finds LevelDB's buffer full, and has it written.
         for (const entry of [3, 4]) {
-          for (let i = 0; i < 80_000; i++) store.put(`edge/${String(i)}`, Buffer.alloc(250, i));
-          store.applied(entry, 1);
-          await store.flush();
+          for (let i = 0; i < 80_000; i++) metastore.put(`edge/${String(i)}`, Buffer.alloc(250, i));
+          metastore.applied(entry, 1);
+          await metastore.flush();
         }
         await eventually("a table to be written", async () => (await tables()).length > before);
         await eventually("all tables to be remembered", async () => {
@@ -137,7 +138,7 @@ describe("tables that were verified", () => {
           return true;
         });
       } finally {
-        await store.close();
+        await metastore.close();
       }
     }));
 });

@@ -13,13 +13,13 @@ import { hasCode } from "../../../../src/lib/errors.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import { Checkpoint } from "../../../../src/master/metastore/snapshot/checkpoint.ts";
 import { latestIn, runsOf } from "../../../../src/master/metastore/snapshot/checkpoint-entries.ts";
-import { openStateStore } from "../../../../src/master/metastore/level-store.ts";
+import { openMetastore } from "../../../../src/master/metastore/level-store.ts";
 import { encodings, type Ldb } from "../../../../src/master/metastore/stored-rows.ts";
 import {
   everything,
   type KeyRange,
-  type StateStore,
-  type StoreSnapshot,
+  type Metastore,
+  type MetastoreSnapshot,
 } from "../../../../src/master/metastore/types.ts";
 import { withTempDir } from "../../../support/temp-dir.ts";
 
@@ -139,23 +139,23 @@ describe("a state that is shipped as files", function () {
   this.timeout(120_000);
 
   /** With rows in a table, and others in a log. */
-  async function filled(directory: string): Promise<StateStore> {
-    let store = await openStateStore({ ...common, directory });
-    for (let i = 0; i < 3000; i++) store.put(`inode/${String(i)}`, randomBytes(200));
-    store.applied(1, 1);
-    await store.close();
-    store = await openStateStore({ ...common, directory });
-    store.put("inode/1", Buffer.from("newer"));
-    store.delete("inode/2");
-    store.applied(7, 2);
-    return store;
+  async function filled(directory: string): Promise<Metastore> {
+    let metastore = await openMetastore({ ...common, directory });
+    for (let i = 0; i < 3000; i++) metastore.put(`inode/${String(i)}`, randomBytes(200));
+    metastore.applied(1, 1);
+    await metastore.close();
+    metastore = await openMetastore({ ...common, directory });
+    metastore.put("inode/1", Buffer.from("newer"));
+    metastore.delete("inode/2");
+    metastore.applied(7, 2);
+    return metastore;
   }
 
   interface Pair {
-    readonly sender: StateStore;
-    readonly snapshot: StoreSnapshot;
+    readonly sender: Metastore;
+    readonly snapshot: MetastoreSnapshot;
     /** It has one row, of index 3. */
-    readonly receiver: StateStore;
+    readonly receiver: Metastore;
     readonly directory: string;
   }
 
@@ -163,7 +163,7 @@ describe("a state that is shipped as files", function () {
     return withTempDir(async (directory) => {
       const sender = await filled(join(directory, "sender"));
       await before?.(join(directory, "sender/state-1"));
-      const receiver = await openStateStore({ ...common, directory: join(directory, "receiver") });
+      const receiver = await openMetastore({ ...common, directory: join(directory, "receiver") });
       receiver.put("inode/old", Buffer.from("old"));
       receiver.applied(3, 1);
       const snapshot = await sender.snapshot();
@@ -195,7 +195,7 @@ describe("a state that is shipped as files", function () {
       await receiver.installFiles(7, 2, snapshot.files!(), snapshot.hash);
       assert.deepEqual([receiver.appliedIndex, receiver.hash()], [7, snapshot.hash]);
       await receiver.close();
-      const again = await openStateStore({ ...common, directory: join(directory, "receiver") });
+      const again = await openMetastore({ ...common, directory: join(directory, "receiver") });
       const rows = await again.iterate(everything, 10_000);
       await again.close();
       const texts = (of: typeof rows) => of.map(([key, value]) => `${key} ${value.join()}`);
@@ -216,7 +216,7 @@ describe("a state that is shipped as files", function () {
       }
       await receiver.installFiles(7, 2, copied(), snapshot.hash);
       for (const image of images) {
-        const again = await openStateStore({ ...common, directory: image });
+        const again = await openMetastore({ ...common, directory: image });
         assert.deepEqual([again.appliedIndex, again.get("inode/old")?.length], [3, 3]);
         await again.installFiles(7, 2, snapshot.files!(), snapshot.hash);
         assert.equal(again.hash(), snapshot.hash);
@@ -244,8 +244,7 @@ describe("a state that is shipped as files", function () {
       const level = new Level(join(directory, "sender/state-1"));
       await level.del("inode/77");
       await level.close();
-      const open = (name: string) =>
-        openStateStore({ ...common, directory: join(directory, name) });
+      const open = (name: string) => openMetastore({ ...common, directory: join(directory, name) });
       const [sender, receiver] = [await open("sender"), await open("receiver")];
       const snapshot = await sender.snapshot();
       await assert.rejects(
@@ -296,23 +295,23 @@ describe("a state that is shipped as files", function () {
 
   it("sums up to what it says whenever it is taken, beside writes that fill one log after the other", () =>
     withTempDir(async (directory) => {
-      const store = await openStateStore({ ...common, directory });
+      const metastore = await openMetastore({ ...common, directory });
       const writing = (async () => {
         for (let index = 1; index <= 200; index++) {
-          store.put(`inode/${String(index % 20)}`, Buffer.alloc(400 * 1024, index));
-          store.applied(index, 1);
-          await store.flush();
+          metastore.put(`inode/${String(index % 20)}`, Buffer.alloc(400 * 1024, index));
+          metastore.applied(index, 1);
+          await metastore.flush();
         }
       })();
       for (let index = 0; index < 200; ) {
-        const snapshot = await store.snapshot();
+        const snapshot = await metastore.snapshot();
         ({ index } = snapshot);
         const values = (await all(snapshot.rows())).flat().map(([, value]) => value[0]!);
         assert.equal(Math.max(0, ...values), index);
         await snapshot.close();
       }
       await writing;
-      await store.close();
+      await metastore.close();
     }));
 
   it("gives no rows of a block that has rotted, and names the table", async () => {

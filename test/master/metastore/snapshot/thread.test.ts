@@ -8,15 +8,15 @@ import { hasCode } from "../../../../src/lib/errors.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import { packageRoot } from "../../../../src/lib/package.ts";
 import { decodeChunk } from "../../../../src/master/metastore/snapshot/chunk-codec.ts";
-import { openStateStore } from "../../../../src/master/metastore/level-store.ts";
-import type { KeyValue, StateStore } from "../../../../src/master/metastore/types.ts";
+import { openMetastore } from "../../../../src/master/metastore/level-store.ts";
+import type { KeyValue, Metastore } from "../../../../src/master/metastore/types.ts";
 import { withTempDir } from "../../../support/temp-dir.ts";
 
 const common = { clock: systemClock, logger: silentLogger, scrubs: true };
 
-function write(store: StateStore, index: number, value: string): void {
-  for (let i = 1000; i < 3000; i++) store.put(`inode/${String(i)}`, Buffer.from(value));
-  store.applied(index, 1);
+function write(metastore: Metastore, index: number, value: string): void {
+  for (let i = 1000; i < 3000; i++) metastore.put(`inode/${String(i)}`, Buffer.from(value));
+  metastore.applied(index, 1);
 }
 
 async function all(pages: AsyncIterable<readonly KeyValue[]>): Promise<KeyValue[]> {
@@ -31,15 +31,15 @@ function texts(rows: readonly KeyValue[]): Set<string> {
 
 /** Runs a program that has a `store` with some rows, and may open 256 files. */
 async function runWithStore(directory: string, program: string) {
-  const store = await openStateStore({ ...common, directory });
-  write(store, 1, "row");
-  await store.close();
+  const metastore = await openMetastore({ ...common, directory });
+  write(metastore, 1, "row");
+  await metastore.close();
   const moduleOf = (path: string) => JSON.stringify(join(packageRoot, "src", path));
   const opening = `
-    const { openStateStore } = await import(${moduleOf("master/metastore/level-store.ts")});
+    const { openMetastore } = await import(${moduleOf("master/metastore/level-store.ts")});
     const { silentLogger: logger } = await import(${moduleOf("lib/logger.ts")});
     const { systemClock: clock } = await import(${moduleOf("lib/clock.ts")});
-    const store = await openStateStore({ directory: process.argv[1], clock, logger, scrubs: true });
+    const store = await openMetastore({ directory: process.argv[1], clock, logger, scrubs: true });
   `;
   const node = [process.execPath, "--import", "tsx", "--input-type=module", "--eval"];
   const run = ["-c", 'ulimit -n 256 && exec "$@"', "sh", ...node, opening + program, directory];
@@ -51,18 +51,18 @@ describe("a snapshot that a thread reads", function () {
 
   it("is of one index whatever is written meanwhile, whole and in ranges that are read at once", () =>
     withTempDir(async (directory) => {
-      const store = await openStateStore({ ...common, directory });
-      write(store, 5, "old");
-      const hash = store.hash();
-      const snapshot = await store.snapshot();
+      const metastore = await openMetastore({ ...common, directory });
+      write(metastore, 5, "old");
+      const hash = metastore.hash();
+      const snapshot = await metastore.snapshot();
       assert.deepEqual([snapshot.index, snapshot.term, snapshot.hash], [5, 1, hash]);
       const reading = Promise.all([
         all(snapshot.rows()),
         all(snapshot.rows({ from: "inode/1500", to: "inode/1600" })),
         all(snapshot.rows({ from: "x", to: "y" })),
       ]);
-      write(store, 6, "new");
-      await store.flush();
+      write(metastore, 6, "new");
+      await metastore.flush();
       const [whole, part, none] = await reading;
       assert.deepEqual([whole.length, part.length, none.length], [2000, 100, 0]);
       assert.deepEqual(texts(whole), new Set(["old"]));
@@ -73,7 +73,7 @@ describe("a snapshot that a thread reads", function () {
         break;
       }
       let isClosed = false;
-      const closing = store.close().then(() => {
+      const closing = metastore.close().then(() => {
         isClosed = true;
       });
       assert.equal((await all(snapshot.rows())).length, 2000);
@@ -84,49 +84,49 @@ describe("a snapshot that a thread reads", function () {
 
   it("is shipped in few chunks, each of which costs a master some turns", () =>
     withTempDir(async (directory) => {
-      const store = await openStateStore({ ...common, directory });
-      write(store, 5, "x".repeat(500));
-      const snapshot = await store.snapshot();
+      const metastore = await openMetastore({ ...common, directory });
+      write(metastore, 5, "x".repeat(500));
+      const snapshot = await metastore.snapshot();
       const lengths: number[] = [];
       for await (const chunk of snapshot.chunks()) lengths.push(chunk.length);
       assert.equal(lengths.length, 4);
       assert.ok(lengths.slice(0, -1).every((length) => length >= 256 * 1024));
       await snapshot.close();
-      await store.close();
+      await metastore.close();
     }));
 
   it("ends the store where the disk has another value, and says the ways back", () =>
     withTempDir(async (directory) => {
-      let store = await openStateStore({ ...common, directory });
-      write(store, 1, "sound");
-      await store.close();
+      let metastore = await openMetastore({ ...common, directory });
+      write(metastore, 1, "sound");
+      await metastore.close();
       const level = new Level(join(directory, "state-1"));
       await level.put("inode/2500", "rotten");
       await level.close();
       const failures: Error[] = [];
       const onFailure = (error: Error) => failures.push(error);
-      store = await openStateStore({ ...common, directory, onFailure });
-      const snapshot = await store.snapshot();
+      metastore = await openMetastore({ ...common, directory, onFailure });
+      const snapshot = await metastore.snapshot();
       const isNamed = (thrown: unknown) =>
         hasCode(thrown, "Corrupt") && /"inode\/2500" .* cluster replace /.test(thrown.message);
       await assert.rejects(all(snapshot.rows()), isNamed);
       assert.equal(failures.length, 1);
       assert(isNamed(failures[0]));
       await snapshot.close();
-      await store.close();
+      await metastore.close();
     }));
 
   it("keeps nobody waiting who reads it when it is closed", () =>
     withTempDir(async (directory) => {
-      const store = await openStateStore({ ...common, directory });
-      write(store, 1, "row");
-      const snapshot = await store.snapshot();
+      const metastore = await openMetastore({ ...common, directory });
+      write(metastore, 1, "row");
+      const snapshot = await metastore.snapshot();
       const refused = assert.rejects(all(snapshot.rows()), (thrown) =>
         hasCode(thrown, "Unavailable"),
       );
       await snapshot.close();
       await refused;
-      await store.close();
+      await metastore.close();
     }));
 
   it("says the cure where the process may not open its files, and can be taken when it may", () =>

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { ErrorCode } from "../../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
-import { storeMayHold } from "../../../../src/master/state/writeback/queue.ts";
+import { ufsMayHold } from "../../../../src/master/state/writeback/queue.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Caller } from "../../../../src/rpc/protocol/namespace.ts";
 import { followInMemory } from "../history/another-master.ts";
@@ -76,16 +76,16 @@ const step = fc.oneof(
 type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
 
 const groupsOf = (caller: Caller) => [caller.gid, ...caller.groups];
-const has = (of: Node, bits: number) => (of.mode & bits) === bits;
+const has = (inode: Node, bits: number) => (inode.mode & bits) === bits;
 
-function can(who: By, of: Node, rights: string): boolean {
+function can(who: By, inode: Node, rights: string): boolean {
   if (who === undefined) return true;
   const letters = ["x", "w", "r"];
-  const digit = who.uid === of.uid ? 2 : groupsOf(who).includes(of.gid) ? 1 : 0;
-  return letters.every((letter, i) => !rights.includes(letter) || has(of, 1 << (3 * digit + i)));
+  const digit = who.uid === inode.uid ? 2 : groupsOf(who).includes(inode.gid) ? 1 : 0;
+  return letters.every((letter, i) => !rights.includes(letter) || has(inode, 1 << (3 * digit + i)));
 }
 
-const owns = (who: By, of: Node) => who === undefined || who.uid === of.uid;
+const owns = (who: By, inode: Node) => who === undefined || who.uid === inode.uid;
 const belongs = (who: Caller, gid: number) => groupsOf(who).includes(gid);
 
 /** The first refusal among several, each with whether it applies. */
@@ -95,10 +95,10 @@ function firstOf(...refusals: readonly (readonly [boolean, ErrorCode])[]): Error
 
 /** A name goes or is replaced: what its directory says. */
 /** Whether a directory may go with the names in it, by one command. */
-function mayTakeAll(who: By, of: Node): boolean {
+function mayTakeAll(who: By, inode: Node): boolean {
   if (who === undefined) return true;
-  const isFlat = [...of.children!.values()].every(({ children }) => children === undefined);
-  return isFlat && can(who, of, "rwx") && (!has(of, 0o1000) || owns(who, of));
+  const isFlat = [...inode.children!.values()].every(({ children }) => children === undefined);
+  return isFlat && can(who, inode, "rwx") && (!has(inode, 0o1000) || owns(who, inode));
 }
 
 function removal(who: By, directory: Node, child: Node): ErrorCode | undefined {
@@ -107,10 +107,10 @@ function removal(who: By, directory: Node, child: Node): ErrorCode | undefined {
 }
 
 /** Nobody runs with the rights of one user what another one made of it. */
-function loseSetId(of: Node): void {
-  if (of.children !== undefined) return;
-  if (has(of, 0o2010)) of.mode &= ~0o2000;
-  of.mode &= ~0o4000;
+function loseSetId(inode: Node): void {
+  if (inode.children !== undefined) return;
+  if (has(inode, 0o2010)) inode.mode &= ~0o2000;
+  inode.mode &= ~0o4000;
 }
 
 class Tree {
@@ -147,54 +147,55 @@ class Tree {
   }
 
   /** What the step is answered; undefined: it is done, in the model too. */
-  expect(of: Step, made: () => InodeId): ErrorCode | undefined {
-    switch (of.kind) {
+  expect(step: Step, made: () => InodeId): ErrorCode | undefined {
+    switch (step.kind) {
       case "file":
       case "mkdir":
-        assert.ok("name" in of && "mode" in of);
-        return this.#make(of, made);
+        assert.ok("name" in step && "mode" in step);
+        return this.#make(step, made);
       case "unlink":
       case "rmdir":
       case "deleteTree":
-        assert.ok("name" in of);
-        return this.#remove(of.kind, of.by, this.at(of.at), of.name);
+        assert.ok("name" in step);
+        return this.#remove(step.kind, step.by, this.at(step.at), step.name);
       case "rename":
       case "link":
-        assert.ok("to" in of);
-        return of.kind === "rename" ? this.#rename(of) : this.#link(of);
+        assert.ok("to" in step);
+        return step.kind === "rename" ? this.#rename(step) : this.#link(step);
       case "chmod":
       case "chown":
       case "touch":
       case "truncate":
-        return this.#change(of, this.at(of.at, true));
+        return this.#change(step, this.at(step.at, true));
     }
   }
 
   #make(
-    of: { kind: string; by: By; at: readonly string[]; name: string; mode: number },
+    step: { kind: string; by: By; at: readonly string[]; name: string; mode: number },
     made: () => InodeId,
   ): ErrorCode | undefined {
-    const at = this.at(of.at);
+    const at = this.at(step.at);
     const refusal = firstOf(
-      [!can(of.by, at, "x"), "PermissionDenied"],
-      [at.children!.has(of.name), "AlreadyExists"],
-      [!can(of.by, at, "w"), "PermissionDenied"],
+      [!can(step.by, at, "x"), "PermissionDenied"],
+      [at.children!.has(step.name), "AlreadyExists"],
+      [!can(step.by, at, "w"), "PermissionDenied"],
     );
     if (refusal !== undefined) return refusal;
-    const isDirectory = of.kind === "mkdir";
+    const isDirectory = step.kind === "mkdir";
     const inherits = has(at, 0o2000);
-    const [uid, gid] = of.by === undefined ? [1000, 1000] : [of.by.uid, of.by.gid];
+    const [uid, gid] = step.by === undefined ? [1000, 1000] : [step.by.uid, step.by.gid];
     const node: Node = {
       inode: made(),
-      mode: of.mode,
+      mode: step.mode,
       uid,
       gid: inherits ? at.gid : gid,
       children: isDirectory ? new Map() : undefined,
     };
-    const runsAsStrangers = of.by !== undefined && !belongs(of.by, node.gid) && has(node, 0o2010);
+    const runsAsStrangers =
+      step.by !== undefined && !belongs(step.by, node.gid) && has(node, 0o2010);
     if (runsAsStrangers && !isDirectory) node.mode &= ~0o2000;
     if (inherits && isDirectory) node.mode |= 0o2000;
-    at.children!.set(of.name, node);
+    at.children!.set(step.name, node);
     return undefined;
   }
 
@@ -215,66 +216,66 @@ class Tree {
     return wrong;
   }
 
-  #link(of: Move): ErrorCode | undefined {
-    const child = this.at(of.at).children!.get(of.name);
-    const to = this.at(of.to);
-    if (!can(of.by, to, "x")) return "PermissionDenied";
+  #link(step: Move): ErrorCode | undefined {
+    const child = this.at(step.at).children!.get(step.name);
+    const to = this.at(step.to);
+    if (!can(step.by, to, "x")) return "PermissionDenied";
     if (child === undefined) return "NotFound";
     const isPlain = !has(child, 0o4000) && !has(child, 0o2010);
-    const mayHold = owns(of.by, child) || (isPlain && can(of.by, child, "rw"));
+    const mayHold = owns(step.by, child) || (isPlain && can(step.by, child, "rw"));
     const refusal = firstOf(
       [child.children !== undefined, "NotPermitted"],
-      [to.children!.has(of.toName), "AlreadyExists"],
+      [to.children!.has(step.toName), "AlreadyExists"],
       [!mayHold, "NotPermitted"],
-      [!can(of.by, to, "w"), "PermissionDenied"],
+      [!can(step.by, to, "w"), "PermissionDenied"],
     );
-    if (refusal === undefined) to.children!.set(of.toName, child);
+    if (refusal === undefined) to.children!.set(step.toName, child);
     return refusal;
   }
 
-  #rename(of: Move): ErrorCode | undefined {
-    const [from, to] = [this.at(of.at), this.at(of.to)];
-    const child = from.children!.get(of.name);
-    const target = to.children!.get(of.toName);
-    if (!can(of.by, from, "x") || !can(of.by, to, "x")) return "PermissionDenied";
+  #rename(step: Move): ErrorCode | undefined {
+    const [from, to] = [this.at(step.at), this.at(step.to)];
+    const child = from.children!.get(step.name);
+    const target = to.children!.get(step.toName);
+    if (!can(step.by, from, "x") || !can(step.by, to, "x")) return "PermissionDenied";
     if (child === undefined) return "NotFound";
     if (target === child) return undefined;
     if (child.children !== undefined && this.contains(child, to)) return "InvalidArgument";
     const moved = child.children !== undefined && from !== to;
     const refusal =
-      removal(of.by, from, child) ??
+      removal(step.by, from, child) ??
       (target === undefined
-        ? firstOf([!can(of.by, to, "w"), "PermissionDenied"])
-        : removal(of.by, to, target)) ??
-      firstOf([moved && !can(of.by, child, "w"), "PermissionDenied"]);
+        ? firstOf([!can(step.by, to, "w"), "PermissionDenied"])
+        : removal(step.by, to, target)) ??
+      firstOf([moved && !can(step.by, child, "w"), "PermissionDenied"]);
     if (refusal !== undefined) return refusal;
     const wrong = target === undefined ? undefined : misfit(child, target);
     if (wrong !== undefined) return wrong;
-    from.children!.delete(of.name);
-    to.children!.set(of.toName, child);
+    from.children!.delete(step.name);
+    to.children!.set(step.toName, child);
     return undefined;
   }
 
-  #change(of: Extract<Step, { kind: string }>, on: Node): ErrorCode | undefined {
-    const who = of.by;
-    if (of.kind === "chmod") {
-      assert.ok("mode" in of);
+  #change(step: Extract<Step, { kind: string }>, on: Node): ErrorCode | undefined {
+    const who = step.by;
+    if (step.kind === "chmod") {
+      assert.ok("mode" in step);
       if (!owns(who, on)) return "NotPermitted";
       const isStranger = who !== undefined && !belongs(who, on.gid);
-      on.mode = isStranger ? of.mode & ~0o2000 : of.mode;
+      on.mode = isStranger ? step.mode & ~0o2000 : step.mode;
       return undefined;
     }
-    if (of.kind === "touch") {
+    if (step.kind === "touch") {
       return firstOf([!owns(who, on) && !can(who, on, "w"), "PermissionDenied"]);
     }
-    if (of.kind === "truncate") {
+    if (step.kind === "truncate") {
       if (on.children !== undefined) return "IsDirectory";
       if (!can(who, on, "w")) return "PermissionDenied";
       if (who !== undefined) loseSetId(on);
       return undefined;
     }
-    assert.ok("uid" in of);
-    const { uid, gid } = of;
+    assert.ok("uid" in step);
+    const { uid, gid } = step;
     if (who !== undefined) {
       const keepsUid = uid === undefined || (owns(who, on) && uid === on.uid);
       const keepsGid =
@@ -304,45 +305,45 @@ function misfit(child: Node, target: Node): ErrorCode | undefined {
   );
 }
 
-function commandOf(tree: Tree, of: Step, size: number): Command {
-  const parent = tree.at(of.at).inode;
+function commandOf(tree: Tree, step: Step, size: number): Command {
+  const parent = tree.at(step.at).inode;
   const none = undefined;
   const attributes = {
     kind: "setAttributes" as const,
-    inode: tree.at(of.at, true).inode,
+    inode: tree.at(step.at, true).inode,
     mode: none,
     uid: none,
     gid: none,
     atime: none,
     mtime: none,
   };
-  switch (of.kind) {
+  switch (step.kind) {
     case "file":
     case "mkdir": {
-      assert.ok("name" in of && "mode" in of);
-      const owner = of.by === undefined ? {} : { uid: of.by.uid, gid: of.by.gid };
-      const fileKind = of.kind === "mkdir" ? "directory" : "file";
-      return createCommand(parent, of.name, { fileKind, mode: of.mode, ...owner });
+      assert.ok("name" in step && "mode" in step);
+      const owner = step.by === undefined ? {} : { uid: step.by.uid, gid: step.by.gid };
+      const fileKind = step.kind === "mkdir" ? "directory" : "file";
+      return createCommand(parent, step.name, { fileKind, mode: step.mode, ...owner });
     }
     case "unlink":
-      assert.ok("name" in of);
-      return { kind: "unlink", parent, name: of.name, held: false };
+      assert.ok("name" in step);
+      return { kind: "unlink", parent, name: step.name, held: false };
     case "rmdir":
     case "deleteTree":
-      assert.ok("name" in of);
-      return { kind: of.kind, parent, name: of.name };
+      assert.ok("name" in step);
+      return { kind: step.kind, parent, name: step.name };
     case "rename":
     case "link": {
-      assert.ok("to" in of);
-      const target = tree.at(of.to).inode;
-      const inode = tree.at(of.at).children!.get(of.name)?.inode ?? (999_999 as InodeId);
-      if (of.kind === "link") return { kind: "link", inode, parent: target, name: of.toName };
+      assert.ok("to" in step);
+      const target = tree.at(step.to).inode;
+      const inode = tree.at(step.at).children!.get(step.name)?.inode ?? (999_999 as InodeId);
+      if (step.kind === "link") return { kind: "link", inode, parent: target, name: step.toName };
       return {
         kind: "rename",
         sourceParent: parent,
-        sourceName: of.name,
+        sourceName: step.name,
         targetParent: target,
-        targetName: of.toName,
+        targetName: step.toName,
         noReplace: false,
       };
     }
@@ -351,11 +352,11 @@ function commandOf(tree: Tree, of: Step, size: number): Command {
     case "touch":
       return { ...attributes, touch: true };
     case "chmod":
-      assert.ok("mode" in of);
-      return { ...attributes, mode: of.mode };
+      assert.ok("mode" in step);
+      return { ...attributes, mode: step.mode };
     case "chown":
-      assert.ok("uid" in of);
-      return { ...attributes, uid: of.uid, gid: of.gid };
+      assert.ok("uid" in step);
+      return { ...attributes, uid: step.uid, gid: step.gid };
   }
 }
 
@@ -366,21 +367,21 @@ describe("permissions", () => {
     await fc.assert(
       fc.asyncProperty(steps, async (run) => {
         const machine = Machine.make();
-        const tree = new Tree((directory) => storeMayHold(machine.inode(directory)));
+        const tree = new Tree((directory) => ufsMayHold(machine.inode(directory)));
         machine.done({ ...commandOf(tree, chmodRoot, 0) });
         const session = machine.openSession();
-        for (const [sequence, of] of run.entries()) {
-          const request = requestOf([commandOf(tree, of, sequence + 1)], {
+        for (const [sequence, step] of run.entries()) {
+          const request = requestOf([commandOf(tree, step, sequence + 1)], {
             session,
             sequence,
             acknowledgedBelow: sequence,
-            caller: of.by,
+            caller: step.by,
           });
           const result = machine.apply(request).results[0]![0]!;
           const made = () => (result.ok ? result.status!.inode : (0 as InodeId));
-          const code = tree.expect(of, made);
+          const code = tree.expect(step, made);
           const seen = result.ok ? undefined : result.code;
-          assert.equal(seen, code, `${JSON.stringify(of)} → ${JSON.stringify(result)}`);
+          assert.equal(seen, code, `${JSON.stringify(step)} → ${JSON.stringify(result)}`);
         }
         for (const node of tree.nodes()) {
           const { mode: bits, uid, gid } = machine.inode(node.inode);

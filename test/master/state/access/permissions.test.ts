@@ -97,9 +97,9 @@ function renameOf(users: Users, from: string, to: string): Of<"rename"> {
   };
 }
 
-function newOf(users: Users, path: string, by: Caller, of: Partial<Of<"create">> = {}) {
+function newOf(users: Users, path: string, by: Caller, overrides: Partial<Of<"create">> = {}) {
   const { parent, name } = at(users, path);
-  return createCommand(parent, name, { uid: by.uid, gid: by.gid, ...of });
+  return createCommand(parent, name, { uid: by.uid, gid: by.gid, ...overrides });
 }
 
 describe("create, by a user", () => {
@@ -413,9 +413,9 @@ describe("content, by a user", () => {
     for (const by of [bob, undefined]) {
       const users = new Users();
       const { machine } = users;
-      const keepers = [machine.worker("one")];
+      const holders = [machine.worker("one")];
       const session = machine.openSession();
-      const { inode } = machine.write("/f", 10, { keepers, session, mode: 0o6777, uid: 1 });
+      const { inode } = machine.write("/f", 10, { holders, session, mode: 0o6777, uid: 1 });
       machine.settle();
       const run = (command: Command) => {
         const result =
@@ -428,7 +428,7 @@ describe("content, by a user", () => {
       run(commitCommand({ inode, writeId, baseVersion, size: 10 }));
       assert.equal(users.mode("/f"), 0o6777, "nothing was written");
       const extents = extentsOver(writeId, 0, 10);
-      run(commitCommand({ inode, writeId, baseVersion, size: 10, extents, keepers }));
+      run(commitCommand({ inode, writeId, baseVersion, size: 10, extents, holders }));
       assert.equal(users.mode("/f"), by === undefined ? 0o6777 : 0o777);
       const told = machine.pending().filter(({ action }) => action.kind === "setAttributes");
       assert.equal(told.length, by === undefined ? 0 : 1);

@@ -1,13 +1,13 @@
-/** What is left in containers that are mostly overwritten is moved: beside any writer, and never over what he wrote. */
+/** What is left in block files that are mostly overwritten is moved: beside any writer, and never over what he wrote. */
 import assert from "node:assert/strict";
 import { rootInodeId, type WorkerId, type WriteId } from "../../../../src/lib/ids.ts";
 import { moveLimit } from "../../../../src/master/state/content/block-file-gc.ts";
-import { containerUse } from "../../../../src/master/state/core/queries.ts";
+import { blockFileUse } from "../../../../src/master/state/core/queries.ts";
 import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
 import { Machine } from "../machine-fixture.ts";
 import { OverwrittenFile } from "../overwritten-file.ts";
 
-describe("evacuation of containers", () => {
+describe("evacuation of block files", () => {
   let machine: Machine;
   let worker: WorkerId;
   let file: OverwrittenFile;
@@ -19,13 +19,13 @@ describe("evacuation of containers", () => {
   }
   beforeEach(() => begin());
 
-  const start = () => machine.done({ kind: "startEvacuation", inode: file.inode }).writeId!;
+  const start = () => machine.done({ kind: "startBlockFileGc", inode: file.inode }).writeId!;
   const move = (writeId: WriteId, extents: readonly Extent[]) =>
-    ({ kind: "moveExtents", inode: file.inode, writeId, keepers: [worker], extents }) as const;
+    ({ kind: "moveExtents", inode: file.inode, writeId, holders: [worker], extents }) as const;
   const end = (deadBytes: number) =>
-    machine.done({ kind: "endEvacuation", inode: file.inode, deadBytes });
+    machine.done({ kind: "endBlockFileGc", inode: file.inode, deadBytes });
 
-  /** Bytes 90 to 100 and 160 to 200 are left of a container of 200. */
+  /** Bytes 90 to 100 and 160 to 200 are left of a block file of 200. */
   async function leftovers() {
     const sparse = file.write(0, 200);
     file.write(100, 160);
@@ -72,8 +72,8 @@ describe("evacuation of containers", () => {
     it("neither for what is appended, nor for a file that is emptied", () => {
       for (let at = 0; at < 10_000; at += 1000) file.write(at, at + 1000);
       machine.done({ kind: "truncate", inode: file.inode, size: 0 });
-      assert.equal(file.of.evacuation, undefined);
-      machine.refused("InvalidArgument", { kind: "startEvacuation", inode: file.inode });
+      assert.equal(file.of.blockFileGc, undefined);
+      machine.refused("InvalidArgument", { kind: "startBlockFileGc", inode: file.inode });
     });
 
     it("until all is dealt with that was lost, also while it was looked at", () => {
@@ -84,27 +84,27 @@ describe("evacuation of containers", () => {
       end(10_000);
       assert.ok(file.isWanted);
       end(10_000);
-      assert.deepEqual([file.isWanted, file.of.evacuation?.deadBytes], [false, 100]);
+      assert.deepEqual([file.isWanted, file.of.blockFileGc?.deadBytes], [false, 100]);
     });
   });
 
-  it("leaves the container to the garbage, and the file as it was", async () => {
+  it("leaves the block file to the garbage, and the file as it was", async () => {
     const { sparse, extents } = await leftovers();
     const before = file.of;
     const writeId = start();
-    assert.equal(containerUse(machine.state, { inode: file.inode, writeId }), "writing");
+    assert.equal(blockFileUse(machine.state, { inode: file.inode, writeId }), "writing");
     assert.equal(machine.done(move(writeId, extents)).id, 2);
     const [first, , last] = await places();
     assert.deepEqual(first, [90, 10, writeId, 0]);
     assert.deepEqual(last, [160, 40, writeId, 10]);
     assert.deepEqual({ ...file.of, placement: undefined }, before);
     assert.ok(file.of.placement! > writeId);
-    const { references, size, keepers } = file.container(writeId)!;
-    assert.deepEqual([references, size, keepers], [2, 50, [worker]]);
+    const { references, size, holders } = file.blockFile(writeId)!;
+    assert.deepEqual([references, size, holders], [2, 50, [worker]]);
     machine.clusterTimeMs += 1000;
     const keys = machine.state.entries("garbage/").map(([key]) => key);
     machine.done({ kind: "reapGarbage", keys });
-    assert.equal(file.container(sparse), undefined);
+    assert.equal(file.blockFile(sparse), undefined);
   });
 
   it("moves of what is written meanwhile only the bytes before that", async () => {
@@ -121,7 +121,7 @@ describe("evacuation of containers", () => {
     ]);
   });
 
-  it("moves no extent that has grown, or has other bytes of the same container", async () => {
+  it("moves no extent that has grown, or has other bytes of the same block file", async () => {
     file.churn();
     file.write(200, 210, { release: false });
     file.write(300, 310, { release: false });
@@ -130,13 +130,13 @@ describe("evacuation of containers", () => {
     file.write(310, 320, { release: false });
     file.write(200, 210, { release: false });
     assert.equal(machine.done(move(writeId, extents)).id, 0);
-    assert.equal(containerUse(machine.state, { inode: file.inode, writeId }), "unknown");
+    assert.equal(blockFileUse(machine.state, { inode: file.inode, writeId }), "unknown");
   });
 
-  it("is one at a time: what was under way is nobody's", async () => {
+  it("is one at a time: what was in flight is nobody's", async () => {
     const { extents } = await leftovers();
     const [first, second] = [start(), start()];
-    assert.equal(containerUse(machine.state, { inode: file.inode, writeId: first }), "unknown");
+    assert.equal(blockFileUse(machine.state, { inode: file.inode, writeId: first }), "unknown");
     machine.refused("Stale", move(first, extents));
     end(0);
     machine.refused("Stale", move(second, extents));
@@ -145,13 +145,13 @@ describe("evacuation of containers", () => {
     machine.refused("Stale", move(third, extents));
   });
 
-  it("is for a bounded number of extents in one block, with keepers", async () => {
+  it("is for a bounded number of extents in one block, with holders", async () => {
     const { extents } = await leftovers();
     const writeId = start();
     const empty = { ...extents[0]!, length: 0 };
     machine.refused("InvalidArgument", move(writeId, Array(moveLimit + 1).fill(empty)));
     machine.refused("InvalidArgument", move(writeId, [...extents, ...extents, ...extents]));
-    machine.refused("InvalidArgument", { ...move(writeId, extents), keepers: [] });
+    machine.refused("InvalidArgument", { ...move(writeId, extents), holders: [] });
     machine.refused("NotPermitted", move(writeId, extents), machine.openSession());
   });
 

@@ -9,8 +9,8 @@ import {
 } from "../../../../src/lib/ids.ts";
 import { fewExtents } from "../../../../src/master/state/content/compaction.ts";
 import { replaceLimit } from "../../../../src/master/state/content/extent-rows.ts";
-import { compactKey, containerKey } from "../../../../src/master/state/core/keys.ts";
-import { containerOf, containerUse } from "../../../../src/master/state/core/queries.ts";
+import { compactKey, blockFileKey } from "../../../../src/master/state/core/keys.ts";
+import { blockFileOf, blockFileUse } from "../../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
 import { blockSizeBytes, commitCommand, createCommand, Machine } from "../machine-fixture.ts";
@@ -56,7 +56,7 @@ class Scattered {
       };
     });
     const size = Math.max(status!.size, offsets.at(-1)! + length);
-    const of = { inode, writeId: writeId!, size, extents, keepers: [worker], release: true };
+    const of = { inode, writeId: writeId!, size, extents, holders: [worker], release: true };
     machine.done(commitCommand({ ...of, baseVersion: status!.version }), session);
   }
 
@@ -70,7 +70,7 @@ class Scattered {
   }
 
   compactCommand(writeId: WriteId): Extract<Command, { kind: "compactContent" }> {
-    return { kind: "compactContent", inode: this.inode, writeId, keepers: [this.worker] };
+    return { kind: "compactContent", inode: this.inode, writeId, holders: [this.worker] };
   }
 
   isWanted(): boolean {
@@ -91,8 +91,8 @@ describe("compaction of extents", function () {
     // 800 extents are 16 blocks.
     assert.equal(world.of.extentCount, count - 800 + 16);
     assert.deepEqual([world.of.version, world.of.size, world.of.mtime], [version, size, mtime]);
-    const made = containerOf(world.machine.state, world.inode, writeId)!;
-    assert.deepEqual([made.references, made.size, made.keepers], [16, 1600, [world.worker]]);
+    const made = blockFileOf(world.machine.state, world.inode, writeId)!;
+    assert.deepEqual([made.references, made.size, made.holders], [16, 1600, [world.worker]]);
     world.end();
     assert.ok(!world.isWanted());
   });
@@ -108,22 +108,22 @@ describe("compaction of extents", function () {
     assert.ok(world.of.placement! > writeId);
   });
 
-  it("gives the containers that it takes the place of to the garbage, once nothing else names them", () => {
+  it("gives the block files that it takes the place of to the garbage, once nothing else names them", () => {
     const world = new Scattered();
     const { machine, inode } = world;
-    const before = machine.state.entries("container/").length;
+    const before = machine.state.entries("blockFile/").length;
     machine.done(world.compactCommand(world.start(0, 2 * replaceLimit - 1)));
     machine.done(world.compactCommand(world.start(2 * replaceLimit - 1, 2 * count - 1)));
-    assert.equal(machine.state.entries("container/").length, before + 2);
+    assert.equal(machine.state.entries("blockFile/").length, before + 2);
     assert.equal(machine.state.entries("garbage/").length, before);
     machine.clusterTimeMs += 1000;
     const keys = machine.state.entries("garbage/").map(([key]) => key);
     machine.done({ kind: "reapGarbage", keys });
-    assert.equal(machine.state.entries("container/").length, 2);
-    assert.ok(machine.state.get(containerKey(inode, world.of.compaction!.done!)));
+    assert.equal(machine.state.entries("blockFile/").length, 2);
+    assert.ok(machine.state.get(blockFileKey(inode, world.of.compaction!.done!)));
   });
 
-  it("is over as soon as a byte of its range is written, cut or replaced, and its container is nobody's", () => {
+  it("is over as soon as a byte of its range is written, cut or replaced, and its block file is nobody's", () => {
     const changes: ((world: Scattered) => void)[] = [
       (world) => world.write([1599]),
       (world) => world.write([0]),
@@ -138,9 +138,9 @@ describe("compaction of extents", function () {
       const world = new Scattered();
       const { machine, inode } = world;
       const writeId = world.start();
-      assert.equal(containerUse(machine.state, { inode, writeId }), "writing");
+      assert.equal(blockFileUse(machine.state, { inode, writeId }), "writing");
       change(world);
-      assert.equal(containerUse(machine.state, { inode, writeId }), "unknown");
+      assert.equal(blockFileUse(machine.state, { inode, writeId }), "unknown");
       machine.refused("Stale", world.compactCommand(writeId));
     }
   });
@@ -183,7 +183,7 @@ describe("compaction of extents", function () {
     assert.equal(wanted(), 0);
   });
 
-  it("is for ranges of a bounded number of extents, with keepers, that become fewer", () => {
+  it("is for ranges of a bounded number of extents, with holders, that become fewer", () => {
     const world = new Scattered();
     const { machine, inode } = world;
     for (const [from, to] of [
@@ -199,7 +199,7 @@ describe("compaction of extents", function () {
     machine.refused("InvalidArgument", world.compactCommand(one));
     world.end(one);
     const nobody = world.start();
-    machine.refused("InvalidArgument", { ...world.compactCommand(nobody), keepers: [] });
+    machine.refused("InvalidArgument", { ...world.compactCommand(nobody), holders: [] });
     const { session } = world;
     machine.refused("NotPermitted", { kind: "startCompaction", inode, from: 0, to: 9 }, session);
   });
@@ -260,22 +260,22 @@ describe("a commit over very many extents", function () {
       extents.push({ fileOffset: at, length, writeId: writeId!, blockIndex, offset: 0 });
     }
     const { version, size } = status!;
-    const keepers = [worker];
-    const of = { inode, writeId: writeId!, size, extents, keepers, release: true };
+    const holders = [worker];
+    const of = { inode, writeId: writeId!, size, extents, holders, release: true };
     const command = commitCommand({ ...of, baseVersion: version });
-    let most = 0;
+    let max = 0;
     let parts = 0;
     for (; ; parts++) {
       const before = machine.state.rowsUsed;
       const result = machine.run(command, session);
-      most = Math.max(most, machine.state.rowsUsed - before);
+      max = Math.max(max, machine.state.rowsUsed - before);
       if (result.ok) break;
       assert.deepEqual([result.code, world.of.version], ["Busy", version + parts + 1]);
       const stale = commitCommand({ ...of, baseVersion: version - 1 });
       machine.refused("VersionConflict", stale, session);
     }
     assert.equal(parts, 3);
-    assert.ok(most < 5 * replaceLimit, `${String(most)} rows`);
+    assert.ok(max < 5 * replaceLimit, `${String(max)} rows`);
     machine.isChecked = true;
     assert.equal(world.of.extentCount, extents.length);
     machine.refused("LeaseLost", command, session);

@@ -30,7 +30,7 @@ class Costs {
   readonly session: SessionId = this.machine.openSession();
   readonly worker: WorkerId = this.machine.worker("w");
   /** Of the dearest command since it was set to 0. */
-  most = 0;
+  max = 0;
 
   constructor() {
     this.machine.isChecked = false;
@@ -40,7 +40,7 @@ class Costs {
     const { state } = this.machine;
     const before = state.rowsUsed;
     const result = this.machine.done(command, session);
-    this.most = Math.max(this.most, state.rowsUsed - before);
+    this.max = Math.max(this.max, state.rowsUsed - before);
     return result;
   }
 
@@ -57,7 +57,7 @@ class Costs {
       blockIndex: (of.at - offset) / blockSizeBytes,
     };
     const command = commitCommand({
-      ...{ inode, writeId: writeId!, extents: [extent], keepers: [this.worker] },
+      ...{ inode, writeId: writeId!, extents: [extent], holders: [this.worker] },
       size: Math.max(status!.size, fileOffset + of.length),
       release: of.release,
     });
@@ -88,7 +88,7 @@ describe("what content costs", function () {
     const inode = costs.file();
     for (let i = 0; i < 1000; i++) costs.write(inode, i, { length: 1, at: i, release: false });
     assert.equal(costs.machine.inode(inode).extentCount, 1000 / blockSizeBytes);
-    assert.ok(costs.most <= few, `${String(costs.most)} rows`);
+    assert.ok(costs.max <= few, `${String(costs.max)} rows`);
   });
 
   it("an append under another lease is as cheap, and so is a write in the middle", () => {
@@ -99,7 +99,7 @@ describe("what content costs", function () {
       costs.write(inode, (i * 389) % 1000, { length: 1, at: 0, release: true });
     }
     assert.equal(costs.machine.inode(inode).extentCount, 1000);
-    assert.ok(costs.most <= few, `${String(costs.most)} rows`);
+    assert.ok(costs.max <= few, `${String(costs.max)} rows`);
   });
 
   it("a sparse file of 1 TiB and a part of an object of as much cost what is written", () => {
@@ -107,7 +107,7 @@ describe("what content costs", function () {
     const { machine } = costs;
     const size = 2 ** 40;
     machine.done(pageOf(rootInodeId, [entryOf("object", { size })]));
-    costs.most = 0;
+    costs.max = 0;
     const sparse = costs.file();
     for (const inode of [sparse, machine.at("/object").id]) {
       costs.done({ kind: "truncate", inode, size }, costs.session);
@@ -118,22 +118,22 @@ describe("what content costs", function () {
       costs.done({ kind: "truncate", inode, size: size / 2 }, costs.session);
       assert.equal(machine.inode(inode).extentCount, 32);
     }
-    assert.ok(costs.most <= 5 * few, `${String(costs.most)} rows`);
+    assert.ok(costs.max <= 5 * few, `${String(costs.max)} rows`);
   });
 
   it("a long tail is cut off at once and taken away in steps, whoever leads then", () => {
     const costs = new Costs();
     const { machine, session } = costs;
     const inode = costs.scattered(1200);
-    costs.most = 0;
+    costs.max = 0;
     costs.done({ kind: "truncate", inode, size: 100 }, session);
     costs.done({ kind: "truncate", inode, size: 5000 }, session);
-    assert.ok(costs.most <= step, `${String(costs.most)} rows`);
+    assert.ok(costs.max <= step, `${String(costs.max)} rows`);
     // What was cut off does not come back, and is not in the way of what lies before.
     costs.write(inode, 50, { length: 1, at: 0, release: true });
     machine.isChecked = true;
     costs.clearAll();
-    assert.ok(costs.most <= step, `${String(costs.most)} rows`);
+    assert.ok(costs.max <= step, `${String(costs.max)} rows`);
     assert.equal(machine.inode(inode).extentCount, 100);
     costs.write(inode, 150, { length: 1, at: 0, release: true });
     assert.equal(machine.inode(inode).extentCount, 101);
@@ -147,7 +147,7 @@ describe("what content costs", function () {
     costs.done({ kind: "truncate", inode, size: 500 }, session);
     const [tail] = machine.state.entries("clearing/");
     costs.done({ kind: "clearExtents", ...clearingOfKey(tail![0]) });
-    costs.most = 0;
+    costs.max = 0;
     costs.done({ kind: "persist", inode });
     const op = machine.pending().at(-1)!;
     for (const stale of machine.pending().slice(0, -1)) machine.ufsDone(stale.id);
@@ -162,7 +162,7 @@ describe("what content costs", function () {
     costs.write(inode, 600, { length: 1, at: 0, release: true });
     machine.isChecked = true;
     costs.clearAll();
-    assert.ok(costs.most <= step, `${String(costs.most)} rows`);
+    assert.ok(costs.max <= step, `${String(costs.max)} rows`);
     assert.equal(machine.inode(inode).extentCount, 1);
   });
 
@@ -186,11 +186,11 @@ describe("what content costs", function () {
     assert.equal(machine.inode(inode).extentCount, 1);
   });
 
-  it("a file of many extents and containers is reclaimed in steps, and leaves nothing", () => {
+  it("a file of many extents and block files is reclaimed in steps, and leaves nothing", () => {
     const costs = new Costs();
     const { machine, session } = costs;
     costs.scattered(1200);
-    costs.most = 0;
+    costs.max = 0;
     costs.done({ kind: "unlink", parent: rootInodeId, name: "a", held: false }, session);
     machine.settle();
     machine.isChecked = true;
@@ -199,9 +199,9 @@ describe("what content costs", function () {
       if (keys.length > 0) costs.done({ kind: "reapGarbage", keys: keys.slice(0, 500) });
       costs.clearAll();
     }
-    assert.ok(costs.most <= step, `${String(costs.most)} rows`);
+    assert.ok(costs.max <= step, `${String(costs.max)} rows`);
     assert.deepEqual(machine.state.entries("garbage/"), []);
-    for (const prefix of ["extent/", "extents/", "clearing/", "container/"]) {
+    for (const prefix of ["extent/", "extents/", "clearing/", "blockFile/"]) {
       assert.deepEqual(machine.state.entries(prefix), []);
     }
   });
@@ -215,12 +215,12 @@ describe("what content costs", function () {
       costs.done({ kind: "unlink", parent: rootInodeId, name, held: false }, session);
     }
     machine.settle();
-    costs.most = 0;
+    costs.max = 0;
     for (let i = 0; i < 20; i++) {
       const keys = machine.state.entries("garbage/").map(([key]) => key);
       if (keys.length > 0) costs.done({ kind: "reapGarbage", keys: keys.slice(0, 500) });
     }
-    assert.ok(costs.most <= 2 * step, `${String(costs.most)} rows`);
+    assert.ok(costs.max <= 2 * step, `${String(costs.max)} rows`);
     assert.deepEqual(machine.state.entries("garbage/"), []);
   });
 });

@@ -1,13 +1,19 @@
 /** A file's bytes against a plain array, whatever is written, cut, persisted and overwritten meanwhile. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import type { InodeId, SessionId, UfsOpId, WorkerId, WriteId } from "../../../../src/lib/ids.ts";
+import type {
+  InodeId,
+  SessionId,
+  WritebackOpId,
+  WorkerId,
+  WriteId,
+} from "../../../../src/lib/ids.ts";
 import { rootInodeId } from "../../../../src/lib/ids.ts";
 import { extentsOf } from "../../../../src/master/reads/listings.ts";
 import { clearStepLimit, decodeExtent } from "../../../../src/master/state/content/extent-rows.ts";
 import { clearingOfKey, extentRange } from "../../../../src/master/state/core/keys.ts";
-import { isMoot } from "../../../../src/master/state/writeback/superseded.ts";
-import { containerOf, containerUse, holesOf } from "../../../../src/master/state/core/queries.ts";
+import { isSuperseded } from "../../../../src/master/state/writeback/superseded.ts";
+import { blockFileOf, blockFileUse, holesOf } from "../../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
 import { followInMemory } from "../history/another-master.ts";
@@ -40,7 +46,7 @@ const step = fc.oneof(
   /** Of one in so many extents. */
   fc.record({ kind: fc.constant("evacuate"), every: fc.integer({ min: 1, max: 20 }) }),
   fc.record({ kind: fc.constant("evacuated") }),
-  fc.record({ kind: fc.constant("endEvacuation"), deadBytes: fc.constantFrom(0, 1, 2 ** 40) }),
+  fc.record({ kind: fc.constant("endBlockFileGc"), deadBytes: fc.constantFrom(0, 1, 2 ** 40) }),
   fc.record({ kind: fc.constant("punch"), from: fc.nat(1500), bytes: fc.nat(1500) }),
   fc.record({ kind: fc.constant("truncate"), size: fc.oneof(fc.nat(500), fc.nat(1500)) }),
   fc.record({ kind: fc.constant("truncateTwice"), sizes: fc.tuple(fc.nat(500), fc.nat(500)) }),
@@ -95,10 +101,10 @@ const evacuatedBesideWrite: Step[] = [
   { kind: "evacuated" },
   { kind: "reap" },
   { kind: "evacuate", every: 1 },
-  { kind: "endEvacuation", deadBytes: 1 },
+  { kind: "endBlockFileGc", deadBytes: 1 },
 ];
 
-/** One file, one writer that appends to its container, and the store's object. */
+/** One file, one writer that appends to its block file, and the store's object. */
 class World {
   readonly machine: Machine;
   readonly session: SessionId;
@@ -107,9 +113,9 @@ class World {
   bytes: Byte[];
   /** Fingerprint → the object's bytes; the store has the latest. */
   readonly objects = new Map<string, readonly Byte[]>();
-  /** Bytes of containers by write id. */
-  readonly containers = new Map<WriteId, Byte[]>();
-  /** A session that reads: the version that it holds, and where the bytes of it lie in containers. */
+  /** Bytes of block files by write id. */
+  readonly blockFiles = new Map<WriteId, Byte[]>();
+  /** A session that reads: the version that it holds, and where the bytes of it lie in block files. */
   readonly reader: SessionId;
   held: { version: number; extents: readonly Extent[] } | undefined;
   /** What a worker has read to put it together, and the write id of that. */
@@ -117,7 +123,7 @@ class World {
   /** What a worker has read to move it. */
   evacuating: { writeId: WriteId; extents: readonly Extent[] } | undefined;
   /** A persist that a worker executes: it read the content when it started. */
-  underWay: { op: UfsOpId; bytes: readonly Byte[]; version: number } | undefined;
+  inFlight: { op: WritebackOpId; bytes: readonly Byte[]; version: number } | undefined;
 
   constructor(size: number) {
     this.machine = Machine.make();
@@ -139,29 +145,29 @@ class World {
     this.inode = this.machine.at("/m/x").id;
   }
 
-  do(of: Step): void {
+  do(step: Step): void {
     const { machine, inode } = this;
-    if ("ranges" in of) this.write(of.ranges, of.release, of.cutTo);
-    else if ("count" in of) this.scatter(of.at, of.count);
-    else if ("keeps" in of) {
-      this.scatter(of.at, 700);
-      this.truncate(of.at + of.keeps);
-    } else if ("over" in of) this.cover(of.over);
-    else if ("bytes" in of) this.punch(of.from, of.from + of.bytes);
-    else if ("length" in of) this.compact(of.from, of.length);
-    else if ("how" in of) this.compacted(of.how);
-    else if (of.kind === "compactedAll") this.compactedAll();
-    else if ("every" in of) this.evacuate(of.every);
-    else if (of.kind === "evacuated") this.evacuated();
-    else if (of.kind === "endEvacuation") this.endEvacuation(of.deadBytes);
-    else if ("size" in of) this.truncate(of.size);
-    else if ("sizes" in of) this.truncate(...of.sizes);
-    else if (of.kind === "start") this.start();
-    else if ("fails" in of) this.finish(of.fails);
-    else if (of.kind === "persist") machine.done({ kind: "persist", inode });
-    else if (of.kind === "clear") this.clear();
-    else if (of.kind === "retain") this.retain();
-    else if (of.kind === "letGo") this.letGo("version" in of && of.version);
+    if ("ranges" in step) this.write(step.ranges, step.release, step.cutTo);
+    else if ("count" in step) this.scatter(step.at, step.count);
+    else if ("keeps" in step) {
+      this.scatter(step.at, 700);
+      this.truncate(step.at + step.keeps);
+    } else if ("over" in step) this.cover(step.over);
+    else if ("bytes" in step) this.punch(step.from, step.from + step.bytes);
+    else if ("length" in step) this.compact(step.from, step.length);
+    else if ("how" in step) this.compacted(step.how);
+    else if (step.kind === "compactedAll") this.compactedAll();
+    else if ("every" in step) this.evacuate(step.every);
+    else if (step.kind === "evacuated") this.evacuated();
+    else if (step.kind === "endBlockFileGc") this.endBlockFileGc(step.deadBytes);
+    else if ("size" in step) this.truncate(step.size);
+    else if ("sizes" in step) this.truncate(...step.sizes);
+    else if (step.kind === "start") this.start();
+    else if ("fails" in step) this.finish(step.fails);
+    else if (step.kind === "persist") machine.done({ kind: "persist", inode });
+    else if (step.kind === "clear") this.clear();
+    else if (step.kind === "retain") this.retain();
+    else if (step.kind === "letGo") this.letGo("version" in step && step.version);
     else this.reap();
   }
 
@@ -177,7 +183,7 @@ class World {
     const { version, source } = machine.inode(inode);
     if (this.held !== undefined) return;
     machine.done({ kind: "retain", inode, version }, this.reader);
-    // Bytes that the store has are its own matter, and what was read of a container before it was persisted is there now.
+    // Bytes that the store has are its own matter, and what was read of a block file before it was persisted is there now.
     const extents = this.#stored().filter(({ writeId }) => writeId !== source?.writeId);
     this.held = { version, extents };
   }
@@ -191,7 +197,7 @@ class World {
     this.held = undefined;
   }
 
-  /** What is held can be read: its containers are kept, or the store has what is in them. */
+  /** What is held can be read: its block files are kept, or the store has what is in them. */
   checkHeld(): void {
     const { machine, inode, held } = this;
     if (held === undefined) return;
@@ -199,7 +205,7 @@ class World {
     const extents = held.extents.filter(({ writeId }) => writeId !== adopted);
     this.held = { ...held, extents };
     for (const { writeId } of extents) {
-      const kept = containerOf(machine.state, inode, writeId);
+      const kept = blockFileOf(machine.state, inode, writeId);
       assert.ok(kept, `version ${String(held.version)} is read, and ${String(writeId)} is gone`);
     }
   }
@@ -239,8 +245,8 @@ class World {
     }
     const leased = machine.done({ kind: "lease", inode }, this.session);
     const writeId = leased.writeId!;
-    const container = this.containers.get(writeId) ?? [];
-    this.containers.set(writeId, container);
+    const blockFile = this.blockFiles.get(writeId) ?? [];
+    this.blockFiles.set(writeId, blockFile);
     const extents: Extent[] = [];
     const cut: Command[] = cutTo === undefined ? [] : [{ kind: "truncate", inode, size: cutTo }];
     const isCut = cutTo !== undefined && cutTo !== this.bytes.length;
@@ -249,7 +255,7 @@ class World {
     let end = 0;
     for (const { at, length } of [...ranges].sort((a, b) => a.at - b.at)) {
       for (let fileOffset = Math.max(at, end); fileOffset < at + length; ) {
-        const place = container.length;
+        const place = blockFile.length;
         const offset = place % blockSizeBytes;
         const part = Math.min(at + length - fileOffset, blockSizeBytes - offset);
         const blockIndex = (place - offset) / blockSizeBytes;
@@ -257,7 +263,7 @@ class World {
         while (this.bytes.length < fileOffset) this.bytes.push(0);
         for (let i = 0; i < part; i++) {
           const byte = `write ${String(writeId)} ${String(place + i)}`;
-          container.push(byte);
+          blockFile.push(byte);
           this.bytes[fileOffset + i] = byte;
         }
         fileOffset += part;
@@ -272,7 +278,7 @@ class World {
       baseVersion: isCut ? version + 1 : version,
       size,
       extents,
-      keepers: [this.worker],
+      holders: [this.worker],
       release,
     });
     machine.allDone([...cut, commit], this.session);
@@ -286,25 +292,25 @@ class World {
     const before = [...this.bytes];
     const leased = machine.done({ kind: "lease", inode }, this.session);
     const writeId = leased.writeId!;
-    const container = this.containers.get(writeId) ?? [];
-    this.containers.set(writeId, container);
+    const blockFile = this.blockFiles.get(writeId) ?? [];
+    this.blockFiles.set(writeId, blockFile);
     const extents: Extent[] = [];
     const to = 2800 - over;
     for (let fileOffset = over; fileOffset < to; ) {
-      const place = container.length;
+      const place = blockFile.length;
       const offset = place % blockSizeBytes;
       const length = Math.min(to - fileOffset, blockSizeBytes - offset);
       const blockIndex = (place - offset) / blockSizeBytes;
       extents.push({ fileOffset, length, writeId, blockIndex, offset });
       for (let i = 0; i < length; i++) {
         this.bytes[fileOffset + i] = `write ${String(writeId)} ${String(place + i)}`;
-        container.push(this.bytes[fileOffset + i]!);
+        blockFile.push(this.bytes[fileOffset + i]!);
       }
       fileOffset += length;
     }
     const { version, size } = leased.status!;
-    const keepers = [this.worker];
-    const of = { inode, writeId, baseVersion: version, size: Math.max(size, to), extents, keepers };
+    const holders = [this.worker];
+    const of = { inode, writeId, baseVersion: version, size: Math.max(size, to), extents, holders };
     for (let parts = 1; ; parts++) {
       const result = machine.run(commitCommand(of), this.session);
       if (result.ok) break;
@@ -341,21 +347,21 @@ class World {
   /** A worker is asked to put a range together, and reads it. */
   compact(from: number, length: number): void {
     const { machine, inode } = this;
-    const of = machine.inode(inode);
-    if (of.compaction?.isWanted !== true) return;
-    const to = Math.min(from + length, of.size, of.cleared?.tailFrom ?? of.size);
+    const node = machine.inode(inode);
+    if (node.compaction?.isWanted !== true) return;
+    const to = Math.min(from + length, node.size, node.cleared?.tailFrom ?? node.size);
     const command = { kind: "startCompaction", inode, from, to } as const;
-    if (of.compaction.running !== undefined) {
+    if (node.compaction.running !== undefined) {
       machine.refused("Busy", command);
       return;
     }
-    if (of.form !== "extents" || from >= to) {
+    if (node.form !== "extents" || from >= to) {
       machine.refused("InvalidArgument", command);
       return;
     }
     const writeId = machine.done(command).writeId!;
     const bytes = this.bytes.slice(from, to);
-    assert.equal(containerUse(machine.state, { inode, writeId }), "writing");
+    assert.equal(blockFileUse(machine.state, { inode, writeId }), "writing");
     this.compacting = { writeId, bytes };
   }
 
@@ -367,18 +373,18 @@ class World {
     const before = machine.inode(inode);
     const ended = { kind: "endCompaction", inode, writeId } as const;
     if (how === "given up") machine.done(ended);
-    const command = { kind: "compactContent", inode, writeId, keepers: [worker] } as const;
+    const command = { kind: "compactContent", inode, writeId, holders: [worker] } as const;
     const result = machine.run(command);
     const { extentCount, compaction, ...after } = machine.inode(inode);
     if (result.ok) {
-      this.containers.set(writeId, [...bytes]);
+      this.blockFiles.set(writeId, [...bytes]);
       assert.ok(extentCount < before.extentCount);
       assert.equal(after.version, before.version);
     } else {
       const isOver = before.compaction?.running?.writeId !== writeId || how === "given up";
       assert.equal(result.code, isOver ? "Stale" : "InvalidArgument", result.detail);
       machine.done(ended);
-      assert.equal(containerUse(machine.state, { inode, writeId }), "unknown");
+      assert.equal(blockFileUse(machine.state, { inode, writeId }), "unknown");
     }
     if (how === "twice" || !result.ok) machine.refused("Stale", command);
     assert.equal(machine.inode(inode).compaction?.running, undefined);
@@ -397,8 +403,8 @@ class World {
   evacuate(every: number): void {
     const { machine, inode } = this;
     // Files of this size lose too little for it to be wanted.
-    if (machine.inode(inode).evacuation?.isWanted !== true) this.#waste();
-    if (machine.inode(inode).evacuation?.isWanted !== true) return;
+    if (machine.inode(inode).blockFileGc?.isWanted !== true) this.#waste();
+    if (machine.inode(inode).blockFileGc?.isWanted !== true) return;
     const extents: Extent[] = [];
     const bytes: Byte[] = [];
     for (const [i, extent] of this.#stored().entries()) {
@@ -406,8 +412,8 @@ class World {
       extents.push(extent);
       bytes.push(...this.bytes.slice(extent.fileOffset, extent.fileOffset + extent.length));
     }
-    const writeId = machine.done({ kind: "startEvacuation", inode }).writeId!;
-    this.containers.set(writeId, bytes);
+    const writeId = machine.done({ kind: "startBlockFileGc", inode }).writeId!;
+    this.blockFiles.set(writeId, bytes);
     this.evacuating = { writeId, extents };
   }
 
@@ -416,27 +422,27 @@ class World {
     if (evacuating === undefined) return;
     this.evacuating = undefined;
     const { version, extentCount } = machine.inode(inode);
-    machine.done({ kind: "moveExtents", inode, keepers: [worker], ...evacuating });
+    machine.done({ kind: "moveExtents", inode, holders: [worker], ...evacuating });
     const after = machine.inode(inode);
     assert.deepEqual([after.version, after.extentCount], [version, extentCount]);
   }
 
   /** What a worker has copied by then is nobody's, and is not moved when it is told late. */
-  endEvacuation(deadBytes: number): void {
+  endBlockFileGc(deadBytes: number): void {
     const { machine, inode, evacuating, worker } = this;
     this.evacuating = undefined;
-    machine.done({ kind: "endEvacuation", inode, deadBytes });
+    machine.done({ kind: "endBlockFileGc", inode, deadBytes });
     if (evacuating === undefined) return;
-    machine.refused("Stale", { kind: "moveExtents", inode, keepers: [worker], ...evacuating });
-    assert.equal(containerUse(machine.state, { inode, writeId: evacuating.writeId }), "unknown");
+    machine.refused("Stale", { kind: "moveExtents", inode, holders: [worker], ...evacuating });
+    assert.equal(blockFileUse(machine.state, { inode, writeId: evacuating.writeId }), "unknown");
   }
 
   /** Writes the first byte behind very many that were overwritten before their commit. */
   #waste(): void {
     const { writeId } = this.machine.done({ kind: "lease", inode: this.inode }, this.session);
-    const container = this.containers.get(writeId!) ?? [];
-    container.length += 10_000_000;
-    this.containers.set(writeId!, container);
+    const blockFile = this.blockFiles.get(writeId!) ?? [];
+    blockFile.length += 10_000_000;
+    this.blockFiles.set(writeId!, blockFile);
     this.write([{ at: 0, length: 1 }], true);
   }
 
@@ -447,8 +453,8 @@ class World {
     const fileOffset = machine.inode(inode).cleared!.tailFrom!;
     const extent = { fileOffset, length: 1, writeId: writeId!, blockIndex: 0, offset: 0 };
     const size = Math.max(status!.size, fileOffset + 1);
-    const keepers = [this.worker];
-    const command = commitCommand({ inode, writeId: writeId!, size, keepers, extents: [extent] });
+    const holders = [this.worker];
+    const command = commitCommand({ inode, writeId: writeId!, size, holders, extents: [extent] });
     machine.refused("Busy", { ...command, baseVersion: status!.version }, session);
   }
 
@@ -467,13 +473,13 @@ class World {
     this.bytes.length = size;
   }
 
-  /** A worker takes the first persist that is worth it and reads the file; moot ones end at once. */
+  /** A worker takes the first persist that is worth it and reads the file; superseded ones end at once. */
   start(): void {
-    if (this.underWay !== undefined) return;
+    if (this.inFlight !== undefined) return;
     for (const op of this.machine.pending()) {
-      if (!isMoot(this.machine.state, op)) {
+      if (!isSuperseded(this.machine.state, op)) {
         const { version } = this.machine.inode(this.inode);
-        this.underWay = { op: op.id, bytes: [...this.bytes], version };
+        this.inFlight = { op: op.id, bytes: [...this.bytes], version };
         return;
       }
       this.machine.ufsDone(op.id);
@@ -481,10 +487,10 @@ class World {
   }
 
   finish(fails: boolean): void {
-    if (this.underWay === undefined) return;
-    const { op, bytes, version } = this.underWay;
+    if (this.inFlight === undefined) return;
+    const { op, bytes, version } = this.inFlight;
     const queued = this.machine.pending().find(({ id }) => id === op)!.action;
-    this.underWay = undefined;
+    this.inFlight = undefined;
     if (fails) {
       this.machine.ufsDone(op, { error: "the store is full" });
       return;
@@ -498,7 +504,7 @@ class World {
     this.machine.run({ kind: "ufsDone", op, fingerprint, error: undefined, ...written });
   }
 
-  /** The file as a reader finds it, through extents, containers and the store. */
+  /** The file as a reader finds it, through extents, block files and the store. */
   async read(): Promise<Byte[]> {
     const { size } = this.machine.inode(this.inode);
     return this.#readBy(await extentsOf(this.machine.state, this.inode, { from: 0, to: size }));
@@ -516,7 +522,7 @@ class World {
       const from =
         source?.writeId === writeId
           ? this.objects.get(source.fingerprint)!
-          : this.containers.get(writeId)!;
+          : this.blockFiles.get(writeId)!;
       for (let i = 0; i < length; i++) {
         bytes[fileOffset + i] = from[blockIndex * blockSizeBytes + offset + i]!;
       }
@@ -603,7 +609,7 @@ describe("content", () => {
           "clearing/",
           "compact/",
           "sparse/",
-          "container/",
+          "blockFile/",
           "kept/",
           "short/",
           "garbage/",

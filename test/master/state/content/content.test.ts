@@ -10,12 +10,12 @@ import type { Timestamp } from "../../../../src/rpc/protocol/namespace.ts";
 import {
   shownSource,
   isKept,
-  isContainerLost,
-  containerOf,
-  containerUse,
+  isBlockFileLost,
+  blockFileOf,
+  blockFileUse,
 } from "../../../../src/master/state/core/queries.ts";
 import {
-  containersOf,
+  blockFilesOf,
   extentsOf,
   garbageBefore,
   isLost,
@@ -113,7 +113,7 @@ describe("the write lease", () => {
     assert.equal(machine.inode(inode).lease?.writeId, writeId, "that was another one");
     machine.done({ kind: "fenceLease", inode, writeId });
     const extents = extentsOver(writeId, 0, 10);
-    const late = commitCommand({ inode, writeId, size: 10, extents, keepers: [worker] });
+    const late = commitCommand({ inode, writeId, size: 10, extents, holders: [worker] });
     machine.refused("LeaseLost", late, session);
     machine.done({ kind: "lease", inode }, other);
     machine.refused("NotPermitted", { kind: "fenceLease", inode, writeId }, session);
@@ -159,16 +159,16 @@ describe("commit", () => {
     const { machine, session, worker, inode, writeId } = opened();
     const extents = extentsOver(writeId, 0, 250);
     const { status } = machine.done(
-      commitCommand({ inode, writeId, size: 250, extents, keepers: [worker], wanted: 2 }),
+      commitCommand({ inode, writeId, size: 250, extents, holders: [worker], wanted: 2 }),
       session,
     );
     assert.deepEqual([status!.version, status!.size], [2, 250]);
     assert.deepEqual(await extentsOf(machine.state, inode, everything), extents);
     assert.deepEqual(await extentsOf(machine.state, inode, { from: 100, to: 200 }), [extents[1]]);
-    assert.deepEqual(containerOf(machine.state, inode, writeId), {
+    assert.deepEqual(blockFileOf(machine.state, inode, writeId), {
       references: 3,
       size: 250,
-      keepers: [worker],
+      holders: [worker],
       since: 1,
       until: undefined,
       staged: undefined,
@@ -188,7 +188,7 @@ describe("commit", () => {
       writeId,
       size: 10,
       extents: extentsOver(writeId, 0, 10),
-      keepers: [worker],
+      holders: [worker],
     });
     machine.refused("LeaseLost", commit, other);
     machine.refused("VersionConflict", { ...commit, baseVersion: 2 }, session);
@@ -210,20 +210,20 @@ describe("commit", () => {
       [{ ...good!, fileOffset: 95 }],
     ];
     for (const extents of bad) {
-      const command = commitCommand({ inode, writeId, size: 100, extents, keepers: [worker] });
+      const command = commitCommand({ inode, writeId, size: 100, extents, holders: [worker] });
       machine.refused("InvalidArgument", command, session);
     }
     const kept = commitCommand({ inode, writeId, size: 100, extents: [good!] });
     machine.refused("InvalidArgument", kept, session);
-    machine.refused("InvalidArgument", { ...kept, keepers: [9 as WorkerId] }, session);
+    machine.refused("InvalidArgument", { ...kept, holders: [9 as WorkerId] }, session);
   });
 
   it("splits what it overwrites, and leaves holes where nothing was written", async () => {
     const { machine, session, worker, inode, writeId } = opened();
-    const keepers = [worker];
+    const holders = [worker];
     const first = extentsOver(writeId, 0, 300);
     machine.done(
-      commitCommand({ inode, writeId, size: 300, extents: first, keepers, release: true }),
+      commitCommand({ inode, writeId, size: 300, extents: first, holders, release: true }),
       session,
     );
     const second = machine.done({ kind: "lease", inode }, session).writeId!;
@@ -232,7 +232,7 @@ describe("commit", () => {
       { fileOffset: 400, length: 10, writeId: second, blockIndex: 1, offset: 0 },
     ];
     machine.done(
-      commitCommand({ inode, writeId: second, baseVersion: 2, size: 500, extents, keepers }),
+      commitCommand({ inode, writeId: second, baseVersion: 2, size: 500, extents, holders }),
       session,
     );
     const [w, v] = [String(writeId), String(second)];
@@ -243,15 +243,15 @@ describe("commit", () => {
       `200+100@${w}.2.0`,
       `400+10@${v}.1.0`,
     ]);
-    assert.equal(containerOf(machine.state, inode, writeId)!.references, 3);
+    assert.equal(blockFileOf(machine.state, inode, writeId)!.references, 3);
   });
 
-  it("makes a container garbage when nothing names it any more, and it is gone after its grace", async () => {
+  it("makes a block file garbage when nothing names it any more, and it is gone after its grace", async () => {
     const { machine, session, worker, inode, writeId } = opened();
-    const keepers = [worker];
+    const holders = [worker];
     const extents = extentsOver(writeId, 0, 100);
     machine.done(
-      commitCommand({ inode, writeId, size: 100, extents, keepers, release: true }),
+      commitCommand({ inode, writeId, size: 100, extents, holders, release: true }),
       session,
     );
     const second = machine.done({ kind: "lease", inode }, session).writeId!;
@@ -263,7 +263,7 @@ describe("commit", () => {
         baseVersion: 2,
         size: 100,
         extents: extentsOver(second, 0, 100),
-        keepers,
+        holders,
       }),
       session,
     );
@@ -273,19 +273,19 @@ describe("commit", () => {
     assert.ok(isKept(machine.state, { worker, inode, writeId }), "readers of the old version");
     machine.done({ kind: "reapGarbage", keys: [...keys, "garbage/nonsense", "inode/x"] });
     assert.ok(!isKept(machine.state, { worker, inode, writeId }));
-    assert.equal(containerUse(machine.state, { inode, writeId }), "unknown");
-    assert.equal(containerUse(machine.state, { inode, writeId: second }), "kept");
+    assert.equal(blockFileUse(machine.state, { inode, writeId }), "unknown");
+    assert.equal(blockFileUse(machine.state, { inode, writeId: second }), "kept");
   });
 
-  it("does not reap a container that is written again under the same lease", async () => {
+  it("does not reap a block file that is written again under the same lease", async () => {
     const { machine, session, worker, inode, writeId } = opened();
-    const keepers = [worker];
+    const holders = [worker];
     const commit = commitCommand({
       inode,
       writeId,
       size: 10,
       extents: extentsOver(writeId, 0, 10),
-      keepers,
+      holders,
     });
     machine.done(commit, session);
     machine.done({ kind: "truncate", inode, size: 0 }, session);
@@ -296,7 +296,7 @@ describe("commit", () => {
     const keys = await garbageBefore(machine.state, 9999, 9);
     assert.equal(keys.length, 1);
     machine.done({ kind: "reapGarbage", keys });
-    assert.deepEqual(await containersOf(machine.state, inode), []);
+    assert.deepEqual(await blockFilesOf(machine.state, inode), []);
   });
 
   it("turns a store's object into extents when a part is overwritten, and still says where the rest is", async () => {
@@ -308,7 +308,7 @@ describe("commit", () => {
     const writeId = machine.done({ kind: "lease", inode: file.id }, session).writeId!;
     const extents = [{ fileOffset: 120, length: 30, writeId, blockIndex: 0, offset: 0 }];
     machine.done(
-      commitCommand({ inode: file.id, writeId, size: 250, extents, keepers: [worker] }),
+      commitCommand({ inode: file.id, writeId, size: 250, extents, holders: [worker] }),
       session,
     );
     const [s, w] = [String(source.writeId), String(writeId)];
@@ -322,7 +322,7 @@ describe("commit", () => {
     assert.deepEqual(machine.inode(file.id).source, { ...source, shown: 250 });
     assert.equal(machine.inode(file.id).extentCount, 1, "what shows of the object has no rows");
     assert.equal(
-      containerUse(machine.state, { inode: file.id, writeId: source.writeId }),
+      blockFileUse(machine.state, { inode: file.id, writeId: source.writeId }),
       "source",
     );
   });
@@ -334,7 +334,7 @@ describe("commit", () => {
       writeId,
       size: 100,
       extents: extentsOver(writeId, 0, 100),
-      keepers: [worker],
+      holders: [worker],
     });
     const extents = [{ fileOffset: 50, length: 10, writeId, blockIndex: 1, offset: 0 }];
     const { results } = machine.apply(
@@ -356,7 +356,7 @@ describe("commit", () => {
     machine.wallSeconds += 50;
     const timesAfter = (seenAt: Timestamp) => {
       const { version: baseVersion } = machine.inode(inode);
-      const content = { size: 10, extents: extentsOver(writeId, 0, 10), keepers: [worker] };
+      const content = { size: 10, extents: extentsOver(writeId, 0, 10), holders: [worker] };
       const command = commitCommand({ inode, writeId, baseVersion, seenAt, ...content });
       const { mtime, ctime } = machine.done(command, session).status!;
       return [mtime, ctime];
@@ -396,7 +396,7 @@ describe("truncate", () => {
     const { machine, session, worker, inode, writeId } = opened();
     const extents = extentsOver(writeId, 0, 250);
     machine.done(
-      commitCommand({ inode, writeId, size: 250, extents, keepers: [worker], release: true }),
+      commitCommand({ inode, writeId, size: 250, extents, holders: [worker], release: true }),
       session,
     );
     assert.equal(machine.done({ kind: "truncate", inode, size: 130 }).status!.version, 3);
@@ -454,7 +454,7 @@ describe("unlinked files", () => {
     assert.deepEqual(await garbageBefore(machine.state, 9999, 9), []);
     const extents = extentsOver(writeId, 0, 10);
     machine.done(
-      commitCommand({ inode, writeId, size: 10, extents, keepers: [worker], release: true }),
+      commitCommand({ inode, writeId, size: 10, extents, holders: [worker], release: true }),
       session,
     );
     const keys = await garbageBefore(machine.state, 9999, 9);
@@ -464,7 +464,7 @@ describe("unlinked files", () => {
     machine.done({ kind: "releaseLease", inode, writeId: other }, session);
     machine.done({ kind: "reapGarbage", keys: await garbageBefore(machine.state, 9999, 9) });
     assert.equal(machine.inode(inode), undefined);
-    for (const prefix of ["extent/", "container/", "kept/", "garbage/", "lease/"]) {
+    for (const prefix of ["extent/", "blockFile/", "kept/", "garbage/", "lease/"]) {
       assert.deepEqual(machine.state.entries(prefix), [], prefix);
     }
   });
@@ -480,7 +480,7 @@ describe("versions that are read", () => {
       write: (): WriteId => {
         const leased = machine.done({ kind: "lease", inode }, session);
         const id = leased.writeId!;
-        const command = commitCommand({ inode, writeId: id, size: 1, keepers: [worker] });
+        const command = commitCommand({ inode, writeId: id, size: 1, holders: [worker] });
         const extents = extentsOver(id, 0, 1);
         const baseVersion = leased.status!.version;
         machine.done({ ...command, extents, baseVersion, release: true }, session);
@@ -491,13 +491,13 @@ describe("versions that are read", () => {
         const keys = machine.state.entries("garbage/").map(([key]) => key);
         machine.done({ kind: "reapGarbage", keys });
       },
-      containers: async () =>
-        (await containersOf(machine.state, inode)).map(({ writeId: id }) => id),
+      blockFiles: async () =>
+        (await blockFilesOf(machine.state, inode)).map(({ writeId: id }) => id),
     };
   }
 
   it("keep what they are made of until they are let go, and nothing of the versions that came between", async () => {
-    const { machine, inode, write, reap, containers } = writer();
+    const { machine, inode, write, reap, blockFiles } = writer();
     const reader = machine.openSession();
     write();
     const read = write();
@@ -509,31 +509,31 @@ describe("versions that are read", () => {
     const last = write();
     reap();
     // The version after the one that is read is kept beside it: who commits does not know who reads.
-    const kept = await containers();
+    const kept = await blockFiles();
     assert.ok(kept.includes(read) && kept.includes(last) && kept.length <= 3, String(kept));
     reap();
-    assert.deepEqual(await containers(), kept);
+    assert.deepEqual(await blockFiles(), kept);
     machine.done({ kind: "release", inode, version }, reader);
     reap();
-    assert.deepEqual(await containers(), [last]);
+    assert.deepEqual(await blockFiles(), [last]);
     assert.equal(machine.inode(inode).holds, 1, "the file stays held");
     machine.done({ kind: "release", inode }, reader);
     assert.equal(machine.inode(inode).holds, 0);
   });
 
   it("are let go by the end of the session, with the file that has no name any more", async () => {
-    const { machine, inode, write, reap, containers } = writer();
+    const { machine, inode, write, reap, blockFiles } = writer();
     const reader = machine.openSession();
     const read = write();
     machine.done({ kind: "retain", inode, version: 2 }, reader);
     const last = write();
     machine.done({ kind: "unlink", parent: rootInodeId, name: "a", held: false });
     reap();
-    assert.deepEqual(await containers(), [read, last]);
+    assert.deepEqual(await blockFiles(), [read, last]);
     machine.done({ kind: "closeSession", session: reader });
     reap();
     assert.equal(machine.inode(inode), undefined);
-    assert.deepEqual(machine.state.entries("container/"), []);
+    assert.deepEqual(machine.state.entries("blockFile/"), []);
     assert.deepEqual(machine.state.entries("reading/"), []);
   });
 
@@ -548,17 +548,17 @@ describe("versions that are read", () => {
 });
 
 describe("lost files", () => {
-  it("L9: follow from the state alone: lost with the last keeper, whole again with the first", async () => {
+  it("L9: follow from the state alone: lost with the last holder, whole again with the first", async () => {
     const machine = Machine.make();
-    const keepers = [machine.worker("w1"), machine.worker("w2")];
+    const holders = [machine.worker("w1"), machine.worker("w2")];
     const session = machine.openSession();
-    const { inode, writeId } = machine.write("/a", 50, { keepers, session });
-    const [first, second] = keepers as [WorkerId, WorkerId];
+    const { inode, writeId } = machine.write("/a", 50, { holders, session });
+    const [first, second] = holders as [WorkerId, WorkerId];
     machine.done({ kind: "workerLost", worker: first });
     assert.equal(await isLost(machine.state, inode), false);
     machine.done({ kind: "workerLost", worker: second });
     assert.equal(await isLost(machine.state, inode), true);
-    assert.ok(isContainerLost(machine.state, containerOf(machine.state, inode, writeId)!));
+    assert.ok(isBlockFileLost(machine.state, blockFileOf(machine.state, inode, writeId)!));
     const lost: InodeId[] = [];
     for await (const each of lostFilesOf(machine.state, second)) lost.push(each);
     assert.deepEqual(lost, [inode]);
@@ -567,25 +567,25 @@ describe("lost files", () => {
   });
 });
 
-describe("keepers that are there without the bytes", () => {
+describe("holders that are there without the bytes", () => {
   function prepared() {
     const machine = Machine.make();
-    const keepers = [machine.worker("w1"), machine.worker("w2")] as [WorkerId, WorkerId];
+    const holders = [machine.worker("w1"), machine.worker("w2")] as [WorkerId, WorkerId];
     const session = machine.openSession();
-    return { machine, keepers, session, ...machine.write("/a", 50, { keepers, session }) };
+    return { machine, holders, session, ...machine.write("/a", 50, { holders, session }) };
   }
-  const keepersOf = (machine: Machine, inode: InodeId, writeId: WriteId) =>
-    containerOf(machine.state, inode, writeId)?.keepers;
+  const holdersOf = (machine: Machine, inode: InodeId, writeId: WriteId) =>
+    blockFileOf(machine.state, inode, writeId)?.holders;
 
-  it("lose the duty; without any keeper the file is lost, also after the worker registers again", async () => {
-    const { machine, keepers, inode, writeId } = prepared();
-    const containers = [{ inode, writeId }];
-    machine.done({ kind: "keeperGone", worker: keepers[0], containers });
-    assert.deepEqual(keepersOf(machine, inode, writeId), [keepers[1]]);
-    assert.equal(isKept(machine.state, { worker: keepers[0], inode, writeId }), false);
+  it("lose the duty; without any holder the file is lost, also after the worker registers again", async () => {
+    const { machine, holders, inode, writeId } = prepared();
+    const blockFiles = [{ inode, writeId }];
+    machine.done({ kind: "holderGone", worker: holders[0], blockFiles });
+    assert.deepEqual(holdersOf(machine, inode, writeId), [holders[1]]);
+    assert.equal(isKept(machine.state, { worker: holders[0], inode, writeId }), false);
     assert.equal(await isLost(machine.state, inode), false);
-    machine.done({ kind: "keeperGone", worker: keepers[1], containers });
-    assert.deepEqual(keepersOf(machine, inode, writeId), []);
+    machine.done({ kind: "holderGone", worker: holders[1], blockFiles });
+    assert.deepEqual(holdersOf(machine, inode, writeId), []);
     assert.equal(await isLost(machine.state, inode), true);
     machine.worker("w2");
     assert.equal(await isLost(machine.state, inode), true);
@@ -593,34 +593,34 @@ describe("keepers that are there without the bytes", () => {
     assert.equal(await isLost(machine.state, inode), false, "nothing names the bytes any more");
   });
 
-  it("stay keepers of what is being written: the bytes may be there again", () => {
-    const { machine, keepers, session, inode } = prepared();
+  it("stay holders of what is being written: the bytes may be there again", () => {
+    const { machine, holders, session, inode } = prepared();
     const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
     const extents = extentsOver(writeId, 0, 50);
-    const commit = { inode, writeId, baseVersion: 2, size: 50, extents, keepers };
+    const commit = { inode, writeId, baseVersion: 2, size: 50, extents, holders };
     machine.done(commitCommand(commit), session);
-    const containers = [{ inode, writeId }];
-    machine.done({ kind: "keeperGone", worker: keepers[0], containers });
-    assert.deepEqual(keepersOf(machine, inode, writeId), keepers);
+    const blockFiles = [{ inode, writeId }];
+    machine.done({ kind: "holderGone", worker: holders[0], blockFiles });
+    assert.deepEqual(holdersOf(machine, inode, writeId), holders);
     machine.done({ kind: "releaseLease", inode, writeId }, session);
-    machine.done({ kind: "keeperGone", worker: keepers[0], containers });
-    assert.deepEqual(keepersOf(machine, inode, writeId), [keepers[1]]);
+    machine.done({ kind: "holderGone", worker: holders[0], blockFiles });
+    assert.deepEqual(holdersOf(machine, inode, writeId), [holders[1]]);
   });
 
   it("pass over what they do not keep, in commands of a bounded size, from the leader alone", () => {
-    const { machine, keepers, session, inode, writeId } = prepared();
+    const { machine, holders, session, inode, writeId } = prepared();
     const others = [
       { inode, writeId: (writeId + 1) as WriteId },
       { inode: 999 as InodeId, writeId },
     ];
-    const gone = { kind: "keeperGone", worker: keepers[0], containers: others } as const;
+    const gone = { kind: "holderGone", worker: holders[0], blockFiles: others } as const;
     machine.done(gone);
     const third = machine.worker("w3");
-    machine.done({ ...gone, worker: third, containers: [{ inode, writeId }] });
-    assert.deepEqual(keepersOf(machine, inode, writeId), keepers);
+    machine.done({ ...gone, worker: third, blockFiles: [{ inode, writeId }] });
+    assert.deepEqual(holdersOf(machine, inode, writeId), holders);
     machine.refused("NotFound", { ...gone, worker: 99 as WorkerId });
     const many = Array.from({ length: 501 }, () => ({ inode, writeId }));
-    machine.refused("InvalidArgument", { ...gone, containers: many });
+    machine.refused("InvalidArgument", { ...gone, blockFiles: many });
     machine.refused("NotPermitted", gone, session);
   });
 });

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, rootInodeId, type WorkerId, type WriteId } from "../../../../src/lib/ids.ts";
 import { checkRows } from "../../../../src/master/fsck/run-check.ts";
-import { containerOf, workerOf } from "../../../../src/master/state/core/queries.ts";
+import { blockFileOf, workerOf } from "../../../../src/master/state/core/queries.ts";
 import { followsModel } from "../../../support/follows-model.ts";
 import { Driver } from "../history/driver.ts";
 import { commitCommand, createCommand, extentsOver } from "../machine-fixture.ts";
@@ -20,12 +20,12 @@ const step = fc.oneof(
   }),
   fc.record({
     kind: fc.constant("write" as const),
-    keepers: fc.uniqueArray(worker, { minLength: 1, maxLength: 3 }),
+    holders: fc.uniqueArray(worker, { minLength: 1, maxLength: 3 }),
     isOpen: fc.boolean(),
   }),
   fc.record({
     kind: fc.constant("write" as const),
-    keepers: fc.uniqueArray(worker, { minLength: 1, maxLength: 3 }),
+    holders: fc.uniqueArray(worker, { minLength: 1, maxLength: 3 }),
     isOpen: fc.constant(true),
   }),
   fc.record({ kind: fc.constant("close" as const), file: fc.nat(6) }),
@@ -46,7 +46,7 @@ type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
 interface File {
   readonly inode: InodeId;
   readonly writeId: WriteId;
-  keepers: readonly WorkerId[];
+  holders: readonly WorkerId[];
   readonly hasContent: boolean;
   isOpen: boolean;
   hasName: boolean;
@@ -67,43 +67,46 @@ describe("workers and what they keep", () => {
       const idOf = (place: number) => ids.get(place) ?? (99 as WorkerId);
       const isStaying = (id: WorkerId) => live.has(id) && !drained.has(id);
 
-      const apply = (of: Step): void => {
-        switch (of.kind) {
+      const apply = (step: Step): void => {
+        switch (step.kind) {
           case "register": {
-            const uuid = workers[of.worker]!;
+            const uuid = workers[step.worker]!;
             const command = { kind: "registerWorker", uuid, host: "h", address: "a:1" } as const;
             const result = driver.run({ ...command, tiers: [] });
             assert.ok(result.ok);
             const id = result.id as WorkerId;
-            assert.equal(ids.get(of.worker) ?? id, id, "it was another one before");
+            assert.equal(ids.get(step.worker) ?? id, id, "it was another one before");
             assert.ok(!forgotten.has(id), "it is one that was forgotten");
-            ids.set(of.worker, id);
+            ids.set(step.worker, id);
             live.add(id);
             return;
           }
           case "lose": {
-            const answer = driver.answer({ kind: "workerLost", worker: idOf(of.worker) });
-            assert.equal(answer, ids.has(of.worker) ? "done" : "NotFound");
-            live.delete(idOf(of.worker));
+            const answer = driver.answer({ kind: "workerLost", worker: idOf(step.worker) });
+            assert.equal(answer, ids.has(step.worker) ? "done" : "NotFound");
+            live.delete(idOf(step.worker));
             return;
           }
           case "drain":
           case "stay": {
-            const [id, end] = [idOf(of.worker), of.kind === "stay"];
+            const [id, end] = [idOf(step.worker), step.kind === "stay"];
             const isLast = ![...live].some((each) => each !== id && isStaying(each));
             const code = !end && !drained.has(id) && isLast ? "Unavailable" : "done";
             const answer = driver.answer({ kind: "drainWorker", worker: id, end });
-            assert.equal(answer, ids.has(of.worker) ? code : "NotFound");
+            assert.equal(answer, ids.has(step.worker) ? code : "NotFound");
             if (end) drained.delete(id);
             else if (answer === "done") drained.add(id);
             return;
           }
           case "forget": {
-            const id = idOf(of.worker);
+            const id = idOf(step.worker);
             const answer = driver.answer({ kind: "forgetWorker", worker: id });
-            assert.equal(answer, live.has(id) ? "Busy" : ids.has(of.worker) ? "done" : "NotFound");
+            assert.equal(
+              answer,
+              live.has(id) ? "Busy" : ids.has(step.worker) ? "done" : "NotFound",
+            );
             if (answer !== "done") return;
-            ids.delete(of.worker);
+            ids.delete(step.worker);
             forgotten.add(id);
             return;
           }
@@ -116,26 +119,26 @@ describe("workers and what they keep", () => {
             assert.ok(made.ok);
             const [inode, writeId] = [made.status!.inode, made.writeId!];
             const commit = commitCommand({
-              ...{ inode, writeId, size: 150, release: !of.isOpen },
+              ...{ inode, writeId, size: 150, release: !step.isOpen },
               extents: extentsOver(writeId, 0, 150),
-              keepers: of.keepers.map(idOf),
+              holders: step.holders.map(idOf),
             });
-            const areKnown = of.keepers.every((each) => ids.has(each));
+            const areKnown = step.holders.every((each) => ids.has(each));
             // Nothing is acknowledged that no live worker has.
-            const named = of.keepers.map(idOf);
+            const named = step.holders.map(idOf);
             const areWilling = areKnown && !named.some((each) => drained.has(each));
             const isKept = areWilling && named.some((each) => live.has(each));
             const refusal = areKnown ? "Stale" : "InvalidArgument";
             assert.equal(driver.answer(commit, session), isKept ? "done" : refusal);
-            const keepers = isKept ? named : [];
+            const holders = isKept ? named : [];
             files.push({
-              ...{ inode, writeId, keepers, hasContent: isKept, hasName: true },
-              isOpen: of.isOpen || !isKept,
+              ...{ inode, writeId, holders, hasContent: isKept, hasName: true },
+              isOpen: step.isOpen || !isKept,
             });
             return;
           }
           case "close": {
-            const file = files[of.file];
+            const file = files[step.file];
             if (file === undefined) return;
             const { inode, writeId } = file;
             const answer = driver.answer({ kind: "releaseLease", inode, writeId }, session);
@@ -144,12 +147,12 @@ describe("workers and what they keep", () => {
             return;
           }
           case "remove": {
-            const file = files[of.file];
+            const file = files[step.file];
             if (file === undefined) return;
             const unlink = {
               kind: "unlink",
               parent: rootInodeId,
-              name: String(of.file),
+              name: String(step.file),
             } as const;
             const answer = driver.answer({ ...unlink, held: false });
             assert.equal(answer, file.hasName ? "done" : "NotFound");
@@ -157,36 +160,36 @@ describe("workers and what they keep", () => {
             return;
           }
           case "add": {
-            const [{ size }, id] = [of, idOf(of.worker)];
-            const copied = of.files.flatMap((place) => files[place] ?? []);
-            const containers = copied.map(({ inode, writeId }) => ({ inode, writeId, size }));
+            const [{ size }, id] = [step, idOf(step.worker)];
+            const copied = step.files.flatMap((place) => files[place] ?? []);
+            const blockFiles = copied.map(({ inode, writeId }) => ({ inode, writeId, size }));
             const result = driver.run({
-              ...{ kind: "addKeeper", worker: id, containers },
+              ...{ kind: "addHolder", worker: id, blockFiles },
             });
             if (!isStaying(id)) {
-              assert.equal(result.ok || result.code, ids.has(of.worker) ? "Stale" : "NotFound");
+              assert.equal(result.ok || result.code, ids.has(step.worker) ? "Stale" : "NotFound");
               return;
             }
             const kept = copied.filter((file) => file.hasContent && !file.isOpen && size === 150);
             assert.equal(result.ok && result.id, kept.length);
             for (const file of kept) {
-              if (file.keepers.includes(id)) continue;
+              if (file.holders.includes(id)) continue;
               // In the place of one that is lost, or else drained, if there is any.
               const leaving =
-                file.keepers.find((each) => !live.has(each)) ??
-                file.keepers.find((each) => drained.has(each));
-              file.keepers = [...file.keepers.filter((each) => each !== leaving), id];
+                file.holders.find((each) => !live.has(each)) ??
+                file.holders.find((each) => drained.has(each));
+              file.holders = [...file.holders.filter((each) => each !== leaving), id];
             }
             return;
           }
           case "gone": {
-            const lacking = of.files.flatMap((place) => files[place] ?? []);
-            const containers = lacking.map(({ inode, writeId }) => ({ inode, writeId }));
-            const gone = { kind: "keeperGone", worker: idOf(of.worker), containers } as const;
-            assert.equal(driver.answer(gone), ids.has(of.worker) ? "done" : "NotFound");
+            const lacking = step.files.flatMap((place) => files[place] ?? []);
+            const blockFiles = lacking.map(({ inode, writeId }) => ({ inode, writeId }));
+            const gone = { kind: "holderGone", worker: idOf(step.worker), blockFiles } as const;
+            assert.equal(driver.answer(gone), ids.has(step.worker) ? "done" : "NotFound");
             // What is being written may be there again.
             for (const file of lacking) {
-              if (!file.isOpen) file.keepers = file.keepers.filter((each) => each !== gone.worker);
+              if (!file.isOpen) file.holders = file.holders.filter((each) => each !== gone.worker);
             }
           }
         }
@@ -198,14 +201,14 @@ describe("workers and what they keep", () => {
           const wanted = forgotten.has(id) ? "gone" : live.has(id) ? "live" : "lost";
           assert.deepEqual([state, draining], [wanted, drained.has(id)]);
         }
-        for (const { inode, writeId, keepers } of files) {
-          const found = containerOf(machine.state, inode, writeId)?.keepers ?? [];
-          assert.deepEqual([...found].sort(), [...keepers].sort());
+        for (const { inode, writeId, holders } of files) {
+          const found = blockFileOf(machine.state, inode, writeId)?.holders ?? [];
+          assert.deepEqual([...found].sort(), [...holders].sort());
         }
         const found = checkRows(machine.state.all(), { index: machine.index, buckets: 16 });
         const lost = found.filter((each) => each.check === "lost").map(({ inode }) => inode);
-        const isLost = ({ hasContent, keepers }: File) =>
-          hasContent && keepers.every((each) => !live.has(each));
+        const isLost = ({ hasContent, holders }: File) =>
+          hasContent && holders.every((each) => !live.has(each));
         assert.deepEqual(
           lost,
           files.filter(isLost).map(({ inode }) => inode),

@@ -4,83 +4,83 @@ import fc from "fast-check";
 import type { InodeId, WorkerId, WriteId } from "../../../../src/lib/ids.ts";
 import { firstIdOf } from "../../../../src/master/state/core/keys.ts";
 import {
-  containerOf,
-  isContainerLost,
+  blockFileOf,
+  isBlockFileLost,
   isStaying,
-  liveKeepersOf,
+  liveHoldersOf,
   workerOf,
 } from "../../../../src/master/state/core/queries.ts";
 import { commitCommand, extentsOver, Machine } from "../machine-fixture.ts";
 
 const size = 50;
 
-describe("workers that become keepers", () => {
+describe("workers that become holders", () => {
   function prepared() {
     const machine = Machine.make();
     const [a, b, c] = ["a", "b", "c"].map((uuid) => machine.worker(uuid)) as [
       ...[WorkerId, WorkerId, WorkerId],
     ];
     const session = machine.openSession();
-    const written = machine.write("/x", size, { keepers: [a, b], session });
+    const written = machine.write("/x", size, { holders: [a, b], session });
     const add = (worker: WorkerId, of: { writeId?: WriteId; size?: number } = {}) =>
       machine.done({
-        ...{ kind: "addKeeper", worker },
-        containers: [{ ...written, size, ...of }],
+        ...{ kind: "addHolder", worker },
+        blockFiles: [{ ...written, size, ...of }],
       }).id;
-    const keepers = () => containerOf(machine.state, written.inode, written.writeId)!.keepers;
-    return { machine, session, a, b, c, add, keepers, ...written };
+    const holders = () => blockFileOf(machine.state, written.inode, written.writeId)!.holders;
+    return { machine, session, a, b, c, add, holders, ...written };
   }
 
   it("take the place of one that is lost, which comes back to a copy that it need not keep", () => {
-    const { machine, a, b, c, add, keepers } = prepared();
+    const { machine, a, b, c, add, holders } = prepared();
     assert.equal(add(c), 1);
-    assert.deepEqual(keepers(), [a, b, c]);
+    assert.deepEqual(holders(), [a, b, c]);
     const d = machine.worker("d");
     machine.done({ kind: "workerLost", worker: a });
     machine.done({ kind: "workerLost", worker: c });
     assert.equal(add(d), 1);
-    assert.deepEqual(keepers(), [b, c, d], "one for one");
+    assert.deepEqual(holders(), [b, c, d], "one for one");
     assert.equal(add(d), 1, "asked twice");
-    assert.deepEqual(keepers(), [b, c, d]);
+    assert.deepEqual(holders(), [b, c, d]);
     machine.worker("a");
-    assert.deepEqual(keepers(), [b, c, d]);
+    assert.deepEqual(holders(), [b, c, d]);
   });
 
   it("are none of what was written, replaced or persisted since, nor while they are lost", () => {
-    const { machine, session, b, c, add, keepers, inode, writeId } = prepared();
+    const { machine, session, b, c, add, holders, inode, writeId } = prepared();
     assert.equal(add(c, { size: size - 1 }), 0);
     assert.equal(add(c, { writeId: (writeId + 1) as WriteId }), 0);
     machine.done({ kind: "workerLost", worker: c });
-    const containers = [{ inode, writeId, size }];
-    machine.refused("Stale", { kind: "addKeeper", worker: c, containers });
-    machine.refused("NotFound", { kind: "addKeeper", worker: 99 as WorkerId, containers });
-    machine.refused("NotPermitted", { kind: "addKeeper", worker: c, containers }, session);
+    const blockFiles = [{ inode, writeId, size }];
+    machine.refused("Stale", { kind: "addHolder", worker: c, blockFiles });
+    machine.refused("NotFound", { kind: "addHolder", worker: 99 as WorkerId, blockFiles });
+    machine.refused("NotPermitted", { kind: "addHolder", worker: c, blockFiles }, session);
     machine.worker("c");
-    const many = Array.from({ length: 501 }, () => containers[0]!);
-    machine.refused("InvalidArgument", { kind: "addKeeper", worker: c, containers: many });
+    const many = Array.from({ length: 501 }, () => blockFiles[0]!);
+    machine.refused("InvalidArgument", { kind: "addHolder", worker: c, blockFiles: many });
     const next = machine.done({ kind: "lease", inode }, session).writeId!;
     const extents = extentsOver(next, 0, size);
-    const commit = { inode, writeId: next, baseVersion: 2, size, extents, keepers: [b] };
+    const commit = { inode, writeId: next, baseVersion: 2, size, extents, holders: [b] };
     machine.done(commitCommand(commit), session);
     assert.equal(add(c), 0, "nothing names it any more");
     assert.equal(add(c, { writeId: next }), 0, "it is being written");
     machine.done({ kind: "releaseLease", inode, writeId: next }, session);
     assert.equal(add(c, { writeId: next }), 1);
-    assert.equal(keepers().includes(c), false);
+    assert.equal(holders().includes(c), false);
   });
 
   it("are looked for as long as there are fewer than the writer wanted", () => {
     const { machine, session, a, b, c } = prepared();
     const short = () => machine.state.entries("short/").map(([key]) => firstIdOf(key));
-    const written = machine.write("/y", size, { keepers: [a], wanted: 2, session });
-    const containers = [written];
+    const written = machine.write("/y", size, { holders: [a], wanted: 2, session });
+    const blockFiles = [written];
     assert.deepEqual(short(), [1]);
     const add = (worker: WorkerId) =>
-      machine.done({ kind: "addKeeper", worker, containers: [{ ...written, size }] });
+      machine.done({ kind: "addHolder", worker, blockFiles: [{ ...written, size }] });
     add(b);
     assert.deepEqual(short(), []);
-    machine.done({ kind: "keeperGone", worker: a, containers });
-    machine.done({ kind: "keeperGone", worker: b, containers });
+    machine.done({ kind: "holderGone", worker: a, blockFiles });
+    machine.done({ kind: "holderGone", worker: b, blockFiles });
     assert.deepEqual(short(), [0]);
     add(c);
     assert.deepEqual(short(), [1]);
@@ -89,13 +89,13 @@ describe("workers that become keepers", () => {
   });
 
   it("take the place of one that is drained, which stays so when it comes back", () => {
-    const { machine, a, b, c, add, keepers } = prepared();
+    const { machine, a, b, c, add, holders } = prepared();
     machine.done({ kind: "drainWorker", worker: a, end: false });
     machine.done({ kind: "workerLost", worker: a });
     machine.worker("a");
     assert.deepEqual([isStaying(machine.state, a), isStaying(machine.state, b)], [false, true]);
     assert.equal(add(c), 1);
-    assert.deepEqual(keepers(), [b, c]);
+    assert.deepEqual(holders(), [b, c]);
     machine.done({ kind: "drainWorker", worker: a, end: true });
     assert.equal(isStaying(machine.state, a), true);
     machine.refused("NotFound", { kind: "drainWorker", worker: 99 as WorkerId, end: false });
@@ -113,8 +113,8 @@ describe("workers that become keepers", () => {
 
   it("are not those that leave or are all lost: who wrote there is told so, and writes elsewhere", () => {
     const { machine, session, a, b, c } = prepared();
-    const write = (path: string, keepers: readonly WorkerId[]) => () =>
-      machine.write(path, size, { keepers, session });
+    const write = (path: string, holders: readonly WorkerId[]) => () =>
+      machine.write(path, size, { holders, session });
     machine.done({ kind: "workerLost", worker: b });
     write("/one-lost", [b, c])();
     assert.throws(write("/all-lost", [b]), /Stale.*is lost/s);
@@ -130,7 +130,7 @@ describe("workers that become keepers", () => {
     machine.refused("NotFound", { kind: "forgetWorker", worker: a });
     machine.refused("NotFound", { kind: "workerLost", worker: a });
     assert.throws(
-      () => machine.write("/y", size, { keepers: [a, b], session }),
+      () => machine.write("/y", size, { holders: [a, b], session }),
       /to keep nothing new/,
     );
     const again = machine.worker("a");
@@ -173,20 +173,20 @@ class World {
     this.machine.isChecked = false;
     this.workers = ["a", "b", "c", "d"].map((uuid) => this.machine.worker(uuid));
     const session = this.machine.openSession();
-    const keepers = this.workers.slice(0, 2);
-    const { inode, writeId } = this.machine.write("/x", size, { keepers, session });
+    const holders = this.workers.slice(0, 2);
+    const { inode, writeId } = this.machine.write("/x", size, { holders, session });
     this.inode = inode;
     this.writeId = writeId;
-    this.holders = new Set(keepers);
+    this.holders = new Set(holders);
   }
 
-  get #container() {
-    return containerOf(this.machine.state, this.inode, this.writeId)!;
+  get #blockFile() {
+    return blockFileOf(this.machine.state, this.inode, this.writeId)!;
   }
 
   #isLive(worker: WorkerId): boolean {
     const { state } = this.machine;
-    return liveKeepersOf(state, { ...this.#container, keepers: [worker] }).length > 0;
+    return liveHoldersOf(state, { ...this.#blockFile, holders: [worker] }).length > 0;
   }
 
   lose(of: number): void {
@@ -203,8 +203,8 @@ class World {
     if (!this.#isLive(worker) || !this.holders.has(worker) || this.holders.size === 1) return;
     this.holders.delete(worker);
     this.copied.delete(worker);
-    const containers = [{ inode: this.inode, writeId: this.writeId }];
-    this.machine.done({ kind: "keeperGone", worker, containers });
+    const blockFiles = [{ inode: this.inode, writeId: this.writeId }];
+    this.machine.done({ kind: "holderGone", worker, blockFiles });
   }
 
   /** It gets the bytes from one that has them. */
@@ -221,21 +221,21 @@ class World {
     const worker = this.workers[of]!;
     if (!this.copied.delete(worker)) return;
     const { inode, writeId } = this;
-    const before = liveKeepersOf(this.machine.state, this.#container).length;
-    this.machine.run({ kind: "addKeeper", worker, containers: [{ inode, writeId, size }] });
-    assert.ok(liveKeepersOf(this.machine.state, this.#container).length >= before);
+    const before = liveHoldersOf(this.machine.state, this.#blockFile).length;
+    this.machine.run({ kind: "addHolder", worker, blockFiles: [{ inode, writeId, size }] });
+    assert.ok(liveHoldersOf(this.machine.state, this.#blockFile).length >= before);
   }
 
   /** It drops what it is told that it need not keep. */
   report(of: number): void {
     const worker = this.workers[of]!;
-    const { keepers } = this.#container;
-    if (!this.#isLive(worker) || this.copied.has(worker) || keepers.includes(worker)) return;
-    if (isContainerLost(this.machine.state, this.#container)) return;
+    const { holders } = this.#blockFile;
+    if (!this.#isLive(worker) || this.copied.has(worker) || holders.includes(worker)) return;
+    if (isBlockFileLost(this.machine.state, this.#blockFile)) return;
     this.holders.delete(worker);
-    const left = liveKeepersOf(this.machine.state, this.#container);
+    const left = liveHoldersOf(this.machine.state, this.#blockFile);
     assert.ok(
-      left.some((keeper) => this.holders.has(keeper)),
+      left.some((holder) => this.holders.has(holder)),
       "the last copy is gone",
     );
   }

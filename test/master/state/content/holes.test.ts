@@ -27,7 +27,7 @@ describe("Holes in files", () => {
     machine.done({ kind: "punch", inode, from, to }, session).status!;
 
   it("are counted as they come, are filled and are cut off", () => {
-    const keepers = [machine.worker("one")];
+    const holders = [machine.worker("one")];
     const made = machine.done(createCommand(rootInodeId, "a", { lease: true }), session);
     const [{ inode }, writeId] = [made.status!, made.writeId!];
     const write = (from: number, to: number) => {
@@ -39,7 +39,7 @@ describe("Holes in files", () => {
         baseVersion: version,
         size: Math.max(size, to),
         extents,
-        keepers,
+        holders,
       };
       return machine.done(commitCommand(of), session).status!.holes;
     };
@@ -60,8 +60,8 @@ describe("Holes in files", () => {
   for (const extentCount of [1, replaceLimit + 1]) {
     it(`take setuid and setgid away as a write does, with the first of ${extentCount} extents`, () => {
       const size = extentCount * blockSizeBytes;
-      const keepers = [machine.worker("one")];
-      const { inode } = machine.write("/a", size, { keepers, session, mode: 0o6777 });
+      const holders = [machine.worker("one")];
+      const { inode } = machine.write("/a", size, { holders, session, mode: 0o6777 });
       const other = { uid: 5, gid: 5, groups: [] };
       const { ok } = machine.runAs(other, { kind: "punch", inode, from: 0, to: size }, session);
       assert.deepEqual([ok, machine.inode(inode).mode], [extentCount === 1, 0o777]);
@@ -77,8 +77,8 @@ describe("Holes in files", () => {
     // It shows beside what is written over it.
     const { writeId } = machine.done({ kind: "lease", inode }, session);
     const extents = extentsOver(writeId!, 0, 10);
-    const keepers = [machine.worker("one")];
-    const of = { inode, writeId: writeId!, size: 250, extents, keepers, release: true };
+    const holders = [machine.worker("one")];
+    const of = { inode, writeId: writeId!, size: 250, extents, holders, release: true };
     machine.done(commitCommand(of), session);
     assert.equal(shownSource(machine.inode(inode))?.end, 250);
     const { holes, persistence } = punch(inode, 120, 180);
@@ -93,7 +93,7 @@ describe("Holes in files", () => {
     const { id: inode } = machine.at("/x");
     const { writeId } = machine.done({ kind: "lease", inode }, session);
     const extents = extentsOver(writeId!, 250, 290);
-    const of = { inode, writeId: writeId!, size: 290, extents, keepers: [machine.worker("one")] };
+    const of = { inode, writeId: writeId!, size: 290, extents, holders: [machine.worker("one")] };
     machine.done(commitCommand(of), session);
     assert.equal(punch(inode, 250, 290).holes, 40);
     assert.equal(machine.inode(inode).extentCount, 0);

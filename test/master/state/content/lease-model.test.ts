@@ -111,8 +111,8 @@ class Clients {
     const { driver, sessions } = this;
     const { machine } = driver;
     const [session, inode] = [sessions[by]!, this.inodes[place]!];
-    const of = inodeOf(machine.state, inode);
-    const writeId = of?.lease?.writeId ?? (1 as WriteId);
+    const node = inodeOf(machine.state, inode);
+    const writeId = node?.lease?.writeId ?? (1 as WriteId);
     switch (kind) {
       case "reap": {
         const keys = machine.state.entries("garbage/").map(([key]) => key);
@@ -128,9 +128,9 @@ class Clients {
         return driver.answer({ kind, parent: rootInodeId, name, held: true }, session);
       }
       case "truncate":
-        return driver.answer({ kind, inode, size: (of?.size ?? 0) + 1 }, session);
+        return driver.answer({ kind, inode, size: (node?.size ?? 0) + 1 }, session);
       case "retain":
-        return driver.answer({ kind, inode, version: of?.version ?? 1 }, session);
+        return driver.answer({ kind, inode, version: node?.version ?? 1 }, session);
       case "releaseLease":
         return driver.answer({ kind, inode, writeId }, session);
       case "lease":
@@ -141,9 +141,9 @@ class Clients {
 
   /** What the state says of a file, in the model's terms. */
   shown(place: number) {
-    const of = inodeOf(this.driver.machine.state, this.inodes[place]!);
-    if (of === undefined) return undefined;
-    const { nlink, version, lease, holds } = of;
+    const inode = inodeOf(this.driver.machine.state, this.inodes[place]!);
+    if (inode === undefined) return undefined;
+    const { nlink, version, lease, holds } = inode;
     const holder = lease && this.sessions.indexOf(lease.session);
     return [nlink === 1, version, holder, lease?.recalledAtMs !== undefined, holds];
   }
@@ -156,8 +156,8 @@ describe("leases and holds", () => {
       const model = new Model(clients.inodes);
       return {
         driver: clients.driver,
-        apply: (of) => {
-          assert.equal(clients.act(of), model.apply(of), JSON.stringify(of));
+        apply: (step) => {
+          assert.equal(clients.act(step), model.apply(step), JSON.stringify(step));
         },
         check: () => {
           for (const [place, { isGone, ...wanted }] of model.files.entries()) {

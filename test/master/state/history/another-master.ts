@@ -4,27 +4,27 @@ import { type Random, seededRandom } from "../../../../src/lib/clock.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../../../../src/master/state/machine.ts";
 import { NewNames } from "../../../../src/master/state/namespace/new-names.ts";
 import { RowsAhead } from "../../../../src/master/state/prefetch.ts";
-import type { StateStore } from "../../../../src/master/metastore/types.ts";
-import { MemoryStateStore } from "../../../support/fakes/memory-state-store.ts";
+import type { Metastore } from "../../../../src/master/metastore/types.ts";
+import { MemoryMetastore } from "../../../support/fakes/memory-metastore.ts";
 import { asSent, type Machine } from "../machine-fixture.ts";
 
 /** A store, and how it comes back after the death of its process or from the snapshot of another one. */
-export interface Restartable<Store extends StateStore> {
+export interface Restartable<Store extends Metastore> {
   readonly open: () => Promise<Store>;
   readonly crash: (store: Store) => Promise<Store>;
 }
 
 /** As `follow`, with a store in the heap. */
 export function followInMemory(machine: Machine, seed = machine.index): Promise<void> {
-  const memory: Restartable<MemoryStateStore> = {
-    open: async () => new MemoryStateStore(),
-    crash: async (store) => store.crash(),
+  const memory: Restartable<MemoryMetastore> = {
+    open: async () => new MemoryMetastore(),
+    crash: async (metastore) => metastore.crash(),
   };
   return follow(machine, memory, seededRandom(seed));
 }
 
 /** Applies the log of a master: whatever happens meanwhile, answers and state are those of the first master. */
-export async function follow<Store extends StateStore>(
+export async function follow<Store extends Metastore>(
   machine: Machine,
   { open, crash }: Restartable<Store>,
   random: Random,

@@ -52,7 +52,7 @@ function written(present: Present, writeId: WriteId, before: number) {
   }
   const from = present.below(250);
   const to = from + 1 + present.below(250);
-  // Far into the container: all before it was overwritten.
+  // Far into the block file: all before it was overwritten.
   const skipped = present.once(6) ? 1000 : 0;
   const extents = extentsOver(writeId, from, to).map((each) => ({
     ...each,
@@ -71,7 +71,7 @@ function policy(present: Present): PathPolicy {
     replication: { min: present.below(3), max: present.perhaps(1 + present.below(4)) },
     writeType: present.one(["MUST_CACHE", "THROUGH"] as const),
     readType: "NO_CACHE",
-    keepers: present.below(4),
+    writeReplicas: present.below(4),
     syncIntervalMs: present.below(100),
     owner: { uid: 7, gid: undefined, mode: undefined, umask: 0o22 },
     quota: { bytes: present.perhaps(5000 + present.below(5000)), inodes: 10 + present.below(40) },
@@ -103,11 +103,11 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     name: present.name(),
   }),
   unlink: (present) => {
-    const { parent, name } = present.edge((of) => !isDirectory(of));
+    const { parent, name } = present.edge((inode) => !isDirectory(inode));
     return { kind: "unlink", parent, name, held: present.once(3) };
   },
   rmdir: (present) => {
-    const { parent, name } = present.edge((of) => isDirectory(of) && of.childCount === 0);
+    const { parent, name } = present.edge((inode) => isDirectory(inode) && inode.childCount === 0);
     return { kind: "rmdir", parent, name };
   },
   deleteTree: (present) => {
@@ -157,7 +157,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     inode: present.once(3) ? present.id(present.inodes()) : present.directory(),
     job: {
       what: present.one(["load", "free", "persist", "replicate"] as const),
-      copies: present.below(4),
+      replicas: present.below(4),
       pattern: present.once(3) ? "**/a*" : undefined,
       bytesPerSecond: present.once(3) ? present.below(3) : undefined,
     },
@@ -170,7 +170,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const acl = present.once(3);
     return {
       kind: "setXattr",
-      inode: present.id(present.inodes((of) => isFile(of) || isDirectory(of))),
+      inode: present.id(present.inodes((inode) => isFile(inode) || isDirectory(inode))),
       name: acl ? present.one([accessAclName, defaultAclName]) : present.one(["user.x", "user.y"]),
       value: acl ? encodeAcl(aclOfMode(present.below(0o777))) : Buffer.from("value"),
       how: present.one(["set", "set", "create", "replace"] as const),
@@ -197,7 +197,9 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
   }),
   lowerHeight: (present) => {
     const directory = present.directory();
-    const below = present.inodes((of) => of.kind === "directory" && of.link?.parent === directory);
+    const below = present.inodes(
+      (inode) => inode.kind === "directory" && inode.link?.parent === directory,
+    );
     return { kind: "lowerHeight", directory, below: present.once(4) ? below.slice(1) : below };
   },
   setTtlClock: (present) => ({ kind: "setTtlClock", accept: present.once(2) }),
@@ -223,18 +225,18 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
   },
   lease: (present) => ({ kind: "lease", inode: present.file() }),
   commit: (present) => {
-    const of = present.leased();
-    if (of === undefined) {
+    const inode = present.leased();
+    if (inode === undefined) {
       return commitCommand({ inode: present.file(), writeId: 1 as WriteId, size: 5 });
     }
-    const writeId = of.lease!.writeId;
+    const writeId = inode.lease!.writeId;
     return commitCommand({
-      ...{ inode: of.id, writeId, keepers: present.keepers() },
-      baseVersion: present.once(20) ? 0 : of.version,
+      ...{ inode: inode.id, writeId, holders: present.holders() },
+      baseVersion: present.once(20) ? 0 : inode.version,
       release: present.once(2),
       wanted: present.perhaps(1 + present.below(3)),
-      seenAt: present.perhaps({ sec: of.ctime.sec + present.below(20) - 5, nsec: 1 }),
-      ...written(present, writeId, of.size),
+      seenAt: present.perhaps({ sec: inode.ctime.sec + present.below(20) - 5, nsec: 1 }),
+      ...written(present, writeId, inode.size),
     });
   },
   releaseLease: (present) => {
@@ -280,8 +282,8 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const waits = locksOf(present.machine.state, inode).waiting;
     return { kind: "endLockWait", inode, wait: present.id(waits.map(({ position }) => position)) };
   },
-  retryEffect: (present) => ({ kind: "retryEffect", op: present.effect(true) }),
-  discardEffect: (present) => ({ kind: "discardEffect", op: present.effect(true) }),
+  retryWriteback: (present) => ({ kind: "retryWriteback", op: present.writebackEntry(true) }),
+  discardWriteback: (present) => ({ kind: "discardWriteback", op: present.writebackEntry(true) }),
   dismissConflicts: (present) => {
     const some = present.some(present.records(conflictPrefix, model.conflict), 2);
     const ids = some.map(({ parent, name }) =>
@@ -316,7 +318,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
   },
   unmount: (present) => {
     const { parent, name } = present.edge(({ mountPoint }) => mountPoint);
-    const ops = present.records("ufsop/", model.ufsOp).map(({ id }) => id);
+    const ops = present.records("ufsop/", model.writebackOp).map(({ id }) => id);
     return { kind: "unmount", parent, name, ...(present.once(3) ? {} : { force: ops }) };
   },
   updateMount: (present) => ({
@@ -329,9 +331,11 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     overlap: present.perhaps(true),
   }),
   setDataPolicy: (present) => {
-    const unions = present.records("mount/", model.mount).filter((of) => of.layers !== undefined);
+    const unions = present
+      .records("mount/", model.mount)
+      .filter((mount) => mount.layers !== undefined);
     const ids = unions.map(({ id }) => id);
-    const fits = present.inodes((of) => isDirectory(of) && ids.includes(of.mountId));
+    const fits = present.inodes((inode) => isDirectory(inode) && ids.includes(inode.mountId));
     return {
       kind: "setDataPolicy",
       ...{ name: present.one(names), inode: present.id(fits) },

@@ -8,7 +8,7 @@ import { type AppliedEntry, applyEntry, rangesOf } from "../../../../src/master/
 import { edge } from "../../../../src/master/state/core/model.ts";
 import type { CommandResult } from "../../../../src/rpc/protocol/command-result.ts";
 import type { Command, EntryPayload, Request } from "../../../../src/rpc/protocol/commands.ts";
-import { MemoryStateStore } from "../../../support/fakes/memory-state-store.ts";
+import { MemoryMetastore } from "../../../support/fakes/memory-metastore.ts";
 import { leader, Machine, requestOf } from "../machine-fixture.ts";
 import { union } from "../union-fixture.ts";
 import { clientMakers } from "./client-commands.ts";
@@ -26,7 +26,7 @@ const rare: ReadonlySet<Command["kind"]> = new Set([
 /** Without these there is little that others could be about. */
 const frequent: ReadonlySet<Command["kind"]> = new Set([
   ...(["create", "commit", "lease", "ufsDone", "loadPage", "startAttempt"] as const),
-  ...(["rename", "ufsFailed", "discardEffect"] as const),
+  ...(["rename", "ufsFailed", "discardWriteback"] as const),
 ]);
 const clientKinds = byWeight(Object.keys(clientMakers));
 const leaderKinds = byWeight(Object.keys(leaderMakers));
@@ -48,7 +48,7 @@ const entriesPerCheck = 3;
 export class History {
   readonly machine: Machine;
   /** The same history without what was refused, and without what came again. */
-  readonly #clean = new MemoryStateStore();
+  readonly #clean = new MemoryMetastore();
   readonly #sequences = new Map<SessionId, number>();
   readonly #sent: Request[] = [];
   /** Entries before the first one by chance. */
@@ -140,7 +140,7 @@ function checkLinks(
 }
 
 /** Applies an entry to a state in the heap. */
-function applyTo(state: MemoryStateStore, index: number, entry: EntryPayload): void {
+function applyTo(state: MemoryMetastore, index: number, entry: EntryPayload): void {
   const ranges = rangesOf(entry, state);
   void state.load(ranges);
   applyEntry(state, index, entry);

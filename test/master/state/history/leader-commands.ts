@@ -4,7 +4,7 @@ import { decode } from "../../../../src/lib/codec/schema.ts";
 import { decodeExtent } from "../../../../src/master/state/content/extent-rows.ts";
 import {
   clearingOfKey,
-  containerOfKept,
+  blockFileOfKept,
   extentRange,
   firstIdOf,
   inodeAtEnd,
@@ -12,7 +12,7 @@ import {
 } from "../../../../src/master/state/core/keys.ts";
 import { targetPathOf } from "../../../../src/master/state/writeback/base-versions.ts";
 import * as model from "../../../../src/master/state/core/model.ts";
-import { containerOf, inodeOf, treeOpOf } from "../../../../src/master/state/core/queries.ts";
+import { blockFileOf, inodeOf, treeOpOf } from "../../../../src/master/state/core/queries.ts";
 import type { ClientCommand } from "../../../../src/rpc/protocol/client-commands.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { FilesDone, UfsEntry } from "../../../../src/rpc/protocol/leader-commands.ts";
@@ -52,15 +52,15 @@ function compacted(present: Present) {
     (id) => inodeOf(present.machine.state, id)!.compaction?.running !== undefined,
   );
   const inode = present.id(running.length > 0 && !present.once(4) ? running : wanted);
-  const of = inodeOf(present.machine.state, inode);
-  return { inode, of, writeId: of?.compaction?.running?.writeId ?? (1 as WriteId) };
+  const node = inodeOf(present.machine.state, inode);
+  return { inode, of: node, writeId: node?.compaction?.running?.writeId ?? (1 as WriteId) };
 }
 
-/** A file of which containers wait to be evacuated, and to which one. */
+/** A file of which block files wait to be evacuated, and to which one. */
 function evacuated(present: Present) {
   const inode = present.id(present.marked("sparse/"));
-  const of = inodeOf(present.machine.state, inode);
-  return { inode, of, writeId: of?.evacuation?.running ?? (1 as WriteId) };
+  const node = inodeOf(present.machine.state, inode);
+  return { inode, of: node, writeId: node?.blockFileGc?.running ?? (1 as WriteId) };
 }
 
 export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]>> = {
@@ -80,18 +80,18 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     ...{ host: "host", address: "127.0.0.1:1", tiers: [] },
   }),
   workerLost: (present) => ({ kind: "workerLost", worker: present.id(present.workers()) }),
-  keeperGone: (present) => {
+  holderGone: (present) => {
     const worker = present.id(present.workers());
     const kept = present.keys("kept/").filter((key) => firstIdOf(key) === worker);
-    return { kind: "keeperGone", worker, containers: present.some(kept, 5).map(containerOfKept) };
+    return { kind: "holderGone", worker, blockFiles: present.some(kept, 5).map(blockFileOfKept) };
   },
-  addKeeper: (present) => {
-    const containers = present.some(present.keys("kept/"), 5).map((key) => {
-      const { inode, writeId } = containerOfKept(key);
-      const { size } = containerOf(present.machine.state, inode, writeId)!;
+  addHolder: (present) => {
+    const blockFiles = present.some(present.keys("kept/"), 5).map((key) => {
+      const { inode, writeId } = blockFileOfKept(key);
+      const { size } = blockFileOf(present.machine.state, inode, writeId)!;
       return { inode, writeId, size: present.once(5) ? 1 : size };
     });
-    return { kind: "addKeeper", worker: present.id(present.workers()), containers };
+    return { kind: "addHolder", worker: present.id(present.workers()), blockFiles };
   },
   startStaging: (present) => ({ kind: "startStaging", ...stagingAmong(present, "kept/") }),
   finishStaging: (present) => ({
@@ -101,7 +101,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   }),
   forgetStaging: (present) => ({ kind: "forgetStaging", ...stagingAmong(present, "staging/") }),
   loadPage: (present) => {
-    const unloaded = present.inodes((of) => of.kind === "directory" && !of.loaded);
+    const unloaded = present.inodes((inode) => inode.kind === "directory" && !inode.loaded);
     const directory = present.once(3) ? present.directory() : present.id(unloaded);
     const known = present.edges().filter(({ parent }) => parent === directory);
     return {
@@ -120,14 +120,14 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     };
   },
   loadAttributes: (present) => {
-    const inode = present.id(present.inodes((of) => of.attributesPending === true));
+    const inode = present.id(present.inodes((inode) => inode.attributesPending === true));
     return {
       kind: "loadAttributes",
       inodes: [{ inode, mode: 0o755, uid: 0, gid: 0, mtime: { sec: 1, nsec: 0 } }],
     };
   },
   ufsDone: (present) => {
-    const op = present.effect(false);
+    const op = present.writebackEntry(false);
     const action = present.machine.pending().find(({ id }) => id === op)?.action;
     const file = action?.kind === "persist" ? present.machine.inode(action.inode) : undefined;
     // A worker found the file as it is now.
@@ -145,25 +145,25 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     const removals = present.machine.pending().filter(({ action }) => {
       return action.kind === "delete" && action.of === "file";
     });
-    const ops = [...present.some(removals, 4).map(({ id }) => id), present.effect(false)];
+    const ops = [...present.some(removals, 4).map(({ id }) => id), present.writebackEntry(false)];
     return { kind: "filesRemoved", files: ops.map((op) => ({ op, aside: present.once(3) })) };
   },
   ufsAttempt: (present) => ({
     kind: "ufsAttempt",
-    op: present.effect(false),
+    op: present.writebackEntry(false),
     size: present.below(9),
     mtime: { sec: 1, nsec: 0 },
   }),
   ufsConflict: (present) => {
-    const [first] = present.records("ufsop/", model.ufsOp);
-    const op = first?.id ?? present.effect(false);
+    const [first] = present.records("ufsop/", model.writebackOp);
+    const op = first?.id ?? present.writebackEntry(false);
     const path = first === undefined ? "a" : targetPathOf(first);
     const reason = present.once(3) ? "baseLost" : "occupied";
     return { kind: "ufsConflict", op, obstacle: { reason, path }, affected: [], scannedUpTo: op };
   },
   ufsFailed: (present) => ({
     kind: "ufsFailed",
-    op: present.effect(false),
+    op: present.writebackEntry(false),
     ...{ error: "no", attempts: 5 },
   }),
   startAttempt: (present) => ({
@@ -221,7 +221,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   },
   compactContent: (present) => {
     const { inode, writeId } = compacted(present);
-    return { kind: "compactContent", inode, writeId, keepers: present.keepers() };
+    return { kind: "compactContent", inode, writeId, holders: present.holders() };
   },
   endCompaction: (present) => {
     const { inode, of, writeId } = compacted(present);
@@ -229,18 +229,18 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
       ? { kind: "endCompaction", inode, writeId }
       : { kind: "endCompaction", inode, writeId: undefined, version: of?.version ?? 1 };
   },
-  startEvacuation: (present) => ({ kind: "startEvacuation", inode: evacuated(present).inode }),
+  startBlockFileGc: (present) => ({ kind: "startBlockFileGc", inode: evacuated(present).inode }),
   moveExtents: (present) => {
     const { inode, of, writeId } = evacuated(present);
     // Without the offset.
     const rows = of ? present.machine.state.entries(extentRange(of).from.slice(0, -8)) : [];
     const extents = present.some(rows, 3).map(decodeExtent);
-    return { kind: "moveExtents", inode, writeId, keepers: present.keepers(), extents };
+    return { kind: "moveExtents", inode, writeId, holders: present.holders(), extents };
   },
-  endEvacuation: (present) => {
+  endBlockFileGc: (present) => {
     const { inode, of } = evacuated(present);
-    const deadBytes = present.once(3) ? (of?.evacuation?.deadBytes ?? 1) : 0;
-    return { kind: "endEvacuation", inode, deadBytes };
+    const deadBytes = present.once(3) ? (of?.blockFileGc?.deadBytes ?? 1) : 0;
+    return { kind: "endBlockFileGc", inode, deadBytes };
   },
   reapTrash: (present) => {
     const inTrash = present.edges().filter(({ parent }) => parent === model.trashInodeId);
@@ -278,17 +278,17 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   expire: (present) => {
     const directory = present.once(4)
       ? present.directory()
-      : present.id(present.inodes((of) => of.kind === "directory" && of.childCount > 0));
+      : present.id(present.inodes((inode) => inode.kind === "directory" && inode.childCount > 0));
     return { kind: "expire", directory, names: namesIn(present, directory) };
   },
   bootstrap: () => bootstrapCommand,
 };
 
-/** A container that a table names, with the path of its staging object or a new one. */
+/** A block file that a table names, with the path of its staging object or a new one. */
 function stagingAmong(present: Present, table: "kept/" | "staging/") {
   const [id = { inode: 1 as InodeId, writeId: 1 as WriteId }] = present
     .some(present.keys(table), 5)
-    .map(containerOfKept);
+    .map(blockFileOfKept);
   const fresh = stagingPath(String(present.machine.index).padStart(36, "0"));
   return { ...id, path: stagingOf(present.machine.state, id)?.path ?? fresh };
 }

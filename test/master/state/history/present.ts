@@ -5,7 +5,7 @@ import {
   type LineageId,
   rootInodeId,
   type SessionId,
-  type UfsOpId,
+  type WritebackOpId,
   type WorkerId,
 } from "../../../../src/lib/ids.ts";
 import { decode, type Schema } from "../../../../src/lib/codec/schema.ts";
@@ -77,8 +77,8 @@ export class Present {
   }
 
   /** Some of them, in order. */
-  some<T>(of: readonly T[], most: number): T[] {
-    return of.filter(() => !this.once(3)).slice(0, most);
+  some<T>(of: readonly T[], max: number): T[] {
+    return of.filter(() => !this.once(3)).slice(0, max);
   }
 
   /** All records whose keys begin with a word. */
@@ -99,15 +99,15 @@ export class Present {
     return found;
   }
 
-  inodes(fits: (of: model.Inode) => boolean = () => true): readonly InodeId[] {
+  inodes(fits: (inode: model.Inode) => boolean = () => true): readonly InodeId[] {
     return this.records("inode/", model.inode)
       .filter(fits)
       .map(({ id }) => id);
   }
 
-  file(fits: (of: model.Inode) => boolean = () => true): InodeId {
-    const files = this.inodes((of) => of.kind === "file");
-    const fitting = this.inodes((of) => of.kind === "file" && fits(of));
+  file(fits: (inode: model.Inode) => boolean = () => true): InodeId {
+    const files = this.inodes((inode) => inode.kind === "file");
+    const fitting = this.inodes((inode) => inode.kind === "file" && fits(inode));
     return this.id(fitting.length > 0 && !this.once(5) ? fitting : files);
   }
 
@@ -119,9 +119,9 @@ export class Present {
   directory(): InodeId {
     if (this.once(3)) return rootInodeId;
     const reachable = this.inodes(
-      (of) => of.kind === "directory" && isReachable(this.machine.state, of.id),
+      (inode) => inode.kind === "directory" && isReachable(this.machine.state, inode.id),
     );
-    return this.id(this.once(12) ? this.inodes((of) => of.kind === "directory") : reachable);
+    return this.id(this.once(12) ? this.inodes((inode) => inode.kind === "directory") : reachable);
   }
 
   name(): string {
@@ -129,9 +129,9 @@ export class Present {
   }
 
   /** A name that exists and leads to what fits; any other one where there is none. */
-  edge(fits: (of: model.Inode) => boolean = () => true): Named {
+  edge(fits: (inode: model.Inode) => boolean = () => true): Named {
     const edges = this.edges();
-    const byId = new Map(this.records("inode/", model.inode).map((of) => [of.id, of]));
+    const byId = new Map(this.records("inode/", model.inode).map((inode) => [inode.id, inode]));
     const fitting = edges.filter(({ child }) => fits(byId.get(child)!));
     if (fitting.length === 0 || this.once(15)) {
       return { parent: this.directory(), name: this.name(), child: this.id(this.inodes()) };
@@ -162,7 +162,7 @@ export class Present {
   }
 
   /** At least one, if there is any. */
-  keepers(): WorkerId[] {
+  holders(): WorkerId[] {
     return [...new Set([this.id(this.workers()), this.id(this.workers())])];
   }
 
@@ -186,8 +186,8 @@ export class Present {
   }
 
   /** A side effect that is queued: mostly one that was given up, or mostly one that was not. */
-  effect(isFailed: boolean): UfsOpId {
-    const queued = this.records("ufsop/", model.ufsOp);
+  writebackEntry(isFailed: boolean): WritebackOpId {
+    const queued = this.records("ufsop/", model.writebackOp);
     // Those of a state of level 1 end in their order: it knows only the last one of each name.
     const [oldest] = queued;
     if (oldest !== undefined && oldest.queuedMs === undefined) return oldest.id;
@@ -196,7 +196,7 @@ export class Present {
   }
 
   /** A lineage that fits, if there is one. */
-  lineage(fits: (of: model.Lineage) => boolean = () => true): {
+  lineage(fits: (lineage: model.Lineage) => boolean = () => true): {
     readonly id: LineageId;
     readonly of: model.Lineage | undefined;
   } {

@@ -11,9 +11,11 @@ function refreshOf(
   machine: Machine,
   directory: InodeId,
   missing: readonly string[],
-  of: Partial<Parameters<typeof pageOf>[2]> & { entries?: ReturnType<typeof entryOf>[] } = {},
+  overrides: Partial<Parameters<typeof pageOf>[2]> & {
+    entries?: ReturnType<typeof entryOf>[];
+  } = {},
 ): Extract<Command, { kind: "loadPage" }> {
-  const { entries = [], ...rest } = of;
+  const { entries = [], ...rest } = overrides;
   return pageOf(directory, entries, {
     missing: missing.map((name) => ({
       name,
@@ -213,7 +215,7 @@ describe("a listing of what is known already", () => {
     machine.removeTree(machine.at("/m/moved").id, "filled");
     for (const name of ["shown", "empty"]) machine.done({ kind: "rmdir", parent: root, name });
     assert.deepEqual(
-      machine.pending().map(({ action, tomb }) => `${action.kind} ${tomb!.name}`),
+      machine.pending().map(({ action, tombstone }) => `${action.kind} ${tombstone!.name}`),
       ["rename above", "delete x", "delete filled", "delete shown"],
     );
   });
@@ -277,7 +279,7 @@ describe("the sync interval of a directory", () => {
     const root = mountAt(machine);
     machine.done(pageOf(root, [entryOf("d", { kind: "directory" })]));
     const d = machine.at("/m/d").id;
-    const intervalOf = (of: InodeId) => syncIntervalOf(machine.state, of, 50);
+    const intervalOf = (inode: InodeId) => syncIntervalOf(machine.state, inode, 50);
     assert.deepEqual(intervalOf(d), { intervalMs: 50, from: undefined });
     const set = (inode: InodeId, syncIntervalMs: number) =>
       machine.done({ kind: "setPathPolicy", inode, policy: { ...noPolicy, syncIntervalMs } });

@@ -48,37 +48,37 @@ class Model {
   readonly mounts = uris.map((_, place) => this.#mount(place));
   #files = 0;
 
-  apply(of: Step): void {
+  apply(step: Step): void {
     const { driver, mounts } = this;
-    if (of.kind === "store") {
+    if (step.kind === "store") {
       driver.machine.settle();
       for (const each of mounts) each.pending = 0;
       return;
     }
-    if (of.kind === "refused") {
+    if (step.kind === "refused") {
       // What the leader puts in the place of a mount whose store it cannot read.
       const refusal = { kind: "refuseCommand", code: "NotFound", detail: "no bucket" } as const;
       assert.equal(driver.answer(refusal), "NotFound");
       return;
     }
-    const known = mounts[of.mount];
-    if (of.kind === "update") {
-      const { set, unset, readOnly, shared, overlap } = of;
+    const known = mounts[step.mount];
+    if (step.kind === "update") {
+      const { set, unset, readOnly, shared, overlap } = step;
       const command = {
         ...{ kind: "updateMount" as const, mount: known?.id ?? (99 as MountId) },
         ...{ set, unset, readOnly, shared, overlap, layers: undefined },
       };
-      const wanted = known === undefined ? "NotFound" : this.#update(known, of);
+      const wanted = known === undefined ? "NotFound" : this.#update(known, step);
       assert.equal(driver.answer(command), wanted);
-    } else if (of.kind === "remount") {
-      this.#remount(of.mount, of.isForced);
-    } else if (known !== undefined && of.kind === "chmod") {
+    } else if (step.kind === "remount") {
+      this.#remount(step.mount, step.isForced);
+    } else if (known !== undefined && step.kind === "chmod") {
       const { root: inode, sharedMode } = known;
       const rest = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
-      const answer = driver.answer({ kind: "setAttributes", inode, mode: of.mode, ...rest });
-      const lets = sharedMode !== undefined && of.mode !== 0o700;
+      const answer = driver.answer({ kind: "setAttributes", inode, mode: step.mode, ...rest });
+      const lets = sharedMode !== undefined && step.mode !== 0o700;
       assert.equal(answer, known.readOnly ? "ReadOnly" : lets ? "NotPermitted" : "done");
-      if (answer === "done") known.mode = of.mode;
+      if (answer === "done") known.mode = step.mode;
     } else if (known !== undefined) {
       const answer = driver.answer(createCommand(known.root, String(this.#files++)));
       assert.equal(answer, known.readOnly ? "ReadOnly" : "done");
@@ -116,14 +116,16 @@ class Model {
     mounts[place] = this.#mount(place);
   }
 
-  #update(known: Mounted, of: Extract<Step, { kind: "update" }>): string {
-    const { readOnly = known.readOnly, shared } = of;
+  #update(known: Mounted, step: Extract<Step, { kind: "update" }>): string {
+    const { readOnly = known.readOnly, shared } = step;
     const options: Record<string, string> = Object.fromEntries(
-      Object.entries({ ...known.options, ...of.set }).filter(([key]) => !of.unset.includes(key)),
+      Object.entries({ ...known.options, ...step.set }).filter(
+        ([key]) => !step.unset.includes(key),
+      ),
     );
     if (readOnly && !known.readOnly && known.pending > 0) return "Busy";
     const isElsewhere = options["endpoint"] !== known.options["endpoint"];
-    if (of.overlap !== true && (isElsewhere || (known.readOnly && !readOnly))) {
+    if (step.overlap !== true && (isElsewhere || (known.readOnly && !readOnly))) {
       const meets = this.mounts.some((other) => {
         const isOne = known !== other && isInBucket(known) && isInBucket(other);
         const isBeside = other.options["endpoint"] !== options["endpoint"];

@@ -5,7 +5,7 @@ import {
   type MountId,
   rootInodeId,
   rootMountId,
-  type UfsOpId,
+  type WritebackOpId,
 } from "../../../../src/lib/ids.ts";
 import { mountInfoOf, mountOf, mountsOf } from "../../../../src/master/state/core/queries.ts";
 import { accessAclName, aclOfMode, encodeAcl } from "../../../../src/rpc/posix/acl.ts";
@@ -24,25 +24,37 @@ type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 const user = { uid: 1000, gid: 1000, groups: [] };
 
-function mountCommand(name: string, uri: string, of: Partial<Of<"mount">> = {}): Of<"mount"> {
-  return { kind: "mount", parent: rootInodeId, name, uri, readOnly: false, options: {}, ...of };
+function mountCommand(
+  name: string,
+  uri: string,
+  overrides: Partial<Of<"mount">> = {},
+): Of<"mount"> {
+  return {
+    kind: "mount",
+    parent: rootInodeId,
+    name,
+    uri,
+    readOnly: false,
+    options: {},
+    ...overrides,
+  };
 }
 
-function update(mount: MountId, of: Partial<Of<"updateMount">> = {}): Of<"updateMount"> {
+function update(mount: MountId, overrides: Partial<Of<"updateMount">> = {}): Of<"updateMount"> {
   const nothing = { readOnly: undefined, shared: undefined, overlap: undefined };
-  return { kind: "updateMount", mount, set: {}, unset: [], ...nothing, ...of };
+  return { kind: "updateMount", mount, set: {}, unset: [], ...nothing, ...overrides };
 }
 
 describe("the mount table", () => {
   let machine: Machine;
-  const mount = (name: string, uri: string, of: Partial<Of<"mount">> = {}) =>
-    machine.done(mountCommand(name, uri, of)).id as MountId;
+  const mount = (name: string, uri: string, overrides: Partial<Of<"mount">> = {}) =>
+    machine.done(mountCommand(name, uri, overrides)).id as MountId;
   /** A directory below a mount that its store has to get. */
   const queueOne = (path: string) => {
     machine.done(pageOf(machine.at(path).id, []));
     machine.mkdir(`${path}/d`);
     machine.write(`${path}/d/f`, 5, {
-      keepers: [machine.worker("w")],
+      holders: [machine.worker("w")],
       session: machine.openSession(),
     });
   };
@@ -201,12 +213,12 @@ describe("the mount table", () => {
   });
 
   describe("of several stores", () => {
-    const layer = (name: string, uri: string, of: Partial<MountLayer> = {}): MountLayer => ({
+    const layer = (name: string, uri: string, overrides: Partial<MountLayer> = {}): MountLayer => ({
       ...{ name, uri, readOnly: false, options: {} },
-      ...of,
+      ...overrides,
     });
-    const unionOf = (layers: MountLayer[], of: Partial<Of<"mount">> = {}) =>
-      mountCommand("u", "", { layers, writeLayer: "hot", ...of });
+    const unionOf = (layers: MountLayer[], overrides: Partial<Of<"mount">> = {}) =>
+      mountCommand("u", "", { layers, writeLayer: "hot", ...overrides });
     const hot = layer("hot", "file:///hot");
     const cold = layer("cold", "s3://b", { options: { secretKey: "hush", region: "r" } });
     const change = (name: string, of: object = {}) => ({
@@ -216,10 +228,10 @@ describe("the mount table", () => {
 
     it("is a row with its layers in order, of which nobody sees the credentials", () => {
       const id = machine.done(unionOf([hot, cold])).id as MountId;
-      const of = mountOf(machine.state, id)!;
-      assert.equal(of.uri, "union://hot+cold");
-      assert.deepEqual(of.layers, [hot, cold]);
-      const info = mountInfoOf(machine.state, of);
+      const mount = mountOf(machine.state, id)!;
+      assert.equal(mount.uri, "union://hot+cold");
+      assert.deepEqual(mount.layers, [hot, cold]);
+      const info = mountInfoOf(machine.state, mount);
       assert.equal(info.writeLayer, "hot");
       assert.deepEqual(info.layers, [hot, { ...cold, options: { region: "r" } }]);
     });
@@ -238,8 +250,8 @@ describe("the mount table", () => {
         [[{ ...hot, readOnly: true }, cold], {}, /"hot" is to be written and is read-only/],
         [[hot, cold], { options: { a: "b" } }, /options belong to its layers/],
       ];
-      for (const [layers, of, message] of tried) {
-        assert.match(machine.refused("InvalidArgument", unionOf(layers, of)), message);
+      for (const [layers, overrides, message] of tried) {
+        assert.match(machine.refused("InvalidArgument", unionOf(layers, overrides)), message);
       }
       machine.done(mountCommand("u", "", { layers: [hot, cold], readOnly: true }));
     });
@@ -329,8 +341,8 @@ describe("the mount table", () => {
       const inode = machine.at("/m/log").id;
       const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
       const extents = extentsOver(writeId, 0, size);
-      const keepers = [machine.worker("w")];
-      machine.done(commitCommand({ inode, writeId, size, extents, keepers }), session);
+      const holders = [machine.worker("w")];
+      machine.done(commitCommand({ inode, writeId, size, extents, holders }), session);
       assert.match(
         machine.refused("Busy", update(id, { readOnly: true })),
         /"\/m\/log" is being written .*\(fs persist \/m\/log\)/,
@@ -348,8 +360,8 @@ describe("the mount table", () => {
     const parent = machine.at("/m").id;
     machine.done(pageOf(parent, []));
     const session = machine.openSession();
-    const keepers = [machine.worker("w")];
-    const { inode } = machine.write("/m/cached", 7, { keepers, session, writeType: "MUST_CACHE" });
+    const holders = [machine.worker("w")];
+    const { inode } = machine.write("/m/cached", 7, { holders, session, writeType: "MUST_CACHE" });
     machine.done({ kind: "lease", inode }, session);
     machine.create("/elsewhere", { lease: true }, session);
     machine.create("/m/unlinked", { lease: true }, session);
@@ -366,8 +378,8 @@ describe("the mount table", () => {
         .map((op) => op.id);
     /** A file that no store gets by itself. */
     const cacheOnly = (path: string, session = machine.openSession()) => {
-      const keepers = [machine.worker("w")];
-      machine.write(path, 7, { keepers, session, writeType: "MUST_CACHE" });
+      const holders = [machine.worker("w")];
+      machine.write(path, 7, { holders, session, writeType: "MUST_CACHE" });
     };
 
     it("is refused while content below is in no store, with the path, the bytes and the cure", () => {
@@ -390,9 +402,9 @@ describe("the mount table", () => {
       const session = machine.openSession();
       const { inode } = machine.create("/m/f", { writeType: "MUST_CACHE" });
       const { writeId } = machine.done({ kind: "lease", inode }, session);
-      const keepers = [machine.worker("w")];
+      const holders = [machine.worker("w")];
       const extents = extentsOver(writeId!, 0, 3);
-      const written = commitCommand({ inode, writeId: writeId!, size: 3, extents, keepers });
+      const written = commitCommand({ inode, writeId: writeId!, size: 3, extents, holders });
       const { results } = machine.apply(
         requestOf([written], { session, sequence: 1, acknowledgedBelow: 1 }),
         requestOf([away]),
@@ -429,15 +441,15 @@ describe("the mount table", () => {
       const inode = machine.at("/m/x").id;
       const { writeId } = machine.done({ kind: "lease", inode }, session);
       machine.done(away);
-      const keepers = [machine.worker("w")];
-      const late = commitCommand({ inode, writeId: writeId!, size: 3, keepers });
+      const holders = [machine.worker("w")];
+      const late = commitCommand({ inode, writeId: writeId!, size: 3, holders });
       assert.match(machine.refused("NotFound", late, session), /its mount is gone/);
     });
 
     it("is forced for the superuser alone, past no other mount, and a thousand changes at once", () => {
       mount("m", "file:///a");
       machine.done(pageOf(machine.at("/m").id, []));
-      const force = Array.from({ length: 1001 }, (_, i) => i as UfsOpId);
+      const force = Array.from({ length: 1001 }, (_, i) => i as WritebackOpId);
       assert.match(machine.refused("InvalidArgument", { ...away, force }), /1001 changes at once/);
       const { results } = machine.apply(requestOf([{ ...away, force: [] }], { caller: user }));
       assert.equal((results[0]![0] as { code?: string }).code, "NotPermitted");
@@ -516,9 +528,9 @@ describe("the mount table", () => {
         }
         const shown = mountsOf(machine.state)
           .slice(1)
-          .map((of) => [
-            mountInfoOf(machine.state, of).path,
-            ...[of.uri, of.readOnly, of.sharedMode === undefined, of.options["key"]],
+          .map((mount) => [
+            mountInfoOf(machine.state, mount).path,
+            ...[mount.uri, mount.readOnly, mount.sharedMode === undefined, mount.options["key"]],
           ]);
         const wanted = [...table].map(([at, of]) => [
           `/${at}`,

@@ -42,22 +42,22 @@ class Model {
     return { inode, atime: msOf(atime), mtime: msOf(mtime), ctime: msOf(ctime) };
   });
 
-  apply(of: Step): void {
+  apply(step: Step): void {
     const { driver, files } = this;
     const { machine } = driver;
     const nothing = { mode: undefined, uid: undefined, gid: undefined, mtime: undefined };
-    switch (of.kind) {
+    switch (step.kind) {
       case "read": {
-        const reads = of.reads.map((each) => ({
+        const reads = step.reads.map((each) => ({
           ...{ inode: files[each.file]?.inode ?? (999 as InodeId), agoMs: each.agoMs },
         }));
         const result = driver.run({ kind: "touchAtimes", reads });
-        const moved = of.reads.filter((each) => this.#isMoved(each));
+        const moved = step.reads.filter((each) => this.#isMoved(each));
         assert.equal(result.ok && result.id, moved.length);
         return;
       }
       case "change": {
-        const known = files[of.file];
+        const known = files[step.file];
         if (known === undefined) return;
         const { inode } = known;
         const { size } = machine.inode(inode);
@@ -69,25 +69,25 @@ class Model {
         return;
       }
       case "set": {
-        const known = files[of.file];
+        const known = files[step.file];
         if (known === undefined) return;
-        const atime = { sec: machine.wallSeconds + of.aheadSeconds, nsec: 500_000_000 };
+        const atime = { sec: machine.wallSeconds + step.aheadSeconds, nsec: 500_000_000 };
         const { inode } = known;
         assert.equal(driver.answer({ kind: "setAttributes", inode, ...nothing, atime }), "done");
         Object.assign(known, { atime: msOf(atime), ctime: this.#now });
         return;
       }
       case "pass":
-        machine.wallSeconds += of.seconds;
+        machine.wallSeconds += step.seconds;
         return;
       case "remove": {
-        const unlink = { kind: "unlink", parent: rootInodeId, name: String(of.file) } as const;
+        const unlink = { kind: "unlink", parent: rootInodeId, name: String(step.file) } as const;
         driver.answer({ ...unlink, held: false });
         machine.done({
           kind: "reapGarbage",
           keys: machine.state.entries("garbage/").map(([key]) => key),
         });
-        files[of.file] = undefined;
+        files[step.file] = undefined;
       }
     }
   }
@@ -97,10 +97,10 @@ class Model {
   }
 
   /** A read moves the time forward, if it was not after the last change or a day has passed. */
-  #isMoved(of: { readonly file: number; readonly agoMs: number }): boolean {
-    const known = this.files[of.file];
+  #isMoved(options: { readonly file: number; readonly agoMs: number }): boolean {
+    const known = this.files[options.file];
     if (known === undefined) return false;
-    const at = this.#now - of.agoMs;
+    const at = this.#now - options.agoMs;
     const isDue =
       known.atime <= Math.max(known.mtime, known.ctime) || at - known.atime >= day * 1000;
     if (at <= known.atime || !isDue) return false;

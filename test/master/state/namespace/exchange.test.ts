@@ -6,7 +6,7 @@ import { rootInodeId } from "../../../../src/lib/ids.ts";
 import { decode } from "../../../../src/lib/codec/schema.ts";
 import { inode } from "../../../../src/master/state/core/model.ts";
 import { directoriesToLoad } from "../../../../src/master/state/mounts/preload.ts";
-import { pathInStore, pathOf } from "../../../../src/master/state/core/queries.ts";
+import { pathInUfs, pathOf } from "../../../../src/master/state/core/queries.ts";
 import type { Caller } from "../../../../src/rpc/protocol/namespace.ts";
 import { entryOf, Machine, nameOf, pageOf, parentOf, requestOf } from "../machine-fixture.ts";
 
@@ -210,7 +210,7 @@ describe("an exchange in a store", () => {
             assert.deepEqual([...store.objects.values()].sort(), objects, "an object was lost");
             // What the namespace shows is found in the store at every moment.
             for (const [at, object] of shownIn(machine)) {
-              assert.equal(store.objects.get(pathInStore(at, later)), object, at);
+              assert.equal(store.objects.get(pathInUfs(at, later)), object, at);
             }
             if (settles || i >= schedule.length) machine.ufsDone(op!.id, { fingerprint: "moved" });
           }
@@ -278,8 +278,8 @@ describe("an exchange in a store", () => {
 function shownIn(machine: Machine): [string, string][] {
   const all = machine.state.entries("inode/").map(([key, value]) => decode(inode, value, key).id);
   return all.flatMap((id): [string, string][] => {
-    const of = machine.inode(id);
-    const path = pathOf(machine.state, of.id);
-    return of.kind === "file" && path?.startsWith("/m/") ? [[path.slice(3), String(id)]] : [];
+    const inode = machine.inode(id);
+    const path = pathOf(machine.state, inode.id);
+    return inode.kind === "file" && path?.startsWith("/m/") ? [[path.slice(3), String(id)]] : [];
   });
 }

@@ -100,49 +100,52 @@ class Model {
   }
 
   /** What the step should answer: a code, or undefined and the model is changed. `made`: the inode of a create. */
-  apply(of: Step, made: InodeId | undefined): ErrorCode | undefined {
-    if (of.kind === "create") return this.#create(of, made);
-    const node = this.at(of.name);
+  apply(step: Step, made: InodeId | undefined): ErrorCode | undefined {
+    if (step.kind === "create") return this.#create(step, made);
+    const node = this.at(step.name);
     if (node === undefined) return "NotFound";
-    switch (of.kind) {
+    switch (step.kind) {
       case "set":
-        return this.#set(node, of);
+        return this.#set(node, step);
       case "unset":
-        if (isUserOfSpecial(node, of.xattr)) return "NotPermitted";
-        return node.xattrs.delete(of.xattr) ? undefined : "NoData";
+        if (isUserOfSpecial(node, step.xattr)) return "NotPermitted";
+        return node.xattrs.delete(step.xattr) ? undefined : "NoData";
       case "chmod":
-        chmod(node, of.mode);
+        chmod(node, step.mode);
         return undefined;
       case "setAcl":
-        return setAcl(node, of);
+        return setAcl(node, step);
       case "unsetAcl":
-        if (of.isDefault && node.kind !== "directory") return "PermissionDenied";
-        if (of.isDefault) node.defaults = undefined;
+        if (step.isDefault && node.kind !== "directory") return "PermissionDenied";
+        if (step.isDefault) node.defaults = undefined;
         else node.access = undefined;
         return undefined;
       case "exchange": {
-        const other = this.names.get(of.to);
+        const other = this.names.get(step.to);
         if (other === undefined) return "NotFound";
-        this.names.set(of.name, other);
-        this.names.set(of.to, node);
+        this.names.set(step.name, other);
+        this.names.set(step.to, node);
         return undefined;
       }
       case "remove":
-        this.names.delete(of.name);
+        this.names.delete(step.name);
         return undefined;
     }
   }
 
-  #create(of: Extract<Step, { kind: "create" }>, made: InodeId | undefined): ErrorCode | undefined {
-    if (this.names.has(of.name)) return "AlreadyExists";
-    if (of.rdev !== undefined && of.fileKind !== "charDevice") return "InvalidArgument";
+  #create(
+    step: Extract<Step, { kind: "create" }>,
+    made: InodeId | undefined,
+  ): ErrorCode | undefined {
+    if (this.names.has(step.name)) return "AlreadyExists";
+    if (step.rdev !== undefined && step.fileKind !== "charDevice") return "InvalidArgument";
     const { defaults } = this.directory;
-    const isDirectory = of.fileKind === "directory";
+    const isDirectory = step.fileKind === "directory";
     const node: Node = {
       inode: made!,
-      kind: of.fileKind,
-      mode: defaults === undefined ? of.mode & ~(of.umask ?? 0) : 0,
-      rdev: of.rdev,
+      kind: step.fileKind,
+      mode: defaults === undefined ? step.mode & ~(step.umask ?? 0) : 0,
+      rdev: step.rdev,
       xattrs: new Map(),
       access: defaults === undefined ? undefined : [...defaults],
       defaults: isDirectory && defaults !== undefined ? [...defaults] : undefined,
@@ -156,19 +159,19 @@ class Model {
         number,
       ];
       const shown = isNamed(defaults) ? mask : groupObj;
-      chmod(node, ((userObj << 6) | (shown << 3) | other) & of.mode);
+      chmod(node, ((userObj << 6) | (shown << 3) | other) & step.mode);
       if (!isNamed(defaults)) node.access = undefined;
     }
-    this.names.set(of.name, node);
+    this.names.set(step.name, node);
     return undefined;
   }
 
-  #set(node: Node, of: Extract<Step, { kind: "set" }>): ErrorCode | undefined {
-    if (isUserOfSpecial(node, of.xattr)) return "NotPermitted";
-    const exists = node.xattrs.has(of.xattr);
-    if (exists && of.how === "create") return "AlreadyExists";
-    if (!exists && of.how === "replace") return "NoData";
-    node.xattrs.set(of.xattr, of.value);
+  #set(node: Node, step: Extract<Step, { kind: "set" }>): ErrorCode | undefined {
+    if (isUserOfSpecial(node, step.xattr)) return "NotPermitted";
+    const exists = node.xattrs.has(step.xattr);
+    if (exists && step.how === "create") return "AlreadyExists";
+    if (!exists && step.how === "replace") return "NoData";
+    node.xattrs.set(step.xattr, step.value);
     return undefined;
   }
 }
@@ -190,8 +193,8 @@ function chmod(node: Node, mode: number): void {
   node.access[4] = mode & 7;
 }
 
-function setAcl(node: Node, of: Extract<Step, { kind: "setAcl" }>): ErrorCode | undefined {
-  const { digits, isPlain, isDefault } = of;
+function setAcl(node: Node, step: Extract<Step, { kind: "setAcl" }>): ErrorCode | undefined {
+  const { digits, isPlain, isDefault } = step;
   const permissions = isPlain ? [digits[0]!, -1, digits[2]!, -1, digits[4]!] : [...digits];
   if (isDefault) {
     if (node.kind !== "directory") return "PermissionDenied";
@@ -204,35 +207,41 @@ function setAcl(node: Node, of: Extract<Step, { kind: "setAcl" }>): ErrorCode | 
   return undefined;
 }
 
-function commandOf(model: Model, of: Step): Command {
+function commandOf(model: Model, step: Step): Command {
   const parent = rootInodeId;
-  const inode = model.at(of.name)?.inode ?? (999_999 as InodeId);
-  switch (of.kind) {
+  const inode = model.at(step.name)?.inode ?? (999_999 as InodeId);
+  switch (step.kind) {
     case "create": {
-      const { fileKind, mode, umask, rdev } = of;
-      return createCommand(parent, of.name, { fileKind, mode, umask, rdev });
+      const { fileKind, mode, umask, rdev } = step;
+      return createCommand(parent, step.name, { fileKind, mode, umask, rdev });
     }
     case "set":
-      return { kind: "setXattr", inode, name: of.xattr, value: Buffer.from(of.value), how: of.how };
+      return {
+        kind: "setXattr",
+        inode,
+        name: step.xattr,
+        value: Buffer.from(step.value),
+        how: step.how,
+      };
     case "unset":
-      return { kind: "removeXattr", inode, name: of.xattr };
+      return { kind: "removeXattr", inode, name: step.xattr };
     case "chmod": {
       const none = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
-      return { kind: "setAttributes", inode, mode: of.mode, ...none };
+      return { kind: "setAttributes", inode, mode: step.mode, ...none };
     }
     case "setAcl": {
-      const value = encodeAcl(listOf(of.digits, of.isPlain));
-      return { kind: "setXattr", inode, name: aclNameOf(of), value, how: "set" };
+      const value = encodeAcl(listOf(step.digits, step.isPlain));
+      return { kind: "setXattr", inode, name: aclNameOf(step), value, how: "set" };
     }
     case "unsetAcl":
-      return { kind: "removeXattr", inode, name: aclNameOf(of) };
+      return { kind: "removeXattr", inode, name: aclNameOf(step) };
     case "exchange": {
-      const names = { sourceName: of.name, targetName: of.to };
+      const names = { sourceName: step.name, targetName: step.to };
       const places = { sourceParent: parent, targetParent: parent };
       return { kind: "rename", ...places, ...names, noReplace: false, exchange: true };
     }
     case "remove":
-      return { kind: "deleteTree", parent, name: of.name };
+      return { kind: "deleteTree", parent, name: step.name };
   }
 }
 
@@ -269,16 +278,16 @@ describe("metadata of inodes", () => {
         const machine = Machine.make();
         const model = new Model();
         const session: SessionId = machine.openSession();
-        for (const [sequence, { step: of, retries, reaps }] of run.entries()) {
-          const request = requestOf([commandOf(model, of)], {
+        for (const [sequence, { step, retries, reaps }] of run.entries()) {
+          const request = requestOf([commandOf(model, step)], {
             session,
             sequence,
             acknowledgedBelow: sequence,
           });
           const result = machine.apply(request).results[0]![0]!;
           const made = result.ok ? result.status?.inode : undefined;
-          const code = model.apply(of, made);
-          assert.equal(result.ok ? undefined : result.code, code, JSON.stringify(of));
+          const code = model.apply(step, made);
+          assert.equal(result.ok ? undefined : result.code, code, JSON.stringify(step));
           for (let i = 0; i < retries; i++) {
             assert.deepEqual(machine.apply(request).replayed, [true]);
           }

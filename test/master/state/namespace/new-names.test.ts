@@ -6,7 +6,7 @@ import { MachineHost } from "../../../../src/master/runtime/machine-host.ts";
 import { NewNames } from "../../../../src/master/state/namespace/new-names.ts";
 import { edgeOf } from "../../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
-import { MemoryStateStore } from "../../../support/fakes/memory-state-store.ts";
+import { MemoryMetastore } from "../../../support/fakes/memory-metastore.ts";
 import { commandEntry } from "../../support/log-entries.ts";
 import { bootstrapCommand, createCommand, Machine, requestOf } from "../machine-fixture.ts";
 
@@ -114,9 +114,9 @@ describe("names that are new", () => {
 
   it("are not believed of a state that a snapshot brought", async () => {
     const ignore = (): void => undefined;
-    const hostOf = (store: MemoryStateStore) =>
-      new MachineHost({ store, onApplied: ignore, onInstalled: ignore });
-    const [ahead, behind] = [new MemoryStateStore(), new MemoryStateStore()];
+    const hostOf = (metastore: MemoryMetastore) =>
+      new MachineHost({ metastore, onApplied: ignore, onInstalled: ignore });
+    const [ahead, behind] = [new MemoryMetastore(), new MemoryMetastore()];
     const [aheadHost, behindHost] = [hostOf(ahead), hostOf(behind)];
     const made = commandEntry(2, createCommand(1 as InodeId, "d", { fileKind: "directory" }));
     const page = { directory: 1 as InodeId, entries: [], listedAtIndex: 0, last: true };

@@ -20,15 +20,22 @@ import {
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-function attributes(inode: InodeId, of: Partial<Of<"setAttributes">>): Of<"setAttributes"> {
+function attributes(inode: InodeId, overrides: Partial<Of<"setAttributes">>): Of<"setAttributes"> {
   const none = { mode: undefined, uid: undefined, gid: undefined };
-  return { kind: "setAttributes", inode, ...none, atime: undefined, mtime: undefined, ...of };
+  return {
+    kind: "setAttributes",
+    inode,
+    ...none,
+    atime: undefined,
+    mtime: undefined,
+    ...overrides,
+  };
 }
 
-function renameOf(from: InodeId, to: InodeId, of: Partial<Of<"rename">> = {}): Of<"rename"> {
+function renameOf(from: InodeId, to: InodeId, overrides: Partial<Of<"rename">> = {}): Of<"rename"> {
   const names = { sourceName: "file", targetName: "other" };
   const places = { sourceParent: from, targetParent: to };
-  return { kind: "rename", ...places, ...names, noReplace: false, ...of };
+  return { kind: "rename", ...places, ...names, noReplace: false, ...overrides };
 }
 
 /** The times that changed, by path: a, m, c. */
@@ -205,7 +212,7 @@ describe("the times of inodes", () => {
     const { inode } = machine.create("/f");
     const { writeId } = machine.done({ kind: "lease", inode }, session);
     const before = machine.inode(inode);
-    const commit = { inode, writeId: writeId!, keepers: [worker] };
+    const commit = { inode, writeId: writeId!, holders: [worker] };
     machine.done(commitCommand(commit), session);
     assert.deepEqual(machine.inode(inode).mtime, before.mtime);
     const extents = extentsOver(writeId!, 0, 10);
@@ -238,8 +245,8 @@ describe("the times of inodes", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f", { mode: 0o622 });
     const stranger: Caller = { uid: 7, gid: 7, groups: [] };
-    const codeOf = (of: Partial<Of<"setAttributes">>) => {
-      const request = requestOf([attributes(inode, of)], { caller: stranger });
+    const codeOf = (overrides: Partial<Of<"setAttributes">>) => {
+      const request = requestOf([attributes(inode, overrides)], { caller: stranger });
       const result = machine.apply(request).results[0]![0]!;
       return result.ok ? undefined : result.code;
     };

@@ -7,9 +7,15 @@ import type { Caller, Migration } from "../../../../src/rpc/protocol/namespace.t
 import { commitCommand, entryOf, type Machine, pageOf, requestOf } from "../machine-fixture.ts";
 import { day, migrationOf, union } from "../union-fixture.ts";
 
-function set(machine: Machine, of: Partial<Migration> = {}, everyMs?: number): void {
+function set(machine: Machine, overrides: Partial<Migration> = {}, everyMs?: number): void {
   const inode = machine.at("/u").id;
-  machine.done({ kind: "setDataPolicy", name: "cool", inode, migration: migrationOf(of), everyMs });
+  machine.done({
+    kind: "setDataPolicy",
+    name: "cool",
+    inode,
+    migration: migrationOf(overrides),
+    everyMs,
+  });
 }
 
 function run(machine: Machine, isTrial = false): TreeOpId {
@@ -222,7 +228,7 @@ describe("data policies", () => {
     assert.equal(policy(machine).nextRunAt!.sec, machine.wallSeconds + 86_400);
   });
 
-  it("that are deleted or cancelled end their run, whatever is under way", () => {
+  it("that are deleted or cancelled end their run, whatever is in flight", () => {
     const machine = union();
     set(machine);
     const id = run(machine);
@@ -253,10 +259,17 @@ describe("data policies", () => {
       [{ migration: migrationOf({ to: "frozen" }) }, /"frozen" is read-only/],
       [{ migration: migrationOf({ from: "frozen" }) }, /"frozen" is read-only/],
     ];
-    for (const [of, message] of refusals) {
+    for (const [overrides, message] of refusals) {
       const migration = migrationOf();
       const detail = machine.refused("InvalidArgument", {
-        ...{ kind: "setDataPolicy", name: "cool", inode, migration, everyMs: undefined, ...of },
+        ...{
+          kind: "setDataPolicy",
+          name: "cool",
+          inode,
+          migration,
+          everyMs: undefined,
+          ...overrides,
+        },
       });
       assert.match(detail, message);
     }

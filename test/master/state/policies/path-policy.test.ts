@@ -35,12 +35,12 @@ describe("policies on paths", () => {
     machine.mkdir("/a");
     machine.mkdir("/a/b");
     machine.create("/a/b/x");
-    set(machine, "/", { writeType: "THROUGH", keepers: 3 });
+    set(machine, "/", { writeType: "THROUGH", writeReplicas: 3 });
     set(machine, "/a/b", { writeType: "MUST_CACHE" });
     set(machine, "/a/b/x", { ttl: { seconds: 9, action: "free" } });
     assert.deepEqual(effective(machine, "/a/b/x"), {
       writeType: "MUST_CACHE",
-      keepers: 3,
+      writeReplicas: 3,
       ttl: { seconds: 9, action: "free" },
     });
     const { sources } = effectiveOf(machine.state, machine.at("/a/b/x").id);
@@ -49,19 +49,19 @@ describe("policies on paths", () => {
       [
         ["ttl", "/a/b/x"],
         ["writeType", "/a/b"],
-        ["keepers", "/"],
+        ["writeReplicas", "/"],
       ],
     );
-    assert.deepEqual(effective(machine, "/a"), { writeType: "THROUGH", keepers: 3 });
+    assert.deepEqual(effective(machine, "/a"), { writeType: "THROUGH", writeReplicas: 3 });
   });
 
   it("keep their other keys when one is set or cleared, and are gone with the last", () => {
     const machine = Machine.make();
     machine.mkdir("/a");
-    set(machine, "/a", { keepers: 2, quota: { bytes: 5, inodes: undefined } });
-    set(machine, "/a", { keepers: 3 });
+    set(machine, "/a", { writeReplicas: 2, quota: { bytes: 5, inodes: undefined } });
+    set(machine, "/a", { writeReplicas: 3 });
     clear(machine, "/a", "quota");
-    assert.deepEqual(effective(machine, "/a"), { keepers: 3 });
+    assert.deepEqual(effective(machine, "/a"), { writeReplicas: 3 });
     assert.equal(treeOf(machine.state)!.quotas, 0);
     clear(machine, "/a");
     assert.equal(machine.state.entries("policy/").length, 0);
@@ -131,8 +131,8 @@ describe("policies on paths", () => {
       ["/a", { replication: { min: 3, max: 2 } }],
       ["/a", { replication: { min: 9, max: undefined } }],
       ["/a", { replication: { min: 0, max: 0 } }],
-      ["/a", { keepers: 0 }],
-      ["/a", { keepers: 9 }],
+      ["/a", { writeReplicas: 0 }],
+      ["/a", { writeReplicas: 9 }],
       ["/a", { ttl: { seconds: 0, action: "free" } }],
       ["/a", { syncIntervalMs: -2 }],
       ["/a", { owner: { uid: undefined, gid: undefined, mode: 0o10000, umask: undefined } }],
@@ -152,9 +152,9 @@ describe("policies on paths", () => {
         .results[0]![0]!;
       return result.ok ? "done" : result.code;
     };
-    const keepers = setCommand(machine, "/a", { keepers: 2 });
-    assert.equal(by(6, keepers), "NotPermitted");
-    assert.equal(by(5, keepers), "done");
+    const holders = setCommand(machine, "/a", { writeReplicas: 2 });
+    assert.equal(by(6, holders), "NotPermitted");
+    assert.equal(by(5, holders), "done");
     const forSuperuser: Partial<PathPolicy>[] = [
       { quota: { bytes: 1, inodes: undefined } },
       { pin: {} },
@@ -167,7 +167,7 @@ describe("policies on paths", () => {
     set(machine, "/a", { quota: { bytes: 1, inodes: undefined } });
     const all: Command = { kind: "clearPathPolicy", inode: machine.at("/a").id, keys: [] };
     assert.equal(by(5, all), "NotPermitted");
-    assert.equal(by(5, { ...all, keys: ["keepers"] }), "done");
+    assert.equal(by(5, { ...all, keys: ["writeReplicas"] }), "done");
   });
 });
 
@@ -175,7 +175,7 @@ describe("effective policies", () => {
   it("are what a plain walk up a plain tree finds, whatever is set, cleared, moved and asked again", function () {
     this.timeout(180_000);
     const place = fc.constantFrom("/a", "/b", "/a/c", "/b/d");
-    const key = fc.constantFrom("keepers", "ttl");
+    const key = fc.constantFrom("writeReplicas", "ttl");
     const step = fc.oneof(
       fc.record({
         kind: fc.constant("set"),
@@ -203,20 +203,20 @@ describe("effective policies", () => {
           const parent = nodes.get(parentOf(path))!;
           nodes.set(path, { parent, values: new Map(), inode, name: nameOf(path) });
         }
-        for (const [sequence, of] of steps.entries()) {
-          const node = nodes.get(of.at)!;
+        for (const [sequence, step] of steps.entries()) {
+          const node = nodes.get(step.at)!;
           const { inode } = node;
           let command: Command;
-          if ("value" in of) {
-            const ttl = { seconds: of.value, action: "free" } as const;
-            const said = of.key === "ttl" ? { ttl } : { keepers: of.value };
+          if ("value" in step) {
+            const ttl = { seconds: step.value, action: "free" } as const;
+            const said = step.key === "ttl" ? { ttl } : { writeReplicas: step.value };
             const policy = { ...noPolicy, ...said };
             command = { kind: "setPathPolicy", inode, policy };
-          } else if ("keys" in of) {
-            command = { kind: "clearPathPolicy", inode, keys: of.keys };
+          } else if ("keys" in step) {
+            command = { kind: "clearPathPolicy", inode, keys: step.keys };
           } else {
             const names = { sourceName: node.name, targetName: node.name, noReplace: true };
-            const target = nodes.get(of.to)!;
+            const target = nodes.get(step.to)!;
             const parents = { sourceParent: node.parent!.inode, targetParent: target.inode };
             command = { kind: "rename", ...parents, ...names };
           }
@@ -227,16 +227,16 @@ describe("effective policies", () => {
             assert.equal(command.kind, "rename");
             continue;
           }
-          if ("value" in of) node.values.set(of.key, of.value);
-          else if ("to" in of) node.parent = nodes.get(of.to)!;
-          else if (of.keys.length === 0) node.values.clear();
-          else for (const each of of.keys) node.values.delete(each);
+          if ("value" in step) node.values.set(step.key, step.value);
+          else if ("to" in step) node.parent = nodes.get(step.to)!;
+          else if (step.keys.length === 0) node.values.clear();
+          else for (const each of step.keys) node.values.delete(each);
           for (const each of nodes.values()) {
             const { policy } = effectiveOf(machine.state, each.inode);
-            for (const name of ["keepers", "ttl"] as const) {
+            for (const name of ["writeReplicas", "ttl"] as const) {
               let at: Node | undefined = each;
               while (at !== undefined && !at.values.has(name)) at = at.parent;
-              const found = name === "ttl" ? policy.ttl?.seconds : policy.keepers;
+              const found = name === "ttl" ? policy.ttl?.seconds : policy.writeReplicas;
               assert.equal(found, at?.values.get(name));
             }
           }

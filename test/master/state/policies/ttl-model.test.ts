@@ -48,19 +48,19 @@ class Model {
   /** By how many seconds wall time went ahead since somebody trusted the clock; undefined: nobody did. */
   ahead: number | undefined;
 
-  apply(of: Step): void {
+  apply(step: Step): void {
     const { driver, nodes, directory: parent } = this;
     const { machine } = driver;
-    switch (of.kind) {
+    switch (step.kind) {
       case "make": {
-        const known = nodes.get(of.name);
-        const fileKind = of.name === "sub" ? "directory" : "file";
+        const known = nodes.get(step.name);
+        const fileKind = step.name === "sub" ? "directory" : "file";
         if (known === undefined) {
-          const result = driver.run(createCommand(parent, of.name, { fileKind }));
+          const result = driver.run(createCommand(parent, step.name, { fileKind }));
           assert.ok(result.ok);
           const { inode } = result.status!;
           const changedAt = machine.wallSeconds;
-          nodes.set(of.name, { inode, changedAt, ttl: undefined, isWritten: false });
+          nodes.set(step.name, { inode, changedAt, ttl: undefined, isWritten: false });
         } else if (fileKind === "file") {
           const size = machine.inode(known.inode).size + 1;
           driver.answer({ kind: "truncate", inode: known.inode, size }, this.session);
@@ -69,8 +69,8 @@ class Model {
         return;
       }
       case "lease": {
-        const known = nodes.get(of.name);
-        if (known === undefined || of.name === "sub") return;
+        const known = nodes.get(step.name);
+        if (known === undefined || step.name === "sub") return;
         const { inode, isWritten } = known;
         const writeId = machine.inode(inode).lease?.writeId;
         if (isWritten)
@@ -80,30 +80,30 @@ class Model {
         return;
       }
       case "say": {
-        const target = of.name === "." ? this : nodes.get(of.name);
+        const target = step.name === "." ? this : nodes.get(step.name);
         if (target === undefined) return;
-        const inode = of.name === "." ? this.above : nodes.get(of.name)!.inode;
-        const action = of.ttl?.action === "free" ? ("free" as const) : ("delete" as const);
-        const policy = { ...noPolicy, ttl: of.ttl && { ...of.ttl, action } };
+        const inode = step.name === "." ? this.above : nodes.get(step.name)!.inode;
+        const action = step.ttl?.action === "free" ? ("free" as const) : ("delete" as const);
+        const policy = { ...noPolicy, ttl: step.ttl && { ...step.ttl, action } };
         const answer =
-          of.ttl === undefined
+          step.ttl === undefined
             ? driver.answer({ kind: "clearPathPolicy", inode, keys: ["ttl"] })
             : driver.answer({ kind: "setPathPolicy", inode, policy });
         assert.equal(answer, "done");
-        target.ttl = of.ttl;
+        target.ttl = step.ttl;
         return;
       }
       case "pass":
-        machine.wallSeconds += of.seconds;
-        machine.clusterTimeMs += of.seconds * 1000;
+        machine.wallSeconds += step.seconds;
+        machine.clusterTimeMs += step.seconds * 1000;
         return;
       case "jump":
         machine.wallSeconds += 2 * day;
         if (this.ahead !== undefined) this.ahead += 2 * day;
         return;
       case "trust": {
-        const isFine = of.accept || this.ahead === undefined || this.ahead === 0;
-        const answer = driver.answer({ kind: "setTtlClock", accept: of.accept });
+        const isFine = step.accept || this.ahead === undefined || this.ahead === 0;
+        const answer = driver.answer({ kind: "setTtlClock", accept: step.accept });
         assert.equal(answer, isFine ? "done" : "Unavailable");
         if (isFine) this.ahead = 0;
         return;
@@ -122,8 +122,8 @@ class Model {
     }
     const now = driver.machine.wallSeconds;
     const over = [...nodes].filter(([, { ttl, changedAt, isWritten }]) => {
-      const { seconds: most, action } = ttl ?? this.ttl ?? { seconds: Infinity, action: "free" };
-      return action === "delete" && changedAt + most <= now && !isWritten;
+      const { seconds: max, action } = ttl ?? this.ttl ?? { seconds: Infinity, action: "free" };
+      return action === "delete" && changedAt + max <= now && !isWritten;
     });
     assert.equal(result.ok && result.id, over.length);
     for (const [each] of over) nodes.delete(each);

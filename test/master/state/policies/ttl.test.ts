@@ -124,8 +124,8 @@ describe("a time to live", () => {
     for (const name of ["full", "said", "empty", "unloaded"]) machine.mkdir(`/a/${name}`);
     machine.create("/a/full/y");
     machine.unload(machine.at("/a/unloaded").id);
-    const keepers = { ...noPolicy, keepers: 2 };
-    machine.done({ kind: "setPathPolicy", inode: machine.at("/a/said").id, policy: keepers });
+    const holders = { ...noPolicy, writeReplicas: 2 };
+    machine.done({ kind: "setPathPolicy", inode: machine.at("/a/said").id, policy: holders });
     set(machine, "/", { seconds: 1, action: "delete" });
     pass(machine, 1000);
     const names = ["x", "full", "said", "empty", "unloaded"];
@@ -164,15 +164,15 @@ describe("a time to live", () => {
   it("takes a file from its store as an unlink does", () => {
     const machine = begin();
     const session = machine.openSession();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     set(machine, "/a", { seconds: 1, action: "delete" });
-    machine.write("/a/x", 10, { keepers, session });
+    machine.write("/a/x", 10, { holders, session });
     machine.settle();
     pass(machine, 1000);
     machine.done(expire(machine, "/a", "x"));
     const [op] = machine.pending();
     assert.equal(op!.action.kind, "delete");
-    assert.deepEqual(op!.tomb, { directory: machine.at("/a").id, name: "x" });
+    assert.deepEqual(op!.tombstone, { directory: machine.at("/a").id, name: "x" });
   });
 
   it("deletes nothing while wall time has moved further than the cluster's own, until that is accepted", () => {
@@ -258,32 +258,32 @@ describe("a time to live", () => {
         const find = (at: string, name: string) =>
           files.find((each) => each.at === at && each.file === name);
         const idOf = (path: string): InodeId => machine.at(path).id;
-        for (const of of steps) {
-          if ("seconds" in of && !("action" in of)) pass(machine, of.seconds);
-          else if ("action" in of) {
-            const ttl = { seconds: of.seconds, action: of.action };
-            set(machine, of.at, ttl);
-            ttls.set(of.at, ttl);
-          } else if (of.kind === "clear" && "at" in of) {
-            machine.done({ kind: "clearPathPolicy", inode: idOf(of.at), keys: ["ttl"] });
-            ttls.delete(of.at);
-          } else if ("to" in of) {
-            const known = find(of.at, of.file);
-            if (known === undefined || find(of.to, of.file) !== undefined) continue;
+        for (const step of steps) {
+          if ("seconds" in step && !("action" in step)) pass(machine, step.seconds);
+          else if ("action" in step) {
+            const ttl = { seconds: step.seconds, action: step.action };
+            set(machine, step.at, ttl);
+            ttls.set(step.at, ttl);
+          } else if (step.kind === "clear" && "at" in step) {
+            machine.done({ kind: "clearPathPolicy", inode: idOf(step.at), keys: ["ttl"] });
+            ttls.delete(step.at);
+          } else if ("to" in step) {
+            const known = find(step.at, step.file);
+            if (known === undefined || find(step.to, step.file) !== undefined) continue;
             machine.done({
-              ...{ kind: "rename", sourceParent: idOf(of.at), sourceName: of.file },
-              ...{ targetParent: idOf(of.to), targetName: of.file, noReplace: true },
+              ...{ kind: "rename", sourceParent: idOf(step.at), sourceName: step.file },
+              ...{ targetParent: idOf(step.to), targetName: step.file, noReplace: true },
             });
-            known.at = of.to;
+            known.at = step.to;
             // A rename sets the ctime, from which the time to live counts.
             known.changed = machine.wallSeconds;
-          } else if ("file" in of) {
-            const known = find(of.at, of.file);
-            if (of.kind === "make" && known === undefined) {
-              machine.create(`${of.at}/${of.file}`);
-              files.push({ at: of.at, file: of.file, changed: machine.wallSeconds });
-            } else if (of.kind === "touch" && known !== undefined) {
-              const inode = idOf(`${of.at}/${of.file}`);
+          } else if ("file" in step) {
+            const known = find(step.at, step.file);
+            if (step.kind === "make" && known === undefined) {
+              machine.create(`${step.at}/${step.file}`);
+              files.push({ at: step.at, file: step.file, changed: machine.wallSeconds });
+            } else if (step.kind === "touch" && known !== undefined) {
+              const inode = idOf(`${step.at}/${step.file}`);
               machine.done({ kind: "truncate", inode, size: machine.inode(inode).size + 1 });
               known.changed = machine.wallSeconds;
             }

@@ -50,7 +50,7 @@ describe("the usage of directories", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     machine.mkdir("/d");
-    const { inode } = machine.write("/d/a", 250, { keepers: [machine.worker("w")], session });
+    const { inode } = machine.write("/d/a", 250, { holders: [machine.worker("w")], session });
     machine.done({ kind: "link", inode, parent: machine.mkdir("/e").inode, name: "b" });
     limit(machine, "/e", { bytes: 100 });
     machine.removeTree(rootInodeId, "d");
@@ -60,11 +60,11 @@ describe("the usage of directories", () => {
   it("counts bytes, files and directories at any depth", () => {
     const machine = Machine.make();
     const session = machine.openSession();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     machine.mkdir("/a");
     machine.mkdir("/a/b");
-    machine.write("/a/b/x", 250, { keepers, session });
-    machine.write("/a/y", 30, { keepers, session });
+    machine.write("/a/b/x", 250, { holders, session });
+    machine.write("/a/y", 30, { holders, session });
     const both = { files: 2, directories: 1, unloadedDirectories: 0 };
     assert.deepEqual(usageOf(machine, "/a"), { bytes: 280, unpersistedBytes: 280, ...both });
     machine.settle();
@@ -92,10 +92,10 @@ describe("the usage of directories", () => {
   it("counts a file with several names once, where its first name is", () => {
     const machine = Machine.make();
     const session = machine.openSession();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     machine.mkdir("/a");
     machine.mkdir("/b");
-    const { inode } = machine.write("/a/x", 40, { keepers, session });
+    const { inode } = machine.write("/a/x", 40, { holders, session });
     machine.done({ kind: "link", inode, parent: machine.at("/b").id, name: "y" });
     assert.equal(usageOf(machine, "/").bytes, 40);
     assert.equal(usageOf(machine, "/b").files, 0);
@@ -116,10 +116,10 @@ describe("the usage of directories", () => {
   it("moves the whole total of a tree that is deleted to the trash at once, and forgets it as it is reaped", () => {
     const machine = Machine.make();
     const session = machine.openSession();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     machine.mkdir("/a", cacheOnly);
     machine.mkdir("/a/b", cacheOnly);
-    machine.write("/a/b/x", 70, { keepers, session, ...cacheOnly });
+    machine.write("/a/b/x", 70, { holders, session, ...cacheOnly });
     const gone = machine.at("/a").id;
     const below = machine.at("/a/b").id;
     machine.done({ kind: "deleteTree", parent: rootInodeId, name: "a" });
@@ -162,42 +162,42 @@ const step = fc.oneof(
 type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
 
 /** Where paths lead is looked up before the batch: within it the inodes may be elsewhere, or gone. */
-function commandOf(machine: Machine, of: Step): Command | undefined {
+function commandOf(machine: Machine, step: Step): Command | undefined {
   const find = (path: string) => {
     const found = resolvePath(machine.state, path);
     return found.found ? found.inode : undefined;
   };
-  const directory = find(of.at === "" ? "/" : of.at);
+  const directory = find(step.at === "" ? "/" : step.at);
   if (directory?.kind !== "directory") return undefined;
   const parent = directory.id;
-  if ("bytes" in of || "inodes" in of) return quotaCommand(parent, of);
-  if (!("name" in of)) return { kind: "clearPathPolicy", inode: parent, keys: ["quota"] };
-  if ("size" in of) {
-    const inode = find(`${of.at}/${of.name}`)?.id;
-    return inode === undefined ? undefined : { kind: "truncate", inode, size: of.size };
+  if ("bytes" in step || "inodes" in step) return quotaCommand(parent, step);
+  if (!("name" in step)) return { kind: "clearPathPolicy", inode: parent, keys: ["quota"] };
+  if ("size" in step) {
+    const inode = find(`${step.at}/${step.name}`)?.id;
+    return inode === undefined ? undefined : { kind: "truncate", inode, size: step.size };
   }
-  if ("to" in of) {
-    const target = find(of.to === "" ? "/" : of.to)?.id;
+  if ("to" in step) {
+    const target = find(step.to === "" ? "/" : step.to)?.id;
     if (target === undefined) return undefined;
-    if (of.kind === "link") {
-      const inode = find(`${of.at}/${of.name}`)?.id;
+    if (step.kind === "link") {
+      const inode = find(`${step.at}/${step.name}`)?.id;
       return inode === undefined
         ? undefined
-        : { kind: "link", inode, parent: target, name: of.toName };
+        : { kind: "link", inode, parent: target, name: step.toName };
     }
-    const names = { sourceName: of.name, targetName: of.toName, noReplace: false };
+    const names = { sourceName: step.name, targetName: step.toName, noReplace: false };
     return { kind: "rename", sourceParent: parent, targetParent: target, ...names };
   }
-  switch (of.kind) {
+  switch (step.kind) {
     case "create":
-      return createCommand(parent, of.name);
+      return createCommand(parent, step.name);
     case "mkdir":
-      return createCommand(parent, of.name, { fileKind: "directory" });
+      return createCommand(parent, step.name, { fileKind: "directory" });
     case "unlink":
-      return { kind: "unlink", parent, name: of.name, held: false };
+      return { kind: "unlink", parent, name: step.name, held: false };
     case "rmdir":
     case "deleteTree":
-      return { kind: of.kind, parent, name: of.name };
+      return { kind: step.kind, parent, name: step.name };
     default:
       return undefined;
   }
@@ -298,11 +298,11 @@ describe("a quota", () => {
   it("holds for growth by a commit", () => {
     const machine = Machine.make();
     const session = machine.openSession();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     machine.mkdir("/a");
     limit(machine, "/a", { bytes: 99 });
-    machine.write("/a/x", 99, { keepers, session });
-    assert.throws(() => machine.write("/a/y", 1, { keepers, session }), /QuotaExceeded/);
+    machine.write("/a/x", 99, { holders, session });
+    assert.throws(() => machine.write("/a/y", 1, { holders, session }), /QuotaExceeded/);
   });
 
   it("is nested: the one above refuses what the one below would take", () => {

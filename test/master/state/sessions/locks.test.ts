@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import type { InodeId, Position, SessionId } from "../../../../src/lib/ids.ts";
 import { lockKey, sessionKey } from "../../../../src/master/state/core/keys.ts";
-import { locksOf, mostHeld } from "../../../../src/master/state/sessions/locks.ts";
+import { locksOf, maxHeld } from "../../../../src/master/state/sessions/locks.ts";
 import { session } from "../../../../src/master/state/core/model.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { endless } from "../../../../src/rpc/posix/locks.ts";
@@ -25,17 +25,17 @@ describe("Locks on files", () => {
     other = machine.create("/other").inode;
   });
 
-  const lock = (of: Partial<Lock> = {}): Lock => ({
+  const lock = (overrides: Partial<Lock> = {}): Lock => ({
     ...{ kind: "lock", inode: file, family: "fcntl", owner: "p", from: 0, to: endless },
     ...{ isExclusive: true, process: 1, waits: false },
-    ...of,
+    ...overrides,
   });
   const unlock = ({ inode, family, owner, from, to }: Lock): Command => {
     return { kind: "unlock", inode, family, owner, from, to };
   };
   /** Takes one, and answers its wait, if it has to. */
-  const wait = (session: SessionId, of: Partial<Lock> = {}) =>
-    machine.done(lock({ ...of, waits: true }), session).id as Position | undefined;
+  const wait = (session: SessionId, overrides: Partial<Lock> = {}) =>
+    machine.done(lock({ ...overrides, waits: true }), session).id as Position | undefined;
   /** Waits that a command ends. */
   const endedBy = (command: Command, session: SessionId = leader) => {
     const sequence = 1000 + machine.index;
@@ -146,7 +146,7 @@ describe("Locks on files", () => {
 
   it("are so many on one file and no more, whether they are asked for, waited for or cut in two", () => {
     machine.isChecked = false;
-    const all = Array.from({ length: mostHeld - 1 }, (_, i) => {
+    const all = Array.from({ length: maxHeld - 1 }, (_, i) => {
       return lock({ owner: "p", from: 2 * i, to: 2 * i + 1 });
     });
     machine.allDone(all, ann);
@@ -157,7 +157,7 @@ describe("Locks on files", () => {
     const shared = { ...end, isExclusive: false } as const;
     const waits = [wait(ann, { ...shared, owner: "s" }), wait(ann, { ...shared, owner: "t" })];
     assert.deepEqual(endedBy(unlock(lock({ owner: "q" })), bob), [waits[0]]);
-    assert.equal(holders().length, mostHeld);
+    assert.equal(holders().length, maxHeld);
     assert.deepEqual(endedBy(unlock(all[0]!), ann), [waits[1]]);
   });
 

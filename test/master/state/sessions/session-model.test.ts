@@ -27,13 +27,13 @@ class Model {
   readonly driver = new Driver();
   readonly sessions: Known[] = [];
 
-  apply(of: Step): void {
+  apply(step: Step): void {
     const { driver, sessions } = this;
     const { machine } = driver;
     const idOf = (place: number) => sessions[place]?.id ?? (999 as SessionId);
-    switch (of.kind) {
+    switch (step.kind) {
       case "open": {
-        const { timeoutMs } = of;
+        const { timeoutMs } = step;
         const result = driver.run({ kind: "openSession", clientName: "c", timeoutMs });
         assert.ok(result.ok);
         const id = result.id as SessionId;
@@ -42,8 +42,8 @@ class Model {
         return;
       }
       case "touch": {
-        const result = driver.run({ kind: "touchSessions", sessions: of.sessions.map(idOf) });
-        const touched = of.sessions.flatMap((place) =>
+        const result = driver.run({ kind: "touchSessions", sessions: step.sessions.map(idOf) });
+        const touched = step.sessions.flatMap((place) =>
           sessions[place]?.isOpen === true ? [sessions[place]] : [],
         );
         assert.equal(result.ok && result.id, touched.length);
@@ -51,14 +51,14 @@ class Model {
         return;
       }
       case "close": {
-        const result = driver.run({ kind: "closeSession", session: idOf(of.session) });
+        const result = driver.run({ kind: "closeSession", session: idOf(step.session) });
         assert.equal(result.ok && result.id, 0);
-        const known = sessions[of.session];
+        const known = sessions[step.session];
         if (known !== undefined) known.isOpen = false;
         return;
       }
       case "pass":
-        machine.clusterTimeMs += of.ms;
+        machine.clusterTimeMs += step.ms;
     }
   }
 

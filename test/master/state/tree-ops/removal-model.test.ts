@@ -1,7 +1,7 @@
 /** Removals of files from a store against a plain set, when their ends are told together, twice, or of what is none. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { rootInodeId, type UfsOpId } from "../../../../src/lib/ids.ts";
+import { rootInodeId, type WritebackOpId } from "../../../../src/lib/ids.ts";
 import { followsModel } from "../../../support/follows-model.ts";
 import { Driver } from "../history/driver.ts";
 import { createCommand, entryOf, pageOf } from "../machine-fixture.ts";
@@ -20,9 +20,9 @@ class Model {
   readonly #session = this.driver.machine.openSession();
   readonly #directory = this.#mount();
   readonly #named = new Set(names);
-  readonly #ever: UfsOpId[] = [];
+  readonly #ever: WritebackOpId[] = [];
   /** What the store has yet to do. */
-  readonly #queued = new Map<UfsOpId, "removal" | "other">();
+  readonly #queued = new Map<WritebackOpId, "removal" | "other">();
 
   #mount() {
     const { machine } = this.driver;
@@ -38,20 +38,20 @@ class Model {
     return inode;
   }
 
-  apply(of: Step): void {
+  apply(step: Step): void {
     const { driver } = this;
     const parent = this.#directory;
-    if (of.kind === "unlink") {
-      const unlink = { kind: "unlink", parent, name: of.name, held: false } as const;
-      const isThere = this.#named.delete(of.name);
+    if (step.kind === "unlink") {
+      const unlink = { kind: "unlink", parent, name: step.name, held: false } as const;
+      const isThere = this.#named.delete(step.name);
       assert.equal(driver.answer(unlink, this.#session), isThere ? "done" : "NotFound");
       if (isThere) this.#queue("removal");
-    } else if (of.kind === "mkdir") {
+    } else if (step.kind === "mkdir") {
       const mkdir = createCommand(parent, `dir${this.#ever.length}`, { fileKind: "directory" });
       assert.equal(driver.answer(mkdir, this.#session), "done");
       this.#queue("other");
     } else if (this.#ever.length > 0) {
-      const ops = of.places.map((place) => this.#ever[place % this.#ever.length]!);
+      const ops = step.places.map((place) => this.#ever[place % this.#ever.length]!);
       const ended = ops.filter((op) => this.#queued.get(op) === "removal");
       const files = ops.map((op) => ({ op, aside: false }));
       const answer = driver.answer({ kind: "filesRemoved", files });
@@ -74,7 +74,7 @@ class Model {
     );
     const removals = [...this.#queued.values()].filter((what) => what === "removal");
     // Each keeps a listing from bringing its name back.
-    assert.equal(machine.state.entries("tomb/").length, removals.length);
+    assert.equal(machine.state.entries("tombstone/").length, removals.length);
   }
 }
 

@@ -57,16 +57,16 @@ class Tree {
 }
 
 /** What the step should answer: a code, or undefined and the tree is changed. */
-function expect(tree: Tree, of: Step, made: () => InodeId | undefined): ErrorCode | undefined {
-  const at = tree.directory(of.at);
-  const child = at.children!.get(of.name);
-  switch (of.kind) {
+function expect(tree: Tree, step: Step, made: () => InodeId | undefined): ErrorCode | undefined {
+  const at = tree.directory(step.at);
+  const child = at.children!.get(step.name);
+  switch (step.kind) {
     case "create":
     case "mkdir":
       if (child !== undefined) return "AlreadyExists";
-      at.children!.set(of.name, {
+      at.children!.set(step.name, {
         inode: made()!,
-        children: of.kind === "mkdir" ? new Map() : undefined,
+        children: step.kind === "mkdir" ? new Map() : undefined,
       });
       return undefined;
     case "unlink":
@@ -84,11 +84,11 @@ function expect(tree: Tree, of: Step, made: () => InodeId | undefined): ErrorCod
       if ((child.children?.size ?? 0) > 0) return "NotEmpty";
       break;
     case "link":
-      return "to" in of ? expectLink(tree, of, child) : undefined;
+      return "to" in step ? expectLink(tree, step, child) : undefined;
     case "rename":
-      return "how" in of ? expectRename(tree, of, at, child) : undefined;
+      return "how" in step ? expectRename(tree, step, at, child) : undefined;
   }
-  at.children!.delete(of.name);
+  at.children!.delete(step.name);
   return undefined;
 }
 
@@ -98,32 +98,32 @@ interface Move {
   readonly toName: string;
 }
 
-function expectLink(tree: Tree, of: Move, child: Node | undefined): ErrorCode | undefined {
+function expectLink(tree: Tree, step: Move, child: Node | undefined): ErrorCode | undefined {
   if (child === undefined) return "NotFound";
   if (child.children !== undefined) return "NotPermitted";
-  const to = tree.directory(of.to);
-  if (to.children!.has(of.toName)) return "AlreadyExists";
-  to.children!.set(of.toName, child);
+  const to = tree.directory(step.to);
+  if (to.children!.has(step.toName)) return "AlreadyExists";
+  to.children!.set(step.toName, child);
   return undefined;
 }
 
 function expectRename(
   tree: Tree,
-  of: Move & { readonly how: string },
+  step: Move & { readonly how: string },
   from: Node,
   child: Node | undefined,
 ): ErrorCode | undefined {
-  const to = tree.directory(of.to);
-  const target = to.children!.get(of.toName);
+  const to = tree.directory(step.to);
+  const target = to.children!.get(step.toName);
   if (child === undefined) return "NotFound";
-  if (target === undefined && of.how === "exchange") return "NotFound";
-  if (target !== undefined && of.how === "noReplace") return "AlreadyExists";
+  if (target === undefined && step.how === "exchange") return "NotFound";
+  if (target !== undefined && step.how === "noReplace") return "AlreadyExists";
   if (target === child) return undefined;
   if (child.children !== undefined && tree.contains(child, to)) return "InvalidArgument";
-  if (of.how === "exchange") {
+  if (step.how === "exchange") {
     if (target!.children !== undefined && tree.contains(target!, from)) return "InvalidArgument";
-    from.children!.set(of.name, target!);
-    to.children!.set(of.toName, child);
+    from.children!.set(step.name, target!);
+    to.children!.set(step.toName, child);
     return undefined;
   }
   if (target !== undefined) {
@@ -131,50 +131,50 @@ function expectRename(
     if (child.children === undefined && target.children !== undefined) return "IsDirectory";
     if ((target.children?.size ?? 0) > 0) return "NotEmpty";
   }
-  from.children!.delete(of.name);
-  to.children!.set(of.toName, child);
+  from.children!.delete(step.name);
+  to.children!.set(step.toName, child);
   return undefined;
 }
 
-function commandOf(tree: Tree, of: Step): Command {
-  const at = tree.directory(of.at);
+function commandOf(tree: Tree, step: Step): Command {
+  const at = tree.directory(step.at);
   const parent = at.inode;
-  switch (of.kind) {
+  switch (step.kind) {
     case "create":
-      return createCommand(parent, of.name);
+      return createCommand(parent, step.name);
     case "mkdir":
-      return createCommand(parent, of.name, { fileKind: "directory" });
+      return createCommand(parent, step.name, { fileKind: "directory" });
     case "unlink":
-      return { kind: "unlink", parent, name: of.name, held: false };
+      return { kind: "unlink", parent, name: step.name, held: false };
     case "rmdir":
     case "deleteTree":
-      return { kind: of.kind, parent, name: of.name };
+      return { kind: step.kind, parent, name: step.name };
     case "link":
     case "rename":
-      assert.ok("to" in of);
-      return moveOf(tree, of);
+      assert.ok("to" in step);
+      return moveOf(tree, step);
   }
 }
 
 function moveOf(
   tree: Tree,
-  of: Move & { readonly at: readonly string[]; readonly how?: string },
+  step: Move & { readonly at: readonly string[]; readonly how?: string },
 ): Command {
-  const at = tree.directory(of.at);
-  const target = tree.directory(of.to).inode;
-  if (of.how === undefined) {
+  const at = tree.directory(step.at);
+  const target = tree.directory(step.to).inode;
+  if (step.how === undefined) {
     // A missing source has no inode: one that was never made stands for it.
-    const inode = at.children!.get(of.name)?.inode ?? (999_999 as InodeId);
-    return { kind: "link", inode, parent: target, name: of.toName };
+    const inode = at.children!.get(step.name)?.inode ?? (999_999 as InodeId);
+    return { kind: "link", inode, parent: target, name: step.toName };
   }
   return {
     kind: "rename",
     sourceParent: at.inode,
-    sourceName: of.name,
+    sourceName: step.name,
     targetParent: target,
-    targetName: of.toName,
-    noReplace: of.how === "noReplace",
-    ...(of.how === "exchange" ? { exchange: true } : {}),
+    targetName: step.toName,
+    noReplace: step.how === "noReplace",
+    ...(step.how === "exchange" ? { exchange: true } : {}),
   };
 }
 
@@ -206,8 +206,8 @@ describe("the namespace", () => {
         const machine = Machine.make();
         const tree = new Tree();
         const session: SessionId = machine.openSession();
-        for (const [sequence, { step: of, retries, settles }] of run.entries()) {
-          const request = requestOf([commandOf(tree, of)], {
+        for (const [sequence, { step, retries, settles }] of run.entries()) {
+          const request = requestOf([commandOf(tree, step)], {
             session,
             sequence,
             acknowledgedBelow: sequence,
@@ -215,8 +215,8 @@ describe("the namespace", () => {
           const applied = machine.apply(request);
           const result = applied.results[0]![0]!;
           const made = result.ok ? result.status?.inode : undefined;
-          const code = expect(tree, of, () => made);
-          assert.equal(result.ok ? undefined : result.code, code, JSON.stringify(of));
+          const code = expect(tree, step, () => made);
+          assert.equal(result.ok ? undefined : result.code, code, JSON.stringify(step));
           for (let i = 0; i < retries; i++) {
             assert.deepEqual(machine.apply(request).replayed, [true]);
           }

@@ -22,11 +22,11 @@ import { migrationOf } from "../union-fixture.ts";
 
 type Step = Extract<Command, { kind: "stepTreeOp" }>;
 
-const changeOf = (of: Partial<TreeChange>): TreeChange => ({
+const changeOf = (overrides: Partial<TreeChange>): TreeChange => ({
   mode: undefined,
   uid: undefined,
   gid: undefined,
-  ...of,
+  ...overrides,
 });
 
 function start(machine: Machine, inode: InodeId, change: Partial<TreeChange>): TreeOpId {
@@ -182,8 +182,8 @@ describe("an operation on a tree", () => {
   it("refuses what changes nothing, what is no mode, and what is not there", () => {
     const machine = tree();
     const inode = machine.at("/t").id;
-    const refused = (change: Partial<TreeChange>, of = inode) =>
-      machine.run({ kind: "startTreeOp", inode: of, change: changeOf(change) });
+    const refused = (change: Partial<TreeChange>, inodeId = inode) =>
+      machine.run({ kind: "startTreeOp", inode: inodeId, change: changeOf(change) });
     const codes = [
       refused({}),
       refused({ mode: { absolute: 0o10000, clauses: [] } }),
@@ -254,8 +254,8 @@ describe("an operation on a tree", () => {
 });
 
 describe("a job on the bytes of files", () => {
-  const jobOf = (of: Partial<DataJob> = {}): DataJob => ({
-    ...{ what: "load", pattern: undefined, bytesPerSecond: undefined, ...of },
+  const jobOf = (overrides: Partial<DataJob> = {}): DataJob => ({
+    ...{ what: "load", pattern: undefined, bytesPerSecond: undefined, ...overrides },
   });
   const nothing: FilesDone = {
     ...{ matched: 0, matchedBytes: 0, done: 0, movedBytes: 0, failed: 0, failures: [] },
@@ -282,13 +282,13 @@ describe("a job on the bytes of files", () => {
       machine.done({ ...stepOf(machine, treeOp), names: [], files });
     }
     assert.equal(machine.state.entries("inode/").toString(), before);
-    const of = treeOpInfoOf(machine.state, treeOp, treeOpOf(machine.state, treeOp)!);
-    const { state, done, failed, matched, matchedBytes, movedBytes } = of;
+    const treeOpRow = treeOpInfoOf(machine.state, treeOp, treeOpOf(machine.state, treeOp)!);
+    const { state, done, failed, matched, matchedBytes, movedBytes } = treeOpRow;
     assert.deepEqual(
       { state, done, failed, matched, matchedBytes, movedBytes },
       { state: "done", done: 2, failed: 10, matched: 14, matchedBytes: 80, movedBytes: 6 },
     );
-    assert.deepEqual(of.failures, [{ path: "/t/1", code: "NoSpace", detail: "too large" }]);
+    assert.deepEqual(treeOpRow.failures, [{ path: "/t/1", code: "NoSpace", detail: "too large" }]);
   });
 
   it("counts bytes of files that are told later, each once", () => {
@@ -319,8 +319,8 @@ describe("a job on the bytes of files", () => {
     const machine = tree();
     const inode = machine.at("/t").id;
     machine.worker("u");
-    const start = (copies: number) => {
-      const job = jobOf({ what: "replicate", copies });
+    const start = (replicas: number) => {
+      const job = jobOf({ what: "replicate", replicas });
       return { kind: "startDataJob", inode, job } as const;
     };
     machine.refused("InvalidArgument", start(0));
@@ -331,9 +331,9 @@ describe("a job on the bytes of files", () => {
   it("tells how long the rest takes, as long as all below is known", () => {
     const machine = Machine.make();
     machine.mkdir("/t");
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     const session = machine.openSession();
-    for (const name of ["a", "b", "c", "d"]) machine.write(`/t/${name}`, 100, { keepers, session });
+    for (const name of ["a", "b", "c", "d"]) machine.write(`/t/${name}`, 100, { holders, session });
     const inode = machine.at("/t").id;
     const treeOp = machine.done({ kind: "startDataJob", inode, job: jobOf() }).id as TreeOpId;
     const leftMs = () =>
@@ -375,14 +375,18 @@ describe("a job on the bytes of files", () => {
     ] as const) {
       machine.mkdir(`/t/${name}`, { mode });
     }
-    const begin = (path: string, of: Partial<DataJob> = {}) =>
-      machine.runAs(ann, { kind: "startDataJob", inode: machine.at(path).id, job: jobOf(of) });
+    const begin = (path: string, overrides: Partial<DataJob> = {}) =>
+      machine.runAs(ann, {
+        kind: "startDataJob",
+        inode: machine.at(path).id,
+        job: jobOf(overrides),
+      });
     const begun = begin("/t");
     assert.ok(begun.ok);
     machine.done(stepOf(machine, begun.id as TreeOpId));
-    const of = treeOpOf(machine.state, begun.id as TreeOpId)!;
+    const treeOp = treeOpOf(machine.state, begun.id as TreeOpId)!;
     assert.deepEqual(
-      of.failures.map(({ path, code }) => [path, code]),
+      treeOp.failures.map(({ path, code }) => [path, code]),
       [["/t/closed", "PermissionDenied"]],
     );
     assert.deepEqual(

@@ -31,7 +31,7 @@ const step = fc.oneof(
       ...{
         which,
         directory: fc.nat(1),
-        most: fc.integer({ min: 1, max: 6 }),
+        max: fc.integer({ min: 1, max: 6 }),
         isLate: fc.boolean(),
       },
     }),
@@ -160,31 +160,31 @@ class Model {
     }
   }
 
-  #begin(id: TreeOpId, open: readonly string[], of: Partial<Work>): Work {
+  #begin(id: TreeOpId, open: readonly string[], overrides: Partial<Work>): Work {
     const work: Work = {
       ...{ id, mode: undefined, policy: undefined, isTrial: false, isJob: false },
       ...{ isCancelled: false, ofFiles: new Set<string>() },
       open: new Map(open.map((path) => [path, undefined])),
-      ...{ onTheWay: 0, done: 0, failed: 0, matched: 0, ...of },
+      ...{ onTheWay: 0, done: 0, failed: 0, matched: 0, ...overrides },
     };
     this.works.push(work);
     return work;
   }
 
   /** The leader goes on with a directory; `isLate`: and one of before does what has been done. */
-  #go({ which: place, directory, most, isLate }: Extract<Step, { kind: "go" }>): void {
+  #go({ which: place, directory, max, isLate }: Extract<Step, { kind: "go" }>): void {
     const work = this.works[place];
     const entry = work && [...work.open][directory % Math.max(1, work.open.size)];
     if (work === undefined || entry === undefined) return;
     const [path, after] = entry;
     const node = this.nodes.get(path)!;
     if (work.isJob && !work.ofFiles.has(path)) {
-      this.#openBelow(work, path, most);
+      this.#openBelow(work, path, max);
       return;
     }
     // A job on a file has a step for it alone.
     const left = (node.below ?? []).filter((name) => after === undefined || name > after);
-    const names = left.slice(0, most);
+    const names = left.slice(0, max);
     const last = names.length === left.length;
     const isDirectory = (name: string) => this.nodes.get(`${path}/${name}`)!.below !== undefined;
     const files = node.below === undefined ? 1 : names.filter((name) => !isDirectory(name)).length;
@@ -216,11 +216,11 @@ class Model {
   }
 
   /** A job's first way through a directory; a step of it that comes later is none of the second one. */
-  #openBelow(work: Work, path: string, most: number): void {
+  #openBelow(work: Work, path: string, max: number): void {
     const { inode, below = [] } = this.nodes.get(path)!;
     const after = work.open.get(path);
     const left = below.filter((name) => after === undefined || name > after);
-    const looked = left.slice(0, most);
+    const looked = left.slice(0, max);
     const last = looked.length === left.length;
     const upTo = last ? undefined : looked.at(-1);
     const names = looked.filter((name) => this.nodes.get(`${path}/${name}`)!.below !== undefined);
@@ -273,21 +273,25 @@ class Model {
   check(): void {
     const { machine } = this.driver;
     for (const [path, { inode, mode, layer }] of this.nodes) {
-      const of = machine.inode(inode);
-      assert.deepEqual([of.mode, layerOf(of.source?.fingerprint ?? "")], [mode, layer], path);
+      const node = machine.inode(inode);
+      assert.deepEqual([node.mode, layerOf(node.source?.fingerprint ?? "")], [mode, layer], path);
     }
     for (const work of this.works) {
-      const of = treeOpOf(machine.state, work.id)!;
-      const { state, openDirectories, pendingFiles, done, failed, matched } = of;
+      const treeOp = treeOpOf(machine.state, work.id)!;
+      const { state, openDirectories, pendingFiles, done, failed, matched } = treeOp;
       const wanted = [work.open.size, work.onTheWay, work.done, work.failed, work.matched];
       assert.deepEqual([openDirectories, pendingFiles, done, failed, matched], wanted);
       const left = work.open.size + work.onTheWay;
       assert.equal(state, work.isCancelled ? "cancelled" : left > 0 ? "running" : "done");
     }
     for (const [key] of machine.state.entries("datapolicy/")) {
-      const of = dataPolicyOf(machine.state, idAtEnd(key))!;
-      const { running, runs } = this.policies.get(of.name)!;
-      assert.deepEqual([of.running, of.runs.length], [running?.id, Math.min(20, runs)], of.name);
+      const policy = dataPolicyOf(machine.state, idAtEnd(key))!;
+      const { running, runs } = this.policies.get(policy.name)!;
+      assert.deepEqual(
+        [policy.running, policy.runs.length],
+        [running?.id, Math.min(20, runs)],
+        policy.name,
+      );
     }
     assert.equal(machine.state.entries("datapolicy/").length, this.policies.size);
   }

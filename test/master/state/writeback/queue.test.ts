@@ -4,17 +4,17 @@ import {
   rootInodeId,
   rootMountId,
   type TreeOpId,
-  type UfsOpId,
+  type WritebackOpId,
 } from "../../../../src/lib/ids.ts";
-import type { UfsOp } from "../../../../src/master/state/core/model.ts";
+import type { WritebackOp } from "../../../../src/master/state/core/model.ts";
 import { directoriesToLoad } from "../../../../src/master/state/mounts/preload.ts";
 import { rangesOf } from "../../../../src/master/state/ranges.ts";
-import { isMoot } from "../../../../src/master/state/writeback/superseded.ts";
+import { isSuperseded } from "../../../../src/master/state/writeback/superseded.ts";
 import {
   mountInfoOf,
   mountOf,
   mountsOf,
-  pathInStore,
+  pathInUfs,
   pathOf,
   shownSource,
   touchesPath,
@@ -22,7 +22,7 @@ import {
   refusalOf,
 } from "../../../../src/master/state/core/queries.ts";
 import { resolvePath } from "../../../../src/master/state/namespace/path-walk.ts";
-import { containersOf, extentsOf, garbageBefore } from "../../../../src/master/reads/listings.ts";
+import { blockFilesOf, extentsOf, garbageBefore } from "../../../../src/master/reads/listings.ts";
 import { withSource } from "../../../../src/master/state/content/extents.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { parseModeChange } from "../../../../src/rpc/posix/mode-change.ts";
@@ -38,13 +38,13 @@ import {
 } from "../machine-fixture.ts";
 
 /** An operation in short. */
-function shown({ action }: UfsOp): string {
+function shown({ action }: WritebackOp): string {
   if (action.kind === "rename") return `rename ${action.from} ${action.to}`;
   const more = action.kind === "persist" ? ` v${String(action.version)}` : "";
   return `${action.kind} ${action.path}${more}`;
 }
 
-function effects(machine: Machine): string[] {
+function writeback(machine: Machine): string[] {
   return machine.pending().map(shown);
 }
 
@@ -77,13 +77,13 @@ function mountAt(machine: Machine, name: string, of: { readOnly?: boolean } = {}
 describe("what is written", () => {
   it("is queued for the store when its lease ends, by its write type", () => {
     const machine = Machine.make();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     const session = machine.openSession();
     for (const writeType of ["ASYNC_THROUGH", "CACHE_THROUGH", "THROUGH"] as const) {
-      machine.write(`/${writeType}`, 10, { keepers, session, writeType });
+      machine.write(`/${writeType}`, 10, { holders, session, writeType });
     }
-    machine.write("/MUST_CACHE", 10, { keepers, session, writeType: "MUST_CACHE" });
-    assert.deepEqual(effects(machine), [
+    machine.write("/MUST_CACHE", 10, { holders, session, writeType: "MUST_CACHE" });
+    assert.deepEqual(writeback(machine), [
       "persist ASYNC_THROUGH v2",
       "persist CACHE_THROUGH v2",
       "persist THROUGH v2",
@@ -94,9 +94,9 @@ describe("what is written", () => {
 
   it("goes on in the store under its own write id, when it was written at once", async () => {
     const machine = Machine.make();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     const session = machine.openSession();
-    const { inode, writeId } = machine.write("/a", 250, { keepers, session });
+    const { inode, writeId } = machine.write("/a", 250, { holders, session });
     machine.settle("etag");
     const file = machine.inode(inode);
     assert.deepEqual(file.source, {
@@ -105,22 +105,22 @@ describe("what is written", () => {
       holes: undefined,
     });
     assert.deepEqual([file.persistence, file.persistedVersion, file.version], ["persisted", 2, 2]);
-    assert.deepEqual(await containersOf(machine.state, inode), [], "nobody must keep it any more");
+    assert.deepEqual(await blockFilesOf(machine.state, inode), [], "nobody must keep it any more");
     assert.deepEqual(await garbageBefore(machine.state, 9999, 9), [], "cached copies are valid");
   });
 
   it("gets a new write id in the store when it was written in pieces, and the pieces become garbage", async () => {
     const machine = Machine.make();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     const session = machine.openSession();
-    const { inode, writeId } = machine.write("/a", 250, { keepers, session });
+    const { inode, writeId } = machine.write("/a", 250, { holders, session });
     machine.done({ kind: "truncate", inode, size: 300 });
     machine.settle("etag");
     const file = machine.inode(inode);
     assert.ok(file.source !== undefined && file.source.writeId !== writeId);
     assert.equal(file.source.size, 300);
     assert.equal((await garbageBefore(machine.state, 9999, 9)).length, 1);
-    const cut = machine.write("/b", 250, { keepers, session });
+    const cut = machine.write("/b", 250, { holders, session });
     machine.done({ kind: "truncate", inode: cut.inode, size: 230 });
     machine.settle("etag");
     const { source } = machine.inode(cut.inode);
@@ -129,23 +129,23 @@ describe("what is written", () => {
 
   it("never goes on under a write id that is still written", () => {
     const machine = Machine.make();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     const session = machine.openSession();
     const made = machine.done(createCommand(rootInodeId, "a", { lease: true }), session);
     const [inode, writeId] = [made.status!.inode, made.writeId!];
     const extents = extentsOver(writeId, 0, 50);
-    machine.done(commitCommand({ inode, writeId, size: 50, extents, keepers }), session);
+    machine.done(commitCommand({ inode, writeId, size: 50, extents, holders }), session);
     machine.done({ kind: "persist", inode });
     machine.settle();
     assert.notEqual(machine.inode(inode).source!.writeId, writeId);
-    const more = { ...commitCommand({ inode, writeId }), baseVersion: 2, size: 80, keepers };
+    const more = { ...commitCommand({ inode, writeId }), baseVersion: 2, size: 80, holders };
     machine.done({ ...more, extents: extentsOver(writeId, 50, 80), release: true }, session);
-    assert.deepEqual(effects(machine), ["persist a v3"]);
+    assert.deepEqual(writeback(machine), ["persist a v3"]);
   });
 
   it("A7: of a version that moved on stays where it is, and what it still shares with the store is found there", async () => {
     const machine = Machine.make();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     const session = machine.openSession();
     const root = mountAt(machine, "m");
     machine.done(pageOf(root, [entryOf("x", { size: 300 })]));
@@ -154,15 +154,15 @@ describe("what is written", () => {
     const overwrite = (at: number, baseVersion: number) => {
       const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
       const extents = [{ fileOffset: at, length: 10, writeId, blockIndex: 0, offset: 0 }];
-      const command = commitCommand({ inode, writeId, baseVersion, size: 300, extents, keepers });
+      const command = commitCommand({ inode, writeId, baseVersion, size: 300, extents, holders });
       machine.done({ ...command, release: true }, session);
       return writeId;
     };
     const second = overwrite(0, 1);
     const [persist] = machine.pending();
     const third = overwrite(200, 2);
-    assert.deepEqual(effects(machine), ["persist x v2", "persist x v3"]);
-    assert.ok(isMoot(machine.state, persist!), "not worth starting any more");
+    assert.deepEqual(writeback(machine), ["persist x v2", "persist x v3"]);
+    assert.ok(isSuperseded(machine.state, persist!), "not worth starting any more");
     machine.ufsDone(persist!.id, { fingerprint: "second" });
     const file = machine.inode(inode);
     assert.equal(file.persistedVersion, 2);
@@ -184,7 +184,7 @@ describe("what is written", () => {
 
   it("is in the store by an entry that looks at no extent, however many name the object before", async () => {
     const machine = Machine.make();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     const session = machine.openSession();
     const root = mountAt(machine, "m");
     machine.done(pageOf(root, [entryOf("x", { size: 3000 })]));
@@ -196,7 +196,7 @@ describe("what is written", () => {
       const place = { blockIndex: Math.floor(i / 10), offset: (i % 10) * 10 };
       return { fileOffset: 10 * i + 5, length: 1, writeId: writeId!, ...place };
     });
-    const write = { ...commitCommand({ inode, writeId: writeId!, extents, keepers }), size: 3000 };
+    const write = { ...commitCommand({ inode, writeId: writeId!, extents, holders }), size: 3000 };
     machine.done({ ...write, baseVersion: 2, release: true }, session);
     const pending = machine.pending().at(-1)!;
     machine.done({ kind: "punch", inode, from: 2990, to: 3000 });
@@ -222,13 +222,13 @@ describe("what is written", () => {
 
   it("A7: and deleted before it was persisted is never brought back", () => {
     const machine = Machine.make();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     const session = machine.openSession();
-    const { inode } = machine.write("/a", 10, { keepers, session });
+    const { inode } = machine.write("/a", 10, { holders, session });
     const [persist] = machine.pending();
     machine.done(unlinkCommand(rootInodeId, "a"));
-    assert.deepEqual(effects(machine), ["persist a v2", "delete a"]);
-    assert.ok(isMoot(machine.state, persist!));
+    assert.deepEqual(writeback(machine), ["persist a v2", "delete a"]);
+    assert.ok(isSuperseded(machine.state, persist!));
     machine.ufsDone(persist!.id, { fingerprint: "late" });
     assert.equal(machine.inode(inode).persistence, "pending");
     machine.settle();
@@ -237,25 +237,25 @@ describe("what is written", () => {
 
   it("is queued again after the store gave up, when it is written again", () => {
     const machine = Machine.make();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     const session = machine.openSession();
-    const { inode } = machine.write("/a", 10, { keepers, session });
+    const { inode } = machine.write("/a", 10, { holders, session });
     machine.ufsDone(machine.pending()[0]!.id, { error: "no space" });
     assert.equal(machine.inode(inode).persistence, "none");
     assert.equal(mountOf(machine.state, rootMountId)!.pendingOps, 0);
     machine.done({ kind: "persist", inode });
     machine.done({ kind: "persist", inode });
-    assert.deepEqual(effects(machine), ["persist a v2"]);
+    assert.deepEqual(writeback(machine), ["persist a v2"]);
   });
 
   it("makes the directories above it that the store does not have", () => {
     const machine = Machine.make();
     machine.mkdir("/d", { writeType: "MUST_CACHE" });
     machine.mkdir("/d/e", { writeType: "MUST_CACHE" });
-    assert.deepEqual(effects(machine), []);
+    assert.deepEqual(writeback(machine), []);
     machine.create("/d/e/a");
     machine.create("/d/e/b");
-    assert.deepEqual(effects(machine), [
+    assert.deepEqual(writeback(machine), [
       "mkdir d",
       "mkdir d/e",
       "persist d/e/a v1",
@@ -282,7 +282,7 @@ describe("side effects", () => {
     machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
     machine.done(renameIn(rootInodeId, "d", "e"));
     machine.done(unlinkCommand(machine.at("/e").id, "s"));
-    assert.deepEqual(effects(machine), [
+    assert.deepEqual(writeback(machine), [
       "mkdir d",
       "symlink d/s",
       "persist d/a v1",
@@ -293,7 +293,7 @@ describe("side effects", () => {
     ]);
     machine.settle();
     assert.equal(machine.at("/e").persistence, "persisted");
-    assert.deepEqual(effects(machine), []);
+    assert.deepEqual(writeback(machine), []);
   });
 
   it("leave what the store never had alone", () => {
@@ -305,7 +305,7 @@ describe("side effects", () => {
     machine.done(renameIn(rootInodeId, "a", "c"));
     machine.done(unlinkCommand(rootInodeId, "c"));
     machine.done({ kind: "rmdir", parent: rootInodeId, name: "d" });
-    assert.deepEqual(effects(machine), []);
+    assert.deepEqual(writeback(machine), []);
   });
 
   it("delete what a rename replaced, if the store has nothing to move there", () => {
@@ -314,13 +314,13 @@ describe("side effects", () => {
     machine.settle();
     machine.create("/new", { writeType: "MUST_CACHE" });
     machine.done(renameIn(rootInodeId, "new", "old"));
-    assert.deepEqual(effects(machine), ["delete old"]);
+    assert.deepEqual(writeback(machine), ["delete old"]);
     machine.settle();
     machine.create("/b");
     machine.create("/c");
     machine.settle();
     machine.done(renameIn(rootInodeId, "b", "c"));
-    assert.deepEqual(effects(machine), ["rename b c"]);
+    assert.deepEqual(writeback(machine), ["rename b c"]);
   });
 
   it("move the object to the next name when the first of several goes", () => {
@@ -332,7 +332,7 @@ describe("side effects", () => {
     machine.done({ kind: "link", inode, parent: rootInodeId, name: "c" });
     machine.settle();
     machine.done(unlinkCommand(rootInodeId, "a"));
-    assert.deepEqual(effects(machine), ["rename a c"]);
+    assert.deepEqual(writeback(machine), ["rename a c"]);
     assert.equal(ufsPathOf(machine.state, machine.inode(inode)), "c");
   });
 
@@ -343,7 +343,7 @@ describe("side effects", () => {
     machine.settle("one");
     const nothing = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
     machine.done({ kind: "setAttributes", inode, mode: 0o600, ...nothing });
-    assert.deepEqual(effects(machine), ["setAttributes a", "setAttributes b"]);
+    assert.deepEqual(writeback(machine), ["setAttributes a", "setAttributes b"]);
     const [first, further] = machine.pending();
     machine.ufsDone(first!.id, { fingerprint: "one" });
     machine.ufsDone(further!.id, { fingerprint: "that of a copy" });
@@ -417,8 +417,8 @@ describe("side effects", () => {
     machine.create("/d/a");
     machine.done(renameIn(rootInodeId, "d", "e"));
     machine.done(renameIn(rootInodeId, "e", "f"));
-    assert.equal(pathInStore("f/a", machine.pending()), "d/a");
-    assert.equal(pathInStore("ff", machine.pending()), "ff");
+    assert.equal(pathInUfs("f/a", machine.pending()), "d/a");
+    assert.equal(pathInUfs("ff", machine.pending()), "ff");
     const moves = machine.pending().filter((op) => op.moves);
     assert.deepEqual(
       ["e", "e/x", "ff"].map((path) => moves.some((op) => touchesPath(op, path))),
@@ -428,15 +428,15 @@ describe("side effects", () => {
 
   it("A7: write what is left of a file's names when the tree of its first one was deleted, and know it afterwards", () => {
     const machine = Machine.make();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     machine.mkdir("/d");
     const session = machine.openSession();
-    const { inode } = machine.write("/d/a", 50, { keepers, session });
+    const { inode } = machine.write("/d/a", 50, { holders, session });
     machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
     machine.settle();
     machine.removeTree(rootInodeId, "d");
     machine.done({ kind: "truncate", inode, size: 40 });
-    assert.deepEqual(effects(machine), ["rename d/a b", "delete d", "persist b v3"]);
+    assert.deepEqual(writeback(machine), ["rename d/a b", "delete d", "persist b v3"]);
     machine.settle("known");
     const file = machine.at("/b");
     assert.deepEqual([file.persistence, file.source!.fingerprint], ["persisted", "known"]);
@@ -447,7 +447,7 @@ describe("side effects", () => {
     const { inode } = machine.create("/s", { fileKind: "symlink", target: "t" });
     machine.settle();
     machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
-    assert.deepEqual(effects(machine), ["symlink b"]);
+    assert.deepEqual(writeback(machine), ["symlink b"]);
     const listed = pageOf(rootInodeId, [], { missing: [{ name: "b", inode }], startedAtMs: 1 });
     machine.done(listed);
     assert.ok(machine.exists("/b"), "a listing from before it was written took it away");
@@ -458,11 +458,11 @@ describe("side effects", () => {
   it("tell why a store does not take a file, until it is written again", () => {
     const machine = Machine.make();
     const session = machine.openSession();
-    const keepers = [machine.worker("w")];
-    const { inode } = machine.write("/f", 10, { keepers, session });
+    const holders = [machine.worker("w")];
+    const { inode } = machine.write("/f", 10, { holders, session });
     const refusal = () => refusalOf(machine.state, machine.inode(inode));
     assert.equal(refusal(), undefined);
-    const [{ id }] = machine.pending() as [UfsOp];
+    const [{ id }] = machine.pending() as [WritebackOp];
     machine.done({ kind: "ufsFailed", op: id, error: "too many holes", attempts: 5 });
     assert.equal(machine.inode(inode).persistence, "none");
     assert.equal(refusal(), "too many holes");
@@ -494,7 +494,7 @@ describe("side effects", () => {
       machine.refused("NotEmpty", deletion);
       machine.done(unlinkCommand(machine.at("/d").id, "a"));
       machine.done(deletion);
-      assert.deepEqual(effects(machine), ["rename d/a b", "delete d"]);
+      assert.deepEqual(writeback(machine), ["rename d/a b", "delete d"]);
     });
 
     it("take no store along that was mounted in a tree while it was removed in steps", () => {
@@ -517,15 +517,15 @@ describe("side effects", () => {
     it("write the file under the next name that it gets instead, and look for nothing to move", () => {
       const { machine } = make();
       machine.done(renameIn(rootInodeId, "b", "c"));
-      assert.deepEqual(effects(machine), ["delete b", "persist c v1"]);
+      assert.deepEqual(writeback(machine), ["delete b", "persist c v1"]);
       machine.settle();
     });
 
     it("forget the name when it is removed, and not before", () => {
       const { machine, op } = make();
-      machine.refused("InvalidArgument", { kind: "discardEffect", op });
+      machine.refused("InvalidArgument", { kind: "discardWriteback", op });
       machine.done(unlinkCommand(rootInodeId, "b"));
-      assert.deepEqual(effects(machine), ["delete b"]);
+      assert.deepEqual(writeback(machine), ["delete b"]);
     });
   });
 
@@ -537,7 +537,7 @@ describe("side effects", () => {
     machine.settle();
     machine.removeTree(rootInodeId, "d");
     machine.done(unlinkCommand(rootInodeId, "a"));
-    assert.deepEqual(effects(machine), ["delete d/b", "delete d", "delete a"]);
+    assert.deepEqual(writeback(machine), ["delete d/b", "delete d", "delete a"]);
   });
 
   it("take over what tells an object apart after a rename or new times", () => {
@@ -632,7 +632,7 @@ describe("side effects", () => {
     const machine = Machine.make();
     machine.refused("NotFound", {
       kind: "ufsDone",
-      op: 9 as UfsOpId,
+      op: 9 as WritebackOpId,
       fingerprint: undefined,
       error: undefined,
     });
@@ -709,7 +709,7 @@ describe("loading", () => {
     machine.done(unlinkCommand(rootInodeId, "a"));
     machine.create("/a");
     machine.done(unlinkCommand(rootInodeId, "a"));
-    const [first, , second] = machine.pending() as [UfsOp, UfsOp, UfsOp];
+    const [first, , second] = machine.pending() as [WritebackOp, WritebackOp, WritebackOp];
     machine.ufsDone(first.id);
     const page = () => pageOf(rootInodeId, [entryOf("a")], { listedAtIndex: machine.index });
     machine.done(page());
@@ -739,7 +739,7 @@ describe("loading", () => {
       if (place % 2 === 0) machine.ufsDone(op, { error: "no" });
       else {
         machine.done({ kind: "ufsFailed", op, error: "no", attempts: 5 });
-        machine.done({ kind: "discardEffect", op });
+        machine.done({ kind: "discardWriteback", op });
       }
       machine.done(page());
       assert.equal(machine.at("/n").id, inode, "the store's name of before took its place");
@@ -829,7 +829,7 @@ describe("mounts", () => {
     });
     assert.equal(pathOf(machine.state, inner.status!.inode), "/m/inner");
     machine.refused("Busy", { kind: "unmount", parent: rootInodeId, name: "m" });
-    assert.deepEqual(effects(machine), ["persist a v1"], "mount points are in no store");
+    assert.deepEqual(writeback(machine), ["persist a v1"], "mount points are in no store");
   });
 
   it("refuse an address of no store, with what would be right", () => {
@@ -871,11 +871,11 @@ describe("mounts", () => {
     const { writeId } = machine.done({ kind: "lease", inode: file }, session);
     machine.done(unmount);
     assert.ok(!machine.exists("/m"));
-    assert.deepEqual(effects(machine), []);
+    assert.deepEqual(writeback(machine), []);
     machine.mkdir("/d", { writeType: "MUST_CACHE" });
     machine.refused("InvalidArgument", { ...unmount, name: "d" });
     machine.done({ kind: "releaseLease", inode: file, writeId: writeId! }, session);
-    assert.deepEqual(effects(machine), []);
+    assert.deepEqual(writeback(machine), []);
   });
 });
 
@@ -889,30 +889,30 @@ const mountCommand = {
 };
 
 describe("what a store refuses", () => {
-  it("stays with its tomb, so that nothing deleted comes back, until somebody decides", () => {
+  it("stays with its tombstone, so that nothing deleted comes back, until somebody decides", () => {
     const machine = Machine.make();
     machine.done(pageOf(rootInodeId, [entryOf("x")]));
     machine.done(unlinkCommand(rootInodeId, "x"));
     const { id: op } = machine.pending()[0]!;
-    machine.refused("InvalidArgument", { kind: "discardEffect", op });
+    machine.refused("InvalidArgument", { kind: "discardWriteback", op });
     machine.done({ kind: "ufsFailed", op, error: "the store is read-only", attempts: 5 });
-    assert.deepEqual(effects(machine), ["delete x"]);
+    assert.deepEqual(writeback(machine), ["delete x"]);
     machine.done(pageOf(rootInodeId, [entryOf("x")]));
     assert.ok(!machine.exists("/x"), "it came back");
-    machine.done({ kind: "retryEffect", op });
+    machine.done({ kind: "retryWriteback", op });
     assert.equal(machine.pending()[0]!.failed, undefined);
     machine.done({ kind: "ufsFailed", op, error: "the store is read-only", attempts: 5 });
-    machine.done({ kind: "discardEffect", op });
-    assert.deepEqual(effects(machine), []);
+    machine.done({ kind: "discardWriteback", op });
+    assert.deepEqual(writeback(machine), []);
     machine.done(pageOf(rootInodeId, [entryOf("x")]));
     assert.ok(machine.exists("/x"), "the store has it, and nobody wants it gone any more");
   });
 
-  it("leaves a file un-persisted with its keepers, and makes way for its next version and its end", async () => {
+  it("leaves a file un-persisted with its holders, and makes way for its next version and its end", async () => {
     const machine = Machine.make();
-    const keepers = [machine.worker("w")];
+    const holders = [machine.worker("w")];
     const session = machine.openSession();
-    const { inode } = machine.write("/a", 10, { keepers, session });
+    const { inode } = machine.write("/a", 10, { holders, session });
     const fail = () => {
       const { id: op } = machine.pending().at(-1)!;
       machine.done({ kind: "ufsFailed", op, error: "too long", attempts: 5 });
@@ -920,16 +920,16 @@ describe("what a store refuses", () => {
     };
     fail();
     assert.equal(machine.inode(inode).persistence, "none");
-    assert.equal((await containersOf(machine.state, inode)).length, 1);
+    assert.equal((await blockFilesOf(machine.state, inode)).length, 1);
     machine.done({ kind: "truncate", inode, size: 5 });
-    assert.deepEqual(effects(machine), ["persist a v3"], "the one before is of no use");
+    assert.deepEqual(writeback(machine), ["persist a v3"], "the one before is of no use");
     const op = fail();
     machine.done(renameIn(rootInodeId, "a", "b"));
-    machine.done({ kind: "retryEffect", op });
-    assert.deepEqual(effects(machine), ["rename a b", "persist b v3"], "under its name of now");
+    machine.done({ kind: "retryWriteback", op });
+    assert.deepEqual(writeback(machine), ["rename a b", "persist b v3"], "under its name of now");
     fail();
     machine.done(unlinkCommand(rootInodeId, "b"));
-    assert.deepEqual(effects(machine).at(-1), "delete b");
+    assert.deepEqual(writeback(machine).at(-1), "delete b");
     assert.ok(machine.pending().every(({ failed }) => failed === undefined));
   });
 
@@ -943,7 +943,7 @@ describe("what a store refuses", () => {
     const { id: op } = machine.pending()[0]!;
     machine.done({ kind: "ufsFailed", op, error: "no", attempts: 5 });
     chmod(0o700);
-    machine.done({ kind: "retryEffect", op });
+    machine.done({ kind: "retryWriteback", op });
     const modes = machine
       .pending()
       .map(({ action }) => action.kind === "setAttributes" && action.mode);
@@ -957,7 +957,7 @@ describe("what a store refuses", () => {
     const { id: op } = machine.pending()[0]!;
     machine.done({ kind: "ufsFailed", op, error: "no", attempts: 5 });
     const user = { uid: 7, gid: 7, groups: [] };
-    for (const kind of ["discardEffect", "retryEffect"] as const) {
+    for (const kind of ["discardWriteback", "retryWriteback"] as const) {
       const result = machine.runAs(user, { kind, op });
       assert.equal(result.ok ? "done" : result.code, "NotPermitted");
     }
@@ -985,7 +985,7 @@ describe("the object of a file without a name", () => {
     machine.done({ kind: "release", inode }, session);
     const garbage = machine.state.entries("garbage/").map(([key]) => key);
     machine.done({ kind: "reapGarbage", keys: garbage });
-    assert.deepEqual(effects(machine), [`delete .weir-tmp-unlinked/${String(inode)}`]);
+    assert.deepEqual(writeback(machine), [`delete .weir-tmp-unlinked/${String(inode)}`]);
   });
 
   it("goes with the rename that replaces it, and with nothing if the file was reaped before", () => {
@@ -1000,7 +1000,7 @@ describe("the object of a file without a name", () => {
     machine.done({ kind: "reapGarbage", keys: garbage });
     const done = { kind: "ufsDone" as const, op: rename.id, fingerprint: undefined };
     machine.done({ ...done, error: undefined, aside: true });
-    assert.deepEqual(effects(machine), [`delete .weir-tmp-unlinked/${String(replaced)}`]);
+    assert.deepEqual(writeback(machine), [`delete .weir-tmp-unlinked/${String(replaced)}`]);
   });
 
   it("does not lie aside for ever when the answer was lost that told of it, and the file was reaped since", () => {
@@ -1013,8 +1013,8 @@ describe("the object of a file without a name", () => {
     machine.done({ kind: "reapGarbage", keys: garbage });
     // Nobody asks the next worker to put it aside: that finds nothing to remove.
     machine.ufsDone(removal!.id);
-    assert.deepEqual(effects(machine), [`delete .weir-tmp-unlinked/${String(inode)}`]);
+    assert.deepEqual(writeback(machine), [`delete .weir-tmp-unlinked/${String(inode)}`]);
     machine.settle();
-    assert.deepEqual(effects(machine), []);
+    assert.deepEqual(writeback(machine), []);
   });
 });

@@ -8,9 +8,9 @@ import { type Random, seededRandom } from "../../../../src/lib/clock.ts";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import { decode } from "../../../../src/lib/codec/schema.ts";
 import { PathOrder } from "../../../../src/master/writeback/path-order.ts";
-import { type Inode, inode, type UfsOp } from "../../../../src/master/state/core/model.ts";
-import { isMoot } from "../../../../src/master/state/writeback/superseded.ts";
-import { pathInStore, pathOf, ufsPathOf } from "../../../../src/master/state/core/queries.ts";
+import { type Inode, inode, type WritebackOp } from "../../../../src/master/state/core/model.ts";
+import { isSuperseded } from "../../../../src/master/state/writeback/superseded.ts";
+import { pathInUfs, pathOf, ufsPathOf } from "../../../../src/master/state/core/queries.ts";
 import { createCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
 import { conflictOf } from "../../../../src/master/state/writeback/conflicts.ts";
 
@@ -26,7 +26,7 @@ class PickyStore {
   readonly objects = new Map<string, string>();
 
   /** The code of a refusal, if it refuses. */
-  execute({ action }: UfsOp): string | undefined {
+  execute({ action }: WritebackOp): string | undefined {
     const target = action.kind === "rename" ? action.to : action.path;
     if (action.kind !== "delete" && target.split("/").includes("bad")) return "NameTooLong";
     if (action.kind === "persist") {
@@ -91,19 +91,20 @@ class World {
     const directories = this.inodes().filter(({ kind }) => kind === "directory");
     const parent = this.#one([rootInodeId, ...directories.map(({ id }) => id)]);
     const name = this.#one(["a", "b", "c", "d", "bad", "bad"]);
-    const of = this.#one(this.inodes());
-    switch (of === undefined ? 0 : this.#random.below(8)) {
+    const inode = this.#one(this.inodes());
+    switch (inode === undefined ? 0 : this.#random.below(8)) {
       case 0:
         machine.run(createCommand(parent, name));
         break;
       case 1:
-        if (of?.kind === "file") machine.run({ kind: "truncate", inode: of.id, size: of.size + 1 });
+        if (inode?.kind === "file")
+          machine.run({ kind: "truncate", inode: inode.id, size: inode.size + 1 });
         break;
       case 2:
-        machine.removeTree(of.link!.parent, of.link!.name);
+        machine.removeTree(inode.link!.parent, inode.link!.name);
         break;
       default:
-        this.move(of, parent, name);
+        this.move(inode, parent, name);
     }
   }
 
@@ -113,9 +114,9 @@ class World {
   }
 
   /** Has the store execute what it may: of one path in order, as the leader has it. */
-  settle(most: number): void {
+  settle(max: number): void {
     const order = new PathOrder();
-    let left = most;
+    let left = max;
     for (const op of this.machine.pending()) {
       const { id, action, failed } = op;
       const holdsUp = action.kind === "delete" || action.kind === "rename";
@@ -123,7 +124,7 @@ class World {
       const paths = action.kind === "rename" ? [action.from, action.to] : [action.path];
       order.put(id, paths);
       if (failed !== undefined || !order.isFree(id) || left-- <= 0) continue;
-      const code = isMoot(this.machine.state, op) ? undefined : this.store.execute(op);
+      const code = isSuperseded(this.machine.state, op) ? undefined : this.store.execute(op);
       if (code === undefined) {
         this.machine.ufsDone(id, { fingerprint: "print" });
         order.delete(id);
@@ -142,15 +143,16 @@ class World {
     for (const { id: op, action, failed } of this.machine.pending()) {
       if (failed === undefined) continue;
       const isForgotten = action.kind !== "delete" && this.#random.below(3) === 0;
-      const kind = action.kind === "rename" || isForgotten ? "discardEffect" : "retryEffect";
+      const kind = action.kind === "rename" || isForgotten ? "discardWriteback" : "retryWriteback";
       this.machine.run({ kind, op });
     }
   }
 
   /** Gives what has a bad name another one. */
   rename(): void {
-    for (const of of this.inodes()) {
-      if (of.link!.name === "bad") this.move(of, of.link!.parent, `good${String(this.#fresh++)}`);
+    for (const inode of this.inodes()) {
+      if (inode.link!.name === "bad")
+        this.move(inode, inode.link!.parent, `good${String(this.#fresh++)}`);
     }
   }
 
@@ -166,21 +168,25 @@ class World {
   check(): void {
     const { state } = this.machine;
     const renames = this.machine.pending().filter(({ action }) => action.kind === "rename");
-    for (const of of this.inodes()) {
-      if (of.kind !== "file" || of.form !== "source" || of.persistedVersion !== of.version)
+    for (const inode of this.inodes()) {
+      if (
+        inode.kind !== "file" ||
+        inode.form !== "source" ||
+        inode.persistedVersion !== inode.version
+      )
         continue;
-      const place = pathInStore(ufsPathOf(state, of)!, renames);
+      const place = pathInUfs(ufsPathOf(state, inode)!, renames);
       assert.equal(
         this.store.objects.get(place),
-        contentOf(of),
-        `${pathOf(state, of.id)} at ${place}`,
+        contentOf(inode),
+        `${pathOf(state, inode.id)} at ${place}`,
       );
     }
   }
 
   shown(): [string, string][] {
     const files = this.inodes().filter(({ kind }) => kind === "file");
-    return files.map((of) => [pathOf(this.machine.state, of.id)!.slice(1), contentOf(of)]);
+    return files.map((inode) => [pathOf(this.machine.state, inode.id)!.slice(1), contentOf(inode)]);
   }
 }
 
@@ -226,9 +232,9 @@ describe("a move that a store refuses", () => {
     const { machine } = world;
     world.move(machine.at("/d"), rootInodeId, "bad");
     world.settle(1);
-    const [{ id: op }] = machine.pending() as [UfsOp];
+    const [{ id: op }] = machine.pending() as [WritebackOp];
     machine.create("/bad/new");
-    machine.done({ kind: "discardEffect", op });
+    machine.done({ kind: "discardWriteback", op });
     world.settle(Infinity);
     world.check();
     world.settle(Infinity);
@@ -264,13 +270,13 @@ describe("a move that a store refuses", () => {
     const world = new World(1);
     const { machine } = world;
     world.move(machine.at("/a"), rootInodeId, "c");
-    const [{ id: op }] = machine.pending() as [UfsOp];
+    const [{ id: op }] = machine.pending() as [WritebackOp];
     machine.done({ kind: "ufsFailed", op, error: "no", attempts: 5, code: "ReadOnly" });
     assert.match(
-      machine.refused("InvalidArgument", { kind: "discardEffect", op }),
+      machine.refused("InvalidArgument", { kind: "discardWriteback", op }),
       /effects-retry/,
     );
-    machine.done({ kind: "retryEffect", op });
+    machine.done({ kind: "retryWriteback", op });
     world.settle(Infinity);
     assert.deepEqual([...world.store.objects].sort(), world.shown().sort());
   });

@@ -224,7 +224,7 @@ export class Stage {
   /** Makes the oldest `count` waiting writes durable. */
   persist(id: NodeId, count: number): void {
     const node = this.#node(id);
-    assert(node.writes.length >= count, `${id} has ${node.writes.length} writes under way`);
+    assert(node.writes.length >= count, `${id} has ${node.writes.length} writes in flight`);
     for (let i = 0; i < count; i++) this.#finishWrite(node, node.writes.shift()!);
   }
 

@@ -5,10 +5,10 @@
  */
 import { existsSync, readFileSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { type Config, loadConfig, parseConfigFile } from "./config.ts";
-import { toWeirError, WeirError } from "../errors.ts";
-import { layoutOf } from "../../cli/start/layout.ts";
-import { lockHolder } from "../../cli/start/lock.ts";
+import { type Config, loadConfig, parseConfigFile } from "../lib/config/config.ts";
+import { toWeirError, WeirError } from "../lib/errors.ts";
+import { layoutOf } from "./start/layout.ts";
+import { lockHolder } from "./start/lock.ts";
 
 export interface ConfigPlace {
   readonly cwd: string;
@@ -32,7 +32,7 @@ export function findConfig(place: ConfigPlace, flag: string | undefined): string
   throw new WeirError(
     "ConfigInvalid",
     `Cannot find a cluster: neither "${candidates.join('" nor "')}" exists. ` +
-      "Cure: start one here (weir start), or name its file: --config FILE",
+      "Hint: start one here (weir start), or name its file: --config FILE",
   );
 }
 

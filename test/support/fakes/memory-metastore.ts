@@ -12,8 +12,8 @@ import {
   type KeyValue,
   type ReachingRange,
   type ScanRange,
-  type StateStore,
-  type StoreSnapshot,
+  type Metastore,
+  type MetastoreSnapshot,
 } from "../../../src/master/metastore/types.ts";
 import { KeyOrder } from "../key-order.ts";
 
@@ -32,7 +32,7 @@ interface Flushed {
 /** Rows of a chunk: few, so that small states have several. */
 const chunkLength = 10;
 
-export class MemoryStateStore implements StateStore {
+export class MemoryMetastore implements Metastore {
   /** Set by a test to have proposals refused. */
   full = false;
   /** All is in the heap. */
@@ -59,8 +59,8 @@ export class MemoryStateStore implements StateStore {
   }
 
   /** What a restart finds: the state of the last flush. */
-  crash(): MemoryStateStore {
-    return new MemoryStateStore(this.#flushed);
+  crash(): MemoryMetastore {
+    return new MemoryMetastore(this.#flushed);
   }
 
   get flushedIndex(): number {
@@ -205,7 +205,7 @@ export class MemoryStateStore implements StateStore {
     return { index, term };
   }
 
-  async snapshot(): Promise<StoreSnapshot> {
+  async snapshot(): Promise<MetastoreSnapshot> {
     const flushing = this.flush();
     // Of the index that is flushed: nothing is applied before.
     const rows = this.#rows({ from: "", to: "\xff" });

@@ -37,7 +37,7 @@ interface MemoryNode {
 
 const nothing = Buffer.alloc(0);
 
-export class MemoryStore implements UnderFileSystem {
+export class MemoryUfs implements UnderFileSystem {
   readonly uri = "memory://store";
   readonly readOnly = false;
   /** By path; directories too. */

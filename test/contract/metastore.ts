@@ -1,4 +1,4 @@
-/** What every `StateStore` keeps to; run by the one on LevelDB and by the one in memory. */
+/** What every `Metastore` keeps to; run by the one on LevelDB and by the one in memory. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import {
@@ -6,14 +6,14 @@ import {
   type KeyValue,
   prefixRange,
   type ScanRange,
-  type StateStore,
+  type Metastore,
 } from "../../src/master/metastore/types.ts";
 
 /** One store's place, which outlives the stores opened on it. */
 export interface StatePlace {
-  open(): Promise<StateStore>;
+  open(): Promise<Metastore>;
   /** Ends `store` without flushing it and opens what is left. */
-  crash(store: StateStore): Promise<StateStore>;
+  crash(metastore: Metastore): Promise<Metastore>;
   dispose(): Promise<void>;
 }
 
@@ -27,10 +27,10 @@ export function texts(rows: readonly KeyValue[]): [string, string][] {
 }
 
 /** The rows of a range that is loaded for this. */
-export async function scanned(store: StateStore, range: ScanRange): Promise<[string, string][]> {
-  await store.load([range]);
-  const rows = store.scan(range);
-  store.release([range]);
+export async function scanned(metastore: Metastore, range: ScanRange): Promise<[string, string][]> {
+  await metastore.load([range]);
+  const rows = metastore.scan(range);
+  metastore.release([range]);
   return texts(rows);
 }
 
@@ -39,68 +39,70 @@ const everything: KeyRange = { from: "", to: "\xff" };
 export function describeStateStore(name: string, makePlace: () => Promise<StatePlace>): void {
   describe(`state store contract: ${name}`, () => {
     let place: StatePlace;
-    let store: StateStore;
+    let metastore: Metastore;
 
     beforeEach(async () => {
       place = await makePlace();
-      store = await place.open();
+      metastore = await place.open();
     });
     afterEach(async () => {
-      await store.close();
+      await metastore.close();
       await place.dispose();
     });
 
     it("is empty at index 0", async () => {
-      assert.equal(store.flushedIndex, 0);
-      assert.equal(store.appliedIndex, 0);
-      assert.equal(store.get("inode/1"), undefined);
-      assert.equal(store.hash(), "0000000000000000");
-      assert.deepEqual(await store.iterate(everything, 10), []);
+      assert.equal(metastore.flushedIndex, 0);
+      assert.equal(metastore.appliedIndex, 0);
+      assert.equal(metastore.get("inode/1"), undefined);
+      assert.equal(metastore.hash(), "0000000000000000");
+      assert.deepEqual(await metastore.iterate(everything, 10), []);
     });
 
     it("reads what was put, before and after a flush", async () => {
-      store.put("inode/1", bytes("a"));
-      store.put("inode/2", bytes("b"));
-      store.delete("inode/2");
-      store.applied(1, 1);
+      metastore.put("inode/1", bytes("a"));
+      metastore.put("inode/2", bytes("b"));
+      metastore.delete("inode/2");
+      metastore.applied(1, 1);
       for (let i = 0; i < 2; i++) {
-        assert.deepEqual(texts([["inode/1", store.get("inode/1")!]]), [["inode/1", "a"]]);
-        assert.equal(store.get("inode/2"), undefined);
-        assert.deepEqual(texts(await store.iterate(everything, 10)), [["inode/1", "a"]]);
-        assert.deepEqual(await store.flush(), { index: 1, term: 1 });
+        assert.deepEqual(texts([["inode/1", metastore.get("inode/1")!]]), [["inode/1", "a"]]);
+        assert.equal(metastore.get("inode/2"), undefined);
+        assert.deepEqual(texts(await metastore.iterate(everything, 10)), [["inode/1", "a"]]);
+        assert.deepEqual(await metastore.flush(), { index: 1, term: 1 });
       }
-      store.delete("inode/1");
-      store.applied(2, 1);
-      assert.equal(store.get("inode/1"), undefined);
-      assert.deepEqual(await store.iterate(everything, 10), []);
+      metastore.delete("inode/1");
+      metastore.applied(2, 1);
+      assert.equal(metastore.get("inode/1"), undefined);
+      assert.deepEqual(await metastore.iterate(everything, 10), []);
     });
 
     it("keeps keys of all bytes and in their order", async () => {
       const keys = ["a/\x00", "a/\x00\x01", "a/\x7f", "a/\x80", "a/\xff", "b"];
-      for (const key of keys.toReversed()) store.put(key, bytes(key));
-      store.applied(1, 1);
-      await store.flush();
+      for (const key of keys.toReversed()) metastore.put(key, bytes(key));
+      metastore.applied(1, 1);
+      await metastore.flush();
       assert.deepEqual(
-        (await store.iterate(everything, 10)).map(([key]) => key),
+        (await metastore.iterate(everything, 10)).map(([key]) => key),
         keys,
       );
       assert.deepEqual(
-        (await store.iterate(prefixRange("a/"), 10)).map(([key]) => key),
+        (await metastore.iterate(prefixRange("a/"), 10)).map(([key]) => key),
         keys.slice(0, 5),
       );
     });
 
     it("iterates as of the call, whatever is applied meanwhile, and within its limit", async () => {
-      for (let i = 0; i < 50; i++) store.put(`edge/${String(i).padStart(3, "0")}`, bytes("old"));
-      store.applied(1, 1);
-      await store.flush();
-      store.put("edge/0005", bytes("mine"));
-      store.delete("edge/006");
-      store.applied(2, 1);
-      const under = store.iterate(prefixRange("edge/"), 8);
-      for (let i = 0; i < 50; i++) store.put(`edge/${String(i).padStart(3, "0")}`, bytes("new"));
-      store.applied(3, 1);
-      await store.flush();
+      for (let i = 0; i < 50; i++)
+        metastore.put(`edge/${String(i).padStart(3, "0")}`, bytes("old"));
+      metastore.applied(1, 1);
+      await metastore.flush();
+      metastore.put("edge/0005", bytes("mine"));
+      metastore.delete("edge/006");
+      metastore.applied(2, 1);
+      const under = metastore.iterate(prefixRange("edge/"), 8);
+      for (let i = 0; i < 50; i++)
+        metastore.put(`edge/${String(i).padStart(3, "0")}`, bytes("new"));
+      metastore.applied(3, 1);
+      await metastore.flush();
       assert.deepEqual(texts(await under), [
         ["edge/000", "old"],
         ["edge/0005", "mine"],
@@ -111,161 +113,164 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
         ["edge/005", "old"],
         ["edge/007", "old"],
       ]);
-      assert.deepEqual(await store.iterate(prefixRange("edge/"), 0), []);
+      assert.deepEqual(await metastore.iterate(prefixRange("edge/"), 0), []);
     });
 
     it("refuses to scan what was not loaded", async () => {
-      await store.load([prefixRange("edge/1/")]);
-      assert.throws(() => store.scan(prefixRange("edge/2/")), /not loaded/);
-      assert.deepEqual(store.scan({ from: "edge/1/a", to: "edge/1/b" }), []);
-      store.release([prefixRange("edge/1/")]);
-      assert.throws(() => store.scan(prefixRange("edge/1/")), /not loaded/);
+      await metastore.load([prefixRange("edge/1/")]);
+      assert.throws(() => metastore.scan(prefixRange("edge/2/")), /not loaded/);
+      assert.deepEqual(metastore.scan({ from: "edge/1/a", to: "edge/1/b" }), []);
+      metastore.release([prefixRange("edge/1/")]);
+      assert.throws(() => metastore.scan(prefixRange("edge/1/")), /not loaded/);
     });
 
     it("scans loaded ranges rightly while flushes complete in between", async () => {
-      store.put("edge/1/a", bytes("1"));
-      store.put("edge/1/b", bytes("1"));
-      store.put("edge/2/x", bytes("1"));
-      store.applied(1, 1);
-      await store.flush();
+      metastore.put("edge/1/a", bytes("1"));
+      metastore.put("edge/1/b", bytes("1"));
+      metastore.put("edge/2/x", bytes("1"));
+      metastore.applied(1, 1);
+      await metastore.flush();
       const range = prefixRange("edge/1/");
-      store.put("edge/1/c", bytes("2"));
-      store.applied(2, 1);
-      const loading = store.load([range]);
-      const flushing = store.flush();
+      metastore.put("edge/1/c", bytes("2"));
+      metastore.applied(2, 1);
+      const loading = metastore.load([range]);
+      const flushing = metastore.flush();
       await Promise.all([loading, flushing]);
-      store.delete("edge/1/a");
-      store.put("edge/1/b", bytes("3"));
-      store.applied(3, 1);
-      await store.flush();
-      store.put("edge/1/d", bytes("4"));
-      assert.deepEqual(texts(store.scan(range)), [
+      metastore.delete("edge/1/a");
+      metastore.put("edge/1/b", bytes("3"));
+      metastore.applied(3, 1);
+      await metastore.flush();
+      metastore.put("edge/1/d", bytes("4"));
+      assert.deepEqual(texts(metastore.scan(range)), [
         ["edge/1/b", "3"],
         ["edge/1/c", "2"],
         ["edge/1/d", "4"],
       ]);
-      store.release([range]);
-      store.applied(4, 1);
+      metastore.release([range]);
+      metastore.applied(4, 1);
     });
 
     it("loads the row before a range, and the first rows of one, whatever else there is", async () => {
-      for (let i = 0; i < 50; i++) store.put(`edge/1/${String(i + 10)}`, bytes("1"));
-      store.applied(1, 1);
-      await store.flush();
-      for (let i = 25; i < 30; i++) store.delete(`edge/1/${String(i + 10)}`);
-      store.applied(2, 1);
+      for (let i = 0; i < 50; i++) metastore.put(`edge/1/${String(i + 10)}`, bytes("1"));
+      metastore.applied(1, 1);
+      await metastore.flush();
+      for (let i = 25; i < 30; i++) metastore.delete(`edge/1/${String(i + 10)}`);
+      metastore.applied(2, 1);
       const reaching: ScanRange = { from: "edge/1/40", to: "edge/1/42", since: "edge/1/" };
       const first: ScanRange = { from: "edge/1/33", to: "edge/1/9", limit: 3 };
-      const loading = store.load([reaching, first]);
-      await Promise.all([loading, store.flush()]);
-      assert.throws(() => store.scan({ from: "edge/1/40", to: "edge/1/42" }), /not loaded/);
-      assert.deepEqual(keysOf(store.scan(reaching)), ["edge/1/34", "edge/1/40", "edge/1/41"]);
-      assert.deepEqual(keysOf(store.scan(first)), ["edge/1/33", "edge/1/34", "edge/1/40"]);
-      store.release([reaching, first]);
-      assert.throws(() => store.scan(reaching), /not loaded/);
+      const loading = metastore.load([reaching, first]);
+      await Promise.all([loading, metastore.flush()]);
+      assert.throws(() => metastore.scan({ from: "edge/1/40", to: "edge/1/42" }), /not loaded/);
+      assert.deepEqual(keysOf(metastore.scan(reaching)), ["edge/1/34", "edge/1/40", "edge/1/41"]);
+      assert.deepEqual(keysOf(metastore.scan(first)), ["edge/1/33", "edge/1/34", "edge/1/40"]);
+      metastore.release([reaching, first]);
+      assert.throws(() => metastore.scan(reaching), /not loaded/);
     });
 
     it("takes back what came after a savepoint, nested ones too", async () => {
-      store.put("inode/1", bytes("a"));
-      store.put("inode/2", bytes("b"));
-      store.applied(1, 1);
-      await store.flush();
-      const before = store.hash();
-      const outer = store.savepoint();
-      store.put("inode/1", bytes("x"));
-      store.delete("inode/2");
-      store.put("inode/3", bytes("c"));
-      const inner = store.savepoint();
-      store.put("inode/1", bytes("y"));
-      store.delete("inode/3");
+      metastore.put("inode/1", bytes("a"));
+      metastore.put("inode/2", bytes("b"));
+      metastore.applied(1, 1);
+      await metastore.flush();
+      const before = metastore.hash();
+      const outer = metastore.savepoint();
+      metastore.put("inode/1", bytes("x"));
+      metastore.delete("inode/2");
+      metastore.put("inode/3", bytes("c"));
+      const inner = metastore.savepoint();
+      metastore.put("inode/1", bytes("y"));
+      metastore.delete("inode/3");
       inner.rollback();
-      assert.deepEqual(await scanned(store, prefixRange("inode/")), [
+      assert.deepEqual(await scanned(metastore, prefixRange("inode/")), [
         ["inode/1", "x"],
         ["inode/3", "c"],
       ]);
       outer.rollback();
-      assert.equal(store.hash(), before);
-      assert.deepEqual(await scanned(store, prefixRange("inode/")), [
+      assert.equal(metastore.hash(), before);
+      assert.deepEqual(await scanned(metastore, prefixRange("inode/")), [
         ["inode/1", "a"],
         ["inode/2", "b"],
       ]);
-      const kept = store.savepoint();
-      store.put("inode/3", bytes("c"));
+      const kept = metastore.savepoint();
+      metastore.put("inode/3", bytes("c"));
       kept.commit();
-      store.applied(2, 1);
-      assert.equal(Buffer.from(store.get("inode/3")!).toString(), "c");
+      metastore.applied(2, 1);
+      assert.equal(Buffer.from(metastore.get("inode/3")!).toString(), "c");
     });
 
     it("loses at a crash what was not flushed, and nothing else", async () => {
-      store.put("inode/1", bytes("a"));
-      store.applied(7, 2);
-      await store.flush();
-      const hash = store.hash();
-      store.put("inode/1", bytes("b"));
-      store.put("inode/2", bytes("c"));
-      store = await place.crash(store);
-      assert.deepEqual([store.appliedIndex, store.flushedIndex, store.flushedTerm], [7, 7, 2]);
-      assert.equal(store.hash(), hash);
-      assert.deepEqual(texts(await store.iterate(everything, 9)), [["inode/1", "a"]]);
+      metastore.put("inode/1", bytes("a"));
+      metastore.applied(7, 2);
+      await metastore.flush();
+      const hash = metastore.hash();
+      metastore.put("inode/1", bytes("b"));
+      metastore.put("inode/2", bytes("c"));
+      metastore = await place.crash(metastore);
+      assert.deepEqual(
+        [metastore.appliedIndex, metastore.flushedIndex, metastore.flushedTerm],
+        [7, 7, 2],
+      );
+      assert.equal(metastore.hash(), hash);
+      assert.deepEqual(texts(await metastore.iterate(everything, 9)), [["inode/1", "a"]]);
     });
 
     it("moves its position with entries that write nothing", async () => {
-      store.applied(1, 1);
-      store.applied(2, 3);
-      assert.deepEqual(await store.flush(), { index: 2, term: 3 });
-      store = await place.crash(store);
-      assert.deepEqual([store.flushedIndex, store.flushedTerm], [2, 3]);
+      metastore.applied(1, 1);
+      metastore.applied(2, 3);
+      assert.deepEqual(await metastore.flush(), { index: 2, term: 3 });
+      metastore = await place.crash(metastore);
+      assert.deepEqual([metastore.flushedIndex, metastore.flushedTerm], [2, 3]);
     });
 
     it("has a hash that depends on the state alone", async () => {
-      store.put("inode/1", bytes("a"));
-      store.put("inode/2", bytes("b"));
-      const hash = store.hash();
-      store.put("inode/1", bytes("c"));
-      store.put("inode/3", bytes("d"));
-      assert.notEqual(store.hash(), hash);
-      store.delete("inode/3");
-      store.delete("inode/4");
-      store.put("inode/1", bytes("a"));
-      store.put("inode/1", bytes("a"));
-      assert.equal(store.hash(), hash);
-      store.applied(1, 1);
-      await store.flush();
-      store.delete("inode/1");
-      store.delete("inode/2");
-      assert.equal(store.hash(), "0000000000000000");
-      store.applied(2, 1);
+      metastore.put("inode/1", bytes("a"));
+      metastore.put("inode/2", bytes("b"));
+      const hash = metastore.hash();
+      metastore.put("inode/1", bytes("c"));
+      metastore.put("inode/3", bytes("d"));
+      assert.notEqual(metastore.hash(), hash);
+      metastore.delete("inode/3");
+      metastore.delete("inode/4");
+      metastore.put("inode/1", bytes("a"));
+      metastore.put("inode/1", bytes("a"));
+      assert.equal(metastore.hash(), hash);
+      metastore.applied(1, 1);
+      await metastore.flush();
+      metastore.delete("inode/1");
+      metastore.delete("inode/2");
+      assert.equal(metastore.hash(), "0000000000000000");
+      metastore.applied(2, 1);
     });
 
     it("knows the hash of what is flushed while more is applied, and after a crash", async () => {
-      assert.equal(store.flushedHash, "0000000000000000");
-      store.put("inode/1", bytes("a"));
-      store.applied(1, 1);
-      await store.flush();
-      const first = store.hash();
-      assert.equal(store.flushedHash, first);
-      store.put("inode/1", bytes("b"));
-      store.applied(2, 1);
-      assert.equal(store.flushedHash, first);
-      await store.flush();
-      assert.notEqual(store.flushedHash, first);
-      assert.equal(store.flushedHash, store.hash());
-      const hash = store.hash();
-      store.put("inode/2", bytes("c"));
-      store = await place.crash(store);
-      assert.equal(store.flushedHash, hash);
+      assert.equal(metastore.flushedHash, "0000000000000000");
+      metastore.put("inode/1", bytes("a"));
+      metastore.applied(1, 1);
+      await metastore.flush();
+      const first = metastore.hash();
+      assert.equal(metastore.flushedHash, first);
+      metastore.put("inode/1", bytes("b"));
+      metastore.applied(2, 1);
+      assert.equal(metastore.flushedHash, first);
+      await metastore.flush();
+      assert.notEqual(metastore.flushedHash, first);
+      assert.equal(metastore.flushedHash, metastore.hash());
+      const hash = metastore.hash();
+      metastore.put("inode/2", bytes("c"));
+      metastore = await place.crash(metastore);
+      assert.equal(metastore.flushedHash, hash);
     });
 
     it("gives a snapshot of one index, undisturbed by what follows, that another store installs", async () => {
-      for (let i = 0; i < 500; i++) store.put(`inode/${i}`, bytes(`v${i}`));
-      store.applied(5, 2);
-      const hash = store.hash();
-      const snapshot = await store.snapshot();
+      for (let i = 0; i < 500; i++) metastore.put(`inode/${i}`, bytes(`v${i}`));
+      metastore.applied(5, 2);
+      const hash = metastore.hash();
+      const snapshot = await metastore.snapshot();
       assert.deepEqual([snapshot.index, snapshot.term], [5, 2]);
-      store.put("inode/0", bytes("later"));
-      store.put("zzz", bytes("later"));
-      store.applied(6, 2);
-      await store.flush();
+      metastore.put("inode/0", bytes("later"));
+      metastore.put("zzz", bytes("later"));
+      metastore.applied(6, 2);
+      await metastore.flush();
 
       const otherPlace = await makePlace();
       let other = await otherPlace.open();
@@ -300,17 +305,17 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
     });
 
     it("keeps what it had when the chunks of a snapshot end in an error", async () => {
-      store.put("inode/1", bytes("a"));
-      store.applied(1, 1);
+      metastore.put("inode/1", bytes("a"));
+      metastore.applied(1, 1);
       async function* broken(): AsyncGenerator<readonly KeyValue[]> {
         yield [["inode/9", bytes("z")]];
         throw new Error("the connection was cut");
       }
-      await assert.rejects(store.install(9, 1, broken()), /was cut/);
-      assert.deepEqual(texts(await store.iterate(everything, 9)), [["inode/1", "a"]]);
-      store.put("inode/2", bytes("b"));
-      store.applied(2, 1);
-      assert.deepEqual(await store.flush(), { index: 2, term: 1 });
+      await assert.rejects(metastore.install(9, 1, broken()), /was cut/);
+      assert.deepEqual(texts(await metastore.iterate(everything, 9)), [["inode/1", "a"]]);
+      metastore.put("inode/2", bytes("b"));
+      metastore.applied(2, 1);
+      assert.deepEqual(await metastore.flush(), { index: 2, term: 1 });
     });
 
     it("behaves like a sorted map under random work, flushes and crashes", async function () {
@@ -338,7 +343,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
           try {
             let [model, durable] = [new Map<string, string>(), new Map<string, string>()];
             let index = 0;
-            let savepoint: ReturnType<StateStore["savepoint"]> | undefined;
+            let savepoint: ReturnType<Metastore["savepoint"]> | undefined;
             let saved = new Map<string, string>();
             let loaded: KeyRange | undefined;
             const range = prefixRange("a/");

@@ -58,7 +58,10 @@ export function checkBytes(history: readonly BytesOperation[]): BytesViolation[]
     const { input, result, client } = operation;
     if (result.kind === "stuck") report(operation, `it was stuck ${result.waitedFor}`);
     if (isReading(operation)) {
-      if (input.kind === "settle") report(operation, settle(nameAt(input.path), operation));
+      const mismatch = input.kind === "settle" ? settle(nameAt(input.path), operation) : undefined;
+      report(operation, mismatch);
+      // The file's state is unknown from here on, so later operations cannot be judged.
+      if (mismatch !== undefined) return [...violations.values()];
     } else if (input.kind !== "read" && input.kind !== "settle") change(nameAt, operation, input);
     else if (client === lastReader) {
       report(operation, "it cannot be read, though everything is healed");

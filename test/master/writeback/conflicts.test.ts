@@ -200,9 +200,14 @@ for (const [title, open] of Object.entries(stores)) {
       });
     }
 
-    it("reports a failed overwrite of a file that was never uploaded as a partial file", async () => {
+    it("keeps the name of a file that was never uploaded when its overwrite fails", async () => {
       write("f");
-      await expect({ "f~": overwrite("f")("interrupted") }, ["interrupted"]);
+      await expect({ f: overwrite("f")("interrupted") }, []);
+    });
+
+    it("reports a failed overwrite as a partial file", async () => {
+      const f = await stored("f");
+      await expect({ f, "f~": overwrite("f")("interrupted") }, ["interrupted"]);
       const [problem] = await findConflicts({ reader: world.machine.state });
       assert.equal(problem?.message, "1 partial file left by interrupted or reverted writes");
     });

@@ -72,8 +72,10 @@ export function restoreFromUfs(
     return;
   }
   const now = patchInode(context, id, { oldObject: objectToRestore(context, file) });
+  // The UFS never had the file, so it keeps its name and content, like any interrupted new file.
+  if (now.oldObject === undefined) return;
   const keepsBytes = (how.keepsBytes && now.size > 0) || now.lease !== undefined;
-  if (keepsBytes || now.oldObject === undefined) restoreBesidePartial(context, now);
+  if (keepsBytes) restoreBesidePartial(context, now);
   else restoreInPlace(context, now);
 }
 
@@ -94,8 +96,8 @@ function restoreInPlace(context: Context, file: Inode): void {
 }
 
 /**
- * Renames the file to `NAME.partial-N` and gives its names to a new inode for the old object, if
- * there is one. The partial content keeps the inode, because block files are named by it.
+ * Renames the file to `NAME.partial-N` and gives its names to a new inode for the old object.
+ * The partial content keeps the inode, because block files are named by it.
  */
 function restoreBesidePartial(context: Context, file: Inode): void {
   const { state } = context;
@@ -113,7 +115,6 @@ function restoreBesidePartial(context: Context, file: Inode): void {
     former: undefined,
     oldObject: undefined,
   });
-  if (file.oldObject === undefined) return;
 
   const restored = makeInode(
     context,

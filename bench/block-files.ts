@@ -43,7 +43,7 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
     const known = Array.from({ length: knownFiles }, (_, i) => `/f${String(i)}`);
     for (const path of known) await client.writeFile(path, data, { writeType: "CACHE_THROUGH" });
     await worker!.kill();
-    const place = join(directory, "worker-1", "ssd", "blockFiles");
+    const place = join(directory, "worker-1", "ssd", "blocks");
     const { blockSizeBytes } = config.worker;
     makeManyBlockFiles(place, { count: files, data, blockSizeBytes });
 
@@ -74,7 +74,7 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
     const longestAnswerMs = await answers.end();
     const { turnMs } = await pauses.end();
     const row = (name: string, value: number, unit: string) =>
-      figure("blockFiles", name, value, unit, setupOf(files));
+      figure("block-files", name, value, unit, setupOf(files));
     const rows = [
       row("serves-after", serves, "s"),
       compare(row("knows-all-after", scanned, "s"), {

@@ -21,7 +21,7 @@ const benches: Readonly<
   lineage: () => import("./lineage.ts"),
   load: () => import("./load.ts"),
   eviction: () => import("./eviction.ts"),
-  blockFiles: () => import("./block-files.ts"),
+  "block-files": () => import("./block-files.ts"),
 };
 
 export interface BenchOptions {

@@ -43,7 +43,7 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
     const known = Array.from({ length: knownFiles }, (_, i) => `/f${String(i)}`);
     for (const path of known) await client.writeFile(path, data, { writeType: "CACHE_THROUGH" });
     await worker!.kill();
-    const place = join(directory, "worker-1", "ssd", "blocks");
+    const place = join(directory, "worker-1", "ssd", "block-files");
     const { blockSizeBytes } = config.worker;
     makeManyBlockFiles(place, { count: files, data, blockSizeBytes });
 

@@ -148,7 +148,7 @@ class Mount {
 
   async #large(): Promise<void> {
     const { places, cluster } = this.#parts;
-    const tier = join(cluster.directory, "worker-1", "mem", "blocks");
+    const tier = join(cluster.directory, "worker-1", "mem", "block-files");
     const before = new Set(await readdir(tier));
     const size = `${String(fileBytes / 2 ** 30)} GiB in 1 MiB requests`;
     const stream = (kind: "write" | "read") => async (place: string) => {

@@ -55,7 +55,7 @@ export function damageStrikes(victims: Victims) {
     // Bytes and their sums, under a worker that serves them, or before its start.
     "damage-blocks": async (random) => {
       const worker = workers[0]!;
-      const tiers = ["mem", "ssd"].map((tier) => join(directory, worker.name, tier, "blocks"));
+      const tiers = ["mem", "ssd"].map((tier) => join(directory, worker.name, tier, "block-files"));
       const paths = (await Promise.all(tiers.map((tier) => filesIn(tier, /\d\.\d/)))).flat();
       if (paths.length === 0) return undefined;
       const isDown = random.below(2) === 0;

@@ -97,7 +97,7 @@ function storageOf(layout: Layout, config: Config, name: string) {
 }
 
 function hasBlockFiles(directory: string): boolean {
-  const blockFiles = join(directory, "blocks");
+  const blockFiles = join(directory, "block-files");
   return existsSync(blockFiles) && readdirSync(blockFiles).length > 0;
 }
 

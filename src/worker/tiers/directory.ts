@@ -174,7 +174,7 @@ export class TierDirectory {
   }
 
   get blockFilesPath(): string {
-    return join(this.path, "blocks");
+    return join(this.path, "block-files");
   }
 
   /** Where files lie that cannot be served, until people remove them. */
@@ -183,7 +183,7 @@ export class TierDirectory {
   }
 
   dataPath(key: string): string {
-    return join(this.path, "blocks", key);
+    return join(this.path, "block-files", key);
   }
 
   /** The small text file `name`; `undefined` when there is none. */
@@ -223,7 +223,7 @@ export class TierDirectory {
 
 async function prepare(path: string, nonce: string): Promise<void> {
   await chmod(path, 0o700);
-  for (const below of ["blocks", "quarantine"]) {
+  for (const below of ["block-files", "quarantine"]) {
     await mkdir(join(path, below), { recursive: true, mode: 0o700 });
   }
   const file = join(path, "nonce");

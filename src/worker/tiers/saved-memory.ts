@@ -26,7 +26,7 @@ export async function saveBlockFiles(
   stateDir: string,
 ): Promise<void> {
   await makePrivate(stateDir);
-  const target = join(stateDir, "blocks");
+  const target = join(stateDir, "block-files");
   await mkdir(target, { recursive: true });
   // Block file names mean something only within one cluster.
   const cluster = join(blockFiles[0]!.directory.path, "cluster");
@@ -53,7 +53,7 @@ export async function restoreSaved(tiers: readonly Tier[], stateDir: string): Pr
     if (existsSync(saved) && !existsSync(join(target.path, name)))
       await copyWhole(saved, target.path);
   }
-  const source = join(stateDir, "blocks");
+  const source = join(stateDir, "block-files");
   if (!existsSync(source)) return false;
   // The sidecar is copied last in both directions, so it marks a complete copy.
   for (const name of await readdir(source)) {
@@ -70,7 +70,7 @@ export async function discardSavedBlockFiles(stateDir: string): Promise<void> {
   // Renamed first: a removal that is cut short must not leave sidecars without their data.
   const discarded = join(stateDir, "discarded");
   await rm(discarded, { recursive: true, force: true });
-  await rename(join(stateDir, "blocks"), discarded);
+  await rename(join(stateDir, "block-files"), discarded);
   await rm(discarded, { recursive: true });
   await rm(join(stateDir, "cluster"), { force: true });
 }

@@ -439,7 +439,7 @@ function makeAgainWhatWasLost(home: string): void {
   assert.equal(weir(home, "lineage", "run", "1").status, 0);
   const { memory, run } = layoutOf(home, { ephemeral: true });
   const holders = readdirSync(memory).filter((name) => {
-    const blockFiles = join(memory, name, "blocks");
+    const blockFiles = join(memory, name, "block-files");
     return readdirSync(blockFiles).some(
       (file) => readFileSync(join(blockFiles, file), "utf8") === "a\nb\n",
     );

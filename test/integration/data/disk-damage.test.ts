@@ -28,7 +28,7 @@ describe("damage on the disks of workers", function () {
 
   /** The data files that a worker has of a file, where it was written. */
   async function copyAt(worker: string, inode: number): Promise<string> {
-    const blockFiles = join(directory, worker, "mem", "blocks");
+    const blockFiles = join(directory, worker, "mem", "block-files");
     const names = (await readdir(blockFiles)).filter((name) => /^\d+\.\d+$/.test(name));
     return join(blockFiles, names.find((name) => name.startsWith(`${String(inode)}.`))!);
   }

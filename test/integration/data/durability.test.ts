@@ -119,7 +119,7 @@ describe("dirty data", function () {
         async () => (await client.replicas.dutiesOf(holder)).blockFiles === 0,
       );
       const drained = cluster.workers[(await workerIds()).indexOf(holder)]!;
-      await rm(join(directory, drained.name, "SSD", "blocks"), { recursive: true });
+      await rm(join(directory, drained.name, "SSD", "block-files"), { recursive: true });
 
       await reboot("kill");
       await client.replicas.drain(holder, { end: true });

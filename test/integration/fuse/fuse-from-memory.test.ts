@@ -106,7 +106,7 @@ describe("a mount beside a tier in memory [needs: fuse] [needs: root]", function
   });
 
   it("fails a read of a block file that was cut short, and gives other files as they are", async () => {
-    const blockFiles = join(directory, "worker-1", "mem", "blocks");
+    const blockFiles = join(directory, "worker-1", "mem", "block-files");
     const content = randomBytes(mebibyte);
     await writeFile(pathOf("whole"), content);
     const others = new Set(await readdir(blockFiles));

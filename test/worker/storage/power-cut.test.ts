@@ -125,7 +125,7 @@ describe("power cut", () => {
       await first.blockStore.close();
 
       const [tier] = tiersAt(`${run}-after`);
-      const restored = join(tier!.directories[0]!, "blocks");
+      const restored = join(tier!.directories[0]!, "block-files");
       await mkdir(restored, { recursive: true });
       for (const [name, bytes] of left) await writeFile(join(restored, name), bytes);
       const { blockStore, writers } = await openStore([tier!], 2);

@@ -109,7 +109,7 @@ function childAt({ cluster }: TourContext, { address, worker }: Location): Super
 function wipeTiers({ cluster }: TourContext, worker: string): void {
   for (const tier of workerTiers(cluster.config, worker)) {
     // Its identity stays, or the cluster would list a lost worker from then on.
-    for (const directory of tier.directories) removeTree(join(directory, "blocks"));
+    for (const directory of tier.directories) removeTree(join(directory, "block-files"));
   }
 }
 

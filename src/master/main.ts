@@ -6,7 +6,7 @@ import { lowerHelpers } from "../lib/os/thread-priority.ts";
 import { startMaster } from "./server.ts";
 import { collectAlone, collectSeldom } from "./runtime/gc-tuning.ts";
 
-const operation = "Cannot go on as a master";
+const operation = "Cannot continue as a master";
 const dieAsMaster = (thrown: unknown) => die(thrown, operation);
 
 async function main(): Promise<void> {
@@ -22,7 +22,7 @@ async function main(): Promise<void> {
   const master = await startMaster(config, name, logger);
   stopOnSignals({ stop: () => master.stop(), logger, operation });
   void master.failure.then(dieAsMaster);
-  // Not while it is to be added to a cluster: it serves nothing until then.
+  // A master that is waiting to join a cluster is not ready until it has been added.
   await master.ready;
   sayReady({ port: master.rpcPort, raftPort: master.raftPort, name });
 }

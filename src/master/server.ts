@@ -1,6 +1,6 @@
 /**
- * A master: journal, state, consensus and RPC put together. Clients see it once it listens; it answers `NotLeader`
- * until it leads.
+ * Assembles a master from its journal, metastore, Raft node and RPC server. Leader-only calls fail
+ * with `NotLeader` until the master is elected.
  */
 import { randomUUID } from "node:crypto";
 import { mkdir } from "node:fs/promises";
@@ -45,26 +45,26 @@ import { clockOf, clusterOf } from "./state/core/queries.ts";
 import { contentOf } from "./state/ranges.ts";
 import { openMetastore } from "./metastore/level-store.ts";
 
-/** Longest wait for the next leader to decide what this one had in flight. */
+/** At shutdown, how long to wait for the next leader to decide the entries in flight. */
 const handOverMs = 1000;
-/** So long a leader that goes stays as a follower: closing takes a core and cuts connections, just when the heir needs both. */
+/** Delay between handing over and closing, which would take CPU and a peer from the new leader. */
 const lingerMs = 300;
 
 export interface RunningMaster {
   readonly rpcPort: number;
   readonly raftPort: number;
-  /** Resolves when the master serves, or begins a cluster; not while it waits to be added to one that is there. */
+  /** Resolves when the master is serving or bootstrapping, but not while it waits to join. */
   readonly ready: Promise<void>;
-  /** Resolves when the master cannot go on; the process is to exit. */
+  /** Resolves on a fatal error, after which the process must exit. */
   readonly failure: Promise<Error>;
   /** Closes connections, flushes the state and closes all files. */
   stop(): Promise<void>;
 }
 
 /**
- * Starts the master `name` of the configuration, with its files in `master.dataDir`, which no other master may share.
- * @throws WeirError `ConfigInvalid` for an unknown name; `Corrupt` for a damaged journal; `Unavailable` for a port or a
- *   directory in use
+ * Starts the configured master `name`. It needs exclusive use of `master.dataDir`.
+ * @throws WeirError `ConfigInvalid` for an unknown name; `Corrupt` for a corrupt journal;
+ *   `Unavailable` if a port or the directory is in use
  */
 export async function startMaster(
   config: Config,
@@ -91,7 +91,7 @@ export async function startMaster(
 }
 
 async function start(
-  by: {
+  options: {
     readonly config: Config;
     readonly own: MasterAddress;
     readonly secret: ClusterSecret | undefined;
@@ -99,14 +99,14 @@ async function start(
   },
   opened: { close(): Promise<void> }[],
 ): Promise<RunningMaster> {
-  const { config, own, secret, logger } = by;
+  const { config, own, secret, logger } = options;
   const clock: Clock = systemClock;
   let fail: (error: Error) => void = () => undefined;
   const failure = new Promise<Error>((resolve) => {
     fail = resolve;
   });
   const end = (error: Error) => {
-    // Nobody waits here for what will not come any more.
+    // Fail the waiting calls, which can no longer complete.
     leadership.stop();
     fail(error);
   };
@@ -135,7 +135,7 @@ async function start(
   const locations = new Locations();
   const registry = new WorkerRegistry({ clock, locations });
   const moves = new PendingMoves(metastore);
-  /** What comes to be after those who use it. */
+  /** Components that are created after the callbacks that refer to them. */
   const late: { services: LeaderServices | undefined; raft: RaftNode | undefined } = {
     services: undefined,
     raft: undefined,
@@ -162,7 +162,7 @@ async function start(
     logger,
     lastClusterTimeMs: () => clockOf(metastore).clusterTimeMs,
     isBootstrapped: () => clusterOf(metastore) !== undefined,
-    onEmpty: () => proposer.bootstrap(firstCommand(config, secret)),
+    onEmpty: () => proposer.bootstrap(bootstrapCommand(config, secret)),
     onLeaderTerm: (leaderTerm: LeaderTerm) => {
       late.services = new LeaderServices({
         config,
@@ -303,8 +303,8 @@ async function start(
 }
 
 /**
- * A planned end need not cost the clients an election timeout: another master leads first. What was proposed here before
- * is decided by that one and answered here, and who asks here meanwhile is told where to go.
+ * Transfers leadership before a planned shutdown, which spares clients an election timeout. This
+ * master still responds to the requests in flight, and redirects new ones.
  */
 async function handOver(node: RaftNode, machine: MachineHost): Promise<void> {
   if (node.status.role !== "leader" || node.members().length === 1) return;
@@ -314,12 +314,12 @@ async function handOver(node: RaftNode, machine: MachineHost): Promise<void> {
     await machine.waitApplied(lastIndex, timeoutSignal(handOverMs));
     await sleep(lingerMs);
   } catch {
-    // Nobody took it, or nobody decided: the clients find the next leader by themselves.
+    // The transfer failed or timed out. Clients will discover the next leader themselves.
   }
 }
 
-/** What makes a cluster: its identity and the mount of "/". */
-function firstCommand(
+/** Builds the bootstrap command, which sets the cluster's identity and root mount. */
+function bootstrapCommand(
   config: Config,
   secret: ClusterSecret | undefined,
 ): Parameters<Proposer["bootstrap"]>[0] {

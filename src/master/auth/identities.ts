@@ -1,12 +1,12 @@
 /**
- * Who a caller is to this cluster: whether he counts as the superuser, which groups he has, and whether he is to be nobody.
- * The leader maps the caller of a request before it enters the log, so that all masters apply it for the same one; of a read
- * the master that answers it does.
+ * Maps a caller to its effective identity: superuser status, groups and squashing. The leader maps
+ * a write before logging it, so all masters apply it as the same user. A read is mapped by the
+ * master that serves it.
  *
- * What a client says of its user is taken for true, as by NFS with AUTH_SYS: who can reach the masters with a program of his
- * own can be anybody.
+ * As with NFS AUTH_SYS, the identity that a client sends is trusted. Any program that can reach the
+ * masters can impersonate any user.
  *
- * Invariant: what is mapped has no caller exactly if it is the superuser who asks.
+ * Invariant: a mapped request has no caller if and only if it comes from the superuser.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { SecurityConfig } from "../../lib/config/config.ts";
@@ -18,16 +18,19 @@ import type { Command, Request } from "../../rpc/protocol/commands.ts";
 import { type Caller, maxGroups } from "../../rpc/protocol/namespace.ts";
 import { SystemGroups } from "./system-groups.ts";
 
-/** The largest uid or gid; the next number means nobody to the kernel. */
+/** The largest valid uid or gid. The kernel reserves 0xffffffff. */
 const maxId = 0xffff_fffe;
 
 export class Identities {
   readonly #security: SecurityConfig;
   readonly #superusers: ReadonlySet<number>;
-  /** The groups of a user where the client's word does not count. */
+  /** Looks up a user's groups. Undefined if the groups sent by the client are trusted. */
   readonly #groupsOf: ((uid: number) => UserGroups | undefined) | undefined;
 
-  /** `ownUid`: of this process. @throws WeirError when the machine's groups are to count and cannot be read */
+  /**
+   * @param options.ownUid The uid of this process, which is always a superuser.
+   * @throws WeirError if system groups are configured and cannot be read
+   */
   static async open(options: {
     security: SecurityConfig;
     ownUid: number;
@@ -59,7 +62,10 @@ export class Identities {
     this.#groupsOf = groupsOf;
   }
 
-  /** The caller as permissions are decided for him; undefined: the superuser. @throws WeirError `InvalidArgument` */
+  /**
+   * Returns the identity to use for permission checks, or undefined for the superuser.
+   * @throws WeirError `InvalidArgument`
+   */
   of(sent: Caller | undefined): Caller | undefined {
     if (sent === undefined || !this.#security.permissionChecks) return undefined;
     const { squash, supergroup, anonymousUid: uid, anonymousGid: gid } = this.#security;
@@ -71,9 +77,7 @@ export class Identities {
     return squash === "all" ? { uid, gid, groups: [] } : caller;
   }
 
-  /**
-   * Any request that may have a caller, as it is served. What its commands make for the caller is made for who that is here.
-   */
+  /** Maps a request's caller, and the owner of the files that the request creates. */
   identified<Q>(request: Q): Q {
     const { caller: sent, commands } = request as Partial<Request>;
     if (sent === undefined) return request;
@@ -83,7 +87,7 @@ export class Identities {
     return {
       ...request,
       caller,
-      commands: commands.map((command) => owned(command, sent, caller)),
+      commands: commands.map((command) => withMappedOwner(command, sent, caller)),
     };
   }
 
@@ -105,8 +109,8 @@ function staticGroups(security: SecurityConfig): (uid: number) => UserGroups | u
   return (uid) => table.get(uid);
 }
 
-/** What belongs to the caller as he called himself belongs to him as he is called here. */
-function owned(command: Command, sent: Caller, caller: Caller): Command {
+/** Replaces the claimed identity with the mapped one as the owner in a `create` command. */
+function withMappedOwner(command: Command, sent: Caller, caller: Caller): Command {
   if (command.kind !== "create") return command;
   const uid = command.uid === sent.uid ? caller.uid : command.uid;
   const isOurs = isMember(sent, command.gid) && !isMember(caller, command.gid);
@@ -118,13 +122,13 @@ function check({ uid, gid, groups }: Caller): void {
   if (wrong !== undefined) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot take user ${uid}: ${wrong} is no uid or gid, wanted at most ${maxId}`,
+      `Cannot accept user ${uid}: ${wrong} is not a valid uid or gid, expected at most ${maxId}`,
     );
   }
   if (groups.length > maxGroups) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot take user ${uid}: it has ${groups.length} groups, wanted at most ${maxGroups}`,
+      `Cannot accept user ${uid}: it has ${groups.length} groups, expected at most ${maxGroups}`,
     );
   }
 }

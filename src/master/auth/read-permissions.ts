@@ -1,4 +1,4 @@
-/** Whether a caller may have what a call answers: as permissions of commands are decided, for what enters no log. */
+/** Permission checks for RPCs that bypass the log. They follow the same rules as commands. */
 import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { isOwner, permission } from "../../rpc/posix/access.ts";
@@ -14,7 +14,7 @@ const names = [
   [permission.execute, "execute or search"],
 ] as const;
 
-/** Refuses who has not all of `wanted`, a sum of `permission`; `operation` opens the message. */
+/** Throws `PermissionDenied` unless the caller has every `permission` bit in `wanted`. */
 export function needRight(
   reader: PointReader,
   caller: Caller | undefined,
@@ -24,14 +24,14 @@ export function needRight(
 ): void {
   if (may(reader, caller, inode, wanted)) return;
   const lacking = names.filter(([bit]) => (wanted & bit) !== 0 && !may(reader, caller, inode, bit));
-  // What each class of a list grants for itself need not be granted together.
+  // An ACL may grant each bit through a different entry without granting them together.
   const what = (lacking.length > 0 ? lacking : names.filter(([bit]) => (wanted & bit) !== 0))
     .map(([, name]) => name)
     .join(" and ");
   throw new WeirError("PermissionDenied", `${operation}: ${nameOf(caller)} may not ${what} it`);
 }
 
-/** As `needRight`, of who opens a file so: nobody may write where a mount is read-only. */
+/** Like `needRight`, but also rejects writes to read-only mounts and immutable files. */
 export function needOpenable(
   reader: PointReader,
   caller: Caller | undefined,
@@ -50,8 +50,8 @@ export function needOpenable(
 }
 
 /**
- * Refuses who may not read the content. `opened`: he says that he has opened the file; its owner is believed, since the
- * right is checked as a file is opened, and may have changed since.
+ * Throws unless the caller may read the file. An owner who claims to have `opened` the file is
+ * trusted, because permissions are checked at open and may have changed since.
  */
 export function needReadable(
   reader: PointReader,
@@ -66,8 +66,8 @@ export function needReadable(
 }
 
 /**
- * Refuses who may not search some directory on the way to the inode: to its `first` name, for answers that tell of the directories
- * above that, or to each one, where `any` will do.
+ * Throws unless the caller may search every directory on a path to the inode. `first` checks the
+ * primary link, for responses that reveal its ancestors. `any` accepts any hard link.
  */
 export function needReachable(
   reader: PointReader,
@@ -80,11 +80,11 @@ export function needReachable(
   if (links.length === 0 || links.some((link) => mayReach(reader, link, caller))) return;
   throw new WeirError(
     "PermissionDenied",
-    `Cannot reach inode ${inode}: ${nameOf(caller)} may not search a directory of it`,
+    `Cannot reach inode ${inode}: ${nameOf(caller)} may not search a directory on its path`,
   );
 }
 
-/** Refuses everybody but the superuser. */
+/** Throws `NotPermitted` unless the caller is the superuser. */
 export function needSuperuser(caller: Caller | undefined, operation: string): void {
   if (caller === undefined) return;
   throw new WeirError(
@@ -93,7 +93,7 @@ export function needSuperuser(caller: Caller | undefined, operation: string): vo
   );
 }
 
-/** The caller in messages. */
+/** Describes the caller for error messages. */
 export function nameOf(caller: Caller | undefined): string {
   return caller === undefined ? "the superuser" : `user ${caller.uid}`;
 }

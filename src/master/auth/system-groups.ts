@@ -1,9 +1,9 @@
 /**
- * Who belongs to which groups by this machine's /etc/passwd and /etc/group, read again every so often.
+ * Caches group memberships from this machine's /etc/passwd and /etc/group.
  *
  * Invariants
- * 1. A question waits for no file: what was read last answers it, at most as old as the lifetime and one read.
- * 2. Files that cannot be read change nothing: what was known before stays.
+ * 1. A lookup never waits for I/O. It uses the cache and starts a refresh if the TTL has expired.
+ * 2. If the files cannot be read, the cached memberships stay in use.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
@@ -56,7 +56,7 @@ export class SystemGroups {
     this.#users = options.users;
   }
 
-  /** The groups of the user; undefined for one that this machine does not know. */
+  /** Returns the user's groups, or undefined if this machine does not know the user. */
   of(uid: number): UserGroups | undefined {
     const isOld = this.#clock.monotonicMs() - this.#readAtMs >= this.#lifetimeMs;
     if (isOld && !this.#isReading) void this.#refresh();
@@ -69,7 +69,7 @@ export class SystemGroups {
     try {
       this.#users = usersOf(await this.#read()).groups;
     } catch (error) {
-      this.#logger.warn({ error: String(error) }, "users and groups could not be read again");
+      this.#logger.warn({ error: String(error) }, "cannot reload users and groups");
     } finally {
       this.#isReading = false;
     }

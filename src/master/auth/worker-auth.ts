@@ -1,10 +1,11 @@
 /**
- * Which connections are those of workers: the ones on which the secret of the cluster was proved. What tells of credentials
- * or takes a worker at its word is served to them alone. Without a secret everybody is taken for a worker.
+ * Challenge-response authentication of workers with the cluster secret. RPCs that reveal
+ * credentials or trust a worker's reports require an authenticated connection. If no secret is
+ * configured, every connection counts as authenticated.
  *
  * Invariants
- * 1. A nonce is good for one proof, right or wrong, and only on the connection that asked for it.
- * 2. A connection that was proved stays so until it ends, and no longer.
+ * 1. A nonce is valid for one attempt, and only on the connection that requested it.
+ * 2. Authentication lasts exactly as long as the connection.
  */
 import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -16,18 +17,18 @@ type Connection = CallContext["connection"];
 type Handler<Q, S> = (request: Q, call: CallContext) => S | Promise<S>;
 
 const hint =
-  'Hint: give the worker the masters\' file as "security.secretFile" (WEIR_SECURITY_SECRET_FILE), and start it again';
+  "Hint: set the worker's \"security.secretFile\" (WEIR_SECURITY_SECRET_FILE) to a copy of the masters' secret, then restart it";
 
 export class WorkerProofs {
   readonly #secret: ClusterSecret | undefined;
-  /** By the ids of the connections that asked for a nonce. */
+  /** Authentication state by connection id. */
   readonly #connections = new Map<number, { nonce: string | undefined; isProved: boolean }>();
 
   constructor(secret: ClusterSecret | undefined) {
     this.#secret = secret;
   }
 
-  /** The nonce that the next proof of the connection is to be made for; undefined: none is wanted. */
+  /** Issues a nonce for the connection's next proof. Returns undefined if there is no secret. */
   challenge(connection: Connection): string | undefined {
     if (this.#secret === undefined) return undefined;
     const { id } = connection;
@@ -41,7 +42,7 @@ export class WorkerProofs {
     return known.nonce;
   }
 
-  /** @throws WeirError `PermissionDenied` for a wrong proof, and for one that no nonce was asked for */
+  /** @throws WeirError `PermissionDenied` if the proof is wrong or no nonce was requested */
   prove({ id }: Connection, proof: string): void {
     if (this.#secret === undefined) return;
     const known = this.#connections.get(id);
@@ -50,13 +51,13 @@ export class WorkerProofs {
     if (known === undefined || nonce === undefined || !isProof(this.#secret, nonce, proof)) {
       throw new WeirError(
         "PermissionDenied",
-        `Cannot take the proof of a worker: it was not made with this master's secret. ${hint}`,
+        `Cannot authenticate the worker: its secret does not match this master's secret. ${hint}`,
       );
     }
     known.isProved = true;
   }
 
-  /** The handler, for workers alone: others are answered `PermissionDenied`. */
+  /** Wraps a handler so that unauthenticated connections get `PermissionDenied`. */
   only<Q, S>(name: string, handler: Handler<Q, S>): Handler<Q, S> {
     return (request, call) => {
       if (
@@ -65,7 +66,7 @@ export class WorkerProofs {
       ) {
         throw new WeirError(
           "PermissionDenied",
-          `Cannot call "${name}": it is for workers, and this connection has not proved the secret of the cluster. ${hint}`,
+          `Cannot call "${name}": it is for workers, and this connection has not authenticated with the cluster secret. ${hint}`,
         );
       }
       return handler(request, call);

@@ -1,10 +1,11 @@
 /**
- * Has workers move what is left in block files that are mostly overwritten, so that these can go. Lives as long as one leader term.
+ * Block file garbage collection. Workers copy the live extents out of sparse (mostly overwritten)
+ * block files, which can then be deleted. Runs for one leader term.
  *
  * Invariants
- * 1. One block file is being made at a time, and files take turns.
- * 2. A file stays on the list while it has a sparse block file that cannot be emptied now: one that is still written to, which is
- *    waited for, or one whose holders are away, which is tried again, later each time.
+ * 1. One new block file is written at a time, and files are served round-robin.
+ * 2. A file stays queued while it has a sparse block file that cannot be emptied yet. Collection
+ *    waits if the block file is still being written, and backs off if its holders are unavailable.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -23,32 +24,32 @@ import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { inodesNeedingGc } from "../reads/listings.ts";
 import { extentsToMove, sparseBlockFiles } from "./sparse-block-files.ts";
 
-const everyMs = 1000;
-/** Files that are looked at in one step, and block files that are made for one of them in a row. */
+const intervalMs = 1000;
+/** Limits on files examined per step, and on consecutive block files written for one file. */
 const filesPerStep = 100;
 const blockFilesPerTurn = 20;
-/** Through the extents of the same block files: writes split some while they are copied, and fewer each time. */
+/** Maximum passes over the same block files. Concurrent writes can split extents mid-copy. */
 const maxRounds = 8;
-/** How long a persist is waited for: its store may be away. */
+/** How long to wait for a pending write-back, whose UFS may be unavailable. */
 const persistMs = 600_000;
-const firstPauseMs = 1000;
-const longestPauseMs = 60_000;
+const initialBackoffMs = 1000;
+const maxBackoffMs = 60_000;
 
 export interface BlockFileCollectorOptions extends BlockFileRewriter {
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  /** Of a file that would consist of these extents, one behind the other. */
+  /** Returns the layout of a virtual file that concatenates these extents. */
   readonly packedLayoutOf: (inode: InodeId, extents: readonly Extent[]) => FileLayout;
   readonly clock: Clock;
   readonly logger: Logger;
 }
 
-/** What is known of a file that is to be evacuated. */
+/** Garbage collection state of one file. */
 interface Progress {
-  /** The way through its extents that is in flight: a step is a block file. */
+  /** The running pass over the file's extents. Each step writes one block file. */
   pass?: AsyncGenerator<void, void> | undefined;
-  /** A sparse block file that is still written to, and what the file had lost when that was found. */
+  /** A sparse block file still being written, and the file's dead bytes when it was found. */
   written?: { readonly writeId: WriteId; readonly deadBytes: number };
-  /** The version that is on its way to the store, and until when it is waited for. */
+  /** The version being written back, and the deadline for waiting on it. */
   persisting?: { readonly version: number; readonly untilMs: number } | undefined;
   failures: number;
   notBeforeMs: number;
@@ -62,8 +63,8 @@ export class BlockFileCollector {
   constructor(options: BlockFileCollectorOptions) {
     this.#options = options;
     void repeatWhileLeading(options, {
-      operation: "Cannot look for block files to evacuate",
-      pauseMs: everyMs,
+      operation: "Cannot scan for block files to garbage-collect",
+      pauseMs: intervalMs,
       step: () => this.#step(),
     });
   }
@@ -75,7 +76,7 @@ export class BlockFileCollector {
     }
     const inodes = await inodesNeedingGc(reader, { after: this.#after, limit: filesPerStep });
     this.#after = inodes.length < filesPerStep ? undefined : inodes.at(-1);
-    for (const inode of inodes) await this.#turn(inode, this.#progressOf(inode));
+    for (const inode of inodes) await this.#collect(inode, this.#progressOf(inode));
   }
 
   #progressOf(inode: InodeId): Progress {
@@ -83,11 +84,11 @@ export class BlockFileCollector {
     return this.#progress.get(inode)!;
   }
 
-  async #turn(inode: InodeId, progress: Progress): Promise<void> {
+  async #collect(inode: InodeId, progress: Progress): Promise<void> {
     const { reader, clock, leaderTerm, logger } = this.#options;
     const node = inodeOf(reader, inode);
     if (node === undefined || clock.monotonicMs() < progress.notBeforeMs) return;
-    if (progress.pass === undefined && this.#isToWait(node, progress)) return;
+    if (progress.pass === undefined && this.#shouldWait(node, progress)) return;
     const pass = (progress.pass ??= this.#pass(node, progress));
     try {
       for (let made = 0; made < blockFilesPerTurn; made++) {
@@ -99,19 +100,19 @@ export class BlockFileCollector {
     } catch (thrown) {
       if (leaderTerm.signal.aborted) throw thrown;
       const { message } = toWeirError(thrown, operation(inode));
-      logger.info({ inode, error: message }, "the evacuation of block files is put off");
-      const pauseMs = Math.min(firstPauseMs * 2 ** progress.failures++, longestPauseMs);
+      logger.info({ inode, error: message }, "block file garbage collection postponed");
+      const pauseMs = Math.min(initialBackoffMs * 2 ** progress.failures++, maxBackoffMs);
       progress.pass = undefined;
       progress.notBeforeMs = clock.monotonicMs() + pauseMs;
     }
   }
 
-  /** Whether a look at the file now would be in vain. */
-  #isToWait(inode: Inode, progress: Progress): boolean {
+  /** Returns true if examining the file now would be wasted work. */
+  #shouldWait(inode: Inode, progress: Progress): boolean {
     const { reader, clock } = this.#options;
     const nowMs = clock.monotonicMs();
     if (inode.lease === undefined && inode.persistOp !== undefined) {
-      // Unless it is written again, its extents go by themselves.
+      // Write-back drops the file's extents anyway, unless the file is modified again.
       progress.persisting ??= { version: inode.version, untilMs: nowMs + persistMs };
       const { version, untilMs } = progress.persisting;
       if (version === inode.version && nowMs < untilMs) return true;
@@ -127,7 +128,7 @@ export class BlockFileCollector {
     const { id: inode } = node;
     const deadBytes = node.blockFileGc?.deadBytes ?? 0;
     const sparse = isInodeUnused(node) ? [] : await sparseBlockFiles(reader, inode);
-    // Most of what is left in it would be overwritten before it can go.
+    // Skip the block file being written: most of its live data is likely to be overwritten.
     const writeId = inodeOf(reader, inode)?.lease?.writeId;
     const closed = sparse.filter((each) => each.writeId !== writeId);
     const movable = closed.filter((each) => this.#canCopy(each)).map((each) => each.writeId);
@@ -140,15 +141,15 @@ export class BlockFileCollector {
       }
     }
     if (movable.length < closed.length) {
-      const is = `holders of ${closed.length - movable.length} block files are away`;
-      throw new WeirError("Unavailable", `${operation(inode)}: ${is}`);
+      const reason = `holders of ${closed.length - movable.length} block files are unavailable`;
+      throw new WeirError("Unavailable", `${operation(inode)}: ${reason}`);
     }
     progress.persisting = undefined;
     if (closed.length < sparse.length) progress.written = { writeId: writeId!, deadBytes };
     else await this.#propose({ kind: "endBlockFileGc", inode, deadBytes });
   }
 
-  /** Whether a holder answers, and as many workers as keep it. */
+  /** Returns true if a holder is reachable and enough workers are up to keep the replica count. */
   #canCopy({ holders }: BlockFile): boolean {
     const workers = this.#options.workers();
     return workers.length >= holders.length && workers.some((id) => holders.includes(id));
@@ -177,5 +178,5 @@ export class BlockFileCollector {
 }
 
 function operation(inode: InodeId): string {
-  return `Cannot evacuate block files of inode ${inode}`;
+  return `Cannot garbage-collect block files of inode ${inode}`;
 }

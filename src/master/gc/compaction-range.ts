@@ -1,29 +1,26 @@
-/** Which extents of a file are worth to be put together. */
+/** Selects the ranges of a file that are worth compacting. */
 import type { Extent } from "../../rpc/protocol/namespace.ts";
 import { endOf } from "../state/content/extents.ts";
 import type { Inode } from "../state/core/model.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { extentsOf } from "../reads/listings.ts";
 
-/** Bytes [from, to) of a file, which have `extentCount` extents. */
+/** Bytes [from, to) of a file, made up of `extentCount` extents. */
 export interface Range {
   readonly from: number;
   readonly to: number;
   readonly extentCount: number;
 }
 
-/** What lies between extents, a hole or what shows of the store's object, becomes a part of the block file up to so much. */
-const longestGapBytes = 64 * 1024;
-/** Most blocks of a block file, and fewest extents for each of them. */
+/** The largest gap between extents (a hole or UFS data) that is copied into the new block file. */
+const maxGapBytes = 64 * 1024;
+/** A range spans at most `maxBlocks` blocks and needs a minimum number of extents per block. */
 const maxBlocks = 4;
-const fewestPerBlock = 8;
-/** Extents of such a part of a block are large ones, and stay. */
+const minExtentsPerBlock = 8;
+/** Extents of at least 1/16 of a block are not compacted. */
 const largePart = 16;
 
-/**
- * The first range from an offset on that is worth it, of at most `limit` extents; undefined when there is none up to the end
- * of the file.
- */
+/** Returns the next range worth compacting, with at most `limit` extents, if there is one. */
 export async function nextRange(
   reader: StateReader,
   inode: Inode,
@@ -40,30 +37,30 @@ export async function nextRange(
   return undefined;
 }
 
-/** The first run of small extents close to each other that is worth it. Pure. */
+/** Returns the first run of small, nearby extents that is worth compacting. */
 export function firstRange(extents: readonly Extent[], blockSizeBytes: number): Range | undefined {
   let run: Range | undefined;
   for (const extent of extents) {
     const { fileOffset: begin } = extent;
     const end = endOf(extent);
     const isLarge = extent.length * largePart >= blockSizeBytes;
-    const goesOn =
+    const extendsRun =
       run !== undefined &&
       !isLarge &&
-      begin - run.to <= longestGapBytes &&
+      begin - run.to <= maxGapBytes &&
       end - run.from <= maxBlocks * blockSizeBytes;
-    if (run !== undefined && goesOn) {
+    if (run !== undefined && extendsRun) {
       run = { from: run.from, to: end, extentCount: run.extentCount + 1 };
       continue;
     }
-    if (isWorthIt(run, blockSizeBytes)) return run;
+    if (isWorthCompacting(run, blockSizeBytes)) return run;
     run = isLarge ? undefined : { from: begin, to: end, extentCount: 1 };
   }
-  return isWorthIt(run, blockSizeBytes) ? run : undefined;
+  return isWorthCompacting(run, blockSizeBytes) ? run : undefined;
 }
 
-function isWorthIt(run: Range | undefined, blockSizeBytes: number): boolean {
+function isWorthCompacting(run: Range | undefined, blockSizeBytes: number): boolean {
   if (run === undefined) return false;
   const blocks = Math.ceil((run.to - run.from) / blockSizeBytes);
-  return run.extentCount >= fewestPerBlock * blocks;
+  return run.extentCount >= minExtentsPerBlock * blocks;
 }

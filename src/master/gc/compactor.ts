@@ -1,10 +1,11 @@
 /**
- * Has workers put the many small extents of a file together, a range at a time. Lives as long as one leader term.
+ * Schedules workers to merge a file's small extents, range by range. Runs for one leader term.
  *
  * Invariants
- * 1. One range is in flight at a time. What is in flight in the state and not here is of an earlier attempt: it is ended.
- * 2. What did not come to its end is tried again, later each time; where a range was written meanwhile, those behind it
- *    come first.
+ * 1. One range is in flight at a time. Any other compaction that the replicated state shows as
+ *    running belongs to an earlier attempt and is cancelled.
+ * 2. Failed compactions are retried with backoff. A range that was modified concurrently is retried
+ *    after the ranges that follow it.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -21,16 +22,16 @@ import { type BlockFileRewriter, makeBlockFile } from "./rewriter.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { inodesToCompact } from "../reads/listings.ts";
 
-const everyMs = 1000;
-/** Files that are looked at in one step, and ranges that are put together in a row. */
+const intervalMs = 1000;
+/** Limits on files examined per step, and on consecutive ranges compacted for one file. */
 const filesPerStep = 100;
 const rangesPerTurn = 20;
-/** The least that `limit` comes down to. */
-const fewestExtents = 50;
-/** How long the end of a write is waited for, when the file is persisted after it. */
+/** Lower bound for `Progress.limit`. */
+const minExtents = 50;
+/** How long to wait for a write to finish if the file will be persisted afterwards. */
 const writeEndMs = 30_000;
-const firstPauseMs = 1000;
-const longestPauseMs = 60_000;
+const initialBackoffMs = 1000;
+const maxBackoffMs = 60_000;
 
 export interface CompactorOptions extends BlockFileRewriter {
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
@@ -39,14 +40,14 @@ export interface CompactorOptions extends BlockFileRewriter {
   readonly logger: Logger;
 }
 
-/** What is known of a file that is to be compacted. */
+/** Compaction state of one file. */
 interface Progress {
   readonly sinceMs: number;
-  /** Up to here its ranges are done, or not worth it. */
+  /** Ranges before this offset have been compacted or skipped. */
   doneTo: number;
-  /** Ranges before that were written while they were put together. */
+  /** True if a range before `doneTo` was modified during compaction and needs another pass. */
   isRestLeft: boolean;
-  /** Most extents of a range: fewer each time that some were written, so that what is not is found beside them. */
+  /** Maximum extents per range. Halved after conflicts, to fit between frequently written areas. */
   limit: number;
   failures: number;
   notBeforeMs: number;
@@ -61,12 +62,12 @@ export class Compactor {
     this.#options = options;
     void repeatWhileLeading(options, {
       operation: "Cannot look for files to compact",
-      pauseMs: everyMs,
+      pauseMs: intervalMs,
       step: () => this.#step(),
     });
   }
 
-  /** The next files of those that are to be compacted, each a bounded number of ranges. */
+  /** Compacts a bounded number of ranges for each file in the next page of the queue. */
   async #step(): Promise<void> {
     const { reader, clock, leaderTerm, logger } = this.#options;
     const page = { after: this.#after, limit: filesPerStep };
@@ -77,13 +78,13 @@ export class Compactor {
       if (clock.monotonicMs() < progress.notBeforeMs) continue;
       try {
         for (let ranges = 0; ranges < rangesPerTurn; ranges++) {
-          if (!(await this.#turn(inode, progress))) break;
+          if (!(await this.#compactNextRange(inode, progress))) break;
         }
       } catch (thrown) {
         if (leaderTerm.signal.aborted) throw thrown;
         const { message } = toWeirError(thrown, "Cannot compact a file");
-        logger.info({ inode, error: message }, "the compaction of a file is put off");
-        this.#putOff(progress);
+        logger.info({ inode, error: message }, "file compaction postponed");
+        this.#backOff(progress);
       }
     }
   }
@@ -104,14 +105,14 @@ export class Compactor {
     return begun;
   }
 
-  #putOff(progress: Progress): void {
-    const pauseMs = Math.min(firstPauseMs * 2 ** progress.failures, longestPauseMs);
+  #backOff(progress: Progress): void {
+    const pauseMs = Math.min(initialBackoffMs * 2 ** progress.failures, maxBackoffMs);
     progress.failures++;
     progress.notBeforeMs = this.#options.clock.monotonicMs() + pauseMs;
   }
 
-  /** One range of a file; answers whether it is worth going on at once. */
-  async #turn(inode: InodeId, progress: Progress): Promise<boolean> {
+  /** Compacts one range of a file. Returns true if the caller should continue with the next. */
+  async #compactNextRange(inode: InodeId, progress: Progress): Promise<boolean> {
     const { reader } = this.#options;
     const node = inodeOf(reader, inode);
     const running = node?.compaction?.running;
@@ -120,8 +121,8 @@ export class Compactor {
       await this.#end(inode, undefined);
       return false;
     }
-    if (this.#isToWait(node, progress)) {
-      this.#putOff(progress);
+    if (this.#shouldWait(node, progress)) {
+      this.#backOff(progress);
       return false;
     }
     const { blockSizeBytes } = clusterOf(reader)!;
@@ -130,15 +131,15 @@ export class Compactor {
     if (range === undefined && progress.isRestLeft) {
       progress.doneTo = 0;
       progress.isRestLeft = false;
-      progress.limit = Math.max(Math.floor(progress.limit / 2), fewestExtents);
-      this.#putOff(progress);
+      progress.limit = Math.max(Math.floor(progress.limit / 2), minExtents);
+      this.#backOff(progress);
       return false;
     }
     if (range === undefined) {
-      // What was written while it was looked at may be worth it: it is looked at again, later each time.
+      // If the file changed during the scan, scan it again after a backoff.
       if (!(await this.#end(inode, undefined, node.version))) {
         progress.doneTo = 0;
-        this.#putOff(progress);
+        this.#backOff(progress);
       }
       return false;
     }
@@ -149,8 +150,8 @@ export class Compactor {
     return true;
   }
 
-  /** Whether it will be persisted soon: then its extents go by themselves. */
-  #isToWait(inode: Inode, { sinceMs }: Progress): boolean {
+  /** Returns true if the file will be persisted soon, which drops its extents anyway. */
+  #shouldWait(inode: Inode, { sinceMs }: Progress): boolean {
     const { reader, clock } = this.#options;
     if (inode.persistOp !== undefined) return true;
     const isWritten = inode.lease !== undefined && isOpen(reader, inode.lease.session);
@@ -158,7 +159,7 @@ export class Compactor {
     return isWritten && isPersistedThen && clock.monotonicMs() - sinceMs < writeEndMs;
   }
 
-  /** False when somebody has written the range meanwhile. */
+  /** Returns false if the range was modified concurrently. */
   async #compact(inode: InodeId, range: Range): Promise<boolean> {
     const { reader, layoutOf, leaderTerm, logger } = this.#options;
     const operation = `Cannot compact inode ${inode}`;
@@ -172,7 +173,7 @@ export class Compactor {
         throw new WeirError("Unavailable", `${operation}: it is being persisted`);
       }
       await this.#propose({ kind: "compactContent", inode, writeId, holders }, operation);
-      logger.debug({ inode, from, to, extents: range.extentCount }, "extents were put together");
+      logger.debug({ inode, from, to, extents: range.extentCount }, "extents compacted");
       return true;
     } catch (error) {
       if (inodeOf(reader, inode)?.compaction?.running?.writeId !== writeId) return false;
@@ -181,7 +182,10 @@ export class Compactor {
     }
   }
 
-  /** `writeId` undefined: nothing of the file is to be done for now, as it was at `version`. Answers whether that is so. */
+  /**
+   * Cancels the compaction `writeId` or, without one, dequeues the file if it is still at
+   * `version`. Returns whether the command succeeded.
+   */
   async #end(inode: InodeId, writeId: WriteId | undefined, version?: number): Promise<boolean> {
     const command = { kind: "endCompaction", inode, writeId, version } as const;
     const [result] = await this.#options.propose([command], this.#options.leaderTerm.signal);

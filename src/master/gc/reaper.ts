@@ -1,12 +1,12 @@
 /**
- * Reclaims what has left the namespace: empties the trash, and takes away for good what has been garbage for its grace. Lives as
- * long as one leader term.
+ * Reclaims deleted data: empties the trash and removes garbage whose grace period has ended. Runs
+ * for one leader term.
  *
  * Invariants
- * 1. It goes on as long as there is something, one small entry at a time, and rests after each as long as this process was busy
- *    meanwhile, with whatever; three times as long when clients had something decided. So it takes half of the leader's time where
- *    nobody else wants it, and a quarter at most beside clients.
- * 2. State changes by explicit commands alone; each step looks at the state afresh.
+ * 1. The reaper proposes one small entry at a time. It then sleeps for as long as the process was
+ *    busy during that entry, or three times as long if clients were writing. It therefore uses at
+ *    most half of an idle leader's time and a quarter of a busy one's.
+ * 2. State changes only through explicit commands, and each step re-reads the state.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
@@ -22,17 +22,14 @@ import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import type { Leadership, LeaderTerm } from "../runtime/leadership.ts";
 import { garbageBefore, namesBelow } from "../reads/listings.ts";
 
-/** Between two looks when there was nothing to do. */
-const everyMs = 500;
-/** Names and keys that are read at once. */
+/** Polling interval while idle. */
+const intervalMs = 500;
+/** Directory entries or garbage keys read per page. */
 const pageSize = 500;
-/**
- * Names and keys that one entry reclaims. Their rows have long left the caches, and an entry is applied in one turn: of
- * 500 it held up all others for a tenth of a second beside a snapshot.
- */
+/** Items reclaimed per log entry. Small, because reading their cold rows blocks the event loop. */
 const reapedAtOnce = 64;
-/** Rests, as multiples of the time before them: where clients propose, and where nobody does. */
-const restFactors = { beside: 3, alone: 1 } as const;
+/** Sleep time as a multiple of busy time, with and without concurrent client writes. */
+const sleepFactors = { beside: 3, alone: 1 } as const;
 
 export interface ReaperOptions {
   readonly reader: StateReader;
@@ -41,21 +38,23 @@ export interface ReaperOptions {
   readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** For how long garbage stays, as things are now. */
+  /** Returns the current grace period for garbage. */
   readonly graceMs: () => number;
-  /** Whether the bytes of a file without a name are needed: then it is looked at again after the same grace. */
+  /** Whether a deleted file's content is still needed. If so, it gets another grace period. */
   readonly isRetained: (inode: InodeId) => boolean;
-  /** For how long the event loop of this process was not idle, since its start. */
+  /** Total time that the event loop has been busy since the process started. */
   readonly busyMs: () => number;
-  /** How many requests of clients the leader has taken to be decided. */
+  /** Number of client write requests that the leader has accepted. */
   readonly requestsTaken: () => number;
 }
 
 /**
- * The grace of garbage, in which who reads it has to say so. Where tiers are crowded it is two timeouts of a session at most: who
- * overwrites a small file all the time would else fill them with its former versions. A client that stays silent for so long has lost its session,
- * and with that what it holds, in any case. Nothing holds what a persist reads: the `persistingMs` for which the oldest one has been
- * in flight come on top.
+ * Returns the grace period during which a reader can still retain superseded content.
+ *
+ * When tiers are nearly full, it is capped at two session timeouts, so that a frequently
+ * overwritten file cannot fill them with old versions. A client silent for that long has lost its
+ * session anyway. Write-back does not retain the content it reads, so the age of the oldest running
+ * write-back (`persistingMs`) is added.
  */
 export function graceMs(
   {
@@ -73,8 +72,8 @@ export class Reaper {
   constructor(options: ReaperOptions) {
     this.#options = options;
     void repeatWhileLeading(options, {
-      operation: "Cannot reclaim what was removed",
-      pauseMs: everyMs,
+      operation: "Cannot reclaim deleted files",
+      pauseMs: intervalMs,
       step: () => this.#step(),
     });
   }
@@ -82,20 +81,20 @@ export class Reaper {
   async #step(): Promise<void> {
     const { signal } = this.#options.leaderTerm;
     for (let isLeft = true; isLeft && !signal.aborted; ) {
-      // Both in turn: a large tree must not keep what others have removed, nor the other way round.
+      // Alternate between garbage and trash so that neither starves the other.
       const isGarbageLeft = await this.#reapGarbage();
       const isTrashLeft = await this.#reapTrash();
       isLeft = isGarbageLeft || isTrashLeft;
     }
   }
 
-  /** Takes a page of it away; whether there may be more that can go now: of large files the extents go first. */
+  /** Reclaims one page of garbage. Returns true if more may be ready. */
   async #reapGarbage(): Promise<boolean> {
     const { reader, leadership } = this.#options;
     const before = leadership.clusterTimeMs() - this.#options.graceMs();
     if (before < 0) return false;
     const all = await garbageBefore(reader, before, pageSize);
-    for (const keys of piecesOf(all)) {
+    for (const keys of batchesOf(all)) {
       const retained = keys.flatMap((key) => this.#retainedBy(key) ?? []);
       const command = { kind: "reapGarbage" as const, keys };
       await this.#propose([retained.length === 0 ? command : { ...command, retained }]);
@@ -103,7 +102,7 @@ export class Reaper {
     return all.length === pageSize && all.some((key) => reader.get(key) === undefined);
   }
 
-  /** The inode that a key is about, if somebody still needs its bytes, or a removal the fingerprint of its object. */
+  /** Returns the key's inode if its content, or its fingerprint for a UFS delete, is needed. */
   #retainedBy(key: string): InodeId | undefined {
     const garbage = parseGarbageKey(key);
     if (garbage?.writeId !== wholeInode) return undefined;
@@ -113,7 +112,7 @@ export class Reaper {
     return isBeingRemoved || isRetained(garbage.inode) ? garbage.inode : undefined;
   }
 
-  /** Takes a page of names out of the trash, of which directories are emptied first; whether there is more. */
+  /** Removes one page of trash entries, children first. Returns true if it made progress. */
   async #reapTrash(): Promise<boolean> {
     const { reader } = this.#options;
     const inTrash = await namesBelow(reader, trashInodeId, pageSize);
@@ -128,29 +127,29 @@ export class Reaper {
       }
       left -= below.length;
       const all = below.map((each) => each.name);
-      for (const names of piecesOf(all)) commands.push(reapTrash(child, names));
+      for (const names of batchesOf(all)) commands.push(reapTrash(child, names));
       if (left <= 0) break;
     }
-    for (const names of piecesOf(empty)) commands.push(reapTrash(trashInodeId, names));
+    for (const names of batchesOf(empty)) commands.push(reapTrash(trashInodeId, names));
     let isDone = false;
-    for (const some of proposalsOf(commands)) isDone = (await this.#propose(some)) || isDone;
+    for (const batch of proposalsOf(commands)) isDone = (await this.#propose(batch)) || isDone;
     return isDone;
   }
 
-  /** Whether any of them was not refused. */
+  /** Proposes the commands, then throttles. Returns true if any of them succeeded. */
   async #propose(commands: readonly Command[]): Promise<boolean> {
     const { propose, leaderTerm, clock, busyMs, requestsTaken } = this.#options;
     const beganMs = busyMs();
     const taken = requestsTaken();
     const results = await propose(commands, leaderTerm.signal);
     const tookMs = busyMs() - beganMs;
-    const factor = requestsTaken() > taken ? restFactors.beside : restFactors.alone;
+    const factor = requestsTaken() > taken ? sleepFactors.beside : sleepFactors.alone;
     if (tookMs > 0) await sleepOn(clock, factor * tookMs, leaderTerm.signal);
     return results.some(({ ok }) => ok);
   }
 }
 
-function* piecesOf<T>(all: readonly T[]): Generator<T[]> {
+function* batchesOf<T>(all: readonly T[]): Generator<T[]> {
   for (let from = 0; from < all.length; from += reapedAtOnce) {
     yield all.slice(from, from + reapedAtOnce);
   }
@@ -162,18 +161,18 @@ function reapTrash(directory: InodeId, names: readonly string[]): ReapTrash {
   return { kind: "reapTrash", directory, names };
 }
 
-/** Commands that follow each other, together where they have few names: many small directories take few entries. */
+/** Batches consecutive commands so that many small directories need few log entries. */
 function* proposalsOf(commands: readonly ReapTrash[]): Generator<ReapTrash[]> {
-  let some: ReapTrash[] = [];
+  let batch: ReapTrash[] = [];
   let count = 0;
   for (const command of commands) {
-    if (some.length > 0 && count + command.names.length > reapedAtOnce) {
-      yield some;
-      some = [];
+    if (batch.length > 0 && count + command.names.length > reapedAtOnce) {
+      yield batch;
+      batch = [];
       count = 0;
     }
-    some.push(command);
+    batch.push(command);
     count += command.names.length;
   }
-  if (some.length > 0) yield some;
+  if (batch.length > 0) yield batch;
 }

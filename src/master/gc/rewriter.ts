@@ -1,7 +1,7 @@
 /**
- * Has a worker copy bytes of a file into a new block file, for compaction and evacuation.
+ * Asks a worker to copy file data into a new block file, for compaction and garbage collection.
  *
- * Invariant: the copy counts only when as many workers keep it as keep what it is made of.
+ * Invariant: the new block file is used only if it has as many holders as its sources.
  */
 import { timeoutSignal } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -20,30 +20,31 @@ const taskTimeoutMs = 120_000;
 export interface BlockFileRewriter {
   readonly reader: StateReader;
   readonly run: (task: NewTask, placement: Placement, signal: AbortSignal) => Promise<TaskResult>;
-  /** Workers that answer. */
+  /** Returns the reachable workers. */
   readonly workers: () => readonly WorkerId[];
   readonly leaderTerm: LeaderTerm;
 }
 
 /**
- * Makes the block file of `writeId` of bytes [from, to) of a layout, and answers who keeps it.
- * @throws WeirError `Unavailable` when there are too few workers, or one fails
+ * Writes bytes [from, to) of a layout to the block file `writeId` and returns its holders.
+ * @throws WeirError `Unavailable` if there are too few workers, or one fails
  */
 export async function makeBlockFile(
-  maker: BlockFileRewriter,
+  rewriter: BlockFileRewriter,
   wanted: ByteRange & { readonly writeId: WriteId; readonly layout: FileLayout },
   operation: string,
 ): Promise<readonly WorkerId[]> {
-  const chain = chainOf(maker, wanted.layout, operation);
+  const chain = chainOf(rewriter, wanted.layout, operation);
   const { status, segments } = wanted.layout;
   const sources = segments.flatMap(({ block }) => block?.writeId ?? []);
-  const toDisk = diskNeed(maker.reader, status.inode, sources);
+  const toDisk = diskNeed(rewriter.reader, status.inode, sources);
   const task = { kind: "compact", ...wanted, chain, toDisk } as const;
-  const signal = AbortSignal.any([maker.leaderTerm.signal, timeoutSignal(taskTimeoutMs)]);
-  const result = await maker.run(task, { only: chain[0], urgent: false }, signal);
+  const signal = AbortSignal.any([rewriter.leaderTerm.signal, timeoutSignal(taskTimeoutMs)]);
+  const result = await rewriter.run(task, { only: chain[0], urgent: false }, signal);
   if (result.kind !== "compacted") {
-    const why = result.kind === "failed" ? result.message : `the worker answered "${result.kind}"`;
-    throw new WeirError("Unavailable", `${operation}: ${why}`);
+    const reason =
+      result.kind === "failed" ? result.message : `the worker answered "${result.kind}"`;
+    throw new WeirError("Unavailable", `${operation}: ${reason}`);
   }
   if (result.holders.length < chain.length) {
     throw new WeirError("Unavailable", `${operation}: a worker has failed`);
@@ -51,7 +52,7 @@ export async function makeBlockFile(
   return result.holders;
 }
 
-/** As many workers as keep what is there, preferring a disk tier, then those with most of it. */
+/** Picks as many workers as the sources have holders, preferring disk tiers, then local data. */
 function chainOf(
   { reader, workers }: BlockFileRewriter,
   { status, segments }: FileLayout,
@@ -69,12 +70,17 @@ function chainOf(
     wanted = Math.max(wanted, holders.length);
     for (const holder of holders) bytes.set(holder, (bytes.get(holder) ?? 0) + length);
   }
-  const kept = (id: WorkerId) => bytes.get(id) ?? 0;
+  const heldBytes = (id: WorkerId) => bytes.get(id) ?? 0;
   const disk = (id: WorkerId) => Number(hasDiskTier(reader, id));
-  const able = [...workers()].sort((a, b) => disk(b) - disk(a) || kept(b) - kept(a) || a - b);
-  const [first, ...others] = able;
-  if (first === undefined || able.length < wanted) {
-    throw new WeirError("Unavailable", `${operation}: ${able.length} workers answer`);
+  const candidates = [...workers()].sort(
+    (a, b) => disk(b) - disk(a) || heldBytes(b) - heldBytes(a) || a - b,
+  );
+  const [first, ...others] = candidates;
+  if (first === undefined || candidates.length < wanted) {
+    throw new WeirError(
+      "Unavailable",
+      `${operation}: only ${candidates.length} workers are reachable`,
+    );
   }
   return [first, ...others.slice(0, wanted - 1)];
 }

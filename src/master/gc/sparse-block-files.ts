@@ -1,4 +1,4 @@
-/** Which block files of a file are worth to be evacuated, and what is left in them. */
+/** Finds a file's sparse (mostly overwritten) block files and their live extents. */
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
 import { isOfSource, moveLimit } from "../state/content/block-file-gc.ts";
@@ -11,27 +11,27 @@ import { blockFilesOf, extentsOf } from "../reads/listings.ts";
 const pageExtents = 1000;
 
 /**
- * Block files that somebody keeps, and of which extents name half at most: so no more is copied than is given back. The file may be written meanwhile; then
- * this is an estimate.
+ * Returns the dirty block files that are at most half live, so collecting one never copies more
+ * than it frees. The result is an estimate if the file is being written.
  */
 export async function sparseBlockFiles(
   reader: StateReader,
   inode: InodeId,
 ): Promise<(BlockFile & { readonly writeId: WriteId })[]> {
-  const named = new Map<WriteId, number>();
+  const liveBytes = new Map<WriteId, number>();
   for await (const { writeId, length } of everyExtent(reader, inode)) {
-    named.set(writeId, (named.get(writeId) ?? 0) + length);
+    liveBytes.set(writeId, (liveBytes.get(writeId) ?? 0) + length);
   }
   const blockFiles = await blockFilesOf(reader, inode);
   const node = inodeOf(reader, inode);
   if (node === undefined) return [];
   return blockFiles.filter(({ writeId, size, holders }) => {
-    const bytes = named.get(writeId) ?? Number.POSITIVE_INFINITY;
+    const bytes = liveBytes.get(writeId) ?? Number.POSITIVE_INFINITY;
     return 2 * bytes <= size && holders.length > 0 && !isOfSource(node, writeId);
   });
 }
 
-/** The extents that name these block files, in the order of the file, as many at a time as one command moves. */
+/** Yields the extents in these block files in file order, in batches that fit one command. */
 export async function* extentsToMove(
   reader: StateReader,
   inode: InodeId,
@@ -39,22 +39,22 @@ export async function* extentsToMove(
 ): AsyncGenerator<readonly Extent[], void> {
   if (blockFiles.size === 0) return;
   const { blockSizeBytes } = clusterOf(reader)!;
-  let some: Extent[] = [];
+  let batch: Extent[] = [];
   let bytes = 0;
   for await (const extent of everyExtent(reader, inode)) {
     if (!blockFiles.has(extent.writeId)) continue;
-    if (some.length === moveLimit || bytes + extent.length > blockSizeBytes) {
-      yield some;
-      some = [];
+    if (batch.length === moveLimit || bytes + extent.length > blockSizeBytes) {
+      yield batch;
+      batch = [];
       bytes = 0;
     }
-    some.push(extent);
+    batch.push(extent);
     bytes += extent.length;
   }
-  if (some.length > 0) yield some;
+  if (batch.length > 0) yield batch;
 }
 
-/** A page at a time, so that no cursor stays open. */
+/** Yields all extents of a file. Reads page by page so that no cursor stays open. */
 async function* everyExtent(reader: StateReader, inode: InodeId): AsyncGenerator<Extent, void> {
   for (let from = 0; ; ) {
     const range = { from, to: Number.MAX_SAFE_INTEGER, limit: pageExtents };

@@ -1,17 +1,17 @@
 /**
- * Ends what its time to live is over for: cached copies of persisted files go (`free`), or files and directories that have
- * become empty go, in their store too (`delete`). Lives as long as one leader term, and keeps nothing that the next one would
- * need: it walks again and again what lies below each time to live, a bounded number of names at a time.
+ * Frees or deletes files whose TTL has expired. The `free` action drops cached replicas of
+ * persisted files. The `delete` action removes files and emptied directories, also from the UFS.
+ * Runs for one leader term and keeps no state that the next leader needs.
  *
- * So nothing is stored for a file that inherits its time to live, and neither setting one above a million files nor moving
- * a tree in or out costs more than one row. The price is a walk, of about 3 µs for a name, every eighth of the time to
- * live, from a second up to ten minutes.
+ * Inherited TTLs are not stored per file, so setting a TTL or moving a tree changes one row.
+ * Instead, each subtree is scanned every eighth of its TTL (between one second and ten minutes).
  *
  * Invariants
- * 1. What is deleted, apply decides: it looks at the time to live, the times and the clock again (`expire`).
- * 2. Only names that are loaded are looked at. What a store has beyond that was not touched by anybody here.
+ * 1. The state machine decides on deletion: `expire` rechecks the TTL, timestamps and clock.
+ * 2. Only loaded entries are scanned. Other UFS objects have never been accessed through Weir.
  * 3. Pinned files are not freed.
- * 4. It waits for no store: a walk that would add to what one is behind with is laid aside, and goes on in a later round.
+ * 4. Expiry never waits for a UFS. A scan that would add to a write-back backlog is suspended until
+ *    a later round.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -34,35 +34,35 @@ import type { Locations } from "../workers/locations.ts";
 import { type BacklogOptions, isUfsBehind } from "../writeback/backlog.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
 
-const everyMs = 1000;
+const intervalMs = 1000;
 /**
- * Names that are looked at in one turn, whose rows may all be on the disk alone; and the rest after them, as a multiple of what they
- * took: a walk is never urgent, and takes a fifth of the leader's time at most.
+ * Entries per batch, and the sleep after a batch as a multiple of its duration. Scans use at most a
+ * fifth of the leader's time.
  */
 const namesPerTurn = 200;
 const restFactor = 4;
 const policiesPerPage = 500;
-/** From one walk below a time to live to the next, as a part of it. */
+/** Number of scans of a subtree per TTL period. */
 const walksPerTtl = 8;
 const minIntervalMs = 1000;
 const maxIntervalMs = 600_000;
-/** How often the clock is looked at, and it is said that it is not trusted. */
+/** Interval for recording the clock, or for warning that it has jumped. */
 const clockEveryMs = 600_000;
 
 export interface TimeToLiveOptions extends BacklogOptions {
   readonly reader: StateReader;
   readonly locations: Locations;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  /** Has workers drop copies. */
+  /** Asks workers to drop replicas. */
   readonly drop: (replicas: readonly Copy[], signal: AbortSignal) => Promise<number>;
-  /** As an entry that is proposed now would have them. */
+  /** Returns the timestamps that an entry proposed now would carry. */
   readonly now: () => StateClock;
   readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
 }
 
-/** A time to live, and the inode that has it. */
+/** A TTL and the inode on which it is set. */
 interface Found {
   readonly inode: InodeId;
   readonly ttl: Ttl;
@@ -74,16 +74,16 @@ interface Walk extends Found {
 
 export class TimeToLive {
   readonly #options: TimeToLiveOptions;
-  /** What lies below the time to live that is looked after now. */
+  /** The subtree scan in progress. */
   #walk: Walk | undefined;
-  /** Walks that were laid aside for their stores. */
-  readonly #aside = new Map<InodeId, TreeWalk>();
-  /** Times to live of the page of policies that is being worked on. */
+  /** Scans suspended because of a write-back backlog. */
+  readonly #suspended = new Map<InodeId, TreeWalk>();
+  /** Unprocessed TTLs from the current page of policies. */
   readonly #found: Found[] = [];
   /** The last policy that was read in this round. */
   #after: InodeId | undefined;
   #isRoundRead = false;
-  /** When each is walked again, as of this round and the one before. */
+  /** Time of each subtree's next scan, as computed in the previous and the current round. */
   #due = new Map<InodeId, number>();
   #nextDue = new Map<InodeId, number>();
   #clockLookMs = 0;
@@ -92,8 +92,8 @@ export class TimeToLive {
   constructor(options: TimeToLiveOptions) {
     this.#options = options;
     void repeatWhileLeading(options, {
-      operation: "Cannot end what is over",
-      pauseMs: everyMs,
+      operation: "Cannot process expired TTLs",
+      pauseMs: intervalMs,
       step: () => this.#step(),
     });
   }
@@ -102,11 +102,11 @@ export class TimeToLive {
     const { reader, leaderTerm, clock } = this.#options;
     if ((treeOf(reader)?.ttls ?? 0) === 0) {
       this.#walk = undefined;
-      this.#aside.clear();
+      this.#suspended.clear();
       return;
     }
     while (!leaderTerm.signal.aborted) {
-      await this.#lookAtClock();
+      await this.#checkClock();
       this.#walk ??= await this.#nextWalk();
       if (this.#walk === undefined) return;
       const beganMs = clock.monotonicMs();
@@ -116,8 +116,8 @@ export class TimeToLive {
     }
   }
 
-  /** Keeps the two times together that the state remembers, as long as they have moved alike. */
-  async #lookAtClock(): Promise<void> {
+  /** Records the current wall time and cluster time, unless the wall clock has jumped. */
+  async #checkClock(): Promise<void> {
     const { reader, propose, now, leaderTerm, clock, logger } = this.#options;
     const before = reader.read(stateClock, ttlClockKey);
     this.#isTrusted = isClockTrusted(before, now());
@@ -127,7 +127,7 @@ export class TimeToLive {
     if (before !== undefined && !this.#isTrusted) {
       logger.warn(
         { toleranceHours: clockToleranceMs / 3_600_000 },
-        "the clock moved further than time did: nothing is deleted by its time to live until it is accepted (weir path clock --accept)",
+        "the wall clock jumped: TTL deletion is paused until the new time is accepted (weir path clock --accept)",
       );
       return;
     }
@@ -135,7 +135,7 @@ export class TimeToLive {
     this.#isTrusted = true;
   }
 
-  /** The next time to live below which it is time to look; undefined: none for now. */
+  /** Returns the next subtree scan that is due, if any. */
   async #nextWalk(): Promise<Walk | undefined> {
     const { reader, clock } = this.#options;
     for (;;) {
@@ -149,34 +149,35 @@ export class TimeToLive {
       const pauseMs = Math.max((ttl.seconds * 1000) / walksPerTtl, minIntervalMs);
       const again = now + Math.min(pauseMs, maxIntervalMs);
       const due = this.#due.get(inode) ?? 0;
-      const isHeldUp = this.#isHeldUp(next);
-      this.#nextDue.set(inode, due <= now && !isHeldUp ? again : Math.min(due, again));
-      const begun = this.#aside.get(inode);
-      if (isHeldUp || (due > now && begun === undefined)) continue;
-      this.#aside.delete(inode);
+      const isBlocked = this.#isBlocked(next);
+      this.#nextDue.set(inode, due <= now && !isBlocked ? again : Math.min(due, again));
+      const begun = this.#suspended.get(inode);
+      if (isBlocked || (due > now && begun === undefined)) continue;
+      this.#suspended.delete(inode);
       const node = inodeOf(reader, inode);
       if (node === undefined || node.nlink === 0) continue;
-      if (node.kind !== "directory") await this.#endFile(node, ttl);
+      if (node.kind !== "directory") await this.#expireFile(node, ttl);
       else if (isReachable(reader, inode)) {
-        // One that has a time to live of its own is walked for that; other stores are none of one that deletes.
-        const isOthers = ({ policies = 0, mountPoint }: Inode) =>
+        // Skip subtrees that have their own TTL. A `delete` TTL also stops at mount points.
+        const isExcluded = ({ policies = 0, mountPoint }: Inode) =>
           (policies & bitOf("ttl")) !== 0 || (mountPoint && ttl.action === "delete");
-        return { ...next, names: begun ?? new TreeWalk(reader, inode, isOthers) };
+        return { ...next, names: begun ?? new TreeWalk(reader, inode, isExcluded) };
       }
     }
   }
 
-  #isHeldUp({ inode, ttl }: Found): boolean {
+  #isBlocked({ inode, ttl }: Found): boolean {
     return ttl.action === "delete" && isUfsBehind(this.#options, inode);
   }
 
-  /** Takes the next page of policies; false at the end of a round, which the next call begins anew. */
+  /** Reads the next page of policies. Returns false at the end of a round, then starts over. */
   async #readPolicies(): Promise<boolean> {
     if (this.#isRoundRead) {
-      // What has no time to live any more is forgotten with the round.
+      // Forget inodes whose TTL was removed.
       this.#due = this.#nextDue;
       this.#nextDue = new Map();
-      for (const inode of this.#aside.keys()) if (!this.#due.has(inode)) this.#aside.delete(inode);
+      for (const inode of this.#suspended.keys())
+        if (!this.#due.has(inode)) this.#suspended.delete(inode);
       this.#after = undefined;
       this.#isRoundRead = false;
       return false;
@@ -191,10 +192,10 @@ export class TimeToLive {
     return true;
   }
 
-  /** Looks at the next names. */
+  /** Scans the next batch of entries. */
   async #advance(walk: Walk): Promise<void> {
-    if (this.#isHeldUp(walk)) {
-      this.#aside.set(walk.inode, walk.names);
+    if (this.#isBlocked(walk)) {
+      this.#suspended.set(walk.inode, walk.names);
       this.#walk = undefined;
       return;
     }
@@ -203,34 +204,34 @@ export class TimeToLive {
       this.#walk = undefined;
       return;
     }
-    const over: string[] = [];
+    const expired: string[] = [];
     const replicas: Copy[] = [];
     const { reader } = this.#options;
-    const above = inodeOf(reader, page.directory);
+    const parent = inodeOf(reader, page.directory);
     const lifetime = lifetimeIn(reader, page.directory);
-    if (above === undefined || lifetime === undefined) return;
+    if (parent === undefined || lifetime === undefined) return;
     for (const { name, of } of page.found) {
       if (!hasEnded(of, lifetime, this.#wallTime)) continue;
       if (lifetime.ttl.action === "delete") {
-        const isOver = isEmpty(of) && endsWhenEmpty(of, above, lifetime);
-        if (of.kind !== "directory" || isOver) over.push(name);
+        const isOver = isEmpty(of) && endsWhenEmpty(of, parent, lifetime);
+        if (of.kind !== "directory" || isOver) expired.push(name);
       } else replicas.push(...this.#replicasOf(of));
     }
-    await this.#end(page.directory, over, replicas);
+    await this.#expire(page.directory, expired, replicas);
   }
 
   get #wallTime(): StateClock["wallTime"] {
     return this.#options.now().wallTime;
   }
 
-  /** A file that has a time to live of its own. */
-  async #endFile(inode: Inode, ttl: Ttl): Promise<void> {
+  /** Applies a TTL that is set directly on a file. */
+  async #expireFile(inode: Inode, ttl: Ttl): Promise<void> {
     const { reader } = this.#options;
     if (!hasEnded(inode, lifetimeOf(inode, ttl), this.#wallTime)) return;
     const link = firstLinkOf(reader, inode.id);
     if (link === undefined) return;
-    if (ttl.action === "delete") await this.#end(link.parent, [link.name], []);
-    else await this.#end(link.parent, [], this.#replicasOf(inode));
+    if (ttl.action === "delete") await this.#expire(link.parent, [link.name], []);
+    else await this.#expire(link.parent, [], this.#replicasOf(inode));
   }
 
   #replicasOf(inode: Inode): readonly Copy[] {
@@ -241,7 +242,7 @@ export class TimeToLive {
     return isPinned ? [] : replicas;
   }
 
-  async #end(
+  async #expire(
     directory: InodeId,
     names: readonly string[],
     replicas: readonly Copy[],
@@ -249,7 +250,7 @@ export class TimeToLive {
     const { propose, drop, leaderTerm } = this.#options;
     if (replicas.length > 0) await drop(replicas, leaderTerm.signal);
     if (names.length === 0 || !this.#isTrusted) return;
-    // The walk may have begun for a time to live that frees. The next one finds these names again.
+    // Recheck: the scan may have started for a `free` TTL. The next scan finds these again.
     if (isUfsBehind(this.#options, directory)) return;
     const commands: Command[] = [];
     for (let from = 0; from < names.length; from += maxExpired) {

@@ -1,6 +1,6 @@
 /**
- * RPC: the whole metadata as of one index, as a stream. Any master gives it, from what it has applied, and goes on with its
- * work meanwhile.
+ * RPC handler that streams a consistent snapshot of all metadata. Any master can serve it from its
+ * applied state without pausing other work.
  */
 import type { BackupItem } from "../../rpc/protocol/backup-items.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -15,11 +15,11 @@ import type { MasterParts } from "./context.ts";
 import { needSuperuser } from "../auth/read-permissions.ts";
 import { WeirError } from "../../lib/errors.ts";
 
-/** Rows of one item, in bytes: a whole window of items fits a connection's buffer many times over. */
+/** Target size of a stream item. A full flow-control window must fit the connection's buffer. */
 const itemBytes = 64 * 1024;
-/** A piece goes this far beyond it with its last row. */
+/** Upper bound for an item that has several rows. */
 const maxPieceBytes = 2 * itemBytes;
-/** What a message can carry, without what is around it. */
+/** The largest row that fits a message, allowing for the envelope. */
 const longestRowBytes = maxMessageBytes - 1024;
 
 export function serveBackup(server: RpcServer, parts: MasterParts): void {
@@ -60,8 +60,9 @@ async function* backupOf(parts: MasterParts): AsyncGenerator<BackupItem, void, u
 }
 
 /**
- * The rows in pieces of about `itemBytes`. A row that is larger is a piece of its own: it has all of a message for it.
- * @throws WeirError `NotSupported` for a row that no message can carry; the state refuses commands that would make one
+ * Splits rows into batches of about `itemBytes`. An oversized row gets its own batch.
+ * @throws WeirError `NotSupported` if a row fits no message; the state machine rejects commands
+ *   that would create such a row
  */
 export function* pieces(rows: readonly KeyValue[]): Generator<readonly KeyValue[]> {
   let piece: KeyValue[] = [];
@@ -71,7 +72,7 @@ export function* pieces(rows: readonly KeyValue[]): Generator<readonly KeyValue[
     if (rowBytes > longestRowBytes) {
       throw new WeirError(
         "NotSupported",
-        `Cannot back up the row ${quoted(row[0])}: it has ${String(rowBytes)} bytes, wanted at most ${String(longestRowBytes)}`,
+        `Cannot back up the row ${quoted(row[0])}: it has ${String(rowBytes)} bytes, expected at most ${String(longestRowBytes)}`,
       );
     }
     if (piece.length > 0 && size + rowBytes > maxPieceBytes) {

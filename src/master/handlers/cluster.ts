@@ -1,4 +1,4 @@
-/** RPC: the cluster itself, and the change feed. */
+/** RPC handlers for cluster status, membership and the change feed. */
 import { withoutCredentials } from "../../lib/config/config.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -12,12 +12,12 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
   const { metastore, config, raft, leadership } = parts;
 
   server.handle(masterApi.status, async ({ exact }) => {
-    // In slices, as every flush. To sum up all that is not flushed in this turn would hold up heartbeats.
+    // Flushing updates the hash incrementally. Hashing all at once would delay heartbeats.
     if (exact === true) await metastore.flush();
     const { nodeId, role, term, leaderName, commitIndex } = raft.status;
     const members = raft.members();
     const isLearner = members.some((each) => each.nodeId === nodeId && each.role === "learner");
-    // Before there is a cluster, those that are to begin it.
+    // Before bootstrap, report the configured masters.
     const masters = members.length > 0 ? members : config.masters;
     return {
       clusterId: clusterOf(metastore)?.clusterId ?? "",
@@ -52,8 +52,8 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
     leaderAddress: await leadership.otherLeader(than, waitMs, signal),
   }));
 
-  /** Does what only the leader can; elsewhere, and where the lead is lost, the answer says who leads. */
-  const leading = async <T>(signal: AbortSignal, act: () => T | Promise<T>): Promise<T> => {
+  /** Runs a leader-only action. On other masters, throws `NotLeader` with the leader's address. */
+  const asLeader = async <T>(signal: AbortSignal, act: () => T | Promise<T>): Promise<T> => {
     await leadership.whenLeading(signal);
     try {
       return await act();
@@ -62,18 +62,18 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
     }
   };
 
-  /** As `leading`, for the superuser alone. */
-  const administering = <T>(
+  /** Like `asLeader`, but also requires the superuser. */
+  const asAdmin = <T>(
     caller: Caller | undefined,
     signal: AbortSignal,
     act: () => Promise<T>,
   ): Promise<T> => {
     needSuperuser(caller, "Cannot change the masters");
-    return leading(signal, act);
+    return asLeader(signal, act);
   };
 
   server.handle(masterApi.clusterMembers, (_, { signal }) =>
-    leading(signal, () => {
+    asLeader(signal, () => {
       const { term, lastIndex, commitIndex } = raft.status;
       const clusterId = raft.clusterId ?? "";
       const members = raft.members().map((member) => {
@@ -85,35 +85,35 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
   );
 
   server.handle(masterApi.addMember, ({ caller, ...member }, { signal }) =>
-    administering(caller, signal, async () => {
+    asAdmin(caller, signal, async () => {
       const { nodeId } = await raft.addMember(member);
       return { nodeId };
     }),
   );
 
   server.handle(masterApi.removeMember, ({ name, caller }, { signal }) =>
-    administering(caller, signal, async () => {
+    asAdmin(caller, signal, async () => {
       await raft.removeMember(name);
       return {};
     }),
   );
 
   server.handle(masterApi.promoteMember, ({ name, caller }, { signal }) =>
-    administering(caller, signal, async () => {
+    asAdmin(caller, signal, async () => {
       await raft.promoteMember(name);
       return {};
     }),
   );
 
   server.handle(masterApi.replaceMember, ({ name, caller, ...place }, { signal }) =>
-    administering(caller, signal, async () => {
+    asAdmin(caller, signal, async () => {
       const { nodeId } = await raft.replaceMember(name, place);
       return { nodeId };
     }),
   );
 
   server.handle(masterApi.transferLeadership, ({ to, caller }, { signal }) =>
-    administering(caller, signal, async () => {
+    asAdmin(caller, signal, async () => {
       if (to !== parts.name) await raft.transferLeadership(to);
       return { from: parts.name };
     }),

@@ -1,4 +1,4 @@
-/** The parts of a running master that its RPC handlers use, and the point in time that a read is served at. */
+/** The master components that RPC handlers use, and the barriers for consistent reads. */
 import type { Clock } from "../../lib/clock.ts";
 import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
 import type { Config } from "../../lib/config/config.ts";
@@ -24,9 +24,9 @@ import { abortable } from "../runtime/signals.ts";
 type Consistency = "linearizable" | "stale";
 
 export interface MasterParts {
-  /** Of this master in the configuration. */
+  /** This master's name in the configuration. */
   readonly name: string;
-  /** Of the software. */
+  /** The software version. */
   readonly version: string;
   readonly config: Config;
   readonly metastore: Metastore;
@@ -39,23 +39,23 @@ export interface MasterParts {
   readonly registry: WorkerRegistry;
   readonly pauses: Pauses;
   readonly proofs: WorkerProofs;
-  /** Of masters and workers, if they have one. */
+  /** The secret shared by masters and workers, if configured. */
   readonly secret: ClusterSecret | undefined;
   readonly clock: Clock;
   readonly logger: Logger;
   /**
-   * The services of the leader, as soon as this master may act as it.
+   * Returns the leader-only services once this master is ready to act as leader.
    * @throws WeirError `NotLeader`, or the reason of `signal`
    */
   leader(signal: AbortSignal): Promise<LeaderServices>;
-  /** The same, if this master acts as the leader now. */
+  /** Returns the leader-only services if this master is the active leader right now. */
   leading(): LeaderServices | undefined;
 }
 
 /**
- * Resolves when the state may be read: at once for a stale read; else when it reflects everything that was acknowledged
- * before the call. Any master serves it, a follower by asking the leader for the point of the log.
- * @throws WeirError `NotLeader` when no leader confirms it, or the reason of `signal`
+ * Waits until the state reflects every write acknowledged before the call (Raft ReadIndex). Works
+ * on followers too. Stale reads do not wait.
+ * @throws WeirError `NotLeader` if no leader confirms the index, or the reason of `signal`
  */
 export async function readPoint(
   parts: MasterParts,
@@ -67,14 +67,17 @@ export async function readPoint(
   const { leadership, raft, machine } = parts;
   if (leadership.status?.role === "leader") await leadership.whenLeading(signal);
   const confirmed = raft.readIndex().catch(() => Promise.reject(leadership.error()));
-  await machine.waitApplied(await abortable(confirmed, signal, "Cannot confirm the lead"), signal);
-  needCluster(parts);
+  await machine.waitApplied(
+    await abortable(confirmed, signal, "Cannot confirm leadership"),
+    signal,
+  );
+  requireCluster(parts);
 }
 
 /**
- * What `read` makes of the state once it may be read, as `readPoint` says. Nothing is made for the call but one link to
- * the promise that all reads of the turn share: that one ends with the leader at the latest, and a caller that has gone
- * by then is not answered.
+ * Calls `read` behind the same barrier as `readPoint`, with fewer allocations. All reads of an
+ * event loop iteration share one ReadIndex promise. It needs no abort listener, because it settles
+ * at the latest when the leader changes.
  */
 export function answerFrom<T>(
   parts: MasterParts,
@@ -91,31 +94,31 @@ export function answerFrom<T>(
     (index) => {
       if (machine.appliedIndex < index) {
         return machine.waitApplied(index, call.signal).then(() => {
-          needCluster(parts);
+          requireCluster(parts);
           return read();
         });
       }
-      needCluster(parts);
+      requireCluster(parts);
       return read();
     },
     () => Promise.reject(leadership.error()),
   );
 }
 
-/** Before the first command there is nothing to read: the leader, which makes it, is the one to wait for. */
-function needCluster({ leadership, metastore }: MasterParts): void {
+/** Throws `NotLeader` until a leader has initialized the cluster state. */
+function requireCluster({ leadership, metastore }: MasterParts): void {
   if (leadership.leaderTerm === undefined && clusterOf(metastore) === undefined)
     throw leadership.error();
 }
 
-/** Whether nothing that is loaded is ever looked at again, wherever it lies. */
+/** Returns true if periodic UFS sync is disabled for the whole namespace. */
 export function isNeverSynced({ metastore, config }: MasterParts): boolean {
   return config.master.syncIntervalMs < 0 && metastore.get(syncIntervalsKey) === undefined;
 }
 
 /**
- * Resolves when what is known of a directory, or of one name in it, is as young as its interval wants it, as far as that
- * can be had in good time. Only the leader asks stores: others answer `NotLeader` where something is too old.
+ * Syncs a directory, or one entry, with the UFS if its sync interval has elapsed. The wait is
+ * bounded. Only the leader can sync, so followers throw `NotLeader` when a sync is due.
  */
 export async function freshen(
   parts: MasterParts,
@@ -130,7 +133,7 @@ export async function freshen(
   await loader.freshen(directory, { name, maxAgeMs }, signal);
 }
 
-/** Whether `freshen` has nothing to do, as for nearly all reads. */
+/** Returns true if the directory needs no UFS sync, which is the common case. */
 export function isFresh(parts: MasterParts, directory: InodeId): boolean {
   return syncNeededSinceMs(parts, directory) === undefined;
 }

@@ -23,7 +23,7 @@ import { type MasterParts, readPoint } from "./context.ts";
 import { partsOf } from "../replication/target-replicas.ts";
 
 const filesPerEntry = 64;
-/** Progress is polled, so each answer counts a bounded number of operations per mount. */
+/** Progress is polled, so each response counts a bounded number of operations per mount. */
 const maxCounted = 2000;
 const maxExamples = 5;
 const sessionsPerPage = 1000;

@@ -16,8 +16,8 @@ const maxAgeMs = 2000;
 const timeoutMs = 1000;
 
 /**
- * Returns the size and use of the tiers or, given an inode, of the space for files there. Only data
- * that cannot be evicted is used. Files that spill are limited by their UFS and not by the tiers.
+ * Returns the capacity and usage of the tiers or, given an inode, of the storage available there.
+ * Only unevictable data counts as used. Files that can spill are limited by their UFS instead.
  */
 export async function spaceAt(
   parts: MasterParts,

@@ -1,6 +1,6 @@
 /**
- * RPC: looks through the whole state of a master beside its work, from a snapshot of the store, in steps of about a
- * millisecond. What the workers told this master counts as well: bytes that nobody has, copies that nobody wants.
+ * RPC handler for online fsck. Checks a metastore snapshot in steps of about a millisecond, and
+ * compares it with the workers' block reports to find missing and orphaned replicas.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { sleep } from "../../lib/clock.ts";
@@ -15,13 +15,13 @@ import { MissingReplicas } from "./missing-replicas.ts";
 import type { MasterParts } from "./context.ts";
 import { needSuperuser } from "../auth/read-permissions.ts";
 
-/** Copies that are looked at in one go. */
+/** Inodes whose replicas are checked before yielding to the event loop. */
 const replicasPerStep = 100;
 
 type RateLimiter = (rows: number) => Promise<void>;
 
-/** Findings of one kind: all are counted, some are kept. */
-interface Several {
+/** A sample of findings and their total count. */
+interface FindingSample {
   readonly findings: readonly Finding[];
   readonly count: number;
 }
@@ -33,10 +33,10 @@ export function serveFsck(server: RpcServer, parts: MasterParts): void {
   });
 }
 
-/** What a check of a live master looks at. */
+/** The components that an online check needs. */
 type CheckedParts = Pick<MasterParts, "name" | "metastore" | "locations" | "registry" | "clock">;
 
-/** Checks the state as it is on disk now, and what the workers told. */
+/** Checks a snapshot of the metastore and the workers' block reports. */
 export async function* checkLive(
   parts: CheckedParts,
   request: { readonly rowsPerSecond: number; readonly limit: number },
@@ -69,7 +69,7 @@ export async function* checkLive(
   }
 }
 
-/** Lets other work in after each step, and waits where the rate says so. */
+/** Returns a rate limiter that also yields to the event loop after every step. */
 function rateLimitOf(
   rowsPerSecond: number,
   { clock }: CheckedParts,
@@ -87,18 +87,18 @@ function rateLimitOf(
   };
 }
 
-/** Copies that the workers told of and nothing in the state names. */
+/** Finds reported replicas that the metadata does not reference. */
 async function orphansOf(
   { metastore, locations }: CheckedParts,
   rateLimit: RateLimiter,
   limit: number,
-): Promise<Several> {
+): Promise<FindingSample> {
   const findings: Finding[] = [];
   let count = 0;
-  let looked = 0;
+  let checked = 0;
   const known = new Set(workersOf(metastore).map(({ id }) => id));
   for (const inode of locations.inodes()) {
-    if (inode === undefined || ++looked % replicasPerStep === 0) await rateLimit(0);
+    if (inode === undefined || ++checked % replicasPerStep === 0) await rateLimit(0);
     if (inode === undefined) continue;
     for (const { worker, writeId } of locations.blockFilesOf(inode)) {
       if (indexOfPosition(writeId) > metastore.appliedIndex || !known.has(worker)) continue;
@@ -116,7 +116,7 @@ function orphan(inode: InodeId, writeId: WriteId, worker: WorkerId): Finding {
     inode,
     path: undefined,
     subject: `block file ${inode}.${writeId}`,
-    is: `lies at worker ${worker}, and nothing names it`,
+    is: `is stored on worker ${worker}, but nothing references it`,
     wanted: "none",
     hint: hints.orphan,
   };

@@ -1,4 +1,4 @@
-/** RPC: recorded jobs, running them, and rebuilding what was lost. */
+/** RPC handlers for inspecting and running recorded jobs, and for recovering lost files. */
 import { WeirError } from "../../lib/errors.ts";
 import type { LineageId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/posix/access.ts";
@@ -11,7 +11,7 @@ import { lineagesPage } from "../reads/listings.ts";
 import { type MasterParts, readPoint } from "./context.ts";
 import { needReadable, needSuperuser } from "../auth/read-permissions.ts";
 
-const longestPage = 1000;
+const maxPageSize = 1000;
 
 export function serveLineage(server: RpcServer, parts: MasterParts): void {
   const { metastore } = parts;
@@ -33,39 +33,39 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.lineages, async (request, { signal }) => {
     needSuperuser(request.caller, "Cannot list lineages");
     await readPoint(parts, "linearizable", { signal });
-    const limit = Math.min(Math.max(request.limit, 1), longestPage);
-    const reflects = metastore.appliedIndex;
+    const limit = Math.min(Math.max(request.limit, 1), maxPageSize);
+    const appliedIndex = metastore.appliedIndex;
     const { after, labels } = request;
     const page = await lineagesPage(metastore, { after, limit, labels });
-    return { appliedIndex: reflects, ...page };
+    return { appliedIndex, ...page };
   });
 
   server.handle(masterApi.lineageGraph, async ({ inode, lineage, caller }, { signal }) => {
-    needSuperuser(caller, "Cannot show how lineages hang together");
+    needSuperuser(caller, "Cannot show the lineage graph");
     await readPoint(parts, "linearizable", { signal });
-    const reflects = metastore.appliedIndex;
+    const appliedIndex = metastore.appliedIndex;
     if (lineage !== undefined) infoOf(lineage);
     else if (inode === undefined) {
-      throw new WeirError("InvalidArgument", "Cannot show a graph: wanted a file or a lineage");
+      throw new WeirError("InvalidArgument", "Cannot show a graph: expected a file or a lineage");
     }
     const nodes = await graphOf(metastore, lineage === undefined ? { inode: inode! } : { lineage });
-    return { appliedIndex: reflects, nodes };
+    return { appliedIndex, nodes };
   });
 
   server.handle(masterApi.recoveryPlan, async ({ inode, caller }, { signal }) => {
     needSuperuser(caller, `Cannot plan the recovery of inode ${String(inode)}`);
     await readPoint(parts, "linearizable", { signal });
     const leader = await parts.leader(signal);
-    const reflects = metastore.appliedIndex;
+    const appliedIndex = metastore.appliedIndex;
     const steps = (await leader.recovery.plan(inode)).flatMap(({ lineage, after }) => {
       const record = lineageOf(metastore, lineage);
       return record === undefined ? [] : nodeOf(metastore, lineage, record, after);
     });
-    return { appliedIndex: reflects, steps };
+    return { appliedIndex, steps };
   });
 
   server.handle(masterApi.recoveryBound, async ({ caller }, { signal }) => {
-    needSuperuser(caller, "Cannot tell how long recoveries take");
+    needSuperuser(caller, "Cannot estimate the recovery time");
     await readPoint(parts, "linearizable", { signal });
     const leader = await parts.leader(signal);
     return { appliedIndex: metastore.appliedIndex, bound: leader.checkpoints.bound };
@@ -86,7 +86,7 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     if (node === undefined) {
       throw new WeirError("NotFound", `Cannot recover inode ${String(inode)}: it does not exist`);
     }
-    // Who changes a part of it needs the rest as it was, though he may not see it.
+    // Write permission is enough, because a partial write needs the rest of the file.
     if (!may(metastore, caller, node, permission.write))
       needReadable(metastore, caller, inode, false);
     const leader = await parts.leader(signal);

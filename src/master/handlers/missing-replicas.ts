@@ -1,6 +1,7 @@
 /**
- * Bytes that a file has and no live worker: looked for while the state is gone through, and decided when each holder has
- * told again what it holds, since a report may be younger or older than the state that was looked at.
+ * Finds file data that no live worker has. Suspects are collected during the fsck scan and
+ * confirmed only after each holder has reported again, because a block report may be older or newer
+ * than the scanned snapshot.
  */
 import { sleep } from "../../lib/clock.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
@@ -9,14 +10,14 @@ import { hints } from "../fsck/finding.ts";
 import { blockFileOf, inodeOf, liveHoldersOf, pathOf } from "../state/core/queries.ts";
 import type { MasterParts } from "./context.ts";
 
-/** Longest wait for the next reports of the holders; they come every few seconds. */
-const longestWaitMs = 15_000;
-const lookEveryMs = 100;
+/** Timeout for the holders' next block reports, which arrive every few seconds. */
+const maxWaitMs = 15_000;
+const pollIntervalMs = 100;
 
 interface Suspect {
   readonly inode: InodeId;
   readonly writeId: WriteId;
-  /** Holders, each with the report of it that decides. */
+  /** For each holder, the sequence number of the report that will confirm the loss. */
   readonly decidedBy: readonly { readonly worker: WorkerId; readonly sequence: number }[];
 }
 
@@ -25,7 +26,7 @@ export class MissingReplicas {
   readonly #limit: number;
   readonly #suspects: Suspect[] = [];
 
-  /** At most `limit` are looked into. */
+  /** Tracks at most `limit` suspects. */
   constructor(
     parts: Pick<MasterParts, "metastore" | "locations" | "registry" | "clock">,
     limit: number,
@@ -34,7 +35,7 @@ export class MissingReplicas {
     this.#limit = limit;
   }
 
-  /** For a check of the state: false where it is known already that nobody has the bytes. */
+  /** Callback for the fsck scan. Returns false only if the data is already known to be lost. */
   readonly holders = (
     { inode, writeId }: { readonly inode: InodeId; readonly writeId: WriteId },
     live: readonly WorkerId[],
@@ -42,13 +43,13 @@ export class MissingReplicas {
     if (this.#isHeld(inode, writeId)) return true;
     const { registry } = this.#parts;
     const standings = live.map((worker) => ({ worker, standing: registry.standingOf(worker) }));
-    // Who has not told all yet may have it.
+    // A worker that has not finished its full report may still have the data.
     if (standings.some(({ standing }) => standing === undefined)) return true;
     if (live.length === 0) return false;
     if (this.#suspects.length >= this.#limit) return true;
     const decidedBy = standings.map(({ worker, standing }) => ({
       worker,
-      // The next report may be on its way already.
+      // The next report may already be in flight, so wait for the one after it.
       sequence: standing!.nextSequence + 1,
     }));
     this.#suspects.push({ inode, writeId, decidedBy });
@@ -59,10 +60,10 @@ export class MissingReplicas {
     return this.#parts.locations.workersOf({ inode, writeId }).length > 0;
   }
 
-  /** What turns out to be missing, once the holders have reported again. */
+  /** Waits for the holders to report again and returns the confirmed losses. */
   async decided(signal: AbortSignal): Promise<Finding[]> {
     const { registry, clock } = this.#parts;
-    const endMs = clock.monotonicMs() + longestWaitMs;
+    const endMs = clock.monotonicMs() + maxWaitMs;
     const isDecided = ({ decidedBy }: Suspect) =>
       decidedBy.every(({ worker, sequence }) => {
         const standing = registry.standingOf(worker);
@@ -72,7 +73,7 @@ export class MissingReplicas {
       for (const { worker } of this.#suspects.flatMap(({ decidedBy }) => decidedBy)) {
         registry.pollOf(worker)?.answer([]);
       }
-      await sleep(lookEveryMs, signal);
+      await sleep(pollIntervalMs, signal);
     }
     return this.#suspects.filter(isDecided).flatMap((suspect) => this.#findingOf(suspect));
   }
@@ -83,15 +84,15 @@ export class MissingReplicas {
     const isNeeded = now !== undefined && now.references > 0 && now.staged === undefined;
     const isWritten = inodeOf(metastore, inode)?.lease?.writeId === writeId;
     if (!isNeeded || isWritten || this.#isHeld(inode, writeId)) return [];
-    const writeReplicas = liveHoldersOf(metastore, now).join(", ");
+    const holders = liveHoldersOf(metastore, now).join(", ");
     return [
       {
         check: "lost",
         inode,
         path: pathOf(metastore, inode),
         subject: `block file ${inode}.${writeId}`,
-        is: `is named by the file, and its holders (${writeReplicas}) do not have it`,
-        wanted: "a copy at one of its holders",
+        is: `is referenced by the file, but its holders (${holders}) do not have it`,
+        wanted: "a replica on one of its holders",
         hint: hints.lost,
       },
     ];

@@ -1,4 +1,4 @@
-/** RPC: reads of the namespace. */
+/** RPC handlers for namespace reads. */
 import { sleepOn } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -59,25 +59,25 @@ import { nameOfCleanFile } from "../ufs-sync/revalidation.ts";
 import { noInode } from "./paths.ts";
 import { spaceAt } from "./free-space.ts";
 
-/** Most names in one page of a listing: it is read in one turn, and each name's inode is searched for. */
-const longestPage = 500;
-/** Before it is looked again where a file lies that was made again: that of one that is lost at once is not asked for in a circle. */
+/** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
+const maxPageSize = 500;
+/** Delay before rechecking a recovered file. Prevents a busy loop if it is lost again at once. */
 const lostAgainMs = 5;
-/** Longest path that is walked, in bytes: sixteen times what Linux takes, since names are relative to a mount there. */
-const longestPathBytes = 65_536;
+/** Sixteen times Linux's PATH_MAX, because paths there can be relative to a mount. */
+const maxPathBytes = 65_536;
 
 export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   const { metastore, config, clock } = parts;
   const appliedIndex = () => metastore.appliedIndex;
 
   server.handle(masterApi.lookup, ({ parent, name, consistency, caller }, call) => {
-    const answer = (found: Found) => {
+    const respond = (found: Found) => {
       if (!found.found) throw missing(found.code, `Cannot look up ${quoted(name)}`, caller);
       return { appliedIndex: appliedIndex(), status: statusOf(found.inode) };
     };
     checkLength(name);
     const find = () => lookup(metastore, parent, name, caller);
-    const read = () => whenLoaded(parts, find, call, answer);
+    const read = () => whenLoaded(parts, find, call, respond);
     return answerFrom(parts, consistency, call, () =>
       consistency === "stale" || isFresh(parts, parent)
         ? read()
@@ -86,15 +86,15 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.resolve, ({ path, consistency, caller, follow }, call) => {
-    const answer = (found: Found) => {
+    const respond = (found: Found) => {
       if (!found.found) throw missing(found.code, `Cannot find ${quoted(path)}`, caller);
       const { inode, parent } = found;
-      checkEnd(path, inode);
+      checkTrailingSlash(path, inode);
       return { appliedIndex: appliedIndex(), status: statusOf(inode), parent };
     };
     checkLength(path);
     const find = () => resolvePath(metastore, path, { caller, follow });
-    const read = () => whenLoaded(parts, find, call, answer);
+    const read = () => whenLoaded(parts, find, call, respond);
     return answerFrom(parts, consistency, call, () =>
       isNeverSynced(parts) || consistency === "stale"
         ? read()
@@ -105,9 +105,9 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.getStatus, ({ inode, consistency, caller, access }, call) => {
     const read = () =>
       hasPendingAttributes(metastore, inode)
-        ? loadAttributes(parts, [inode], call.signal).then(answer)
-        : answer();
-    const answer = () => {
+        ? loadAttributes(parts, [inode], call.signal).then(respond)
+        : respond();
+    const respond = () => {
       const node = inodeOf(metastore, inode);
       if (node === undefined) throw noInode(inode);
       if (access !== undefined) needOpenable(metastore, caller, node, access);
@@ -167,9 +167,9 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     await readPoint(parts, consistency, { signal });
     const node = inodeOf(metastore, inode);
     if (node === undefined) throw noInode(inode);
-    const reflects = appliedIndex();
+    const readAtIndex = appliedIndex();
     const names = node.xattrCount === undefined ? [] : await xattrNames(metastore, inode);
-    return { appliedIndex: reflects, names: names.filter((name) => isListed(caller, name)) };
+    return { appliedIndex: readAtIndex, names: names.filter((name) => isListed(caller, name)) };
   });
 
   server.handle(masterApi.list, async (request, { signal }) => {
@@ -184,22 +184,22 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
         `Cannot list inode ${String(directory)}: it is a ${found.kind}`,
       );
     }
-    // Each name comes with what stat(2) says of it, for which one has to search.
+    // Entries include their attributes, which requires search permission.
     const needed = permission.read | permission.execute;
     needRight(metastore, caller, found, needed, `Cannot list inode ${String(directory)}`);
-    // The pages of one listing are read one after the other: only the first looks at its age.
+    // Only the first page of a listing can trigger a UFS sync.
     if (found.loaded && after === undefined && consistency !== "stale" && !isNeverSynced(parts)) {
       await freshen(parts, directory, undefined, signal);
     }
-    const limit = Math.min(Math.max(request.limit, 1), longestPage);
+    const limit = Math.min(Math.max(request.limit, 1), maxPageSize);
     for (;;) {
-      // While it is being loaded, what comes is answered as it comes.
+      // While the directory is loading, return the entries that have arrived so far.
       const upTo =
         inodeOf(metastore, directory)?.loaded === false
           ? await (await parts.leader(signal)).loader.reach(directory, after, signal)
           : undefined;
       await turnToList(metastore, directory, limit);
-      const reflects = appliedIndex();
+      const readAtIndex = appliedIndex();
       const { entries, more } = await listDirectory(metastore, directory, { after, limit, upTo });
       const pending = entries.filter(({ status }) => status.attributesPending === true);
       if (pending.length > 0 && request.namesOnly !== true) {
@@ -210,9 +210,9 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
         );
         continue;
       }
-      // A page without names is an end to who reads it: what was known is gone again, and more will follow.
+      // The known entries were deleted. Wait for more: clients treat an empty page as the end.
       if (entries.length === 0 && upTo !== undefined) continue;
-      return { appliedIndex: reflects, entries, more: more || upTo !== undefined };
+      return { appliedIndex: readAtIndex, entries, more: more || upTo !== undefined };
     }
   });
 
@@ -226,24 +226,24 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     if (node !== undefined) needOpenable(metastore, caller, node, access!);
     if (length > 0) needReadable(metastore, caller, inode, opened ?? false);
     const leader = await parts.leader(signal);
-    if (changed !== undefined) await lookAgain(parts, inode, changed, signal);
+    if (changed !== undefined) await syncChangedFile(parts, inode, changed, signal);
     const longestMs = config.master.recoveryWaitMs;
     const untilMs = clock.monotonicMs() + Math.min(attemptTimeoutMs ?? longestMs, longestMs);
-    for (let isAgain = false; ; isAgain = true) {
-      if (isAgain) await sleepOn(clock, lostAgainMs, signal);
-      const reflects = appliedIndex();
+    for (let isRetry = false; ; isRetry = true) {
+      if (isRetry) await sleepOn(clock, lostAgainMs, signal);
+      const readAtIndex = appliedIndex();
       const layout = await leader.layouts.layoutOf(inode, offset, length, max);
       if (length === 0 || !leader.layouts.isLost(layout)) {
-        return { appliedIndex: reflects, layout };
+        return { appliedIndex: readAtIndex, layout };
       }
       const leftMs = untilMs - clock.monotonicMs();
       const waitsFor =
         leftMs > 0
           ? await leader.recovery.untilReadable(inode, { attemptTimeoutMs: leftMs, signal })
-          : "it is lost as fast as it is made";
+          : "it is lost again each time it is recomputed";
       if (waitsFor === undefined) continue;
-      if (attemptTimeoutMs !== undefined) return { appliedIndex: reflects, layout, waitsFor };
-      // A caller that sets no timeout takes any layout for one to read by.
+      if (attemptTimeoutMs !== undefined) return { appliedIndex: readAtIndex, layout, waitsFor };
+      // A caller without a timeout assumes that any returned layout is readable.
       const file = quoted(pathOf(metastore, inode) ?? "");
       throw new WeirError("DeadlineExceeded", `Cannot read ${file} yet: ${waitsFor}`);
     }
@@ -298,12 +298,12 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.treeOps, async ({ caller }, { signal }) => {
     await readPoint(parts, "linearizable", { signal });
-    const reflects = appliedIndex();
+    const readAtIndex = appliedIndex();
     const page = await treeOpsPage(metastore);
     const shown =
       caller === undefined ? page : page.filter(({ of }) => of.caller?.uid === caller.uid);
     return {
-      appliedIndex: reflects,
+      appliedIndex: readAtIndex,
       treeOps: shown.map(({ id, of }) => treeOpInfoOf(metastore, id, of)),
     };
   });
@@ -333,10 +333,10 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 const noQuotas: ReturnType<typeof tightestQuotas> = { bytes: undefined, inodes: undefined };
 
 /**
- * Asks the store for a file whose object was found to be another one than it was known as, or none.
- * @throws WeirError `NotFound` when it is gone
+ * Syncs a file after a reader found that its UFS object had changed or disappeared.
+ * @throws WeirError `NotFound` if the object was deleted
  */
-async function lookAgain(
+async function syncChangedFile(
   parts: MasterParts,
   inode: InodeId,
   known: string,
@@ -350,11 +350,17 @@ async function lookAgain(
     await loader.syncName(link.parent, link.name, signal);
   } catch (thrown) {
     if (signal.aborted) throw thrown;
-    const { message } = toWeirError(thrown, "Cannot ask the store");
-    logger.warn({ inode, error: message }, "a changed object is shown as it was known");
+    const { message } = toWeirError(thrown, "Cannot query the UFS");
+    logger.warn(
+      { inode, error: message },
+      "cannot sync a changed UFS object; serving cached metadata",
+    );
   }
   if (firstLinkOf(metastore, inode) === undefined) {
-    throw new WeirError("NotFound", `Cannot read ${quoted(link.name)}: it is gone from its store`);
+    throw new WeirError(
+      "NotFound",
+      `Cannot read ${quoted(link.name)}: it no longer exists in the UFS`,
+    );
   }
 }
 
@@ -376,7 +382,7 @@ async function revalidateOpened(
   if (!(await revalidation.checkOpened(inode, signal))) throw noInode(inode);
 }
 
-/** As `freshen`, for all directories that a path leads through. */
+/** Syncs each component of a path whose sync interval has elapsed. */
 async function freshenAlong(
   parts: MasterParts,
   path: string,
@@ -390,16 +396,16 @@ async function freshenAlong(
   }
 }
 
-/** What `answer` makes of what `find` found, once no directory that decides it is unknown any more. */
+/** Loads the UFS metadata that `find` depends on, then passes its result to `respond`. */
 function whenLoaded<T>(
   parts: MasterParts,
   find: () => Found,
   call: CallContext,
-  answer: (found: Found) => T,
+  respond: (found: Found) => T,
 ): T | Promise<T> {
   const found = find();
   const isKnown = pendingIn(found) === undefined && (found.found || found.unloaded === undefined);
-  return isKnown ? answer(found) : known(parts, find, call.signal).then(answer);
+  return isKnown ? respond(found) : known(parts, find, call.signal).then(respond);
 }
 
 async function known(parts: MasterParts, find: () => Found, signal: AbortSignal): Promise<Found> {
@@ -435,7 +441,7 @@ async function loadAttributes(
   await (await parts.leader(signal)).attributes.load(inodes, signal);
 }
 
-/** Asks the workers to drop what they hold of a file and need not; resolves when they have. */
+/** Drops a file's surplus cached replicas and returns how many were dropped. */
 async function dropCached(
   parts: MasterParts,
   inode: InodeId,
@@ -448,7 +454,7 @@ async function dropCached(
   if (file.persistence !== "persisted") {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot free ${quoted(pathOf(metastore, inode) ?? "")}: its content is not in the under storage yet`,
+      `Cannot free ${quoted(pathOf(metastore, inode) ?? "")}: its content is not in the UFS yet`,
     );
   }
   const leader = await parts.leader(signal);
@@ -456,38 +462,38 @@ async function dropCached(
   return await dropReplicas(leader.dispatcher, locations, replicas, signal);
 }
 
-/** Refuses a path, or a name, that nothing can have. */
+/** Throws `NameTooLong` if the path or one of its components is too long. */
 function checkLength(path: string): void {
   if (path.length <= maxNameBytes) return;
-  if (path.length > longestPathBytes) {
+  if (path.length > maxPathBytes) {
     throw new WeirError(
       "NameTooLong",
-      `Cannot find ${quoted(path)}: it has ${String(path.length)} bytes, wanted at most ${String(longestPathBytes)}`,
+      `Cannot find ${quoted(path)}: it has ${String(path.length)} bytes, expected at most ${String(maxPathBytes)}`,
     );
   }
   const long = path.split("/").find((name) => name.length > maxNameBytes);
   if (long === undefined) return;
   throw new WeirError(
     "NameTooLong",
-    `Cannot find ${quoted(path)}: a name in it has ${String(long.length)} bytes, wanted at most ${String(maxNameBytes)}`,
+    `Cannot find ${quoted(path)}: a name in it has ${String(long.length)} bytes, expected at most ${String(maxNameBytes)}`,
   );
 }
 
-/** A path that ends in a slash is that of a directory. */
-function checkEnd(path: string, { kind }: { readonly kind: FileKind }): void {
+/** Throws `NotDirectory` if a path with a trailing slash does not resolve to a directory. */
+function checkTrailingSlash(path: string, { kind }: { readonly kind: FileKind }): void {
   if (kind === "directory" || !path.endsWith("/")) return;
-  const wanted = 'wanted a directory, since the path ends in "/"';
+  const wanted = 'expected a directory, since the path ends in "/"';
   throw new WeirError("NotDirectory", `Cannot find ${quoted(path)}: it is a ${kind}, ${wanted}`);
 }
 
 type Missing = Extract<Found, { found: false }>["code"];
 
 function missing(code: Missing, operation: string, caller: Caller | undefined): WeirError {
-  const why = {
+  const reasons = {
     NotFound: "no such file or directory",
-    NotDirectory: "a part of the path is no directory",
+    NotDirectory: "a path component is not a directory",
     PermissionDenied: `${nameOf(caller)} may not search a directory of the path, or follow a link in it`,
     InvalidArgument: "it leads through too many symbolic links",
   };
-  return new WeirError(code, `${operation}: ${why[code]}`);
+  return new WeirError(code, `${operation}: ${reasons[code]}`);
 }

@@ -1,4 +1,4 @@
-/** RPC: what lies below paths, and the policies that hold there. */
+/** RPC handlers for subtree usage and path policies. */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -22,15 +22,15 @@ import { answerFrom, type MasterParts, readPoint } from "./context.ts";
 import { needReachable, needSuperuser } from "../auth/read-permissions.ts";
 import { fileReplicas, pinOf } from "../replication/target-replicas.ts";
 
-/** Most inodes that are asked for at once, and most policies in one page. */
-const longestPage = 1000;
+/** Maximum inodes per request, and policies per page. */
+const maxPageSize = 1000;
 
 export function servePaths(server: RpcServer, parts: MasterParts): void {
   const { metastore, locations } = parts;
 
   server.handle(masterApi.usageOf, ({ inodes, consistency, caller }, call) =>
     answerFrom(parts, consistency, call, () => {
-      needFew(inodes.length);
+      checkBatchSize(inodes.length);
       for (const id of inodes) needReachable(metastore, caller, id, "any");
       const usages = inodes.flatMap((id) => inodeUsageOf(metastore, id) ?? []);
       return { appliedIndex: metastore.appliedIndex, usages };
@@ -42,13 +42,13 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
       const node = inodeOf(metastore, inode);
       if (node === undefined) throw noInode(inode);
       needReachable(metastore, caller, inode, "first");
-      const said = {
+      const response = {
         appliedIndex: metastore.appliedIndex,
         own: ownPolicy(metastore, node) ?? noPolicy,
         effective: effectiveOf(metastore, inode),
       };
       const refusal = refusalOf(metastore, node);
-      return { ...said, replicas: await fileReplicas(metastore, locations, node), refusal };
+      return { ...response, replicas: await fileReplicas(metastore, locations, node), refusal };
     }),
   );
 
@@ -56,7 +56,7 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
     const { short } = (await parts.leader(signal)).replicas;
     const files: { path: string; replicas: FileReplicas; reason: string }[] = [];
     if (caller !== undefined) return { count: short.length, files };
-    for (const { inode, reason } of short.slice(0, Math.min(limit, longestPage))) {
+    for (const { inode, reason } of short.slice(0, Math.min(limit, maxPageSize))) {
       const node = inodeOf(metastore, inode);
       const path = pathOf(metastore, inode);
       const replicas = node && (await fileReplicas(metastore, locations, node));
@@ -75,7 +75,7 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.pinned, ({ inodes }) => {
-    needFew(inodes.length);
+    checkBatchSize(inodes.length);
     const { pins = 0, replications = 0 } = treeOf(metastore) ?? {};
     const any = pins + replications > 0;
     const found = (any ? inodes : []).flatMap((inode) => {
@@ -92,17 +92,17 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
     const { appliedIndex } = metastore;
     const page = await policiesPage(metastore, {
       after,
-      limit: Math.min(Math.max(limit, 1), longestPage),
+      limit: Math.min(Math.max(limit, 1), maxPageSize),
     });
     return { appliedIndex, ...page };
   });
 }
 
-function needFew(count: number): void {
-  if (count <= longestPage) return;
+function checkBatchSize(count: number): void {
+  if (count <= maxPageSize) return;
   throw new WeirError(
     "InvalidArgument",
-    `Cannot look at ${String(count)} inodes at once: wanted at most ${String(longestPage)}`,
+    `Cannot query ${String(count)} inodes at once: expected at most ${String(maxPageSize)}`,
   );
 }
 

@@ -17,7 +17,7 @@ import type { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { StagingObjects } from "../writeback/staging-objects.ts";
 
-/** Counting stops here, so that the answer stays quick after a large loss. */
+/** Counting stops here, so that the request stays fast after a large loss. */
 const maxLostFiles = 10_000;
 
 export interface ProblemSources {

@@ -43,7 +43,7 @@ export function lengthenedDirectories(
     const { mountId } = inodeOf(reader, edge.child)!;
     const keyBytes = keyBytesOf(reader, mountId, to) ?? 0;
     if (keyBytes <= (keyBytesOf(reader, mountId, from) ?? Infinity)) return [];
-    // The state machine refuses the others, with the right error and without listing anything.
+    // The state machine rejects disallowed renames itself, so they need no listing.
     const isAllowed = [from, to].every(({ parent }) => {
       const inode = inodeOf(reader, parent);
       return inode?.mountId === mountId && may(reader, caller, inode, permission.write);
@@ -75,7 +75,7 @@ export async function checkDescendantKeys(
       const page = await namesBelow(reader, directory, pageLength, after);
       for (const { name, child, kind } of page) {
         const keyBytes = next.keyBytes + 1 + keyBytesOfName(name);
-        needShortKey(keyBytes + extraKeyBytes(name, kind, isUnion));
+        checkKeyLength(keyBytes + extraKeyBytes(name, kind, isUnion));
         if (kind !== "directory" || inodeOf(reader, child)?.mountPoint !== false) continue;
         stack.push({ directory: child, keyBytes, isUnion });
       }
@@ -84,10 +84,10 @@ export async function checkDescendantKeys(
   }
 }
 
-function needShortKey(bytes: number): void {
+function checkKeyLength(bytes: number): void {
   if (bytes <= maxKeyBytes) return;
   throw new WeirError(
     "NameTooLong",
-    `a path below it needs an S3 key of ${bytes} bytes, wanted at most ${maxKeyBytes}`,
+    `a path below it needs an S3 key of ${bytes} bytes, expected at most ${maxKeyBytes}`,
   );
 }

@@ -1,8 +1,8 @@
 /**
- * RPC: sessions, and the commands that clients send under them.
+ * RPC handlers for client sessions and the commands sent within them.
  *
- * Invariant: what the table of sessions has decided is answered from there, and a refusal for what lies outside of the log
- * (a store, a worker) is decided there too: that has no second say in any copy of a request.
+ * Invariant: a retried request gets the result recorded in the session table. Rejections caused by
+ * a UFS or a worker are recorded there too, so a retry cannot have a different outcome.
  */
 import { sleepOn } from "../../lib/clock.ts";
 import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
@@ -22,10 +22,10 @@ import { isFresh, type MasterParts, readPoint } from "./context.ts";
 import type { Outcome } from "../runtime/proposer.ts";
 import { checkDescendantKeys, lengthenedDirectories } from "./rename-check.ts";
 
-/** Rounds of loading before a request is proposed as it is: what it names keeps changing. */
+/** Attempts to load a request's directories, which may keep changing, before proposing anyway. */
 const loadRounds = 8;
 const uploadPollMs = 20;
-/** Sequences end here: the window beyond each is still of integers that a double holds. */
+/** Upper bound that keeps every sequence number and its window within the safe integers. */
 const sequencesEnd = 2 ** 53 - 2 * sequenceWindow;
 
 export function serveSessions(server: RpcServer, parts: MasterParts): void {
@@ -45,7 +45,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       [{ kind: "touchSessions", sessions: [session] }],
       signal,
     );
-    if (unwrap(result!, "Cannot keep a session").id === 0) throw expired(session);
+    if (unwrap(result!, "Cannot renew a session").id === 0) throw expired(session);
     return {};
   });
 
@@ -63,13 +63,13 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.mutate, (received, call) => {
     const request = sealed(parts, received);
     if (request.commands.length === 0) {
-      throw new WeirError("InvalidArgument", "Cannot take a request without commands");
+      throw new WeirError("InvalidArgument", "Cannot accept a request without commands");
     }
     if (request.session === 0) throw expired(request.session);
     if (request.sequence >= sequencesEnd) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot take sequence ${String(request.sequence)}: wanted one below ${String(sequencesEnd)}`,
+        `Cannot accept sequence ${String(request.sequence)}: expected one below ${String(sequencesEnd)}`,
       );
     }
     const isReady =
@@ -83,7 +83,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       : mutateWhenReady(parts, request, call.signal);
     return outcome.then(({ position, results }) => {
       const postOpAttributes = postOpAttributesOf(metastore, request.commands, results);
-      // Clients cache these statuses, and would not ask for one that is due for a sync.
+      // Omit statuses that are due for a sync: clients would cache them and skip the sync.
       const isCacheable = postOpAttributes?.statuses.every(({ inode }) => {
         const link = firstLinkOf(metastore, inode);
         return link === undefined || isFresh(parts, link.parent);
@@ -97,13 +97,13 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
   });
 }
 
-/** Whether the request needs a check against a UFS. Only the superuser's mounts are worth one. */
+/** Whether the request needs a UFS check. Mounts are checked only for the superuser. */
 function queriesUfs({ metastore }: MasterParts, { caller, commands }: Request): boolean {
   if (caller === undefined && commands.some(changesUfs)) return true;
   return commands.some((command) => lengthenedDirectories(metastore, command, caller).length > 0);
 }
 
-/** The request without credentials in the clear, if there is a secret to seal them with. */
+/** Encrypts the mount credentials in a request, if a cluster secret is configured. */
 function sealed({ secret }: MasterParts, request: Request): Request {
   if (secret === undefined || !request.commands.some(changesUfs)) return request;
   const commands = request.commands.map((command) => withSealedCredentials(command, secret));
@@ -136,7 +136,7 @@ async function finishDelayedUploads(parts: MasterParts, signal: AbortSignal): Pr
   }
 }
 
-/** For requests that have to wait for something before they can be proposed. */
+/** Slow path for requests that need a leader, UFS metadata or write-back before being proposed. */
 async function mutateWhenReady(
   parts: MasterParts,
   received: Request,
@@ -154,19 +154,19 @@ async function mutateWhenReady(
   const refusal = queriesUfs(parts, request)
     ? await checkAgainstUfs(parts, request, signal)
     : undefined;
-  // Another leader may have moved, meanwhile, the directories that stores were asked about.
+  // If leadership changed, the directories that were checked in the UFS may have been renamed.
   if (absent.length > 0 && leadership.leaderTerm !== leaderTerm) throw leadership.error();
   if (refusal === undefined) return await proposer.submit(request, signal);
   return await proposer.submit(refused(request, refusal), signal);
 }
 
-/** The request as the log takes it when one of its commands is refused: nothing of it is done, and its session knows so. */
+/** Rewrites a request so that it fails atomically and its session records the rejection. */
 function refused(request: Request, { place, code, detail }: UfsRefusal): Request {
   const commands = request.commands.with(place, { kind: "refuseCommand", code, detail });
   return { ...request, atomic: true, commands };
 }
 
-/** The directories whose names in the store decide what the commands do, and that have not been loaded. */
+/** Returns the unloaded directories whose UFS entries affect the outcome of the commands. */
 function directoriesOf(
   parts: MasterParts,
   commands: readonly Command[],
@@ -186,7 +186,7 @@ const none: readonly InodeId[] = [];
 
 type Absent = NonNullable<Request["absent"]>;
 
-/** Loads what `directoriesOf` names. Returns which names that decide something a store was found not to have: they need no more. */
+/** Loads the UFS metadata that the commands need. Returns the names confirmed absent in the UFS. */
 async function loadForCommands(
   parts: MasterParts,
   commands: readonly Command[],
@@ -208,7 +208,7 @@ async function loadForCommands(
   return absent;
 }
 
-/** A command that failed its check against a UFS, by its place in the request. */
+/** A command that failed its UFS check. `place` is its index in the request. */
 interface UfsRefusal {
   readonly place: number;
   readonly code: ErrorCode;
@@ -216,8 +216,8 @@ interface UfsRefusal {
 }
 
 /**
- * Finds a mount or a rename that its UFS cannot take. It is for the log to say, and no error of the call: a client would
- * ask again for as long as a store is away.
+ * Returns the first mount or rename that its UFS cannot accept. The rejection goes through the log
+ * because, after an RPC error, the client would retry for as long as the UFS is down.
  */
 async function checkAgainstUfs(
   parts: MasterParts,
@@ -234,7 +234,7 @@ async function checkAgainstUfs(
       await checkUfs({ reader: parts.metastore, dispatcher }, wanted, signal);
     } catch (thrown) {
       if (signal.aborted || hasCode(thrown, "NotLeader")) throw thrown;
-      const { code, message: detail } = toWeirError(thrown, "Cannot look at the store");
+      const { code, message: detail } = toWeirError(thrown, "Cannot check the UFS");
       return { place, code, detail };
     }
   }

@@ -1,6 +1,6 @@
 /**
- * RPC: bringing the namespace in line with stores when somebody asks for it. One call is about one directory: who wants a
- * tree walks it, and goes on where it was when another master leads.
+ * RPC handlers for on-demand UFS sync. Each call covers one directory. To sync a tree, the client
+ * walks it, which lets it resume after a leader change.
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -16,9 +16,9 @@ import { directoriesBelow } from "../reads/listings.ts";
 import { type MasterParts, readPoint } from "./context.ts";
 import { needRight } from "../auth/read-permissions.ts";
 
-/** Most names that are looked at for one page of directories. */
-const longestScan = 10_000;
-const longestWaitMs = 10_000;
+/** Maximum entries scanned for one page of subdirectories. */
+const maxScanned = 10_000;
+const maxWaitMs = 10_000;
 
 export function serveSync(server: RpcServer, parts: MasterParts): void {
   const { metastore, config, leadership } = parts;
@@ -30,9 +30,9 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
     const wanted = request.since ?? leadership.clusterTimeMs();
     const { loaded } = directoryFor(parts, caller, directory);
     if (wanted < 0 && loaded) return { since: wanted, done: true, ...noCounts() };
-    // Any whole listing loads it.
+    // Any complete listing, however old, is enough to load the directory.
     const since = Math.max(wanted, 0);
-    const waitMs = Math.min(request.waitMs, longestWaitMs);
+    const waitMs = Math.min(request.waitMs, maxWaitMs);
     const synced = await loader.sync(directory, { since, waitMs }, signal);
     return { since, done: synced.isDone, ...synced.counts };
   });
@@ -48,7 +48,7 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
     const { directory, after, limit, caller } = request;
     await readPoint(parts, "linearizable", { signal });
     directoryFor(parts, caller, directory);
-    const below = await directoriesBelow(metastore, directory, longestScan, after);
+    const below = await directoriesBelow(metastore, directory, maxScanned, after);
     const entries = below.directories.slice(0, Math.max(limit, 1)).map((each) => {
       return { name: each.name, inode: each.child };
     });
@@ -66,7 +66,7 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
   });
 }
 
-/** A directory that the caller may list. */
+/** Returns the directory after checking that the caller may list it. */
 function directoryFor({ metastore }: MasterParts, caller: Caller | undefined, id: InodeId): Inode {
   const found = inodeOf(metastore, id);
   if (found === undefined) {

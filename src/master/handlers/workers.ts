@@ -1,4 +1,4 @@
-/** RPC: what workers say, and what they are asked to do. */
+/** RPC handlers for worker registration, heartbeats and tasks. */
 import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, indexOfPosition, type WorkerId, type WriteId } from "../../lib/ids.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
@@ -20,8 +20,8 @@ import { wholeReplicas } from "../replication/target-replicas.ts";
 import type { Heartbeat } from "../workers/registry.ts";
 import { stagingOf } from "../state/writeback/staging.ts";
 
-/** Longest that a heartbeat is held back, whatever the worker asks for: silence must not look like death. */
-const longestWaitMs = 5000;
+/** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a dead one. */
+const maxWaitMs = 5000;
 
 interface BlockFileName {
   readonly inode: InodeId;
@@ -40,16 +40,16 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       if (own !== undefined && own !== blockSizeBytes) {
         throw new WeirError(
           "ConfigInvalid",
-          `Cannot register worker "${request.uuid}": "worker.blockSizeBytes" is ${own}, and the blocks of the cluster have ${blockSizeBytes} bytes for ever`,
+          `Cannot register worker "${request.uuid}": "worker.blockSizeBytes" is ${own}, but the cluster's block size is fixed at ${blockSizeBytes} bytes`,
         );
       }
       const [result] = await proposer.propose([{ kind: "registerWorker", ...command }], signal);
       const worker = unwrap(result!, `Cannot register worker "${request.uuid}"`).id as WorkerId;
-      // All that the worker was ever given to keep was committed by this term: a leader of before may not know of it.
+      // The term fences earlier leaders, which may not know all of the worker's dirty replicas.
       const term = leadership.leaderTerm?.term;
       if (term === undefined) {
-        const is = "this master leads no more";
-        throw new WeirError("NotLeader", `Cannot register worker "${request.uuid}": ${is}`);
+        const reason = "this master is no longer the leader";
+        throw new WeirError("NotLeader", `Cannot register worker "${request.uuid}": ${reason}`);
       }
       return { worker, clusterId, blockSizeBytes, term };
     }),
@@ -59,16 +59,16 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     masterApi.heartbeat,
     proofs.only("heartbeat", async (beat, { signal, connection }) => {
       const resync = !registry.report(beat);
-      const reading = leadership.leaderTerm && metastore.readAhead(rowsOfKept(beat));
+      const reading = leadership.leaderTerm && metastore.readAhead(dirtyReplicaKeys(beat));
       if (reading !== undefined) await reading;
-      // Only a reigning leader knows for sure who is registered.
+      // Only the active leader knows for certain which workers are registered.
       const state = workerOf(metastore, beat.worker)?.state;
       const register = leadership.leaderTerm !== undefined && state !== "live";
       const { leaderTerm } = leadership;
       const released = leaderTerm === undefined ? [] : releasedOf(parts, beat);
-      const waitMs = Math.min(beat.waitMs, longestWaitMs);
-      // What it does for the leader before, it ends when it hears of this one: side effects wait for that. Who follows a later
-      // one takes no tasks here.
+      const waitMs = Math.min(beat.waitMs, maxWaitMs);
+      // Respond at once if the terms differ. The worker cancels an old leader's tasks on seeing
+      // this term, and write-back waits for that. A worker in a newer term rejects our tasks.
       const followsOther =
         leaderTerm !== undefined && beat.term !== undefined && beat.term !== leaderTerm.term;
       const hasSlot = registry.takeSlot(beat) === true;
@@ -84,7 +84,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
         resync,
         register,
         released: [...released, ...newlyReleased(parts, beat.worker)],
-        // One may have come free meanwhile.
+        // A report slot may have become free during the poll.
         slot: hasSlot || registry.takeSlot(beat),
         writebackLeaseMs: Math.floor(config.master.workerTimeoutMs * writebackLeasePart),
         cancelled: parts.leading()?.dispatcher.cancelledOf(beat.worker) ?? [],
@@ -154,7 +154,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   });
 }
 
-/** The masters as this one knows them, for workers to report to. */
+/** Returns the addresses of the current masters, to which workers send their reports. */
 function mastersOf(raft: MasterParts["raft"]): {
   masters: string[];
   ownAddress: string | undefined;
@@ -165,27 +165,27 @@ function mastersOf(raft: MasterParts["raft"]): {
   return { masters: placed.map(addressOf), ownAddress: own && addressOf(own) };
 }
 
-/** What is looked at of the copies that the worker says it keeps. */
-function rowsOfKept({ changed }: Heartbeat): string[] {
+/** Returns the metastore keys to prefetch for the dirty replicas in a heartbeat. */
+function dirtyReplicaKeys({ changed }: Heartbeat): string[] {
   return changed
     .filter(({ kept }) => kept === true)
     .flatMap(({ inode, writeId }) => [blockFileKey(inode, writeId), inodeKey(inode)]);
 }
 
-/** What the worker says it keeps, and need not. */
+/** Returns the replicas reported as dirty that the worker no longer has to retain. */
 function releasedOf(parts: MasterParts, { worker, changed }: Heartbeat): BlockFileName[] {
   return changed
     .filter((each) => each.kept === true && isReleased(parts, worker, each))
     .map(({ inode, writeId }) => ({ inode, writeId }));
 }
 
-/** What the worker need not keep since its last heartbeat, as far as it is known. */
+/** Returns the replicas known to have been released since the worker's last heartbeat. */
 function newlyReleased(parts: MasterParts, worker: WorkerId): BlockFileName[] {
   const released = parts.leading()?.releases.take(worker) ?? [];
   return released.filter((each) => isReleased(parts, worker, each));
 }
 
-/** Whether a worker need not keep a block file: the UFS has it, others keep it, or it was reclaimed. */
+/** Whether a worker may evict a block file: it is persisted, held elsewhere or reclaimed. */
 function isReleased(
   parts: MasterParts,
   worker: WorkerId,
@@ -201,7 +201,7 @@ function isReleased(
   if (usage === undefined || usage.holders.includes(worker)) return false;
   if (usage.staged !== undefined) return true;
   if (parts.leading()?.replicas.isBeingCopied(worker, inode, writeId) === true) return false;
-  // A holder that has lost its copy may not be known as such yet.
+  // Require a complete replica, because a listed holder may have lost its data unnoticed.
   const others = wholeReplicas(metastore, locations, { ...blockFile, size: usage.size });
   return usage.references === 0 || others.some((other) => usage.holders.includes(other));
 }

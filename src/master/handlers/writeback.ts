@@ -1,4 +1,4 @@
-/** RPC: side effects on stores that are not done, for operators. The leader alone knows how far it has come with them. */
+/** RPC handlers for inspecting pending write-back. Only the leader knows its progress. */
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import { type WritebackEntry, masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
@@ -11,24 +11,24 @@ import { type MasterParts, readPoint } from "./context.ts";
 import { needSuperuser } from "../auth/read-permissions.ts";
 import { noInode } from "./paths.ts";
 
-/** Most operations in one answer, in one read of the state, and most that are looked through for one answer. */
-const longestPage = 1000;
+/** Limits on operations per response, per metastore read, and scanned per request. */
+const maxPageSize = 1000;
 const pageLength = 500;
-const maxLookedThrough = 20_000;
+const maxScanned = 20_000;
 
 export function serveWriteback(server: RpcServer, parts: MasterParts): void {
   const { metastore, leadership } = parts;
 
   server.handle(masterApi.writeback, async (request, { signal }) => {
     const { after, onlyFailed, limit, caller } = request;
-    needSuperuser(caller, "Cannot list changes of stores");
+    needSuperuser(caller, "Cannot list write-back operations");
     await readPoint(parts, "linearizable", { signal });
     const { writeback: queue } = await parts.leader(signal);
     const now = leadership.clusterTimeMs();
     const writeback: WritebackEntry[] = [];
-    const max = Math.min(limit, longestPage);
-    let left = maxLookedThrough;
-    // By id: mounts that come meanwhile come behind.
+    const max = Math.min(limit, maxPageSize);
+    let left = maxScanned;
+    // Sort by id so that mounts added between pages come last.
     const mounts = mountsOf(metastore).sort((a, b) => a.id - b.id);
     for (const mount of mounts) {
       if (after !== undefined && mount.id < after.mountId) continue;
@@ -40,7 +40,7 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
         });
         for (const op of page) {
           if (writeback.length >= max || left-- <= 0)
-            return { writeback, next: place(mount.id, last) };
+            return { writeback, next: cursorAt(mount.id, last) };
           last = op.id;
           if (onlyFailed && op.failed === undefined) continue;
           const at = pathOf(metastore, mount.root) ?? "/";
@@ -59,7 +59,7 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
     const { writeback: queue, writebackDelay } = await parts.leader(signal);
     writebackDelay.flush(inode);
     const node = inodeOf(metastore, inode);
-    // What was removed with its directory may be there yet, and is of no store any more.
+    // The inode of a recursively deleted file may still exist, but it has no UFS path.
     if (node === undefined || ufsPathOf(metastore, node) === undefined) throw noInode(inode);
     const { mountId, persistOp, persistedVersion: storedVersion } = node;
     const op = persistOp && metastore.read(writebackOp, writebackOpKey(mountId, persistOp));
@@ -73,7 +73,7 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
   });
 }
 
-function place(
+function cursorAt(
   mountId: MountId,
   op: WritebackOpId | undefined,
 ): { mountId: MountId; op: WritebackOpId } {

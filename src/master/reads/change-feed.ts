@@ -1,13 +1,14 @@
 /**
- * The last changes that were applied, for clients that follow them: it is how their caches are invalidated.
+ * A ring buffer of recently applied changes. Clients subscribe to it to invalidate their caches.
  *
  * Invariants
- * 1. A subscriber gets every change after the index that it named, in order, or a gap in place of what is forgotten.
- * 2. A slow subscriber costs no memory of its own: it reads from the one ring, and falls into a gap.
- * 3. No name is told, so that the feed is for everybody: who may know a name has it, and hears that it changed.
- * 4. Items are as large as a subscriber is behind: one that takes few of them a second is not behind for ever.
- * 5. However many subscribers there are, a change takes a few milliseconds of a turn of the event loop: those who are woken later
- *    are told more at once.
+ * 1. A subscriber receives every change after its start index in order, or a gap marker for changes
+ *    that have left the ring.
+ * 2. A slow subscriber uses no extra memory, because all subscribers read from the same ring.
+ * 3. The feed carries inode ids but no file names, so it needs no access control.
+ * 4. Changes are batched for a lagging subscriber, so that it can catch up.
+ * 5. Waking subscribers takes at most a few milliseconds per event loop iteration. Subscribers that
+ *    are woken later receive larger batches.
  */
 import type { InodeId, Position } from "../../lib/ids.ts";
 import { RateLimitedCalls } from "../../lib/turns.ts";
@@ -23,49 +24,49 @@ export interface Change {
 
 export type FeedItem = ({ readonly kind: "change" } & Change) | { kind: "gap"; index: number };
 
-/** Entries that are kept, unless their notes are too many: those take up to about 50 bytes each. */
+/** Ring capacity in log entries and in change records (up to about 50 bytes each). */
 const maxEntries = 8192;
-const maxNotes = 256 * 1024;
-/** Entries whose notes are more than that have an item of their own. */
-const maxItemNotes = 4096;
+const maxRecords = 256 * 1024;
+/** Maximum change records per batch. A larger log entry is sent on its own. */
+const maxItemRecords = 4096;
 
-interface Kept {
+interface RingEntry {
   readonly index: number;
   readonly changes: Changes;
 }
 
 export class ChangeFeed {
-  readonly #ring = new Array<Kept | undefined>(maxEntries).fill(undefined);
-  /** Place in the ring of the oldest entry. */
+  readonly #ring = new Array<RingEntry | undefined>(maxEntries).fill(undefined);
+  /** Ring position of the oldest entry. */
   #head = 0;
   #length = 0;
-  #notes = 0;
+  #records = 0;
   /** All changes after this index are in the ring. */
   #knownAfter: number;
   #lastIndex: number;
-  #lastTold: number;
+  #lastPublished: number;
   readonly #waiting = new Set<() => void>();
   readonly #woken = new RateLimitedCalls();
 
-  /** Follows on state that stands at `appliedIndex`. */
+  /** Starts the feed after `appliedIndex`. */
   constructor(appliedIndex: number) {
     this.#knownAfter = appliedIndex;
     this.#lastIndex = appliedIndex;
-    this.#lastTold = appliedIndex;
+    this.#lastPublished = appliedIndex;
   }
 
-  /** What subscribers are told reaches up to this index; what was applied after it they do not see. */
+  /** Index of the last published change. Later entries changed nothing that clients can see. */
   get lastTold(): number {
-    return this.#lastTold;
+    return this.#lastPublished;
   }
 
-  /** Takes the changes of the entry just applied. Entries that change nothing that clients see may be left out. */
+  /** Publishes an applied entry's changes. Entries without visible changes may be skipped. */
   publish(index: number, changes: Changes): void {
     this.#lastIndex = index;
     if (changes.size === 0) return;
-    this.#lastTold = index;
-    this.#notes += changes.size;
-    while (this.#length > 0 && (this.#length === maxEntries || this.#notes > maxNotes)) {
+    this.#lastPublished = index;
+    this.#records += changes.size;
+    while (this.#length > 0 && (this.#length === maxEntries || this.#records > maxRecords)) {
       this.#forgetOldest();
     }
     this.#ring[(this.#head + this.#length) % maxEntries] = { index, changes };
@@ -76,23 +77,23 @@ export class ChangeFeed {
   #forgetOldest(): void {
     const { index, changes } = this.#at(0);
     this.#knownAfter = index;
-    this.#notes -= changes.size;
+    this.#records -= changes.size;
     this.#ring[this.#head] = undefined;
     this.#head = (this.#head + 1) % maxEntries;
     this.#length--;
   }
 
-  /** The state was replaced: what changed up to `index` is not known. */
+  /** Discards the history after a snapshot at `index` replaced the state. */
   reset(index: number): void {
     this.#ring.fill(undefined);
-    this.#head = this.#length = this.#notes = 0;
+    this.#head = this.#length = this.#records = 0;
     this.#knownAfter = index;
     this.#lastIndex = index;
-    this.#lastTold = index;
+    this.#lastPublished = index;
     this.#wake();
   }
 
-  /** Changes after index `after` (0: from now on), until `signal` is aborted. */
+  /** Yields changes after index `after` (0 means from now on) until `signal` is aborted. */
   async *subscribe(after: number, signal: AbortSignal): AsyncGenerator<FeedItem, void, undefined> {
     let seen = after === 0 ? this.#lastIndex : after;
     while (!signal.aborted) {
@@ -111,19 +112,19 @@ export class ChangeFeed {
     }
   }
 
-  /** The changes of the entry at a place of the ring, and of as many behind it as there is room for. */
-  #changeFrom(place: number): Change | undefined {
-    if (place === this.#length) return undefined;
-    let { index, changes } = this.#at(place);
+  /** Merges the entry at a ring position with as many following entries as fit in one batch. */
+  #changeFrom(position: number): Change | undefined {
+    if (position === this.#length) return undefined;
+    let { index, changes } = this.#at(position);
     const inodes = [...changes.inodes];
     const links = [...changes.links];
     const recalled = [...(changes.recalled ?? [])];
     const endedWaits = [...(changes.endedWaits ?? [])];
-    let notes = changes.size;
-    while (++place < this.#length) {
-      const next = this.#at(place);
-      notes += next.changes.size;
-      if (notes > maxItemNotes) break;
+    let records = changes.size;
+    while (++position < this.#length) {
+      const next = this.#at(position);
+      records += next.changes.size;
+      if (records > maxItemRecords) break;
       ({ index, changes } = next);
       inodes.push(...changes.inodes);
       links.push(...changes.links);
@@ -137,7 +138,7 @@ export class ChangeFeed {
     };
   }
 
-  /** The place in the ring of the first entry behind `index`, or that behind the last one. */
+  /** Returns the ring position of the first entry after `index`, or the length if there is none. */
   #firstAfter(index: number): number {
     let low = 0;
     let high = this.#length;
@@ -149,8 +150,8 @@ export class ChangeFeed {
     return low;
   }
 
-  #at(place: number): Kept {
-    return this.#ring[(this.#head + place) % maxEntries]!;
+  #at(position: number): RingEntry {
+    return this.#ring[(this.#head + position) % maxEntries]!;
   }
 
   #nextChange(signal: AbortSignal): Promise<void> {

@@ -1,4 +1,4 @@
-/** Where a file's bytes are: what the state says of its blocks, joined with what the workers told of their copies. */
+/** Builds file layouts by joining extents with the replica locations that workers reported. */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { unlinkedPath } from "../../lib/reserved-names.ts";
@@ -31,8 +31,8 @@ import type { StateReader } from "../metastore/types.ts";
 import { extentsOf } from "./listings.ts";
 import type { Locations } from "../workers/locations.ts";
 
-/** As many as are read as of one moment, or fewer: between two changes of a file there is time for them. */
-const fewestExtents = 500;
+/** Smallest page size on retry. This many extents can be read between two writes to a file. */
+const minPageExtents = 500;
 
 export class Layouts {
   readonly #reader: StateReader;
@@ -43,7 +43,7 @@ export class Layouts {
   constructor(options: {
     reader: StateReader;
     locations: Locations;
-    /** Renames of the inode's mount that the store has not seen yet, in order. */
+    /** Returns the renames in the inode's mount that are not written back yet, in order. */
     pendingRenames: (inode: Inode) => readonly WritebackOp[];
     silentMs: (worker: WorkerId) => number;
   }) {
@@ -54,9 +54,9 @@ export class Layouts {
   }
 
   /**
-   * The layout of bytes [offset, offset + length) of a file, cut at its end, and where it would have more than `max`
-   * extents, or as many blocks of the store's object, behind these.
-   * @throws WeirError `NotFound`, `IsDirectory`, `InvalidArgument` (no file)
+   * Returns the layout of bytes [offset, offset + length), clipped to the file size. The layout
+   * ends early after `max` extents or `max` blocks.
+   * @throws WeirError `NotFound`, `IsDirectory`, `InvalidArgument` (not a regular file)
    */
   async layoutOf(
     inode: InodeId,
@@ -69,30 +69,33 @@ export class Layouts {
     const from = Math.min(offset, file.size);
     const asked = Math.min(file.size, from + Math.min(length, file.size - from));
     const ufs = this.#objectOf(file);
-    // Everything below but the extents is read in one turn: the answer is of one version.
+    // Only the extents are read asynchronously. The check below ensures a single version.
     const reach =
       max === undefined ? asked : Math.min(asked, from + Math.max(1, max) * blockSizeBytes);
     const range = { from, to: reach, limit: max };
-    const stored = file.form === "source" ? [] : await this.#extentStretches(file, range);
+    const stored = file.form === "source" ? [] : await this.#clippedExtents(file, range);
     const last = stored[stored.length - 1];
     const to = last !== undefined && stored.length === max ? endOf(last) : reach;
-    const stretches = withSource(stored, shownSource(file), { from, to, blockSizeBytes });
+    const extents = withSource(stored, shownSource(file), { from, to, blockSizeBytes });
     if (!isSameContent(inodeOf(this.#reader, inode), file)) {
-      // Of a file that is written all the time less can be told at once.
-      const fewer = max === undefined ? undefined : Math.max(Math.ceil(max / 2), fewestExtents);
+      // The file changed during the read. Retry with a smaller page, which is read faster.
+      const fewer = max === undefined ? undefined : Math.max(Math.ceil(max / 2), minPageExtents);
       return this.layoutOf(inode, offset, length, fewer);
     }
     return {
       status: statusForOpen(this.#reader, file),
       blockSizeBytes,
-      segments: this.#segmentsOf(file, stretches, { from, to }),
+      segments: this.#segmentsOf(file, extents, { from, to }),
       ufs,
-      ...this.#readingOf(inode),
+      ...this.#cacheFlagsOf(inode),
       end: to < asked ? to : undefined,
     };
   }
 
-  /** The layout of a file that would consist of some extents of this one, in block files, one behind the other. @throws WeirError `NotFound` */
+  /**
+   * Returns the layout of a virtual file that concatenates the given block file extents.
+   * @throws WeirError `NotFound`
+   */
   packedLayoutOf(inode: InodeId, extents: readonly Extent[]): FileLayout {
     const file = this.#fileOf(inode);
     let size = 0;
@@ -109,8 +112,8 @@ export class Layouts {
   }
 
   /**
-   * Where the content is that a job was recorded with, of a file that has moved on: in its store, until the new content comes
-   * there. Undefined where it is not, or has more than `max` blocks.
+   * Returns the layout of an overwritten job input, which stays in the UFS until the new version is
+   * written back. Returns undefined if that version is gone or has more than `max` blocks.
    */
   formerLayoutOf(
     inode: InodeId,
@@ -132,20 +135,20 @@ export class Layouts {
         return { fileOffset, length, block: { writeId, blockIndex, offset: 0, length }, locations };
       }),
       ufs: { mountId: file.mountId, path, fingerprint, writeId },
-      ...this.#readingOf(inode),
+      ...this.#cacheFlagsOf(inode),
       end: undefined,
     };
   }
 
   /**
-   * The first page of the file that a persist is about, undefined where it is gone. What is to be copied lies where the operation
-   * says: later renames wait for it.
-   * @throws WeirError `Lost` where bytes of it can be read nowhere
+   * Returns the first layout page for a persist operation, or undefined if the file is gone. The
+   * operation's UFS path is still valid, because later renames wait for it.
+   * @throws WeirError `Lost` if some data is not readable anywhere
    */
   async layoutToPersist({ action, arrival }: WritebackOp): Promise<FileLayout | undefined> {
     if (action.kind !== "persist") return undefined;
     if (inodeOf(this.#reader, action.inode)?.kind !== "file") return undefined;
-    // What is no further name has the former content itself.
+    // Except for a new hard link, the previous content is at the target path itself.
     const reads = arrival === undefined ? action.path : action.reads;
     const layout = await this.#layoutToCopy(action.inode, reads);
     const isDerived = inodeOf(this.#reader, action.inode)?.lineageId !== undefined;
@@ -165,8 +168,8 @@ export class Layouts {
     return { ...layout, ufs: { mountId: file.mountId, path: reads, fingerprint, writeId } };
   }
 
-  /** What a policy says of the copies that reads leave; where none does, it is the reader's to say. */
-  #readingOf(inode: InodeId): Pick<FileLayout, "cache" | "promote"> {
+  /** Returns the caching flags set by the read type policy. Without one, the reader decides. */
+  #cacheFlagsOf(inode: InodeId): Pick<FileLayout, "cache" | "promote"> {
     const hasAny = (treeOf(this.#reader)?.transfers ?? 0) > 0;
     switch (hasAny ? nearestValue(this.#reader, inode, "readType") : undefined) {
       case "NO_CACHE":
@@ -180,7 +183,10 @@ export class Layouts {
     }
   }
 
-  /** True when some byte of the file can be read nowhere: neither from a live worker nor from the store. `first`: its first page, of now. */
+  /**
+   * Returns true if some of the file's data is neither on a live worker nor in the UFS.
+   * @param first The file's current first layout page, if the caller has it.
+   */
   async isMissing(inode: InodeId, first?: FileLayout): Promise<boolean> {
     const file = inodeOf(this.#reader, inode);
     if (file === undefined || file.kind !== "file") return false;
@@ -194,7 +200,7 @@ export class Layouts {
     return false;
   }
 
-  /** The first segment that can be read nowhere makes a layout lost; so does an output that was never made. */
+  /** Returns true if a segment is unreadable, or the file is a job output not yet produced. */
   isLost(layout: FileLayout): boolean {
     const file = inodeOf(this.#reader, layout.status.inode);
     return (file !== undefined && isUnmade(this.#reader, file)) || hasLostBytes(layout);
@@ -214,52 +220,52 @@ export class Layouts {
     return file;
   }
 
-  /** Bytes [from, to) of a file, of which `stretches` are no holes. */
-  #segmentsOf(file: Inode, stretches: readonly Extent[], { from, to }: ByteRange): Segment[] {
+  /** Builds the segments for bytes [from, to), filling the gaps between extents with holes. */
+  #segmentsOf(file: Inode, extents: readonly Extent[], { from, to }: ByteRange): Segment[] {
     const { blockSizeBytes } = clusterOf(this.#reader)!;
     const blockFileSizes = new Map<WriteId, number>();
     const segments: Segment[] = [];
     let at = from;
-    for (const stretch of stretches) {
-      if (stretch.fileOffset > at) segments.push(hole(at, stretch.fileOffset));
-      const { writeId, blockIndex } = stretch;
+    for (const extent of extents) {
+      if (extent.fileOffset > at) segments.push(hole(at, extent.fileOffset));
+      const { writeId, blockIndex } = extent;
       const size = blockFileSizes.get(writeId) ?? this.#sizeOf(file, writeId);
       blockFileSizes.set(writeId, size);
       const blockStart = blockIndex * blockSizeBytes;
       const staged = blockFileOf(this.#reader, file.id, writeId)?.staged;
       segments.push({
-        fileOffset: stretch.fileOffset,
-        length: stretch.length,
+        fileOffset: extent.fileOffset,
+        length: extent.length,
         block: {
           writeId,
           blockIndex,
-          offset: stretch.offset,
+          offset: extent.offset,
           length: Math.max(
-            stretch.offset + stretch.length,
+            extent.offset + extent.length,
             Math.min(blockSizeBytes, size - blockStart),
           ),
           ...(staged === undefined ? {} : { staged }),
         },
-        locations: this.#workersWith(file.id, stretch, blockStart),
+        locations: this.#workersWith(file.id, extent, blockStart),
       });
-      at = stretch.fileOffset + stretch.length;
+      at = extent.fileOffset + extent.length;
     }
     if (at < to) segments.push(hole(at, to));
     return segments;
   }
 
-  async #extentStretches(
+  async #clippedExtents(
     file: Inode,
     range: { readonly from: number; readonly to: number; readonly limit: number | undefined },
   ): Promise<Extent[]> {
     const { from, to } = range;
     if (from >= to) return [];
-    const stretches: Extent[] = [];
+    const extents: Extent[] = [];
     for (const extent of await extentsOf(this.#reader, file.id, range)) {
       const start = Math.max(extent.fileOffset, from);
       const end = Math.min(extent.fileOffset + extent.length, to);
       if (start >= end) continue;
-      stretches.push({
+      extents.push({
         fileOffset: start,
         length: end - start,
         writeId: extent.writeId,
@@ -267,7 +273,7 @@ export class Layouts {
         offset: extent.offset + (start - extent.fileOffset),
       });
     }
-    return stretches;
+    return extents;
   }
 
   #objectOf(file: Inode): UfsObject | undefined {
@@ -289,7 +295,7 @@ export class Layouts {
     if (path !== undefined || file.removeOp === undefined) {
       return path === undefined ? undefined : pathInUfs(path, pending);
     }
-    // No name leads to it any more, and the store has yet to hear of that.
+    // The file is unlinked, but the deletion has not been written back yet.
     const removal = this.#reader.read(writebackOp, writebackOpKey(file.mountId, file.removeOp));
     if (removal === undefined) return undefined;
     const { action } = removal;
@@ -302,9 +308,9 @@ export class Layouts {
     return blockFileOf(this.#reader, file.id, writeId)?.size ?? 0;
   }
 
-  /** Holders first, then cached copies; those not heard of lately last. */
-  #workersWith(inode: InodeId, stretch: Extent, blockStart: number): WorkerId[] {
-    const { writeId, blockIndex, offset, length } = stretch;
+  /** Returns the live workers with the extent: holders, then caches, unresponsive ones last. */
+  #workersWith(inode: InodeId, extent: Extent, blockStart: number): WorkerId[] {
+    const { writeId, blockIndex, offset, length } = extent;
     const reach = blockStart + offset + length;
     const holders = blockFileOf(this.#reader, inode, writeId)?.holders ?? [];
     const cached = this.#locations.workersWith(inode, writeId, blockIndex, reach);
@@ -316,7 +322,7 @@ export class Layouts {
   }
 }
 
-/** Whether a file's bytes are still where they were: persists, compactions and evacuations move them without another version. */
+/** Compares content and placement. Write-back, compaction and GC move data within a version. */
 function isSameContent(now: Inode | undefined, before: Inode): boolean {
   return (
     now?.version === before.version &&

@@ -1,7 +1,4 @@
-/**
- * Lists read from the state, in pages or as a stream of pages: the keys of each page are those of one moment, a stream of them is
- * not.
- */
+/** Paged range scans of the metastore. Each page is a consistent snapshot; a whole scan is not. */
 import type {
   InodeId,
   LineageId,
@@ -88,19 +85,19 @@ import {
 } from "../state/core/queries.ts";
 import type { KeyValue, ReachingRange, StateReader } from "../metastore/types.ts";
 
-/** Names that are listed without regard to others: they take less than a millisecond. */
+/** Listings up to this size take under a millisecond and need not yield to the event loop. */
 const shortList = 100;
-/** The inodes of a directory with more names would fill the heap, and be out of it again before anybody asks for them. */
+/** Inodes listed from a larger directory are not cached, because they would thrash the cache. */
 const hugeList = 100_000;
-/** Keys of one read of a stream. */
+/** Keys per metastore read. */
 const pageSize = 1000;
 
-/** The range without its keys up to and with `key`. */
+/** Returns the part of the range after `key`. */
 function after(range: ReachingRange, key: string | undefined): ReachingRange {
   return key === undefined ? range : { from: `${key}\0`, to: range.to };
 }
 
-/** `rowsFor` names the rows that whoever gets a key will look at. */
+/** Yields the rows of a range. `rowsFor` returns related rows to prefetch for each key. */
 export async function* keysOf(
   reader: StateReader,
   range: ReachingRange,
@@ -122,7 +119,7 @@ export interface NameBelow {
   readonly kind: FileKind;
 }
 
-/** The first `limit` names in a directory after `name`, in byte order. */
+/** Returns the first `limit` directory entries after `name`, in byte order. */
 export async function namesBelow(
   reader: StateReader,
   directory: InodeId,
@@ -134,24 +131,21 @@ export async function namesBelow(
   return page.map(([key, value]) => ({ name: nameOfEdge(key), ...decode(edge, value, key) }));
 }
 
-/** Directories among the names that a directory has after `name`; `scanned` is the last of them, absent if there are no more. */
+/** Returns the subdirectories among the next `limit` entries. Resume after `scanned`, if set. */
 export async function directoriesBelow(
   reader: StateReader,
   directory: InodeId,
   limit: number,
   name?: string,
 ): Promise<{ readonly directories: NameBelow[]; readonly scanned: string | undefined }> {
-  // Each of them has a link to it.
+  // Each subdirectory adds one to the link count.
   if ((inodeOf(reader, directory)?.nlink ?? 0) <= 2) return { directories: [], scanned: undefined };
   const page = await namesBelow(reader, directory, limit, name);
   const directories = page.filter(({ kind }) => kind === "directory");
   return { directories, scanned: page.length < limit ? undefined : page.at(-1)!.name };
 }
 
-/**
- * To be awaited before `listDirectory`: of long lists that are asked for at once, each gets a turn of the event loop. What
- * is read afterwards is of one moment.
- */
+/** Gives a long listing its own event loop iteration. Await this before `listDirectory`. */
 export async function turnToList(
   reader: StateReader,
   directory: InodeId,
@@ -162,8 +156,8 @@ export async function turnToList(
 }
 
 /**
- * Names in a directory with what `stat` says of them, in byte order, `after` exclusive, `upTo` inclusive; `more` when the
- * page is full. The names are those of one moment; what is said of each file is as of the answer.
+ * Returns a page of entries in (`after`, `upTo`] with their status, in byte order. The names form a
+ * consistent snapshot, and each status is current when the function returns.
  */
 export async function listDirectory(
   reader: StateReader,
@@ -181,7 +175,7 @@ export async function listDirectory(
   const keys = names.map(({ child }) => inodeKey(child));
   await reader.readAhead(keys);
   for (const { name, child } of names.slice(0, page.limit)) {
-    // A name that went since the page was read may have taken its inode along.
+    // The inode may have been deleted since the page was read.
     const status = inodeStatus(reader, child);
     if (status !== undefined) entries.push({ name, status });
   }
@@ -189,13 +183,13 @@ export async function listDirectory(
   return { entries, more: names.length > page.limit };
 }
 
-/** All operations on trees that are remembered, the newest last: their number is bounded. */
+/** Returns all recorded tree operations, oldest first. Their number is bounded. */
 export async function treeOpsPage(reader: StateReader): Promise<{ id: TreeOpId; of: TreeOp }[]> {
   const page = await reader.iterate(treeOpRange, pageSize);
   return page.map(([key, value]) => ({ id: treeOpOfKey(key), of: decode(treeOp, value, key) }));
 }
 
-/** Some directories that an operation on a tree has not finished, and the name up to which each is done. */
+/** Returns unfinished directories of a tree operation, each with its last processed name. */
 export async function openTreeDirectories(
   reader: StateReader,
   id: TreeOpId,
@@ -215,8 +209,9 @@ export async function xattrNames(reader: StateReader, inode: InodeId): Promise<s
 }
 
 /**
- * The stored extents that count and overlap bytes [from, to) of a file, in order; none for a file in the source form. They
- * are of one moment only as long as the file keeps its version. Those of the store's object have its present write id.
+ * Returns the live extents that overlap bytes [from, to), in order. A file in `source` form has
+ * none. The result is consistent only if the file's version does not change meanwhile. Extents that
+ * refer to the UFS object carry its current write id.
  */
 export async function extentsOf(
   reader: StateReader,
@@ -229,7 +224,7 @@ export async function extentsOf(
   const { from, limit = Number.MAX_SAFE_INTEGER } = range;
   const end = Math.min(range.to, node.cleared?.tailFrom ?? range.to);
   if (end <= from) return [];
-  // No extent begins before the file does, and looking for one takes a cursor of its own.
+  // At offset 0, skip the search for a preceding extent, which needs an extra cursor.
   const before = from === 0 ? {} : { since: extentsFrom(node, from, blockSizeBytes).from };
   const extents: Extent[] = [];
   for await (const stored of keysOf(reader, { ...extentRange(node, from, end), ...before })) {
@@ -243,7 +238,7 @@ export async function extentsOf(
   return extents;
 }
 
-/** Block files of a file that are in no store, garbage included. */
+/** Returns a file's unpersisted block files, including garbage. */
 export async function blockFilesOf(
   reader: StateReader,
   inode: InodeId,
@@ -261,7 +256,7 @@ export async function isLost(reader: StateReader, inode: InodeId): Promise<boole
   return blockFiles.some((each) => isBlockFileLost(reader, each));
 }
 
-/** Block files that a worker must keep, in the order of their inodes. */
+/** Returns a page of the block files that a worker must retain, in inode order. */
 export async function keptPage(
   reader: StateReader,
   worker: WorkerId,
@@ -276,10 +271,10 @@ export async function keptPage(
   return keys.map(([key]) => blockFileOfKept(key));
 }
 
-/** Most duties of a worker that are counted. */
+/** Counting of a worker's dirty block files stops here. */
 const maxDuties = 100_000;
 
-/** What a worker must keep of what files still have; `alone`: how many block files no other live worker keeps. */
+/** Sums a worker's live dirty block files. `alone` counts those without another live holder. */
 export async function dutiesOf(
   reader: StateReader,
   worker: WorkerId,
@@ -302,7 +297,7 @@ export async function dutiesOf(
   return duties;
 }
 
-/** Files with block files that the worker must keep. */
+/** Yields the files that have dirty block files on the worker. */
 export function filesKeptBy(reader: StateReader, worker: WorkerId): AsyncGenerator<InodeId, void> {
   return filesOf(reader, keptRange(worker));
 }
@@ -324,7 +319,7 @@ export async function countObsoleteStaging(reader: StateReader): Promise<number>
   return count;
 }
 
-/** Files with block files that have fewer than `holders` of them, and than their writers wanted. */
+/** Yields files with a block file whose holder count is below its target and `writeReplicas`. */
 export function underReplicatedFiles(
   reader: StateReader,
   writeReplicas: number,
@@ -341,7 +336,7 @@ async function* filesOf(reader: StateReader, range: ReachingRange): AsyncGenerat
   }
 }
 
-/** Files that have lost bytes because this worker and all other holders of them are lost. */
+/** Yields the files with data on this worker that has no live holder. */
 export function lostFilesOf(reader: StateReader, worker: WorkerId): AsyncGenerator<InodeId, void> {
   return lostFilesIn(reader, keptRange(worker));
 }
@@ -361,14 +356,14 @@ async function* lostFilesIn(
   let previous: InodeId | undefined;
   for await (const [key] of keysOf(reader, range)) {
     const { inode, writeId } = blockFileOfKept(key);
-    const kept = blockFileOf(reader, inode, writeId);
-    if (inode === previous || kept === undefined || !isBlockFileLost(reader, kept)) continue;
+    const row = blockFileOf(reader, inode, writeId);
+    if (inode === previous || row === undefined || !isBlockFileLost(reader, row)) continue;
     previous = inode;
     yield inode;
   }
 }
 
-/** Keys of what was retired at `beforeMs` (cluster time) or earlier, oldest first. */
+/** Returns keys of garbage retired at or before `beforeMs` (cluster time), oldest first. */
 export async function garbageBefore(
   reader: StateReader,
   beforeMs: number,
@@ -378,7 +373,7 @@ export async function garbageBefore(
   return page.map(([key]) => key);
 }
 
-/** Extents that wait to be taken away: the first `limit` files and generations that have some. */
+/** Returns the first `limit` file generations that have obsolete extents to delete. */
 export async function clearingsPage(
   reader: StateReader,
   limit: number,
@@ -387,20 +382,20 @@ export async function clearingsPage(
   return page.map(([key]) => clearingOfKey(key));
 }
 
-/** Of inodes in the order of their ids, `after` exclusive. */
+/** A page request in inode id order. `after` is exclusive. */
 interface InodePage {
   readonly after: InodeId | undefined;
   readonly limit: number;
 }
 
-/** Files of which block files are to be evacuated. */
+/** Returns a page of the files queued for block file garbage collection. */
 export async function inodesNeedingGc(reader: StateReader, page: InodePage): Promise<InodeId[]> {
   const last = page.after === undefined ? undefined : sparseKey(page.after);
   const found = await reader.iterate(after(sparseRange, last), page.limit);
   return found.map(([key]) => inodeAtEnd(key));
 }
 
-/** Files that are to be compacted. */
+/** Returns a page of the files queued for compaction. */
 export async function inodesToCompact(reader: StateReader, page: InodePage): Promise<InodeId[]> {
   const last = page.after === undefined ? undefined : compactKey(page.after);
   const found = await reader.iterate(after(compactRange, last), page.limit);
@@ -413,7 +408,7 @@ export async function recalledPage(reader: StateReader, limit: number): Promise<
   return page.map(([key]) => inodeAtEnd(key));
 }
 
-/** Inodes whose write lease is held, by their sessions. */
+/** Yields the inodes that have a write lease, ordered by session. */
 export async function* leasedInodes(reader: StateReader): AsyncGenerator<InodeId, void> {
   for await (const [key] of keysOf(reader, allLeasesRange)) yield inodeAtEnd(key);
 }
@@ -452,8 +447,8 @@ export async function* pendingWritebackOps(
 }
 
 /**
- * How many operations are queued for an inode and for what lies below it, in whichever mount. The move of a directory above it counts
- * too: what was queued before has another path, and is over when the move is.
+ * Counts the queued write-back operations for a subtree, including nested mounts. A rename of an
+ * ancestor counts too: it stands in for earlier operations queued under the old path.
  */
 export async function countWritebackOpsAt(reader: StateReader, inode: Inode): Promise<number> {
   const [path, shown] = [ufsPathOf(reader, inode), pathOf(reader, inode.id)];
@@ -468,19 +463,19 @@ export async function countWritebackOpsAt(reader: StateReader, inode: Inode): Pr
     }
     for await (const { action } of pendingWritebackOps(reader, id)) {
       const at = action.kind === "rename" ? action.to : action.path;
-      const bringsIt = action.kind === "rename" && isBelow(path, at);
-      if (path === "" || at === path || isBelow(at, path) || bringsIt) count++;
+      const movesAncestor = action.kind === "rename" && isBelow(path, at);
+      if (path === "" || at === path || isBelow(at, path) || movesAncestor) count++;
     }
   }
   return count;
 }
 
-/** Most operations that are looked through for one that was not given up. */
-const maxGivenUp = 20_000;
+/** Maximum failed operations to skip while searching for an active one. */
+const maxFailedScanned = 20_000;
 
-/** Whether some store is to get a change yet: those that were given up wait for people. Where there are very many of these, true. */
+/** Returns true if any queued write-back has not failed permanently, or the scan limit is hit. */
 export async function isAnyWritebackOpAlive(reader: StateReader): Promise<boolean> {
-  let left = maxGivenUp;
+  let left = maxFailedScanned;
   for (const { id, pendingOps } of mountsOf(reader)) {
     if (pendingOps === 0) continue;
     for await (const { failed } of pendingWritebackOps(reader, id)) {
@@ -490,7 +485,9 @@ export async function isAnyWritebackOpAlive(reader: StateReader): Promise<boolea
   return false;
 }
 
-/** Inodes in the tree that have a policy of their own, in the order of their ids, `after` exclusive. */
+/**
+ * Inodes in the tree that have a policy of their own, in the order of their ids, `after` exclusive.
+ */
 export async function policiesPage(
   reader: StateReader,
   page: { readonly after: InodeId | undefined; readonly limit: number },
@@ -498,7 +495,7 @@ export async function policiesPage(
   const found = await reader.iterate(policyRange(page.after), page.limit + 1);
   const policies = found.slice(0, page.limit).map(([key, value]) => {
     const inode = inodeAtEnd(key);
-    // In the trash, or unlinked and still open: nothing of it is to be found by a path.
+    // An inode that is in the trash, or unlinked but still open, has no path.
     const path = pathOf(reader, inode) ?? "";
     return { inode, path, policy: decode(pathPolicy, value, key) };
   });
@@ -506,8 +503,8 @@ export async function policiesPage(
 }
 
 /**
- * Lineages in the order of their ids, `after` exclusive; `more` when there are others behind `next`. With `labels` a page has those
- * that have them, of as many as it would have without: few or none.
+ * Returns a page of lineage records in id order, `after` exclusive. If `more` is set, resume after
+ * `next`. The `labels` filter is applied after paging, so a page may be short or empty.
  */
 export async function lineagesPage(
   reader: StateReader,

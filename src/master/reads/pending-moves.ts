@@ -1,7 +1,7 @@
 /**
- * Moves and removals that stores have not seen yet, by mount: with them it can be said where in a store lies what the
- * namespace shows elsewhere, and which directories cannot be listed now. Every master knows them all the time: reading
- * through what may be a long queue is nothing to begin a leader term with.
+ * Indexes the renames and deletions that are not written back yet, by mount. The index maps
+ * namespace paths to current UFS paths and shows which directories cannot be listed yet. Followers
+ * maintain it too, so a new leader need not scan the write-back queue.
  */
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import { decode } from "../../lib/codec/schema.ts";
@@ -18,18 +18,18 @@ export class PendingMoves {
   #moves = new Map<MountId, Map<WritebackOpId, WritebackOp>>();
   #ready: Promise<void> = Promise.resolve();
 
-  /** Begins to read those of the state. */
+  /** Starts loading the pending moves from the metastore. */
   constructor(reader: StateReader) {
     this.#reader = reader;
     this.replaced();
   }
 
-  /** Resolves when those of the state at the start are known. */
+  /** Resolves when the initial load is complete. */
   get ready(): Promise<void> {
     return this.#ready;
   }
 
-  /** The state was replaced as a whole. */
+  /** Rebuilds the index after a snapshot replaced the state. */
   replaced(): void {
     this.#moves = new Map();
     this.#ready = this.#readAll();
@@ -45,7 +45,7 @@ export class PendingMoves {
       .sort((a, b) => a.id - b.id);
   }
 
-  /** What is about to move or remove a directory at `path` below the mount, or one above it; one that was given up, if any was. */
+  /** Returns an operation that moves or deletes `path` or an ancestor, preferring a failed one. */
   moveOf(mount: MountId, path: string): WritebackOp | undefined {
     let found: WritebackOp | undefined;
     for (const op of this.#moves.get(mount)?.values() ?? []) {
@@ -56,7 +56,7 @@ export class PendingMoves {
     return found;
   }
 
-  /** Takes what an entry did. */
+  /** Handles the events of an applied log entry. */
   applied(events: readonly StateEvent[]): void {
     for (const event of events) {
       if (event.kind === "writebackOpQueued" || event.kind === "writebackOpChanged") {

@@ -1,6 +1,7 @@
 /**
- * What a client would ask next of the inodes that its commands touched: it is told with their results. A result alone tells how
- * an inode was right behind its command; others may have changed it in the same entry, and of the directory it says nothing.
+ * Post-op attributes, as in NFSv3: the status of the inodes that a request touched, returned with
+ * its results to save a round trip. A command's own result omits the parent directory, and later
+ * commands in the same log entry may have made it stale.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -9,10 +10,10 @@ import type { PostOpAttributes } from "../../rpc/protocol/namespace.ts";
 import { edgeOf, inodeOf, statusOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 
-/** A client that changes many things at once does not look at each of them afterwards. */
+/** Larger requests get no attributes, because bulk clients rarely stat each file afterwards. */
 const maxCommands = 4;
 
-/** As of now, which is behind the commands; undefined: there is nothing to tell. */
+/** Returns the current status of the touched inodes, or undefined if there is none to report. */
 export function postOpAttributesOf(
   metastore: PointReader & { readonly appliedIndex: number },
   commands: readonly Command[],
@@ -21,15 +22,15 @@ export function postOpAttributesOf(
   if (commands.length > maxCommands) return undefined;
   const touched = new Set<InodeId>();
   const named: number[] = [];
-  for (const [place, command] of commands.entries()) {
-    const result = results[place];
+  for (const [index, command] of commands.entries()) {
+    const result = results[index];
     if (result?.ok !== true) continue;
     const made = result.status?.inode;
     if (made !== undefined) touched.add(made);
     if (!("parent" in command) || !("name" in command)) continue;
     touched.add(command.parent);
     if (made !== undefined && edgeOf(metastore, command.parent, command.name)?.child === made) {
-      named.push(place);
+      named.push(index);
     }
   }
   if (touched.size === 0) return undefined;

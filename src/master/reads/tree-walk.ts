@@ -1,4 +1,4 @@
-/** A walk over what lies below a directory, depth first, a bounded number of names at a time. */
+/** A depth-first traversal of a subtree in bounded pages. */
 import type { InodeId } from "../../lib/ids.ts";
 import { inodeKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
@@ -9,24 +9,24 @@ import { namesBelow } from "./listings.ts";
 interface Page {
   readonly directory: InodeId;
   readonly found: readonly { readonly name: string; readonly of: Inode }[];
-  /** Names that were looked at, those that are passed over included. */
+  /** Number of entries scanned, including skipped ones. */
   readonly seen: number;
 }
 
 export class TreeWalk {
   readonly #reader: StateReader;
-  readonly #isPassedOver: (inode: Inode) => boolean;
-  /** Directories that are open, the last one first. */
+  readonly #isSkipped: (inode: Inode) => boolean;
+  /** Stack of unfinished directories. */
   readonly #open: { readonly directory: InodeId; after: string | undefined }[];
 
-  /** What `isPassedOver` says is left out, with all below it. */
-  constructor(reader: StateReader, root: InodeId, isPassedOver: (inode: Inode) => boolean) {
+  /** Skips the inodes for which `isSkipped` returns true, along with their subtrees. */
+  constructor(reader: StateReader, root: InodeId, isSkipped: (inode: Inode) => boolean) {
     this.#reader = reader;
-    this.#isPassedOver = isPassedOver;
+    this.#isSkipped = isSkipped;
     this.#open = [{ directory: root, after: undefined }];
   }
 
-  /** The next names of one directory, at most `limit`; undefined at the end. */
+  /** Returns up to `limit` entries of one directory, or undefined when the walk is complete. */
   async next(limit: number): Promise<Page | undefined> {
     const at = this.#open[this.#open.length - 1];
     if (at === undefined) return undefined;
@@ -38,7 +38,7 @@ export class TreeWalk {
     const found: { name: string; of: Inode }[] = [];
     for (const { name, child } of page) {
       const inode = inodeOf(this.#reader, child);
-      if (inode === undefined || this.#isPassedOver(inode)) continue;
+      if (inode === undefined || this.#isSkipped(inode)) continue;
       if (inode.kind === "directory") this.#open.push({ directory: child, after: undefined });
       found.push({ name, of: inode });
     }

@@ -1,12 +1,12 @@
 /**
- * Has block files copied to further workers, a few at once: from workers that have them, else from their store. Lives as long
- * as one leader term.
+ * Copies block files to additional workers, from other replicas or else from the UFS, with bounded
+ * concurrency. Runs for one leader term.
  *
  * Invariants
- * 1. A worker becomes a holder only when its copy is there for good, and until that is decided nobody tells it that it need
- *    not keep it (`isBeingCopied`).
- * 2. A block file that could not be copied is tried again, later each time.
- * 3. No copy is waited for without an end: a worker whose disk hangs while it goes on answering holds up others for a while only.
+ * 1. A worker becomes a holder only once its replica is complete. Until that is committed, the
+ *    replica is not released (`isBeingCopied`).
+ * 2. Failed copies are retried with backoff.
+ * 3. Every copy has a timeout, so a live worker with a hung disk cannot block others forever.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
@@ -25,28 +25,28 @@ import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
 import { type Part, wholeReplicas } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";
 
-const maxAtOnce = 8;
-const firstPauseMs = 1000;
-const longestPauseMs = 60_000;
-/** A repair that failed so often that it would wait for so long is given up. */
-const lastRepairPauseMs = 4 * firstPauseMs;
-/** How long a copy may take: so long, and as long as its bytes take at a slow pace. */
-const minLimitMs = 120_000;
+const maxConcurrent = 8;
+const initialBackoffMs = 1000;
+const maxBackoffMs = 60_000;
+/** A repair is abandoned once its backoff reaches this value. */
+const lastRepairPauseMs = 4 * initialBackoffMs;
+/** A copy's timeout is this minimum plus its transfer time at `slowBytesPerMs`. */
+const minTimeoutMs = 120_000;
 const slowBytesPerMs = 1024;
-/** So long a worker is asked for no copies that did not come to an end with one. */
-const lateRestMs = 10 * 60_000;
-/** Block files of which it is known that they could not be copied. */
+/** How long a worker is excluded as a target after a copy to it timed out. */
+const exclusionMs = 10 * 60_000;
+/** Maximum number of block files whose copy failures are remembered. */
 const maxFailures = 10_000;
 
-/** A worker that answers and can be asked for copies. */
+/** A reachable worker that can receive replicas. */
 export interface CopyTarget {
   readonly id: WorkerId;
   readonly host: string;
-  /** What is in use and need not be kept is as good as free. */
+  /** Free space, including evictable data. */
   readonly freeBytes: number;
-  /** Of its tiers. */
+  /** The media of the worker's tiers. */
   readonly media: readonly Medium[];
-  /** Of these some may come without being asked for again. */
+  /** Block ranges that the worker is already fetching. */
   readonly arriving: readonly BlockSpan[];
 }
 
@@ -54,7 +54,7 @@ export interface CopierOptions {
   readonly reader: PointReader;
   readonly locations: Locations;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  /** Where the store has the file. */
+  /** Returns the file's UFS object. */
   readonly objectOf: (inode: InodeId) => Promise<UfsObject | undefined>;
   readonly run: (task: NewTask, placement: Placement, signal: AbortSignal) => Promise<TaskResult>;
   readonly targets: () => readonly CopyTarget[];
@@ -69,11 +69,11 @@ export interface BlockFileOfSize {
   readonly size: number;
 }
 
-/** How a copy is made that somebody waits for. */
+/** Options for a copy that the caller awaits. */
 export interface CopyTerms {
-  /** The store is to give no more. */
+  /** Rate limit for reading from the UFS. */
   readonly bytesPerSecond: number | undefined;
-  /** Aborted: the copy is not wanted any more. */
+  /** Cancels the copy. */
   readonly signal: AbortSignal;
 }
 
@@ -84,16 +84,16 @@ type NewCopyTask = Extract<NewTask, { kind: "copyBlockFile" }>;
 interface Destination {
   readonly target: WorkerId;
   readonly medium: Medium | undefined;
-  /** No more than that of what a store has. */
+  /** Restricts a copy of persisted data to these blocks. */
   readonly range?: BlockRange;
   readonly bytesPerSecond?: number | undefined;
-  /** Aborted: the copy is not wanted any more. */
+  /** Cancels the copy. */
   readonly signal?: AbortSignal;
 }
 
 interface Failure {
   readonly reason: string;
-  /** Who was to have it, the last few times. */
+  /** The targets of the most recent failed attempts. */
   readonly targets: readonly WorkerId[];
   readonly pauseMs: number;
   readonly untilMs: number;
@@ -104,25 +104,25 @@ export class BlockFileCopier {
   /** Copies in flight, by block file and worker. */
   readonly #inFlight = new Map<string, Map<WorkerId, Promise<void>>>();
   readonly #failures = new Map<string, Failure>();
-  /** Workers that did not come to an end with a copy, and when they are asked again. */
-  readonly #late = new Map<WorkerId, number>();
-  /** What each was asked to load. */
+  /** Workers whose copy timed out, with the time at which they become eligible again. */
+  readonly #excludedUntil = new Map<WorkerId, number>();
+  /** Total bytes that each worker was asked to load. */
   readonly #loadedBytes = new Map<WorkerId, number>();
-  /** Of those in flight, the ones that nobody waits for. */
+  /** Number of background copies in flight. */
   #count = 0;
 
   constructor(options: CopierOptions) {
     this.#options = options;
   }
 
-  /** Whether the worker is getting a copy that it may have to keep. */
+  /** Returns true if the worker is receiving a replica that it may have to retain. */
   isBeingCopied(worker: WorkerId, inode: InodeId, writeId: WriteId): boolean {
     return this.#inFlight.get(nameOf(inode, writeId))?.has(worker) === true;
   }
 
   /**
-   * Sees to it that `min` workers get a part of a file, in `medium` if one is said; waits while many others are being copied, not
-   * for the copies. Answers why there will be fewer for now.
+   * Starts enough background copies to reach `min` replicas, in `medium` if given. Waits only for a
+   * concurrency slot. Returns the reason if the target cannot be met at present.
    */
   async copy(
     inode: InodeId,
@@ -134,24 +134,24 @@ export class BlockFileCopier {
     const failure = this.#failures.get(name);
     if (failure !== undefined && clock.monotonicMs() < failure.untilMs) return failure.reason;
     if (!part.isStored && this.#sourcesOf(inode, part).length === 0) {
-      return "no worker that answers has it";
+      return "no reachable worker has it";
     }
     const coming = this.#inFlight.get(name)?.size ?? 0;
     const missing = min - part.holders.length - coming;
     const targets = this.#targetsFor(inode, part, medium);
     for (const target of targets.slice(0, Math.max(0, missing))) {
-      while (this.#count >= maxAtOnce) await Promise.race(this.#all());
+      while (this.#count >= maxConcurrent) await Promise.race(this.#all());
       if (leaderTerm.signal.aborted) return undefined;
-      if (!this.#isLate(target)) this.#start(inode, part, { target, medium });
+      if (!this.#isExcluded(target)) this.#start(inode, part, { target, medium });
     }
-    return targets.length < missing ? "no further worker answers" : failure?.reason;
+    return targets.length < missing ? "no other worker is reachable" : failure?.reason;
   }
 
   /**
-   * Has one more worker have blocks that the store has, as a cached copy; answers which, when they are there. The work is
-   * spread over the workers by the bytes that each got so far for the room that it has; a part that is no more than one range
-   * goes to who has some of it. What is on its way to one for a leader of before goes there.
-   * @throws WeirError why there is none; `signal` ends it
+   * Caches persisted blocks on one more worker and returns that worker. Prefers a worker that is
+   * already fetching them, then (for a single-range part) one with a partial replica. Otherwise
+   * spreads the bytes in proportion to free space.
+   * @throws WeirError if the copy fails or is cancelled
    */
   async load(
     inode: InodeId,
@@ -172,7 +172,7 @@ export class BlockFileCopier {
     const share = ({ id, freeBytes }: CopyTarget) =>
       (this.#loadedBytes.get(id) ?? 0) / Math.max(1, freeBytes);
     const [target] = targets
-      .filter(({ id }) => !this.#isLate(id) && !range.holders.includes(id))
+      .filter(({ id }) => !this.#isExcluded(id) && !range.holders.includes(id))
       .sort(
         (a, b) =>
           Number(isArriving(b)) - Number(isArriving(a)) ||
@@ -180,7 +180,7 @@ export class BlockFileCopier {
           share(a) - share(b) ||
           a.id - b.id,
       );
-    if (target === undefined) throw noFurther(inode, part);
+    if (target === undefined) throw noTargetError(inode, part);
     const { id } = target;
     this.#loadedBytes.set(id, (this.#loadedBytes.get(id) ?? 0) + range.bytes);
     const to = { target: id, medium: undefined, bytesPerSecond, signal };
@@ -189,20 +189,20 @@ export class BlockFileCopier {
   }
 
   /**
-   * Has one more worker keep a part that no store has; answers which, when it does.
-   * @throws WeirError why there is none; `signal` ends it
+   * Adds one holder for an unpersisted part and returns that worker.
+   * @throws WeirError if the copy fails or is cancelled
    */
   async keep(inode: InodeId, part: Part, { signal }: CopyTerms): Promise<WorkerId> {
     signal.throwIfAborted();
     const [target] = this.#targetsFor(inode, part, undefined);
-    if (target === undefined) throw noFurther(inode, part);
+    if (target === undefined) throw noTargetError(inode, part);
     await this.#begin(inode, part, { target, medium: undefined, signal });
     return target;
   }
 
   /**
-   * Has the bytes of others put in the place of those that a holder has lost of its copy; does not wait for it. False when that
-   * does not come about: it has nothing of it, nobody else has, it cannot be asked, or it has failed again and again.
+   * Starts repairing a holder's partial replica from other replicas. Returns false if the holder
+   * has no blocks left or is unreachable, there is no source, or the repair keeps failing.
    */
   repair(worker: WorkerId, blockFile: BlockFileOfSize): boolean {
     const { clock, targets } = this.#options;
@@ -213,7 +213,7 @@ export class BlockFileCopier {
     const holders = this.#holdersOf(blockFile);
     const isHopeless =
       (failure !== undefined && failure.pauseMs >= lastRepairPauseMs) ||
-      this.#isLate(worker) ||
+      this.#isExcluded(worker) ||
       !holders.includes(worker) ||
       holders.length === 1 ||
       !targets().some(({ id }) => id === worker);
@@ -221,14 +221,14 @@ export class BlockFileCopier {
       this.#failures.delete(name);
       return false;
     }
-    const isToWait = failure !== undefined && clock.monotonicMs() < failure.untilMs;
-    if (isToWait || this.#count >= maxAtOnce) return true;
+    const isBackingOff = failure !== undefined && clock.monotonicMs() < failure.untilMs;
+    if (isBackingOff || this.#count >= maxConcurrent) return true;
     const part = { writeId, size, isStored: false, holders: [], leaving: [], wanted: 0 };
     this.#start(inode, part, { target: worker, medium: undefined });
     return true;
   }
 
-  /** Workers that have bytes of a block file, those first that have all. */
+  /** Returns the live workers that have any of a block file, complete replicas first. */
   #holdersOf(blockFile: BlockFileOfSize): WorkerId[] {
     const { reader, locations } = this.#options;
     const some = locations
@@ -242,14 +242,11 @@ export class BlockFileCopier {
     return [...this.#inFlight.values()].flatMap((each) => [...each.values()]);
   }
 
-  #isLate(worker: WorkerId): boolean {
-    return this.#options.clock.monotonicMs() < (this.#late.get(worker) ?? 0);
+  #isExcluded(worker: WorkerId): boolean {
+    return this.#options.clock.monotonicMs() < (this.#excludedUntil.get(worker) ?? 0);
   }
 
-  /**
-   * Those first that did not fail lately, then those that have the medium, then those that have some of it, then other machines
-   * than those that have it, then those with most room.
-   */
+  /** Ranks targets by recent failures, medium, partial replica, host diversity, then free space. */
   #targetsFor(
     inode: InodeId,
     { writeId, holders, leaving }: Part,
@@ -266,17 +263,17 @@ export class BlockFileCopier {
     return all
       .filter(({ id }) => !holders.includes(id) && !leaving.includes(id))
       .filter(({ id }) => !this.isBeingCopied(id, inode, writeId))
-      .filter(({ id }) => !this.#isLate(id))
+      .filter(({ id }) => !this.#isExcluded(id))
       .sort((a, b) => rank(a) - rank(b) || b.freeBytes - a.freeBytes || a.id - b.id)
       .map(({ id }) => id);
   }
 
-  /** Workers that have some of a block file. */
+  /** Returns the workers that have at least part of a block file. */
   #begunBy(inode: InodeId, writeId: WriteId): ReadonlySet<WorkerId> {
     return new Set(this.#options.locations.workersOf({ inode, writeId }));
   }
 
-  /** As `#begin`; does not wait, and remembers why it failed. */
+  /** Runs `#begin` in the background and records any failure. */
   #start(inode: InodeId, part: Part, to: Destination): void {
     const { clock, leaderTerm, logger } = this.#options;
     const name = nameOf(inode, part.writeId);
@@ -292,10 +289,10 @@ export class BlockFileCopier {
       .catch((thrown: unknown) => {
         if (leaderTerm.signal.aborted) return;
         const { message: reason } = toWeirError(thrown, "Cannot copy a block file");
-        logger.info({ blockFile: name, worker: target, error: reason }, "a copy is put off");
+        logger.info({ blockFile: name, worker: target, error: reason }, "replication postponed");
         const pauseMs = Math.min(
-          2 * (this.#failures.get(name)?.pauseMs ?? firstPauseMs / 2),
-          longestPauseMs,
+          2 * (this.#failures.get(name)?.pauseMs ?? initialBackoffMs / 2),
+          maxBackoffMs,
         );
         const targets = [...(this.#failures.get(name)?.targets ?? []).slice(-7), target];
         if (this.#failures.size >= maxFailures) this.#failures.clear();
@@ -304,7 +301,7 @@ export class BlockFileCopier {
       });
   }
 
-  /** Copies a part that the worker may have to keep: until that is decided it is known to be in flight. */
+  /** Copies a part and tracks it as in flight until the new holder is committed. */
   #begin(inode: InodeId, part: Part, to: Destination): Promise<void> {
     const name = nameOf(inode, part.writeId);
     const copying = this.#copy(inode, part, to).finally(() => {
@@ -328,12 +325,12 @@ export class BlockFileCopier {
     const { reader, locations, objectOf, propose, leaderTerm } = this.#options;
     const { writeId, size, isStored } = part;
     const operation = `Cannot copy block file ${nameOf(inode, writeId)} to worker ${worker}`;
-    // What one of them has lost another one may have.
+    // Include partial replicas as sources: one may have the blocks that another has lost.
     const holders = range?.holders ?? this.#holdersOf({ inode, writeId, size });
     const from = holders.filter((holder) => holder !== worker);
     const ufs = isStored ? await objectOf(inode) : undefined;
     if (isStored && ufs?.writeId !== writeId) {
-      throw new WeirError("Stale", `${operation}: the store has another content by now`);
+      throw new WeirError("Stale", `${operation}: the UFS content has changed`);
     }
     // A repair leaves the replica in its tier.
     const isRepair = blockFileOf(reader, inode, writeId)?.holders.includes(worker) === true;
@@ -350,17 +347,17 @@ export class BlockFileCopier {
       throw new WeirError("Unavailable", `${operation}: it answered "${result.kind}"`);
     }
     if (isStored) {
-      // Known before the worker's next report says so.
+      // Record the replica without waiting for the worker's next block report.
       const all = { from: 0, to: Math.ceil(size / clusterOf(reader)!.blockSizeBytes) };
       locations.add(worker, inode, writeId, range ?? all);
       return;
     }
     const blockFiles = [{ inode, writeId, size }];
-    const [kept] = await propose([{ kind: "addHolder", worker, blockFiles }], leaderTerm.signal);
-    unwrap(kept!, operation);
+    const [added] = await propose([{ kind: "addHolder", worker, blockFiles }], leaderTerm.signal);
+    unwrap(added!, operation);
   }
 
-  /** What the worker answers within the time that so many bytes may take; it may go on after that, for a cached copy. */
+  /** Runs a copy task with a size-based timeout. A late copy may still end up as cached data. */
   async #run(
     task: NewCopyTask,
     { target: worker, range, signal: wanted }: Destination,
@@ -369,12 +366,12 @@ export class BlockFileCopier {
     const { run, leaderTerm, clock } = this.#options;
     const { bytesPerSecond = Infinity } = task;
     const bytesPerMs = Math.min(slowBytesPerMs, bytesPerSecond / 2000);
-    const limitMs = minLimitMs + Math.ceil((range?.bytes ?? task.size) / bytesPerMs);
+    const limitMs = minTimeoutMs + Math.ceil((range?.bytes ?? task.size) / bytesPerMs);
     const limit = new AbortController();
     const cancel = clock.after(limitMs, () => {
-      this.#late.set(worker, clock.monotonicMs() + lateRestMs);
-      const is = `it took longer than ${Math.ceil(limitMs / 1000)} s`;
-      limit.abort(new WeirError("DeadlineExceeded", `${operation}: ${is}`));
+      this.#excludedUntil.set(worker, clock.monotonicMs() + exclusionMs);
+      const reason = `it took longer than ${Math.ceil(limitMs / 1000)} s`;
+      limit.abort(new WeirError("DeadlineExceeded", `${operation}: ${reason}`));
     });
     try {
       const signal = AbortSignal.any([leaderTerm.signal, limit.signal]);
@@ -386,9 +383,9 @@ export class BlockFileCopier {
   }
 }
 
-function noFurther(inode: InodeId, { writeId }: Part): WeirError {
+function noTargetError(inode: InodeId, { writeId }: Part): WeirError {
   const operation = `Cannot copy block file ${nameOf(inode, writeId)}`;
-  return new WeirError("Unavailable", `${operation}: no further worker answers`);
+  return new WeirError("Unavailable", `${operation}: no other worker is reachable`);
 }
 
 function nameOf(inode: InodeId, writeId: WriteId): string {

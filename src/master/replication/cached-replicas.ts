@@ -1,4 +1,4 @@
-/** Cached copies of files: which may go, and how they do. */
+/** Selects and drops cached replicas. */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Inode } from "../state/core/model.ts";
 import { isKept } from "../state/core/queries.ts";
@@ -6,23 +6,23 @@ import type { PointReader } from "../metastore/types.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
-/** A block file that a worker has without having to keep it. */
+/** A clean, evictable replica of a block file on one worker. */
 export interface Copy {
   readonly worker: WorkerId;
   readonly inode: InodeId;
   readonly writeId: WriteId;
 }
 
-/** All copies of a file that its store has, but those that workers have to keep. */
+/** Returns the replicas of a persisted file, except those that workers must retain. */
 export function replicasToFree(reader: PointReader, locations: Locations, inode: Inode): Copy[] {
   if (inode.kind !== "file" || inode.persistence !== "persisted") return [];
   return locations
     .blockFilesOf(inode.id)
     .map(({ worker, writeId }) => ({ worker, inode: inode.id, writeId }))
-    .filter((copy) => !isKept(reader, copy));
+    .filter((replica) => !isKept(reader, replica));
 }
 
-/** Asks the workers to drop copies; resolves with the number of those that they have dropped. */
+/** Asks workers to drop replicas and returns how many were dropped. */
 export async function dropReplicas(
   dispatcher: TaskDispatcher,
   locations: Locations,
@@ -30,10 +30,10 @@ export async function dropReplicas(
   signal: AbortSignal,
 ): Promise<number> {
   const byWorker = new Map<WorkerId, Copy[]>();
-  for (const copy of replicas) {
-    const known = byWorker.get(copy.worker);
-    if (known === undefined) byWorker.set(copy.worker, [copy]);
-    else known.push(copy);
+  for (const replica of replicas) {
+    const known = byWorker.get(replica.worker);
+    if (known === undefined) byWorker.set(replica.worker, [replica]);
+    else known.push(replica);
   }
   const dropped = await Promise.all(
     [...byWorker].map(async ([worker, all]) => {
@@ -44,7 +44,7 @@ export async function dropReplicas(
         signal,
       );
       if (result.kind !== "dropped") return 0;
-      // Known before the worker's next report says so.
+      // Record the removal without waiting for the worker's next block report.
       for (const { inode, writeId } of blockFiles) locations.remove(worker, inode, writeId);
       return blockFiles.length;
     }),

@@ -1,7 +1,7 @@
 /**
- * Has as many workers as wanted have the bytes of one file. What a store has goes in ranges of blocks, several at once and each
- * to the worker whose turn it is, so a file may be larger than any of them has room for. How far it is, is what the workers
- * have: who tries again, or follows as leader, finds what is left.
+ * Brings one file up to a requested replica count. Persisted data is loaded in concurrent block
+ * ranges spread over the workers, so the file may exceed any one worker's capacity. Progress is
+ * derived from replica locations, so a retry or a new leader copies only the remainder.
  */
 import { sleep } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
@@ -12,7 +12,7 @@ import type { Locations } from "../workers/locations.ts";
 import { type BlockRange, shortRanges } from "./under-replicated-ranges.ts";
 import { type Part, partsOf } from "./target-replicas.ts";
 
-/** A file of which nothing more comes to workers is given up after so many attempts. */
+/** Maximum consecutive attempts without progress. */
 const attempts = 4;
 const retryMs = 500;
 
@@ -22,24 +22,26 @@ export interface FileReplicasOptions {
   readonly copier: Pick<BlockFileCopier, "load" | "keep">;
 }
 
-/** What the job that a file belongs to says of its copies. */
+/** Replication options from the data job that covers the file. */
 export interface ReplicasWanted {
   readonly replicas: number;
-  /** Also of what no store has. */
+  /** Whether to replicate unpersisted data too. */
   readonly isOfAll: boolean;
   readonly bytesPerSecond: number | undefined;
-  /** Resolves when so many bytes may begin to move. */
+  /** Resolves when the rate limit allows this many bytes to be transferred. */
   readonly rateLimit: (bytes: number) => Promise<void>;
-  /** Has one more copy be made beside those in flight, until the function is called; undefined when there are enough. */
+  /**
+   * Takes an extra concurrency slot. Returns its release function, or undefined if none is free.
+   */
   readonly widen: () => (() => void) | undefined;
   readonly told: Told;
   readonly signal: AbortSignal;
 }
 
-/** Some bytes have moved, and so many of the file have not come to where they are wanted. */
+/** Progress callback with the bytes just copied and the bytes of the file that remain. */
 export type Told = (moved: { readonly bytes: number; readonly leftBytes: number }) => void;
 
-/** Bytes that are at too few workers; without a range a part that no store has. */
+/** Under-replicated data: a range of persisted blocks, or a whole unpersisted part. */
 interface Piece {
   readonly part: Part;
   readonly range: BlockRange | undefined;
@@ -47,7 +49,10 @@ interface Piece {
   readonly holders: readonly WorkerId[];
 }
 
-/** Resolves when the copies are there. @throws WeirError why they do not come about */
+/**
+ * Resolves when the file has the requested replicas.
+ * @throws WeirError if copying keeps failing or a tier is too small
+ */
 export async function copyFile(
   inode: InodeId,
   wanted: ReplicasWanted,
@@ -65,17 +70,17 @@ export async function copyFile(
     fewestLeft = Math.min(left, fewestLeft);
     told({ bytes: 0, leftBytes: Math.ceil(left / replicas) });
     try {
-      await sideBySide(pieces, wanted.widen, (piece) =>
+      await runConcurrently(pieces, wanted.widen, (piece) =>
         copyPiece(inode, piece, wanted, options, () => {
           left -= piece.bytes;
           told({ bytes: piece.bytes, leftBytes: Math.ceil(left / replicas) });
         }),
       );
-      // Not looked at again: a report that was made before the last blocks came may come after them.
+      // Do not recheck: a delayed block report may not include the last blocks yet.
       return;
     } catch (thrown) {
       signal.throwIfAborted();
-      // A tier that is too small stays so; all else may pass, as a worker that is lost or a file that changed.
+      // Lack of space is permanent. Other errors, such as a lost worker, may be transient.
       if (attempt === attempts || hasCode(thrown, "NoSpace")) throw thrown;
       await sleep(retryMs * attempt, signal);
     }
@@ -100,7 +105,7 @@ async function piecesOf(
   return pieces;
 }
 
-/** One worker after the other gets a piece: the next one has it from those before, and not from the store. */
+/** Creates a piece's replicas one by one, so that only the first is read from the UFS. */
 async function copyPiece(
   inode: InodeId,
   { part, range, bytes, holders: before }: Piece,
@@ -111,18 +116,18 @@ async function copyPiece(
   const holders = [...before];
   while (holders.length < replicas) {
     await rateLimit(bytes);
-    const how = { bytesPerSecond, signal };
+    const copyOptions = { bytesPerSecond, signal };
     const worker =
       range === undefined
-        ? await copier.keep(inode, { ...part, holders }, how)
-        : await copier.load(inode, part, { ...range, holders }, how);
+        ? await copier.keep(inode, { ...part, holders }, copyOptions)
+        : await copier.load(inode, part, { ...range, holders }, copyOptions);
     holders.push(worker);
     done();
   }
 }
 
-/** Works through the pieces, one at a time and as many more as `widen` lets; the first error ends it. */
-async function sideBySide(
+/** Processes the pieces with as much concurrency as is available. Stops at the first error. */
+async function runConcurrently(
   pieces: readonly Piece[],
   widen: ReplicasWanted["widen"],
   work: (piece: Piece) => Promise<void>,
@@ -132,7 +137,7 @@ async function sideBySide(
   let failure: { readonly error: unknown } | undefined;
   const open = (close: () => void) => {
     lanes.push(
-      workOff()
+      drain()
         .catch((error: unknown) => {
           failure ??= { error };
           waiting.length = 0;
@@ -147,14 +152,14 @@ async function sideBySide(
       open(close);
     }
   };
-  const workOff = async () => {
+  const drain = async () => {
     for (let next = waiting.shift(); next !== undefined; next = waiting.shift()) {
       openMore();
       await work(next);
     }
   };
   open(() => undefined);
-  // Further ones may open while the first are waited for.
+  // More lanes may be appended during this loop.
   for (const lane of lanes) await lane;
   if (failure !== undefined) throw failure.error;
 }

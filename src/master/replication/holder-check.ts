@@ -1,15 +1,16 @@
 /**
- * Finds holders that are there without their copies: a tmpfs is empty after a reboot while the worker's name lives on, a
- * disk has damaged a block. Compares what the state wants kept with what the workers told. What others have is put there
- * again; where that cannot be, `holderGone` is proposed. Lives as long as one leader term.
+ * Detects live holders that have lost dirty replicas, for example to a reboot that emptied a tmpfs
+ * or to a corrupt block. Compares the metadata with block reports, repairs replicas from other
+ * workers, and proposes `holderGone` if that is impossible. Runs for one leader term.
  *
  * Invariants
- * 1. A copy is gone only when it was wanted and not told of at some moment, and a complete report that the worker made
- *    after that moment does not tell of it either: bytes are at their holders before a commit names these.
- * 2. Only content whose write is over is looked at: nobody puts its bytes anywhere again.
- * 3. A damaged copy of what no job makes anew stays at its holder, unless another one is there and has all of it: two that are damaged
- *    may be whole together.
- * 4. All that live workers are to keep is looked at again and again, in bounded steps; what they say is gone, at once.
+ * 1. A suspect replica counts as lost only if a complete report created after it was first missed
+ *    also lacks it. This is safe because data reaches its holders before it is committed.
+ * 2. Only finished writes are checked, because their data is never sent again.
+ * 3. A damaged replica is retained unless a reachable holder has a complete one or lineage can
+ *    recompute it. Two damaged replicas may together contain all the data.
+ * 4. All dirty replicas are scanned periodically in bounded steps. Reported removals are checked
+ *    immediately.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
@@ -35,16 +36,16 @@ import type { Locations } from "../workers/locations.ts";
 import { TurnTime } from "../runtime/time-slice.ts";
 import type { Heartbeat, Standing, WorkerRegistry } from "../workers/registry.ts";
 
-/** Kept block files that are looked at in one turn of the event loop, and pages of them in one step, by worker. */
+/** Block files checked per event loop iteration, and pages per worker and step. */
 const pageSize = 1000;
 const pagesPerStep = 5;
-/** Decisions take as much of a turn of the event loop: a worker that is back with an empty tmpfs has very many missing. */
+/** Time budget per event loop iteration. A rebooted worker can have very many suspects. */
 const decidingMs = 5;
-/** Suspects of one worker; with more, no further ones are looked for. */
+/** Maximum suspects per worker. Scanning pauses at this limit. */
 const maxSuspects = 10_000;
-/** A worker that was not heard of for so long may be gone. */
+/** A worker without a heartbeat for this long may be down. */
 const silentMs = 3000;
-/** From the end of one walk over a worker's block files to the next. */
+/** Delay between scans of a worker's block files. */
 const walkEveryMs = 60_000;
 
 interface BlockFileName {
@@ -52,13 +53,13 @@ interface BlockFileName {
   readonly writeId: WriteId;
 }
 
-/** What is known of one worker's copies since its last full report began. */
+/** Scan state for one worker since its last full block report began. */
 interface Check {
   readonly life: number;
-  /** Where the walk goes on; undefined: at the start, not before `walkAtMs`. */
+  /** Scan cursor. If undefined, a new scan starts at `walkAtMs`. */
   after: BlockFileName | undefined;
   walkAtMs: number;
-  /** Missing copies by name, with the sequence of a report that the worker makes after they were found missing. */
+  /** Missing replicas, each with the sequence number of the report that will confirm the loss. */
   readonly suspects: Map<string, BlockFileName & { readonly decidedBy: number }>;
 }
 
@@ -67,7 +68,7 @@ export interface HolderCheckOptions {
   readonly locations: Locations;
   readonly registry: WorkerRegistry;
   readonly propose: (commands: readonly Command[]) => Promise<CommandResult[]>;
-  /** Has the copy of a holder made whole from others, in the background; false when that does not come about. */
+  /** Starts a background repair from other replicas. Returns false if that is impossible. */
   readonly repair: (worker: WorkerId, blockFileId: BlockFileOfSize) => boolean;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -86,7 +87,7 @@ export class HolderCheck {
     options.leaderTerm.signal.addEventListener("abort", stopListening);
   }
 
-  /** Goes on with the walks, and proposes what has turned out to be gone. */
+  /** Proposes the confirmed losses and advances each worker's scan. */
   async step(): Promise<void> {
     const { reader, registry } = this.#options;
     for (const { id: worker, state } of workersOf(reader)) {
@@ -94,12 +95,12 @@ export class HolderCheck {
       if (check === undefined) continue;
       await this.#decide(worker, check);
       await this.#walk(worker, check);
-      // The next report decides: it is not to wait for its time.
+      // End the long poll so that the confirming report arrives sooner.
       if (check.suspects.size > 0) registry.pollOf(worker)?.answer([]);
     }
   }
 
-  /** The worker's check, anew when it began to report anew; undefined while it has not told all. */
+  /** Returns the scan state, which each full report resets. Undefined during a full report. */
   #checkOf(worker: WorkerId): Check | undefined {
     const standing = this.#options.registry.standingOf(worker);
     if (standing === undefined) return undefined;
@@ -115,13 +116,13 @@ export class HolderCheck {
     return check;
   }
 
-  /** Takes those from the suspects that the reports have decided on, and proposes which of them are gone for good. */
+  /** Resolves the suspects whose confirming report has arrived, and proposes the lost ones. */
   async #decide(worker: WorkerId, check: Check): Promise<void> {
     const { registry, leaderTerm } = this.#options;
     const gone: BlockFileName[] = [];
     for (const [name, { inode, writeId, decidedBy }] of check.suspects) {
       if (gone.length === maxKept || this.#time.isSpent) {
-        // What was found holds now, and maybe no longer after a rest.
+        // Propose before yielding, because the findings may be stale afterwards.
         await this.#proposeGone(worker, gone.splice(0));
         await this.#time.rest(leaderTerm.signal);
       }
@@ -138,25 +139,25 @@ export class HolderCheck {
     if (blockFiles.length === 0) return;
     const { propose, logger } = this.#options;
     const some = blockFiles.slice(0, 10);
-    logger.error({ worker, count: blockFiles.length, some }, "a holder has lost its copies");
+    logger.error({ worker, count: blockFiles.length, some }, "a holder has lost dirty replicas");
     await propose([{ kind: "holderGone", worker, blockFiles }]);
   }
 
-  /** Whether a copy that is missing, as the reports have decided, does not come back. */
+  /** Returns true if a suspect is still missing, cannot be repaired and is not worth retaining. */
   #isGone(worker: WorkerId, blockFile: BlockFileName): boolean {
     if (!this.#isMissing(worker, blockFile)) return false;
     const { size } = blockFileOf(this.#options.reader, blockFile.inode, blockFile.writeId)!;
-    // It is looked at again: the worker tells of what it keeps over and over.
+    // The replica will be checked again, because workers report dirty replicas repeatedly.
     if (this.#options.repair(worker, { ...blockFile, size })) return false;
-    return !this.#isAllThereIs(worker, blockFile);
+    return !this.#mayBeLastReplica(worker, blockFile);
   }
 
-  /** Whether without this copy, damaged as it is, something might be lost that nobody else has whole, now and for ever. */
-  #isAllThereIs(worker: WorkerId, { inode, writeId }: BlockFileName): boolean {
+  /** Returns true if this damaged replica may hold the last copy of some data. */
+  #mayBeLastReplica(worker: WorkerId, { inode, writeId }: BlockFileName): boolean {
     const { reader, locations, registry } = this.#options;
     const usage = blockFileOf(reader, inode, writeId)!;
     const { blockSizeBytes } = clusterOf(reader)!;
-    // What a silent one has may be damaged as well, in other places.
+    // An unresponsive holder does not count: its replica may be damaged too.
     const isWholeAt = (holder: WorkerId) =>
       registry.silentMs(holder) <= silentMs &&
       locations.holds(holder, { inode, writeId }, usage.size, blockSizeBytes);
@@ -195,7 +196,7 @@ export class HolderCheck {
     }
   }
 
-  /** Looks at what a worker says has changed; what a full report leaves out, the walk finds. */
+  /** Checks the replicas in an incremental report. The scan covers full reports. */
   #reported(beat: Heartbeat): void {
     const check = this.#checks.get(beat.worker);
     const standing = this.#options.registry.standingOf(beat.worker);
@@ -210,11 +211,11 @@ export class HolderCheck {
     const { inode, writeId } = blockFile;
     const name = `${inode}.${writeId}`;
     if (check.suspects.has(name) || !this.#isMissing(worker, blockFile)) return;
-    // The next report may be on its way already.
+    // The next report may already be in flight, so wait for the one after it.
     check.suspects.set(name, { inode, writeId, decidedBy: standing.nextSequence + 1 });
   }
 
-  /** Whether the worker is to keep the block file, whose write is over, and has not told of all that was committed of it. */
+  /** Returns true if the worker must retain a finished block file but has not reported it whole. */
   #isMissing(worker: WorkerId, { inode, writeId }: BlockFileName): boolean {
     const { reader, locations } = this.#options;
     if (!isKept(reader, { worker, inode, writeId })) return false;

@@ -1,6 +1,6 @@
 /**
- * Has others take over what drained workers keep, where that has a limit of bandwidth: a file after the other, each when those
- * before it had their time. All that hurries goes its own way (replicator.ts). Lives as long as one leader term.
+ * Moves dirty replicas off workers that are draining with a bandwidth limit, one file at a time.
+ * Urgent replication bypasses the limit (replicator.ts). Runs for one leader term.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
@@ -16,9 +16,9 @@ const pauseMs = 1000;
 
 export interface RateLimitedDrainsOptions {
   readonly reader: StateReader;
-  /** Files that the worker keeps something of, no faster than others are to be held up. */
+  /** Yields the files with dirty data on the worker, at a throttled rate. */
   readonly filesOf: (worker: WorkerId) => AsyncIterable<{ readonly of: Inode }>;
-  /** Has others take over what workers that leave keep of a file; answers how many bytes go. */
+  /** Starts copying a file's dirty data off draining workers and returns the byte count. */
   readonly take: (inode: InodeId) => Promise<number>;
   readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
@@ -32,16 +32,16 @@ export class RateLimitedDrains {
   constructor(options: RateLimitedDrainsOptions) {
     this.#options = options;
     void repeatWhileLeading(options, {
-      operation: "Cannot look for workers that are drained",
+      operation: "Cannot scan for draining workers",
       pauseMs,
       step: () => {
-        this.#look();
+        this.#startDrains();
         return Promise.resolve();
       },
     });
   }
 
-  #look(): void {
+  #startDrains(): void {
     const { reader, leaderTerm } = this.#options;
     for (const { id } of workersOf(reader)) {
       if (this.#inFlight.has(id) || this.#limitOf(id) === undefined) continue;
@@ -63,7 +63,7 @@ export class RateLimitedDrains {
       : undefined;
   }
 
-  /** Once through all that the worker keeps, or until the limit is another one. */
+  /** Makes one pass over the worker's dirty files. Stops if the rate limit changes. */
   async #drain(worker: WorkerId, signal: AbortSignal): Promise<void> {
     const { clock, filesOf, take } = this.#options;
     const limit = this.#limitOf(worker);

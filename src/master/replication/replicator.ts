@@ -1,12 +1,12 @@
 /**
- * Has workers hold as many copies of files as policies and writers say: has some made where there are too few, and dropped where
- * there are too many. Goes through all below such policies, and all that has lost a holder or never had enough, again and again,
- * a bounded number of names at a time, and at once where a policy was changed or a worker was lost. Lives as long as one leader term,
- * and keeps nothing that the next one would need.
+ * Maintains the replica counts that policies and writers request, adding and dropping replicas as
+ * needed. Periodically scans subtrees with a replication policy and under-replicated dirty files. A
+ * policy change or a lost worker triggers a scan immediately. Runs for one leader term and keeps no
+ * state that the next leader needs.
  *
  * Invariants
- * 1. Only cached copies are dropped: none that a worker has to keep.
- * 2. The names of a store are loaded for a pin alone: a least number is about what is known.
+ * 1. Only cached replicas are dropped, never dirty ones.
+ * 2. Only a pin loads directories from the UFS. A minimum replica count applies to known files.
  */
 import { sleepOn, timeoutSignal } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
@@ -44,31 +44,31 @@ import {
 } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";
 
-/** From the end of one round to the next, as long as the round took within these bounds. */
+/** Bounds for the pause between rounds, which otherwise equals the last round's duration. */
 const shortestRestMs = 2000;
 const longestRestMs = 60_000;
-/** So many names are looked at between two pauses: 5,000 a second at most. */
+/** Throttles scans to 5,000 entries per second. */
 const namesPerPage = 500;
 const pagePauseMs = 100;
 const loadTimeoutMs = 60_000;
-/** Files with too few copies that are remembered. */
+/** Maximum number of under-replicated files remembered for reporting. */
 const maxShort = 10_000;
 
 export interface ReplicasOptions extends CopierOptions {
   readonly reader: StateReader;
-  /** Has workers drop copies. */
+  /** Asks workers to drop replicas. */
   readonly drop: (replicas: readonly Copy[], signal: AbortSignal) => Promise<number>;
-  /** Loads the names of a directory from its store. */
+  /** Loads a directory's entries from the UFS. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly wallTime: () => Timestamp;
-  /** Whether all workers that answer have told what they hold: before that copies seem to be missing. */
+  /** Whether all reachable workers have sent a full report. Until then, replicas seem missing. */
   readonly isInformed: () => boolean;
 }
 
-type Said = ReturnType<typeof saidOfReplicas>;
-type Files = AsyncGenerator<{ readonly of: Inode; readonly said: Said }, void>;
+type Policies = ReturnType<typeof saidOfReplicas>;
+type Files = AsyncGenerator<{ readonly of: Inode; readonly policies: Policies }, void>;
 
-/** A file that has fewer copies than it is to have. */
+/** An under-replicated file. */
 export interface ShortFile {
   readonly inode: InodeId;
   readonly reason: string;
@@ -77,9 +77,9 @@ export interface ShortFile {
 export class Replicas {
   readonly #options: ReplicasOptions;
   readonly #copier: BlockFileCopier;
-  /** To be looked at before all others. */
-  readonly #first: (() => Files)[] = [];
-  /** When all that may have too few holders is looked at again. */
+  /** Scans that take priority over the periodic round. */
+  readonly #urgent: (() => Files)[] = [];
+  /** Time of the next scan for dirty data with too few holders. */
   #holdersAtMs = 0;
   #short = new Map<InodeId, string>();
   #nextShort = new Map<InodeId, string>();
@@ -90,12 +90,12 @@ export class Replicas {
     this.#copier = new BlockFileCopier(options);
     new RateLimitedDrains({
       ...options,
-      filesOf: (worker) => this.#keptBy(worker),
+      filesOf: (worker) => this.#heldBy(worker),
       take: (inode) => this.#takeOver(inode),
     });
     const { clock } = options;
     void repeatWhileLeading(options, {
-      operation: "Cannot look after copies",
+      operation: "Cannot maintain replicas",
       pauseMs: 0,
       step: async () => {
         const beginMs = clock.monotonicMs();
@@ -105,45 +105,45 @@ export class Replicas {
     });
   }
 
-  /** Whether the worker is getting a copy that it may have to keep. */
+  /** Returns true if the worker is receiving a replica that it may have to retain. */
   isBeingCopied(worker: WorkerId, inode: InodeId, writeId: WriteId): boolean {
     return this.#copier.isBeingCopied(worker, inode, writeId);
   }
 
-  /** As `BlockFileCopier.repair`. */
+  /** See `BlockFileCopier.repair`. */
   repair(worker: WorkerId, blockFile: BlockFileOfSize): boolean {
     return this.#copier.repair(worker, blockFile);
   }
 
-  /** As `BlockFileCopier.load`. */
-  load(...of: Parameters<BlockFileCopier["load"]>): Promise<WorkerId> {
-    return this.#copier.load(...of);
+  /** See `BlockFileCopier.load`. */
+  load(...args: Parameters<BlockFileCopier["load"]>): Promise<WorkerId> {
+    return this.#copier.load(...args);
   }
 
-  /** As `BlockFileCopier.keep`. */
-  keep(...of: Parameters<BlockFileCopier["keep"]>): Promise<WorkerId> {
-    return this.#copier.keep(...of);
+  /** See `BlockFileCopier.keep`. */
+  keep(...args: Parameters<BlockFileCopier["keep"]>): Promise<WorkerId> {
+    return this.#copier.keep(...args);
   }
 
-  /** Files that have too few copies for now, as of the last round and this one. */
+  /** Files found under-replicated in the previous or the current round. */
   get short(): readonly ShortFile[] {
     const all = new Map([...this.#short, ...this.#nextShort]);
     return [...all].map(([inode, reason]) => ({ inode, reason }));
   }
 
-  /** Takes what an entry did. */
+  /** Handles the events of an applied log entry. */
   applied(events: readonly StateEvent[]): void {
     for (const event of events) {
-      if (event.kind === "policyChanged") this.#first.push(() => this.#below(event.inode));
+      if (event.kind === "policyChanged") this.#urgent.push(() => this.#below(event.inode));
       else if (event.kind === "workerLost" || event.kind === "workerDrained") {
-        this.#first.push(() => this.#keptBy(event.worker));
+        this.#urgent.push(() => this.#heldBy(event.worker));
       } else if (event.kind === "holderGone") this.#holdersAtMs = 0;
       else if (event.kind !== "workerRegistered") continue;
       this.#resting.abort();
     }
   }
 
-  /** As long as the round took, within bounds, or until there is something to look at. */
+  /** Sleeps between rounds, waking early if an event requires a scan. */
   async #rest(tookMs: number): Promise<void> {
     const { clock, leaderTerm } = this.#options;
     const signal = AbortSignal.any([leaderTerm.signal, this.#resting.signal]);
@@ -153,48 +153,49 @@ export class Replicas {
 
   async #round(): Promise<void> {
     this.#holdersAtMs = 0;
-    await this.#lookAtFirst();
+    await this.#runUrgent();
     for await (const file of this.#all()) {
-      await this.#look(file);
-      await this.#lookAtFirst();
+      await this.#reconcile(file);
+      await this.#runUrgent();
     }
     this.#short = this.#nextShort;
     this.#nextShort = new Map();
   }
 
-  async #lookAtFirst(): Promise<void> {
+  async #runUrgent(): Promise<void> {
     const { clock } = this.#options;
     const beginMs = clock.monotonicMs();
     if (beginMs >= this.#holdersAtMs) {
-      for await (const file of this.#underReplicated()) await this.#look(file);
+      for await (const file of this.#underReplicated()) await this.#reconcile(file);
       const endMs = clock.monotonicMs();
       this.#holdersAtMs = endMs + restAfter(endMs - beginMs);
     }
-    for (let next = this.#first.shift(); next !== undefined; next = this.#first.shift()) {
-      for await (const file of next()) await this.#look(file);
+    for (let next = this.#urgent.shift(); next !== undefined; next = this.#urgent.shift()) {
+      for await (const file of next()) await this.#reconcile(file);
     }
   }
 
-  /** All files that a policy of copies is about. */
+  /** Yields every file covered by a pin or replication policy. */
   async *#all(): Files {
     const { reader } = this.#options;
     const { pins = 0, transfers = 0 } = treeOf(reader) ?? {};
     if (pins + transfers === 0) return;
     for (let after: InodeId | undefined, isLast = false; !isLast; ) {
       const { policies, more } = await policiesPage(reader, { after, limit: namesPerPage });
-      for (const { inode, policy } of policies) if (isOfReplicas(policy)) yield* this.#below(inode);
+      for (const { inode, policy } of policies)
+        if (affectsReplicas(policy)) yield* this.#below(inode);
       after = policies[policies.length - 1]?.inode;
       isLast = !more;
     }
   }
 
-  /** A file, or the files below a directory but those below others with such a policy. */
+  /** Yields the files at or below `root`, skipping subtrees with their own replication policy. */
   async *#below(root: InodeId): Files {
     const { reader, clock, leaderTerm } = this.#options;
     const inode = inodeOf(reader, root);
     if (inode === undefined || inode.nlink === 0) return;
     if (inode.kind !== "directory") {
-      yield { of: inode, said: saidOfReplicas(reader, root) };
+      yield { of: inode, policies: saidOfReplicas(reader, root) };
       return;
     }
     if (!isReachable(reader, root)) return;
@@ -202,12 +203,12 @@ export class Replicas {
     const walk = new TreeWalk(reader, root, ({ policies = 0 }) => (policies & copyBits) !== 0);
     let seen = 0;
     for (let page = await walk.next(namesPerPage); page !== undefined; ) {
-      const said = saidOfReplicas(reader, page.directory);
+      const policies = saidOfReplicas(reader, page.directory);
       for (const { of: each } of page.found) {
         if (each.kind === "directory") await this.#loadPinned(each);
         else if (each.kind === "file") {
-          const isAsAll = each.policies === undefined && each.nlink === 1;
-          yield { of: each, said: isAsAll ? said : saidOfReplicas(reader, each.id) };
+          const inherits = each.policies === undefined && each.nlink === 1;
+          yield { of: each, policies: inherits ? policies : saidOfReplicas(reader, each.id) };
         }
       }
       seen += page.seen + 1;
@@ -219,19 +220,19 @@ export class Replicas {
     }
   }
 
-  /** Files with bytes that no store has, and maybe fewer holders than wanted, of those that others could keep. */
+  /** Yields dirty files that may have too few holders and for which more workers are available. */
   async *#underReplicated(): Files {
     const { reader, targets, locations } = this.#options;
     yield* this.#rateLimited(new Set(locations.endangered.inodes()));
-    for (const id of [...locations.endangered.untold]) yield* this.#keptBy(id);
+    for (const id of [...locations.endangered.untold]) yield* this.#heldBy(id);
     for (const { id } of workersOf(reader)) {
-      if (!isStaying(reader, id)) yield* this.#keptBy(id);
+      if (!isStaying(reader, id)) yield* this.#heldBy(id);
     }
     yield* this.#rateLimited(underReplicatedFiles(reader, targets().length));
   }
 
-  /** Files with bytes that no store has and that a worker was to keep. */
-  #keptBy(worker: WorkerId): Files {
+  /** Yields the files that have dirty block files on the worker. */
+  #heldBy(worker: WorkerId): Files {
     return this.#rateLimited(filesKeptBy(this.#options.reader, worker));
   }
 
@@ -240,12 +241,12 @@ export class Replicas {
     let seen = 0;
     for await (const inode of inodes) {
       const node = inodeOf(reader, inode);
-      if (node !== undefined) yield { of: node, said: saidOfReplicas(reader, inode) };
+      if (node !== undefined) yield { of: node, policies: saidOfReplicas(reader, inode) };
       if (++seen % namesPerPage === 0) await sleepOn(clock, pagePauseMs, leaderTerm.signal);
     }
   }
 
-  /** What is pinned is to be in the tiers, also what nobody has asked for yet. */
+  /** Loads a pinned directory, because pinned files are cached even before their first access. */
   async #loadPinned({ id, loaded }: Inode): Promise<void> {
     const { reader, load, leaderTerm, logger } = this.#options;
     if (loaded || !saidOfReplicas(reader, id).has("pin")) return;
@@ -254,11 +255,11 @@ export class Replicas {
     } catch (thrown) {
       leaderTerm.signal.throwIfAborted();
       const { message } = toWeirError(thrown, "Cannot load a directory");
-      logger.info({ directory: id, error: message }, "names below a pin are not known yet");
+      logger.info({ directory: id, error: message }, "cannot load a pinned directory yet");
     }
   }
 
-  /** Has others take over what is kept of a file by workers that are drained with a limit; answers how many bytes go. */
+  /** Starts copying a file's dirty data for a rate-limited drain and returns the byte count. */
   async #takeOver(inode: InodeId): Promise<number> {
     const { reader, locations, wallTime, isInformed } = this.#options;
     const parts = await partsOf(reader, locations, inode);
@@ -275,8 +276,8 @@ export class Replicas {
     return bytes;
   }
 
-  /** How many workers leave that have a limit: what they keep is taken over in its own time, unless its disk fails. */
-  #slowOf(inode: InodeId, { writeId, leaving }: Part): number {
+  /** Counts the holders left to a rate-limited drain. Replicas on failing disks cannot wait. */
+  #countRateLimited(inode: InodeId, { writeId, leaving }: Part): number {
     const { reader, locations } = this.#options;
     return leaving.filter((id) => {
       const isEndangered = locations.isEndangered(id, { inode, writeId });
@@ -284,34 +285,38 @@ export class Replicas {
     }).length;
   }
 
-  async #look({ of: { id }, said }: { of: Inode; said: Said }): Promise<void> {
+  async #reconcile({ of: { id }, policies }: { of: Inode; policies: Policies }): Promise<void> {
     const { reader, locations, drop, leaderTerm, wallTime, isInformed } = this.#options;
     const parts = await partsOf(reader, locations, id);
     const inode = inodeOf(reader, id);
     if (inode === undefined || isInodeUnused(inode) || parts.length === 0) return;
-    const wanted = targetReplicas(said, inode, wallTime());
+    const wanted = targetReplicas(policies, inode, wallTime());
     let reason: string | undefined;
     for (const part of parts) {
-      const min = minOf(part, wanted) - this.#slowOf(id, part);
+      const min = minOf(part, wanted) - this.#countRateLimited(id, part);
       if (part.holders.length < min && isInformed()) {
         const reasonNow = await this.#copier.copy(id, part, { min, medium: wanted.medium });
         reason ??= reasonNow;
       }
     }
-    await this.#letGo(id, parts, wanted);
+    await this.#releaseLeaving(id, parts, wanted);
     this.#short.delete(id);
     this.#nextShort.delete(id);
     if (reason !== undefined && this.#nextShort.size < maxShort) this.#nextShort.set(id, reason);
     if (wanted.max === undefined) return;
-    const spare = this.#spareOf(inode, wanted.max);
+    const spare = this.#surplusOf(inode, wanted.max);
     if (spare.length > 0) await drop(spare, leaderTerm.signal);
   }
 
   /**
-   * Workers that are drained, or whose disks fail, need not keep what as many others have as there can be: those count that are
-   * live, whether they answer at the moment or not.
+   * Releases replicas on draining workers and failing disks once enough other holders exist. The
+   * target is capped by the number of remaining live workers, reachable or not.
    */
-  async #letGo(inode: InodeId, parts: readonly Part[], wanted: TargetReplicas): Promise<void> {
+  async #releaseLeaving(
+    inode: InodeId,
+    parts: readonly Part[],
+    wanted: TargetReplicas,
+  ): Promise<void> {
     const { reader, locations, propose, leaderTerm } = this.#options;
     for (const part of parts.filter(({ leaving }) => leaving.length > 0)) {
       const { writeId, size, holders, leaving } = part;
@@ -328,8 +333,11 @@ export class Replicas {
     }
   }
 
-  /** The cached copies of each block file beyond the most, those first that are not whole or will go; kept ones count, and stay. */
-  #spareOf(node: Inode, max: number): readonly Copy[] {
+  /**
+   * Returns cached replicas beyond `max`, partial or draining ones first. Dirty replicas count
+   * towards `max` but are never returned.
+   */
+  #surplusOf(node: Inode, max: number): readonly Copy[] {
     const { reader, locations } = this.#options;
     const left = new Map<WriteId, number>();
     for (const { writeId } of locations.blockFilesOf(node.id)) {
@@ -356,6 +364,6 @@ function restAfter(tookMs: number): number {
 
 const copyBits = bitOf("pin") + bitOf("replication") + bitOf("writeReplicas");
 
-function isOfReplicas({ pin, replication, writeReplicas }: PathPolicy): boolean {
+function affectsReplicas({ pin, replication, writeReplicas }: PathPolicy): boolean {
   return (pin ?? replication ?? writeReplicas) !== undefined;
 }

@@ -1,9 +1,9 @@
 /**
- * How many workers are to have a file's bytes, by the policies that hold for it, and how many have them.
+ * Computes a file's target replica count from its policies, and its actual replica count.
  *
- * A least number of copies and a pin are for all bytes. What a writer wanted, and the policy `holders`, is for those that no
- * store has alone. A time to live that frees copies ends what a least number wants of bytes that a store has, but not what a
- * pin wants.
+ * A minimum replica count and a pin apply to all data. Write replicas, whether set by the writer or
+ * by policy, apply only to unpersisted data. An expired `free` TTL overrides the minimum for
+ * persisted data, but does not override a pin.
  */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { FileReplicas, Medium, Timestamp } from "../../rpc/protocol/namespace.ts";
@@ -26,39 +26,42 @@ import type { Locations } from "../workers/locations.ts";
 import { shortRanges } from "./under-replicated-ranges.ts";
 
 export interface TargetReplicas {
-  /** Workers that are to have the bytes that a store has, and those that no store has. */
+  /** Minimum replica counts for persisted and for unpersisted data. */
   readonly stored: number;
   readonly unstored: number;
-  /** How many may have them. */
+  /** Maximum replica count. */
   readonly max: number | undefined;
-  /** Where they are to lie, if that is said. */
+  /** The medium that a pin requests, if any. */
   readonly medium: Medium | undefined;
 }
 
 const keys = ["pin", "replication", "writeReplicas", "ttl"] as const;
-type Said = ReturnType<typeof nearest<(typeof keys)[number]>>;
+type Policies = ReturnType<typeof nearest<(typeof keys)[number]>>;
 
-/** What is said of copies for an inode, or for all below a directory that have nothing of their own. */
-export function saidOfReplicas(reader: PointReader, inode: InodeId): Said {
+/** Returns the inode's own or inherited policies that affect replication. */
+export function saidOfReplicas(reader: PointReader, inode: InodeId): Policies {
   return nearest(reader, inode, keys);
 }
 
-export function targetReplicas(said: Said, { mtime }: Inode, now: Timestamp): TargetReplicas {
-  const { min = 0, max } = said.get("replication")?.policy.replication ?? {};
-  const ttl = said.get("ttl")?.policy.ttl;
+export function targetReplicas(
+  policies: Policies,
+  { mtime }: Inode,
+  now: Timestamp,
+): TargetReplicas {
+  const { min = 0, max } = policies.get("replication")?.policy.replication ?? {};
+  const ttl = policies.get("ttl")?.policy.ttl;
   const isFreed = ttl?.action === "free" && isOver(mtime, ttl.seconds, now);
-  const pinned = said.has("pin") ? 1 : 0;
+  const pinned = policies.has("pin") ? 1 : 0;
   return {
     stored: Math.max(isFreed ? 0 : min, pinned),
-    unstored: Math.max(min, said.get("writeReplicas")?.policy.writeReplicas ?? 0, pinned),
+    unstored: Math.max(min, policies.get("writeReplicas")?.policy.writeReplicas ?? 0, pinned),
     max,
-    medium: said.get("pin")?.policy.pin?.medium,
+    medium: policies.get("pin")?.policy.pin?.medium,
   };
 }
 
 /**
- * Copies of a file that its store has, but those that workers have to keep, and those that a policy asks for: they would be made
- * again.
+ * Returns the cached replicas above the policy minimum, which would not be recreated if dropped.
  */
 export function replicasToSpare(
   reader: PointReader,
@@ -73,42 +76,42 @@ export function replicasToSpare(
   return replicasToFree(reader, locations, inode).slice(stored);
 }
 
-/** What workers are told of a file whose copies are not to be evicted; undefined of others. */
+/** Returns the pin to send to workers, or undefined if the file's replicas may be evicted. */
 export function pinOf(reader: PointReader, locations: Locations, inode: InodeId): Pin | undefined {
-  const said = nearest(reader, inode, ["pin", "replication"]);
-  const pin = said.get("pin")?.policy.pin;
+  const policies = nearest(reader, inode, ["pin", "replication"]);
+  const pin = policies.get("pin")?.policy.pin;
   if (pin !== undefined) return pin;
-  const min = said.get("replication")?.policy.replication?.min ?? 0;
+  const min = policies.get("replication")?.policy.replication?.min ?? 0;
   if (min === 0) return undefined;
   const holders = new Set(locations.blockFilesOf(inode).map(({ worker }) => worker));
   return holders.size <= min ? { medium: undefined } : undefined;
 }
 
-/** Bytes of a file that lie together: a block file that no store has, or the store's object. */
+/** A unit of replication: one unpersisted block file, or the file's UFS object. */
 export interface Part {
   readonly writeId: WriteId;
   readonly size: number;
   readonly isStored: boolean;
-  /** Live workers that count: that have all of a stored part, that keep another one. None that is drained or endangered. */
+  /** Live holders or, if persisted, complete replicas. Excludes the workers that are leaving. */
   readonly holders: readonly WorkerId[];
-  /** Live workers that keep it and are drained, or have it on a disk that fails. */
+  /** Live holders that are draining or have the replica on a failing disk. */
   readonly leaving: readonly WorkerId[];
-  /** How many holders there are to be: as many as its writer wanted, and as there are with those that are drained. */
+  /** Target holder count: the writer's request or, if higher, the count before a drain. */
   readonly wanted: number;
 }
 
-/** How many workers are to have a part of a file. */
-export function minOf({ isStored, wanted }: Part, ofFile: TargetReplicas): number {
-  return isStored ? ofFile.stored : Math.max(ofFile.unstored, wanted);
+/** Returns the minimum replica count for a part. */
+export function minOf({ isStored, wanted }: Part, target: TargetReplicas): number {
+  return isStored ? target.stored : Math.max(target.unstored, wanted);
 }
 
-/** The parts of a file's content; not what is being written. */
+/** Returns the parts of a file's content, excluding the block file being written. */
 export async function partsOf(
   reader: StateReader,
   locations: Locations,
   inode: InodeId,
 ): Promise<Part[]> {
-  // Of a file that is all in its store no block file counts, and nothing has to be looked for.
+  // A fully persisted file has no dirty block files, so skip the scan.
   const isInUfs = inodeOf(reader, inode)?.form === "source";
   const blockFiles = isInUfs ? [] : await blockFilesOf(reader, inode);
   const node = inodeOf(reader, inode);
@@ -121,7 +124,7 @@ export async function partsOf(
       const isSafe = (holder: WorkerId) => !locations.isEndangered(holder, { inode, writeId });
       const holders = live.filter((holder) => isStaying(reader, holder) && isSafe(holder));
       const leaving = live.filter((holder) => !holders.includes(holder));
-      // Who takes over from one that is drained replaces it, and others come beside a copy that is endangered.
+      // Draining holders are replaced one for one. Replicas on failing disks do not count.
       const before = leaving.length === 0 ? 0 : live.filter(isSafe).length;
       const wanted = Math.max(each.wanted ?? 1, before);
       return { writeId, size, isStored: false, holders, leaving, wanted };
@@ -134,7 +137,7 @@ export async function partsOf(
   return [...parts, { writeId, size, isStored: true, holders, leaving: [], wanted: 0 }];
 }
 
-/** Live workers that told of all bytes of a block file. */
+/** Returns the live workers that reported a complete replica of a block file. */
 export function wholeReplicas(
   reader: PointReader,
   locations: Locations,
@@ -147,7 +150,7 @@ export function wholeReplicas(
   });
 }
 
-/** What is shown of a file's copies; undefined of what has no bytes. */
+/** Returns a file's actual and target replica counts, or undefined if it has no data. */
 export async function fileReplicas(
   reader: StateReader,
   locations: Locations,
@@ -158,7 +161,7 @@ export async function fileReplicas(
   const wanted = targetReplicas(saidOfReplicas(reader, inode.id), inode, clockOf(reader).wallTime);
   const present: number[] = [];
   for (const part of parts) {
-    // Who has a part of it counts where others have the rest.
+    // Count per block range, because partial replicas can add up to a complete one.
     const ranges = part.isStored
       ? await shortRanges(reader, locations, { inode: inode.id, part, replicas: Infinity })
       : [part];

@@ -1,6 +1,6 @@
 /**
- * Which blocks of what a store has of a file are at too few workers, in ranges that a worker can be asked for. What is there
- * already is in none of them: so whoever goes on with a job begins where the one before was.
+ * Splits the under-replicated blocks of a persisted file into ranges for copy tasks. Blocks with
+ * enough replicas are omitted, so an interrupted job resumes where it stopped.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
@@ -9,10 +9,10 @@ import type { PointReader } from "../metastore/types.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { Part } from "./target-replicas.ts";
 
-/** Most blocks that are asked for together, and their bytes, unless a single one has more. */
+/** Limits for one range. A range always has at least one block. */
 const maxBlocks = 16;
 const maxBytes = 64 * 1024 * 1024;
-/** Looked at in one turn of the event loop. */
+/** Blocks examined per event loop iteration. */
 const blocksPerTurn = 10_000;
 
 /** Blocks [from, to) of a part. */
@@ -20,7 +20,7 @@ export interface BlockRange {
   readonly from: number;
   readonly to: number;
   readonly bytes: number;
-  /** Live workers, none that is drained, that have all of these blocks. */
+  /** Live, non-draining workers that have all of these blocks. */
   readonly holders: readonly WorkerId[];
 }
 
@@ -28,7 +28,7 @@ export function blocksInRange(blockSizeBytes: number): number {
   return Math.max(1, Math.min(maxBlocks, Math.floor(maxBytes / blockSizeBytes)));
 }
 
-/** Ranges of a part that fewer than `replicas` workers have, in order. */
+/** Returns the ranges of a part that fewer than `replicas` workers have, in order. */
 export async function shortRanges(
   reader: PointReader,
   locations: Locations,

@@ -1,29 +1,29 @@
 /**
- * What Linux tells of times in which something wanted to run and had no processor. Where it does not tell, they are none.
+ * Reads run queue wait time and steal time from Linux. Both are zero where unavailable.
  *
  * Sources: Documentation/scheduler/sched-stats.rst, proc_stat(5).
  */
 import { closeSync, openSync, readSync } from "node:fs";
 
-/** Of a tick in /proc/stat (USER_HZ). */
+/** Length of a tick in /proc/stat (USER_HZ). */
 const tickMs = 10;
-/** The line of a processor, up to its eighth figure: `steal`. */
+/** Captures the eighth field (`steal`) of each per-CPU line. */
 const stealOfProcessor = /^cpu\d+(?: \d+){7} (\d+)/gm;
 
 export interface ProcessorWaits {
-  /** For so long the thread was ready to run, and did not, since it began. */
+  /** Returns the total time that the thread has waited in the run queue. */
   queuedMs(): number;
-  /** For each processor, how long the host of a virtual machine has kept it from this one since it began. It is told some ms late. */
+  /** Returns each CPU's total time stolen by the hypervisor. Lags by a few milliseconds. */
   stolenMs(): readonly number[];
   close(): void;
 }
 
-/** Of the thread that calls this. */
+/** Opens the counters for the calling thread. */
 export function processorWaits(): ProcessorWaits {
-  const thread = new KernelFigures("/proc/thread-self/schedstat", 128);
-  const machine = new KernelFigures("/proc/stat", 32 * 1024);
+  const thread = new ProcFile("/proc/thread-self/schedstat", 128);
+  const machine = new ProcFile("/proc/stat", 32 * 1024);
   return {
-    // Nanoseconds on a processor, nanoseconds in its queue, number of time slices.
+    // The fields are run time (ns), run queue wait time (ns) and the number of time slices.
     queuedMs: () => Number(thread.read().split(" ")[1] ?? 0) / 1e6,
     stolenMs: () =>
       Array.from(machine.read().matchAll(stealOfProcessor), ([, ticks]) => Number(ticks) * tickMs),
@@ -34,8 +34,8 @@ export function processorWaits(): ProcessorWaits {
   };
 }
 
-/** The beginning of a file that the kernel writes anew for each read; empty where there is none. */
-class KernelFigures {
+/** Repeatedly reads the start of a /proc file. A missing file reads as empty. */
+class ProcFile {
   readonly #bytes: Buffer;
   #fd: number | undefined;
 
@@ -44,7 +44,7 @@ class KernelFigures {
     try {
       this.#fd = openSync(path, "r");
     } catch {
-      // Another system, or a kernel without these figures.
+      // Not Linux, or a kernel without these statistics.
     }
   }
 

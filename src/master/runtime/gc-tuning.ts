@@ -1,32 +1,32 @@
 /**
- * How V8 collects garbage in a master. By itself it shares that among threads, and the event loop waits for all of them: where
- * more threads want to run than there are processors, for those that got none. So a collection of 15 ms stopped a leader for a tenth of
- * a second while a new member got a snapshot on the same machine. Alone it takes a little longer, and never longer than that.
+ * Tunes V8's garbage collector for short pauses in a master. Parallel collection blocks the event
+ * loop until every helper thread has run, which takes long on an oversubscribed machine.
+ * Single-threaded collection is slightly slower but predictable.
  */
 import { constants, type PerformanceEntry, PerformanceObserver } from "node:perf_hooks";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
 
-/** To be called before there is much in the heap. */
+/** Disables parallel garbage collection. Call this at startup, while the heap is small. */
 export function collectAlone(): void {
   setFlagsFromString("--no-parallel-scavenge");
-  // The next collection would wait for the thread that frees the buffers of the last one.
+  // Otherwise a collection waits for the thread that frees the previous one's buffers.
   setFlagsFromString("--no-concurrent-array-buffer-sweeping");
-  // What is young and alive has to be copied. With half of the young objects at a time, in the place of four fifths, that is over sooner
-  // where rows live on; with less, calls that are in flight would outlive two collections, and get old.
+  // Scavenge when the young generation is 50% full instead of 80%, so each pause copies less. A
+  // lower threshold would promote in-flight requests to the old generation.
   setFlagsFromString("--minor-gc-task-trigger=50");
-  // The last step of a full collection stops the loop too. Rows are small and alike, so new ones fill the gaps that old ones leave, and
-  // nothing need be moved. (Marking stays shared: V8 does not survive a change of that while it runs.)
+  // Skip heap compaction, which also pauses the loop: rows are small and uniform, so new ones fill
+  // the gaps. Marking stays parallel because changing that flag at run time crashes V8.
   setFlagsFromString("--no-compact");
   setFlagsFromString("--no-parallel-compaction");
   setFlagsFromString("--no-parallel-pointer-update");
 }
 
-/** Up to here a heap is small: the code of a master takes 16 MiB. */
+/** Heaps below this size count as small. The master's code alone takes 16 MiB. */
 const smallHeapBytes = 48 * 1024 * 1024;
 
 /**
- * A full collection is what stops the loop longest, and V8 makes one for each 10 MiB that come to a small heap, be it in Buffers: once a
- * second under load. From now on a small heap grows to four times what is alive in it; a large one is left to V8.
+ * Makes full collections rarer by letting a small heap grow to four times its live size. By
+ * default, V8 collects a small heap after every 10 MiB of allocation, including Buffers.
  */
 export function collectSeldom(): void {
   let wasSmall = false;

@@ -1,12 +1,13 @@
 /**
- * What the leader does by itself, a bounded step at a time: ends expired sessions and silent workers, takes the duty from
- * holders that lost their copies, takes extents away that count no more, and tells workers to drop block files that nothing names.
- * Lives as long as one leader term.
+ * The leader's periodic cleanup, in bounded steps: declares silent workers lost, checks holders,
+ * closes expired sessions, revokes recalled leases, deletes obsolete extents and drops orphaned
+ * block files. Runs for one leader term.
  *
  * Invariants
- * 1. State changes by explicit commands alone; each step looks at the state afresh.
- * 2. A worker is declared lost only after silence of `workerTimeoutMs` since it was seen to live in this leader term.
- * 3. A block file is dropped at a worker only when the applied state names it nowhere and has applied its write id.
+ * 1. State changes only through explicit commands, and each step re-reads the state.
+ * 2. A worker is declared lost only after `workerTimeoutMs` of silence within this leader term.
+ * 3. A block file is dropped only if the applied state is past its write id and does not reference
+ *    it.
  */
 import { type Clock, timeoutSignal } from "../../lib/clock.ts";
 import {
@@ -31,23 +32,23 @@ import type { Locations } from "../workers/locations.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 
-const everyMs = 500;
-/** Most things that one step of one kind takes on. */
+const intervalMs = 500;
+/** Maximum items that one cleanup task reads at a time. */
 const stepLimit = 500;
-/** Sessions and leases that end with one entry, which all masters apply in one turn: what each holds ends with it. */
+/** Sessions and leases ended per log entry. Small, because applying it blocks the event loop. */
 const sessionsPerEntry = 16;
 const leasesPerEntry = 64;
-/** How long the holder of a recalled lease has to publish what it wrote, in cluster time. */
+/** Time that a client has to commit its writes after a lease recall, in cluster time. */
 const recallGraceMs = 5000;
-/** Most commands in a row that take extents away; the rest has its turn then. */
+/** Maximum consecutive `clearExtents` commands before the other tasks run. */
 const clearingSteps = 200;
-/** Inodes whose block files are compared with the state in one go, and how often that is done in one step. */
+/** Inodes per batch of the orphan scan, and batches per step. */
 const sweepLimit = 200;
 const sweepsPerStep = 10;
-/** Of one go, where a file has very many. */
+/** Maximum replicas per batch, for files that have very many. */
 const maxSweptReplicas = 1000;
 
-interface Copy {
+interface Replica {
   readonly worker: WorkerId;
   readonly inode: InodeId;
   readonly writeId: WriteId;
@@ -72,8 +73,8 @@ export interface HousekeepingOptions {
 export class Housekeeping {
   readonly #options: HousekeepingOptions;
   readonly #holders: HolderCheck;
-  #sweep: Iterator<readonly Copy[], void> | undefined;
-  /** Since when workers are known to live in this leader term: who has just registered was not heard of yet. Monotonic. */
+  #sweep: Iterator<readonly Replica[], void> | undefined;
+  /** Monotonic time at which each worker was first seen live in this leader term. */
   #liveSinceMs: ReadonlyMap<WorkerId, number> = new Map();
   /** Workers that have not answered the last request to drop orphans. */
   readonly #dropping = new Set<WorkerId>();
@@ -82,8 +83,8 @@ export class Housekeeping {
     this.#options = options;
     this.#holders = new HolderCheck({ ...options, propose: (commands) => this.#propose(commands) });
     void repeatWhileLeading(options, {
-      operation: "Cannot keep house",
-      pauseMs: everyMs,
+      operation: "Cannot run housekeeping",
+      pauseMs: intervalMs,
       step: () => this.#step(),
     });
   }
@@ -108,7 +109,7 @@ export class Housekeeping {
       return now - since > workerTimeoutMs;
     });
     if (silent.length === 0) return;
-    // Who registers anew begins anew.
+    // Restart the timeout if the worker registers again.
     for (const { id } of silent) liveSinceMs.delete(id);
     logger.warn({ workers: silent.map(({ id }) => id) }, "workers are lost");
     await this.#propose(silent.map(({ id }) => ({ kind: "workerLost", worker: id })));
@@ -117,25 +118,25 @@ export class Housekeeping {
   async #closeExpiredSessions(): Promise<void> {
     const { reader, leadership } = this.#options;
     const now = leadership.clusterTimeMs();
-    const isOver = (session: Session | undefined) =>
+    const isExpired = (session: Session | undefined) =>
       session !== undefined && (session.closing || session.expiresAtMs <= now);
     let after: SessionId | undefined;
     for (;;) {
       const page = await sessionsPage(reader, { after, limit: stepLimit });
-      const over = page.filter(({ session }) => isOver(session)).map(({ id }) => id);
-      for (let from = 0; from < over.length; from += sessionsPerEntry) {
-        // While others were closed it may have been heard of one.
-        const some = over
+      const expired = page.filter(({ session }) => isExpired(session)).map(({ id }) => id);
+      for (let from = 0; from < expired.length; from += sessionsPerEntry) {
+        // Recheck: a session may have been renewed while earlier batches were closed.
+        const batch = expired
           .slice(from, from + sessionsPerEntry)
-          .filter((id) => isOver(sessionOf(reader, id)));
-        await this.#propose(some.map((session) => ({ kind: "closeSession", session })));
+          .filter((id) => isExpired(sessionOf(reader, id)));
+        await this.#propose(batch.map((session) => ({ kind: "closeSession", session })));
       }
       if (page.length < stepLimit) return;
       after = page[page.length - 1]!.id;
     }
   }
 
-  /** Ends leases whose holders were asked to let go and did not. */
+  /** Revokes recalled leases that were not released within the grace period. */
   async #fenceLeases(): Promise<void> {
     const { reader, leadership, logger } = this.#options;
     const now = leadership.clusterTimeMs();
@@ -143,7 +144,10 @@ export class Housekeeping {
     for (const inode of await recalledPage(reader, stepLimit)) {
       const lease = inodeOf(reader, inode)?.lease;
       if (lease?.recalledAtMs === undefined || lease.recalledAtMs + recallGraceMs > now) continue;
-      logger.info({ inode, session: lease.session }, "a recalled lease was not let go");
+      logger.info(
+        { inode, session: lease.session },
+        "revoking a recalled lease that was not released",
+      );
       commands.push({ kind: "fenceLease", inode, writeId: lease.writeId });
     }
     for (let from = 0; from < commands.length; from += leasesPerEntry) {
@@ -151,7 +155,7 @@ export class Housekeeping {
     }
   }
 
-  /** Takes extents away that count no more: one small command at a time, so that others get in between. */
+  /** Deletes obsolete extents with small commands, so that other requests can interleave. */
   async #clearExtents(): Promise<void> {
     for (let steps = 0; steps < clearingSteps; ) {
       const waiting = await clearingsPage(this.#options.reader, stepLimit);
@@ -163,7 +167,7 @@ export class Housekeeping {
     }
   }
 
-  /** Goes on with the walk over all block files that workers reported. */
+  /** Advances the scan of reported block files and drops the unreferenced ones. */
   async #dropOrphans(): Promise<void> {
     const { reader, locations, dispatcher, leaderTerm, logger } = this.#options;
     this.#sweep ??= replicasIn(locations);
@@ -190,14 +194,14 @@ export class Housekeeping {
           { only: worker, urgent: true },
           AbortSignal.any([leaderTerm.signal, timeoutSignal(30_000)]),
         )
-        // They are found again by the next walk.
+        // After a failure, the next scan finds these orphans again.
         .catch(() => undefined)
         .finally(() => this.#dropping.delete(worker));
     }
   }
 
-  /** Those of which the state knows nothing. Most are of files that nobody has asked for lately. */
-  async #orphansAmong(replicas: readonly Copy[]): Promise<readonly Copy[]> {
+  /** Returns the unreferenced replicas. Prefetches their rows, which are rarely cached. */
+  async #orphansAmong(replicas: readonly Replica[]): Promise<readonly Replica[]> {
     const { reader } = this.#options;
     const rows = replicas.flatMap(({ inode, writeId }) => [
       blockFileKey(inode, writeId),
@@ -217,13 +221,13 @@ export class Housekeeping {
   }
 }
 
-/** All that workers reported, some at a time. */
-function* replicasIn(locations: Locations): Generator<readonly Copy[], void> {
-  let replicas: Copy[] = [];
+/** Yields all reported replicas in batches. */
+function* replicasIn(locations: Locations): Generator<readonly Replica[], void> {
+  let replicas: Replica[] = [];
   let inodes = 0;
   for (const inode of locations.inodes()) {
     if (inode !== undefined) {
-      for (const options of locations.blockFilesOf(inode)) replicas.push({ inode, ...options });
+      for (const blockFile of locations.blockFilesOf(inode)) replicas.push({ inode, ...blockFile });
       while (replicas.length > maxSweptReplicas) yield replicas.splice(0, maxSweptReplicas);
       if (++inodes % sweepLimit !== 0) continue;
     }

@@ -1,4 +1,4 @@
-/** What a master does only while it leads: made at the start of a leader term, gone at its end. */
+/** Wires up the leader-only services, which start and stop with each leader term. */
 import { type Clock, sleepOn, timeoutSignal } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
@@ -42,13 +42,13 @@ import { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import { WritebackDelay } from "../writeback/coalescing.ts";
 
-/** How often it is looked whether a worker was heard of. */
-const hearingMs = 200;
-/** How long a worker that is silent is expected back, to hold jobs to limits. */
-const backMs = 30_000;
-/** How long workers have to drop copies. */
+/** Polling interval while waiting for a worker's first heartbeat. */
+const heartbeatPollMs = 200;
+/** How long to expect the return of a silent worker that can enforce job resource limits. */
+const returnTimeoutMs = 30_000;
+/** Timeout for workers to drop replicas. */
 const dropTimeoutMs = 30_000;
-/** Spilling starts when this part of a worker's tiers cannot be evicted. */
+/** Spilling starts when this fraction of a worker's capacity cannot be evicted. */
 const spillWatermark = 0.75;
 
 export interface LeaderServicesOptions {
@@ -89,7 +89,7 @@ export class LeaderServices {
     const { proposer, leadership, locations, registry, moves } = options;
     const { workerTimeoutMs } = config.master;
     const propose = proposer.propose.bind(proposer);
-    /** Whether half of some worker's room is taken by what it may not drop. */
+    /** True if dirty data fills more than half of any worker's capacity. */
     const isCrowded = () =>
       workersOf(reader).some(
         ({ id, state, tiers }) => state === "live" && registry.dirtyBytes(id) > quotaOf(tiers) / 2,
@@ -154,20 +154,20 @@ export class LeaderServices {
         ),
       mayResume: async (worker) => {
         const isLive = () => workerOf(reader, worker)?.state === "live";
-        // A master that has just begun has yet to hear of it; who stays silent is lost soon.
+        // After a master restart, wait until the worker sends a heartbeat or is declared lost.
         while (
           isLive() &&
           registry.lastHeardMs(worker) === undefined &&
           !leaderTerm.signal.aborted
         ) {
-          await sleepOn(clock, hearingMs, leaderTerm.signal);
+          await sleepOn(clock, heartbeatPollMs, leaderTerm.signal);
         }
         return isLive();
       },
       hosts: () => jobHosts(reader, registry),
       expectsLimits: () =>
         workersOf(reader).some(
-          ({ id }) => registry.limitsJobs(id) && registry.silentMs(id) < backMs,
+          ({ id }) => registry.limitsJobs(id) && registry.silentMs(id) < returnTimeoutMs,
         ),
       untilMayRun: (lineage) => this.checkpoints.untilMayRun(lineage),
       mayGetSpace: () => this.checkpoints.mayMakeSpace(),
@@ -216,13 +216,13 @@ export class LeaderServices {
     });
     const load = (directory: InodeId, signal: AbortSignal) => this.loader.load(directory, signal);
     new PolicySchedule({ reader, propose, leaderTerm, clock, logger });
-    const answering = () =>
+    const reachable = () =>
       workersOf(reader).filter(({ id, state }) => state === "live" && registry.silentMs(id) < 3000);
-    const staying = () => answering().filter(({ draining }) => draining !== true);
-    // What lies on a disk that hangs may never be told.
+    const staying = () => reachable().filter(({ draining }) => draining !== true);
+    // A worker with a hung disk may never complete its block report.
     const hangs = (id: WorkerId) => registry.disks(id)?.failing.some((each) => each.hangs) === true;
     const isInformed = () =>
-      answering().every(({ id }) => registry.hasToldAll(id, leaderTerm.term) || hangs(id));
+      reachable().every(({ id }) => registry.hasToldAll(id, leaderTerm.term) || hangs(id));
     const run = dispatcher.run.bind(dispatcher);
     const copiers = () => staying().map(({ id }) => id);
     const copying = { reader, propose, run, workers: copiers, leaderTerm, clock, logger };
@@ -308,7 +308,7 @@ export class LeaderServices {
     const isShortOfSpace = ({ id, tiers }: Worker) =>
       registry.isFull(id) || registry.dirtyBytes(id) > spillWatermark * quotaOf(tiers);
     const shortOfSpace = () =>
-      answering()
+      reachable()
         .filter(isShortOfSpace)
         .map(({ id }) => id);
     const spilling = { reader, propose, run, registry, shortOfSpace, leaderTerm, clock, logger };
@@ -361,7 +361,7 @@ function quotaOf(tiers: Worker["tiers"]): number {
   return tiers.reduce((sum, { quotaBytes }) => sum + quotaBytes, 0);
 }
 
-/** The workers that run jobs: live, not drained, and heard of lately. */
+/** Returns the workers that can run jobs: live, not draining, and with a recent heartbeat. */
 export function jobHosts(reader: StateReader, registry: WorkerRegistry): JobHost[] {
   return workersOf(reader)
     .filter(({ id }) => isStaying(reader, id) && registry.silentMs(id) < 3000)

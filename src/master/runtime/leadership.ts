@@ -1,11 +1,11 @@
 /**
- * Whether this master leads, and since when it may act as the leader: it does so only once it has applied the no-op of
- * its own term (only then it has seen all that earlier leaders did) and the cluster has its first command. Also the cluster's own time, which the leader
- * makes from the last applied value and its monotonic clock.
+ * Tracks whether this master may act as leader. It may once the cluster is bootstrapped and it has
+ * applied its own term's no-op, which implies that it has applied all earlier entries. Also
+ * provides cluster time: the last applied value, advanced by the leader's monotonic clock.
  *
  * Invariants
  * 1. A leader term's signal is aborted as soon as the term or the role changes.
- * 2. Cluster time never goes back, and stands still while nobody leads.
+ * 2. Cluster time never decreases, and does not advance while there is no leader.
  */
 import { setMaxListeners } from "node:events";
 import type { Clock } from "../../lib/clock.ts";
@@ -18,17 +18,17 @@ import { abortError } from "./signals.ts";
 
 const bootstrapPauseMs = 100;
 /**
- * How long a call waits here while nobody is known to lead. Most elections are over by then, and the call goes on at once
- * to who won, without its client asking one master after the other in vain.
+ * How long a call is held while no leader is known. Most elections finish sooner, so the client is
+ * redirected straight to the winner instead of polling every master.
  */
 const electionHoldMs = 500;
 
 /** One term of leadership, from the applied no-op to its end. */
 export interface LeaderTerm {
   readonly term: number;
-  /** Aborted when leadership ends, with what is to be answered to whoever waits. */
+  /** Aborted when leadership ends. The reason is the error to return to waiting callers. */
   readonly signal: AbortSignal;
-  /** Monotonic time of its start. */
+  /** Monotonic start time. */
   readonly sinceMs: number;
 }
 
@@ -39,14 +39,14 @@ export class Leadership {
   readonly #isBootstrapped: () => boolean;
   readonly #onEmpty: () => boolean;
   readonly #onLeaderTerm: (leaderTerm: LeaderTerm) => void;
-  /** The term in which the first command was proposed. */
+  /** The term in which the bootstrap command was proposed. */
   #bootstrapTerm = 0;
   #status: RaftStatus | undefined;
   #appliedTerm = 0;
   #leaderTerm:
     | { leaderTerm: LeaderTerm; controller: AbortController; clusterTimeMs: number }
     | undefined;
-  /** Who waits for the leader term to begin, or for the role to be lost. */
+  /** Callbacks waiting for a change of leadership. */
   readonly #waiting = new Set<() => void>();
   readonly #released = new RateLimitedCalls();
 
@@ -55,11 +55,11 @@ export class Leadership {
     logger: Logger;
     /** Cluster time of the last applied entry. */
     lastClusterTimeMs: () => number;
-    /** Whether the first command was applied. */
+    /** Whether the bootstrap command has been applied. */
     isBootstrapped: () => boolean;
-    /** This master leads a cluster without state: the first command is to be proposed. False: it could not be. */
+    /** Proposes the bootstrap command for an empty cluster. Returns false if it was rejected. */
     onEmpty: () => boolean;
-    /** A leader term began: services of the leader start. */
+    /** Called when a leader term begins. */
     onLeaderTerm: (leaderTerm: LeaderTerm) => void;
   }) {
     this.#clock = options.clock;
@@ -70,7 +70,7 @@ export class Leadership {
     this.#onLeaderTerm = options.onLeaderTerm;
   }
 
-  /** Takes what consensus says of this node. */
+  /** Handles a change of this node's Raft status. */
   update(status: RaftStatus): void {
     this.#status = status;
     const running = this.#leaderTerm;
@@ -83,11 +83,11 @@ export class Leadership {
       running.controller.abort(this.error());
     }
     this.#begin();
-    // Who waits looks again: at a leader term that has begun, or at another leader.
+    // Wake the waiters: this master or another one may have become leader.
     this.#release();
   }
 
-  /** Takes the term of an entry that was just applied. */
+  /** Records the term of an entry that was just applied. */
   applied(term: number): void {
     if (term === this.#appliedTerm && this.#leaderTerm !== undefined) return;
     this.#appliedTerm = term;
@@ -103,19 +103,18 @@ export class Leadership {
     return this.#status?.leaderRpcAddress;
   }
 
-  /** The leader term that is on, if this master leads and is ready to. */
+  /** The current leader term, if this master is the leader and is ready. */
   get leaderTerm(): LeaderTerm | undefined {
     return this.#leaderTerm?.leaderTerm;
   }
 
-  /** What to answer to a call that only the leader serves. */
+  /** Returns the `NotLeader` error for a leader-only call. */
   error(): WeirError {
     return notLeader(this.#status?.role === "leader" ? undefined : this.leaderAddress);
   }
 
   /**
-   * Resolves with the leader term as soon as this master may act as the leader. While nobody is known to lead it waits a little
-   * for the election.
+   * Returns the leader term once this master may act as leader. Waits briefly for an election.
    * @throws WeirError `NotLeader`, or the signal's reason
    */
   async whenLeading(signal: AbortSignal): Promise<LeaderTerm> {
@@ -125,7 +124,7 @@ export class Leadership {
       if (this.#status?.role !== "leader") {
         untilMs ??= this.#clock.monotonicMs() + electionHoldMs;
         const leftMs = untilMs - this.#clock.monotonicMs();
-        if (!this.#mayComeToLead || leftMs <= 0) throw this.error();
+        if (!this.#mayBecomeLeader || leftMs <= 0) throw this.error();
         await this.#change(signal, leftMs);
       } else {
         await this.#change(signal, undefined);
@@ -134,15 +133,16 @@ export class Leadership {
   }
 
   /**
-   * RPC address of the leader, as soon as one is known that is not at `address`; after `longestMs` what is known then.
+   * Waits for a leader other than `address` and returns its RPC address. After `timeoutMs`, returns
+   * the currently known leader, if any.
    * @throws WeirError the signal's reason
    */
   async otherLeader(
     address: string,
-    longestMs: number,
+    timeoutMs: number,
     signal: AbortSignal,
   ): Promise<string | undefined> {
-    const untilMs = this.#clock.monotonicMs() + longestMs;
+    const untilMs = this.#clock.monotonicMs() + timeoutMs;
     for (;;) {
       const known = this.leaderAddress;
       const leftMs = untilMs - this.#clock.monotonicMs();
@@ -151,8 +151,8 @@ export class Leadership {
     }
   }
 
-  /** A member of a cluster in which nobody leads: the next leader may be this one. */
-  get #mayComeToLead(): boolean {
+  /** True if this master is a member and no leader is known, so it may win the election. */
+  get #mayBecomeLeader(): boolean {
     const status = this.#status;
     return (
       status?.stage === "member" &&
@@ -161,23 +161,23 @@ export class Leadership {
     );
   }
 
-  /** Resolves when who waits is to look again, or after `longestMs`. */
-  #change(signal: AbortSignal, longestMs: number | undefined): Promise<void> {
+  /** Resolves at the next status change, or after `timeoutMs`. */
+  #change(signal: AbortSignal, timeoutMs: number | undefined): Promise<void> {
     return new Promise((resolve, reject) => {
-      const look = () => {
+      const wake = () => {
         cancel();
         signal.removeEventListener("abort", onAbort);
         resolve();
       };
       const forget = () => {
-        this.#waiting.delete(look);
+        this.#waiting.delete(wake);
       };
       const cancel =
-        longestMs === undefined
+        timeoutMs === undefined
           ? () => undefined
-          : this.#clock.after(longestMs, () => {
+          : this.#clock.after(timeoutMs, () => {
               forget();
-              look();
+              wake();
             });
       const onAbort = () => {
         cancel();
@@ -189,11 +189,11 @@ export class Leadership {
         return;
       }
       signal.addEventListener("abort", onAbort, { once: true });
-      this.#waiting.add(look);
+      this.#waiting.add(wake);
     });
   }
 
-  /** Cluster time in milliseconds; while this master does not leader term, that of the last applied entry. */
+  /** Returns cluster time in milliseconds. Followers return that of the last applied entry. */
   clusterTimeMs(): number {
     const applied = this.#lastClusterTimeMs();
     const running = this.#leaderTerm;
@@ -202,7 +202,7 @@ export class Leadership {
     return Math.max(applied, running.clusterTimeMs + elapsedMs);
   }
 
-  /** Ends the leader term because the process stops. */
+  /** Ends the leader term at shutdown. */
   stop(): void {
     const running = this.#leaderTerm;
     this.#leaderTerm = undefined;
@@ -227,7 +227,7 @@ export class Leadership {
       return;
     }
     const controller = new AbortController();
-    // Everything that the leader has in flight listens to it.
+    // Every in-flight leader operation listens to this signal.
     setMaxListeners(0, controller.signal);
     const leaderTerm: LeaderTerm = {
       term: status.term,

@@ -1,10 +1,10 @@
 /**
- * The state machine as the consensus host drives it: applies committed entries to the store, tells what they did, and
- * hands out snapshots.
+ * Connects the state machine to Raft: applies committed entries to the metastore, publishes their
+ * results, and creates and installs snapshots.
  *
  * Invariants
- * 1. Entries are applied in order, each once; the store's applied index moves with each, whatever its kind.
- * 2. State changes nowhere else.
+ * 1. Entries are applied in order, exactly once. Every kind of entry advances the applied index.
+ * 2. No other code changes the replicated state.
  */
 import { randomInt } from "node:crypto";
 import { decode } from "../../lib/codec/schema.ts";
@@ -22,7 +22,7 @@ import { rowsOf } from "../metastore/snapshot/state-snapshot.ts";
 import type { Metastore } from "../metastore/types.ts";
 import { abortError } from "./signals.ts";
 
-/** What is told of each entry, right after it was applied. `payload` and `applied` are of a command alone. */
+/** Emitted after each entry is applied. Only command entries have `payload` and `applied`. */
 export interface AppliedEvent {
   readonly index: number;
   readonly term: number;
@@ -36,7 +36,7 @@ export class MachineHost implements StateMachineHost {
   readonly #onInstalled: (index: number) => void;
   #newNames = new NewNames(randomInt(2 ** 32));
   #appliedTerm: number;
-  /** Who waits for an index to be applied. */
+  /** Callers waiting for an index to be applied. */
   #waiting: { readonly index: number; readonly resolve: () => void }[] = [];
   readonly #reached = new RateLimitedCalls();
 
@@ -60,7 +60,7 @@ export class MachineHost implements StateMachineHost {
     return this.#appliedTerm;
   }
 
-  /** The last committed configuration, and the index of its entry; its bytes are the caller's to read, not to change. */
+  /** Returns the last committed configuration and its index. Do not modify the payload. */
   configuration(): { readonly index: number; readonly payload: Uint8Array } | undefined {
     return this.#metastore.read(storedConfiguration, configurationKey);
   }
@@ -72,7 +72,7 @@ export class MachineHost implements StateMachineHost {
         continue;
       }
       const payload = decode(entryPayload, entry.payload, "entry");
-      // Most entries scan nothing, and find all rows in the heap: then the next one is applied in the same turn.
+      // Await only if rows must be read from disk. Most entries are applied synchronously.
       const ahead = new RowsAhead(payload);
       const reading = this.#metastore.readAhead(ahead.named());
       if (reading !== undefined) await reading;
@@ -112,7 +112,7 @@ export class MachineHost implements StateMachineHost {
     });
   }
 
-  /** What of the log is on disk as state. */
+  /** Returns the last entry whose effects are durable in the metastore. */
   flushedIndex(): { index: number; term: number } {
     return { index: this.#metastore.flushedIndex, term: this.#metastore.flushedTerm };
   }
@@ -131,7 +131,7 @@ export class MachineHost implements StateMachineHost {
     { index, term, hash, isFiles }: SnapshotMeta,
     chunks: AsyncIterable<Uint8Array>,
   ): Promise<void> {
-    // What was learned is of the state that goes. Nothing is applied until the other one is there.
+    // The name filter describes the old state. No entry is applied during the installation.
     this.#newNames = new NewNames(randomInt(2 ** 32));
     if (isFiles === true) await this.#metastore.installFiles(index, term, chunks, hash);
     else await this.#metastore.install(index, term, rowsOf(chunks), hash);
@@ -147,7 +147,7 @@ export class MachineHost implements StateMachineHost {
     return { index, term, payload, applied };
   }
 
-  /** An entry without commands. What becomes of the members is kept, so that snapshots carry it. */
+  /** Applies a non-command entry. Membership is stored so that snapshots include it. */
   #skip({ index, term, kind, payload: configuration }: Entry): AppliedEvent {
     if (kind === "configuration") {
       const payload = new Uint8Array(configuration);

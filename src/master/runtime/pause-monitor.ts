@@ -1,33 +1,33 @@
 /**
- * How long this process went without a turn of its event loop: in a pause no heartbeat leaves and no call is answered.
- * The longest one of the last seconds is kept, for those who look now and then.
+ * Measures the longest recent event loop pause, during which no heartbeat or response is sent.
  *
- * On a machine with more threads that want to run than processors most of a pause is waiting for one; and the host of a virtual
- * machine may stop all of it for a tenth of a second. That part is more processors' work to mend, not this code's: a pause is told with
- * it and without it.
+ * On an oversubscribed machine or a VM, most of a pause can be run queue wait or steal time, which
+ * this process cannot avoid. Pauses are therefore reported with and without that time.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { type ProcessorWaits, processorWaits } from "./cpu-waits.ts";
 
-/** Between two looks; a pause may be told shorter by so much. To look often is most of what would wake an idle master. */
-const everyMs = { watched: 5, unwatched: 50 };
-/** What the host takes is told apart from work as finely as this. */
+/**
+ * Sampling interval, which bounds the error. Longer when unwatched, to let an idle master sleep.
+ */
+const intervalMs = { watched: 5, unwatched: 50 };
+/** The granularity at which steal time is attributed to pauses. */
 const windowMs = 100;
 const rememberedMs = 2500;
 
 interface Window {
   readonly beganMs: number;
-  /** When it began. */
+  /** Per-CPU steal time at the start of the window. */
   readonly stolenMs: readonly number[];
   pauseMs: number;
-  /** Without the time in the queue of a processor. */
+  /** The longest pause, excluding run queue wait. */
   turnMs: number;
 }
 
 export class Pauses {
   readonly #clock: Clock;
   readonly #waits: ProcessorWaits;
-  /** The one in flight is the last. A pause belongs to that in which it began. */
+  /** Oldest first. A pause counts towards the window in which it began. */
   readonly #windows: Window[] = [];
   #askedMs = Number.NEGATIVE_INFINITY;
   #cancel: () => void;
@@ -37,18 +37,18 @@ export class Pauses {
     this.#waits = waits;
     const nowMs = clock.monotonicMs();
     this.#openWindow(nowMs);
-    this.#cancel = this.#look(nowMs, waits.queuedMs());
+    this.#cancel = this.#sample(nowMs, waits.queuedMs());
   }
 
-  /** Of the last two to three seconds, in whole milliseconds. Who asks again within that time is told more exactly. */
+  /** The longest pause of the last two to three seconds. Reading it raises the sampling rate. */
   get longestMs(): number {
     this.#askedMs = this.#clock.monotonicMs();
     return Math.round(Math.max(...this.#windows.map(({ pauseMs }) => pauseMs)));
   }
 
   /**
-   * The same without what the thread waited for a processor, nor what the host took of one at about that time. Since that is told
-   * late, a turn counts when two more windows have begun.
+   * Like `longestMs`, but excluding run queue wait and steal time. Ignores the latest two windows,
+   * because the kernel reports steal time late.
    */
   get longestTurnMs(): number {
     const turns = this.#windows.slice(0, -2).map(({ turnMs, stolenMs }, place) => {
@@ -63,8 +63,9 @@ export class Pauses {
     this.#waits.close();
   }
 
-  #look(beforeMs: number, queuedBeforeMs: number): () => void {
-    const inMs = beforeMs - this.#askedMs < rememberedMs ? everyMs.watched : everyMs.unwatched;
+  #sample(beforeMs: number, queuedBeforeMs: number): () => void {
+    const inMs =
+      beforeMs - this.#askedMs < rememberedMs ? intervalMs.watched : intervalMs.unwatched;
     return this.#clock.after(inMs, () => {
       const nowMs = this.#clock.monotonicMs();
       const queuedMs = this.#waits.queuedMs();
@@ -73,11 +74,11 @@ export class Pauses {
       window.pauseMs = Math.max(window.pauseMs, pauseMs);
       window.turnMs = Math.max(window.turnMs, pauseMs - (queuedMs - queuedBeforeMs));
       if (nowMs - window.beganMs >= windowMs) this.#openWindow(nowMs);
-      this.#cancel = this.#look(nowMs, queuedMs);
+      this.#cancel = this.#sample(nowMs, queuedMs);
     });
   }
 
-  /** Windows are forgotten by their number: by their age a long pause would be gone as soon as it is over. */
+  /** Windows expire by count. Expiring by age would discard a long pause as soon as it ends. */
   #openWindow(beganMs: number): void {
     this.#windows.push({ beganMs, stolenMs: this.#waits.stolenMs(), pauseMs: 0, turnMs: 0 });
     if (this.#windows.length > rememberedMs / windowMs) this.#windows.shift();

@@ -1,13 +1,13 @@
 /**
- * From requests to entries and back: all requests that arrive between two turns of the consensus become one entry, and
- * each gets its results when the entry has been applied.
+ * Group commit: batches the requests that arrive between two Raft iterations into log entries, and
+ * returns each request's results once its entry is applied.
  *
  * Invariants
- * 1. A request is answered from an applied entry at the (index, term) that it was proposed at, or with an error that
- *    says whether it may still be applied.
+ * 1. A request gets the results of the entry applied at the (index, term) where it was proposed, or
+ *    an error that states whether it may still be applied.
  * 2. An entry that another term has overwritten was not applied.
- * 3. Cluster time of the entries proposed here never goes back.
- * 4. Requests about the extents of one file are in different entries.
+ * 3. The cluster time of proposed entries never decreases.
+ * 4. Requests that touch the extents of the same file go into different entries.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -21,25 +21,22 @@ import type { AppliedEvent } from "./machine-host.ts";
 import type { Leadership } from "./leadership.ts";
 import { abortError } from "./signals.ts";
 
-/** Largest entry, in bytes: one that is larger delays heartbeats and other entries. */
+/** Maximum entry size. Larger entries would delay heartbeats and other entries. */
 const maxEntryBytes = 1024 * 1024;
-/**
- * Requests are put into one entry up to so many commands; one alone may have more. An entry is applied in one turn of the
- * event loop: these take some milliseconds.
- */
+/** Commands per batch, which bounds how long applying it blocks. One request may exceed this. */
 const commandsPerGroup = 128;
-/** How long the fate of an entry is awaited after leadership was lost: the next leader decides it within moments. */
+/** How long to wait, after losing leadership, for the next leader to decide pending entries. */
 const undecidedMs = 3000;
-/** How often it is tried to propose what is held while the leadership is handed over. */
+/** Retry interval for requests held during a leadership transfer. */
 const heldMs = 10;
 
 export interface Outcome {
-  /** What the answer reflects: the place of the request's first command, at its first execution. */
+  /** Log position of the request's first command when it was first executed. */
   readonly position: Position;
   readonly results: readonly CommandResult[];
 }
 
-/** An entry whose fate is not known yet. */
+/** A proposed entry whose outcome is not known yet. */
 interface Undecided {
   readonly term: number;
   readonly requests: readonly Waiting[];
@@ -47,7 +44,7 @@ interface Undecided {
 
 interface Waiting {
   readonly request: Request;
-  /** Who waits for the answer. */
+  /** Shows whether the caller has cancelled the request. */
   readonly caller: { readonly aborted: boolean };
   resolve(outcome: Outcome): void;
   reject(error: WeirError): void;
@@ -62,26 +59,25 @@ export class Proposer {
   readonly #isHandingOver: () => boolean;
   readonly #beforeTurn: (callback: () => void) => void;
   readonly #flushArrived = () => this.#flush();
-  /** Arrived since the last turn of the consensus. */
+  /** Requests received since the last Raft iteration. */
   #arrived: Waiting[] = [];
-  /** Proposed and not decided, by log index. */
+  /** Pending entries by log index. */
   readonly #undecided = new PassingMap<number, Undecided>();
-  /** Refused since this master is about to lead no more: answered with who does, or proposed if it stays. */
+  /** Requests held during a leadership transfer: redirected if it succeeds, else proposed. */
   #held: Waiting[] = [];
   #lastClusterTimeMs = 0;
-  /** Requests of clients, since the start. */
   #requestsTaken = 0;
 
   constructor(options: {
     clock: Clock;
     leadership: Leadership;
     propose: (payload: Uint8Array) => { index: number; term: number };
-    /** The file whose extents a command looks at. */
+    /** Returns the file whose extents a command accesses. */
     contentOf: (command: Command) => InodeId | undefined;
     isMetastoreFull: () => boolean;
-    /** The leadership is on its way to another master: nothing is taken meanwhile. */
+    /** Whether a leadership transfer is in progress, during which Raft rejects proposals. */
     isHandingOver: () => boolean;
-    /** Calls back once what has arrived was read, right before the consensus takes its turn. */
+    /** Schedules a callback after pending input is read and before the next Raft iteration. */
     beforeTurn: (callback: () => void) => void;
   }) {
     this.#clock = options.clock;
@@ -93,28 +89,31 @@ export class Proposer {
     this.#beforeTurn = options.beforeTurn;
   }
 
-  /** How many requests of clients were taken to be proposed. */
+  /** Number of client requests accepted since startup. */
   get requestsTaken(): number {
     return this.#requestsTaken;
   }
 
   /**
-   * Proposes a request and resolves when it has been applied; a caller that has gone before it was proposed is passed
-   * over. Otherwise nothing ends the wait but the fate of the entry: the caller's deadline is not looked at.
-   * @throws WeirError `NotLeader`, `Busy`, `DiskFull`, `InvalidArgument` (too large): nothing was applied; `Unavailable`
-   *   with outcome `unknown`
+   * Proposes a request and resolves when it is applied. A request cancelled before the proposal is
+   * dropped. After that, the caller's deadline is ignored.
+   * @throws WeirError `NotLeader`, `Busy`, `DiskFull` or `InvalidArgument` (too large) if nothing
+   *   was applied; `Unavailable` with outcome `unknown`
    */
   enqueue(request: Request, caller: { readonly aborted: boolean }): Promise<Outcome> {
     return new Promise<Outcome>((resolve, reject) => {
       if (request.commands.length > maxCommandsPerEntry) {
         throw new WeirError(
           "InvalidArgument",
-          `Cannot take a request of ${String(request.commands.length)} commands: wanted at most ${String(maxCommandsPerEntry)}`,
+          `Cannot accept a request of ${String(request.commands.length)} commands: expected at most ${String(maxCommandsPerEntry)}`,
         );
       }
       if (this.#leadership.leaderTerm === undefined) throw this.#leadership.error();
       if (this.#isMetastoreFull()) {
-        throw new WeirError("Busy", "Cannot take a command: the disk is behind with the state");
+        throw new WeirError(
+          "Busy",
+          "Cannot accept a command: metastore writes to disk are falling behind",
+        );
       }
       if (request.session !== 0) this.#requestsTaken++;
       this.#arrived.push({ request, caller, resolve, reject });
@@ -123,13 +122,12 @@ export class Proposer {
   }
 
   /**
-   * As `enqueue`, but waits for the leader term to begin, and no longer than until `signal` is aborted: the fate of the request
-   * is unknown then.
+   * Like `enqueue`, but waits for the leader term to begin, and stops when `signal` is aborted.
    * @throws WeirError as `enqueue`; `DeadlineExceeded` with outcome `unknown`
    */
   async submit(request: Request, signal: AbortSignal): Promise<Outcome> {
     await this.#leadership.whenLeading(signal);
-    if (signal.aborted) throw abortError(signal, "Cannot take a command");
+    if (signal.aborted) throw abortError(signal, "Cannot accept a command");
     const outcome = this.enqueue(request, signal);
     return await new Promise<Outcome>((resolve, reject) => {
       const onAbort = () => {
@@ -147,7 +145,7 @@ export class Proposer {
     });
   }
 
-  /** Commands of the leader itself, in as few entries as they fit in; the results are in their order. */
+  /** Proposes the leader's own commands in as few entries as possible. Results are in order. */
   async propose(commands: readonly Command[], signal: AbortSignal): Promise<CommandResult[]> {
     const pages: Promise<Outcome>[] = [];
     for (let from = 0; from < commands.length; from += maxCommandsPerEntry) {
@@ -158,7 +156,7 @@ export class Proposer {
     return outcomes.flatMap((outcome) => outcome.results);
   }
 
-  /** Proposes the first command of an empty cluster; whether it was applied, the state shows. False: it was refused. */
+  /** Proposes the bootstrap command without waiting. Returns false if it was rejected. */
   bootstrap(command: Command): boolean {
     let accepted = true;
     const reject = () => {
@@ -170,7 +168,7 @@ export class Proposer {
     return accepted;
   }
 
-  /** Takes what has been applied. */
+  /** Settles the requests that were proposed at an applied entry's index. */
   applied({ index, term, payload, applied }: AppliedEvent): void {
     const entry = this.#undecided.get(index);
     if (entry === undefined) return;
@@ -184,23 +182,23 @@ export class Proposer {
     });
   }
 
-  /** The state was replaced up to `index`: what became of the entries below cannot be told. */
+  /** Fails the pending entries covered by an installed snapshot. Their outcome is unknown. */
   installed(index: number): void {
-    this.#giveUp((place) => place <= index);
+    this.#failPending((place) => place <= index);
   }
 
-  /** Leadership ended; entries that nobody decides soon are given up. */
+  /** Rejects held requests, and fails pending entries unless they are decided soon. */
   leadershipLost(): void {
     const held = this.#held;
     this.#held = [];
     for (const waiting of held) waiting.reject(this.#leadership.error());
-    // Not the indexes: by then they may be those of entries of the next leader term.
+    // Track entries by identity, because a later leader term may reuse their indexes.
     const open = new Set(this.#undecided.values());
     if (open.size > 0)
-      this.#clock.after(undecidedMs, () => this.#giveUp((_index, entry) => open.has(entry)));
+      this.#clock.after(undecidedMs, () => this.#failPending((_index, entry) => open.has(entry)));
   }
 
-  #giveUp(which: (index: number, entry: Undecided) => boolean): void {
+  #failPending(which: (index: number, entry: Undecided) => boolean): void {
     for (const [index, entry] of [...this.#undecided.entries()]) {
       if (!which(index, entry)) continue;
       this.#undecided.delete(index);
@@ -214,10 +212,7 @@ export class Proposer {
     }
   }
 
-  /**
-   * Keeps requests that were refused although the leader term is on. Sent away now, their clients would ask around in vain: in
-   * a moment it is known who leads next.
-   */
+  /** Holds requests during a leadership transfer, until there is a leader to redirect them to. */
   #hold(group: readonly Waiting[]): void {
     if (this.#held.length === 0) {
       this.#clock.after(heldMs, () => {
@@ -238,7 +233,9 @@ export class Proposer {
     const contents = new Set<InodeId>();
     for (const waiting of arrived) {
       if (waiting.caller.aborted) {
-        waiting.reject(new WeirError("Cancelled", "Cannot take a command: its caller is gone"));
+        waiting.reject(
+          new WeirError("Cancelled", "Cannot accept a command: the caller cancelled it"),
+        );
         continue;
       }
       const more = waiting.request.commands.length;
@@ -260,7 +257,7 @@ export class Proposer {
 
   #proposeGroup(group: readonly Waiting[]): void {
     try {
-      // A leader term may have ended since the requests arrived; then consensus itself refuses.
+      // If the leader term has ended since the requests arrived, Raft rejects the proposal.
       const clusterTimeMs = Math.max(this.#lastClusterTimeMs, this.#leadership.clusterTimeMs());
       const wallMs = this.#clock.wallMs();
       const payload = encode(entryPayload, {
@@ -275,7 +272,7 @@ export class Proposer {
         if (group.length === 1) {
           throw new WeirError(
             "InvalidArgument",
-            `Cannot take a request of ${String(payload.length)} bytes: wanted at most ${String(maxEntryBytes)}`,
+            `Cannot accept a request of ${String(payload.length)} bytes: expected at most ${String(maxEntryBytes)}`,
           );
         }
         const middle = group.length >>> 1;
@@ -285,7 +282,7 @@ export class Proposer {
       }
       const { index, term } = this.#propose(payload);
       this.#lastClusterTimeMs = clusterTimeMs;
-      // The log was cut there since: what stood at this index was never committed.
+      // A reused index means the log was truncated, so the earlier entry was never committed.
       for (const lost of this.#undecided.get(index)?.requests ?? []) {
         lost.reject(this.#leadership.error());
       }
@@ -298,8 +295,8 @@ export class Proposer {
         this.#hold(group);
         return;
       }
-      const answer = error.code === "NotLeader" ? this.#leadership.error() : error;
-      for (const waiting of group) waiting.reject(answer);
+      const rejection = error.code === "NotLeader" ? this.#leadership.error() : error;
+      for (const waiting of group) waiting.reject(rejection);
     }
   }
 }

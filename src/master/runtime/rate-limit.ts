@@ -1,4 +1,4 @@
-/** A limit of bandwidth that holds over all that asks here: what comes next begins when all before it had its time. */
+/** A shared bandwidth limit. Each transfer starts after the time reserved by earlier ones. */
 import type { Clock } from "../../lib/clock.ts";
 
 export class RateLimiter {
@@ -9,7 +9,7 @@ export class RateLimiter {
     this.#clock = clock;
   }
 
-  /** Takes the time that so many bytes have; answers how long to wait before they may begin to move. */
+  /** Reserves time for `bytes` and returns the milliseconds to wait before transferring them. */
   take(bytes: number, bytesPerSecond: number): number {
     const nowMs = this.#clock.monotonicMs();
     const beginMs = Math.max(nowMs, this.#dueMs);
@@ -17,7 +17,7 @@ export class RateLimiter {
     return beginMs - nowMs;
   }
 
-  /** How long what was taken has still to go. */
+  /** Time until all reservations have elapsed. */
   get restMs(): number {
     return Math.max(0, this.#dueMs - this.#clock.monotonicMs());
   }

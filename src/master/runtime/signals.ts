@@ -1,7 +1,7 @@
-/** Waiting that an AbortSignal can end. */
+/** Helpers for waits that an AbortSignal can cancel. */
 import { WeirError } from "../../lib/errors.ts";
 
-/** Why `signal` was aborted: its own WeirError, or one made of what the platform gives. `operation` opens the message. */
+/** Converts a signal's abort reason to a WeirError. `operation` prefixes the message. */
 export function abortError(signal: AbortSignal, operation: string): WeirError {
   const reason: unknown = signal.reason;
   if (reason instanceof WeirError) return reason;
@@ -14,7 +14,7 @@ export function abortError(signal: AbortSignal, operation: string): WeirError {
 }
 
 /**
- * `promise`, or the end of `signal` when that comes first; what was waited for goes on.
+ * Waits for `promise` unless `signal` is aborted first. The underlying work is not cancelled.
  * @throws WeirError as `abortError`
  */
 export function abortable<T>(

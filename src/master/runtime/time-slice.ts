@@ -1,4 +1,4 @@
-/** Time that a turn of the event loop may give to one kind of work: the leader's heartbeats go out in the same loop. */
+/** A time budget per event loop iteration, so that background work cannot delay Raft heartbeats. */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 
 export class TurnTime {
@@ -6,13 +6,13 @@ export class TurnTime {
   readonly #maxMs: number;
   #endMs: number | undefined;
 
-  /** `maxMs`: after so long a turn begins nothing more of the work. */
+  /** @param maxMs The budget. No new work starts in an iteration once it is spent. */
   constructor(clock: Clock, maxMs: number) {
     this.#clock = clock;
     this.#maxMs = maxMs;
   }
 
-  /** The time begins with the first question of a turn. */
+  /** The budget starts with the first check in each event loop iteration. */
   get isSpent(): boolean {
     const nowMs = this.#clock.monotonicMs();
     if (this.#endMs === undefined) {
@@ -22,12 +22,12 @@ export class TurnTime {
     return nowMs >= this.#endMs;
   }
 
-  /** Resolves when there is time again: a third of it at most goes to the work. Throws the signal's reason once it is aborted. */
+  /** Waits for a new budget, limiting work to a third of the time. Throws if `signal` aborts. */
   async rest(signal: AbortSignal): Promise<void> {
     signal.throwIfAborted();
     while (this.isSpent) {
       await sleepOn(this.#clock, 2 * this.#maxMs, signal);
-      // Else this would go on without a pause, and no other turn ever come that has time again.
+      // An aborted sleep returns immediately, so this loop would otherwise spin forever.
       signal.throwIfAborted();
     }
   }

@@ -1,12 +1,12 @@
 /**
- * Goes on with one job on the bytes of files below a directory: reads names ahead, has files worked on side by side, and
- * proposes what came of them, in the order of the names of each directory. So where it stands is in the state, and a leader
- * that follows does again what was in flight at most, which does no harm.
+ * Runs a data job (load, replicate, free or persist) over a subtree. Reads directory entries ahead,
+ * processes files concurrently, and commits progress in name order per directory. A new leader
+ * repeats at most the files that were in flight, which is idempotent.
  *
  * Invariants
- * 1. A name is told when it and all before it in its directory are settled; bytes count as soon as they are where they belong,
- *    those of names that are told later as well (`ahead`).
- * 2. At most `maxAhead` names, and a page for each open directory, are in memory.
+ * 1. An entry is committed once it and all earlier entries of its directory are finished. Bytes
+ *    count as soon as they are processed, including those of uncommitted entries (`ahead`).
+ * 2. Memory holds at most `maxAhead` entries, plus one page per open directory.
  */
 import { setMaxListeners } from "node:events";
 import { type Clock, sleep } from "../../lib/clock.ts";
@@ -32,16 +32,16 @@ import { pathBetween } from "../reads/relative-path.ts";
 const maxAhead = 2000;
 const namesPerPage = 500;
 const directoriesAtOnce = 64;
-/** From one proposal to the next, while files are in flight. */
-const tellMs = 100;
+/** Interval between progress commits while files are in flight. */
+const commitIntervalMs = 100;
 const failurePauseMs = 1000;
-const informedLookMs = 100;
+const reportPollMs = 100;
 
 export interface DataJobOptions extends FileBytesOptions {
-  /** Loads the names of a directory from its store. */
+  /** Loads a directory's entries from the UFS. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly loadAttributes: LoadAttributes;
-  /** Whether all workers that answer have told what they hold. */
+  /** Whether all reachable workers have sent a full block report. */
   readonly isInformed: () => boolean;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -49,40 +49,40 @@ export interface DataJobOptions extends FileBytesOptions {
 
 type Step = Extract<Command, { kind: "stepTreeOp" }>;
 
-type End =
+type FileOutcome =
   | { readonly kind: "passed" }
   | { readonly kind: "done" }
   | { readonly kind: "failed"; readonly code: string; readonly detail: string };
 
-/** A name that was read; without an end it waits or is worked on. */
-interface Looked {
+/** A scanned directory entry. `end` is undefined while it is queued or running. */
+interface ScannedEntry {
   readonly name: string;
   readonly inode: InodeId;
-  /** That need nothing more. */
+  /** Bytes of the file that are already processed. */
   settledBytes: number;
-  end: End | undefined;
+  end: FileOutcome | undefined;
 }
 
-/** A directory that is in flight; a file stands for itself. */
-interface Open {
+/** A directory being processed, or the job's root if that is a file. */
+interface OpenDirectory {
   readonly directory: InodeId;
-  /** Where it stands in the state. */
+  /** The last committed entry name. */
   after: string | undefined;
-  /** Of what is behind `after`, as the state has it. */
+  /** Committed byte count of the entries that follow `after`. */
   aheadBytes: number;
-  /** Not told yet. */
+  /** Bytes transferred since the last commit. */
   movedBytes: number;
-  /** The directories in it are open. */
+  /** True once the subdirectories are queued and only files remain. */
   isOfFiles: boolean;
-  /** Read and not told, in order. */
-  looked: Looked[];
+  /** Scanned but uncommitted entries, in order. */
+  looked: ScannedEntry[];
   isReading: boolean;
-  /** All names are read, or no more can be: `error` says why. */
+  /** True once all entries are read, or reading failed with `error`. */
   isWhole: boolean;
   error: string | undefined;
 }
 
-/** Goes on with a job: resolves when nothing is left to do, or the signal is aborted; never rejects. */
+/** Runs or resumes a job until it is complete or `signal` is aborted. Never rejects. */
 export async function runDataJob(
   id: TreeOpId,
   signal: AbortSignal,
@@ -95,7 +95,7 @@ export async function runDataJob(
   await new Run({ id, root, job: work.job, caller }, options, signal).toTheEnd();
 }
 
-/** Which paths below its root a job is about, and below which directories they may be. */
+/** Predicates for the relative paths that match a job, and the directories that may contain any. */
 interface Selection {
   readonly fits: (path: string) => boolean;
   readonly leadsOn: (directory: string) => boolean;
@@ -107,7 +107,7 @@ function selectionOf(pattern: string | undefined): Selection {
     const fits = compileGlob(pattern, { isOfPaths: true });
     return { fits, leadsOn: compileGlobAbove(pattern) };
   } catch {
-    // Clients look at it before they ask: nothing fits what is none.
+    // Clients validate the pattern. An invalid one matches nothing.
     return { fits: () => false, leadsOn: () => false };
   }
 }
@@ -119,12 +119,12 @@ class Run {
   readonly #bytes: FileBytes;
   readonly #signal: AbortSignal;
   readonly #options: DataJobOptions;
-  readonly #open = new Map<InodeId, Open>();
-  #waiting: { readonly open: Open; readonly looked: Looked }[] = [];
+  readonly #open = new Map<InodeId, OpenDirectory>();
+  #waiting: { readonly open: OpenDirectory; readonly looked: ScannedEntry }[] = [];
   #inFlight = 0;
-  #toldMs = 0;
-  /** Something was read or settled since it was looked for. */
-  #isNews = false;
+  #committedMs = 0;
+  /** True if an entry was scanned or finished since the last check. */
+  #hasProgress = false;
   #wake: () => void = () => undefined;
 
   constructor(
@@ -150,21 +150,21 @@ class Run {
     const { isInformed, logger } = this.#options;
     while (!this.#signal.aborted) {
       try {
-        // Before that copies seem to be missing, or not to be there.
-        while (!isInformed()) await sleep(informedLookMs, this.#signal);
+        // Replica locations are incomplete until all workers have reported.
+        while (!isInformed()) await sleep(reportPollMs, this.#signal);
         if (!(await this.#read())) return;
-        await this.#news();
-        await this.#tell();
+        await this.#waitForProgress();
+        await this.#commitProgress();
       } catch (thrown) {
         if (this.#signal.aborted) return;
-        const { message } = toWeirError(thrown, "Cannot go on with a job on files");
-        logger.warn({ treeOp: this.#id, error: message }, "a job on files waits");
+        const { message } = toWeirError(thrown, "Cannot continue a data job");
+        logger.warn({ treeOp: this.#id, error: message }, "data job step failed; retrying");
         await sleep(failurePauseMs, this.#signal).catch(() => undefined);
       }
     }
   }
 
-  /** Begins to read names where there is room; false when no directory is left. */
+  /** Starts scanning directories up to the read-ahead limit. Returns false if none is left. */
   async #read(): Promise<boolean> {
     const left = await openTreeDirectories(this.#options.reader, this.#id, directoriesAtOnce);
     for (const { directory, after, isOfFiles = false, aheadBytes = 0 } of left) {
@@ -188,14 +188,14 @@ class Run {
     return names;
   }
 
-  async #readNames(open: Open): Promise<void> {
+  async #readNames(open: OpenDirectory): Promise<void> {
     const { reader } = this.#options;
     const { directory } = open;
     open.isReading = true;
     try {
       const inode = inodeOf(reader, directory);
       if (inode?.kind === "file") {
-        this.#look(open, [{ name: "", child: directory, kind: "file" }], () => true);
+        this.#enqueue(open, [{ name: "", child: directory, kind: "file" }], () => true);
       }
       if (inode?.kind !== "directory") {
         open.isWhole = true;
@@ -215,25 +215,25 @@ class Run {
         const page = await namesBelow(reader, directory, namesPerPage, after);
         await this.#loadAttributes(page.filter(({ name }) => fits(`${above}${name}`)));
         open.isWhole = page.length < namesPerPage;
-        this.#look(open, page, (name) => fits(`${above}${name}`));
+        this.#enqueue(open, page, (name) => fits(`${above}${name}`));
       }
     } catch {
-      // Nothing is wrong with the directory, as when a proposal fails: it is begun anew where it stands.
+      // A transient error, such as a failed proposal. Restart from the committed position.
       await sleep(failurePauseMs, this.#signal).catch(() => undefined);
       this.#open.delete(directory);
     } finally {
       open.isReading = false;
-      this.#tellNews();
+      this.#notifyProgress();
     }
   }
 
-  /** If the UFS fails, so do the files that need it, each with its own error. */
+  /** Ignores UFS errors here. The affected files fail later, each with its own error. */
   async #loadAttributes(names: readonly Pick<NameBelow, "child">[]): Promise<void> {
     const inodes = names.map(({ child }) => child);
     await this.#options.loadAttributes(inodes, this.#signal).catch(() => undefined);
   }
 
-  /** Answers why the store does not tell them. */
+  /** Loads a directory from the UFS. Returns the error message if that fails. */
   async #loadNames(directory: InodeId): Promise<string | undefined> {
     try {
       await this.#options.load(directory, this.#signal);
@@ -244,8 +244,8 @@ class Run {
     }
   }
 
-  /** Opens the directories in one before its files have their turn, since those may take long. */
-  async #openBelow(open: Open, leadsOn: (name: string) => boolean): Promise<void> {
+  /** Queues a directory's subdirectories before processing its files, which may take long. */
+  async #openBelow(open: OpenDirectory, leadsOn: (name: string) => boolean): Promise<void> {
     const { reader, propose } = this.#options;
     const { directory } = open;
     for (;;) {
@@ -266,9 +266,9 @@ class Run {
     open.isOfFiles = true;
   }
 
-  #look(open: Open, page: readonly NameBelow[], fits: (name: string) => boolean): void {
+  #enqueue(open: OpenDirectory, page: readonly NameBelow[], fits: (name: string) => boolean): void {
     for (const { name, child: inode, kind } of page) {
-      const looked: Looked = { name, inode, settledBytes: 0, end: undefined };
+      const looked: ScannedEntry = { name, inode, settledBytes: 0, end: undefined };
       open.looked.push(looked);
       if (kind !== "file" || !fits(name)) looked.end = { kind: "passed" };
       else this.#waiting.push({ open, looked });
@@ -288,12 +288,12 @@ class Run {
           open.movedBytes += bytes;
           const { size = 0 } = inodeOf(this.#options.reader, inode) ?? {};
           looked.settledBytes = Math.max(0, size - leftBytes);
-          if (leftBytes > 0) this.#tellNews();
+          if (leftBytes > 0) this.#notifyProgress();
         })
         .then(
-          (): End => ({ kind: "done" }),
-          (thrown: unknown): End => {
-            const { code, message: detail } = toWeirError(thrown, "Cannot do it");
+          (): FileOutcome => ({ kind: "done" }),
+          (thrown: unknown): FileOutcome => {
+            const { code, message: detail } = toWeirError(thrown, "Cannot process the file");
             return { kind: "failed", code, detail };
           },
         )
@@ -301,43 +301,43 @@ class Run {
           this.#inFlight--;
           looked.end = end;
           looked.settledBytes = inodeOf(this.#options.reader, inode)?.size ?? 0;
-          this.#tellNews();
+          this.#notifyProgress();
         });
     }
   }
 
-  #tellNews(): void {
-    this.#isNews = true;
+  #notifyProgress(): void {
+    this.#hasProgress = true;
     this.#wake();
   }
 
-  /** Resolves when there may be something to tell; while files are in flight, some of them together. */
-  async #news(): Promise<void> {
-    if (!this.#isNews && !this.#signal.aborted) {
+  /** Waits for progress to commit, batching it while files are in flight. */
+  async #waitForProgress(): Promise<void> {
+    if (!this.#hasProgress && !this.#signal.aborted) {
       await new Promise<void>((resolve) => {
         this.#wake = resolve;
       });
     }
-    this.#isNews = false;
-    const restMs = this.#toldMs + tellMs - this.#options.clock.monotonicMs();
+    this.#hasProgress = false;
+    const restMs = this.#committedMs + commitIntervalMs - this.#options.clock.monotonicMs();
     if (this.#inFlight > 0 && restMs > 0) await sleep(restMs, this.#signal);
   }
 
-  /** Proposes what is settled. */
-  async #tell(): Promise<void> {
+  /** Commits the finished entries. */
+  async #commitProgress(): Promise<void> {
     this.#signal.throwIfAborted();
-    const told = [...this.#open.values()].flatMap((open) => this.#stepsOf(open));
-    if (told.length === 0) return;
-    const steps = told.map(({ step }) => step);
+    const pending = [...this.#open.values()].flatMap((open) => this.#stepsOf(open));
+    if (pending.length === 0) return;
+    const steps = pending.map(({ step }) => step);
     const results = await this.#options.propose(steps, this.#signal);
-    this.#toldMs = this.#options.clock.monotonicMs();
+    this.#committedMs = this.#options.clock.monotonicMs();
     if (results.some(({ ok }) => !ok)) {
-      // It stands elsewhere than we know, as when an answer was lost: all is read anew.
+      // The committed position differs from ours, for example after a lost response. Rescan.
       this.#open.clear();
       this.#waiting = [];
       return;
     }
-    for (const { open, step } of told) {
+    for (const { open, step } of pending) {
       open.looked.splice(0, step.scanned);
       open.after = step.upTo ?? open.after;
       open.aheadBytes = step.files?.ahead?.is ?? 0;
@@ -346,24 +346,24 @@ class Run {
     }
   }
 
-  /** What can be told of a directory, in parts that a command takes. */
-  #stepsOf(open: Open): { readonly open: Open; readonly step: Step }[] {
+  /** Splits a directory's uncommitted progress into commands. */
+  #stepsOf(open: OpenDirectory): { readonly open: OpenDirectory; readonly step: Step }[] {
     const { directory, looked, isWhole, isReading, error } = open;
     const unsettled = looked.findIndex(({ end }) => end === undefined);
     const settled = unsettled === -1 ? looked.length : unsettled;
     const isEnd = isWhole && !isReading && unsettled === -1;
     const laterBytes = bytesOf(looked.slice(settled));
-    const steps: { readonly open: Open; readonly step: Step }[] = [];
+    const steps: { readonly open: OpenDirectory; readonly step: Step }[] = [];
     let { after, aheadBytes: was, movedBytes } = open;
-    const add = (from: number, to: number, of: Pick<Step, "last" | "error">) => {
+    const add = (from: number, to: number, ending: Pick<Step, "last" | "error">) => {
       const part = looked.slice(from, to);
       const sum = sumOf(part);
-      // A leader of before may have told of more than has had its turn here.
+      // A previous leader may have committed more bytes than this one has processed.
       const is = Math.max(was - sum.matchedBytes, to === settled ? laterBytes : 0);
       const matchedBytes = sum.matchedBytes + is - was;
       const ahead = { was, is };
       const step: Step = {
-        ...{ kind: "stepTreeOp", treeOp: this.#id, directory, after, names: [], ...of },
+        ...{ kind: "stepTreeOp", treeOp: this.#id, directory, after, names: [], ...ending },
         ...{ upTo: part.at(-1)?.name, scanned: part.length },
         files: { ...sum, matchedBytes, movedBytes, ahead },
       };
@@ -378,7 +378,7 @@ class Run {
       });
     }
     if (settled === 0 && laterBytes > was) add(0, 0, { last: false, error: undefined });
-    // Of what could not be read the end has a step of its own: nothing else of that one counts.
+    // Report a read error in a separate step, because a failed step's counts are ignored.
     if (isEnd && (error !== undefined || looked.length === 0)) {
       add(settled, settled, { last: true, error });
     }
@@ -386,12 +386,12 @@ class Run {
   }
 }
 
-function bytesOf(looked: readonly Looked[]): number {
+function bytesOf(looked: readonly ScannedEntry[]): number {
   return looked.reduce((sum, { settledBytes }) => sum + settledBytes, 0);
 }
 
-/** Without what was moved. */
-function sumOf(part: readonly Looked[]): Omit<FilesDone, "movedBytes"> {
+/** Totals the entries' results, except for transferred bytes. */
+function sumOf(part: readonly ScannedEntry[]): Omit<FilesDone, "movedBytes"> {
   const sum = { matched: 0, done: 0, failed: 0 };
   const failures: FilesDone["failures"][number][] = [];
   for (const { inode, end } of part) {

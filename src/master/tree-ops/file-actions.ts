@@ -1,7 +1,4 @@
-/**
- * What a data job does with the bytes of one file: has workers get what they do not have, has cached copies dropped, or has it
- * written to its store. Each is idempotent: what is as it was to be is left alone.
- */
+/** The idempotent per-file actions of a data job: load, replicate, free and persist. */
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -18,21 +15,21 @@ import { copyFile, type FileReplicasOptions, type Told } from "../replication/fi
 import { RateLimiter } from "../runtime/rate-limit.ts";
 import { replicasToSpare, saidOfReplicas } from "../replication/target-replicas.ts";
 
-/** Copies in flight at each worker: half of what it takes beside its readers, or more of small files. */
+/** Concurrent loads per worker: half of its background capacity, or more for small files. */
 const loadsPerWorker = 8;
 const smallLoadsPerWorker = 28;
 const smallBytes = 1024 * 1024;
 const maxPersists = 256;
-/** They go together, one task for each worker. */
+/** Concurrent drops. They are batched into one task per worker. */
 const maxDrops = 500;
-const lookMs = 100;
+const pollIntervalMs = 100;
 
 export interface FileBytesOptions extends FileReplicasOptions {
   readonly reader: StateReader;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  /** Has workers drop copies. */
+  /** Asks workers to drop replicas. */
   readonly drop: (replicas: readonly Copy[], signal: AbortSignal) => Promise<number>;
-  /** How many can be asked to load something. */
+  /** Returns the number of workers available for loading. */
   readonly workers: () => number;
   readonly clock: Clock;
 }
@@ -44,7 +41,7 @@ export class FileBytes {
   readonly #signal: AbortSignal;
   readonly #onSpace: () => void;
   readonly #rateLimit: RateLimiter;
-  /** The part that is in flight of all that there may be. */
+  /** Fraction of the concurrency budget in use. */
   #share = 0;
   readonly #toDrop: Copy[] = [];
   #dropping: Promise<unknown> | undefined;
@@ -54,7 +51,7 @@ export class FileBytes {
     params: {
       readonly job: DataJob;
       readonly caller: Caller | undefined;
-      /** One more file may be begun than before. */
+      /** Called when part of the concurrency budget is released. */
       readonly onSpace: () => void;
     },
     signal: AbortSignal,
@@ -67,22 +64,22 @@ export class FileBytes {
     this.#signal = signal;
   }
 
-  /** Whether one more file may be begun beside those that are worked on. */
+  /** Whether the concurrency budget allows starting another file. */
   get hasSpace(): boolean {
     return this.#share < 1;
   }
 
   /**
-   * Resolves when the file is as the job wants it; `told` hears of its bytes that were not so before.
-   * @throws WeirError why that does not come about
+   * Applies the job's action to a file and reports progress through the callback.
+   * @throws WeirError if the action fails
    */
-  async settle(inode: InodeId, told: Told): Promise<void> {
+  async settle(inode: InodeId, onProgress: Told): Promise<void> {
     const node = inodeOf(this.#options.reader, inode);
-    // What was removed meanwhile needs nothing.
+    // Skip deleted and empty files.
     if (node === undefined || node.nlink === 0 || node.size === 0) return;
     const end = this.#begin(this.#shareOf(node));
     try {
-      await this.#settle(node, told);
+      await this.#settle(node, onProgress);
     } finally {
       end();
     }
@@ -104,29 +101,29 @@ export class FileBytes {
     return 1 / (perWorker * Math.max(1, this.#options.workers()));
   }
 
-  async #settle(node: Inode, told: Told): Promise<void> {
+  async #settle(node: Inode, onProgress: Told): Promise<void> {
     const { id: inode } = node;
     const { what } = this.#job;
     const isRead = what === "load" || what === "replicate";
     if (
       !may(this.#options.reader, this.#caller, node, isRead ? permission.read : permission.write)
     ) {
-      const is = `who asked may not ${isRead ? "read" : "write"} it`;
-      throw new WeirError("PermissionDenied", `Cannot ${what} inode ${inode}: ${is}`);
+      const reason = `the caller may not ${isRead ? "read" : "write"} it`;
+      throw new WeirError("PermissionDenied", `Cannot ${what} inode ${inode}: ${reason}`);
     }
-    if (isRead) await this.#copy(node, told);
+    if (isRead) await this.#copy(node, onProgress);
     else {
       const bytes = what === "free" ? await this.#free(node) : await this.#persist(node);
-      told({ bytes, leftBytes: 0 });
+      onProgress({ bytes, leftBytes: 0 });
     }
   }
 
-  async #copy(inode: Inode, told: Told): Promise<void> {
+  async #copy(inode: Inode, onProgress: Told): Promise<void> {
     const { what, replicas = 1, bytesPerSecond } = this.#job;
-    if (replicas > 1) this.#needAllowed(inode, replicas);
+    if (replicas > 1) this.#checkReplicaLimit(inode, replicas);
     const share = this.#shareOf(inode);
     const wanted = {
-      ...{ replicas, isOfAll: what === "replicate", bytesPerSecond, told },
+      ...{ replicas, isOfAll: what === "replicate", bytesPerSecond, told: onProgress },
       rateLimit: (bytes: number) => this.#rateLimited(bytes),
       widen: () => (this.hasSpace ? this.#begin(share) : undefined),
       signal: this.#signal,
@@ -134,13 +131,16 @@ export class FileBytes {
     await copyFile(inode.id, wanted, this.#options);
   }
 
-  /** Cached copies beyond the most that a policy allows would be dropped again. */
-  #needAllowed({ id }: Inode, replicas: number): void {
-    const said = saidOfReplicas(this.#options.reader, id).get("replication");
-    const max = said?.policy.replication?.max;
+  /** Rejects a count above the policy's maximum, since the surplus would be dropped again. */
+  #checkReplicaLimit({ id }: Inode, replicas: number): void {
+    const nearest = saidOfReplicas(this.#options.reader, id).get("replication");
+    const max = nearest?.policy.replication?.max;
     if (max === undefined || replicas <= max) return;
-    const is = `a policy allows at most ${max}, see \`weir path get\``;
-    throw new WeirError("InvalidArgument", `Cannot make ${replicas} copies of inode ${id}: ${is}`);
+    const reason = `a policy allows at most ${max}, see \`weir path get\``;
+    throw new WeirError(
+      "InvalidArgument",
+      `Cannot create ${replicas} replicas of inode ${id}: ${reason}`,
+    );
   }
 
   async #free(inode: Inode): Promise<number> {
@@ -153,16 +153,16 @@ export class FileBytes {
     return inode.size;
   }
 
-  /** Those of one turn of the event loop. */
+  /** Sends the drops collected during one event loop iteration. */
   async #dropAll(): Promise<void> {
     await new Promise((resolve) => setImmediate(resolve));
     this.#dropping = undefined;
     await this.#options.drop(this.#toDrop.splice(0), this.#signal);
   }
 
-  async #persist({ id, version, size, ...of }: Inode): Promise<number> {
+  async #persist({ id, version, size, ...file }: Inode): Promise<number> {
     const { reader, propose } = this.#options;
-    if (of.persistedVersion === version) return 0;
+    if (file.persistedVersion === version) return 0;
     await this.#rateLimited(size);
     const operation = `Cannot persist inode ${id}`;
     const [queued] = await propose([{ kind: "persist", inode: id }], this.#signal);
@@ -172,20 +172,20 @@ export class FileBytes {
       if (now === undefined || now.nlink === 0) return 0;
       if (now.persistedVersion >= version) return size;
       if (now.persistence === "none") {
-        // Another content came in its place, which is not to be persisted by itself.
+        // The content was replaced by a version that is not persisted automatically.
         if (now.version !== version) return 0;
-        // It is still open and empty.
+        // The file is still open and empty.
         if (isUnfinished(now)) return 0;
         throw new WeirError(
           "Unavailable",
-          `${operation}: its store refuses it, see \`weir writeback ls\``,
+          `${operation}: the UFS rejects it, see \`weir writeback ls\``,
         );
       }
-      await sleep(lookMs, this.#signal);
+      await sleep(pollIntervalMs, this.#signal);
     }
   }
 
-  /** Resolves when so many bytes may begin to move: when those before them had their time. */
+  /** Waits until the rate limit allows transferring `bytes`. */
   async #rateLimited(bytes: number): Promise<void> {
     const { bytesPerSecond } = this.#job;
     if (bytesPerSecond === undefined) return;

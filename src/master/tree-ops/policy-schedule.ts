@@ -1,4 +1,4 @@
-/** Starts the runs of data policies whose time has come. Lives as long as one leader term; when each is next is in the state. */
+/** Starts data policies when they are due. Runs for one leader term; the schedule is replicated. */
 import type { Clock } from "../../lib/clock.ts";
 import type { DataPolicyId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -10,8 +10,8 @@ import type { PointReader } from "../metastore/types.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 
-const everyMs = 5000;
-/** One that was refused (its directory or a layer is gone) is tried again so much later. */
+const intervalMs = 5000;
+/** Retry delay after a rejected run, for example because its directory or layer is gone. */
 const refusedPauseMs = 60_000;
 
 export interface PolicyScheduleOptions {
@@ -24,19 +24,19 @@ export interface PolicyScheduleOptions {
 
 export class PolicySchedule {
   readonly #options: PolicyScheduleOptions;
-  /** Monotonic times before which policies that were refused are left alone. */
+  /** Monotonic time of the next attempt for each rejected policy. */
   readonly #refused = new Map<DataPolicyId, number>();
 
   constructor(options: PolicyScheduleOptions) {
     this.#options = options;
     void repeatWhileLeading(options, {
       operation: "Cannot start runs of data policies",
-      pauseMs: everyMs,
-      step: () => this.#look(),
+      pauseMs: intervalMs,
+      step: () => this.#startDue(),
     });
   }
 
-  async #look(): Promise<void> {
+  async #startDue(): Promise<void> {
     const { reader, propose, leaderTerm, logger } = this.#options;
     const due = dataPoliciesOf(reader).filter((each) => this.#isDue(each));
     if (due.length === 0) return;

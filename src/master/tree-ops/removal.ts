@@ -1,11 +1,12 @@
 /**
- * Removes a tree that cannot go to the trash as a whole: from below, with the steps that the state decides
- * (master/state/tree-ops/removal.ts). Where it stands is in what is left of the tree, so the next leader begins at its root again.
+ * Deletes a tree bottom-up when it cannot be moved to the trash as a whole. The state machine
+ * validates each step (master/state/tree-ops/removal.ts). There is no cursor: a new leader restarts
+ * at the root of the remaining tree.
  *
  * Invariants
- * 1. A directory goes with all its files in one command, as soon as no directory is in it. Its files go one by one only where
- *    that is refused.
- * 2. One proposal is in flight at a time, and it rests as long as that took: what clients ask for comes first.
+ * 1. A directory without subdirectories is deleted with its files in one command. Files are deleted
+ *    individually only if that is rejected.
+ * 2. One proposal is in flight at a time, followed by an equally long pause to favor clients.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
@@ -21,7 +22,7 @@ import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";
 import { directoriesBelow, namesBelow } from "../reads/listings.ts";
 import { type BacklogOptions, untilUfsCatchesUp } from "../writeback/backlog.ts";
 
-/** Names that one entry takes out, and that are read at once. */
+/** Directory entries deleted per log entry, and read per page. */
 const namesPerStep = 64;
 const namesPerPage = 1000;
 const failurePauseMs = 1000;
@@ -29,14 +30,14 @@ const failurePauseMs = 1000;
 export interface TreeRemovalOptions extends BacklogOptions {
   readonly reader: StateReader;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  /** Loads the names of a directory from its store. */
+  /** Loads a directory's entries from the UFS. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly loadAttributes: LoadAttributes;
   readonly clock: Clock;
   readonly logger: Logger;
 }
 
-/** Goes on with the removal until it is over, or `signal` is aborted. */
+/** Runs or resumes a removal until it is complete or `signal` is aborted. */
 export async function removeTree(
   id: TreeOpId,
   signal: AbortSignal,
@@ -52,8 +53,8 @@ export async function removeTree(
       await removal.takeOut(parent, [{ name, child: treeOp.root }]);
     } catch (thrown) {
       if (signal.aborted) return;
-      const { message } = toWeirError(thrown, "Cannot go on with a removal");
-      options.logger.warn({ treeOp: id, error: message }, "the removal of a tree waits");
+      const { message } = toWeirError(thrown, "Cannot continue a tree removal");
+      options.logger.warn({ treeOp: id, error: message }, "tree removal step failed; retrying");
       await sleepOn(options.clock, failurePauseMs, signal);
     }
   }
@@ -63,7 +64,7 @@ interface Step {
   readonly directory: InodeId;
   readonly names: readonly string[];
   readonly last: boolean;
-  /** Why its names could not be read. */
+  /** The error that prevented listing the directory. */
   readonly error?: string;
 }
 
@@ -74,26 +75,26 @@ interface Directory {
 
 class TreeRemoval {
   readonly #id: TreeOpId;
-  readonly #of: TreeOp;
+  readonly #treeOp: TreeOp;
   readonly #signal: AbortSignal;
   readonly #options: TreeRemovalOptions;
 
   constructor(id: TreeOpId, treeOp: TreeOp, signal: AbortSignal, options: TreeRemovalOptions) {
     this.#id = id;
-    this.#of = treeOp;
+    this.#treeOp = treeOp;
     this.#signal = signal;
     this.#options = options;
   }
 
-  /** Takes directories out of `parent` with all that is below them, as far as the caller may. */
+  /** Recursively deletes subdirectories of `parent`, as far as permissions allow. */
   async takeOut(parent: InodeId, directories: readonly Directory[]): Promise<void> {
-    // Most directories of a tree have no other ones in them.
+    // Try them all at once first, because most directories are leaves.
     await this.#stepAll(parent, directories, false);
     for (const each of directories) {
-      if (!this.#isThere(parent, each)) continue;
+      if (!this.#exists(parent, each)) continue;
       await this.#emptyOfDirectories(each.child);
       await this.#stepAll(parent, [each], false);
-      if (!this.#isThere(parent, each)) continue;
+      if (!this.#exists(parent, each)) continue;
       await this.#emptyOfFiles(each.child);
       await this.#stepAll(parent, [each], true);
     }
@@ -119,7 +120,7 @@ class TreeRemoval {
     }
   }
 
-  /** File by file: some may be kept by a sticky bit. */
+  /** Deletes files individually, because a sticky bit may protect some of them. */
   async #emptyOfFiles(directory: InodeId): Promise<void> {
     const all = permission.read | permission.write | permission.execute;
     if (!this.#may(directory, all)) return;
@@ -135,7 +136,7 @@ class TreeRemoval {
   async #stepAll(directory: InodeId, all: readonly Directory[], last: boolean): Promise<void> {
     for (let from = 0; from < all.length; from += namesPerStep) {
       const part = all.slice(from, from + namesPerStep);
-      if (this.#of.caller !== undefined) {
+      if (this.#treeOp.caller !== undefined) {
         await this.#options.loadAttributes(
           part.map(({ child }) => child),
           this.#signal,
@@ -148,7 +149,7 @@ class TreeRemoval {
 
   async step(step: Step): Promise<void> {
     const { propose, clock } = this.#options;
-    await untilUfsCatchesUp(this.#options, this.#of.root, this.#signal);
+    await untilUfsCatchesUp(this.#options, this.#treeOp.root, this.#signal);
     this.#signal.throwIfAborted();
     const { directory, names, last, error } = step;
     const beginMs = clock.monotonicMs();
@@ -159,14 +160,14 @@ class TreeRemoval {
     if (tookMs > 0) await sleepOn(clock, tookMs, this.#signal);
   }
 
-  #isThere(parent: InodeId, { name, child }: Directory): boolean {
+  #exists(parent: InodeId, { name, child }: Directory): boolean {
     return edgeOf(this.#options.reader, parent, name)?.child === child;
   }
 
-  /** Whether the caller may do so with the names in it; what is mounted there is not looked at. */
+  /** Whether the caller has these permissions on the directory. False for mount points. */
   #may(directory: InodeId, wanted: number): boolean {
     const { reader } = this.#options;
     const inode = inodeOf(reader, directory);
-    return inode?.mountPoint === false && may(reader, this.#of.caller, inode, wanted);
+    return inode?.mountPoint === false && may(reader, this.#treeOp.caller, inode, wanted);
   }
 }

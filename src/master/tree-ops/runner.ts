@@ -1,12 +1,12 @@
 /**
- * Goes on with the operations on trees that the state has: reads the names of their directories, a page at a time, and
- * proposes the steps. Lives as long as one leader term; where it stands is in the state.
+ * Drives recursive tree operations by reading directories page by page and proposing steps. Runs
+ * for one leader term. Progress is part of the replicated state.
  *
  * Invariants
- * 1. One proposal is in flight at a time, of at most `namesPerTurn` names, and it rests as long as that took: what clients
- *    ask for comes first. Jobs on the bytes of files and removals go their own ways (data-job.ts, removal.ts).
- * 2. An operation waits while its directories are loaded, while its store is far behind with the changes that it is to get, and
- *    where what goes has a limit of bandwidth until the files before had their time. The others go on meanwhile.
+ * 1. One proposal of at most `namesPerTurn` entries is in flight at a time, followed by an equally
+ *    long pause to favor clients. Data jobs and removals run separately (data-job.ts, removal.ts).
+ * 2. An operation is suspended while it waits for directory loading, a write-back backlog or its
+ *    rate limit. Other operations continue meanwhile.
  */
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { compileGlob } from "../../lib/glob.ts";
@@ -29,23 +29,23 @@ import { type BacklogOptions, isUfsBehind } from "../writeback/backlog.ts";
 import { removeTree } from "./removal.ts";
 import { type NameBelow, namesBelow, openTreeDirectories, treeOpsPage } from "../reads/listings.ts";
 
-/** The first steps that a master applies take 0.15 ms a name: their code is not compiled yet. */
+/** Small, because steps are slow to apply until the JIT has compiled their code. */
 const namesPerTurn = 100;
 const directoriesPerTurn = 64;
-/** How long an operation waits whose store is behind. */
+/** How long an operation is suspended when write-back has a backlog. */
 const queuePauseMs = 500;
 const failurePauseMs = 1000;
-/** Files that go with a limit of bandwidth do so together up to so much time. */
+/** Rate-limited files are batched up to this much transfer time. */
 const rateLimitTurnMs = 1000;
-const longestRestMs = 3_600_000;
+const maxSuspendMs = 3_600_000;
 
 export interface TreeOpsOptions extends BacklogOptions {
   readonly reader: StateReader;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  /** Loads the names of a directory from its store, for as long as pages come; anew, if a union has moved it since. */
+  /** Loads a directory from the UFS. Reloads it if it was since renamed in a union mount. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly loadAttributes: LoadAttributes;
-  /** Goes on with a job on the bytes of files, until it has nothing left to do or `signal` is aborted. */
+  /** Runs a data job until it is complete or `signal` is aborted. */
   readonly runDataJob: (id: TreeOpId, signal: AbortSignal) => Promise<void>;
   readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
@@ -57,10 +57,10 @@ type Step = Extract<Command, { kind: "stepTreeOp" }>;
 export class TreeOps {
   readonly #options: TreeOpsOptions;
   readonly #open = new Set<TreeOpId>();
-  /** Jobs on the bytes of files, and removals: they take as long as bytes take, or as what is in the way, and hold up nobody. */
+  /** Running data jobs and removals. They can be slow, so they run outside the shared loop. */
   readonly #jobs = new Map<TreeOpId, AbortController>();
   readonly #rateLimits = new Map<TreeOpId, RateLimiter>();
-  /** Of each operation, the directories whose loading it last waited for, and why that failed. */
+  /** For each operation, the directories that it last loaded and any load errors. */
   readonly #loads = new Map<TreeOpId, Map<InodeId, string | undefined>>();
   #isRunning = false;
 
@@ -69,7 +69,7 @@ export class TreeOps {
     void this.#begin();
   }
 
-  /** Takes what an entry did. */
+  /** Handles the events of an applied log entry. */
   applied(events: readonly StateEvent[]): void {
     for (const event of events) {
       const job = event.kind === "treeOpCancelled" ? this.#jobs.get(event.treeOp) : undefined;
@@ -98,7 +98,7 @@ export class TreeOps {
           : removeTree(id, signal, this.#options);
       void job.then(() => {
         this.#jobs.delete(id);
-        // One that was cancelled may have directories left.
+        // A cancelled job may still have open directories to clean up.
         this.#add(id);
       });
       return;
@@ -115,7 +115,7 @@ export class TreeOps {
       }
     } catch (thrown) {
       if (leaderTerm.signal.aborted) return;
-      logger.error({ error: String(thrown) }, "cannot read operations on trees");
+      logger.error({ error: String(thrown) }, "cannot read tree operations");
     }
   }
 
@@ -128,20 +128,20 @@ export class TreeOps {
     });
   }
 
-  /** Until all are done, each in its turn. */
+  /** Steps the open operations round-robin until all are done. */
   async #run(): Promise<void> {
     const { clock, leaderTerm, logger } = this.#options;
     while (this.#open.size > 0 && !leaderTerm.signal.aborted) {
       for (const id of [...this.#open]) {
-        if (this.#isToWait(id)) continue;
+        if (this.#suspendIfThrottled(id)) continue;
         try {
           const beginMs = clock.monotonicMs();
           if (!(await this.#turn(id))) this.#open.delete(id);
           await this.#rest(clock.monotonicMs() - beginMs);
         } catch (thrown) {
           if (leaderTerm.signal.aborted) return;
-          const { message } = toWeirError(thrown, "Cannot go on with an operation on a tree");
-          logger.warn({ treeOp: id, error: message }, "an operation on a tree waits");
+          const { message } = toWeirError(thrown, "Cannot continue a tree operation");
+          logger.warn({ treeOp: id, error: message }, "tree operation step failed; retrying");
           await this.#rest(failurePauseMs);
         }
       }
@@ -154,7 +154,7 @@ export class TreeOps {
     );
   }
 
-  /** One proposal for an operation; false when it has no open directory any more. */
+  /** Proposes an operation's next steps. Returns false when it has no open directories left. */
   async #turn(id: TreeOpId): Promise<boolean> {
     const { reader, propose, leaderTerm } = this.#options;
     const treeOp = treeOpOf(reader, id);
@@ -170,12 +170,12 @@ export class TreeOps {
       if (left <= 0) break;
       if (treeOp.state === "running" && isUfsBehind(this.#options, directory)) {
         if (steps.length > 0) break;
-        this.#layAside(id, queuePauseMs);
+        this.#suspend(id, queuePauseMs);
         return true;
       }
-      if (this.#isToLoad(id, directory) && this.#loads.get(id)?.has(directory) !== true) {
+      if (this.#needsLoad(id, directory) && this.#loads.get(id)?.has(directory) !== true) {
         if (steps.length > 0) break;
-        void this.#loadAside(id, directories);
+        void this.#suspendForLoad(id, directories);
         return true;
       }
       const step = await this.#stepOf(id, directory, after, Math.min(left, maxTreeStep));
@@ -186,17 +186,17 @@ export class TreeOps {
     return true;
   }
 
-  /** Whether what goes for an operation has still to have its time: then it is laid aside until that is over. */
-  #isToWait(id: TreeOpId): boolean {
+  /** Suspends an operation that is ahead of its rate limit, and returns whether it did. */
+  #suspendIfThrottled(id: TreeOpId): boolean {
     const { reader } = this.#options;
     const restMs = this.#rateLimits.get(id)?.restMs ?? 0;
     if (restMs === 0 || treeOpOf(reader, id)?.state !== "running") return false;
-    this.#layAside(id, Math.min(restMs, longestRestMs));
+    this.#suspend(id, Math.min(restMs, maxSuspendMs));
     return true;
   }
 
-  /** The others have its turns meanwhile. */
-  #layAside(id: TreeOpId, ms: number): void {
+  /** Takes an operation out of the round-robin for `ms`. */
+  #suspend(id: TreeOpId, ms: number): void {
     const { clock, leaderTerm } = this.#options;
     this.#open.delete(id);
     const cancel = clock.after(ms, () => {
@@ -206,7 +206,7 @@ export class TreeOps {
     leaderTerm.signal.addEventListener("abort", cancel, { once: true });
   }
 
-  #isToLoad(id: TreeOpId, directory: InodeId): boolean {
+  #needsLoad(id: TreeOpId, directory: InodeId): boolean {
     const { reader } = this.#options;
     const [inode, operation] = [inodeOf(reader, directory), treeOpOf(reader, id)];
     if (inode === undefined || operation?.state !== "running") return false;
@@ -214,13 +214,16 @@ export class TreeOps {
     return operation.work.kind === "migrate" && unlistedMoveOf(reader, inode) !== undefined;
   }
 
-  /** Lays an operation aside until its next directories are loaded: one of millions of names takes minutes. */
-  async #loadAside(id: TreeOpId, next: readonly { readonly directory: InodeId }[]): Promise<void> {
+  /** Suspends an operation while its next directories load, which can take minutes. */
+  async #suspendForLoad(
+    id: TreeOpId,
+    next: readonly { readonly directory: InodeId }[],
+  ): Promise<void> {
     const { load, leaderTerm } = this.#options;
     this.#open.delete(id);
     const errors = new Map<InodeId, string | undefined>();
     for (const { directory } of next) {
-      if (leaderTerm.signal.aborted || !this.#isToLoad(id, directory)) continue;
+      if (leaderTerm.signal.aborted || !this.#needsLoad(id, directory)) continue;
       const error = await load(directory, leaderTerm.signal).then(
         () => undefined,
         (thrown: unknown) => toWeirError(thrown, "Cannot load a directory").message,
@@ -255,17 +258,17 @@ export class TreeOps {
       return { ...step, ...nothing, error: toWeirError(thrown, "Cannot load attributes").message };
     }
     const isWanted = wantedNames(reader, operation, directory);
-    const looked = this.#withinRateLimit(treeOp, operation, page.slice(0, limit), isWanted);
+    const scanned = this.#withinRateLimit(treeOp, operation, page.slice(0, limit), isWanted);
     return {
       ...step,
-      names: looked.filter(isWanted).map(({ name }) => name),
-      upTo: looked.at(-1)?.name,
-      scanned: looked.length,
-      last: page.length === looked.length,
+      names: scanned.filter(isWanted).map(({ name }) => name),
+      upTo: scanned.at(-1)?.name,
+      scanned: scanned.length,
+      last: page.length === scanned.length,
     };
   }
 
-  /** Where what goes has a limit, the names up to the one with whose file so much goes as a second lets; takes the time for it. */
+  /** Returns the leading entries that fill one second of the rate limit, and reserves that time. */
   #withinRateLimit(
     id: TreeOpId,
     { work }: TreeOp,
@@ -286,7 +289,7 @@ export class TreeOps {
   }
 }
 
-/** Which names of a directory an operation does something with: all, or those that go by the policy and directories. */
+/** Returns the operation's entry filter. A migration selects directories and matching files. */
 function wantedNames(
   reader: StateReader,
   { root, work }: TreeOp,

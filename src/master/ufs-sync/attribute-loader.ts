@@ -58,7 +58,7 @@ export class AttributeLoader {
   readonly #options: AttributeLoaderOptions;
   readonly #inFlight = new Map<InodeId, Promise<void>>();
   readonly #queues = new Map<MountId, MountQueue>();
-  /** By directory: the inode that a scan would ask for next, and how many to fetch then. */
+  /** Per directory: the inode that a sequential scan would need next, and the read-ahead size. */
   readonly #scans = new RecentMap<InodeId, { next: InodeId; count: number }>(rememberedScans);
 
   constructor(options: AttributeLoaderOptions) {
@@ -80,7 +80,7 @@ export class AttributeLoader {
     }
   };
 
-  /** As `load`. Each request that continues a scan of the directory doubles the read-ahead. */
+  /** Like `load`. Each request that continues a scan of the directory doubles the read-ahead. */
   async loadWithReadAhead(inode: InodeId, signal: AbortSignal): Promise<void> {
     const { reader } = this.#options;
     const link = firstLinkOf(reader, inode);
@@ -145,7 +145,7 @@ export class AttributeLoader {
           paths.flatMap((path) => found.get(path) ?? []),
         );
         if (paths.length === 1) await this.#syncIfChanged(inode, entry);
-        // What the UFS no longer has keeps the placeholders, which grant nothing.
+        // An inode missing from the UFS keeps its placeholder attributes, which grant no access.
         const { mode, uid, gid, mtime } = entry ?? inode;
         return { inode: inode.id, mode, uid, gid, mtime };
       });

@@ -22,7 +22,7 @@ export class ChangedNames {
     this.#reader = reader;
   }
 
-  /** Takes the events of the entry at `index`. */
+  /** Handles the events of the log entry at `index`. */
   applied(events: readonly StateEvent[], index: number): void {
     for (const event of events) {
       if (event.kind !== "ufsChanged") continue;
@@ -37,7 +37,7 @@ export class ChangedNames {
     this.#young = new Map();
   }
 
-  /** Whether write-back has changed a loaded directory after `index`, and all names are known. */
+  /** Whether write-back changed a loaded directory after `index` and every change is tracked. */
   covers(directory: InodeId, index: number): boolean {
     const found = inodeOf(this.#reader, directory);
     if (found?.loaded !== true || index < this.#forgottenUpToIndex) return false;
@@ -45,8 +45,8 @@ export class ChangedNames {
   }
 
   /**
-   * Whether a listing taken at `index` holds for a name until a command that is proposed now is
-   * applied. An operation that is not queued yet cannot end before that command.
+   * Whether a listing taken at `index` will still be valid for a name when a command proposed now
+   * is applied. A write-back operation that is not queued yet cannot finish before then.
    */
   isUnchanged(directory: InodeId, name: string, index: number): boolean {
     return (

@@ -1,13 +1,12 @@
 /**
- * Knows the names of stores' directories when they are asked for: loads a directory when somebody asks below it for the
- * first time, and brings it in line with its store when what is known has become too old. Who asks for one directory of a
- * tree mostly goes on to those below, so these are loaded ahead, breadth first, up to a budget.
+ * Loads UFS directories on first access and syncs them when their metadata is too old.
+ * Subdirectories are prefetched breadth-first within a budget, since clients usually descend.
  *
  * Invariants
- * 1. One run per directory is in flight at a time, however many wait for it; each waits with its own deadline.
- * 2. One walk ahead is in flight at a time; what it loads nobody waits for, and its failures nobody sees.
- * 3. Of a directory with more names than a page, one name is looked up without all the others.
- * 4. A store that cannot be asked keeps nobody from what is known already.
+ * 1. Each directory has at most one sync in flight. Callers share it, each with its own deadline.
+ * 2. At most one prefetch is in flight. It runs in the background and its failures are ignored.
+ * 3. In a directory larger than one page, a single name is looked up without a full listing.
+ * 4. Metadata that is already loaded stays available while the UFS is unreachable.
  */
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -30,27 +29,27 @@ import { directoriesBelow, namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
 import { pageLength, UfsLister, type UfsListerOptions } from "./ufs-lister.ts";
 
-/** What one walk ahead may load: enough to hide the way to the store, little beside what a large tree costs. */
-const defaultAhead = { directories: 256, names: 4096 };
-/** Directories that a walk ahead loads at once: their pages share log entries. */
-const aheadWidth = 8;
-/** After a failure a directory is left alone for so long. */
-const restMs = 2000;
-/** Who makes more names than these in a directory that is not loaded is better served once all are known: it is loaded meanwhile. */
-const maxSought = 100;
-/** Directories and names of which something is remembered. */
-const remembered = 10_000;
+/** Prefetch budget: enough to hide UFS latency without loading a large tree. */
+const defaultPrefetch = { directories: 256, names: 4096 };
+/** Directories prefetched concurrently. Their pages share log entries. */
+const prefetchConcurrency = 8;
+/** Backoff after a directory fails to sync. */
+const backoffMs = 2000;
+/** After this many creations in an unloaded directory, it is loaded fully in the background. */
+const maxCreations = 100;
+/** Capacity of each cache of recent directories or names. */
+const cacheCapacity = 10_000;
 
-const waitingToSync = "Cannot wait for a directory to be brought in line";
+const waitingToSync = "Cannot wait for a directory to be synced";
 const waitingToLoad = "Cannot wait for a directory to be loaded";
 
-/** A directory that is being brought in line. */
+/** A directory sync in flight. */
 interface Flight {
   readonly startedAtMs: number;
   readonly counts: SyncCounts;
-  /** Somebody wants all names, not only one. */
+  /** True if a caller needs the complete listing. */
   isWhole: boolean;
-  /** All names up to this one are known. */
+  /** All entries up to this name are loaded. */
   upTo: string | undefined;
   readonly ended: Promise<SyncEnd>;
   /** Called at each page and at the end. */
@@ -63,9 +62,9 @@ export interface DirectoryLoaderOptions extends UfsListerOptions {
   readonly leaderTerm: LeaderTerm;
   readonly clusterTimeMs: () => number;
   readonly logger: Logger;
-  /** How long a reader waits for a directory to be brought in line, before it gets what was known. */
+  /** How long a reader waits for a sync before it gets the cached metadata. */
   readonly syncWaitMs: number;
-  /** What one walk ahead may load. */
+  /** The prefetch budget. */
   readonly ahead?: { readonly directories: number; readonly names: number };
 }
 
@@ -75,25 +74,24 @@ export class DirectoryLoader {
   readonly #sync: DirectorySync;
   readonly #ahead: { readonly directories: number; readonly names: number };
   readonly #flights = new Map<InodeId, Flight>();
-  /**
-   * Directories with more names than a page that are not loaded, and how far they are known: one name of them is asked for
-   * alone, and who wants all goes on from there.
-   */
+  /** Resume points of partly loaded directories. Lookups in them query single names. */
   readonly #large = new RecentMap<InodeId, { readonly startedAtMs: number; readonly upTo: string }>(
-    remembered,
+    cacheCapacity,
   );
-  /** Names that were asked for alone, and since when they are known. */
-  readonly #asked = new RecentMap<string, number>(remembered);
-  /** How many names were to be made in directories that are not loaded. */
-  readonly #sought = new RecentMap<InodeId, number>(remembered);
+  /** Cluster time of the last UFS lookup of each individually queried name. */
+  readonly #asked = new RecentMap<string, number>(cacheCapacity);
+  /** Number of attempted creations in each unloaded directory. */
+  readonly #creations = new RecentMap<InodeId, number>(cacheCapacity);
   readonly #askedNow = new Map<string, Promise<void>>();
-  /** What was done to directories lately. */
-  readonly #done = new RecentMap<InodeId, { startedAtMs: number; counts: SyncCounts }>(remembered);
-  /** Directories that could not be brought in line, and until when they are left alone (monotonic). */
-  readonly #resting = new RecentMap<InodeId, number>(remembered);
+  /** Results of recently completed syncs. */
+  readonly #done = new RecentMap<InodeId, { startedAtMs: number; counts: SyncCounts }>(
+    cacheCapacity,
+  );
+  /** Monotonic end of the backoff for directories that failed to sync. */
+  readonly #backoffUntilMs = new RecentMap<InodeId, number>(cacheCapacity);
   /** Directories whose running sync has outlasted `syncWaitMs`: later readers do not wait. */
   readonly #overdue = new Set<InodeId>();
-  #walking = false;
+  #isPrefetching = false;
 
   constructor(options: DirectoryLoaderOptions) {
     const { reader, propose } = options;
@@ -101,22 +99,22 @@ export class DirectoryLoader {
     this.changedNames = new ChangedNames(reader);
     const lister = new UfsLister(options);
     this.#sync = new DirectorySync({ reader, lister, propose, changed: this.changedNames });
-    this.#ahead = options.ahead ?? defaultAhead;
+    this.#ahead = options.ahead ?? defaultPrefetch;
   }
 
   /**
-   * Resolves when every name of the directory is known.
-   * @throws WeirError what the store answered; `Unavailable` when no worker is there to ask; the reason of `signal`
+   * Resolves when the directory is fully loaded.
+   * @throws WeirError the UFS's error; `Unavailable` if no worker is live; the reason of `signal`
    */
   async load(directory: InodeId, signal: AbortSignal): Promise<void> {
     while (this.#isUnloaded(directory)) {
-      const { ended } = this.#fly(directory, true);
+      const { ended } = this.#startOrJoin(directory, true);
       if ((await abortable(ended, signal, waitingToLoad)) === "gone") return;
     }
-    this.#walkFrom(directory);
+    this.#startPrefetch(directory);
   }
 
-  /** As `load`; and in a union it is known in which layers the files lie since the directory was last moved. */
+  /** Like `load`, but relists a renamed union directory to find the layers of its files. */
   async loadSinceMove(directory: InodeId, signal: AbortSignal): Promise<void> {
     const { reader } = this.#options;
     await this.load(directory, signal);
@@ -127,8 +125,8 @@ export class DirectoryLoader {
   }
 
   /**
-   * Resolves when some names after `after` are known, or all there are: with the last name up to which they are, or
-   * undefined.
+   * Waits until some entries after `after` are loaded. Returns the name up to which the directory
+   * is loaded, or undefined if it is complete.
    * @throws WeirError as `load`
    */
   async reach(
@@ -137,7 +135,7 @@ export class DirectoryLoader {
     signal: AbortSignal,
   ): Promise<string | undefined> {
     while (this.#isUnloaded(directory)) {
-      const flight = this.#fly(directory, true);
+      const flight = this.#startOrJoin(directory, true);
       const { upTo } = flight;
       if (upTo !== undefined && (after === undefined || upTo > after)) {
         const [next] = await namesBelow(this.#options.reader, directory, 1, after);
@@ -145,33 +143,33 @@ export class DirectoryLoader {
       }
       if ((await this.#next(flight, signal)) === "gone") return undefined;
     }
-    this.#walkFrom(directory);
+    this.#startPrefetch(directory);
     return undefined;
   }
 
   /**
-   * Resolves when it is known whether the directory has the name: mostly with all its names.
+   * Resolves when it is known whether the name exists. A small directory is loaded fully.
    * @throws WeirError as `load`
    */
   async know(directory: InodeId, name: string, signal: AbortSignal): Promise<void> {
     const { reader } = this.#options;
     while (this.#isUnloaded(directory) && edgeOf(reader, directory, name) === undefined) {
       if (this.#large.get(directory) !== undefined) {
-        await this.#ask(directory, name, signal);
+        await this.#lookUp(directory, name, signal);
         return;
       }
-      const flight = this.#fly(directory, false);
+      const flight = this.#startOrJoin(directory, false);
       if (flight.upTo !== undefined && name <= flight.upTo) return;
       const { startedAtMs, upTo } = flight;
       if (upTo !== undefined) this.#large.set(directory, { startedAtMs, upTo });
       else if ((await this.#next(flight, signal)) === "gone") return;
     }
-    this.#walkFrom(directory);
+    this.#startPrefetch(directory);
   }
 
   /**
-   * Whether the store certainly does not have a name that is not known here, of a directory that is not loaded. False: it is
-   * known by now, or only all names can tell.
+   * Returns true if the UFS confirms that a name is absent from an unloaded directory. Returns
+   * false if the name or the directory is loaded by now, or only a full listing can decide.
    * @throws WeirError as `load`
    */
   async lacks(directory: InodeId, name: string, signal: AbortSignal): Promise<boolean> {
@@ -179,16 +177,13 @@ export class DirectoryLoader {
       this.#isUnloaded(directory) && edgeOf(this.#options.reader, directory, name) === undefined;
     if (this.#large.get(directory) === undefined) await this.know(directory, name, signal);
     if (!isOpen()) return false;
-    const sought = (this.#sought.get(directory) ?? 0) + 1;
-    this.#sought.set(directory, sought);
-    if (sought > maxSought) this.#fly(directory, true);
-    return (await this.#ask(directory, name, signal)) === "known" && isOpen();
+    const creations = (this.#creations.get(directory) ?? 0) + 1;
+    this.#creations.set(directory, creations);
+    if (creations > maxCreations) this.#startOrJoin(directory, true);
+    return (await this.#lookUp(directory, name, signal)) === "known" && isOpen();
   }
 
-  /**
-   * Resolves when what is known of the directory, or of the name alone, is not older than `maxAgeMs`, or cannot be made
-   * younger in good time.
-   */
+  /** Syncs a directory or one name if it is older than `maxAgeMs`. Waits at most `syncWaitMs`. */
   async freshen(
     directory: InodeId,
     wanted: { readonly name?: string | undefined; readonly maxAgeMs: number },
@@ -198,20 +193,20 @@ export class DirectoryLoader {
     const since = clusterTimeMs() - wanted.maxAgeMs;
     const inode = inodeOf(this.#options.reader, directory);
     if (inode?.kind !== "directory" || !inode.loaded || (inode.syncedAtMs ?? -1) >= since) return;
-    // The store does not have it yet.
+    // The directory does not exist in the UFS yet.
     if (!inode.mountPoint && inode.persistence !== "persisted") return;
-    if ((this.#resting.get(directory) ?? 0) > clock.monotonicMs()) return;
+    if ((this.#backoffUntilMs.get(directory) ?? 0) > clock.monotonicMs()) return;
     if (this.#overdue.has(directory) || this.#isMoving(directory)) return;
     const { name } = wanted;
     const isAlone = name !== undefined && inode.childCount > pageLength;
     const work = isAlone
-      ? this.#askSince(directory, name, since)
+      ? this.#lookUpSince(directory, name, since)
       : this.#runSince(directory, since).then(() => undefined);
     const settled = work.catch((thrown: unknown) => {
       if (this.#options.leaderTerm.signal.aborted) return;
-      this.#resting.set(directory, clock.monotonicMs() + restMs);
-      const { message } = toWeirError(thrown, "Cannot bring a directory in line");
-      logger.warn({ directory, error: message }, "a directory is shown as it was known");
+      this.#backoffUntilMs.set(directory, clock.monotonicMs() + backoffMs);
+      const { message } = toWeirError(thrown, "Cannot sync a directory");
+      logger.warn({ directory, error: message }, "directory sync failed; serving cached metadata");
     });
     const ended = settled.then(() => true);
     if ((await this.#within(ended, syncWaitMs, signal)) === true) return;
@@ -233,7 +228,7 @@ export class DirectoryLoader {
     await this.#sync.one({ ...run, keepsMissing }, name, signal);
   }
 
-  /** Whether the UFS has yet to follow a rename of the directory, which can take hours. */
+  /** Whether a rename of the directory is waiting for write-back, which can take hours. */
   #isMoving(directory: InodeId): boolean {
     const { reader, moveOf } = this.#options;
     const found = inodeOf(reader, directory);
@@ -242,8 +237,8 @@ export class DirectoryLoader {
   }
 
   /**
-   * Brings the directory in line, unless that was begun at the cluster time `since` or later; what was done so far, and
-   * whether that is all, after at most `waitMs`.
+   * Syncs the directory unless a sync began at or after cluster time `since`. Returns the counts so
+   * far, and whether the sync is complete, after at most `waitMs`.
    * @throws WeirError as `load`
    */
   async sync(
@@ -258,16 +253,16 @@ export class DirectoryLoader {
   }
 
   /**
-   * Brings one name in line.
+   * Syncs one directory entry with the UFS.
    * @throws WeirError as `load`
    */
   async syncName(directory: InodeId, name: string, signal: AbortSignal): Promise<SyncCounts> {
     const counts = noCounts();
-    await this.#ask(directory, name, signal, counts);
+    await this.#lookUp(directory, name, signal, counts);
     return counts;
   }
 
-  /** What `work` comes to, or undefined after `waitMs`; it goes on all the same. */
+  /** Returns the result of `work`, or undefined after `waitMs`. The work is not cancelled. */
   async #within<T>(work: Promise<T>, waitMs: number, signal: AbortSignal): Promise<T | undefined> {
     const attemptTimeout = new AbortController();
     const cancel = this.#options.clock.after(waitMs, () => attemptTimeout.abort());
@@ -286,8 +281,8 @@ export class DirectoryLoader {
     return inode?.kind === "directory" && !inode.loaded;
   }
 
-  /** The run of the directory, begun if need be. */
-  #fly(directory: InodeId, isWhole: boolean): Flight {
+  /** Returns the directory's running sync, starting one if necessary. */
+  #startOrJoin(directory: InodeId, isWhole: boolean): Flight {
     const inFlight = this.#flights.get(directory);
     if (inFlight !== undefined) {
       inFlight.isWhole ||= isWhole;
@@ -316,8 +311,8 @@ export class DirectoryLoader {
       },
       this.#options.leaderTerm.signal,
     );
-    // The next one goes on behind the names that are known.
-    const keepPlace = () => {
+    // Records where the next sync should resume.
+    const saveCursor = () => {
       const { upTo } = flight;
       if (upTo !== undefined) this.#large.set(directory, { startedAtMs, upTo });
       return upTo !== undefined;
@@ -325,11 +320,12 @@ export class DirectoryLoader {
     const ended = run
       .then(
         (end) => {
-          if (end !== "partial" || !keepPlace()) this.#done.set(directory, { startedAtMs, counts });
+          if (end !== "partial" || !saveCursor())
+            this.#done.set(directory, { startedAtMs, counts });
           return end;
         },
         (thrown: unknown) => {
-          if (this.#isUnloaded(directory)) keepPlace();
+          if (this.#isUnloaded(directory)) saveCursor();
           throw thrown;
         },
       )
@@ -338,7 +334,7 @@ export class DirectoryLoader {
         this.#flights.delete(directory);
         wake();
       });
-    // Whoever waits sees the failure; when nobody does any more, it is no unhandled one.
+    // Avoid an unhandled rejection when no caller is waiting any more.
     ended.catch(() => undefined);
     const flight: Flight = {
       startedAtMs,
@@ -353,38 +349,38 @@ export class DirectoryLoader {
     return flight;
   }
 
-  /** Resolves at the next page of a run, or as it ended. @throws WeirError what it failed with */
+  /** Waits for a sync's next page or its end. Throws the sync's error if it failed. */
   async #next(flight: Flight, signal: AbortSignal): Promise<SyncEnd | undefined> {
     const paged = new Promise<void>((resolve) => flight.waiting.add(resolve));
     await abortable(paged, signal, waitingToLoad);
     return flight.isEnded ? flight.ended : undefined;
   }
 
-  /** A whole run that began at `since` (cluster time) or later. */
+  /** Waits for a complete sync that began at or after cluster time `since`. */
   async #runSince(directory: InodeId, since: number): Promise<SyncCounts> {
     for (;;) {
       const { reader, leaderTerm } = this.#options;
       const done = this.#done.get(directory);
       if (done !== undefined && done.startedAtMs >= since) return done.counts;
       if ((inodeOf(reader, directory)?.syncedAtMs ?? -1) >= since) return noCounts();
-      const flight = this.#fly(directory, true);
+      const flight = this.#startOrJoin(directory, true);
       const end = await flight.ended;
       if (end === "gone") {
         const link = firstLinkOf(reader, directory);
-        if (link !== undefined) await this.#ask(link.parent, link.name, leaderTerm.signal);
+        if (link !== undefined) await this.#lookUp(link.parent, link.name, leaderTerm.signal);
       }
       if (flight.startedAtMs >= since && end !== "partial") return flight.counts;
     }
   }
 
-  async #askSince(directory: InodeId, name: string, since: number): Promise<void> {
+  async #lookUpSince(directory: InodeId, name: string, since: number): Promise<void> {
     const key = askedKey(directory, name);
     if ((this.#asked.get(key) ?? -1) >= since) return;
     const inFlight = this.#askedNow.get(key);
     if (inFlight !== undefined) await inFlight.catch(() => undefined);
     if ((this.#asked.get(key) ?? -1) >= since) return;
     const { signal } = this.#options.leaderTerm;
-    const asking = this.#ask(directory, name, signal).then(() => undefined);
+    const asking = this.#lookUp(directory, name, signal).then(() => undefined);
     this.#askedNow.set(key, asking);
     try {
       await asking;
@@ -393,8 +389,8 @@ export class DirectoryLoader {
     }
   }
 
-  /** Asks the store for one name alone. */
-  async #ask(
+  /** Looks up a single name in the UFS. */
+  async #lookUp(
     directory: InodeId,
     name: string,
     signal: AbortSignal,
@@ -407,18 +403,18 @@ export class DirectoryLoader {
     return end;
   }
 
-  #walkFrom(directory: InodeId): void {
-    if (this.#walking) return;
-    this.#walking = true;
-    void this.#walkAhead(directory)
+  #startPrefetch(directory: InodeId): void {
+    if (this.#isPrefetching) return;
+    this.#isPrefetching = true;
+    void this.#prefetch(directory)
       .catch(() => undefined)
       .finally(() => {
-        this.#walking = false;
+        this.#isPrefetching = false;
       });
   }
 
-  /** Level by level, `aheadWidth` directories at a time. */
-  async #walkAhead(top: InodeId): Promise<void> {
+  /** Prefetches breadth-first, `prefetchConcurrency` directories at a time. */
+  async #prefetch(top: InodeId): Promise<void> {
     const { signal } = this.#options.leaderTerm;
     let { directories, names } = this.#ahead;
     let level = await this.#unloadedBelow(top);
@@ -428,18 +424,18 @@ export class DirectoryLoader {
         for (let next = level.shift(); next !== undefined; next = level.shift()) {
           if (directories === 0 || names <= 0 || signal.aborted) return;
           directories--;
-          const flight = this.#fly(next, false);
+          const flight = this.#startOrJoin(next, false);
           await flight.ended.catch(() => undefined);
           names -= flight.counts.names;
           below.push(...(await this.#unloadedBelow(next)));
         }
       };
-      await Promise.all(Array.from({ length: aheadWidth }, lane));
+      await Promise.all(Array.from({ length: prefetchConcurrency }, lane));
       level = below;
     }
   }
 
-  /** Directories among the first names of one. */
+  /** Returns the unloaded subdirectories in a directory's first page. */
   async #unloadedBelow(directory: InodeId): Promise<InodeId[]> {
     const { directories } = await directoriesBelow(this.#options.reader, directory, pageLength);
     return directories

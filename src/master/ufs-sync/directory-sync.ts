@@ -1,13 +1,12 @@
 /**
- * Brings what the state has of a directory in line with its store: a worker lists it page by page, each page is compared
- * with the names that the state has in the same range, and the leader proposes what differs.
+ * Syncs one directory with its UFS. A worker lists it page by page, and the leader compares each
+ * page with the same name range in the metastore and proposes the differences.
  *
  * Invariants
- * 1. Pages are taken in the order of the names, each whole before the next: once a page is applied, all names up to its
- *    last one are known.
- * 2. What is proposed at once is a part of a page, so that masters do other work in between. A directory that is gone is
- *    emptied from below first: none is taken away with names in it.
- * 3. What the state refuses as stale, since something was changed from here meanwhile, is listed again.
+ * 1. Pages are applied one by one in name order, so all names up to a page's last one are loaded.
+ * 2. Each proposal covers only part of a page, so that other work can interleave. A directory that
+ *    disappeared is emptied bottom-up and is never removed while it has entries.
+ * 3. A page rejected as stale, because of a concurrent change through Weir, is listed again.
  */
 import { sleep } from "../../lib/clock.ts";
 import { mayBeElsewhere } from "../../lib/escaped-names.ts";
@@ -31,19 +30,19 @@ import type { ChangedNames } from "./changed-names.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { type Listing, pageLength, type UfsLister } from "./ufs-lister.ts";
 
-/** Names that one command brings or takes away: some milliseconds of each master. */
+/** Entries added or removed per command. Applying them takes a few milliseconds. */
 const namesPerCommand = 250;
-/** A page that the state refuses as stale is listed again so often. */
-const staleRepeats = 20;
+/** Maximum retries of a page that is rejected as stale. */
+const maxStaleRetries = 20;
 
-/** What was done to the names of a directory. */
+/** Entry counts from a directory sync. */
 export interface SyncCounts {
-  /** Names that the store has. */
+  /** Entries listed by the UFS. */
   names: number;
   added: number;
   changed: number;
   removed: number;
-  /** Names that the store does not have and that stay, for what would be lost with them. */
+  /** Entries missing from the UFS that were retained because removing them would lose data. */
   kept: number;
 }
 
@@ -51,27 +50,24 @@ export function noCounts(): SyncCounts {
   return { names: 0, added: 0, changed: 0, removed: 0, kept: 0 };
 }
 
-/** A directory on its way. */
+/** Parameters and progress of one directory sync. */
 export interface SyncRun {
   readonly directory: InodeId;
-  /** Cluster time at which it began. */
+  /** Start of the sync, in cluster time. */
   readonly startedAtMs: number;
   readonly counts: SyncCounts;
-  /** All names up to this one were taken in by a run that was ended before its time. */
+  /** Resume after this name, up to which an interrupted sync has loaded the directory. */
   readonly after?: string | undefined;
-  /** Of `one`: the name stays even if the UFS does not have it. */
+  /** For single-name syncs: retain the entry even if it is missing from the UFS. */
   readonly keepsMissing?: boolean | undefined;
-  /** Called when all names up to this one are known. False ends the run. */
+  /** Called when all entries up to this name are loaded. Returning false stops the sync. */
   onPage(upTo: string): boolean;
 }
 
-/** How a run ended: with all names, before all of them, or since the store has no such directory. */
+/** How a sync ended: complete, stopped early, or because the directory does not exist. */
 export type SyncEnd = "whole" | "partial" | "gone";
 
-/**
- * What is known after a name was asked for alone: whether the store has it, or nothing for sure, since the directory was moved
- * meanwhile.
- */
+/** Result of a single-name sync. `unsure` means that the directory was moved meanwhile. */
 export type NameEnd = "known" | "unsure";
 
 interface DirectorySyncOptions {
@@ -81,13 +77,13 @@ interface DirectorySyncOptions {
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
 }
 
-/** A name that the state has. */
+/** A directory entry in the metastore. */
 interface Known {
   readonly name: string;
   readonly child: InodeId;
 }
 
-/** What a listing changes. */
+/** The differences between a UFS listing and the metastore. */
 interface Difference {
   readonly entries: UfsEntry[];
   readonly missing: { name: string; inode: InodeId }[];
@@ -101,31 +97,34 @@ export class DirectorySync {
     this.#options = options;
   }
 
-  /** @throws WeirError what the store answered; `Stale` when it changes too fast from here; the reason of `signal` */
+  /**
+   * Syncs a directory.
+   * @throws WeirError the UFS's error; `Stale` after too many retries; the reason of `signal`
+   */
   async run(run: SyncRun, signal: AbortSignal): Promise<SyncEnd> {
     const { directory } = run;
     let { after } = run;
-    let repeats = 0;
+    let retries = 0;
     for (;;) {
       const listing = await this.#options.lister.list(directory, { after }, signal);
       if (listing === undefined) return "gone";
       const { upTo } = listing;
-      const isStale = await this.#take(run, listing, after, signal);
+      const isStale = await this.#applyListing(run, listing, after, signal);
       if (isStale) {
-        await this.#beforeRepeat(directory, repeats++, signal);
+        await this.#backOff(directory, retries++, signal);
         continue;
       }
       run.counts.names += listing.entries.length;
       if (upTo === undefined) return listing.isGone ? "gone" : "whole";
       if (!run.onPage(upTo)) return "partial";
-      repeats = 0;
+      retries = 0;
       after = upTo;
     }
   }
 
-  /** One name alone. @throws WeirError as `run` */
+  /** Syncs a single name. Throws the same errors as `run`. */
   async one(run: SyncRun, name: string, signal: AbortSignal): Promise<NameEnd> {
-    for (let repeats = 0; ; repeats++) {
+    for (let retries = 0; ; retries++) {
       const listing = await this.#options.lister.list(run.directory, { only: name }, signal);
       if (listing === undefined) return "unsure";
       const known = this.#known(run.directory, name);
@@ -135,7 +134,7 @@ export class DirectorySync {
       if (run.keepsMissing === true) difference.missing.length = 0;
       const isStale = await this.#propose(run, listing, difference, { isLast: false }, signal);
       if (!isStale) return listing.isSteady ? "known" : "unsure";
-      await this.#beforeRepeat(run.directory, repeats, signal);
+      await this.#backOff(run.directory, retries, signal);
     }
   }
 
@@ -144,18 +143,18 @@ export class DirectorySync {
     return edge === undefined ? [] : [{ name, child: edge.child }];
   }
 
-  async #beforeRepeat(directory: InodeId, repeats: number, signal: AbortSignal): Promise<void> {
-    if (repeats >= staleRepeats) {
+  async #backOff(directory: InodeId, retries: number, signal: AbortSignal): Promise<void> {
+    if (retries >= maxStaleRetries) {
       throw new WeirError(
         "Stale",
-        `Cannot load directory ${String(directory)}: its store changes faster from here than it is listed`,
+        `Cannot load directory ${String(directory)}: concurrent changes through Weir keep invalidating the UFS listing; retry later`,
       );
     }
-    await sleep(Math.min(20 * 2 ** repeats, 1000), signal);
+    await sleep(Math.min(20 * 2 ** retries, 1000), signal);
   }
 
-  /** Proposes what differs in the range that the listing tells of; whether it was found to be stale. */
-  async #take(
+  /** Proposes the differences in a listing's name range. Returns true if the listing is stale. */
+  async #applyListing(
     run: SyncRun,
     listing: Listing,
     after: string | undefined,
@@ -172,7 +171,7 @@ export class DirectorySync {
       const difference = await this.#compare(run, inRange, listed, signal);
       const isEnd = page.length < pageLength || inRange.length < page.length;
       if (isEnd) {
-        // Escaped names come where their keys sort.
+        // Escaped names are listed in key order, so they may lie outside this name range.
         const known = [...listed.keys()].flatMap((name) => this.#known(run.directory, name));
         const further = await this.#compare(run, known, listed, signal);
         const whole = {
@@ -186,7 +185,7 @@ export class DirectorySync {
     }
   }
 
-  /** What differs among the known names; what is listed of them leaves `listed`. */
+  /** Compares metastore entries with a listing, and removes the matched names from `listed`. */
   async #compare(
     run: SyncRun,
     known: readonly Known[],
@@ -196,14 +195,14 @@ export class DirectorySync {
     const { reader } = this.#options;
     const difference: Difference = { entries: [], missing: [] };
     for (const { name, child } of known) {
-      const entry = listed.get(name) ?? (await this.#elsewhere(run.directory, name, signal));
+      const entry = listed.get(name) ?? (await this.#lookUpIfEscaped(run.directory, name, signal));
       listed.delete(name);
       const inode = inodeOf(reader, child);
       if (inode === undefined) continue;
       if (entry !== undefined && isSameKind(inode, entry)) {
         if (isRefreshable(inode) && hasDiverged(reader, inode, run.directory, entry)) {
-          // The state decides by the mtime, which the listing of a bucket does not have.
-          const exact = await this.#alone(run.directory, name, signal);
+          // The state machine needs the file's mtime, which a bucket listing does not include.
+          const exact = await this.#lookUp(run.directory, name, signal);
           if (exact !== undefined) difference.entries.push(exact);
           continue;
         }
@@ -220,7 +219,7 @@ export class DirectorySync {
         if (entry === undefined && !inode.mountPoint) run.counts.kept++;
         continue;
       }
-      // It has lost its place in the store with all that is below: that goes first.
+      // The directory no longer exists in the UFS. Remove its contents first.
       if (inode.childCount > 0 && !this.#isArriving(run.directory, name)) {
         await this.#runBelow(run, child, signal);
       }
@@ -230,21 +229,21 @@ export class DirectorySync {
     return difference;
   }
 
-  /** Whether the name is on its way into the store: it stays, and a listing below it would wait for that. */
+  /** Whether write-back has yet to create the name. Listing below it would wait for that. */
   #isArriving(directory: InodeId, name: string): boolean {
     return this.#options.reader.get(arrivalKey(directory, name)) !== undefined;
   }
 
-  /** What the store has of a name that need not be in the page where it would stand. */
-  async #elsewhere(
+  /** Looks up a name individually if escaping may have sorted it into another page. */
+  async #lookUpIfEscaped(
     directory: InodeId,
     name: string,
     signal: AbortSignal,
   ): Promise<UfsEntry | undefined> {
-    return mayBeElsewhere(name) ? this.#alone(directory, name, signal) : undefined;
+    return mayBeElsewhere(name) ? this.#lookUp(directory, name, signal) : undefined;
   }
 
-  async #alone(
+  async #lookUp(
     directory: InodeId,
     name: string,
     signal: AbortSignal,
@@ -260,7 +259,7 @@ export class DirectorySync {
     counts.names = names;
   }
 
-  /** Whether the listing was found to be stale. */
+  /** Proposes the differences in batches. Returns true if the listing is stale. */
   async #propose(
     run: SyncRun,
     listing: Listing,
@@ -302,8 +301,8 @@ export class DirectorySync {
     if (entries.length === 0 && missing.length === 0 && !isLast) return false;
     const { reader, propose } = this.#options;
     const { directory, startedAtMs, counts } = run;
-    const isBefore = (name: string) => edgeOf(reader, directory, name) !== undefined;
-    const present = entries.filter(({ name }) => isBefore(name)).length;
+    const exists = (name: string) => edgeOf(reader, directory, name) !== undefined;
+    const present = entries.filter(({ name }) => exists(name)).length;
     const command: Command = {
       kind: "loadPage",
       directory,
@@ -316,14 +315,14 @@ export class DirectorySync {
     };
     const [result] = await propose([command], signal);
     if (result?.ok === true) {
-      const kept = missing.filter(({ name }) => isBefore(name)).length;
+      const kept = missing.filter(({ name }) => exists(name)).length;
       counts.added += entries.length - present;
       counts.changed += present;
       counts.removed += missing.length - kept;
       counts.kept += kept;
       return false;
     }
-    // A directory that was removed meanwhile is listed no more: the next look finds that out.
+    // If the directory was deleted meanwhile, the retry detects that and stops.
     if (result?.code === "Stale" || result?.code === "NotFound") return true;
     throw new WeirError(
       knownCode(result?.code ?? "Internal"),

@@ -1,7 +1,7 @@
 /**
- * Checks a UFS before it is mounted, gets other options or becomes writable: a worker lists its root
- * and, unless the mount is read-only, tests that it can write there. A missing directory, a wrong
- * credential or a dead endpoint is refused with the error of the UFS itself.
+ * Checks a UFS before it is mounted, gets other options or becomes writable: a worker lists its
+ * root and, unless the mount is read-only, tests that it can write there. A missing directory, a
+ * wrong credential or a dead endpoint is refused with the error of the UFS itself.
  */
 import { isDeepStrictEqual } from "node:util";
 import { timeoutSignal } from "../../lib/clock.ts";
@@ -20,17 +20,17 @@ import type { StateReader } from "../metastore/types.ts";
 import { failureOf } from "./ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
-/** The client of a bucket gives up a connection within 5 s, several times over. */
-const checkLimitMs = 8000;
+/** Overall timeout. The S3 client alone would retry its 5 s connection timeout several times. */
+const checkTimeoutMs = 8000;
 
-/** The stores that a command would mount, or reach otherwise than before; undefined when there is nothing to look at. */
+/** Returns the UFS settings that a command adds or changes, or undefined if none need checking. */
 export function ufsToCheck(reader: StateReader, command: Command): Stores | undefined {
   if (command.kind === "mount") {
     const existing = edgeOf(reader, command.parent, command.name);
-    // Mounted already: by this very request, whose answer was lost, or by another. The state knows.
+    // Already mounted, perhaps by an earlier attempt of this request. The state machine decides.
     if (existing !== undefined && inodeOf(reader, existing.child)?.mountPoint === true) return;
-    const stores = storesOfMount(command);
-    return validateLayers(stores) === undefined ? stores : undefined;
+    const ufs = storesOfMount(command);
+    return validateLayers(ufs) === undefined ? ufs : undefined;
   }
   if (command.kind !== "updateMount") return undefined;
   const mount = mountOf(reader, command.mount);
@@ -42,34 +42,34 @@ export function ufsToCheck(reader: StateReader, command: Command): Stores | unde
 }
 
 /**
- * Resolves when a worker can list the store, and write to it unless it is read-only.
- * @throws WeirError what the store says; `Unavailable` when no worker is there to ask or the store keeps silent
+ * Checks that a worker can list the UFS, and write to it unless it is read-only.
+ * @throws WeirError the UFS's error; `Unavailable` if no worker is live or the check times out
  */
 export async function checkUfs(
   leader: { readonly reader: StateReader; readonly dispatcher: TaskDispatcher },
-  stores: Stores,
+  ufs: Stores,
   signal: AbortSignal,
 ): Promise<void> {
   const { reader, dispatcher } = leader;
   if (!workersOf(reader).some((worker) => worker.state === "live")) {
     throw new WeirError(
       "Unavailable",
-      "no worker is registered to look at the store: start one with: weir worker",
+      "no worker is registered to check the UFS: start one with: weir worker",
     );
   }
-  const limit = timeoutSignal(checkLimitMs);
-  const mount = { id: unmountedId, ...stores };
+  const timeout = timeoutSignal(checkTimeoutMs);
+  const mount = { id: unmountedId, ...ufs };
   const task = { kind: "listDirectory" as const, mount, path: "", after: undefined, limit: 0 };
   const result = await dispatcher
-    .run(task, { urgent: true }, AbortSignal.any([signal, limit]))
+    .run(task, { urgent: true }, AbortSignal.any([signal, timeout]))
     .catch((thrown: unknown) => {
-      if (!limit.aborted || signal.aborted) throw thrown;
+      if (!timeout.aborted || signal.aborted) throw thrown;
       throw new WeirError(
         "Unavailable",
-        `no worker could list the store within ${checkLimitMs / 1000} s`,
+        `no worker could list the UFS within ${checkTimeoutMs / 1000} s`,
       );
     });
   if (result.kind === "listed") return;
-  const { code, message } = failureOf(result, "Cannot list the store");
+  const { code, message } = failureOf(result, "Cannot list the UFS");
   throw new WeirError(code, result.kind === "failed" ? partsOf(result.message).reason : message);
 }

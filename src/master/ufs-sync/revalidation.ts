@@ -22,7 +22,7 @@ import type { DirectoryLoader } from "./directory-loader.ts";
 
 /** An append that follows its open within this time relies on the open's check. */
 const openIsRecentMs = 1000;
-/** After a failed check, its mount is not checked for this multiple of the time that it took. */
+/** After a failed check, the mount's checks pause for this multiple of that check's duration. */
 const backoffFactor = 4;
 /** Hard links that one open checks. Conditional write-back protects the rest. */
 const maxCheckedLinks = 16;
@@ -49,7 +49,7 @@ export function nameOfCleanFile(reader: PointReader, inode: InodeId): Link | und
 
 export class Revalidation {
   readonly #options: RevalidationOptions;
-  /** Monotonic times. */
+  /** Monotonic time of each file's last check at open. */
   readonly #openedMs = new RecentMap<InodeId, number>(10_000);
   readonly #backoffUntilMs = new Map<MountId, number>();
 

@@ -1,4 +1,4 @@
-/** Asks workers what a store has in a directory: a page of names, or one name alone. */
+/** Lists a page of a UFS directory, or looks up a single name, through a worker. */
 import { type Clock, sleep, timeoutSignal } from "../../lib/clock.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
@@ -11,21 +11,21 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
 /** Names per page. */
 export const pageLength = 1000;
-/** How long a worker may take for one page: of a slow disk with millions of names. It notices itself when a store is silent. */
-const pageLimitMs = 600_000;
+/** Generous enough for a huge directory on a slow disk. Workers detect a dead UFS sooner. */
+const pageTimeoutMs = 600_000;
 const movePauseMs = 20;
-/** How long a listing waits for a move: that may take hours, or stand behind an operation that was given up. */
-const moveLimitMs = 600_000;
+/** How long a listing waits for a pending rename, which may be slow or blocked by a failure. */
+const moveTimeoutMs = 600_000;
 
-/** What a worker said of a directory of a store, and since when of the state that counts. */
+/** One page of a UFS listing, with the applied index at which it was requested. */
 export interface Listing {
   readonly entries: readonly UfsEntry[];
-  /** All names up to this one are told of, but for escaped ones; undefined: all names are. */
+  /** The page covers all unescaped names up to this one. Undefined for the last page. */
   readonly upTo: string | undefined;
   readonly listedAtIndex: number;
-  /** The store has no such directory: it is as if it were empty. */
+  /** The directory does not exist in the UFS and is treated as empty. */
   readonly isGone: boolean;
-  /** The directory was neither on its way nor somewhere else when the store was asked and when it had answered. */
+  /** The directory had the same path, and no pending rename, before and after the listing. */
   readonly isSteady: boolean;
 }
 
@@ -35,14 +35,14 @@ export interface UfsListerOptions {
   readonly dispatcher: TaskDispatcher;
   readonly clock: Clock;
   /**
-   * A move or removal that the store still has to see of the directory at the path, or of one above it. Those below are not
-   * waited for: their names have tombstones and arrivals.
+   * Returns a pending rename or deletion of the directory or an ancestor. Those of descendants need
+   * no waiting, because tombstones and arrival records protect their names.
    */
   readonly moveOf: (mount: MountId, path: string) => WritebackOp | undefined;
 }
 
-/** A directory of a store. */
-interface Place {
+/** A directory's location in a UFS. */
+interface UfsLocation {
   readonly mount: Mount;
   readonly path: string;
 }
@@ -55,9 +55,9 @@ export class UfsLister {
   }
 
   /**
-   * The names after `after`, or what there is of `only`. Undefined: the directory is in the namespace no more.
-   * @throws WeirError what the store answered; `Unavailable` when no worker is there to ask, or the directory does not come to
-   * its place in the store; the reason of `signal`
+   * Lists the page after `after`, or the name `only`. Returns undefined for a deleted directory.
+   * @throws WeirError the UFS's error; `Unavailable` if no worker is live or a pending rename does
+   *   not finish; the reason of `signal`
    */
   async list(
     directory: InodeId,
@@ -65,18 +65,19 @@ export class UfsLister {
     signal: AbortSignal,
   ): Promise<Listing | undefined> {
     const { appliedIndex, dispatcher, clock, moveOf } = this.#options;
-    let place = this.#placeOf(directory);
-    if (place !== undefined) this.#checkWorkers();
-    const untilMs = clock.monotonicMs() + moveLimitMs;
-    while (place !== undefined) {
-      const move = moveOf(place.mount.id, place.path);
+    let location = this.#locationOf(directory);
+    if (location !== undefined) this.#checkWorkers();
+    const untilMs = clock.monotonicMs() + moveTimeoutMs;
+    while (location !== undefined) {
+      const move = moveOf(location.mount.id, location.path);
       if (move === undefined) break;
-      if (move.failed !== undefined || clock.monotonicMs() >= untilMs) throw notMoved(place, move);
+      if (move.failed !== undefined || clock.monotonicMs() >= untilMs)
+        throw notMoved(location, move);
       await sleep(movePauseMs, signal);
-      place = this.#placeOf(directory);
+      location = this.#locationOf(directory);
     }
-    if (place === undefined) return undefined;
-    const { mount, path } = place;
+    if (location === undefined) return undefined;
+    const { mount, path } = location;
     const listedAtIndex = appliedIndex();
     const result = await dispatcher.run(
       {
@@ -87,11 +88,11 @@ export class UfsLister {
         limit: pageLength,
         only: wanted.only,
       },
-      // Also ahead of the asker: who comes to wait for this must not wait for a free slot as well.
+      // Prefetches are urgent too, because a client may start waiting for one.
       { urgent: true },
-      AbortSignal.any([signal, timeoutSignal(pageLimitMs)]),
+      AbortSignal.any([signal, timeoutSignal(pageTimeoutMs)]),
     );
-    const isThere = this.#placeOf(directory)?.path === path;
+    const isThere = this.#locationOf(directory)?.path === path;
     const isSteady = isThere && moveOf(mount.id, path) === undefined;
     if (result.kind === "listed") {
       const { entries, last } = result;
@@ -106,8 +107,8 @@ export class UfsLister {
     throw failureOf(result, `Cannot list "${mount.uri}/${path}"`);
   }
 
-  /** Where the namespace has the directory now. */
-  #placeOf(directory: InodeId): Place | undefined {
+  /** Returns the UFS location that corresponds to the directory's current path. */
+  #locationOf(directory: InodeId): UfsLocation | undefined {
     const { reader } = this.#options;
     const found = inodeOf(reader, directory);
     if (found?.kind !== "directory") return undefined;
@@ -116,10 +117,10 @@ export class UfsLister {
     return mount === undefined || path === undefined ? undefined : { mount, path };
   }
 
-  /** A root that is missing is a store that is not there, and no empty one. */
+  /** Throws if the mount's root is missing, which means the UFS is unavailable, not empty. */
   async #checkRoot(mount: Mount, signal: AbortSignal): Promise<void> {
     const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "" };
-    const limit = AbortSignal.any([signal, timeoutSignal(pageLimitMs)]);
+    const limit = AbortSignal.any([signal, timeoutSignal(pageTimeoutMs)]);
     const result = await this.#options.dispatcher.run(
       { ...task, after: undefined, limit: 0 },
       { urgent: true },
@@ -132,23 +133,24 @@ export class UfsLister {
     if (workersOf(this.#options.reader).some((worker) => worker.state === "live")) return;
     throw new WeirError(
       "Unavailable",
-      "Cannot list a directory of a store: no worker is registered: start one with: weir worker",
+      "Cannot list a UFS directory: no worker is registered: start one with: weir worker",
     );
   }
 }
 
-/** A root that is missing is no name that is missing: the store is not there. */
+/** Reports a missing mount root as `Unavailable` rather than `NotFound`. */
 function noRoot(mount: Mount, result: TaskResult): WeirError {
   const { message } = failureOf(result, `Cannot list "${mount.uri}"`);
   return new WeirError("Unavailable", message);
 }
 
-/** Never with the code of the move: its `NotFound` would be taken for the answer to the listing. */
-function notMoved({ mount, path }: Place, { id, failed }: WritebackOp): WeirError {
-  const is = failed === undefined ? "is not in the store yet" : `was given up: ${failed.error}`;
+/** Always uses `Unavailable`: the rename's own `NotFound` would look like a missing directory. */
+function notMoved({ mount, path }: UfsLocation, { id, failed }: WritebackOp): WeirError {
+  const reason =
+    failed === undefined ? "has not reached the UFS yet" : `failed permanently: ${failed.error}`;
   return new WeirError(
     "Unavailable",
-    `Cannot list "${mount.uri}/${path}": it waits for change ${String(id)} (writeback ls), which ${is}`,
+    `Cannot list "${mount.uri}/${path}": it is waiting for operation ${String(id)} (writeback ls), which ${reason}`,
   );
 }
 
@@ -156,7 +158,7 @@ function isMissing(result: TaskResult): boolean {
   return result.kind === "failed" && ["NotFound", "NotDirectory"].includes(result.code);
 }
 
-/** The error of a task that did not do what was asked. */
+/** Converts a failed or unexpected task result to an error. */
 export function failureOf(result: TaskResult, operation: string): WeirError {
   if (result.kind !== "failed") {
     return new WeirError("Internal", `${operation}: the worker answered "${result.kind}"`);

@@ -1,4 +1,4 @@
-/** Copies that workers keep on disks which fail or hang, as they last said: others are to keep these block files. */
+/** Tracks the dirty replicas that workers report on failing or hung disks, for re-replication. */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 
 interface BlockFileName {
@@ -7,31 +7,30 @@ interface BlockFileName {
 }
 
 export class AtRiskReplicas {
-  /** Workers that cannot tell all that they have, since a disk has not answered from their start on. */
+  /** Workers whose block report is incomplete because a disk has hung since they started. */
   readonly untold = new Set<WorkerId>();
-  /** Inodes of the block files, by their names. */
-  readonly #of = new Map<WorkerId, Map<string, InodeId>>();
+  /** For each worker, maps block file names to their inodes. */
+  readonly #byWorker = new Map<WorkerId, Map<string, InodeId>>();
 
-  note(worker: WorkerId, blockFile: BlockFileName, isEndangered: boolean): void {
-    const known = this.#of.get(worker);
-    if (!isEndangered) known?.delete(nameOf(blockFile));
+  note(worker: WorkerId, blockFile: BlockFileName, isAtRisk: boolean): void {
+    const known = this.#byWorker.get(worker);
+    if (!isAtRisk) known?.delete(nameOf(blockFile));
     else if (known !== undefined) known.set(nameOf(blockFile), blockFile.inode);
-    else this.#of.set(worker, new Map([[nameOf(blockFile), blockFile.inode]]));
+    else this.#byWorker.set(worker, new Map([[nameOf(blockFile), blockFile.inode]]));
   }
 
   has(worker: WorkerId, blockFile: BlockFileName): boolean {
-    return this.#of.get(worker)?.has(nameOf(blockFile)) === true;
+    return this.#byWorker.get(worker)?.has(nameOf(blockFile)) === true;
   }
 
-  /** Forgets what a worker said. */
   removeWorker(worker: WorkerId): void {
-    this.#of.delete(worker);
+    this.#byWorker.delete(worker);
     this.untold.delete(worker);
   }
 
-  /** Files that have such copies, each once or more often. What is noted meanwhile may be among them or not. */
+  /** Yields the affected files, possibly repeatedly. Concurrent additions may be missed. */
   *inodes(): IterableIterator<InodeId> {
-    for (const blockFiles of this.#of.values()) yield* blockFiles.values();
+    for (const blockFiles of this.#byWorker.values()) yield* blockFiles.values();
   }
 }
 

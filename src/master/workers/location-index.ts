@@ -1,43 +1,44 @@
 /**
- * From an inode to a place in a table, for millions of them: open addressing in many small arrays, each of which grows by
- * itself, so that none takes a noticeable time. The inodes themselves lie in the table. Pure.
+ * A hash index from inode id to a row of the location table, for millions of inodes. It uses linear
+ * probing in many small shards that grow independently, so rehashing never causes a long pause.
+ * Keys are stored only in the table.
  *
- * Invariant: an inode is at the first position that was free for it from that of its hash on, and nothing between is free.
+ * Invariant: there is no empty slot between an inode's home slot and its actual slot.
  */
 import type { InodeId } from "../../lib/ids.ts";
 
 const shardCount = 1024;
-const fewestSlots = 16;
+const initialSlots = 16;
 
 interface Shard {
-  /** Places plus 1; 0 is free. */
+  /** Row numbers plus 1. Zero marks an empty slot. */
   slots: Int32Array;
   count: number;
 }
 
 export class LocationIndex {
-  readonly #inodeAt: (place: number) => InodeId;
+  readonly #inodeAt: (row: number) => InodeId;
   readonly #shards: Shard[] = Array.from({ length: shardCount }, () => ({
-    slots: new Int32Array(fewestSlots),
+    slots: new Int32Array(initialSlots),
     count: 0,
   }));
 
-  /** `inodeAt` says which inode a place is of. */
-  constructor(inodeAt: (place: number) => InodeId) {
+  /** @param inodeAt Returns the inode stored in a row. */
+  constructor(inodeAt: (row: number) => InodeId) {
     this.#inodeAt = inodeAt;
   }
 
-  /** The place of an inode; -1: none. */
+  /** Returns the inode's row, or -1 if it has none. */
   get(inode: InodeId): number {
     const { slots } = this.#shardOf(inode);
     return slots[this.#find(slots, inode)]! - 1;
   }
 
-  set(inode: InodeId, place: number): void {
+  set(inode: InodeId, row: number): void {
     const shard = this.#shardOf(inode);
     const at = this.#find(shard.slots, inode);
     const isNew = shard.slots[at] === 0;
-    shard.slots[at] = place + 1;
+    shard.slots[at] = row + 1;
     if (isNew && ++shard.count * 3 > shard.slots.length * 2) this.#grow(shard);
   }
 
@@ -48,10 +49,10 @@ export class LocationIndex {
     let hole = this.#find(slots, inode);
     if (slots[hole] === 0) return;
     shard.count--;
-    // What could not be nearer to its hash because of this one moves up.
+    // Backward-shift deletion: move displaced entries into the hole.
     for (let at = (hole + 1) & mask; slots[at] !== 0; at = (at + 1) & mask) {
-      const wanted = hashOf(this.#inodeAt(slots[at]! - 1)) & mask;
-      if (((at - wanted) & mask) < ((at - hole) & mask)) continue;
+      const home = hashOf(this.#inodeAt(slots[at]! - 1)) & mask;
+      if (((at - home) & mask) < ((at - hole) & mask)) continue;
       slots[hole] = slots[at]!;
       hole = at;
     }
@@ -62,7 +63,7 @@ export class LocationIndex {
     return this.#shards[hashOf(inode) >>> 22]!;
   }
 
-  /** The slot of an inode, or the free one where it would be. */
+  /** Returns the inode's slot, or the empty slot where it would be inserted. */
   #find(slots: Int32Array, inode: InodeId): number {
     const mask = slots.length - 1;
     let at = hashOf(inode) & mask;
@@ -79,7 +80,7 @@ export class LocationIndex {
   }
 }
 
-/** 32 bits. */
+/** Returns an unsigned 32-bit hash. */
 function hashOf(inode: InodeId): number {
   let hash = Math.imul(inode ^ Math.floor(inode / 2 ** 32), 0x9e3779b1);
   hash = Math.imul(hash ^ (hash >>> 16), 0x85ebca6b);

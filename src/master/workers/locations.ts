@@ -1,12 +1,13 @@
 /**
- * Which worker has which blocks: soft state, made of the workers' reports. Every master keeps it, so that a new leader
- * knows it already. A copy takes about 50 bytes in typed arrays; workers have millions of them.
+ * The block location map: soft state built from the workers' block reports. Every master maintains
+ * it, so a new leader can use it immediately. Each replica takes one slot of about 50 bytes in
+ * typed arrays, because workers have millions of them.
  *
  * Invariants
- * 1. The copies of one inode are a list in the order in which they were told of first; its first place is in the index. An inode that
- *    came to have many, as a log does with each append, has a list for each block file instead, until it has no copy any more.
- * 2. A copy belongs to a life of its worker. Whoever reads passes over those of lives that are over; their places are given
- *    back a few at a time, so forgetting all that a worker had takes no time.
+ * 1. An inode's replicas form a linked list in report order, whose head is in the index. An inode
+ *    with many replicas, such as an appended log, has one list per block file until none is left.
+ * 2. Each replica belongs to a generation (`Life`) of its worker. Readers skip ended generations,
+ *    whose slots are freed lazily, so removing a worker takes constant time.
  */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { AtRiskReplicas } from "./at-risk-replicas.ts";
@@ -14,26 +15,26 @@ import { LocationIndex } from "./location-index.ts";
 
 const chunkLength = 65_536;
 const none = -1;
-/** In `blocks`: they are in `#scattered`. */
+/** Value of `blocks` for a replica whose block numbers are in `#scattered`. */
 const scattered = -1;
-/** Places that are looked at for each report of a copy, as long as lives that are over have some. */
+/** Slots swept per `put` while stale replicas remain. */
 const sweptPerPut = 8;
-/** Copies of an inode that are one list, at most. */
+/** List length beyond which an inode gets one list per block file. */
 const maxListed = 32;
-/** Places after which whoever walks over all may rest: about a millisecond. */
-const placesPerRest = 5000;
+/** Slots scanned between yield points, about a millisecond of work. */
+const slotsPerYield = 5000;
 
 /** Columns of the table. */
 interface Chunk {
   readonly inodes: Float64Array;
   readonly writeIds: Float64Array;
-  /** Bytes from the start without a gap; -1: the worker did not say so. */
+  /** Contiguous bytes from the start of the block file, or -1 if not reported. */
   readonly lengths: Float64Array;
-  /** 0: the place is free. */
+  /** The worker's generation id. Zero marks a free slot. */
   readonly lives: Uint32Array;
-  /** A count n stands for the usual [0, n). */
+  /** A value n means that blocks [0, n) are present, which is the common case. */
   readonly blocks: Int32Array;
-  /** Of the next copy of the same list, or of the next free place. */
+  /** The next slot in the same replica list or in the free list. */
   readonly nexts: Int32Array;
 }
 
@@ -43,29 +44,29 @@ interface Life {
   replicas: number;
 }
 
-interface Copy {
-  readonly place: number;
+interface Replica {
+  readonly slot: number;
   readonly worker: WorkerId;
 }
 
 export class Locations {
   readonly endangered = new AtRiskReplicas();
   readonly #chunks: Chunk[] = [];
-  /** Places that were ever used. */
+  /** Number of slots ever allocated. */
   #end = 0;
   #firstFree = none;
-  readonly #index = new LocationIndex((place) => this.#inodeAt(place));
-  /** Of inodes with a list for each block file: the first places of these. */
+  readonly #index = new LocationIndex((slot) => this.#inodeAt(slot));
+  /** List heads of the inodes that have one list per block file. */
   readonly #crowded = new Map<InodeId, Map<WriteId, number>>();
   readonly #scattered = new Map<number, Set<number>>();
   readonly #lives = new Map<number, Life>();
   readonly #lifeOf = new Map<WorkerId, Life>();
   #lastLife = 0;
-  /** Copies of lives that are over. */
+  /** Number of slots still occupied by ended generations. */
   #stale = 0;
   #sweepAt = 0;
 
-  /** The worker has exactly these blocks of a block file; `length` bytes from its start, if that is known. */
+  /** Replaces a worker's blocks of a block file. `length` is its contiguous prefix in bytes. */
   put(
     worker: WorkerId,
     inode: InodeId,
@@ -77,38 +78,38 @@ export class Locations {
     const life = this.#lifeOfWorker(worker);
     let last = none;
     let listed = 0;
-    let place = this.#firstOf(inode, writeId);
-    for (; place !== none && !this.#isCopy(place, life.id, writeId); listed++) {
-      last = place;
-      place = this.#nextOf(place);
+    let slot = this.#firstOf(inode, writeId);
+    for (; slot !== none && !this.#isReplica(slot, life.id, writeId); listed++) {
+      last = slot;
+      slot = this.#nextOf(slot);
     }
-    if (place === none) {
-      place = this.#take(inode, writeId, life);
-      if (last === none) this.#setFirst(inode, writeId, place);
-      else this.#setNext(last, place);
+    if (slot === none) {
+      slot = this.#allocate(inode, writeId, life);
+      if (last === none) this.#setFirst(inode, writeId, slot);
+      else this.#setNext(last, slot);
       if (listed >= maxListed && !this.#crowded.has(inode)) this.#split(inode);
     }
-    const { chunk, row } = this.#at(place);
+    const { chunk, row } = this.#at(slot);
     chunk.lengths[row] = length ?? -1;
     if (blocks.every((block, i) => block === i)) {
       chunk.blocks[row] = blocks.length;
-      this.#scattered.delete(place);
+      this.#scattered.delete(slot);
     } else {
       chunk.blocks[row] = scattered;
-      this.#scattered.set(place, new Set(blocks));
+      this.#scattered.set(slot, new Set(blocks));
     }
   }
 
-  /** The worker has loaded blocks [from, to) of a block file, beside those that it told of. */
+  /** Adds blocks [from, to) to those that the worker has reported for a block file. */
   add(
     worker: WorkerId,
     inode: InodeId,
     writeId: WriteId,
     { from, to }: { readonly from: number; readonly to: number },
   ): void {
-    const copy = [...this.#replicasOf(inode, writeId)].find((each) => each.worker === worker);
-    const at = copy && this.#at(copy.place);
-    const known = copy && this.#scattered.get(copy.place);
+    const replica = [...this.#replicasOf(inode, writeId)].find((each) => each.worker === worker);
+    const at = replica && this.#at(replica.slot);
+    const known = replica && this.#scattered.get(replica.slot);
     if (at !== undefined && known !== undefined) {
       at.chunk.lengths[at.row] = -1;
       for (let block = from; block < to; block++) known.add(block);
@@ -123,21 +124,21 @@ export class Locations {
     this.endangered.note(worker, { inode, writeId }, false);
     const life = this.#lifeOf.get(worker);
     if (life === undefined) return;
-    this.#drop(inode, writeId, (place) => this.#isCopy(place, life.id, writeId));
+    this.#drop(inode, writeId, (slot) => this.#isReplica(slot, life.id, writeId));
   }
 
-  /** Whether what a worker is to keep lies on a disk that fails or hangs, as far as it can tell. */
+  /** Returns true if a worker's dirty replica is, or may be, on a failing or hung disk. */
   isEndangered(worker: WorkerId, blockFile: { inode: InodeId; writeId: WriteId }): boolean {
     if (this.endangered.has(worker, blockFile)) return true;
     return this.endangered.untold.has(worker) && !this.workersOf(blockFile).includes(worker);
   }
 
-  /** Workers that told of a block file, whichever blocks of it they have. */
+  /** Returns the workers that reported any part of a block file. */
   workersOf({ inode, writeId }: { inode: InodeId; writeId: WriteId }): WorkerId[] {
     return Array.from(this.#replicasOf(inode, writeId), ({ worker }) => worker);
   }
 
-  /** Forgets all that `worker` has. */
+  /** Forgets all of a worker's replicas. */
   removeWorker(worker: WorkerId): void {
     this.endangered.removeWorker(worker);
     const life = this.#lifeOf.get(worker);
@@ -148,65 +149,65 @@ export class Locations {
   }
 
   /**
-   * Workers that have a block, in the order in which they told; not those whose copy is known to end before byte `reach`
-   * of the block file.
+   * Returns the workers that have a block, in report order. Skips replicas that are known to end
+   * before byte `reach` of the block file.
    */
   workersWith(inode: InodeId, writeId: WriteId, blockIndex: number, reach = 0): WorkerId[] {
     const found: WorkerId[] = [];
-    for (const { place, worker } of this.#replicasOf(inode, writeId)) {
-      const { chunk, row } = this.#at(place);
-      if (!this.#includes(place, blockIndex)) continue;
+    for (const { slot, worker } of this.#replicasOf(inode, writeId)) {
+      const { chunk, row } = this.#at(slot);
+      if (!this.#includes(slot, blockIndex)) continue;
       const length = chunk.lengths[row]!;
       if (length < 0 || length >= reach) found.push(worker);
     }
     return found;
   }
 
-  /** Whether the worker told of the bytes [0, size) of a block file, which has blocks of `blockSizeBytes`. */
+  /** Returns true if the worker has reported bytes [0, size) of a block file. */
   holds(
     worker: WorkerId,
-    options: { readonly inode: InodeId; readonly writeId: WriteId },
+    blockFile: { readonly inode: InodeId; readonly writeId: WriteId },
     size: number,
     blockSizeBytes: number,
   ): boolean {
-    for (const copy of this.#replicasOf(options.inode, options.writeId)) {
-      const { chunk, row } = this.#at(copy.place);
-      if (copy.worker !== worker) continue;
+    for (const replica of this.#replicasOf(blockFile.inode, blockFile.writeId)) {
+      const { chunk, row } = this.#at(replica.slot);
+      if (replica.worker !== worker) continue;
       if (chunk.lengths[row]! >= 0) return chunk.lengths[row]! >= size;
       const count = Math.ceil(size / blockSizeBytes);
       for (let block = 0; block < count; block++) {
-        if (!this.#includes(copy.place, block)) return false;
+        if (!this.#includes(replica.slot, block)) return false;
       }
       return true;
     }
     return size === 0;
   }
 
-  /** Everything that is known of one inode's block files. */
+  /** Returns every known replica of an inode's block files. */
   blockFilesOf(
     inode: InodeId,
   ): readonly { readonly worker: WorkerId; readonly writeId: WriteId }[] {
     const found: { worker: WorkerId; writeId: WriteId }[] = [];
-    for (const { place, worker } of this.#allReplicasOf(inode)) {
-      found.push({ worker, writeId: this.#writeIdAt(place) });
+    for (const { slot, worker } of this.#allReplicasOf(inode)) {
+      found.push({ worker, writeId: this.#writeIdAt(slot) });
     }
     return found;
   }
 
   /**
-   * All inodes of which somebody has blocks; what is told meanwhile may be among them or not. Undefined comes now and then, for
-   * who is to rest: where a worker is gone that had millions of copies, no inode may come for long.
+   * Yields every inode that has replicas. Concurrent additions may be missed. Periodically yields
+   * undefined, so that the caller can pause even within a long run of stale slots.
    */
   *inodes(): IterableIterator<InodeId | undefined> {
-    for (let place = 0; place < this.#end; place++) {
-      const { chunk, row } = this.#at(place);
+    for (let slot = 0; slot < this.#end; slot++) {
+      const { chunk, row } = this.#at(slot);
       const inode = chunk.inodes[row] as InodeId;
-      // The first copy stands for all of its inode.
-      const isFirst = chunk.lives[row] !== 0 && this.#index.get(inode) === place;
+      // Yield each inode once, at its list head.
+      const isFirst = chunk.lives[row] !== 0 && this.#index.get(inode) === slot;
       if (isFirst && !this.#allReplicasOf(inode).next().done) yield inode;
-      if (place % placesPerRest === placesPerRest - 1) yield undefined;
+      if (slot % slotsPerYield === slotsPerYield - 1) yield undefined;
     }
-    // Last, since some may have left the index meanwhile.
+    // Visit these last, because inodes may have moved here from the index during the scan.
     for (const inode of this.#crowded.keys()) {
       yield this.#allReplicasOf(inode).next().done ? undefined : inode;
     }
@@ -221,117 +222,117 @@ export class Locations {
     return life;
   }
 
-  *#replicasOf(inode: InodeId, writeId: WriteId): Generator<Copy, void> {
-    for (const copy of this.#listFrom(this.#firstOf(inode, writeId))) {
-      if (this.#writeIdAt(copy.place) === writeId) yield copy;
+  *#replicasOf(inode: InodeId, writeId: WriteId): Generator<Replica, void> {
+    for (const replica of this.#listFrom(this.#firstOf(inode, writeId))) {
+      if (this.#writeIdAt(replica.slot) === writeId) yield replica;
     }
   }
 
-  *#allReplicasOf(inode: InodeId): Generator<Copy, void> {
+  *#allReplicasOf(inode: InodeId): Generator<Replica, void> {
     const firsts = this.#crowded.get(inode)?.values() ?? [this.#index.get(inode)];
     for (const first of firsts) yield* this.#listFrom(first);
   }
 
-  /** The copies of a list, by lives that go on. */
-  *#listFrom(first: number): Generator<Copy, void> {
-    for (let place = first; place !== none; place = this.#nextOf(place)) {
-      const { chunk, row } = this.#at(place);
+  /** Yields a list's replicas, skipping those of ended generations. */
+  *#listFrom(first: number): Generator<Replica, void> {
+    for (let slot = first; slot !== none; slot = this.#nextOf(slot)) {
+      const { chunk, row } = this.#at(slot);
       const life = this.#lives.get(chunk.lives[row]!);
-      if (life !== undefined) yield { place, worker: life.worker };
+      if (life !== undefined) yield { slot, worker: life.worker };
     }
   }
 
-  /** Where the list begins that has the copies of a block file. */
+  /** Returns the head of the list that contains a block file's replicas. */
   #firstOf(inode: InodeId, writeId: WriteId): number {
     const lists = this.#crowded.get(inode);
     return lists === undefined ? this.#index.get(inode) : (lists.get(writeId) ?? none);
   }
 
-  #setFirst(inode: InodeId, writeId: WriteId, place: number): void {
+  #setFirst(inode: InodeId, writeId: WriteId, slot: number): void {
     const lists = this.#crowded.get(inode);
     if (lists === undefined) {
-      if (place === none) this.#index.delete(inode);
-      else this.#index.set(inode, place);
+      if (slot === none) this.#index.delete(inode);
+      else this.#index.set(inode, slot);
       return;
     }
-    if (place === none) lists.delete(writeId);
-    else lists.set(writeId, place);
+    if (slot === none) lists.delete(writeId);
+    else lists.set(writeId, slot);
     if (lists.size === 0) this.#crowded.delete(inode);
   }
 
-  /** Makes one for each block file of the list of an inode. */
+  /** Splits an inode's list into one list per block file. */
   #split(inode: InodeId): void {
     const firsts = new Map<WriteId, number>();
     const lasts = new Map<WriteId, number>();
-    for (let place = this.#index.get(inode); place !== none; ) {
-      const next = this.#nextOf(place);
-      const writeId = this.#writeIdAt(place);
+    for (let slot = this.#index.get(inode); slot !== none; ) {
+      const next = this.#nextOf(slot);
+      const writeId = this.#writeIdAt(slot);
       const last = lasts.get(writeId);
-      if (last === undefined) firsts.set(writeId, place);
-      else this.#setNext(last, place);
-      this.#setNext(place, none);
-      lasts.set(writeId, place);
-      place = next;
+      if (last === undefined) firsts.set(writeId, slot);
+      else this.#setNext(last, slot);
+      this.#setNext(slot, none);
+      lasts.set(writeId, slot);
+      slot = next;
     }
     this.#index.delete(inode);
     this.#crowded.set(inode, firsts);
   }
 
-  #isCopy(place: number, life: number, writeId: WriteId): boolean {
-    const { chunk, row } = this.#at(place);
+  #isReplica(slot: number, life: number, writeId: WriteId): boolean {
+    const { chunk, row } = this.#at(slot);
     return chunk.lives[row] === life && chunk.writeIds[row] === writeId;
   }
 
-  #includes(place: number, blockIndex: number): boolean {
-    const { chunk, row } = this.#at(place);
+  #includes(slot: number, blockIndex: number): boolean {
+    const { chunk, row } = this.#at(slot);
     const blocks = chunk.blocks[row]!;
-    return blocks === scattered ? this.#scattered.get(place)!.has(blockIndex) : blockIndex < blocks;
+    return blocks === scattered ? this.#scattered.get(slot)!.has(blockIndex) : blockIndex < blocks;
   }
 
-  /** A place for a copy, at the end of no list yet. */
-  #take(inode: InodeId, writeId: WriteId, life: Life): number {
-    let place = this.#firstFree;
-    if (place !== none) this.#firstFree = this.#nextOf(place);
+  /** Allocates a slot for a replica without linking it into a list. */
+  #allocate(inode: InodeId, writeId: WriteId, life: Life): number {
+    let slot = this.#firstFree;
+    if (slot !== none) this.#firstFree = this.#nextOf(slot);
     else {
-      place = this.#end++;
-      if (place % chunkLength === 0) this.#chunks.push(newChunk());
+      slot = this.#end++;
+      if (slot % chunkLength === 0) this.#chunks.push(newChunk());
     }
-    const { chunk, row } = this.#at(place);
+    const { chunk, row } = this.#at(slot);
     chunk.inodes[row] = inode;
     chunk.writeIds[row] = writeId;
     chunk.lives[row] = life.id;
     chunk.nexts[row] = none;
     life.replicas++;
-    return place;
+    return slot;
   }
 
-  /** Takes the copies that `isGone` says out of the list that has those of a block file. */
-  #drop(inode: InodeId, writeId: WriteId, isGone: (place: number) => boolean): void {
+  /** Removes the replicas matching `isGone` from the list that contains a block file. */
+  #drop(inode: InodeId, writeId: WriteId, isGone: (slot: number) => boolean): void {
     let before = none;
-    for (let place = this.#firstOf(inode, writeId); place !== none; ) {
-      const next = this.#nextOf(place);
-      if (!isGone(place)) before = place;
+    for (let slot = this.#firstOf(inode, writeId); slot !== none; ) {
+      const next = this.#nextOf(slot);
+      if (!isGone(slot)) before = slot;
       else {
         if (before !== none) this.#setNext(before, next);
         else this.#setFirst(inode, writeId, next);
-        this.#free(place);
+        this.#free(slot);
       }
-      place = next;
+      slot = next;
     }
   }
 
-  #free(place: number): void {
-    const { chunk, row } = this.#at(place);
+  #free(slot: number): void {
+    const { chunk, row } = this.#at(slot);
     const life = this.#lives.get(chunk.lives[row]!);
     if (life === undefined) this.#stale--;
     else life.replicas--;
-    this.#scattered.delete(place);
+    this.#scattered.delete(slot);
     chunk.lives[row] = 0;
     chunk.nexts[row] = this.#firstFree;
-    this.#firstFree = place;
+    this.#firstFree = slot;
   }
 
-  /** Gives a few places back of lives that are over. */
+  /** Frees a few slots of ended generations. */
   #sweep(): void {
     for (let swept = 0; swept < sweptPerPut && this.#stale > 0; swept++) {
       if (this.#sweepAt >= this.#end) this.#sweepAt = 0;
@@ -339,37 +340,37 @@ export class Locations {
       const life = chunk.lives[row]!;
       if (life === 0 || this.#lives.has(life)) continue;
       const [inode, writeId] = [chunk.inodes[row] as InodeId, chunk.writeIds[row] as WriteId];
-      this.#drop(inode, writeId, (place) => this.#isStale(place));
+      this.#drop(inode, writeId, (slot) => this.#isStale(slot));
     }
   }
 
-  #isStale(place: number): boolean {
-    const { chunk, row } = this.#at(place);
+  #isStale(slot: number): boolean {
+    const { chunk, row } = this.#at(slot);
     return !this.#lives.has(chunk.lives[row]!);
   }
 
-  #inodeAt(place: number): InodeId {
-    const { chunk, row } = this.#at(place);
+  #inodeAt(slot: number): InodeId {
+    const { chunk, row } = this.#at(slot);
     return chunk.inodes[row] as InodeId;
   }
 
-  #writeIdAt(place: number): WriteId {
-    const { chunk, row } = this.#at(place);
+  #writeIdAt(slot: number): WriteId {
+    const { chunk, row } = this.#at(slot);
     return chunk.writeIds[row] as WriteId;
   }
 
-  #nextOf(place: number): number {
-    const { chunk, row } = this.#at(place);
+  #nextOf(slot: number): number {
+    const { chunk, row } = this.#at(slot);
     return chunk.nexts[row]!;
   }
 
-  #setNext(place: number, next: number): void {
-    const { chunk, row } = this.#at(place);
+  #setNext(slot: number, next: number): void {
+    const { chunk, row } = this.#at(slot);
     chunk.nexts[row] = next;
   }
 
-  #at(place: number): { chunk: Chunk; row: number } {
-    return { chunk: this.#chunks[Math.floor(place / chunkLength)]!, row: place % chunkLength };
+  #at(slot: number): { chunk: Chunk; row: number } {
+    return { chunk: this.#chunks[Math.floor(slot / chunkLength)]!, row: slot % chunkLength };
   }
 }
 

@@ -1,13 +1,13 @@
 /**
- * What this master has heard of the workers: soft state, kept by every master from the workers' heartbeats, so that a
- * new leader needs no registration. Also the long polls on which tasks leave.
+ * Soft state from worker heartbeats, and the long polls that deliver tasks. Every master maintains
+ * it, so workers need not register again after a leader change.
  *
  * Invariants
- * 1. The locations of a worker are those of its reports since the last full one, without a gap; after a gap they stay
- *    as they are until the full report that was asked for begins.
- * 2. At most one poll of a worker is open; each is answered exactly once.
- * 3. Report n + 1 of a worker is made after it got the answer to report n. So report n + 1 tells of all that was at the
- *    worker when report n came in here.
+ * 1. A worker's locations reflect an unbroken sequence of reports since its last full report. After
+ *    a gap they are frozen until the requested full report begins.
+ * 2. A worker has at most one open poll, and each poll gets exactly one response.
+ * 3. A worker creates report n + 1 only after the response to report n. Report n + 1 therefore
+ *    covers everything that the worker had when report n arrived here.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { MountId, WritebackOpId, WorkerId } from "../../lib/ids.ts";
@@ -19,52 +19,52 @@ import { ReportSlots } from "./report-slots.ts";
 
 export type Heartbeat = Infer<typeof heartbeat>;
 
-/** A heartbeat that waits for its reply. */
+/** A long-polling heartbeat that is waiting for its response. */
 export interface Poll {
   readonly worker: WorkerId;
   readonly incarnation: string;
-  /** Id of the connection on which it came. */
+  /** Id of the connection that carries the heartbeat. */
   readonly connection: number;
-  /** Tasks that the worker can still take. */
+  /** Number of additional tasks that the worker can accept. */
   freeSlots: number;
-  /** Tasks that it had when it sent the heartbeat; undefined: it does not say. */
+  /** The worker's tasks at the time of the heartbeat, if reported. */
   readonly taskIds: readonly number[] | undefined;
   answer(tasks: readonly Task[]): void;
 }
 
-/** How far a worker's reports have come, of one that has told all it holds. */
+/** Report progress of a worker that has completed a full block report. */
 export interface Standing {
-  /** Counts full reports that began, of all workers: sequences of different ones are not to be compared. */
+  /** Generation, unique for each full report. Sequences compare only within one generation. */
   readonly life: number;
   /** Sequence of the next report. */
   readonly nextSequence: number;
-  /** Sequence of the last report after which nothing was left to tell. */
+  /** Sequence of the last report that left no changes unreported. */
   readonly completeSequence: number;
 }
 
-const unsaidJobSlots = 2;
+const defaultJobSlots = 2;
 
 type UnhealthyAt = Omit<UnhealthyMount, "mount"> & { readonly worker: WorkerId };
 
-interface Heard {
+interface WorkerReport {
   incarnation: string;
   /** Sequence of the next report; undefined after a gap, until a full report begins. */
   nextSequence: number | undefined;
   life: number;
   completeSequence: number | undefined;
-  /** The term that it followed then. */
+  /** The worker's leader term at `completeSequence`. */
   completeTerm: number | undefined;
   jobs: boolean;
   limitsJobs: boolean;
   jobMountPoint: string | undefined;
   jobSlots: number | undefined;
   arriving: readonly BlockSpan[];
-  /** The term that the worker follows, and side effects of earlier ones that go on there; as far as it says. */
+  /** The worker's leader term, and its write-back operations still running from earlier terms. */
   term: number | undefined;
   ending: readonly WritebackOpId[];
-  /** Side effects that were said to go on in an answer, and how many reports may come that do not say so yet. */
+  /** Operations that a task result marked as still running, and how many reports may omit them. */
   readonly goingOn: Map<WritebackOpId, number>;
-  /** Monotonic. */
+  /** Monotonic time of the last heartbeat. */
   lastMs: number;
   usedBytes: readonly number[];
   disks: DiskTrouble | undefined;
@@ -78,10 +78,10 @@ interface Heard {
 export class WorkerRegistry {
   readonly #clock: Clock;
   readonly #locations: Locations;
-  readonly #heard = new Map<WorkerId, Heard>();
+  readonly #reports = new Map<WorkerId, WorkerReport>();
   readonly #pollListeners = new Set<(poll: Poll) => void>();
   readonly #reportListeners = new Set<(beat: Heartbeat) => void>();
-  readonly #answerListeners = new Set<(mount: MountId) => void>();
+  readonly #recoveryListeners = new Set<(mount: MountId) => void>();
   readonly #slots: ReportSlots;
   #lives = 0;
 
@@ -91,57 +91,57 @@ export class WorkerRegistry {
     this.#locations = options.locations;
   }
 
-  /** Takes a report; false when reports before it are missing and a full one is needed. */
+  /** Applies a block report. Returns false if there is a gap and a full report is needed. */
   report(beat: Heartbeat): boolean {
-    const heard = this.#heard.get(beat.worker) ?? this.#firstOf(beat);
-    heard.lastMs = this.#clock.monotonicMs();
-    heard.usedBytes = beat.usedBytes;
-    heard.disks = beat.disks;
-    heard.dirtyBytes = beat.dirtyBytes;
-    heard.isFull = beat.isFull;
-    const answering = missingFrom(beat.unhealthy ?? [], heard.unhealthy);
-    heard.unhealthy = beat.unhealthy ?? [];
-    for (const { mount } of answering) {
-      for (const listener of this.#answerListeners) listener(mount);
+    const state = this.#reports.get(beat.worker) ?? this.#firstOf(beat);
+    state.lastMs = this.#clock.monotonicMs();
+    state.usedBytes = beat.usedBytes;
+    state.disks = beat.disks;
+    state.dirtyBytes = beat.dirtyBytes;
+    state.isFull = beat.isFull;
+    const recovered = missingFrom(beat.unhealthy ?? [], state.unhealthy);
+    state.unhealthy = beat.unhealthy ?? [];
+    for (const { mount } of recovered) {
+      for (const listener of this.#recoveryListeners) listener(mount);
     }
-    heard.misplaced = beat.misplaced ?? [];
-    heard.jobs = beat.jobs !== false;
-    heard.limitsJobs = beat.limitsJobs === true;
-    heard.jobMountPoint = beat.jobMountPoint;
-    heard.jobSlots = beat.jobSlots;
-    heard.arriving = beat.arriving ?? [];
-    heard.term = beat.term;
-    heard.ending = beat.ending ?? [];
-    for (const [op, reports] of heard.goingOn) {
-      if (reports === 0 || heard.ending.includes(op)) heard.goingOn.delete(op);
-      else heard.goingOn.set(op, reports - 1);
+    state.misplaced = beat.misplaced ?? [];
+    state.jobs = beat.jobs !== false;
+    state.limitsJobs = beat.limitsJobs === true;
+    state.jobMountPoint = beat.jobMountPoint;
+    state.jobSlots = beat.jobSlots;
+    state.arriving = beat.arriving ?? [];
+    state.term = beat.term;
+    state.ending = beat.ending ?? [];
+    for (const [op, reports] of state.goingOn) {
+      if (reports === 0 || state.ending.includes(op)) state.goingOn.delete(op);
+      else state.goingOn.set(op, reports - 1);
     }
     if (beat.slot === "wanted") {
-      // What it told before holds until it may tell anew.
-      heard.incarnation = beat.incarnation;
-      heard.nextSequence = undefined;
+      // Keep the previous locations until the worker gets a slot for its full report.
+      state.incarnation = beat.incarnation;
+      state.nextSequence = undefined;
       return true;
     }
     this.#slots.heard(beat.worker, { goesOn: beat.slot === "held" });
-    const isNew = heard.incarnation !== beat.incarnation;
-    const repeats = beat.sequence + 1 === heard.nextSequence;
-    const follows = beat.sequence === heard.nextSequence;
-    const begins = beat.full && (beat.sequence === 0 || heard.nextSequence === undefined || isNew);
-    // One that comes again, since its answer was lost, does not say what went away meanwhile: it begins anew as well.
+    const isNew = state.incarnation !== beat.incarnation;
+    const repeats = beat.sequence + 1 === state.nextSequence;
+    const follows = beat.sequence === state.nextSequence;
+    const begins = beat.full && (beat.sequence === 0 || state.nextSequence === undefined || isNew);
+    // A resent first page also starts over, because it does not list the removals since then.
     if (begins) {
       this.#locations.removeWorker(beat.worker);
-      heard.life = ++this.#lives;
-      heard.completeSequence = undefined;
+      state.life = ++this.#lives;
+      state.completeSequence = undefined;
     } else if (isNew || !(follows || repeats)) {
-      heard.incarnation = beat.incarnation;
-      heard.nextSequence = undefined;
+      state.incarnation = beat.incarnation;
+      state.nextSequence = undefined;
       return false;
     }
-    heard.incarnation = beat.incarnation;
-    heard.nextSequence = beat.sequence + 1;
+    state.incarnation = beat.incarnation;
+    state.nextSequence = beat.sequence + 1;
     if (beat.complete === true) {
-      heard.completeSequence = beat.sequence;
-      heard.completeTerm = beat.term;
+      state.completeSequence = beat.sequence;
+      state.completeTerm = beat.term;
     }
     for (const { inode, writeId, blocks, length, isEndangered = false } of beat.changed) {
       this.#locations.put(beat.worker, inode, writeId, blocks, length);
@@ -152,26 +152,26 @@ export class WorkerRegistry {
     }
     const hangs = beat.disks?.failing.some((each) => each.hangs) === true;
     const { untold } = this.#locations.endangered;
-    if (hangs && heard.completeSequence === undefined) untold.add(beat.worker);
+    if (hangs && state.completeSequence === undefined) untold.add(beat.worker);
     else untold.delete(beat.worker);
     for (const listener of this.#reportListeners) listener(beat);
     return true;
   }
 
-  /** Whether a worker that wants to make a full report may do so now; undefined where it does not want to. */
+  /** Tries to grant a full-report slot. Returns undefined if the worker did not request one. */
   takeSlot({ worker, slot }: Heartbeat): boolean | undefined {
     return slot === "wanted" ? this.#slots.take(worker) : undefined;
   }
 
   /**
-   * Holds a heartbeat back until there are tasks for it, `waitMs` are over, or a newer one of the worker comes.
-   * Resolves with the tasks; with none when `signal` is aborted.
+   * Holds a heartbeat until there are tasks for the worker. Resolves with no tasks after `waitMs`,
+   * when a newer heartbeat arrives, or when `signal` is aborted.
    */
   poll(beat: Heartbeat, connection: number, signal: AbortSignal): Promise<readonly Task[]> {
-    // Who has gone meanwhile takes the place of nobody.
+    // A cancelled heartbeat must not displace the current poll.
     if (signal.aborted) return Promise.resolve([]);
-    const heard = this.#heard.get(beat.worker) ?? this.#firstOf(beat);
-    heard.poll?.answer([]);
+    const state = this.#reports.get(beat.worker) ?? this.#firstOf(beat);
+    state.poll?.answer([]);
     return new Promise((resolve) => {
       const poll: Poll = {
         worker: beat.worker,
@@ -180,42 +180,42 @@ export class WorkerRegistry {
         freeSlots: beat.freeSlots,
         taskIds: beat.taskIds,
         answer: (tasks) => {
-          if (heard.poll !== poll) return;
-          heard.poll = undefined;
+          if (state.poll !== poll) return;
+          state.poll = undefined;
           cancelTimer();
-          signal.removeEventListener("abort", giveUp);
+          signal.removeEventListener("abort", endPoll);
           resolve(tasks);
         },
       };
-      const giveUp = () => poll.answer([]);
-      heard.poll = poll;
-      const cancelTimer = this.#clock.after(beat.waitMs, giveUp);
-      signal.addEventListener("abort", giveUp, { once: true });
+      const endPoll = () => poll.answer([]);
+      state.poll = poll;
+      const cancelTimer = this.#clock.after(beat.waitMs, endPoll);
+      signal.addEventListener("abort", endPoll, { once: true });
       for (const listener of this.#pollListeners) listener(poll);
     });
   }
 
-  /** Calls `listener` with every poll that opens; the returned function ends that. */
+  /** Calls `listener` for each new poll. Returns a function that unsubscribes. */
   onPoll(listener: (poll: Poll) => void): () => void {
     this.#pollListeners.add(listener);
     return () => this.#pollListeners.delete(listener);
   }
 
-  /** Calls `listener` with every report that was taken; the returned function ends that. */
+  /** Calls `listener` for each accepted report. Returns a function that unsubscribes. */
   onReport(listener: (beat: Heartbeat) => void): () => void {
     this.#reportListeners.add(listener);
     return () => this.#reportListeners.delete(listener);
   }
 
-  /** Calls `listener` when a store of a mount answers a worker again; the returned function ends that. */
+  /** Calls `listener` when a worker can reach a UFS again. Returns an unsubscribe function. */
   onAnswer(listener: (mount: MountId) => void): () => void {
-    this.#answerListeners.add(listener);
-    return () => this.#answerListeners.delete(listener);
+    this.#recoveryListeners.add(listener);
+    return () => this.#recoveryListeners.delete(listener);
   }
 
-  /** Undefined while it is not known all that the worker holds. */
+  /** Returns the worker's report progress, or undefined until its full report is complete. */
   standingOf(worker: WorkerId): Standing | undefined {
-    const { life, nextSequence, completeSequence } = this.#heard.get(worker) ?? {};
+    const { life, nextSequence, completeSequence } = this.#reports.get(worker) ?? {};
     if (life === undefined || nextSequence === undefined || completeSequence === undefined) {
       return undefined;
     }
@@ -223,66 +223,66 @@ export class WorkerRegistry {
   }
 
   /**
-   * Whether all is known that the worker holds, as of a time when it followed `term`: what leaders before had asked for has ended
-   * by then, as far as it says which it follows.
+   * Returns true if the worker has sent a complete report in `term` or later, which implies that
+   * its tasks from earlier leaders have ended.
    */
   hasToldAll(worker: WorkerId, term: number): boolean {
-    const { completeTerm = term } = this.#heard.get(worker) ?? {};
+    const { completeTerm = term } = this.#reports.get(worker) ?? {};
     return this.standingOf(worker) !== undefined && completeTerm >= term;
   }
 
   /** How many jobs the worker runs at once, or the default until it has reported. */
   jobSlots(worker: WorkerId): number {
-    const { jobs = true, jobSlots = unsaidJobSlots } = this.#heard.get(worker) ?? {};
+    const { jobs = true, jobSlots = defaultJobSlots } = this.#reports.get(worker) ?? {};
     return jobs ? jobSlots : 0;
   }
 
-  /** Whether the worker can hold jobs to limits of processor time and memory. */
+  /** Whether the worker can enforce CPU and memory limits on jobs. */
   limitsJobs(worker: WorkerId): boolean {
-    return this.#heard.get(worker)?.limitsJobs === true;
+    return this.#reports.get(worker)?.limitsJobs === true;
   }
 
-  /** Where it shows jobs their files as on a mount, as its heartbeat has it. */
+  /** Returns the path at which the worker's jobs see the Weir namespace. */
   jobMountPoint(worker: WorkerId): string | undefined {
-    return this.#heard.get(worker)?.jobMountPoint;
+    return this.#reports.get(worker)?.jobMountPoint;
   }
 
-  /** Blocks that leaders before had the worker copy, of which some may still come. */
+  /** Returns the block ranges that the worker may still be copying for earlier leaders. */
   arriving(worker: WorkerId): readonly BlockSpan[] {
-    return this.#heard.get(worker)?.arriving ?? [];
+    return this.#reports.get(worker)?.arriving ?? [];
   }
 
   /**
-   * Side effects that go on at the worker though nobody waits for them, as it said when it followed `term`; undefined while it has
-   * not said so.
+   * Returns the abandoned write-back operations that are still running on the worker, or undefined
+   * until it has reported in `term`.
    */
   endingAt(worker: WorkerId, term: number): readonly WritebackOpId[] | undefined {
-    const heard = this.#heard.get(worker);
-    if (heard === undefined || (heard.term !== undefined && heard.term < term)) return undefined;
-    return heard.goingOn.size === 0 ? heard.ending : [...heard.ending, ...heard.goingOn.keys()];
+    const state = this.#reports.get(worker);
+    if (state === undefined || (state.term !== undefined && state.term < term)) return undefined;
+    return state.goingOn.size === 0 ? state.ending : [...state.ending, ...state.goingOn.keys()];
   }
 
-  /** A worker answered that a side effect goes on. One report may be on its way that was made before (invariant 3). */
+  /** Marks an operation as still running. One report in flight may omit it (invariant 3). */
   goesOn(worker: WorkerId, op: WritebackOpId): void {
-    this.#heard.get(worker)?.goingOn.set(op, 1);
+    this.#reports.get(worker)?.goingOn.set(op, 1);
   }
 
   pollOf(worker: WorkerId): Poll | undefined {
-    return this.#heard.get(worker)?.poll;
+    return this.#reports.get(worker)?.poll;
   }
 
   openPolls(): Poll[] {
-    return [...this.#heard.values()].flatMap(({ poll }) => (poll === undefined ? [] : [poll]));
+    return [...this.#reports.values()].flatMap(({ poll }) => (poll === undefined ? [] : [poll]));
   }
 
-  /** Answers all polls with nothing, so that the workers hear at once of a change of leader. */
+  /** Ends all open polls, so that workers learn of a change such as a new leader immediately. */
   releasePolls(): void {
     for (const poll of this.openPolls()) poll.answer([]);
   }
 
   /** Monotonic time of the last heartbeat, or undefined when there was none. */
   lastHeardMs(worker: WorkerId): number | undefined {
-    return this.#heard.get(worker)?.lastMs;
+    return this.#reports.get(worker)?.lastMs;
   }
 
   /** Milliseconds since the last heartbeat; 2^32 when there was none. */
@@ -293,39 +293,39 @@ export class WorkerRegistry {
 
   /** Bytes in use per tier, as last reported. */
   usedBytes(worker: WorkerId): readonly number[] {
-    return this.#heard.get(worker)?.usedBytes ?? [];
+    return this.#reports.get(worker)?.usedBytes ?? [];
   }
 
-  /** What the worker last said is wrong with its disks. */
+  /** Returns the disk problems that the worker last reported. */
   disks(worker: WorkerId): DiskTrouble | undefined {
-    return this.#heard.get(worker)?.disks;
+    return this.#reports.get(worker)?.disks;
   }
 
   /** Whether the worker has just refused a write for lack of space. */
   isFull(worker: WorkerId): boolean {
-    return this.#heard.get(worker)?.isFull === true;
+    return this.#reports.get(worker)?.isFull === true;
   }
 
-  /** Bytes that the worker has to keep, as last reported. */
+  /** Returns the worker's unevictable bytes, as last reported. */
   dirtyBytes(worker: WorkerId): number {
-    const { dirtyBytes, usedBytes = [] } = this.#heard.get(worker) ?? {};
+    const { dirtyBytes, usedBytes = [] } = this.#reports.get(worker) ?? {};
     return dirtyBytes ?? usedBytes.reduce((sum, each) => sum + each, 0);
   }
 
-  /** Pinned copies that do not lie in the medium that they are pinned in, as the worker last said. */
+  /** Returns the worker's pinned replicas that are not in their requested medium. */
   misplaced(worker: WorkerId): readonly MisplacedPins[] {
-    return this.#heard.get(worker)?.misplaced ?? [];
+    return this.#reports.get(worker)?.misplaced ?? [];
   }
 
-  /** Whether the mount's store answers the worker, as far as it said. */
+  /** Returns false if the worker has reported the mount's UFS as unreachable. */
   reaches(worker: WorkerId, mount: MountId): boolean {
-    const unhealthy = this.#heard.get(worker)?.unhealthy ?? [];
+    const unhealthy = this.#reports.get(worker)?.unhealthy ?? [];
     return !unhealthy.some((each) => each.mount === mount && each.layer === undefined);
   }
 
-  /** What workers that were heard of within `withinMs` say of a mount that has a store which does not answer them. */
+  /** Returns a mount's outage reports from the workers with a heartbeat within `withinMs`. */
   unhealthyAt(mount: MountId, withinMs: number): UnhealthyAt[] {
-    return [...this.#heard].flatMap(([worker, { unhealthy }]) => {
+    return [...this.#reports].flatMap(([worker, { unhealthy }]) => {
       const silentMs = this.silentMs(worker);
       if (silentMs > withinMs) return [];
       return unhealthy
@@ -337,8 +337,8 @@ export class WorkerRegistry {
     });
   }
 
-  #firstOf(beat: Heartbeat): Heard {
-    const heard: Heard = {
+  #firstOf(beat: Heartbeat): WorkerReport {
+    const state: WorkerReport = {
       incarnation: beat.incarnation,
       nextSequence: undefined,
       life: 0,
@@ -360,12 +360,12 @@ export class WorkerRegistry {
       misplaced: beat.misplaced ?? [],
       poll: undefined,
     };
-    this.#heard.set(beat.worker, heard);
-    return heard;
+    this.#reports.set(beat.worker, state);
+    return state;
   }
 }
 
-/** Those of `before` that are not among `now`. */
+/** Returns the entries of `before` that are absent from `now`. */
 function missingFrom(
   now: readonly UnhealthyMount[],
   before: readonly UnhealthyMount[],

@@ -1,13 +1,14 @@
 /**
- * Tells workers of the block files that they need not keep any more, since a store has them, with their next heartbeat: so there is
- * room soon after a persist. It may get lost: what a worker keeps it reports again and again, and learns then as well what may go.
+ * Queues notifications that block files were persisted, so that their holders can evict them after
+ * the next heartbeat. Losing a notification is harmless: workers report their dirty replicas
+ * repeatedly, and those responses release them too.
  */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { StateEvent } from "../state/core/context.ts";
 
-/** For each worker; what comes beyond them it learns in the other way. */
+/** Queue limit per worker. Further replicas are released when the worker next reports them. */
 const maxWaiting = 20_000;
-const maxAtOnce = 5000;
+const maxPerHeartbeat = 5000;
 
 interface Released {
   readonly inode: InodeId;
@@ -17,7 +18,7 @@ interface Released {
 export class Releases {
   readonly #waiting = new Map<WorkerId, Released[]>();
 
-  /** Takes what an entry did. */
+  /** Handles the events of an applied log entry. */
   applied(events: readonly StateEvent[]): void {
     for (const event of events) {
       if (event.kind !== "dutiesEnded") continue;
@@ -26,10 +27,10 @@ export class Releases {
     }
   }
 
-  /** What the worker is to be told now: whether it still holds is to be looked at. */
+  /** Dequeues a worker's next notifications. The caller must check that they are still valid. */
   take(worker: WorkerId): readonly Released[] {
     const waiting = this.#waiting.get(worker) ?? [];
-    const taken = waiting.splice(0, maxAtOnce);
+    const taken = waiting.splice(0, maxPerHeartbeat);
     if (waiting.length === 0) this.#waiting.delete(worker);
     return taken;
   }

@@ -1,31 +1,32 @@
 /**
- * Who may make a full report now. A worker has millions of block files to tell of, and after a master was wiped all workers have
- * to: a few do it at a time, and the others wait for their turn, known by what they told before.
+ * Admission control for full block reports. A master that lost its soft state needs a report of
+ * possibly millions of block files from every worker, so only a few workers report at a time.
  *
  * Invariants
- * 1. At most `maxAtOnce` have a slot. Who says nothing for `silentMs` has none any more; if it goes on, it is listened to.
- * 2. Slots are given in the order in which they were first asked for.
+ * 1. At most `maxConcurrent` workers hold a slot. A slot expires after `silentMs` without a report,
+ *    but later pages are still accepted.
+ * 2. Slots are granted in the order of the first request.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 
-/** Pages of a thousand block files take a master some milliseconds each, one after the other. */
-const maxAtOnce = 3;
-/** Who waits is answered after five seconds at most, and asks again; who has a slot sends page after page. */
+/** Each page of a thousand block files occupies the event loop for a few milliseconds. */
+const maxConcurrent = 3;
+/** Longer than the five-second long poll after which a waiting worker asks again. */
 const silentMs = 7000;
 
 export class ReportSlots {
   readonly #clock: Clock;
-  /** When each was last heard of; monotonic. */
+  /** Slot holders, with the monotonic time of their last report. */
   readonly #held = new Map<WorkerId, number>();
-  /** The same, in the order of their first request. */
+  /** Waiting workers in request order, with the monotonic time of their last request. */
   readonly #waiting = new Map<WorkerId, number>();
 
   constructor(clock: Clock) {
     this.#clock = clock;
   }
 
-  /** Asks for a slot, or again for one whose answer was lost; whether the worker has it now. */
+  /** Requests a slot and returns whether the worker now holds one. Idempotent. */
   take(worker: WorkerId): boolean {
     const now = this.#clock.monotonicMs();
     for (const each of [this.#held, this.#waiting]) {
@@ -33,7 +34,7 @@ export class ReportSlots {
     }
     if (!this.#held.has(worker)) {
       this.#waiting.set(worker, now);
-      const next = [...this.#waiting.keys()].slice(0, maxAtOnce - this.#held.size);
+      const next = [...this.#waiting.keys()].slice(0, maxConcurrent - this.#held.size);
       if (!next.includes(worker)) return false;
       this.#waiting.delete(worker);
     }
@@ -41,7 +42,7 @@ export class ReportSlots {
     return true;
   }
 
-  /** A report came that needs no slot, or is a page of one that does. */
+  /** Renews the worker's slot if its full report continues, and releases it otherwise. */
   heard(worker: WorkerId, { goesOn }: { readonly goesOn: boolean }): void {
     if (!goesOn) this.#held.delete(worker);
     else if (this.#held.has(worker)) this.#held.set(worker, this.#clock.monotonicMs());

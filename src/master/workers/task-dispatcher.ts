@@ -1,16 +1,17 @@
 /**
- * Tasks of the leader on their way to workers and back: hands each to a live worker that has a slot, and gives the
- * result to whoever asked. Lives as long as one leader term.
+ * Assigns the leader's tasks to live workers with free slots and returns the results to the
+ * callers. Runs for one leader term.
  *
  * Invariants
- * 1. A task ends with a result, or with an error when its worker is lost or restarted, its caller gives up, or the
- *    leader term ends. What only lists goes to another worker instead of the one that is lost or restarted.
- * 2. A task that its worker does not have (any more) though it did not answer here is handed over again: the hand-over was
- *    lost, or the answer was. Workers execute a task that they get twice once, or twice with the same effect.
- * 3. Tasks about one mount never take all the room of a worker. Jobs take none of it: who gives them out minds their slots.
- * 4. A side effect on a store is handed to no second worker: it is asked for again only as a new task, after this one
- *    ended. It ends with the worker's answer, or when the worker can do nothing any more: lost (it was silent for longer
- *    than it goes on by itself) or restarted. Who does not want it any more has it cancelled, and waits for that.
+ * 1. A task ends with a result, or with an error if its worker is lost or restarted, its caller
+ *    aborts, or the leader term ends. Listings are reassigned when their worker fails.
+ * 2. An unfinished task that its worker does not report is sent again, because the task or its
+ *    result was lost. Workers either deduplicate a task or execute it idempotently.
+ * 3. One mount's tasks never use all of a worker's slots. Jobs have their own slots, which the job
+ *    scheduler manages.
+ * 4. A write-back task is never reassigned; a retry is a new task, started after this one ended. It
+ *    ends only with a result, or when its worker is restarted or lost (by which time its write-back
+ *    lease has expired). A caller that cancels it must wait for that end.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -21,30 +22,30 @@ import type { LeaderTerm } from "../runtime/leadership.ts";
 import { abortError } from "../runtime/signals.ts";
 import type { Poll, WorkerRegistry } from "./registry.ts";
 
-/** Most tasks in one reply. */
+/** Maximum tasks per heartbeat response. */
 const tasksPerReply = 64;
-/** Most tasks in flight at one worker, however many slots it offers. */
+/** Maximum tasks in flight per worker, however many slots it offers. */
 const tasksPerWorker = 48;
-/** Short tasks beyond a worker's slots: somebody waits for them. */
+/** Urgent tasks allowed per worker in addition to its slots. */
 const urgentPerWorker = 8;
-/** Of these, those about one mount: a store that hangs leaves room for the others. */
+/** Limits per worker and mount, so that a hung UFS cannot starve other mounts. */
 const perMount = { urgent: 4, others: 16 };
-/** About a mount whose store does not answer the worker: it refuses them at once, and learns by itself when it answers. */
-const perSilentMount = { urgent: 1, others: 1 };
-/** The ids of tasks begin anew with each term, and the terms in them after so many. */
+/** Limits while the worker's circuit breaker for the mount is open. It probes the UFS itself. */
+const perUnreachableMount = { urgent: 1, others: 1 };
+/** A task id combines the leader term, modulo `termsInIds`, with a per-term counter. */
 const tasksPerTerm = 2 ** 32;
 const termsInIds = 2 ** 20;
-/** How long a task waits for the workers that it prefers before any other will do. */
+/** How long a task waits for a preferred worker before it accepts any other. */
 const preferenceMs = 1000;
 
 export interface Placement {
-  /** No other worker will do. */
+  /** Restricts the task to this worker. */
   readonly only?: WorkerId | undefined;
-  /** In order; others will do. */
+  /** Preferred workers, best first. Others are used as a fallback. */
   readonly prefer?: readonly WorkerId[];
-  /** Short, and somebody waits: goes before others and needs no free slot. */
+  /** Marks a short task that a caller is waiting for. It has priority and needs no free slot. */
   readonly urgent: boolean;
-  /** Aborted: the worker is asked to end the task, which ends with its answer; at once if none can have it. */
+  /** Asks the worker to cancel, then awaits its result. A task never sent is rejected at once. */
   readonly cancel?: AbortSignal;
 }
 
@@ -52,7 +53,7 @@ interface Queued {
   readonly task: Task;
   readonly placement: Placement;
   readonly queuedMs: number;
-  /** A worker may be at it already: whether the hand-over arrived is not known. */
+  /** True if the task was sent before, so a worker may already be running it. */
   readonly mayGoOn?: boolean;
   resolve(result: TaskResult): void;
   reject(error: WeirError): void;
@@ -63,7 +64,7 @@ interface Assigned {
   readonly worker: WorkerId;
   readonly incarnation: string;
   readonly connection: number;
-  /** Of a worker that does not say what it has: a later heartbeat on the same connection showed it. */
+  /** Delivery was inferred from a later heartbeat on the same connection that lists no tasks. */
   confirmed: boolean;
   cancelled: boolean;
 }
@@ -93,7 +94,7 @@ export class TaskDispatcher {
     this.#registry = options.registry;
     this.#isLive = options.isLive;
     this.#leaderTerm = options.leaderTerm;
-    // Ids of different leader terms differ, so that a late result is never taken for another's.
+    // Ids differ between leader terms, so a late result never matches the wrong task.
     this.#nextTaskId = (options.leaderTerm.term % termsInIds) * tasksPerTerm + 1;
     const stopListening = this.#registry.onPoll((poll) => this.#polled(poll));
     this.#leaderTerm.signal.addEventListener("abort", () => {
@@ -108,9 +109,9 @@ export class TaskDispatcher {
   }
 
   /**
-   * Has a worker execute a task; resolves with what it answered, `failed` included.
-   * @throws WeirError `Unavailable` when the worker was lost or restarted before it answered, and another one must not do the
-   *   same; `NotLeader` when the leader term ended; the reason of `signal`
+   * Runs a task on a worker and resolves with its result, which may be `failed`.
+   * @throws WeirError `Unavailable` if the worker was lost or restarted and the task cannot be
+   *   reassigned; `NotLeader` if the leader term ended; the reason of `signal`
    */
   run(task: NewTask, placement: Placement, signal: AbortSignal): Promise<TaskResult> {
     return new Promise((resolve, reject) => {
@@ -139,7 +140,7 @@ export class TaskDispatcher {
         },
       };
       const onCancel = () => this.#cancel(taskId);
-      // One signal may stand for as many tasks as there are files.
+      // Remove the listeners, because one long-lived signal may be shared by very many tasks.
       const stopListening = () => {
         signal.removeEventListener("abort", onAbort);
         placement.cancel?.removeEventListener("abort", onCancel);
@@ -151,7 +152,7 @@ export class TaskDispatcher {
     });
   }
 
-  /** Tasks that the worker is to end. */
+  /** Returns the ids of the tasks that the worker must cancel. */
   cancelledOf(worker: WorkerId): number[] {
     return [...this.#assigned]
       .filter(([, assigned]) => assigned.worker === worker && assigned.cancelled)
@@ -161,7 +162,7 @@ export class TaskDispatcher {
   #cancel(taskId: number): void {
     const queued = this.#queue.find((each) => each.task.taskId === taskId);
     if (queued !== undefined) {
-      // It is handed over again, and cancelled there.
+      // The task may be running, so it must be resent and cancelled on the worker.
       if (queued.mayGoOn === true) return;
       this.#queue = this.#queue.filter((each) => each !== queued);
       queued.reject(abortError(queued.placement.cancel!, "Cannot wait for a task"));
@@ -174,8 +175,8 @@ export class TaskDispatcher {
   }
 
   /**
-   * Takes what a worker answered; results of tasks that nobody waits for are dropped.
-   * @throws WeirError `NotLeader` when it is for a later leader, of which this master has not heard yet
+   * Delivers a worker's results. Results of unknown or aborted tasks are dropped.
+   * @throws WeirError `NotLeader` if a result belongs to a later leader term
    */
   results(worker: WorkerId, results: readonly TaskResult[]): void {
     if (results.some(({ taskId }) => this.#isOfLaterTerm(taskId))) throw notLeader(undefined);
@@ -199,7 +200,7 @@ export class TaskDispatcher {
     return ahead !== 0 && (ahead + termsInIds) % termsInIds < termsInIds / 2;
   }
 
-  /** The state no longer counts the worker as live. */
+  /** Fails or reassigns the tasks of a worker that was declared lost. */
   workerLost(worker: WorkerId): void {
     this.#failTasksOf(worker, () => true, "was lost");
     const waitsForIt = (each: Queued) => each.placement.only === worker;
@@ -217,12 +218,12 @@ export class TaskDispatcher {
     for (const [taskId, assigned] of [...this.#assigned]) {
       if (assigned.worker !== poll.worker || hasTask(poll, taskId, assigned)) continue;
       this.#assigned.delete(taskId);
-      this.#queue.unshift(handedAgain(assigned));
+      this.#queue.unshift(forResend(assigned));
     }
     if (this.#queue.length > 0) this.#planRound();
   }
 
-  #failTasksOf(worker: WorkerId, which: (assigned: Assigned) => boolean, why: string): void {
+  #failTasksOf(worker: WorkerId, which: (assigned: Assigned) => boolean, reason: string): void {
     for (const [taskId, assigned] of [...this.#assigned]) {
       if (assigned.worker !== worker || !which(assigned)) continue;
       this.#assigned.delete(taskId);
@@ -230,7 +231,7 @@ export class TaskDispatcher {
       if (queued.task.kind === "listDirectory" && queued.placement.only === undefined) {
         this.#queue.unshift(queued);
         this.#planRound();
-      } else queued.reject(gone(worker, why));
+      } else queued.reject(gone(worker, reason));
     }
   }
 
@@ -256,15 +257,16 @@ export class TaskDispatcher {
         mounts: new Map(),
       });
     }
-    const space = new Map<WorkerId, number>();
+    const remainingSlots = new Map<WorkerId, number>();
     for (const { worker, queued } of this.#assigned.values()) {
       const load = loads.get(worker);
       if (load === undefined) continue;
       countMount(load, queued);
       if (queued.placement.urgent) load.urgent--;
-      else if (takesSlot(queued)) space.set(worker, (space.get(worker) ?? tasksPerWorker) - 1);
+      else if (takesSlot(queued))
+        remainingSlots.set(worker, (remainingSlots.get(worker) ?? tasksPerWorker) - 1);
     }
-    for (const [worker, left] of space) {
+    for (const [worker, left] of remainingSlots) {
       const load = loads.get(worker)!;
       load.slots = Math.min(load.slots, left);
     }
@@ -276,7 +278,7 @@ export class TaskDispatcher {
     ];
     for (const queued of inOrder) {
       const { urgent, only, prefer = [] } = queued.placement;
-      // It may have been lost before the task came.
+      // The worker may have been lost before the task was queued.
       if (only !== undefined && !this.#isLive(only)) {
         queued.reject(gone(only, "was lost"));
         continue;
@@ -286,7 +288,7 @@ export class TaskDispatcher {
           load.tasks.length < tasksPerReply &&
           (urgent ? load.urgent > 0 : load.slots > 0 || !takesSlot(queued)) &&
           (only === undefined || load.poll.worker === only) &&
-          this.#hasSpaceForMount(load, queued),
+          this.#hasSlotForMount(load, queued),
       );
       const preferred = prefer
         .map((worker) => open.find((load) => load.poll.worker === worker))
@@ -295,7 +297,7 @@ export class TaskDispatcher {
         preferred === undefined &&
         now - queued.queuedMs < preferenceMs &&
         prefer.some((worker) => this.#isLive(worker));
-      const chosen = preferred ?? (mayWait ? undefined : maxSlots(open));
+      const chosen = preferred ?? (mayWait ? undefined : leastLoaded(open));
       if (chosen === undefined) {
         left.push(queued);
         continue;
@@ -317,21 +319,21 @@ export class TaskDispatcher {
     for (const { poll, tasks } of loads.values()) {
       if (tasks.length > 0) poll.answer(tasks);
     }
-    // Polls and results start the next round; only the end of a preference has no event of its own.
+    // Polls and results trigger the next round. Only an expiring preference needs a timer.
     this.#cancelRetry?.();
     this.#cancelRetry =
       left.length === 0 ? undefined : this.#clock.after(preferenceMs, () => this.#planRound());
   }
 
-  #hasSpaceForMount({ poll, mounts }: Load, { task, placement }: Queued): boolean {
+  #hasSlotForMount({ poll, mounts }: Load, { task, placement }: Queued): boolean {
     const mount = mountOfTask(task);
     if (mount === undefined) return true;
-    const bound = this.#registry.reaches(poll.worker, mount) ? perMount : perSilentMount;
+    const bound = this.#registry.reaches(poll.worker, mount) ? perMount : perUnreachableMount;
     const taken = mounts.get(mount) ?? { urgent: 0, others: 0 };
     return placement.urgent ? taken.urgent < bound.urgent : taken.others < bound.others;
   }
 
-  /** Those whose worker gets answers of the store that the task is about; all of them if there is none. */
+  /** Returns the workers that can reach the task's UFS, or all workers if none can. */
   #reaching({ task }: Queued, loads: readonly Load[]): readonly Load[] {
     const mount = mountOfTask(task);
     if (mount === undefined) return loads;
@@ -340,17 +342,17 @@ export class TaskDispatcher {
   }
 }
 
-/** What a worker has and gets in one round. */
+/** A worker's remaining capacity and new assignments in one scheduling round. */
 interface Load {
   readonly poll: Poll;
   readonly tasks: Task[];
   slots: number;
   urgent: number;
-  /** Tasks about each mount. */
+  /** Task counts per mount. */
   readonly mounts: Map<MountId, { urgent: number; others: number }>;
 }
 
-/** Whether it counts among the tasks that a worker has at once. */
+/** Whether the task counts against a worker's task slots. */
 function takesSlot({ task, placement }: Queued): boolean {
   return !placement.urgent && task.kind !== "runJob";
 }
@@ -368,27 +370,27 @@ function countMount({ mounts }: Load, { task, placement }: Queued): void {
   else taken.others++;
 }
 
-function maxSlots<L extends { slots: number }>(loads: readonly L[]): L | undefined {
+function leastLoaded<L extends { slots: number }>(loads: readonly L[]): L | undefined {
   let best: L | undefined;
   for (const load of loads) if (best === undefined || load.slots > best.slots) best = load;
   return best;
 }
 
-/** Whether a worker that asks for more has the task. It asks only after it took, or missed, what it was given before. */
+/** Whether a polling worker has the task. It polls only after its previous poll has ended. */
 function hasTask({ taskIds, connection }: Poll, taskId: number, assigned: Assigned): boolean {
   if (taskIds !== undefined) return taskIds.includes(taskId);
   assigned.confirmed ||= assigned.connection === connection;
   return assigned.confirmed;
 }
 
-/** Another worker may be asked for what has no effects. */
-function handedAgain({ queued, worker }: Assigned): Queued {
+/** Prepares a task for resending. Tasks that write to a UFS must go to the same worker. */
+function forResend({ queued, worker }: Assigned): Queued {
   if (queued.task.kind !== "writebackOp" && queued.task.kind !== "stage") return queued;
   return { ...queued, placement: { ...queued.placement, only: worker }, mayGoOn: true };
 }
 
-function gone(worker: WorkerId, why: string): WeirError {
-  return new WeirError("Unavailable", `Cannot finish a task: worker ${String(worker)} ${why}`, {
+function gone(worker: WorkerId, reason: string): WeirError {
+  return new WeirError("Unavailable", `Cannot finish a task: worker ${String(worker)} ${reason}`, {
     outcome: "unknown",
   });
 }

@@ -1,12 +1,12 @@
-/** Whether a store is so far behind with what it is to get that background work is not to add to it. */
+/** Backpressure: background work pauses while a mount has a large write-back backlog. */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import { inodeOf, mountOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 
-/** Queued effects of one mount at which others wait. */
+/** Number of queued operations in a mount at which background work pauses. */
 export const fullQueue = 5000;
-const lookMs = 500;
+const pollIntervalMs = 500;
 
 export interface BacklogOptions {
   readonly reader: PointReader;
@@ -14,7 +14,7 @@ export interface BacklogOptions {
   readonly isBacklogStuck?: (mount: MountId) => boolean;
 }
 
-/** About the store of the inode's mount. */
+/** Returns true if the inode's mount has a backlog that background work should wait for. */
 export function isUfsBehind({ reader, isBacklogStuck }: BacklogOptions, inode: InodeId): boolean {
   const node = inodeOf(reader, inode);
   if (node === undefined || (mountOf(reader, node.mountId)?.pendingOps ?? 0) < fullQueue)
@@ -22,13 +22,13 @@ export function isUfsBehind({ reader, isBacklogStuck }: BacklogOptions, inode: I
   return isBacklogStuck?.(node.mountId) !== true;
 }
 
-/** Resolves when it is not, or `signal` is aborted. */
+/** Resolves when `isUfsBehind` is false or `signal` is aborted. */
 export async function untilUfsCatchesUp(
   options: BacklogOptions & { readonly clock: Clock },
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<void> {
   while (!signal.aborted && isUfsBehind(options, inode)) {
-    await sleepOn(options.clock, lookMs, signal);
+    await sleepOn(options.clock, pollIntervalMs, signal);
   }
 }

@@ -1,4 +1,4 @@
-/** Has a worker remove many files of one store with one task, each for an operation of its own. */
+/** Executes many queued file deletions of one mount as a single worker task. */
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WritebackOpId } from "../../lib/ids.ts";
 import type { Mount, WritebackOp } from "../state/core/model.ts";
@@ -10,15 +10,15 @@ import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
 interface FilesRemoved {
-  /** Operations whose files lie aside now. */
+  /** Operations whose files were moved to a hidden path for clients that still have them open. */
   readonly aside: ReadonlySet<WritebackOpId>;
-  /** Operations whose files stay because they were changed from outside. */
+  /** Operations whose files were not deleted because they were changed outside Weir. */
   readonly skipped: ReadonlySet<WritebackOpId>;
-  /** Why the files of others stay. */
+  /** Errors of the deletions that failed. */
   readonly errors: ReadonlyMap<WritebackOpId, WeirError>;
 }
 
-/** @throws WeirError when nothing is known of any of them */
+/** @throws WeirError if the task failed as a whole, leaving every file's outcome unknown */
 export async function removeTogether(
   ops: readonly WritebackOp[],
   mount: Mount,

@@ -23,10 +23,10 @@ const maxDelayFactor = 5;
 const maxDelayedFiles = 1024;
 const maxRememberedFiles = 20_000;
 
-/** Monotonic times. */
+/** A series of closely spaced changes to one file. Times are monotonic. */
 interface Burst {
   changedMs: number;
-  /** The version in the UFS, and the time of the first change that found it there. */
+  /** The version in the UFS, and the time of the first change since it was persisted. */
   persistedVersion: number;
   dirtyMs: number;
 }
@@ -57,7 +57,7 @@ export class WritebackDelay {
     this.#options = options;
   }
 
-  /** Takes the events of an applied entry. */
+  /** Handles the events of an applied log entry. */
   applied(events: readonly StateEvent[]): void {
     for (const event of events) {
       if (event.kind === "persistRequested") this.flush(event.inode);

@@ -1,4 +1,4 @@
-/** The leader's part in conflicts: preparing the command that resolves one, and listing them. */
+/** Builds the commands that resolve write-back conflicts, and lists recorded conflicts. */
 import { WeirError } from "../../lib/errors.ts";
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import { decode } from "../../lib/codec/schema.ts";
@@ -48,7 +48,8 @@ export function resync(
 ): void {
   const link = linkAt(reader, { mountId }, path);
   if (link === undefined || path === "" || isExchangePath(path)) return;
-  // A recursive removal must not meet the name again. Its root is loaded when the UFS keeps that.
+  // Do not reload a name under a running recursive removal. If the UFS retains the removal's root,
+  // that root is reloaded instead.
   const above = new Set(ancestorsOf(reader, link.parent));
   const isBeingRemoved = (reader.read(treeOpIds, treeOpIdsKey) ?? []).some((id) => {
     const op = treeOpOf(reader, id);

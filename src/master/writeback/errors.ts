@@ -1,10 +1,10 @@
-/** What the error of a store says of a side effect: that there was nothing to do, or that trying again is in vain. */
+/** Classifies the UFS errors of write-back operations as harmless or permanent. */
 import type { ErrorCode } from "../../lib/errors.ts";
 import type { WritebackOp } from "../state/core/model.ts";
 import { mountOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 
-const hopeless: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
+const permanentCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   "InvalidArgument",
   "NotSupported",
   "NameTooLong",
@@ -12,21 +12,21 @@ const hopeless: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   "TooLarge",
 ]);
 
-/** Whether the store is as it should be. */
+/** Returns true if the error implies that the UFS is already in the desired state. */
 export function isNothingToDo(reader: StateReader, op: WritebackOp, code: ErrorCode): boolean {
-  return code === "NameTooLong" && isNoKey(reader, op);
+  return code === "NameTooLong" && isS3Delete(reader, op);
 }
 
-/** Whether the store will refuse every further attempt. */
+/** Returns true if the UFS will reject every retry. */
 export function isHopeless(code: ErrorCode): boolean {
-  return hopeless.has(code);
+  return permanentCodes.has(code);
 }
 
 /**
- * Whether what is too long to be removed cannot be there: a bucket has no such keys. A local store may well have such a path,
- * since a directory above it was moved.
+ * Returns true for a deletion in S3, where an overlong key cannot exist. A local UFS can contain an
+ * overlong path after an ancestor was renamed.
  */
-function isNoKey(reader: StateReader, { action, mountId }: WritebackOp): boolean {
+function isS3Delete(reader: StateReader, { action, mountId }: WritebackOp): boolean {
   if (action.kind !== "delete") return false;
   const mount = mountOf(reader, mountId);
   return mount?.layers === undefined && mount?.uri.startsWith("s3:") === true;

@@ -1,13 +1,13 @@
 /**
- * Side effects that workers carry out for earlier leaders, and that cannot be called back. A leader leaves the operations
- * of these alone until they have ended.
+ * Fences write-back across leader changes. A new leader does not start an operation while a worker
+ * may still be executing it for an earlier leader.
  *
- * A worker that hears of a new leader ends what it does for the one before, and says what has not ended yet. One that
- * hears of no leader stops by itself after a part of `workerTimeoutMs` (`writebackLeasePart`): so what it has not said after
- * all of that, counted from the start of the leader term, goes on nowhere.
+ * A worker that learns of a new leader cancels its old tasks and reports those still running. A
+ * worker that reaches no leader stops after a fraction of `workerTimeoutMs` (`writebackLeasePart`).
+ * So once the leader term is `workerTimeoutMs` old, no unreported operation is running.
  *
- * A worker that is lost says nothing any more. What it said last counts for as long as a store may take for a call that was
- * given up, and not for ever: its machine may never come back.
+ * A lost worker may never return. Its last report counts only for as long as an abandoned UFS call
+ * could still complete.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { WritebackOpId } from "../../lib/ids.ts";
@@ -16,8 +16,8 @@ import type { StateReader } from "../metastore/types.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 
-/** From the last word of a lost worker. */
-const longestCallMs = 60_000;
+/** How long a lost worker's UFS calls may outlast the worker timeout. */
+const maxUfsCallMs = 60_000;
 
 export interface WritebackFenceOptions {
   readonly reader: StateReader;
@@ -27,7 +27,7 @@ export interface WritebackFenceOptions {
   readonly workerTimeoutMs: number;
 }
 
-/** Operations that go on at workers for earlier leaders; undefined while a live worker has not said. */
+/** Returns operations still running for earlier leaders; undefined until workers have reported. */
 export function endingElsewhere(
   options: WritebackFenceOptions,
 ): ReadonlySet<WritebackOpId> | undefined {
@@ -35,7 +35,7 @@ export function endingElsewhere(
   const isOld = clock.monotonicMs() - leaderTerm.sinceMs > workerTimeoutMs;
   const ending = new Set<WritebackOpId>();
   for (const { id, state } of workersOf(reader)) {
-    if (state !== "live" && registry.silentMs(id) > workerTimeoutMs + longestCallMs) continue;
+    if (state !== "live" && registry.silentMs(id) > workerTimeoutMs + maxUfsCallMs) continue;
     const atWorker = registry.endingAt(id, leaderTerm.term);
     if (atWorker === undefined && state === "live" && !isOld) return undefined;
     for (const op of atWorker ?? []) ending.add(op);

@@ -1,15 +1,15 @@
 /**
- * The side effects that are queued for one mount, as far as a leader has them in memory, and whose turn it is. There may be
- * millions: what is done for one operation, or in one round, does not look at the others.
+ * The in-memory part of one mount's write-back queue, which decides the order of execution. It may
+ * hold millions of operations, so scheduling one never scans the others.
  *
  * Invariants
- * 1. An operation starts only when no earlier one on an equal, higher or lower path is left. One that was given up holds up
- *    others only if it moves or removes something: what it was to make is not there.
- * 2. The queue is read ahead until `lookAhead` operations are ready for a first attempt. Those that
- *    wait or have failed do not count, however many they are, and retries get at most half the slots.
- * 3. Files that are to be removed go together, many with one task, and count as much less. One that could not go with others goes by
- *    itself from then on.
- * 4. Persists of one file wait for each other as if they had one path.
+ * 1. An operation waits for all earlier ones on the same path, an ancestor or a descendant. A
+ *    permanently failed operation blocks others only if it is a rename or a deletion.
+ * 2. The queue is read ahead until `lookAhead` operations are ready for a first attempt. Waiting
+ *    and failed operations do not count, and retries get at most half the slots.
+ * 3. File deletions are batched and count as a fraction of an operation. A deletion that could not
+ *    run in a batch runs individually from then on.
+ * 4. Persists of one file are ordered as if they had the same path.
  */
 import { getHeapStatistics } from "node:v8";
 import type { WritebackOpId } from "../../lib/ids.ts";
@@ -20,13 +20,13 @@ import { PathOrder } from "./path-order.ts";
 
 const lookAhead = 256;
 const checksPerCount = 8;
-/** Up to this many operations are held without a look at the heap. */
+/** Up to this many operations are kept in memory without checking heap usage. */
 const alwaysHeld = 4096;
-/** A scan of the paused operations is followed by 1 ms without one for every so many of them. */
+/** Scans of paused operations are spaced 1 ms apart for every this many of them. */
 const pausedPerRestMs = 500;
-/** So many files that are removed together count as one operation. */
-const filesAsOne = 8;
-/** Fewer failures in a row are taken for a transient fault. */
+/** This many batched file deletions count as one operation. */
+const deletesPerOp = 8;
+/** Consecutive failures after which an operation counts as stuck. */
 const stuckAttempts = 3;
 
 export interface StuckOps {
@@ -36,71 +36,68 @@ export interface StuckOps {
 
 export interface PendingWriteback {
   readonly op: WritebackOp;
-  /**
-   * `waiting` for others or for somebody who decides, `paused`, `ready` for its turn, `inFlight`, or `done` but for the entry
-   * that says so.
-   */
+  /** `waiting`: blocked by other operations or an operator. `done`: finished but not committed. */
   phase: "waiting" | "paused" | "ready" | "inFlight" | "done";
   attempts: number;
   error: string | undefined;
-  /** What it is to write is nowhere any more, as the last attempt found. */
+  /** True if the last attempt found that the file's data is lost. */
   isLost: boolean;
-  /** Monotonic. */
+  /** Earliest monotonic time for the next attempt. */
   notBeforeMs: number;
-  /** Of the latest attempt; monotonic. */
+  /** Monotonic start time of the latest attempt. */
   beganMs: number;
-  /** The last pause after a failure; 0 where the next is to be a short one. */
+  /** The current backoff. Zero resets it to the initial value. */
   pauseMs: number;
-  /** It is a file that is removed together with others. */
+  /** True for a file deletion that can be batched. */
   isWithOthers: boolean;
-  /** Ends the attempt in flight. */
+  /** Cancels the attempt in flight. */
   cancel: AbortController | undefined;
 }
 
 type ReadyIds = SortedIds<WritebackOpId> | Set<WritebackOpId>;
 
 export class MountQueue {
-  /** In the order of their ids. */
+  /** All loaded operations, in id order. */
   readonly #pending = new Map<WritebackOpId, PendingWriteback>();
-  /** All but those that were given up and hold up nobody. */
+  /** Path dependencies. Excludes permanently failed operations that block no others. */
   readonly #order = new PathOrder<WritebackOpId>();
-  /** Those that are `ready`: for a first attempt, for a batched removal, and for a retry (FIFO). */
+  /** Ready operations: first attempts, batchable deletions, and retries (FIFO). */
   readonly #ready = new SortedIds<WritebackOpId>();
   readonly #readyFiles = new SortedIds<WritebackOpId>();
   readonly #retries = new Set<WritebackOpId>();
-  /** Those that were given up or keep failing. */
+  /** Operations that failed permanently or keep failing. */
   readonly #stuck = new Set<PendingWriteback>();
   /** Attribute changes that are still ordered against operations below their path. */
   readonly #attributeChanges = new Set<PendingWriteback>();
   readonly #paused = new Set<PendingWriteback>();
-  /** No pause ends earlier. */
+  /** Lower bound on the time at which the next pause ends. */
   #pausedUntilMs = Infinity;
   readonly #started = new Set<PendingWriteback>();
   readonly #startedFiles = new Set<PendingWriteback>();
-  readonly #givenUp = new Set<PendingWriteback>();
+  readonly #failed = new Set<PendingWriteback>();
   #lastId: WritebackOpId | undefined;
 
-  /** Of the latest operation that ever was here. */
+  /** The highest operation id ever loaded. */
   get lastId(): WritebackOpId | undefined {
     return this.#lastId;
   }
 
-  /** Those in flight, and those that are done but for the entry that says so; without files that are removed together. */
+  /** Operations in flight or awaiting their commit, excluding batched deletions. */
   get started(): Iterable<PendingWriteback> {
     return this.#started;
   }
 
-  /** How many more may be taken into memory at once. */
+  /** Number of operations that the next refill may load. */
   get space(): number {
     return this.#pending.size < alwaysHeld || hasSpareHeap() ? lookAhead : 0;
   }
 
-  /** Whether enough is in memory: of what may run, or of all. */
+  /** True if enough runnable operations are loaded, or memory is low. */
   get isFull(): boolean {
     return this.#running() >= lookAhead || this.space <= 0;
   }
 
-  /** Whether it is time to read more from the state. */
+  /** True if more operations should be loaded from the metastore. */
   get isLow(): boolean {
     return this.#running() <= lookAhead / 2 && this.space > 0;
   }
@@ -109,12 +106,12 @@ export class MountQueue {
     return this.#pending.get(id);
   }
 
-  /** In the order of their ids. */
+  /** Returns the loaded operations in id order. */
   all(): Iterable<PendingWriteback> {
     return this.#pending.values();
   }
 
-  /** Counts the operations that were given up or keep failing. */
+  /** Counts the operations that failed permanently or keep failing. */
   stuck(): StuckOps {
     const examples: { op: WritebackOp; error: string }[] = [];
     for (const { op, error = "" } of this.#stuck) {
@@ -130,7 +127,7 @@ export class MountQueue {
 
   /** Whether any stuck operation can hold up others. */
   get #isBlocked(): boolean {
-    return this.#stuck.size > this.#givenUp.size;
+    return this.#stuck.size > this.#failed.size;
   }
 
   get hasStuck(): boolean {
@@ -142,16 +139,16 @@ export class MountQueue {
    * now if they were superseded.
    */
   nextStuck(max: number): PendingWriteback[] {
-    const some: PendingWriteback[] = [];
-    for (const pending of this.#stuck) if (some.push(pending) === max) break;
-    for (const pending of some) {
+    const batch: PendingWriteback[] = [];
+    for (const pending of this.#stuck) if (batch.push(pending) === max) break;
+    for (const pending of batch) {
       this.#stuck.delete(pending);
       this.#stuck.add(pending);
     }
-    return some.filter((pending) => pending.phase === "paused" || this.#givenUp.has(pending));
+    return batch.filter((pending) => pending.phase === "paused" || this.#failed.has(pending));
   }
 
-  /** Takes the latest operation, or one as it is now: at the place where it is. */
+  /** Appends a new operation, or replaces a changed one without altering its position. */
   put(op: WritebackOp, notBeforeMs: number): void {
     const former = this.#pending.get(op.id);
     if (former !== undefined) this.#discard(former);
@@ -171,11 +168,11 @@ export class MountQueue {
     this.#lastId = Math.max(op.id, this.#lastId ?? op.id) as WritebackOpId;
     if (op.failed !== undefined) this.#stuck.add(pending);
     else if (op.action.kind === "setAttributes") this.#attributeChanges.add(pending);
-    if (op.failed === undefined || holdsUpOthers(op)) {
+    if (op.failed === undefined || blocksOthers(op)) {
       this.#order.put(op.id, [...pathsOf(op), ...contentPathOf(op)]);
     } else {
       this.#order.delete(op.id);
-      this.#givenUp.add(pending);
+      this.#failed.add(pending);
     }
   }
 
@@ -187,7 +184,7 @@ export class MountQueue {
     this.#order.delete(id);
   }
 
-  /** Starts those that may, the oldest first, until `max` are in flight; leaves alone those that are `barred`. */
+  /** Starts ready operations, oldest first, until `max` are in flight. Skips `barred` ones. */
   startReady(now: number, max: number, barred: ReadonlySet<WritebackOpId>): PendingWriteback[] {
     if (this.#isBlocked) this.#detachAttributeChanges();
     let retrySlots = Math.ceil(max / 2);
@@ -197,7 +194,7 @@ export class MountQueue {
     return [...retries, ...this.#startFrom(this.#ready, now, max - this.#started.size, barred)];
   }
 
-  /** As `startReady`, up to `max` of the files that are removed together. */
+  /** Starts up to `max` ready file deletions as one batch. */
   startFiles(now: number, max: number, barred: ReadonlySet<WritebackOpId>): PendingWriteback[] {
     return this.#startFrom(this.#readyFiles, now, max, barred);
   }
@@ -216,7 +213,7 @@ export class MountQueue {
       if (barred.has(id)) continue;
       ready.delete(id);
       const pending = this.#pending.get(id)!;
-      // An earlier one may have come to its path.
+      // An earlier operation may have been moved onto this path since it became ready.
       if (!this.#order.isFree(id)) {
         pending.phase = "waiting";
         continue;
@@ -227,32 +224,32 @@ export class MountQueue {
     return started;
   }
 
-  /** When the next pause ends; no later than that. */
+  /** Lower bound on the time at which the next pause ends. */
   get pausedUntilMs(): number {
     return this.#pausedUntilMs;
   }
 
   start(pending: PendingWriteback): void {
-    this.#givenUp.delete(pending);
+    this.#failed.delete(pending);
     (pending.isWithOthers ? this.#startedFiles : this.#started).add(pending);
     pending.phase = "inFlight";
   }
 
-  /** A file that was started with others is to go by itself, in its turn. */
+  /** Takes a deletion out of its batch and requeues it to run individually. */
   separate(pending: PendingWriteback): void {
     this.#forget(pending);
     pending.isWithOthers = false;
     this.#makeReady(pending);
   }
 
-  /** An attempt ended, and another one is to come at `notBeforeMs`. */
+  /** Ends an attempt and schedules the next one for `notBeforeMs`. */
   stop(pending: PendingWriteback): void {
-    // It may have changed since.
+    // The operation may have been replaced or removed during the attempt.
     if (this.#pending.get(pending.op.id) !== pending) return;
     this.#forget(pending);
     if (pending.attempts >= stuckAttempts) this.#stuck.add(pending);
     if (pending.op.failed === undefined) this.#pause(pending);
-    else this.#givenUp.add(pending);
+    else this.#failed.add(pending);
   }
 
   /** Ends the pause of one operation. */
@@ -263,9 +260,9 @@ export class MountQueue {
     this.#pausedUntilMs = 0;
   }
 
-  /** Has what failed of these be tried at once, and with short pauses again. */
-  tryAgain(some: Iterable<PendingWriteback> = this.#pending.values()): void {
-    for (const pending of some) {
+  /** Retries the failing operations immediately and resets their backoff. */
+  tryAgain(batch: Iterable<PendingWriteback> = this.#pending.values()): void {
+    for (const pending of batch) {
       if (pending.error === undefined) continue;
       pending.notBeforeMs = 0;
       pending.pauseMs = 0;
@@ -273,12 +270,12 @@ export class MountQueue {
     this.#pausedUntilMs = 0;
   }
 
-  /** How many are in flight or may be. */
+  /** Counts the operations that are in flight or ready. */
   #running(): number {
-    // This is asked for each queued operation: a long series of checks is left to the rounds.
+    // This runs for every queued operation, so leave most checks to the scheduling rounds.
     this.#takeFree(checksPerCount);
     const files = this.#startedFiles.size + this.#readyFiles.size;
-    return this.#started.size + this.#ready.size + Math.ceil(files / filesAsOne);
+    return this.#started.size + this.#ready.size + Math.ceil(files / deletesPerOp);
   }
 
   #takeFree(maxChecks?: number): void {
@@ -336,20 +333,20 @@ export class MountQueue {
     }
   }
 
-  /** Takes it out of everything but `#pending` and `#order`. */
+  /** Removes an operation from every collection except `#pending` and `#order`. */
   #discard(pending: PendingWriteback): void {
     this.#forget(pending);
     this.#stuck.delete(pending);
     this.#attributeChanges.delete(pending);
   }
 
-  /** Takes it from where its phase has it. */
+  /** Removes an operation from its phase's collection and marks it as waiting. */
   #forget(pending: PendingWriteback): void {
     if (pending.phase === "ready") this.#readyOf(pending).delete(pending.op.id);
     this.#paused.delete(pending);
     this.#started.delete(pending);
     this.#startedFiles.delete(pending);
-    this.#givenUp.delete(pending);
+    this.#failed.delete(pending);
     pending.phase = "waiting";
   }
 }
@@ -360,12 +357,12 @@ function hasSpareHeap(): boolean {
   return usedBytes < 0.75 * limitBytes;
 }
 
-/** Whether what was queued later for its paths must wait for an operation that was given up. */
-function holdsUpOthers({ action }: WritebackOp): boolean {
+/** Whether a permanently failed operation still blocks later ones on its paths. */
+function blocksOthers({ action }: WritebackOp): boolean {
   return action.kind === "delete" || action.kind === "rename";
 }
 
-/** A path that no store has, for what reads or changes which object a file is known by: that keeps its order under whatever names. */
+/** Returns a synthetic path per inode, which orders its persists across renames and hard links. */
 function contentPathOf({ action }: WritebackOp): readonly string[] {
   return action.kind === "persist" ? [`\0${String(action.inode)}`] : [];
 }

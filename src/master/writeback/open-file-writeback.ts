@@ -1,10 +1,11 @@
 /**
- * Has files persisted that are written for long: the end of a write has its file persisted, and that of a log may be days away.
+ * Periodically persists files that stay open for writing. Write-back normally starts when a write
+ * ends, which for a log may be days away.
  *
- * A store takes a file as a whole, so the larger it is the more seldom it goes there: never sooner than after the time that it would
- * take at `bytesPerSecond`. A file that grows faster than that is being copied here, and does not go before it is whole.
+ * A UFS only accepts whole files, so the interval grows with the size: it is at least the upload
+ * time at `bytesPerSecond`. A file that grows faster is a bulk copy and is persisted at its end.
  *
- * When a file was last persisted is known to this leader alone. After a change of leaders the time begins anew.
+ * The timers are in the leader's memory and restart after a leader change.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -19,12 +20,12 @@ import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { leasedInodes } from "../reads/listings.ts";
 
-const lookMs = 10_000;
-/** Most files are written in less. */
-const shortestMs = 60_000;
+const scanIntervalMs = 10_000;
+/** Minimum interval. Most files are closed sooner. */
+const minIntervalMs = 60_000;
 const bytesPerSecond = 16 * 1024 ** 2;
-/** Names of the files of one entry, but for those of its last one: each is a change of a store. */
-const atOnce = 64;
+/** Approximate limit on hard links per log entry. Each queues one write-back operation. */
+const linksPerEntry = 64;
 
 export interface LongWritesOptions {
   readonly reader: StateReader;
@@ -36,13 +37,13 @@ export interface LongWritesOptions {
 
 /** A file that is being written. */
 interface Written {
-  /** Since it was seen first, or was last on its way to its store. */
+  /** When the file was first seen or last had a write-back pending. */
   sinceMs: number;
-  /** Nothing is to be done before. */
+  /** Earliest time of the next write-back. */
   dueMs: number;
 }
 
-/** Resolves when the leader term is over. */
+/** Runs until the leader term ends. */
 export function persistLongWrites(options: LongWritesOptions): Promise<void> {
   const { reader, propose, leaderTerm, clock } = options;
   let written = new Map<InodeId, Written>();
@@ -52,47 +53,47 @@ export function persistLongWrites(options: LongWritesOptions): Promise<void> {
     let due: { readonly inode: InodeId; readonly file: Written }[] = [];
     let names = 0;
     const persistDue = async () => {
-      const some = due;
+      const batch = due;
       due = [];
       names = 0;
-      if (some.length === 0) return;
+      if (batch.length === 0) return;
       await propose(
-        some.map(({ inode }) => ({ kind: "persist", inode })),
+        batch.map(({ inode }) => ({ kind: "persist", inode })),
         leaderTerm.signal,
       );
-      // Not before: what could not be asked for is due at the next look.
-      for (const { file } of some) file.sinceMs = clock.monotonicMs();
+      // Reset only after success, so that a failed proposal is retried in the next scan.
+      for (const { file } of batch) file.sinceMs = clock.monotonicMs();
     };
     for await (const inode of leasedInodes(reader)) {
       const nowMs = clock.monotonicMs();
-      const file = written.get(inode) ?? { sinceMs: nowMs, dueMs: nowMs + shortestMs };
+      const file = written.get(inode) ?? { sinceMs: nowMs, dueMs: nowMs + minIntervalMs };
       still.set(inode, file);
       if (nowMs < file.dueMs) continue;
       const node = inodeOf(reader, inode);
-      if (node === undefined || !isWanted(node) || isUnfinished(node)) continue;
+      if (node === undefined || !needsWriteback(node) || isUnfinished(node)) continue;
       if (node.persistOp !== undefined) file.sinceMs = nowMs;
       file.dueMs = file.sinceMs + intervalMs(node.size);
       if (nowMs < file.dueMs) continue;
       due.push({ inode, file });
       names += node.nlink;
-      if (names >= atOnce) await persistDue();
+      if (names >= linksPerEntry) await persistDue();
     }
     written = still;
     await persistDue();
   };
   return repeatWhileLeading(options, {
-    operation: "Cannot have files persisted that are written for long",
-    pauseMs: lookMs,
+    operation: "Cannot persist files that remain open for writing",
+    pauseMs: scanIntervalMs,
     step,
   });
 }
 
-/** How often a file of so many bytes goes to its store while it is written. */
+/** Returns the write-back interval for an open file of this size. */
 export function intervalMs(sizeBytes: number): number {
-  return Math.max(shortestMs, Math.ceil((sizeBytes / bytesPerSecond) * 1000));
+  return Math.max(minIntervalMs, Math.ceil((sizeBytes / bytesPerSecond) * 1000));
 }
 
-/** Whether something of it is committed that its store is to have and has not. */
-function isWanted({ writeType, version, persistedVersion, nlink, size }: Inode): boolean {
+/** Whether the file has committed changes that should be written back. */
+function needsWriteback({ writeType, version, persistedVersion, nlink, size }: Inode): boolean {
   return writeType !== "MUST_CACHE" && version !== persistedVersion && nlink > 0 && size > 0;
 }

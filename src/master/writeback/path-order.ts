@@ -1,7 +1,7 @@
 /**
- * Orders operations on paths: each waits for all earlier ones on an equal, a higher or a lower path.
- * Millions may wait behind one that fails, so no call visits them all. A waiting operation watches
- * only the latest of its blockers, and is checked again when that one leaves.
+ * Orders operations by path: each waits for all earlier ones on the same path, an ancestor or a
+ * descendant. Millions may wait behind a failing one, so no call visits them all. A waiting
+ * operation watches only its latest blocker and is rechecked when that one is removed.
  *
  * Invariant: every operation watches a blocker, is in `#unchecked`, or was found free.
  */
@@ -28,7 +28,7 @@ interface PathNode<Id extends number> {
 export class PathOrder<Id extends number> {
   readonly #entries = new Map<Id, Entry<Id>>();
   readonly #nodes = new Map<string, PathNode<Id>>();
-  /** The watchers of operations that have left. */
+  /** Operations whose blocker was removed and that must be rechecked. */
   readonly #unchecked: Iterator<Entry<Id>>[] = [];
   #free: Id[] = [];
 
@@ -78,7 +78,7 @@ export class PathOrder<Id extends number> {
     return this.#unchecked.length > 0;
   }
 
-  /** Returns operations that became free, or were put and free; some may have left since. */
+  /** Returns the operations found unblocked since the last call. Some may have been deleted. */
   takeFree(maxChecks = defaultMaxChecks): Id[] {
     const free = this.#free;
     this.#free = [];

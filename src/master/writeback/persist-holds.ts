@@ -1,23 +1,24 @@
 /**
- * Which files' new content does not go to its store yet, since jobs need what that has of the former one.
+ * Delays the write-back of overwritten files while jobs still need their previous UFS version.
  *
  * Invariants
- * 1. A file is held for a minute at most from when the first newer content was queued, however often it is written meanwhile.
- * 2. Few files are held at once: held operations take the place of others in the queue of their mount.
+ * 1. A file is held for at most a minute after its first newer version was queued, however often it
+ *    is written.
+ * 2. Few files are held at once, because held operations occupy their mount's queue.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 
 /** In cluster time. */
-const longestHoldMs = 60_000;
+const maxHoldMs = 60_000;
 const maxHeld = 256;
 
 export class PersistHolds {
-  /** By file: since when it has been held, and the version that its store has. */
+  /** Per file: the start of the hold and the version in the UFS. */
   readonly #holds = new Map<InodeId, { readonly sinceMs: number; readonly stored: number }>();
 
-  /** Whether content that was queued at `queuedMs` may wait (longer), while the store has the version `stored`. */
+  /** Returns whether content queued at `queuedMs` may keep waiting to replace version `stored`. */
   hold(inode: InodeId, stored: number, { queuedMs, nowMs }: Record<"queuedMs" | "nowMs", number>) {
     let hold = this.#holds.get(inode);
     if (hold?.stored !== stored) {
@@ -25,10 +26,10 @@ export class PersistHolds {
       hold = { sinceMs: queuedMs, stored };
       this.#holds.set(inode, hold);
     }
-    return nowMs <= hold.sinceMs + longestHoldMs;
+    return nowMs <= hold.sinceMs + maxHoldMs;
   }
 
-  /** Forgets files whose newer content has come to its store. */
+  /** Forgets files whose newer content has been persisted. */
   forgetStored(reader: PointReader): void {
     for (const [inode, { stored }] of this.#holds) {
       const file = inodeOf(reader, inode);

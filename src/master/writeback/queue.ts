@@ -1,8 +1,9 @@
 /**
- * Has workers execute the side effects on stores that the state has queued, and proposes how they ended. Lives as long as
- * one leader term: the queue itself is in the state. Whose turn it is, is told by mount-queue.ts.
+ * Dispatches queued write-back operations to workers, retries failures and commits the results.
+ * Runs for one leader term. The queue itself is replicated, and mount-queue.ts orders it.
  *
- * Invariant: an operation starts only when no earlier attempt of it goes on, here or for an earlier leader.
+ * Invariant: an attempt starts only when no earlier attempt of the same operation is running,
+ * whether for this leader or an earlier one.
  */
 import { isDeepStrictEqual } from "node:util";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
@@ -35,81 +36,80 @@ import { pendingWritebackOpsPage } from "../reads/listings.ts";
 import { MountQueue, pathsOf, type PendingWriteback, type StuckOps } from "./mount-queue.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
-/** Operations of one mount that are handed to the dispatcher at once. */
+/** Maximum operations in flight per mount. */
 const inFlightPerMount = 64;
 /**
- * Files that a worker removes with one task, and such tasks of one mount at once: what is to go meanwhile comes together for the next
- * one. A bucket takes them with two requests of up to 1,000 keys, of which each file may have four.
+ * Files per delete task, and concurrent delete tasks per mount. A file can have four S3 keys, so a
+ * task fits in two requests of 1,000 keys.
  */
-const filesAtOnce = 320;
+const filesPerDeleteTask = 320;
 const removalsPerMount = 4;
-/** Ends of operations in one entry, which is applied in one turn. */
-const endsPerEntry = 64;
-/** As `inFlightPerMount`, of a store whose last answer was that it does not answer: others must not wait behind it at the workers. */
-const inFlightUnanswered = 4;
-/** Into a leader term: clients wait for the leader, and what it starts here takes its time from them. Stores can wait. */
-const restMs = 100;
-/** How often it is looked whether what goes on for earlier leaders has ended. */
+/** Results per log entry. Small, because applying an entry blocks the event loop. */
+const resultsPerEntry = 64;
+/** The in-flight limit for an unreachable UFS, so that it does not tie up the workers. */
+const inFlightUnreachable = 4;
+/** Delay at the start of a leader term, so that waiting clients are served first. */
+const startupDelayMs = 100;
+/** Polling interval while operations are still running for earlier leaders. */
 const fencePauseMs = 50;
-/** How often it is looked whether what was given up has become superseded, since nothing tells of that; and at how many in one turn. */
-const givenUpPauseMs = 1000;
-const givenUpAtOnce = 500;
-/**
- * From the loss of the last name until the object is removed of a store that puts nothing aside for free: who has the
- * file open has said so by then.
- */
-const holdsToldMs = 2000;
-const firstPauseMs = 1000;
-const longestPauseMs = 60_000;
-/** Attempts before an operation is given up that the store refuses for what it is. */
-const hopelessAttempts = 5;
-/** Before what is lost is made again: after a restart of all workers the next one may have it. */
-const returnMs = 5000;
-/** A file that does not come to another layer is left to the next run of its policy. */
+/** Interval and batch size for checking whether stuck operations have been superseded. */
+const stuckCheckIntervalMs = 1000;
+const stuckPerCheck = 500;
+/** Delay before deleting an object from a non-local UFS, so that clients can report open files. */
+const deleteDelayMs = 2000;
+const initialBackoffMs = 1000;
+const maxBackoffMs = 60_000;
+/** Attempts before an operation with a permanent error is marked as failed. */
+const permanentErrorAttempts = 5;
+/** Delay before recomputing a lost file, since a restarting worker may still have its data. */
+const recomputeDelayMs = 5000;
+/** After this many failures, a migration is left to the next run of its policy. */
 const migrationAttempts = 3;
-/** How far a leader has come with an operation. */
+/** The current leader's progress on an operation. */
 export interface WritebackProgress {
   readonly isInFlight: boolean;
-  /** That failed, in this leader term. */
+  /** Failed attempts in this leader term. */
   readonly attempts: number;
   readonly error: string | undefined;
 }
 
 interface MountState {
   readonly writeback: MountQueue;
-  /** False: the state may have operations behind the last one here. */
+  /** False if the metastore may have operations that are not loaded yet. */
   complete: boolean;
-  /** What is queued while those before it are read from the state; undefined while none are. */
+  /** Operations queued during a refill. Undefined when no refill is running. */
   late: WritebackOpId[] | undefined;
   isUnanswered: boolean;
-  /** Tasks in flight that remove files. */
+  /** Number of batch delete tasks in flight. */
   removals: number;
-  /** When to look at what was given up. */
+  /** Time of the next check for superseded stuck operations. */
   lookMs: number;
-  /** When something went well last, or this leader term began. */
+  /** Time of the last successful operation, or the start of the leader term. */
   endedMs: number;
-  /** Files whose persist was ended by a change of theirs, and that have not come to the store since. */
+  /** Files whose upload was cancelled by a newer change and that have not been persisted since. */
   readonly interrupted: Set<InodeId>;
 }
 
-/** After that it is looked again whether an operation may go. */
+/** Interval for rechecking a delayed operation. */
 const awaitedPauseMs = 500;
 
 export interface WritebackQueueOptions {
   readonly reader: StateReader;
   readonly dispatcher: TaskDispatcher;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  /** Layout of the file that a persist is about; undefined when it is gone. Rejects `Lost` when its bytes are nowhere. */
+  /**
+   * Returns the layout to persist, or undefined if the file is gone. Throws `Lost` for lost data.
+   */
   readonly layoutOf: (op: WritebackOp) => Promise<FileLayout | undefined>;
-  /** Has recorded jobs make a lost file again; rejects when they cannot. */
+  /** Recomputes a lost file from lineage. Rejects if that is impossible. */
   readonly remake: (inode: InodeId) => Promise<unknown>;
   /** Whether the operation is delayed, or a job needs the object it replaces. Asked again soon. */
   readonly isAwaited: (op: WritebackOp) => boolean;
-  /** Whether recorded jobs need the bytes of a file without a name. */
+  /** Whether recorded jobs need the content of a deleted file. */
   readonly isNeeded: (inode: InodeId) => boolean;
-  /** Operations that go on for earlier leaders; undefined while that is not known. */
+  /** Returns the operations still running for earlier leaders, or undefined if not known yet. */
   readonly endingElsewhere: () => ReadonlySet<WritebackOpId> | undefined;
-  /** Makes the namespace show what the UFS has at a path, in the background. */
+  /** Starts a background sync of one path with the UFS. */
   readonly resync: (mount: MountId, path: string) => void;
   readonly clusterTimeMs: () => number;
   readonly clock: Clock;
@@ -117,13 +117,13 @@ export interface WritebackQueueOptions {
   readonly leaderTerm: LeaderTerm;
 }
 
-/** For people. */
+/** Verbs for error messages. */
 const verbs: Readonly<Record<WritebackOpAction["kind"], string>> = {
   persist: "persist",
   delete: "delete",
   rename: "rename",
-  mkdir: "make directory",
-  symlink: "make link",
+  mkdir: "create directory",
+  symlink: "create symbolic link",
   migrate: "move between layers",
   setAttributes: "set attributes of",
 };
@@ -131,9 +131,9 @@ const verbs: Readonly<Record<WritebackOpAction["kind"], string>> = {
 export class WritebackQueue {
   readonly #options: WritebackQueueOptions;
   readonly #queues = new Map<MountId, MountState>();
-  /** Files that are being made again. */
-  readonly #remade = new Set<InodeId>();
-  /** True while the rest lasts, as if a round were planned. */
+  /** Files being recomputed. */
+  readonly #recomputing = new Set<InodeId>();
+  /** Initially true, which suppresses rounds during the startup delay. */
   #roundPlanned = true;
   #cancelTimer: (() => void) | undefined;
 
@@ -141,13 +141,13 @@ export class WritebackQueue {
     this.#options = options;
     for (const mount of mountsOf(options.reader)) this.#queueOf(mount.id);
     options.leaderTerm.signal.addEventListener("abort", () => this.#cancelTimer?.());
-    this.#cancelTimer = options.clock.after(restMs, () => {
+    this.#cancelTimer = options.clock.after(startupDelayMs, () => {
       this.#roundPlanned = false;
       this.#planRound();
     });
   }
 
-  /** Takes what an entry did. */
+  /** Handles the events of an applied log entry. */
   applied(events: readonly StateEvent[]): void {
     for (const event of events) {
       if (event.kind === "writebackOpQueued") {
@@ -161,10 +161,10 @@ export class WritebackQueue {
         this.#queues.get(event.mount)?.writeback.wake(event.op);
         this.#planRound();
       } else if (event.kind === "mountUpdated") {
-        // What the store refused with the former options may go well now.
+        // Operations that failed with the old options may succeed now.
         this.#tryAgain(this.#queues.get(event.mount));
       } else if (event.kind === "workerRegistered") {
-        // It may have the bytes that no other one has, and they are nowhere else until then.
+        // The worker may have the only replica of data that seemed lost.
         for (const queue of this.#queues.values()) this.#tryAgain(queue);
       } else if (event.kind === "unmounted") {
         this.#queues.delete(event.mount);
@@ -182,18 +182,18 @@ export class WritebackQueue {
     }
   }
 
-  /** Asks `isAwaited` about an operation again at once. */
+  /** Rechecks a delayed operation immediately. */
   wake({ mountId, id }: WritebackOp): void {
     this.#queues.get(mountId)?.writeback.wake(id);
     this.#planRound();
   }
 
-  /** A store that did not answer does again. */
+  /** Retries a mount's failing operations now, typically because its UFS is reachable again. */
   answers(mount: MountId): void {
     this.#tryAgain(this.#queues.get(mount));
   }
 
-  /** Undefined for what was not tried yet. */
+  /** Returns an operation's progress, or undefined if it is not loaded yet. */
   progressOf(mount: MountId, op: WritebackOpId): WritebackProgress | undefined {
     const pending = this.#queues.get(mount)?.writeback.get(op);
     if (pending === undefined) return undefined;
@@ -201,7 +201,7 @@ export class WritebackQueue {
     return { isInFlight: phase === "inFlight", attempts, error };
   }
 
-  /** Counts the operations of a mount that were given up or keep failing. */
+  /** Counts a mount's operations that failed permanently or keep failing. */
   stuck(mount: MountId): StuckOps {
     return this.#queues.get(mount)?.writeback.stuck() ?? { count: 0, examples: [] };
   }
@@ -213,17 +213,17 @@ export class WritebackQueue {
     return queue.writeback.hasStuck && !queue.writeback.isFull;
   }
 
-  /** How many recorded jobs made files that were lost on their way to the mount, and are not there again. */
+  /** Counts the jobs whose outputs were lost before write-back and are not recomputed yet. */
   lostJobs(mount: MountId): number {
     const jobs = new Set<LineageId>();
     for (const { op, isLost } of this.#queues.get(mount)?.writeback.all() ?? []) {
-      const maker = isLost ? makerOf(this.#options.reader, op) : undefined;
-      if (maker !== undefined) jobs.add(maker);
+      const producer = isLost ? producerOf(this.#options.reader, op) : undefined;
+      if (producer !== undefined) jobs.add(producer);
     }
     return jobs.size;
   }
 
-  /** For how long the oldest persist has been in flight; 0 where none is. */
+  /** Age of the oldest persist in flight, or 0 if there is none. */
   get persistingMs(): number {
     const now = this.#options.clock.monotonicMs();
     const started = [...this.#queues.values()].flatMap(({ writeback }) => [...writeback.started]);
@@ -240,13 +240,13 @@ export class WritebackQueue {
       .reduce((max, { beganMs }) => Math.max(max, now - beganMs), 0);
   }
 
-  /** For how long nothing has gone well that a store was asked for. */
+  /** Returns the time since the mount's last successful operation. */
   quietMs(mount: MountId): number {
     const now = this.#options.clock.monotonicMs();
     return Math.floor(now - (this.#queues.get(mount)?.endedMs ?? now));
   }
 
-  /** At once what failed before, and with short pauses again. */
+  /** Retries the failing operations immediately and resets their backoff. */
   #tryAgain(queue: MountState | undefined): void {
     queue?.writeback.tryAgain();
     this.#planRound();
@@ -261,13 +261,13 @@ export class WritebackQueue {
     this.#planRound();
   }
 
-  /** Takes the latest operation, unless others before it are not here yet, or too many are. */
+  /** Loads a newly queued operation, unless earlier ones are unloaded or the queue is full. */
   #append(queue: MountState, op: WritebackOp | undefined): void {
     if (!queue.complete || queue.writeback.isFull) queue.complete = false;
     else if (op !== undefined) this.#add(queue, op);
   }
 
-  /** An operation was given up, or is to be tried again: at the place where it is. */
+  /** Reloads an operation that changed, for example by failing or being retried by an operator. */
   #changed(mount: MountId, id: WritebackOpId): void {
     const { writeback } = this.#queueOf(mount);
     const op = this.#options.reader.read(writebackOp, writebackOpKey(mount, id));
@@ -277,8 +277,8 @@ export class WritebackQueue {
   }
 
   /**
-   * A persist in flight may have become superseded with what was queued for the same path. Changes of the same file end one, and let
-   * the next go on: else a file that is written all the time would never come to its store.
+   * Cancels the uploads that a new operation supersedes. Changes to the same file cancel only one
+   * upload in a row, because a constantly written file would otherwise never be persisted.
    */
   #cancelSuperseded(queue: MountState, later: WritebackOp): void {
     for (const { op, cancel } of queue.writeback.started) {
@@ -320,9 +320,9 @@ export class WritebackQueue {
       (action.kind === "delete" && action.inode !== undefined) ||
       (action.kind === "rename" && action.replaces !== undefined);
     if (!takesObject || queuedMs === undefined) return 0;
-    // A local store puts the file aside whoever holds it.
+    // No delay is needed: a local UFS always moves the file to a hidden path, which is cheap.
     if (mountOf(reader, mountId)?.uri.startsWith("file:") === true) return 0;
-    return clock.monotonicMs() + Math.max(0, queuedMs + holdsToldMs - clusterTimeMs());
+    return clock.monotonicMs() + Math.max(0, queuedMs + deleteDelayMs - clusterTimeMs());
   }
 
   #planRound(): void {
@@ -338,7 +338,7 @@ export class WritebackQueue {
     const { clock, endingElsewhere } = this.#options;
     const now = clock.monotonicMs();
     const ending = endingElsewhere();
-    // What ends elsewhere tells nobody of it: it is looked for.
+    // Poll, because no event signals the end of an earlier leader's operations.
     let nextMs = ending === undefined || ending.size > 0 ? now + fencePauseMs : Infinity;
     for (const [mount, queue] of this.#queues) {
       nextMs = Math.min(nextMs, this.#start(queue, now, ending), this.#startSuperseded(queue, now));
@@ -350,10 +350,10 @@ export class WritebackQueue {
       nextMs === Infinity ? undefined : clock.after(nextMs - now, () => this.#planRound());
   }
 
-  /** Starts what may start; returns when the next pause of what could start ends. */
+  /** Starts the ready operations and returns the time at which the next pause ends. */
   #start(queue: MountState, now: number, ending: ReadonlySet<WritebackOpId> | undefined): number {
     const { writeback, isUnanswered } = queue;
-    const max = ending === undefined ? 0 : isUnanswered ? inFlightUnanswered : inFlightPerMount;
+    const max = ending === undefined ? 0 : isUnanswered ? inFlightUnreachable : inFlightPerMount;
     const barred = ending ?? new Set();
     for (const pending of writeback.startReady(now, max, barred)) void this.#execute(pending);
     if (ending !== undefined) this.#startFiles(queue, now, barred);
@@ -363,9 +363,9 @@ export class WritebackQueue {
   #startFiles(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>): void {
     const { writeback } = queue;
     while (queue.removals < removalsPerMount) {
-      const started = writeback.startFiles(now, filesAtOnce, barred);
+      const started = writeback.startFiles(now, filesPerDeleteTask, barred);
       if (started.length === 0) return;
-      // The store may have to copy what somebody reads: the others do not wait for that.
+      // The UFS may have to copy a file that is still open. Do not delay the batch for that.
       const isHeld = ({ op }: PendingWriteback) => isReadStill(this.#options, op);
       for (const pending of started.filter(isHeld)) writeback.separate(pending);
       const files = started.filter(({ isWithOthers }) => isWithOthers);
@@ -382,8 +382,8 @@ export class WritebackQueue {
     const { writeback, lookMs } = queue;
     if (!writeback.hasStuck) return Infinity;
     if (now < lookMs) return lookMs;
-    queue.lookMs = now + givenUpPauseMs;
-    for (const pending of writeback.nextStuck(givenUpAtOnce)) {
+    queue.lookMs = now + stuckCheckIntervalMs;
+    for (const pending of writeback.nextStuck(stuckPerCheck)) {
       if (!isSuperseded(this.#options.reader, pending.op)) continue;
       if (pending.phase === "paused") {
         writeback.tryAgain([pending]);
@@ -406,7 +406,7 @@ export class WritebackQueue {
       const page = await pendingWritebackOpsPage(reader, mount, { after, limit });
       queue.complete = page.length < limit;
       for (const op of page) {
-        // What was done or changed while the page was being read is not as it says.
+        // Re-read: the operation may have finished or changed while the page was loading.
         const now = reader.read(writebackOp, writebackOpKey(mount, op.id));
         if (now !== undefined) this.#add(queue, now);
       }
@@ -415,7 +415,7 @@ export class WritebackQueue {
     } catch (thrown) {
       queue.complete = false;
       logger.error({ mount, error: String(thrown) }, "cannot read queued operations");
-      clock.after(firstPauseMs, () => this.#planRound());
+      clock.after(initialBackoffMs, () => this.#planRound());
       return;
     } finally {
       queue.late = undefined;
@@ -444,7 +444,7 @@ export class WritebackQueue {
         : await workOf(this.#options, op, () => layoutOf(op));
       const mount = mountOf(reader, op.mountId);
       if (work === undefined || mount === undefined) {
-        if (isOfNoFile(reader, op)) this.#forgetInterruption(op);
+        if (isFileDeleted(reader, op)) this.#forgetInterruption(op);
         await this.#propose([pending], [done(op, {})]);
         return;
       }
@@ -457,7 +457,7 @@ export class WritebackQueue {
       if (result.kind !== "ufsDone") {
         throw failureOf(result, `Cannot ${verbs[op.action.kind]} "${pathsOf(op)[0] ?? ""}"`);
       }
-      this.#answered(op, true);
+      this.#setReachable(op, true);
       if (result.obstacle !== undefined) {
         await this.#resolve(pending, result.obstacle);
         return;
@@ -468,7 +468,7 @@ export class WritebackQueue {
       if (result.skipped === true) this.#resync(op);
     } catch (thrown) {
       if (leaderTerm.signal.aborted) return;
-      this.#failed(pending, toWeirError(thrown, "Cannot change a store"));
+      this.#failed(pending, toWeirError(thrown, "Cannot write back to the UFS"));
     } finally {
       pending.cancel = undefined;
     }
@@ -499,7 +499,7 @@ export class WritebackQueue {
     this.#options.resync(op.mountId, pathsOf(op)[0]!);
   }
 
-  /** Has a worker remove files, each for an operation that ends by itself. */
+  /** Deletes a batch of files with one task and records each operation's own result. */
   async #removeFiles(queue: MountState, files: readonly PendingWriteback[]): Promise<void> {
     const { reader, leaderTerm } = this.#options;
     const [first] = files;
@@ -511,11 +511,11 @@ export class WritebackQueue {
     try {
       const ops = files.map(({ op }) => op);
       const { errors, ...ends } = await removeTogether(ops, mount, this.#options);
-      this.#answered(first!.op, true);
+      this.#setReachable(first!.op, true);
       const gone = files.filter(({ op }) => !errors.has(op.id));
-      for (let from = 0; from < gone.length; from += endsPerEntry) {
-        const some = gone.slice(from, from + endsPerEntry);
-        await this.#propose(some, endsOf(some, ends));
+      for (let from = 0; from < gone.length; from += resultsPerEntry) {
+        const batch = gone.slice(from, from + resultsPerEntry);
+        await this.#propose(batch, endsOf(batch, ends));
       }
       for (const pending of files) {
         const error = errors.get(pending.op.id);
@@ -524,15 +524,15 @@ export class WritebackQueue {
       }
     } catch (thrown) {
       if (leaderTerm.signal.aborted) return;
-      const error = toWeirError(thrown, "Cannot change a store");
+      const error = toWeirError(thrown, "Cannot write back to the UFS");
       for (const pending of files) {
         if (queue.writeback.get(pending.op.id) === pending) this.#failed(pending, error);
       }
     }
   }
 
-  /** A store that does not answer gets few operations at once, until it does again. */
-  #answered({ mountId }: WritebackOp, answers: boolean): void {
+  /** Records whether the UFS responded. An unreachable UFS gets a lower concurrency limit. */
+  #setReachable({ mountId }: WritebackOp, answers: boolean): void {
     const queue = this.#queues.get(mountId);
     if (queue === undefined) return;
     queue.isUnanswered = !answers;
@@ -543,14 +543,14 @@ export class WritebackQueue {
     const { op } = pending;
     const { reader, logger, clock } = this.#options;
     if (error.code === "Unavailable" || error.code === "DeadlineExceeded") {
-      this.#answered(op, false);
+      this.#setReachable(op, false);
     }
     if (isSuperseded(reader, op)) {
       this.#pause(pending);
       return;
     }
-    // A file that had another version before a worker knew all of this one is asked for again in a while (open-file-writeback.ts): until
-    // then its extents can be made fewer.
+    // The file changed before the worker had its whole layout. Dropping the operation lets
+    // compaction run, and open-file-writeback.ts queues the file again later.
     const isTooQuick = error.code === "Stale" && hasMovedOn(reader, op);
     if (isTooQuick || isNothingToDo(reader, op, error.code)) {
       this.#propose([pending], [done(op, {})]).catch(() => this.#pause(pending));
@@ -559,22 +559,22 @@ export class WritebackQueue {
     pending.attempts++;
     pending.error = error.message;
     pending.isLost = error.code === "Lost";
-    if (pending.isLost) void this.#remake(pending);
-    // Others may have failed with it: what is the matter with it shows by itself.
+    if (pending.isLost) void this.#recompute(pending);
+    // Retry outside the batch to isolate the cause of the failure.
     if (error.code !== "Cancelled") pending.isWithOthers = false;
     const { attempts } = pending;
-    // A worker that heard of no leader for a while ended it: that says nothing of the store.
+    // A worker cancels tasks when it loses the leader. That is no reason to back off further.
     const growth = error.code === "Cancelled" ? 1 : 2;
-    pending.pauseMs = Math.max(firstPauseMs, Math.min(growth * pending.pauseMs, longestPauseMs));
+    pending.pauseMs = Math.max(initialBackoffMs, Math.min(growth * pending.pauseMs, maxBackoffMs));
     pending.notBeforeMs = clock.monotonicMs() + pending.pauseMs;
     if (op.action.kind === "migrate" && attempts >= migrationAttempts) {
       const { message } = error;
       this.#propose([pending], [done(op, { error: message })]).catch(() => this.#pause(pending));
       return;
     }
-    const isGivenUp = isHopeless(error.code) && attempts >= hopelessAttempts;
-    if (isGivenUp) {
-      logger.error({ op: op.id, error: error.message }, "a side effect on a store is given up");
+    const isPermanent = isHopeless(error.code) && attempts >= permanentErrorAttempts;
+    if (isPermanent) {
+      logger.error({ op: op.id, error: error.message }, "write-back operation failed permanently");
       const { message, code } = error;
       const failed = { kind: "ufsFailed" as const, op: op.id, error: message, attempts, code };
       this.#propose([pending], [failed]).catch(() => this.#pause(pending));
@@ -582,33 +582,33 @@ export class WritebackQueue {
     }
     logger.warn(
       { op: op.id, attempts, error: error.message },
-      "a side effect on a store failed; it will be tried again",
+      "write-back operation failed; retrying",
     );
     this.#pause(pending);
   }
 
-  /** Has a file made again that was lost on its way to the store: nobody else may ever ask for it. */
-  async #remake(pending: PendingWriteback): Promise<void> {
+  /** Recomputes a file that was lost before write-back, since no reader may ever trigger that. */
+  async #recompute(pending: PendingWriteback): Promise<void> {
     const { op } = pending;
     const { reader, remake, clock, leaderTerm } = this.#options;
-    if (op.action.kind !== "persist" || makerOf(reader, op) === undefined) return;
+    if (op.action.kind !== "persist" || producerOf(reader, op) === undefined) return;
     const { inode } = op.action;
-    if (this.#remade.has(inode)) return;
-    this.#remade.add(inode);
+    if (this.#recomputing.has(inode)) return;
+    this.#recomputing.add(inode);
     try {
-      await sleepOn(clock, returnMs, leaderTerm.signal);
+      await sleepOn(clock, recomputeDelayMs, leaderTerm.signal);
       await remake(inode);
       pending.isLost = false;
       this.#queues.get(op.mountId)?.writeback.tryAgain([pending]);
       this.#planRound();
     } catch (thrown) {
-      pending.error = toWeirError(thrown, "Cannot make a lost file again").message;
+      pending.error = toWeirError(thrown, "Cannot recompute a lost file").message;
     } finally {
-      this.#remade.delete(inode);
+      this.#recomputing.delete(inode);
     }
   }
 
-  /** A worker clears up; what it does not get to is cleared up with the next write of the object, or by its age. */
+  /** Cleans up a replaced object. If this fails, the next write or age-based cleanup does it. */
   #forgetReplaced(op: WritebackOp, mount: Mount, { action }: WritebackWork): void {
     if (action.kind !== "persist") return;
     const { path, layout } = action;
@@ -625,7 +625,7 @@ export class WritebackQueue {
       .catch((thrown: unknown) => {
         logger.debug(
           { op: op.id, error: String(thrown) },
-          "what was replaced is left in the store",
+          "cannot clean up a replaced object in the UFS",
         );
       });
   }
@@ -635,13 +635,13 @@ export class WritebackQueue {
     this.#planRound();
   }
 
-  /** Proposes the ends; the operations leave the queue, or change there, when that is applied. */
+  /** Commits the results. Applying them removes or updates the queued operations. */
   async #propose(ended: readonly PendingWriteback[], commands: readonly Command[]): Promise<void> {
     const { propose, leaderTerm, reader, clock } = this.#options;
     for (const pending of ended) pending.phase = "done";
     await propose(commands, leaderTerm.signal).catch((thrown: unknown) => {
-      // A log that is full or busy now is so in the next turn, too.
-      const soonestMs = clock.monotonicMs() + firstPauseMs;
+      // Back off, because a full or busy log would reject an immediate retry too.
+      const soonestMs = clock.monotonicMs() + initialBackoffMs;
       for (const pending of ended) pending.notBeforeMs = Math.max(pending.notBeforeMs, soonestMs);
       throw thrown;
     });
@@ -653,7 +653,7 @@ export class WritebackQueue {
   }
 }
 
-/** Of files that are gone. */
+/** Builds the command that completes a batch of deletions. */
 function endsOf(
   files: readonly PendingWriteback[],
   { aside, skipped }: Record<"aside" | "skipped", ReadonlySet<WritebackOpId>>,
@@ -674,22 +674,22 @@ function done(
   return { kind: "ufsDone", op: id, fingerprint, error, aside, written, stored, skipped };
 }
 
-/** Whether a persist is of a file that is being written, and has another version by now than that which was queued. */
+/** Whether a file that is open for writing has changed since its persist was queued. */
 function hasMovedOn(reader: StateReader, op: WritebackOp): boolean {
   if (op.action.kind !== "persist" || !takesLaterVersion(reader, op)) return false;
   return inodeOf(reader, op.action.inode)?.version !== op.action.version;
 }
 
-/** Whether an operation says what became of a file, and does not take it away. */
+/** Whether an operation updates the file's content or attributes. */
 function isChangeOf(inode: InodeId, action: WritebackOpAction): boolean {
   return (action.kind === "persist" || action.kind === "setAttributes") && action.inode === inode;
 }
 
-/** The recorded job that makes the file of a persist. */
-function makerOf(reader: StateReader, { action }: WritebackOp): LineageId | undefined {
+/** Returns the recorded job that produces the file being persisted, if any. */
+function producerOf(reader: StateReader, { action }: WritebackOp): LineageId | undefined {
   return action.kind === "persist" ? inodeOf(reader, action.inode)?.lineageId : undefined;
 }
 
-function isOfNoFile(reader: StateReader, { action }: WritebackOp): boolean {
+function isFileDeleted(reader: StateReader, { action }: WritebackOp): boolean {
   return action.kind === "persist" && !((inodeOf(reader, action.inode)?.nlink ?? 0) > 0);
 }

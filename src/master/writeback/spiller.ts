@@ -25,10 +25,10 @@ import type { StagingObjects } from "./staging-objects.ts";
 import type { WritebackQueue } from "./queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 
-const everyMs = 200;
-/** For each mount, and each worker that is short of space. */
+const intervalMs = 200;
+/** Concurrent uploads per mount for each worker that is short of space. */
 const uploadsAtOnce = 4;
-/** How long reclamation, or a write-back queue that stands still, is given before spilling. */
+/** How long to wait for reclamation or for stalled write-back before spilling. */
 const deferMs = 2 * earlyGraceMs;
 const maxDeferred = 100_000;
 /** Less than this would let a trickle of small files keep a writer waiting forever. */
@@ -61,7 +61,7 @@ export class Spiller {
     this.#options = options;
     void repeatWhileLeading(options, {
       operation: "Cannot look for block files to spill",
-      pauseMs: everyMs,
+      pauseMs: intervalMs,
       step: () => this.#step(),
     });
   }

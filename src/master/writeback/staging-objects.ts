@@ -1,5 +1,6 @@
 /**
- * Uploads and deletes staging objects through workers (see master/state/writeback/staging.ts). Lives for one term.
+ * Uploads and deletes staging objects through workers (see master/state/writeback/staging.ts).
+ * Lives for one term.
  *
  * Invariant: an object is deleted only if no block file uses it and none can come to use it. Only
  * the leader that started an upload can finish it, and it tracks the upload until it knows the
@@ -145,13 +146,13 @@ export class StagingObjects {
     for (const [mount, objects] of unused) void this.#clean(mount, objects);
   }
 
-  /** Stops at the first failure: a later sweep finds the rest again. Never rejects. */
+  /** Stops when a whole batch fails: a later sweep finds the rest again. Never rejects. */
   async #clean(mount: MountId, objects: Unused[]): Promise<void> {
     const { clock, leaderTerm } = this.#options;
     this.#cleaning.add(mount);
     while (objects.length > 0) {
-      const some = objects.splice(0, deletesAtOnce);
-      const deleted = await Promise.all(some.map((each) => this.#delete(each).catch(() => false)));
+      const batch = objects.splice(0, deletesAtOnce);
+      const deleted = await Promise.all(batch.map((each) => this.#delete(each).catch(() => false)));
       if (deleted.includes(true)) continue;
       await sleepOn(clock, retryMs, leaderTerm.signal);
       break;

@@ -1,4 +1,4 @@
-/** What a worker is asked to do for a queued side effect: the action as of now, and who has its data. */
+/** Builds the worker task for a write-back operation from the current state. */
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { isExchangePath, isUnlinkedPath, unlinkedPath } from "../../lib/reserved-names.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
@@ -21,21 +21,21 @@ export interface WritebackWork {
   readonly prefer: WorkerId[];
 }
 
-/** What is known of files. */
-interface Files {
+/** The state needed to build a task. */
+interface TaskContext {
   readonly reader: StateReader;
-  /** Whether recorded jobs need the bytes of a file without a name. */
+  /** Whether recorded jobs need the content of a deleted file. */
   readonly isNeeded: (inode: InodeId) => boolean;
 }
 
-/** Undefined when the file of a persist is gone, or has another version by now that it is not to write. */
+/** Returns the action and preferred workers; undefined if a persist's version no longer exists. */
 export async function workOf(
-  files: Files,
+  context: TaskContext,
   op: WritebackOp,
   layoutOf: () => Promise<FileLayout | undefined>,
 ): Promise<WritebackWork | undefined> {
   const { action } = op;
-  const { reader } = files;
+  const { reader } = context;
   const base = baseOf(reader, sourceNameOf(op));
   switch (action.kind) {
     case "persist": {
@@ -62,7 +62,7 @@ export async function workOf(
       };
     }
     case "delete": {
-      return anywhere({ kind: "delete", of: action.of, ...objectOf(files, op) });
+      return anywhere({ kind: "delete", of: action.of, ...objectOf(context, op) });
     }
     case "rename": {
       const { from, to, of, replaces, inode } = action;
@@ -74,7 +74,7 @@ export async function workOf(
         from,
         to,
         of,
-        aside: asideOf(files, replaced),
+        aside: asideOf(context, replaced),
         fingerprint,
         base,
         maySubstitute: action.maySubstitute,
@@ -117,7 +117,7 @@ export async function workOf(
   }
 }
 
-/** Keeps the task small for a file with a thousand names. */
+/** Keeps the task small for a file with very many hard links. */
 const maxReplicas = 8;
 
 function replicasOf(reader: StateReader, file: Inode) {
@@ -130,7 +130,7 @@ function replicasOf(reader: StateReader, file: Inode) {
   return replicas.length === 0 ? {} : { replicas };
 }
 
-/** The base of a new conflict copy may survive under the contested name, in a lower layer. */
+/** Reads a new conflict copy's base from its original path, where a lower layer may retain it. */
 function withOriginalPath(reader: StateReader, op: WritebackOp, layout: FileLayout): FileLayout {
   const link = targetNameOf(op);
   const { ufs } = layout;
@@ -141,21 +141,21 @@ function withOriginalPath(reader: StateReader, op: WritebackOp, layout: FileLayo
 
 type DeleteFile = Extract<UfsAction, { kind: "deleteFiles" }>["files"][number];
 
-/** What a removal takes away, as of now. */
-export function objectOf(files: Files, op: WritebackOp): Omit<DeleteFile, "op"> {
+/** Describes the UFS object that a delete operation removes. */
+export function objectOf(context: TaskContext, op: WritebackOp): Omit<DeleteFile, "op"> {
   const { inode } = op.action;
   const path = targetPathOf(op);
-  const file = inode === undefined ? undefined : inodeOf(files.reader, inode);
-  const base = isUnlinkedPath(path) ? undefined : baseOf(files.reader, sourceNameOf(op));
-  return { path, base, aside: asideOf(files, file) };
+  const file = inode === undefined ? undefined : inodeOf(context.reader, inode);
+  const base = isUnlinkedPath(path) ? undefined : baseOf(context.reader, sourceNameOf(op));
+  return { path, base, aside: asideOf(context, file) };
 }
 
-/** Whether somebody has the file open that a removal takes away. */
-export function isReadStill(files: Files, op: WritebackOp): boolean {
-  return op.action.kind === "delete" && objectOf(files, op).aside?.must === true;
+/** Whether a client or a job still needs the file that an operation deletes. */
+export function isReadStill(context: TaskContext, op: WritebackOp): boolean {
+  return op.action.kind === "delete" && objectOf(context, op).aside?.must === true;
 }
 
-/** What a persist wrote, where that is not what it was queued for. */
+/** Returns the version that a persist wrote, if it differs from the queued one. */
 export function laterVersion(
   op: WritebackOp,
   { action }: WritebackWork,
@@ -170,11 +170,11 @@ function anywhere(action: UfsAction): WritebackWork {
 }
 
 /**
- * Who has a file open holds its inode; where it costs nothing, the bytes are kept for those too that did not say so yet. Recorded jobs
- * read them until what they made is stored.
+ * Returns the hidden path that preserves a deleted file for its readers. This is required if a
+ * client has it open or a job needs it, and is otherwise done only where it is cheap.
  */
 function asideOf(
-  { isNeeded }: Files,
+  { isNeeded }: TaskContext,
   file: Inode | undefined,
 ): { path: string; must: boolean } | undefined {
   if (file === undefined) return undefined;

@@ -153,7 +153,7 @@ describe("The secret of masters and workers [needs: s3]", function () {
       stray.start();
       assert.notEqual(await stray.gone(), 0);
       const log = await readFile(join(directory, `${name}.log`), "utf8");
-      assert.match(log, /^Cannot .*Hint: give the worker the masters' file/m);
+      assert.match(log, /^Cannot .*Hint: set the worker's "security.secretFile"/m);
     }
   });
 

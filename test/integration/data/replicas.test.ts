@@ -122,7 +122,7 @@ describe("copies that policies ask for", function () {
         ? true
         : undefined,
     );
-    assert.match(await ok("path", "replicas"), /MUST_CACHE-0 +1, wanted at least 2 +no further/);
+    assert.match(await ok("path", "replicas"), /MUST_CACHE-0 +1, wanted at least 2 +no other worker/);
     for (const worker of [first!, second!]) {
       worker.start();
       await worker.ready();

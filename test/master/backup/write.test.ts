@@ -84,7 +84,7 @@ describe("Writing a backup", () => {
   it("names the row that no message can carry", () => {
     assert.throws(() => [...pieces([row("a", 1), row("big", maxMessageBytes)])], {
       code: "NotSupported",
-      message: /^Cannot back up the row "big": it has \d+ bytes, wanted at most \d+$/,
+      message: /^Cannot back up the row "big": it has \d+ bytes, expected at most \d+$/,
     });
   });
 });

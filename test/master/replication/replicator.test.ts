@@ -364,7 +364,7 @@ describe("policies of copies", () => {
     assert.deepEqual(replicas.short, []);
     set({ replication: { min: 3, max: undefined } });
     await pass();
-    assert.deepEqual(replicas.short, [{ inode, reason: "no further worker answers" }]);
+    assert.deepEqual(replicas.short, [{ inode, reason: "no other worker is reachable" }]);
   });
 
   it("are repaired from all that others have, and given up where nobody has any of it or it fails again and again", async () => {

@@ -95,7 +95,7 @@ describe("what a leader does again and again", () => {
     void repeat({ step });
     await pass(1000, 50);
     assert.equal(steps, 50);
-    assert.deepEqual(told, ["Cannot tidy up; it is tried again: Cannot read row 1"]);
+    assert.deepEqual(told, ["Cannot tidy up; retrying: Cannot read row 1"]);
     await pass(1000, 20);
     assert.equal(told.length, 2);
   });

@@ -1,26 +1,26 @@
-/** Removing many files of a store, each as if it were removed by itself. */
+/** Deletes many UFS files at once, with a separate result for each file. */
 import { type ErrorCode, toWeirError } from "../lib/errors.ts";
 import { inParallel } from "./in-parallel.ts";
 import { cannot } from "./paths.ts";
 import type { FileEnd, FileToRemove, Going, UnderFileSystem } from "./types.ts";
 
-/** What is said of the way to the store, or of who asks: the file has nothing to do with it. */
-const ofNoFile: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
+/** Errors that concern the connection or the caller, and therefore fail the whole batch. */
+const batchErrorCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   "Unavailable",
   "DeadlineExceeded",
   "Cancelled",
 ]);
 
-/** Where a store has no step for many files. */
+/** Deletes the files individually, for a UFS that has no batch delete. */
 export async function deleteEach(
   ufs: Pick<UnderFileSystem, "uri" | "delete">,
   files: readonly FileToRemove[],
-  going: Going,
+  control: Going,
 ): Promise<readonly FileEnd[]> {
-  const ends = await inParallel(files, ({ path, ...what }) =>
-    endOf(ufs.delete(path, { of: "file", ...what, ...going }), cannot(ufs, "delete", path)),
+  const results = await inParallel(files, ({ path, ...what }) =>
+    endOf(ufs.delete(path, { of: "file", ...what, ...control }), cannot(ufs, "delete", path)),
   );
-  return needAnswers(ends);
+  return needAnswers(results);
 }
 
 export async function endOf(removal: Promise<FileEnd>, operation: string): Promise<FileEnd> {
@@ -31,8 +31,9 @@ export async function endOf(removal: Promise<FileEnd>, operation: string): Promi
   }
 }
 
-/** Called when nothing goes on any more. @throws WeirError the first one that is of no file */
-export function needAnswers(ends: readonly FileEnd[]): readonly FileEnd[] {
-  for (const { error } of ends) if (error !== undefined && ofNoFile.has(error.code)) throw error;
-  return ends;
+/** Returns the results of a finished batch. @throws WeirError the first batch-wide error */
+export function needAnswers(results: readonly FileEnd[]): readonly FileEnd[] {
+  for (const { error } of results)
+    if (error !== undefined && batchErrorCodes.has(error.code)) throw error;
+  return results;
 }

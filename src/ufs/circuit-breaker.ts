@@ -1,23 +1,26 @@
 /**
- * Whether a store answers, as far as its calls tell: after some failures in a row it is unhealthy, and calls are refused at
- * once with the reason and for how long, until a probe in the background is answered again. An answer that says no (no such
- * file, no permission) is an answer.
+ * Circuit breaker for a UFS. After several consecutive failures the UFS is unhealthy, and calls
+ * fail immediately until a background probe gets a response. An error response, such as "not
+ * found", also counts as a response.
  *
- * Invariant: at most one probe is in flight, and none while the store is healthy.
+ * Invariant: at most one probe is in flight, and none while the UFS is healthy.
  */
 import type { Clock } from "../lib/clock.ts";
 import { type ErrorCode, WeirError } from "../lib/errors.ts";
 
-/** Failures in a row after which a store counts as unhealthy. */
-const failuresToDoubt = 3;
+/** Number of consecutive failures that mark a UFS as unhealthy. */
+const failureThreshold = 3;
 const firstProbeMs = 2000;
 const longestProbeMs = 15_000;
 
-/** What a store that is away looks like. */
-const silence: ReadonlySet<ErrorCode> = new Set<ErrorCode>(["Unavailable", "DeadlineExceeded"]);
+/** Errors that indicate an unreachable UFS. */
+const unreachableCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
+  "Unavailable",
+  "DeadlineExceeded",
+]);
 
 export interface Unhealthy {
-  /** How long by now, in milliseconds. */
+  /** Time since the UFS became unhealthy. */
   readonly forMs: number;
   readonly reason: string;
 }
@@ -32,7 +35,7 @@ export class CircuitBreaker {
   #cancelProbe: (() => void) | undefined;
   #closed = false;
 
-  /** `probe` rejects with a WeirError when the store does not answer, within a bound. */
+  /** `probe` must time out and reject with a WeirError if the UFS does not respond. */
   constructor(clock: Clock, probe: () => Promise<void>) {
     this.#clock = clock;
     this.#probe = probe;
@@ -44,17 +47,17 @@ export class CircuitBreaker {
     return { forMs, reason: this.#since.reason };
   }
 
-  /** @throws WeirError `Unavailable` while the store is unhealthy */
+  /** @throws WeirError `Unavailable` while the UFS is unhealthy */
   refuseIfUnhealthy(operation: string): void {
     const now = this.unhealthy;
     if (now === undefined) return;
     throw new WeirError(
       "Unavailable",
-      `${operation}: the store has not answered for ${String(Math.round(now.forMs / 1000))} s (${now.reason}); it is asked again in the background and used as soon as it answers`,
+      `${operation}: the UFS has not responded for ${String(Math.round(now.forMs / 1000))} s (${now.reason}); Weir keeps probing it and resumes as soon as it responds`,
     );
   }
 
-  /** Calls `listener` once when the store becomes unhealthy; the returned function ends that. */
+  /** Calls `listener` once when the UFS becomes unhealthy. Returns an unsubscribe function. */
   onDoubt(listener: (error: WeirError) => void): () => void {
     this.#waiting.add(listener);
     return () => this.#waiting.delete(listener);
@@ -68,14 +71,14 @@ export class CircuitBreaker {
     this.#cancelProbe?.();
   }
 
-  /** Takes the failure of a call. */
+  /** Records a failed call. */
   failed(error: WeirError): void {
-    if (!silence.has(error.code)) {
+    if (!unreachableCodes.has(error.code)) {
       this.answered();
       return;
     }
     this.#failures++;
-    if (this.#since !== undefined || this.#failures < failuresToDoubt || this.#closed) return;
+    if (this.#since !== undefined || this.#failures < failureThreshold || this.#closed) return;
     this.#since = { startMs: this.#clock.monotonicMs(), reason: error.message };
     for (const listener of [...this.#waiting]) listener(error);
     this.#waiting.clear();
@@ -94,7 +97,7 @@ export class CircuitBreaker {
       this.#probe().then(
         () => this.answered(),
         (error: unknown) => {
-          if (error instanceof WeirError && !silence.has(error.code)) this.answered();
+          if (error instanceof WeirError && !unreachableCodes.has(error.code)) this.answered();
           else this.#planProbe();
         },
       );

@@ -1,4 +1,4 @@
-/** Preconditions of UFS changes, for stores that cannot enforce them atomically. */
+/** Precondition checks for a UFS that cannot enforce them atomically. */
 import { createHash } from "node:crypto";
 import { WeirError } from "../lib/errors.ts";
 import { contentPart } from "./local/stat.ts";

@@ -1,6 +1,6 @@
 /**
- * What stores throw, as a WeirError. Codes and HTTP status decide, never the text of a message; the keys of the account
- * appear in neither.
+ * Converts UFS failures to WeirErrors by error code and HTTP status, never by message text. The
+ * resulting errors contain no credentials.
  */
 import { type ErrorCode, toWeirError, WeirError } from "../lib/errors.ts";
 import type { Going } from "./types.ts";
@@ -51,29 +51,29 @@ const codeOfSystemError: Readonly<Record<string, ErrorCode>> = {
   ERR_STREAM_PREMATURE_CLOSE: "Unavailable",
 };
 
-/** What TLS says of the certificate of a store, with what it takes to be understood. */
+/** Explanations of TLS certificate errors, by code. */
 const certificateErrorCodes: Readonly<Record<string, string>> = {
-  SELF_SIGNED_CERT_IN_CHAIN: "its authority is not known here",
+  SELF_SIGNED_CERT_IN_CHAIN: "its certificate authority is unknown",
   DEPTH_ZERO_SELF_SIGNED_CERT: "it is signed by itself",
-  UNABLE_TO_VERIFY_LEAF_SIGNATURE: "its authority is not known here",
-  UNABLE_TO_GET_ISSUER_CERT: "its authority is not known here",
-  UNABLE_TO_GET_ISSUER_CERT_LOCALLY: "its authority is not known here",
+  UNABLE_TO_VERIFY_LEAF_SIGNATURE: "its certificate authority is unknown",
+  UNABLE_TO_GET_ISSUER_CERT: "its certificate authority is unknown",
+  UNABLE_TO_GET_ISSUER_CERT_LOCALLY: "its certificate authority is unknown",
   CERT_HAS_EXPIRED: "it has expired",
   CERT_NOT_YET_VALID: "it is not valid yet",
   ERR_TLS_CERT_ALTNAME_INVALID: "it is for another host",
 };
-const curableByAuthority = /authority|itself/;
+const fixableByCaFile = /authority|itself/;
 
-/** The failure of a connection for the certificate of the store; undefined for any other failure. */
+/** Converts a TLS certificate failure. Returns undefined for any other failure. */
 export function certificateError(thrown: unknown, operation: string): WeirError | undefined {
   const code = (thrown as { readonly code?: unknown } | null)?.code;
   const validationError = typeof code === "string" ? certificateErrorCodes[code] : undefined;
   if (validationError === undefined) return undefined;
-  const hint = curableByAuthority.test(validationError)
-    ? ", wanted the certificate of the authority in a file that the option caFile names"
+  const hint = fixableByCaFile.test(validationError)
+    ? "; set the option caFile to a file with the CA certificate"
     : "";
-  const why = `the certificate of the store is refused: ${validationError}${hint}`;
-  return new WeirError("Unavailable", `${operation}: ${why}`, { cause: thrown });
+  const reason = `the server's certificate was rejected: ${validationError}${hint}`;
+  return new WeirError("Unavailable", `${operation}: ${reason}`, { cause: thrown });
 }
 
 interface ServiceFailure {
@@ -83,7 +83,7 @@ interface ServiceFailure {
   readonly $metadata?: { readonly httpStatusCode?: number };
 }
 
-/** `operation` opens the message, as in `Cannot read "a/b" of s3://bucket`. */
+/** Converts an S3 client error. `operation` prefixes the message, as in `Cannot read "a/b"`. */
 export function s3Error(thrown: unknown, operation: string, signal?: AbortSignal): WeirError {
   if (thrown instanceof WeirError) return thrown;
   if (signal?.aborted === true) return cancellation(signal, operation);
@@ -97,15 +97,15 @@ export function s3Error(thrown: unknown, operation: string, signal?: AbortSignal
     (status === undefined ? undefined : codeOfStatus(status));
   if (meaning === undefined) return toWeirError(thrown, operation);
   if (name === "CredentialsProviderError") {
-    const why =
-      "it has no credentials; wanted the options accessKey and secretKey, or AWS_ACCESS_KEY_ID and " +
-      "AWS_SECRET_ACCESS_KEY in the environment of the workers, or a role of their machines, " +
-      "or anonymous=true for a public bucket";
-    return new WeirError(meaning, `${operation}: ${why}`, { cause: thrown });
+    const reason =
+      "no credentials were found; set the options accessKey and secretKey, set AWS_ACCESS_KEY_ID " +
+      "and AWS_SECRET_ACCESS_KEY on the workers, give their machines an IAM role, " +
+      "or use anonymous=true for a public bucket";
+    return new WeirError(meaning, `${operation}: ${reason}`, { cause: thrown });
   }
-  // Some stores leave the message out; the client then says only that it is unknown.
+  // Some servers omit the message, and the SDK then reports only "UnknownError".
   const silent = typeof message !== "string" || message === "" || message === "UnknownError";
-  const detail = silent ? `the store says ${meaning}` : message;
+  const detail = silent ? `the server returned ${meaning}` : message;
   const shownName = typeof name === "string" && !detail.includes(name) ? ` (${name})` : "";
   return new WeirError(meaning, `${operation}: ${detail}${shownName}`, {
     cause: thrown,
@@ -118,20 +118,20 @@ export function httpStatusOf(thrown: unknown): number | undefined {
   return (thrown as ServiceFailure | undefined)?.$metadata?.httpStatusCode;
 }
 
-/** True when the store answered that there is no such object. */
+/** Returns whether the server reported that the object does not exist. */
 export function isNoSuchObject(thrown: unknown): boolean {
   return (
     s3Error(thrown, "").code === "NotFound" && (thrown as ServiceFailure).name !== "NoSuchBucket"
   );
 }
 
-/** What an aborted signal means: its reason if that is one of ours, else that the caller gave up or the time was over. */
+/** Returns an aborted signal's reason if it is a WeirError, else a timeout or cancellation. */
 export function cancellation(signal: AbortSignal, operation: string): WeirError {
   const cause: unknown = signal.reason;
   if (cause instanceof WeirError) return cause;
   const late = cause instanceof Error && cause.name === "TimeoutError";
   return late
-    ? new WeirError("DeadlineExceeded", `${operation}: the store took too long`, { cause })
+    ? new WeirError("DeadlineExceeded", `${operation}: the UFS timed out`, { cause })
     : new WeirError("Cancelled", `${operation}: it was cancelled`, { cause });
 }
 
@@ -140,13 +140,13 @@ export function refuseIfAborted(signal: AbortSignal | undefined, operation: stri
   if (signal?.aborted === true) throw cancellation(signal, operation);
 }
 
-/** To be called right before a step that others see. */
+/** Checks that the operation may continue. Call right before each externally visible change. */
 export function needPermit({ signal, permit }: Going, operation: string): void {
   refuseIfAborted(signal, operation);
   permit?.();
 }
 
-/** The failure of a connection to a server that is no S3 store. */
+/** Converts a failed connection to an HTTP or WebHDFS server. */
 export function connectionError(
   thrown: unknown,
   operation: string,
@@ -163,11 +163,11 @@ export function connectionError(
   return new WeirError(meaning, `${operation}: ${detail}`, { cause: thrown, outcome: "unknown" });
 }
 
-/** What a server refuses with a status, of which `detail` says more. */
+/** Converts an HTTP error status. `detail` is appended to the message. */
 export function statusError(status: number, operation: string, detail?: string): WeirError {
   const code = codeOfStatus(status) ?? "ProtocolError";
   const more = detail === undefined ? "" : `: ${detail}`;
-  return new WeirError(code, `${operation}: the server says ${String(status)}${more}`, {
+  return new WeirError(code, `${operation}: the server returned ${String(status)}${more}`, {
     outcome: status >= 500 ? "unknown" : "notApplied",
   });
 }

@@ -1,14 +1,12 @@
 /**
- * A store under guard: every call ends, whatever the store does, and a store that is away costs little.
+ * Wraps a UFS with timeouts, a circuit breaker and a concurrency limit. Opens it on first use.
  *
  * Invariants
- * 1. Every call has an end: short ones by a deadline, reads and writes by one for each step that the store makes, removals
- *    and renames of trees (which may take hours) by asking meanwhile whether the store still answers.
- * 2. While the store is unhealthy no call reaches it but one probe at a time.
- * 3. Reads and looks that are in flight in the store are bounded, those included that were given up and still hang there:
- *    of a local store each of them holds a thread of the process.
- *
- * The store is opened with its first call, under the same guard.
+ * 1. Every call terminates. Short calls have a timeout, and reads and writes have one per chunk.
+ *    Deletes and renames may take hours, so they run as long as the UFS responds to probes.
+ * 2. While the UFS is unhealthy, it receives only probes, one at a time.
+ * 3. The number of reads and lookups in flight is bounded. Cancelled calls that still hang count
+ *    too, because on a local UFS each of them blocks a thread.
  */
 import type { Clock } from "../lib/clock.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
@@ -34,13 +32,13 @@ import type {
 } from "./types.ts";
 
 export interface GuardLimits {
-  /** Of a call that is one step: a page of a listing, a stat, a directory. */
+  /** Timeout for a short call, such as a stat, a mkdir or one page of a listing. */
   readonly callMs: number;
-  /** Of each step of a read or write. */
+  /** Timeout for each chunk of a read or write. */
   readonly stepMs: number;
-  /** How often a store is asked whether it answers while a tree of it is moved or removed. */
+  /** Interval between health probes during a rename or delete. */
   readonly watchMs: number;
-  /** Reads and looks in the store at once. */
+  /** Maximum number of concurrent reads and lookups. */
   readonly inFlight: number;
 }
 
@@ -50,8 +48,8 @@ export const defaultLimits: Omit<GuardLimits, "inFlight"> = {
   watchMs: 30_000,
 };
 
-/** A caller that gave up waiting says something of the store if it had waited so long. */
-const tellingSilenceMs = 5000;
+/** A call that is cancelled after waiting this long counts as a UFS failure. */
+const slowCancelMs = 5000;
 
 export class GuardedUfs implements UnderFileSystem {
   readonly uri: string;
@@ -62,7 +60,7 @@ export class GuardedUfs implements UnderFileSystem {
   readonly #limits: GuardLimits;
   #ufs: Promise<UnderFileSystem> | undefined;
   #inFlight = 0;
-  /** Calls that have not ended. */
+  /** Number of unfinished calls. */
   #calls = 0;
   #isRetired = false;
   readonly #waiting: (() => void)[] = [];
@@ -83,23 +81,23 @@ export class GuardedUfs implements UnderFileSystem {
   }
 
   list(path: string, options: ListOptions): Promise<UfsPage> {
-    return this.#look(cannot(this, "list", path), options.signal, (ufs, signal, onProgress) =>
+    return this.#lookup(cannot(this, "list", path), options.signal, (ufs, signal, onProgress) =>
       ufs.list(path, { ...options, signal, onProgress }),
     );
   }
 
   stat(path: string): Promise<UfsStat | undefined> {
-    return this.#look(cannot(this, "stat", path), undefined, (ufs) => ufs.stat(path));
+    return this.#lookup(cannot(this, "stat", path), undefined, (ufs) => ufs.stat(path));
   }
 
   propertiesOf(path: string): Promise<PortableProperties | undefined> {
-    return this.#look(cannot(this, "stat", path), undefined, async (ufs) =>
+    return this.#lookup(cannot(this, "stat", path), undefined, async (ufs) =>
       ufs.propertiesOf?.(path),
     );
   }
 
   formerOf(path: string, fingerprint: string): Promise<readonly string[]> {
-    return this.#look(
+    return this.#lookup(
       cannot(this, "stat", path),
       undefined,
       async (ufs) => (await ufs.formerOf?.(path, fingerprint)) ?? [],
@@ -108,14 +106,14 @@ export class GuardedUfs implements UnderFileSystem {
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const operation = cannot(this, "read", path);
-    const ending = new AbortController();
-    const signal = joined(options.signal, ending.signal);
+    const controller = new AbortController();
+    const signal = joined(options.signal, controller.signal);
     let source: AsyncIterator<Uint8Array> | undefined;
     let hangs = true;
     this.#calls++;
     try {
       for (;;) {
-        const next = await this.#inTurn(operation, options.signal, () =>
+        const next = await this.#withSlot(operation, options.signal, () =>
           this.#step(operation, this.#limits.stepMs, options.signal, async () => {
             source ??= (await this.#opened())
               .read(path, { ...options, signal })
@@ -130,9 +128,9 @@ export class GuardedUfs implements UnderFileSystem {
       }
       hangs = false;
     } finally {
-      ending.abort(new WeirError("Cancelled", `${operation}: nobody reads on`));
+      controller.abort(new WeirError("Cancelled", `${operation}: the reader was closed`));
       const closing = source?.return?.()?.catch(() => undefined);
-      // One that hangs would not come back from its end either.
+      // Closing a hung iterator would hang as well.
       if (!hangs) await closing;
       this.#ended();
     }
@@ -145,21 +143,21 @@ export class GuardedUfs implements UnderFileSystem {
   ): Promise<string> {
     const operation = cannot(this, "write", path);
     this.health.refuseIfUnhealthy(operation);
-    const ending = new AbortController();
-    const signal = joined(options.signal, ending.signal);
-    const watch = new StepWatch(this.#clock, this.#limits.stepMs, () => {
-      ending.abort(this.#late(operation, this.#limits.stepMs));
+    const controller = new AbortController();
+    const signal = joined(options.signal, controller.signal);
+    const watch = new WriteTimeout(this.#clock, this.#limits.stepMs, () => {
+      controller.abort(this.#timeoutError(operation, this.#limits.stepMs));
     });
-    // What it has of what all stores share is for those that answer.
-    const cancelDoubt = this.health.onDoubt((error) => ending.abort(error));
+    // Abort if the UFS becomes unhealthy, to release the shared upload memory for other mounts.
+    const unsubscribe = this.health.onDoubt((error) => controller.abort(error));
     this.#calls++;
     try {
-      const ufs = await raced(this.#opened(), ending.signal);
+      const ufs = await raced(this.#opened(), controller.signal);
       const aside = <T>(waiting: Promise<T>) => watch.aside(waiting);
       const written = ufs.write(path, watch.over(source), { ...options, signal, aside });
-      tellOfHanging(options, written, ending.signal);
-      // When the caller gives up, the store cleans up before it says so.
-      const fingerprint = await raced(written, ending.signal);
+      reportIfStillRunning(options, written, controller.signal);
+      // Do not race with the caller's signal: a cancelled write must clean up before it rejects.
+      const fingerprint = await raced(written, controller.signal);
       this.health.answered();
       return fingerprint;
     } catch (thrown) {
@@ -168,70 +166,70 @@ export class GuardedUfs implements UnderFileSystem {
       throw error;
     } finally {
       watch.end();
-      cancelDoubt();
+      unsubscribe();
       this.#ended();
     }
   }
 
   forgetReplaced(path: string, fingerprint: string): Promise<void> {
-    return this.#change(cannot(this, "forget what was replaced at", path), {}, (ufs) =>
+    return this.#change(cannot(this, "delete the previous version of", path), {}, (ufs) =>
       ufs.forgetReplaced(path, fingerprint),
     );
   }
 
-  delete(path: string, what: Removal & Going): Promise<FileEnd> {
-    return this.#changeTree(cannot(this, "delete", path), what, (ufs, signal) =>
-      ufs.delete(path, { ...what, signal }),
+  delete(path: string, options: Removal & Going): Promise<FileEnd> {
+    return this.#changeTree(cannot(this, "delete", path), options, (ufs, signal) =>
+      ufs.delete(path, { ...options, signal }),
     );
   }
 
-  deleteFiles(files: readonly FileToRemove[], going: Going): Promise<readonly FileEnd[]> {
-    const operation = cannot(this, "delete files like", files[0]?.path ?? "");
-    return this.#changeTree(operation, going, (ufs, signal) =>
-      ufs.deleteFiles(files, { ...going, signal }),
+  deleteFiles(files: readonly FileToRemove[], control: Going): Promise<readonly FileEnd[]> {
+    const operation = cannot(this, "delete the batch starting with", files[0]?.path ?? "");
+    return this.#changeTree(operation, control, (ufs, signal) =>
+      ufs.deleteFiles(files, { ...control, signal }),
     );
   }
 
-  rename(from: string, to: string, how: Move & Going): Promise<{ aside: boolean }> {
+  rename(from: string, to: string, options: Move & Going): Promise<{ aside: boolean }> {
     const operation = cannotRename(this, from, to);
-    return this.#changeTree(operation, how, (ufs, signal) =>
-      ufs.rename(from, to, { ...how, signal }),
+    return this.#changeTree(operation, options, (ufs, signal) =>
+      ufs.rename(from, to, { ...options, signal }),
     );
   }
 
-  mkdir(path: string, attributes?: UfsAttributes, going: Going = {}): Promise<void> {
-    return this.#change(cannot(this, "make directory", path), going, (ufs, signal) =>
-      ufs.mkdir(path, attributes, { ...going, signal }),
+  mkdir(path: string, attributes?: UfsAttributes, control: Going = {}): Promise<void> {
+    return this.#change(cannot(this, "make directory", path), control, (ufs, signal) =>
+      ufs.mkdir(path, attributes, { ...control, signal }),
     );
   }
 
-  symlink(path: string, target: string, going: LinkOptions = {}): Promise<void> {
-    return this.#change(cannot(this, "make symbolic link", path), going, (ufs, signal) =>
-      ufs.symlink(path, target, { ...going, signal }),
+  symlink(path: string, target: string, control: LinkOptions = {}): Promise<void> {
+    return this.#change(cannot(this, "make symbolic link", path), control, (ufs, signal) =>
+      ufs.symlink(path, target, { ...control, signal }),
     );
   }
 
   setAttributes(
     path: string,
     attributes: UfsAttributes,
-    going: Conditional = {},
+    control: Conditional = {},
   ): Promise<string | undefined> {
     const operation = cannot(this, "change attributes of", path);
     const run = (ufs: UnderFileSystem, signal: AbortSignal) =>
-      ufs.setAttributes(path, attributes, { ...going, signal });
+      ufs.setAttributes(path, attributes, { ...control, signal });
     // A bucket copies the whole object for this, so no fixed timeout fits.
     return this.uri.startsWith("s3:")
-      ? this.#changeTree(operation, going, run)
-      : this.#change(operation, going, run);
+      ? this.#changeTree(operation, control, run)
+      : this.#change(operation, control, run);
   }
 
   checkWritable(): Promise<void> {
-    return this.#look(`Cannot write to ${this.uri}`, undefined, async (ufs) => {
+    return this.#lookup(`Cannot write to ${this.uri}`, undefined, async (ufs) => {
       if (!ufs.readOnly) await ufs.checkWritable?.();
     });
   }
 
-  /** Closes the store as soon as nothing of it is in flight: who has it may finish, and begin once more. */
+  /** Closes the UFS once it is idle. Existing users may finish their calls and start new ones. */
   retire(): void {
     this.health.close();
     this.#isRetired = true;
@@ -249,7 +247,7 @@ export class GuardedUfs implements UnderFileSystem {
     this.#ufs = undefined;
   }
 
-  /** Does not wait for a store that does not answer. */
+  /** Closes the UFS, without waiting if it is unhealthy. */
   async close(): Promise<void> {
     this.health.close();
     const closed = this.#ufs?.then((ufs) => ufs.close());
@@ -257,8 +255,8 @@ export class GuardedUfs implements UnderFileSystem {
     if (this.health.unhealthy === undefined) await closed;
   }
 
-  #late(operation: string, limitMs: number): WeirError {
-    const detail = `the store did not answer within ${String(limitMs / 1000)} s`;
+  #timeoutError(operation: string, limitMs: number): WeirError {
+    const detail = `the UFS did not respond within ${String(limitMs / 1000)} s`;
     return new WeirError("DeadlineExceeded", `${operation}: ${detail}`, { outcome: "unknown" });
   }
 
@@ -273,12 +271,12 @@ export class GuardedUfs implements UnderFileSystem {
     return this.#ufs;
   }
 
-  #look<T>(
+  #lookup<T>(
     operation: string,
     signal: AbortSignal | undefined,
     run: (ufs: UnderFileSystem, signal: AbortSignal, onProgress: () => void) => Promise<T>,
   ): Promise<T> {
-    return this.#inTurn(operation, signal, () =>
+    return this.#withSlot(operation, signal, () =>
       this.#step(operation, this.#limits.callMs, signal, async (own, onProgress) =>
         run(await this.#opened(), own, onProgress),
       ),
@@ -287,66 +285,66 @@ export class GuardedUfs implements UnderFileSystem {
 
   async #change<T>(
     operation: string,
-    going: Going,
+    control: Going,
     run: (ufs: UnderFileSystem, signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
     const changing = async (signal: AbortSignal) => {
       const change = run(await this.#opened(), signal);
-      tellOfHanging(going, change, signal);
+      reportIfStillRunning(control, change, signal);
       return change;
     };
-    return this.#step(operation, this.#limits.callMs, going.signal, changing).promise;
+    return this.#step(operation, this.#limits.callMs, control.signal, changing).promise;
   }
 
-  /** Without a deadline of its own: it goes on for as long as the store answers others. */
+  /** Runs a long change without a timeout, and aborts it if a health probe fails. */
   async #changeTree<T>(
     operation: string,
-    going: Going,
+    control: Going,
     run: (ufs: UnderFileSystem, signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
     this.health.refuseIfUnhealthy(operation);
-    const ending = new AbortController();
-    const signal = joined(going.signal, ending.signal);
+    const controller = new AbortController();
+    const signal = joined(control.signal, controller.signal);
     let cancelWatch: () => void = () => undefined;
     const watch = () => {
-      // It may have ended while the store was asked.
-      if (ending.signal.aborted) return;
+      // The change may have finished during the probe.
+      if (controller.signal.aborted) return;
       cancelWatch = this.#clock.after(this.#limits.watchMs, () => {
         void this.#probe().then(watch, (thrown: unknown) => {
           this.health.failed(toWeirError(thrown, operation));
-          ending.abort(this.#late(operation, this.#limits.callMs));
+          controller.abort(this.#timeoutError(operation, this.#limits.callMs));
         });
       });
     };
     watch();
     this.#calls++;
     try {
-      const ufs = await raced(this.#opened(), ending.signal);
+      const ufs = await raced(this.#opened(), controller.signal);
       const change = run(ufs, signal);
-      tellOfHanging(going, change, signal);
+      reportIfStillRunning(control, change, signal);
       const done = await raced(change, signal);
       this.health.answered();
       return done;
     } catch (thrown) {
       const error = toWeirError(thrown, operation);
-      if (going.signal?.aborted !== true) this.health.failed(error);
+      if (control.signal?.aborted !== true) this.health.failed(error);
       throw error;
     } finally {
-      ending.abort();
+      controller.abort();
       cancelWatch();
       this.#ended();
     }
   }
 
-  /** Whether the store answers, asked past the refusals. */
+  /** Checks that the UFS responds, bypassing the circuit breaker. */
   async #probe(): Promise<void> {
-    const ending = new AbortController();
+    const controller = new AbortController();
     const operation = cannot(this, "list", "");
     const cancel = this.#clock.after(this.#limits.callMs, () => {
-      ending.abort(this.#late(operation, this.#limits.callMs));
+      controller.abort(this.#timeoutError(operation, this.#limits.callMs));
     });
     try {
-      const { signal } = ending;
+      const { signal } = controller;
       await raced(
         this.#opened().then((ufs) => ufs.list("", { limit: 0, signal })),
         signal,
@@ -359,8 +357,8 @@ export class GuardedUfs implements UnderFileSystem {
   }
 
   /**
-   * One step in the store, which has the time limit from each sign of progress on. `settled` is when it is over there as
-   * well, which may be never.
+   * Runs one UFS call with a timeout that restarts on each progress report. `settled` resolves when
+   * the underlying call ends, which may be never.
    */
   #step<T>(
     operation: string,
@@ -370,9 +368,9 @@ export class GuardedUfs implements UnderFileSystem {
   ): { promise: Promise<T>; settled: Promise<unknown> } {
     this.health.refuseIfUnhealthy(operation);
     const startMs = this.#clock.monotonicMs();
-    const ending = new AbortController();
-    const both = joined(signal, ending.signal);
-    const late = () => ending.abort(this.#late(operation, limitMs));
+    const controller = new AbortController();
+    const both = joined(signal, controller.signal);
+    const late = () => controller.abort(this.#timeoutError(operation, limitMs));
     let cancel = this.#clock.after(limitMs, late);
     const onProgress = () => {
       if (isOver) return;
@@ -380,7 +378,7 @@ export class GuardedUfs implements UnderFileSystem {
       cancel = this.#clock.after(limitMs, late);
     };
     let isOver = false;
-    const cancelDoubt = this.health.onDoubt((error) => ending.abort(error));
+    const unsubscribe = this.health.onDoubt((error) => controller.abort(error));
     this.#calls++;
     const running = run(both, onProgress);
     const settled = running.catch(() => undefined).then(() => this.#ended());
@@ -395,51 +393,51 @@ export class GuardedUfs implements UnderFileSystem {
           this.health.failed(error);
           throw error;
         }
-        if (this.#clock.monotonicMs() - startMs >= tellingSilenceMs) {
-          this.health.failed(this.#late(operation, tellingSilenceMs));
+        if (this.#clock.monotonicMs() - startMs >= slowCancelMs) {
+          this.health.failed(this.#timeoutError(operation, slowCancelMs));
         }
         throw cancellation(signal, operation);
       } finally {
         isOver = true;
         cancel();
-        cancelDoubt();
+        unsubscribe();
       }
     };
     return { promise: guard(), settled };
   }
 
-  /** Runs a step when fewer than the bound are in the store. */
-  async #inTurn<T>(
+  /** Runs a step under the concurrency limit. */
+  async #withSlot<T>(
     operation: string,
     signal: AbortSignal | undefined,
     step: () => { promise: Promise<T>; settled: Promise<unknown> },
   ): Promise<T> {
     this.health.refuseIfUnhealthy(operation);
-    if (this.#inFlight >= this.#limits.inFlight) await this.#turn(operation, signal);
+    if (this.#inFlight >= this.#limits.inFlight) await this.#waitForSlot(operation, signal);
     else this.#inFlight++;
     let running: ReturnType<typeof step>;
     try {
       running = step();
     } catch (thrown) {
-      this.#leave();
+      this.#releaseSlot();
       throw thrown;
     }
-    void running.settled.then(() => this.#leave());
+    void running.settled.then(() => this.#releaseSlot());
     return running.promise;
   }
 
-  #leave(): void {
+  #releaseSlot(): void {
     const next = this.#waiting.shift();
     if (next === undefined) this.#inFlight--;
     else next();
   }
 
-  /** Resolves with a place that another left. */
-  #turn(operation: string, signal: AbortSignal | undefined): Promise<void> {
+  /** Waits until another call releases its slot. */
+  #waitForSlot(operation: string, signal: AbortSignal | undefined): Promise<void> {
     return new Promise((resolve, reject) => {
       const end = (settle: () => void) => {
         cancel();
-        cancelDoubt();
+        unsubscribe();
         signal?.removeEventListener("abort", onAbort);
         const place = this.#waiting.indexOf(enter);
         if (place >= 0) this.#waiting.splice(place, 1);
@@ -449,19 +447,19 @@ export class GuardedUfs implements UnderFileSystem {
       const onAbort = () => end(() => reject(cancellation(signal!, operation)));
       const cancel = this.#clock.after(this.#limits.callMs, () => {
         end(() => {
-          const detail = `${String(this.#limits.inFlight)} others wait for the store`;
+          const detail = `${String(this.#limits.inFlight)} other requests are waiting for the UFS`;
           reject(new WeirError("Busy", `${operation}: ${detail}`));
         });
       });
-      const cancelDoubt = this.health.onDoubt((error) => end(() => reject(error)));
+      const unsubscribe = this.health.onDoubt((error) => end(() => reject(error)));
       signal?.addEventListener("abort", onAbort, { once: true });
       this.#waiting.push(enter);
     });
   }
 }
 
-/** Counts the time in which a writing store works, and not that in which it waits for what it is to write, or for others. */
-class StepWatch {
+/** Write timeout that is suspended while the write waits for its source or for shared memory. */
+class WriteTimeout {
   readonly #clock: Clock;
   readonly #limitMs: number;
   readonly #onLate: () => void;
@@ -476,7 +474,7 @@ class StepWatch {
     this.#start();
   }
 
-  /** The source as the store is to take it. */
+  /** Wraps the source so that the timeout runs only while the UFS processes a chunk. */
   async *over(source: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
     this.#cancel();
     const chunks = source[Symbol.asyncIterator]();
@@ -521,19 +519,23 @@ function joined(signal: AbortSignal | undefined, own: AbortSignal): AbortSignal 
   return signal === undefined ? own : AbortSignal.any([signal, own]);
 }
 
-/** Tells of a change that goes on in the store when its call has ended with the signal. */
-function tellOfHanging({ outlives }: Going, change: Promise<unknown>, signal: AbortSignal): void {
+/** Notifies the caller if a change is still running in the UFS when the signal aborts. */
+function reportIfStillRunning(
+  { outlives }: Going,
+  change: Promise<unknown>,
+  signal: AbortSignal,
+): void {
   if (outlives === undefined) return;
-  const tell = () => outlives(change);
-  if (signal.aborted) tell();
+  const report = () => outlives(change);
+  if (signal.aborted) report();
   else {
-    signal.addEventListener("abort", tell, { once: true });
-    const forget = () => signal.removeEventListener("abort", tell);
+    signal.addEventListener("abort", report, { once: true });
+    const forget = () => signal.removeEventListener("abort", report);
     change.then(forget, forget);
   }
 }
 
-/** What the promise brings, or the reason of the signal, whichever is first. */
+/** Returns the promise's result, or rejects with the signal's reason if it aborts first. */
 function raced<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
   promise.catch(() => undefined);
   return new Promise((resolve, reject) => {

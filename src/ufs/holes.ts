@@ -1,29 +1,29 @@
 /**
- * Holes of sparse files in stores that have none. A bucket gets zeros in their place, which take the time and the room of other
- * bytes: of a disk image of a tebibyte with a few files in it that would be a tebibyte. So holes are written up to a bound, and a
- * file with more of them is refused: it stays with its holders.
+ * Limits sparse files on a UFS that stores holes as zeros. A nearly empty 1 TiB disk image would
+ * upload and occupy 1 TiB there. A file whose holes exceed the limit is therefore rejected, and
+ * stays unpersisted on the workers.
  */
 import { WeirError } from "../lib/errors.ts";
 import type { WriteOptions } from "./types.ts";
 
-/** The option of a mount that sets the bound, in bytes. */
+/** Name of the mount option that sets the limit, in bytes. */
 export const holesOption = "maxHoleBytes";
 const defaultBytes = 1024 ** 3;
 
-/** The bound that a mount's options set. @throws what `refuse` makes of a reason */
+/** Returns the mount's limit. @throws the error created by `refuse` if the option is invalid */
 export function maxHoleBytes(
   options: Readonly<Record<string, string>>,
-  refuse: (why: string) => WeirError,
+  refuse: (reason: string) => WeirError,
 ): number {
-  const said = options[holesOption];
-  if (said === undefined) return defaultBytes;
-  if (!/^\d{1,15}$/.test(said)) {
-    throw refuse(`${holesOption} is "${said}", wanted a number of bytes`);
+  const value = options[holesOption];
+  if (value === undefined) return defaultBytes;
+  if (!/^\d{1,15}$/.test(value)) {
+    throw refuse(`${holesOption} is "${value}", expected a number of bytes`);
   }
-  return Number(said);
+  return Number(value);
 }
 
-/** Refuses a file with more holes than `maxBytes`, before any of it is read. @throws WeirError `TooLarge` */
+/** Rejects a file with over `maxBytes` of holes before reading it. @throws WeirError `TooLarge` */
 export async function needFewHoles(
   { size, holeBytes }: WriteOptions,
   maxBytes: number,
@@ -34,7 +34,7 @@ export async function needFewHoles(
   if (bytes <= maxBytes) return;
   throw new WeirError(
     "TooLarge",
-    `${operation}: ${String(bytes)} of its ${String(size)} bytes are holes, which this store would keep as zeros, wanted at most ` +
+    `${operation}: ${String(bytes)} of its ${String(size)} bytes are holes, which this UFS would store as zeros, expected at most ` +
       `${String(maxBytes)} (the mount's option ${holesOption})`,
   );
 }

@@ -1,4 +1,4 @@
-/** Opening a store by its address. */
+/** Opens a UFS by its URI. */
 import { timeoutSignal } from "../lib/clock.ts";
 import { WeirError } from "../lib/errors.ts";
 import { holesOption } from "./holes.ts";
@@ -10,7 +10,7 @@ import type { UnderFileSystem, Warn } from "./types.ts";
 import { parseUfsUri, type UfsAddress } from "./uri.ts";
 import { openWebHdfs } from "./webhdfs/webhdfs.ts";
 
-/** Keys that a mount of the scheme may have among its options; unknown ones are refused. */
+/** Valid mount options for each scheme. Any other option is rejected. */
 const knownOptions = {
   file: [],
   s3: [
@@ -31,12 +31,13 @@ const knownOptions = {
   webhdfs: ["user", "delegation", holesOption],
   swebhdfs: ["user", "delegation", "caFile", holesOption],
 } as const;
-/** Of all schemes: about the mount, not the store. In milliseconds; -1: never. */
+/** Metadata sync interval, valid for every scheme. -1 disables periodic sync. */
 const syncIntervalOption = "syncIntervalMs";
 
 /**
- * @throws WeirError `InvalidArgument` for an address or option that makes no sense, `NotFound` or `NotDirectory` for a
- * missing directory, `PermissionDenied` for one that is closed. A bucket is not contacted.
+ * Opens a UFS without contacting a remote server.
+ * @throws WeirError `InvalidArgument` for a bad URI or option; `NotFound`, `NotDirectory` or
+ *   `PermissionDenied` for an unusable local directory
  */
 export async function openUfs(target: {
   readonly uri: string;
@@ -50,14 +51,14 @@ export async function openUfs(target: {
   if (interval !== undefined && !/^(-1|\d{1,12})$/.test(interval)) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot use ${target.uri}: "${syncIntervalOption}" is "${interval}", wanted -1, or milliseconds from 0`,
+      `Cannot use ${target.uri}: "${syncIntervalOption}" is "${interval}", expected -1, or milliseconds from 0`,
     );
   }
   for (const option of Object.keys(target.options)) {
     if (known.includes(option)) continue;
     throw new WeirError(
       "InvalidArgument",
-      `Cannot use ${target.uri}: "${option}" is no option of ${address.scheme} stores, wanted ${known.join(", ")}`,
+      `Cannot use ${target.uri}: "${option}" is not an option of ${address.scheme} mounts, expected ${known.join(", ")}`,
     );
   }
   const ufs = await openAt(address, target);
@@ -89,8 +90,8 @@ function openAt(
 }
 
 /**
- * Refuses what could not be mounted: also contacts the store, for at most 5 s.
- * @throws WeirError as `openUfs`, and `Unavailable`, `NotFound` or `PermissionDenied` from the store
+ * Checks that a UFS can be mounted by contacting it, with a timeout of 5 s.
+ * @throws WeirError as `openUfs`, or `Unavailable`, `NotFound` or `PermissionDenied` from the UFS
  */
 export async function validateUri(
   uri: string,

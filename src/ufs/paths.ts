@@ -1,8 +1,9 @@
 /**
- * Paths below the root of a mount: latin1 strings (one character per byte) without a leading slash, "" for the root.
+ * Paths below the root of a mount: latin1 strings (one character per byte) without a leading slash,
+ * "" for the root.
  *
- * Invariant: a path that passed `componentsOf` has no empty component, no "." and no "..", so that joining it to a root
- * never leads above the root.
+ * Invariant: a path that passed `componentsOf` has no empty component, no "." and no "..", so that
+ * joining it to a root never leads above the root.
  */
 import { createHash } from "node:crypto";
 import { WeirError } from "../lib/errors.ts";
@@ -15,18 +16,19 @@ import {
   unlinkedDirectory,
 } from "../lib/reserved-names.ts";
 
-/** Names of what a write replaced, as long as it may be needed again. */
+/** Name prefix of the retained previous versions of overwritten files. */
 export const replacedPrefix = `${temporaryPrefix}old-`;
 
-/** Where the replaced object of a name is kept: of equal length for all, since names may be as long as names can be. */
+/** Returns the hidden name of a file's previous version. Hashing keeps it within NAME_MAX. */
 export function replacedName(name: string): string {
   const digest = createHash("sha256").update(name, "latin1").digest("hex").slice(0, 32);
   return `${replacedPrefix}${digest}`;
 }
 
 /**
- * The names of a path, [] for the root.
- * @throws WeirError `InvalidArgument` for an absolute path, an empty component, ".", "..", NUL, or a reserved name
+ * Splits a path into components. Returns [] for the root.
+ * @throws WeirError `InvalidArgument` for an absolute path, an empty component, ".", "..", NUL, or
+ *   a reserved name
  */
 export function componentsOf(path: string, operation: string): readonly string[] {
   if (path === "") return [];
@@ -36,7 +38,7 @@ export function componentsOf(path: string, operation: string): readonly string[]
     if (name === "" || name === "." || name === ".." || name.includes("\0")) {
       throw new WeirError(
         "InvalidArgument",
-        `${operation}: a component is ${JSON.stringify(name)}, wanted names that lead down from the root of the mount`,
+        `${operation}: a component is ${JSON.stringify(name)}, expected a normalized path relative to the mount's root`,
       );
     }
     if (name.startsWith(temporaryPrefix) && !isExchangePath(name)) {
@@ -49,7 +51,7 @@ export function componentsOf(path: string, operation: string): readonly string[]
   return names;
 }
 
-/** As `componentsOf`, and where the objects of unlinked files lie: no name of the namespace leads there. */
+/** Like `componentsOf`, but also accepts the hidden directories of staged and unlinked files. */
 export function placesOf(path: string, operation: string): readonly string[] {
   if (path === stagingDirectory) return [path];
   if (path === unlinkedDirectory || isUnlinkedPath(path)) return path.split("/");
@@ -57,39 +59,36 @@ export function placesOf(path: string, operation: string): readonly string[] {
 }
 
 /**
- * Refuses to make something where objects lie that change places (`exchangePath`): listings would hide it.
+ * Rejects a temporary path of an exchange (`exchangePath`), which listings would hide.
  * @throws WeirError `InvalidArgument`
  */
 export function needLasting(path: string, operation: string): void {
   if (!isExchangePath(path)) return;
-  throw new WeirError(
-    "InvalidArgument",
-    `${operation}: the name is for objects that change places`,
-  );
+  throw new WeirError("InvalidArgument", `${operation}: the name is reserved for exchanging files`);
 }
 
-/** The path of the directory that holds `path`, and the last name. `path` is not the root. */
+/** Splits a path, which must not be the root, into its parent and last component. */
 export function splitPath(path: string): { parent: string; name: string } {
   const slash = path.lastIndexOf("/");
   return { parent: slash < 0 ? "" : path.slice(0, slash), name: path.slice(slash + 1) };
 }
 
-/** A path for people: bytes as UTF-8 where they are UTF-8. */
+/** Formats a path for messages: decoded as UTF-8 and quoted. */
 export function shown(path: string): string {
   return JSON.stringify(Buffer.from(path, "latin1").toString("utf8"));
 }
 
-/** How errors begin that are about a path of a store. */
-export function cannot(store: { readonly uri: string }, verb: string, path: string): string {
-  return `Cannot ${verb} ${shown(path)} in ${store.uri}`;
+/** Returns the prefix of an error message about a UFS path. */
+export function cannot(ufs: { readonly uri: string }, verb: string, path: string): string {
+  return `Cannot ${verb} ${shown(path)} in ${ufs.uri}`;
 }
 
-/** As `cannot`, about a move. */
-export function cannotRename(store: { readonly uri: string }, from: string, to: string): string {
-  return `Cannot rename ${shown(from)} to ${shown(to)} in ${store.uri}`;
+/** Returns the prefix of an error message about a rename. */
+export function cannotRename(ufs: { readonly uri: string }, from: string, to: string): string {
+  return `Cannot rename ${shown(from)} to ${shown(to)} in ${ufs.uri}`;
 }
 
-/** Refuses the root, which no change is about. @throws WeirError `InvalidArgument` */
+/** Rejects the root of the mount. @throws WeirError `InvalidArgument` */
 export function needBelowRoot(path: string, operation: string): void {
   if (path !== "") return;
   throw new WeirError("InvalidArgument", `${operation}: it is the root of the mount`);
@@ -101,12 +100,12 @@ export function needOutside(from: string, to: string, operation: string): void {
   throw new WeirError("InvalidArgument", `${operation}: the target is inside the source`);
 }
 
-/** A length check of what a writer was given. */
+/** Checks that a write's source supplied the declared number of bytes. */
 export function assertLength(given: number, wanted: number, operation: string): void {
   if (given !== wanted) {
     throw new WeirError(
       "InvalidArgument",
-      `${operation}: the source gave ${given > wanted ? "more than " : ""}${Math.min(given, wanted)} bytes, wanted ${wanted}`,
+      `${operation}: the source gave ${given > wanted ? "more than " : ""}${Math.min(given, wanted)} bytes, expected ${wanted}`,
     );
   }
 }

@@ -1,4 +1,4 @@
-/** A read-only view of a store: what would change it is refused before it is tried. */
+/** A read-only view of a UFS, which rejects all changes without contacting the UFS. */
 import { WeirError } from "../lib/errors.ts";
 import { cannot } from "./paths.ts";
 import type { UnderFileSystem } from "./types.ts";
@@ -8,10 +8,10 @@ export function readOnlyView(
     UnderFileSystem,
     "uri" | "list" | "stat" | "propertiesOf" | "formerOf" | "read" | "close"
   >,
-  why = "the mount is read-only",
+  reason = "the mount is read-only",
 ): UnderFileSystem {
   const refuse = (verb: string) => (path: string) =>
-    Promise.reject(new WeirError("ReadOnly", `${cannot(ufs, verb, path)}: ${why}`));
+    Promise.reject(new WeirError("ReadOnly", `${cannot(ufs, verb, path)}: ${reason}`));
   return {
     uri: ufs.uri,
     readOnly: true,

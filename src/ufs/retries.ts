@@ -1,31 +1,30 @@
 /**
- * When a request is sent again that a store refused for being busy, or that broke off. Pauses grow and are drawn at random, so
- * that many clients do not come back at once.
+ * Retry strategy for throttled and failed requests: exponential backoff with jitter.
  *
- * Invariant: a call ends within the deadline that it has under guard, with what the store said, so that a store that asks to
- * slow down does not pass for one that is away.
+ * Invariant: retries end with the server's error before the timeout in guarded.ts expires, so that
+ * a throttling UFS is not mistaken for an unreachable one.
  */
 
 interface Kind {
-  /** The longest first pause; each further one may be twice as long. */
+  /** Upper bound of the first delay. The bound doubles with each retry. */
   readonly firstPauseMs: number;
   readonly longestPauseMs: number;
-  /** All pauses together. */
-  readonly attemptTimeoutMs: number;
+  /** Limit on the sum of all delays. */
+  readonly totalPauseMs: number;
 }
 
-const throttling: Kind = { firstPauseMs: 500, longestPauseMs: 4000, attemptTimeoutMs: 7000 };
+const throttling: Kind = { firstPauseMs: 500, longestPauseMs: 4000, totalPauseMs: 7000 };
 const kinds: Readonly<Record<string, Kind>> = {
-  /** 500, 502, 503, 504, cut connections, a clock that was wrong. */
-  TRANSIENT: { firstPauseMs: 100, longestPauseMs: 800, attemptTimeoutMs: 2000 },
-  /** SlowDown, 429. */
+  /** HTTP 500, 502, 503 and 504, dropped connections, and clock skew. */
+  TRANSIENT: { firstPauseMs: 100, longestPauseMs: 800, totalPauseMs: 2000 },
+  /** S3 SlowDown and HTTP 429. */
   THROTTLING: throttling,
 };
 const maxAttempts = 8;
-/** For a server that keeps silent: each attempt lasts as long as the connection has patience. */
-const maxSilentAttempts = 2;
+/** Attempt limit after timeouts, which is lower because each such attempt is slow. */
+const maxTimeoutAttempts = 2;
 
-/** What the client library keeps for one call. */
+/** The retry state of one call, as the AWS SDK expects it. */
 interface Token {
   getRetryCount(): number;
   getRetryDelay(): number;
@@ -44,7 +43,7 @@ export class Retries {
     return Promise.resolve(tokenOf(0, 0, 0));
   }
 
-  /** Rejects when the error is to be told. */
+  /** Returns the token for the next attempt, or rejects if the call must not be retried. */
   refreshRetryTokenForRetry(
     token: { getRetryCount(): number },
     error: {
@@ -56,27 +55,28 @@ export class Retries {
     const kind = kinds[error.errorType];
     const count = token.getRetryCount() + 1;
     const spentMs = (token as Token).spentMs;
-    const attempts = error.error?.name === "TimeoutError" ? maxSilentAttempts : maxAttempts;
-    if (kind === undefined || count >= attempts) return Promise.reject(new Error("No more"));
+    const attempts = error.error?.name === "TimeoutError" ? maxTimeoutAttempts : maxAttempts;
+    if (kind === undefined || count >= attempts)
+      return Promise.reject(new Error("No retries left"));
     const longest = Math.min(kind.firstPauseMs * 2 ** (count - 1), kind.longestPauseMs);
     const drawnMs = drawn(longest, this.#random());
     const askedMs = (error.retryAfterHint?.getTime() ?? 0) - Date.now();
     const pauseMs = Math.max(drawnMs, askedMs);
-    if (spentMs + pauseMs > kind.attemptTimeoutMs) return Promise.reject(new Error("No more"));
+    if (spentMs + pauseMs > kind.totalPauseMs) return Promise.reject(new Error("No retries left"));
     return Promise.resolve(tokenOf(count, pauseMs, spentMs + pauseMs));
   }
 
   recordSuccess(): void {
-    // Each call has its own patience.
+    // Calls share no retry budget, so there is nothing to record.
   }
 }
 
-/** A pause before what a store refused for being busy is asked for in another way. */
+/** Returns the delay before a throttled fast-path request is retried through the SDK. */
 export function throttledPauseMs(): number {
   return drawn(throttling.firstPauseMs, Math.random());
 }
 
-/** `random` is in [0, 1). */
+/** Returns a delay between half of `longestMs` and all of it. `random` is in [0, 1). */
 function drawn(longestMs: number, random: number): number {
   return Math.ceil(longestMs * (0.5 + random / 2));
 }

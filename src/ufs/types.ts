@@ -1,9 +1,9 @@
 /**
- * An under file system: a store below a mount. Paths are latin1 strings (one character per byte) relative to the
- * mount's root, without a leading slash; "" is the root.
+ * The interface of an under file system (UFS), the storage behind a mount. Paths are latin1 strings
+ * (one character per byte) relative to the mount's root, without a leading slash; "" is the root.
  *
- * All operations are idempotent, reject with a WeirError whose message names the store and the path, and never read a
- * whole object into memory.
+ * All operations are idempotent, reject with a WeirError that names the UFS and the path, and never
+ * read a whole object into memory.
  */
 import type { WeirError } from "../lib/errors.ts";
 
@@ -27,15 +27,15 @@ export interface UfsStat {
   readonly gid: number;
   readonly mtime: UfsTimestamp;
   /**
-   * What tells one content from another: the etag of an object; size and times of a local file. One that goes on behind
-   * another one and a "-" is of the same content, and says more.
+   * Identifies a content version: an object's ETag, or a local file's size and times. A fingerprint
+   * that extends another with "-" and a suffix denotes the same content.
    */
   readonly fingerprint: string;
-  /** Of a symbolic link, shown and never followed. */
+  /** The target of a symbolic link. Links are never followed in the UFS. */
   readonly target: string | undefined;
   /** Bytes of a sparse file that take no space. */
   readonly holes?: number | undefined;
-  /** The file has other names in the UFS, which share its attributes. */
+  /** The file has other hard links in the UFS, which share its attributes. */
   readonly hasHardLinks?: true;
 }
 
@@ -45,7 +45,7 @@ export interface UfsListEntry extends UfsStat {
   readonly attributesPending?: boolean | undefined;
 }
 
-/** What a file has besides content, mode, owner and mtime, in a form that another UFS can take. */
+/** File properties other than mode, owner and mtime, in a form that another UFS can store. */
 export interface PortableProperties {
   /** HTTP headers and tags of an object, by their names in the S3 API. */
   readonly headers?: Readonly<Record<string, string | undefined>> | undefined;
@@ -61,17 +61,17 @@ export type Warn = (message: string) => void;
 export interface UfsPage {
   readonly entries: readonly UfsListEntry[];
   readonly last: boolean;
-  /** Where the next page begins, if that is not behind the last entry. */
+  /** Cursor for the next page. Defaults to the name of the last entry. */
   readonly after?: string | undefined;
 }
 
 export interface ListOptions {
-  /** Exclusive. */
+  /** List only names that sort after this one. */
   readonly after?: string | undefined;
-  /** 0: only whether there is such a directory, which costs the same however large it is. */
+  /** Maximum number of entries. 0 only checks, in constant time, that the directory exists. */
   readonly limit: number;
   readonly signal?: AbortSignal | undefined;
-  /** Called now and then by a store that goes through many names for a page: it is at work, and not silent. */
+  /** Called periodically during a long scan, so that the caller can extend its timeout. */
   readonly onProgress?: (() => void) | undefined;
 }
 
@@ -82,28 +82,28 @@ export interface UfsAttributes {
   readonly mtime?: UfsTimestamp | undefined;
 }
 
-/** Whether the work is still the caller's to do. */
+/** Cancellation and fencing for an operation that changes the UFS. */
 export interface Going {
   readonly signal?: AbortSignal | undefined;
-  /** Called right before each step that others see; throws when the step must not be taken any more. */
+  /** Called right before each externally visible change. Throws to forbid the change. */
   readonly permit?: (() => void) | undefined;
-  /** Called with the end of the work itself, where a call ends before that does. */
+  /** Receives a promise for work that is still running in the UFS after the call was aborted. */
   readonly outlives?: ((ended: Promise<unknown>) => void) | undefined;
 }
 
-/** A precondition: the current fingerprint at a path, null for absence, undefined for none. */
+/** A precondition: the required fingerprint, null for "must not exist", undefined for no check. */
 export type Expected = string | null | undefined;
 
-/** A change that rejects with `Conflict`, and leaves its target alone, unless that is as expected. */
+/** Options of a change that fails with `Conflict`, without effect, unless `expected` holds. */
 export interface Conditional extends Going {
   readonly expected?: Expected;
 }
 
-/** What is to become of the bytes of a file that is removed or replaced. */
+/** Requests that a deleted or replaced file be retained for clients that have it open. */
 export interface Aside {
-  /** An `unlinkedPath`, where they stay readable. */
+  /** The `unlinkedPath` at which the file stays readable. */
   readonly path: string;
-  /** False: only where that costs no more than removing them. */
+  /** If false, retain the file only if that is as cheap as deleting it. */
   readonly must: boolean;
 }
 
@@ -111,25 +111,25 @@ export interface Aside {
 export type Removal =
   | {
       readonly of: "file";
-      /** Only an object that has it is removed: another one was put there by somebody else. */
+      /** Delete the file only if it has this fingerprint, to protect outside writes. */
       readonly fingerprint?: string | undefined;
       readonly aside?: Aside | undefined;
     }
   | { readonly of: "emptyDirectory" };
 
-/** A file that is to be removed together with others. */
+/** One file in a batch delete. */
 export type FileToRemove = { readonly path: string } & Omit<
   Extract<Removal, { readonly of: "file" }>,
   "of"
 >;
 
-/** What became of it. */
+/** The result of deleting one file. */
 export interface FileEnd {
-  /** Whether it lies aside now. */
+  /** Whether the file is now retained at the requested hidden path. */
   readonly aside: boolean;
-  /** It stays because it is not the version that was to be removed. */
+  /** The file was not deleted because its fingerprint differs. */
   readonly isChanged?: true;
-  /** Why it stays. */
+  /** The error that prevented the delete. */
   readonly error?: WeirError;
 }
 
@@ -137,36 +137,36 @@ export interface Move {
   readonly of: "file" | "directory";
   /** Precondition on the target. For a directory, null means that no file in it is overwritten. */
   readonly expected?: Expected;
-  /** Precondition on the source of a file. With null, only an earlier attempt is completed. */
+  /** Precondition on the source file. With null, the call only completes an earlier attempt. */
   readonly source?: Expected;
   /** Properties of the replaced file, if that is in another layer of a union. */
   readonly replacedProperties?: PortableProperties | undefined;
-  /** For the object that is replaced. */
+  /** Where to retain the file that the rename replaces. */
   readonly aside?: Aside | undefined;
 }
 
 export interface ReadOptions {
   readonly offset: number;
   readonly length: number;
-  /** Only an object that has it is read. */
+  /** Read the file only if it has this fingerprint. */
   readonly fingerprint?: string | undefined;
   readonly signal?: AbortSignal | undefined;
 }
 
 export interface WriteOptions extends Conditional {
-  /** What the source gives, in bytes. */
+  /** Exact length of the source, in bytes. */
   readonly size: number;
   readonly attributes?: UfsAttributes | undefined;
-  /** By default, those of the file that is replaced. */
+  /** Defaults to the properties of the replaced file. */
   readonly properties?: PortableProperties | undefined;
   /**
-   * If the object that is replaced has this fingerprint, it stays readable by it, hidden, until `forgetReplaced`: the write
-   * may be repeated from a source that reads there. As far as the store can do that.
+   * If the replaced file has this fingerprint, keep it readable until `forgetReplaced`, because a
+   * retry of the write may read from it. Best effort.
    */
   readonly keeps?: string | undefined;
-  /** How many of the bytes are zeros because the file has holes there. Asked only where that decides something. */
+  /** Returns the total size of the file's holes. Called only if a limit might be exceeded. */
   readonly holeBytes?: (() => Promise<number>) | undefined;
-  /** Given what the write waits for that is not the store's: that it takes long says nothing of the store. */
+  /** Wraps a wait that the UFS did not cause, to exclude it from the write timeout. */
   readonly aside?: (<T>(waiting: Promise<T>) => Promise<T>) | undefined;
 }
 
@@ -175,57 +175,54 @@ export interface LinkOptions extends Conditional {
 }
 
 export interface UnderFileSystem {
-  /** Shown to people, without credentials. */
+  /** The URI for display, without credentials. */
   readonly uri: string;
   readonly readOnly: boolean;
   /**
-   * Names directly below `path` in byte order. Where names are escaped (lib/escaped-names.ts), those may come in any page,
-   * and `limit` counts what they stand for.
+   * Lists a directory in byte order. Escaped names (lib/escaped-names.ts) may appear in any page,
+   * and `limit` counts their underlying key components.
    */
   list(path: string, options: ListOptions): Promise<UfsPage>;
   stat(path: string): Promise<UfsStat | undefined>;
   /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */
   propertiesOf?(path: string): Promise<PortableProperties | undefined>;
   /**
-   * Of a store where a move gives an object a fingerprint that has nothing of the one before: those that the object at `path` had,
-   * if it has `fingerprint` now. The store's own reads, writes and removals go by them too.
+   * Returns the previous fingerprints of the file at `path`, if it now has `fingerprint`. Needed
+   * where a rename changes fingerprints. Reads, writes and deletes also accept them.
    */
   formerOf?(path: string, fingerprint: string): Promise<readonly string[]>;
   /**
-   * Bytes [offset, offset + length), in chunks of any size.
-   * @throws WeirError `Stale` when the object no longer has `fingerprint`, `NotFound` when it is gone
+   * Yields the bytes [offset, offset + length), in chunks of any size.
+   * @throws WeirError `Stale` if the file no longer has `fingerprint`, `NotFound` if it is missing
    */
   read(path: string, options: ReadOptions): AsyncIterable<Uint8Array>;
-  /** Writes the object whole, straight to its key, with parents; resolves with its fingerprint when it is durable. */
+  /** Writes a whole file, creating its parents. Returns its fingerprint once it is durable. */
   write(path: string, source: AsyncIterable<Uint8Array>, options: WriteOptions): Promise<string>;
-  /** Lets go of what a write at `path` kept, if it has the fingerprint. */
+  /** Deletes the previous version that a write retained, if it has the fingerprint. */
   forgetReplaced(path: string, fingerprint: string): Promise<void>;
-  /** Missing is done. Resolves with whether the object lies aside now. */
+  /** Deletes a file or an empty directory. A missing path counts as success. */
   delete(path: string, what: Removal & Going): Promise<Omit<FileEnd, "error">>;
   /**
-   * Removes files as `delete` does, with as few steps as the store has for many. Resolves with what became of each, in their order:
-   * one that cannot go holds up none of the others. No path is twice among them.
-   * @throws WeirError what says nothing of the files: the store does not answer, or the work is not the caller's any more
+   * Deletes files with distinct paths, in batches where the UFS supports that. Returns one result
+   * per file, in order. One file's failure does not affect the others.
+   * @throws WeirError if the UFS is unreachable or the operation is cancelled
    */
-  deleteFiles(files: readonly FileToRemove[], going: Going): Promise<readonly FileEnd[]>;
+  deleteFiles(files: readonly FileToRemove[], control: Going): Promise<readonly FileEnd[]>;
   /**
-   * Moves an object, or a directory with all below; replaces an object at the target. A missing source with a present
-   * target is done. Resolves with whether what was replaced lies aside now.
+   * Renames a file or directory tree, replacing a file at the target. Succeeds if the source is
+   * missing and the target exists. Returns whether the replaced file was retained.
    */
   rename(from: string, to: string, how: Move & Going): Promise<{ readonly aside: boolean }>;
-  mkdir(path: string, attributes?: UfsAttributes, going?: Going): Promise<void>;
-  symlink(path: string, target: string, going?: LinkOptions): Promise<void>;
-  /**
-   * Resolves with the fingerprint that the object has now, where attributes are a part of it (mtime of a local file);
-   * undefined where they are not.
-   */
+  mkdir(path: string, attributes?: UfsAttributes, control?: Going): Promise<void>;
+  symlink(path: string, target: string, control?: LinkOptions): Promise<void>;
+  /** Sets attributes. Returns the new fingerprint, or undefined if attributes do not affect it. */
   setAttributes(
     path: string,
     attributes: UfsAttributes,
-    going?: Conditional,
+    control?: Conditional,
   ): Promise<string | undefined>;
   /**
-   * Checks that a file can be created in the root, and leaves nothing behind. A read-only store
+   * Checks that a file can be created in the root, and leaves nothing behind. A read-only UFS
    * lacks this method or does nothing.
    * @throws WeirError as `write`
    */

@@ -1,6 +1,6 @@
 /**
- * Agents for connections that carry much: each reads into one buffer of its own, far more than what Node takes at a time, and
- * keeps it. That saves most of what a large answer costs the reader: events, and memory that was never touched.
+ * HTTP agents for large downloads. Each connection reuses one large read buffer, which saves events
+ * and allocations compared with Node's default.
  */
 import { Agent, type AgentOptions } from "node:http";
 import { Agent as SecureAgent, type AgentOptions as SecureAgentOptions } from "node:https";
@@ -16,7 +16,7 @@ export function secureBulkAgent(options: SecureAgentOptions): SecureAgent {
   return withOwnBuffers(new SecureAgent(options));
 }
 
-/** An agent's way to connect, of which the types say nothing. */
+/** The Agent method that Node's type definitions omit. */
 interface Connecting {
   createConnection(options: object, callback: unknown): Socket;
 }
@@ -28,7 +28,7 @@ function withOwnBuffers<Kind extends Agent>(agent: Kind): Kind {
     const onread = {
       buffer: Buffer.allocUnsafeSlow(readBytes),
       callback: (length: number, buffer: Uint8Array): boolean => {
-        // The parser copies what it hands on, so the buffer is free again.
+        // The HTTP parser copies the data, so the buffer can be reused.
         socket.emit("data", buffer.subarray(0, length));
         return true;
       },

@@ -82,7 +82,8 @@ export class HttpClient {
       if (body === undefined) sent.end();
       else {
         const sending = pipeline(Readable.from(body, { objectMode: false }), sent);
-        // A server that refuses does not read on: what it says counts, not that the connection broke.
+        // A server that refuses does not read on: what it says counts, not that the connection
+        // broke.
         const first = await Promise.race([answered, sending]);
         if (first !== undefined) {
           sending.catch(() => undefined);
@@ -96,7 +97,10 @@ export class HttpClient {
     }
   }
 
-  /** Repeats what a server refuses for a while, or does not answer: only for requests that may be made twice, without a body. */
+  /**
+   * Repeats what a server refuses for a while, or does not answer: only for requests that may be
+   * made twice, without a body.
+   */
   async ask(request: HttpRequest, operation: string): Promise<HttpAnswer> {
     let token = await this.#retries.acquireInitialRetryToken();
     for (;;) {
@@ -123,7 +127,9 @@ export class HttpClient {
     }
   }
 
-  /** As `ask`, and goes where the server says that the answer is, unless `stay` says that it is one. */
+  /**
+   * As `ask`, and goes where the server says that the answer is, unless `stay` says that it is one.
+   */
   async follow(
     request: HttpRequest,
     operation: string,
@@ -166,7 +172,9 @@ export function discard({ headers, body }: HttpAnswer): void {
   else body.destroy();
 }
 
-/** The body, of at most `limitBytes`. @throws WeirError `TooLarge`, `Unavailable` when it breaks off */
+/**
+ * The body, of at most `limitBytes`. @throws WeirError `TooLarge`, `Unavailable` when it breaks off
+ */
 export async function readBody(
   { body }: HttpAnswer,
   limitBytes: number,

@@ -1,11 +1,11 @@
 /**
- * What a web server shows below an address, as an under file system that can only be read. Files are asked for by HEAD and GET
- * with a range; directories are known by their pages, or by an index (names.ts).
+ * A read-only UFS on a web server. Files are accessed with HEAD and ranged GET requests.
+ * Directories come from the server's listing pages or from an index file (names.ts).
  *
  * Invariants
- * 1. A fingerprint is the etag, or else time and length of the file: each answer says it anew, so bytes of two versions are never
- *    mixed.
- * 2. A file is never in memory whole, though a server that knows no ranges sends all of it.
+ * 1. A fingerprint is the ETag, or else the modification time and size. Every response is checked
+ *    against it, so a read never mixes two versions.
+ * 2. A file is never buffered whole, even if the server ignores ranges.
  */
 import type { IncomingHttpHeaders } from "node:http";
 import { WeirError } from "../../lib/errors.ts";
@@ -25,9 +25,9 @@ import type {
   UnderFileSystem,
 } from "../types.ts";
 
-/** A page or an index is held whole. */
+/** Size limit for a listing page or index file, which is held in memory. */
 const maxListingBytes = 64 * 1024 ** 2;
-/** Further pages of a listing are cut from what was known for the first one, for so long. */
+/** TTL of the cached index, and of the cached names that serve later pages of a listing. */
 const listingMs = 60_000;
 const bodyAttempts = 4;
 
@@ -42,19 +42,20 @@ const directory: UfsStat = {
   target: undefined,
 };
 
-/** @throws WeirError `InvalidArgument` for options that make no sense; the server is not contacted */
+/** Opens the UFS without contacting it. @throws WeirError `InvalidArgument` for bad options */
 export async function openHttp(
   uri: string,
   url: URL,
   options: Readonly<Record<string, string>>,
 ): Promise<UnderFileSystem> {
   const { user, password, token, index, caFile } = options;
-  const refuse = (why: string) => new WeirError("InvalidArgument", `Cannot use ${uri}: ${why}`);
+  const refuse = (reason: string) =>
+    new WeirError("InvalidArgument", `Cannot use ${uri}: ${reason}`);
   if ((user === undefined) !== (password === undefined)) {
-    throw refuse("one of user and password is missing, wanted both or none");
+    throw refuse("one of user and password is missing, expected both or none");
   }
   if (user !== undefined && token !== undefined) {
-    throw refuse("it has user and token, wanted one of them");
+    throw refuse("both user and token are set, expected only one");
   }
   const basic = `Basic ${Buffer.from(`${user ?? ""}:${password ?? ""}`).toString("base64")}`;
   const authorization = token === undefined ? basic : `Bearer ${token}`;
@@ -63,7 +64,7 @@ export async function openHttp(
     headers: user === undefined && token === undefined ? {} : { authorization },
   });
   const files = new HttpFiles(uri, url, client, index);
-  return readOnlyView(files, "a web server is only read");
+  return readOnlyView(files, "HTTP mounts are read-only");
 }
 
 type Readable = Pick<UnderFileSystem, "uri" | "list" | "stat" | "read" | "close">;
@@ -73,7 +74,7 @@ class HttpFiles implements Readable {
   /** Ends with "/". */
   readonly #root: URL;
   readonly #client: HttpClient;
-  /** The path of the index below the root. */
+  /** Path of the index file, relative to the root. */
   readonly #index: string | undefined;
   #listed: { readonly path: string; readonly names: Names; readonly atMs: number } | undefined;
   #indexed: { readonly directories: ReadonlyMap<string, Names>; readonly atMs: number } | undefined;
@@ -88,7 +89,7 @@ class HttpFiles implements Readable {
   async list(path: string, options: ListOptions): Promise<UfsPage> {
     const { after = "", limit, signal, onProgress } = options;
     const operation = cannot(this, "list", path);
-    // The root is asked for its page, so that a server that has none is refused when it is mounted.
+    // Always fetch the root's listing, so that mounting fails if the server provides none.
     if (limit === 0 && path !== "") {
       if ((await this.stat(path))?.kind === "directory") return { entries: [], last: false };
       throw new WeirError("NotFound", `${operation}: there is no such directory`);
@@ -129,21 +130,21 @@ class HttpFiles implements Readable {
           "accept-encoding": "identity",
           range: `bytes=${String(offset)}-${String(offset + length - 1)}`,
         };
-        const answer = await this.#client.follow(
+        const response = await this.#client.follow(
           { method: "GET", url, headers, signal },
           operation,
         );
-        const range = rangeOf(answer, offset, operation);
+        const range = rangeOf(response, offset, operation);
         if (range === undefined) return;
         const { size, skip } = range;
-        const found = fingerprintOf(answer.headers, size);
+        const found = fingerprintOf(response.headers, size);
         if (fingerprint !== undefined && found !== fingerprint) {
-          discard(answer);
+          discard(response);
           throw new WeirError("Stale", `${operation}: the file was replaced by another one`);
         }
         fingerprint = found;
         length = Math.min(length, Math.max(0, size - offset));
-        for await (const piece of cut(answer, skip, length)) {
+        for await (const piece of cut(response, skip, length)) {
           received += piece.length;
           offset += piece.length;
           length -= piece.length;
@@ -152,7 +153,7 @@ class HttpFiles implements Readable {
         if (length > 0) {
           throw new WeirError(
             "Unavailable",
-            `${operation}: the server broke off ${length} bytes early`,
+            `${operation}: the response ended ${length} bytes early`,
           );
         }
       } catch (thrown) {
@@ -168,40 +169,40 @@ class HttpFiles implements Readable {
     return Promise.resolve();
   }
 
-  /** Undefined when there is nothing. */
+  /** Returns the status of a path, or undefined if it does not exist. */
   async #head(path: string, operation: string): Promise<UfsStat | undefined> {
     const url = this.#urlOf(path, operation);
     const headers = { "accept-encoding": "identity" };
-    // Servers send who asks for a directory without its slash to the name with it.
+    // Servers redirect a directory URL to the same URL with a trailing slash.
     const isDirectory = (target: URL) => target.pathname === `${url.pathname}/`;
     const head = { method: "HEAD", url, headers } as const;
-    let answer = await this.#client.follow(head, operation, isDirectory);
-    discard(answer);
-    const isSilent = answer.status === 200 && answer.headers["content-length"] === undefined;
-    if (isSilent || answer.status === 405 || answer.status === 501) {
+    let response = await this.#client.follow(head, operation, isDirectory);
+    discard(response);
+    const lacksLength = response.status === 200 && response.headers["content-length"] === undefined;
+    if (lacksLength || response.status === 405 || response.status === 501) {
       const first = { method: "GET", url, headers: { ...headers, range: "bytes=0-0" } } as const;
-      answer = await this.#client.follow(first, operation, isDirectory);
-      answer.body.on("error", () => undefined).destroy();
+      response = await this.#client.follow(first, operation, isDirectory);
+      response.body.on("error", () => undefined).destroy();
     }
-    const target = redirectOf(answer, url);
+    const target = redirectOf(response, url);
     if (target !== undefined && isDirectory(target)) return directory;
-    if (answer.status === 404 || answer.status === 410) return undefined;
+    if (response.status === 404 || response.status === 410) return undefined;
     // An empty file has no first byte.
-    const size = answer.status === 416 ? 0 : sizeIn(answer, operation);
-    const modified = Date.parse(answer.headers["last-modified"] ?? "");
+    const size = response.status === 416 ? 0 : sizeIn(response, operation);
+    const modified = Date.parse(response.headers["last-modified"] ?? "");
     return {
       ...directory,
       kind: "file",
       size,
       mode: 0o444,
       mtime: { sec: Number.isNaN(modified) ? 0 : Math.floor(modified / 1000), nsec: 0 },
-      fingerprint: fingerprintOf(answer.headers, size),
+      fingerprint: fingerprintOf(response.headers, size),
     };
   }
 
   async #namesOf(
     path: string,
-    isFurther: boolean,
+    isLaterPage: boolean,
     operation: string,
     signal: AbortSignal | undefined,
   ): Promise<Names> {
@@ -211,39 +212,39 @@ class HttpFiles implements Readable {
       throw new WeirError("NotFound", `${operation}: the index has no such directory`);
     }
     const known = this.#listed;
-    if (isFurther && known?.path === path && performance.now() - known.atMs < listingMs) {
+    if (isLaterPage && known?.path === path && performance.now() - known.atMs < listingMs) {
       return known.names;
     }
     const url = path === "" ? this.#root : new URL(`${this.#urlOf(path, operation).href}/`);
-    const answer = await this.#client.follow({ method: "GET", url, signal }, operation);
-    if (answer.status !== 200) {
-      discard(answer);
-      const isClosed = answer.status === 403;
-      const hint = "wanted a server that lists directories (autoindex), or the option index";
-      throw statusError(answer.status, operation, isClosed ? hint : undefined);
+    const response = await this.#client.follow({ method: "GET", url, signal }, operation);
+    if (response.status !== 200) {
+      discard(response);
+      const isForbidden = response.status === 403;
+      const hint = "expected a server that lists directories (autoindex), or the option index";
+      throw statusError(response.status, operation, isForbidden ? hint : undefined);
     }
-    const names = namesInPage(await readBody(answer, maxListingBytes, operation), url);
+    const names = namesInPage(await readBody(response, maxListingBytes, operation), url);
     if (names === undefined) {
       throw new WeirError(
         "NotSupported",
-        `${operation}: the server has a page there that is no listing, wanted one of Apache, nginx or Python, or the option index`,
+        `${operation}: the page is not a directory listing, expected an Apache, nginx or Python listing, or the option index`,
       );
     }
     this.#listed = { path, names, atMs: performance.now() };
     return names;
   }
 
-  /** What the index says, which is read again after a while. */
+  /** Returns the directories in the index file, cached for `listingMs`. */
   async #directories(operation: string, signal?: AbortSignal): Promise<ReadonlyMap<string, Names>> {
     const known = this.#indexed;
     if (known !== undefined && performance.now() - known.atMs < listingMs) return known.directories;
     const url = new URL(this.#index!, this.#root);
-    const answer = await this.#client.follow({ method: "GET", url, signal }, operation);
-    if (answer.status !== 200) {
-      discard(answer);
-      throw statusError(answer.status, operation, `that is to the index "${url.pathname}"`);
+    const response = await this.#client.follow({ method: "GET", url, signal }, operation);
+    if (response.status !== 200) {
+      discard(response);
+      throw statusError(response.status, operation, `while fetching the index "${url.pathname}"`);
     }
-    const directories = directoriesOf(await readBody(answer, maxListingBytes, operation));
+    const directories = directoriesOf(await readBody(response, maxListingBytes, operation));
     this.#indexed = { directories, atMs: performance.now() };
     return directories;
   }
@@ -254,7 +255,7 @@ class HttpFiles implements Readable {
   }
 }
 
-/** Of a strong etag, or of time and length. */
+/** Returns the strong ETag, or else a fingerprint of modification time and size. */
 function fingerprintOf(
   { etag, "last-modified": modified = "" }: IncomingHttpHeaders,
   size: number,
@@ -264,45 +265,45 @@ function fingerprintOf(
   return `${Number.isNaN(ms) ? "" : String(ms / 1000)}.${String(size)}`;
 }
 
-/** The length of the file that an answer is about. */
+/** Returns the total file size that a response reports. */
 function sizeIn({ status, headers }: HttpAnswer, operation: string): number {
   if (status !== 200 && status !== 206) throw statusError(status, operation);
   const total = status === 206 ? /\/(\d+)$/.exec(headers["content-range"] ?? "")?.[1] : undefined;
   const size = Number(total ?? (status === 200 ? headers["content-length"] : undefined));
   if (Number.isSafeInteger(size)) return size;
-  throw new WeirError("NotSupported", `${operation}: the server does not say how long the file is`);
+  throw new WeirError("NotSupported", `${operation}: the server does not report the file size`);
 }
 
-/** How many bytes of an answer come before `offset`; undefined: the file ends before. */
+/** Returns the file size and the body bytes before `offset`, or undefined past end of file. */
 function rangeOf(
-  answer: HttpAnswer,
+  response: HttpAnswer,
   offset: number,
   operation: string,
 ): { size: number; skip: number } | undefined {
-  const { status, headers } = answer;
-  if (status !== 200 && status !== 206) discard(answer);
+  const { status, headers } = response;
+  if (status !== 200 && status !== 206) discard(response);
   if (status === 416) return undefined;
-  const size = sizeIn(answer, operation);
+  const size = sizeIn(response, operation);
   if (status === 200) return { size, skip: offset };
   const start = Number(/^bytes (\d+)-/.exec(headers["content-range"] ?? "")?.[1]);
   if (start === offset) return { size, skip: 0 };
   throw new WeirError(
     "ProtocolError",
-    `${operation}: the server sent another range than was asked for`,
+    `${operation}: the server sent a different range than requested`,
   );
 }
 
-/** The bytes [skip, skip + length) of a body. */
+/** Yields the bytes [skip, skip + length) of a response body. */
 async function* cut({ body }: HttpAnswer, skip: number, length: number): AsyncIterable<Uint8Array> {
-  let place = 0;
+  let position = 0;
   const end = skip + length;
   if (length === 0) body.destroy();
   else {
     for await (const piece of body as AsyncIterable<Buffer>) {
-      const wanted = piece.subarray(Math.max(0, skip - place), Math.max(0, end - place));
-      place += piece.length;
+      const wanted = piece.subarray(Math.max(0, skip - position), Math.max(0, end - position));
+      position += piece.length;
       if (wanted.length > 0) yield wanted;
-      if (place >= end) return;
+      if (position >= end) return;
     }
   }
 }

@@ -1,11 +1,11 @@
 /**
- * Which names a directory of a web server has: from the page that the server makes of it (Apache, nginx, Python's http.server,
- * and others that say `Index of` or `Directory listing for`), or from an index, a text with the path of a file on each line. All names
- * are latin1, one character per byte.
+ * Parses a web server's directory listings: HTML pages titled `Index of` or `Directory listing for`
+ * (Apache, nginx, Python), and index files with one path per line. All names are latin1, one
+ * character per byte.
  */
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 
-/** Names with whether they are directories. */
+/** Maps each entry name to whether it is a directory. */
 export type Names = ReadonlyMap<string, boolean>;
 
 const maxNameBytes = 255;
@@ -17,7 +17,7 @@ const entities: Readonly<Record<string, string>> = {
   apos: "'",
 };
 
-/** The names that the page of the directory `url` links to; undefined when it is no listing. `url` ends with "/". */
+/** Parses the page of directory `url` (ends with "/"). Returns undefined if it is not a listing. */
 export function namesInPage(page: Buffer, url: URL): Names | undefined {
   const text = page.toString("latin1");
   if (!/<(?:title|h1)>\s*(?:Index of|Directory listing for|Directory:)/i.test(text))
@@ -25,7 +25,7 @@ export function namesInPage(page: Buffer, url: URL): Names | undefined {
   const names = new Map<string, boolean>();
   for (const [, quoted, single] of text.matchAll(/<a\s[^>]*?href=(?:"([^"]*)"|'([^']*)')/gi)) {
     const href = unescaped(quoted ?? single ?? "");
-    // Bytes that the server did not escape would be taken for characters.
+    // Escape raw bytes, or the URL parser would encode them as UTF-8 characters.
     const escaped = href.replace(/[\x80-\xff]/g, (byte) => `%${byte.charCodeAt(0).toString(16)}`);
     if (!URL.canParse(escaped, url.href)) continue;
     const { origin, pathname, search } = new URL(escaped, url);
@@ -37,7 +37,7 @@ export function namesInPage(page: Buffer, url: URL): Names | undefined {
   return names;
 }
 
-/** The directories of an index by their paths, "" for the root. A path that ends with "/" is an empty directory. */
+/** Parses an index file into entries by directory ("" is the root). "a/" denotes a directory. */
 export function directoriesOf(index: Buffer): ReadonlyMap<string, Names> {
   const directories = new Map<string, Map<string, boolean>>([["", new Map()]]);
   for (const line of index.toString("latin1").split("\n")) {
@@ -78,14 +78,14 @@ function unescaped(html: string): string {
   );
 }
 
-/** What percent escapes stand for. */
+/** Decodes percent escapes to latin1. */
 function bytesOf(escaped: string): string {
   return escaped.replace(/%([0-9a-f]{2})/gi, (_, hex: string) =>
     String.fromCharCode(Number.parseInt(hex, 16)),
   );
 }
 
-/** A name as a part of an address. */
+/** Percent-encodes a name for use in a URL path. */
 export function escapedName(name: string): string {
   return name.replace(
     /[^A-Za-z0-9._~-]/g,

@@ -1,16 +1,15 @@
 /**
- * Access to local files relative to an opened directory, so that a symbolic link that appears in the middle of a path
- * never leads out of the root, also when it appears between a check and a use.
+ * Accesses local files relative to an open directory (an anchor), so that a symbolic link in the
+ * path cannot escape the root, even if it is created between check and use.
  *
- * Node has no openat(2). On Linux an open directory can be named as `/proc/self/fd/N`; where that leads tells which
- * directory was really opened (proc(5)). Elsewhere each component is checked with lstat, which leaves a window between
- * the check and the use.
+ * Node has no openat(2). On Linux, `/proc/self/fd/N` names an open directory and reveals which one
+ * was opened (proc(5)). Other systems check each component with lstat, which leaves a race.
  */
 import { constants } from "node:fs";
 import { type FileHandle, lstat, open, readlink } from "node:fs/promises";
 import { WeirError } from "../../lib/errors.ts";
 
-/** open(2): a descriptor that only names a file; needs no permission to read it. Node does not export it. */
+/** open(2) flag for a descriptor that needs no read permission. Node does not export it. */
 const O_PATH = 0o10000000;
 /** PATH_MAX without the final NUL. It limits one system call, not the depth of a tree. */
 const maxPathBytes = 4095;
@@ -24,7 +23,7 @@ export interface Anchor {
   close(): Promise<void>;
 }
 
-/** The bytes of a host path: `root` is absolute, `path` relative to it; both latin1. */
+/** Joins the absolute `root` and the relative `path`, both latin1, into a host path. */
 export function hostPath(root: string, path: string): Buffer {
   return Buffer.from(path === "" ? root : `${root === "/" ? "" : root}/${path}`, "latin1");
 }
@@ -44,7 +43,7 @@ export async function openAnchor(root: string, path: string, operation: string):
   };
 }
 
-/** Opens as much of the path as one system call takes, and the rest name by name. */
+/** Opens the longest prefix that fits in PATH_MAX, then the remaining components one by one. */
 async function openDirectory(root: string, path: string, operation: string): Promise<FileHandle> {
   const maxLength = maxPathBytes - root.length - 1;
   const end =
@@ -53,7 +52,7 @@ async function openDirectory(root: string, path: string, operation: string): Pro
   let handle = await open(head, O_PATH | constants.O_DIRECTORY);
   try {
     const opened = await readlink(`/proc/self/fd/${handle.fd}`, { encoding: "latin1" });
-    if (opened !== head.toString("latin1")) throw leadsAway(operation);
+    if (opened !== head.toString("latin1")) throw symlinkInPathError(operation);
     for (const name of path.slice(end).split("/")) {
       if (name === "") continue;
       const parent = handle;
@@ -72,7 +71,7 @@ async function checkedAnchor(root: string, path: string, operation: string): Pro
   let here = "";
   for (const name of path === "" ? [] : path.split("/")) {
     here = here === "" ? name : `${here}/${name}`;
-    if (!(await lstat(hostPath(root, here))).isDirectory()) throw leadsAway(operation);
+    if (!(await lstat(hostPath(root, here))).isDirectory()) throw symlinkInPathError(operation);
   }
   const self = hostPath(root, path);
   await (await open(self, constants.O_DIRECTORY)).close();
@@ -83,16 +82,16 @@ async function checkedAnchor(root: string, path: string, operation: string): Pro
   };
 }
 
-function leadsAway(operation: string): WeirError {
+function symlinkInPathError(operation: string): WeirError {
   return new WeirError(
     "NotDirectory",
-    `${operation}: a directory on the way is a symbolic link, which is shown and never followed`,
+    `${operation}: a path component is a symbolic link, which Weir never follows in a UFS`,
   );
 }
 
 /**
- * A handle on the file itself, not on what a symbolic link leads to, and a host path that stands for it. For changing
- * attributes without following a link that took the file's place.
+ * Opens a file without following a symbolic link, and returns a host path for the handle. Changing
+ * attributes through that path is safe even if a link replaces the file.
  */
 export async function openItself(
   path: Buffer,

@@ -1,4 +1,4 @@
-/** Taking many files out of local directories, each as by itself, with every directory opened and made durable once. */
+/** Deletes many local files, opening and syncing each directory only once. */
 import { toWeirError, type WeirError } from "../../lib/errors.ts";
 import type { Anchor } from "./anchor.ts";
 import { needAnswers } from "../batch-delete.ts";
@@ -15,33 +15,35 @@ import {
 import { splitPath } from "../paths.ts";
 import type { FileEnd, FileToRemove, Going } from "../types.ts";
 
-/** `need` refuses a path that is none of a file, and says what opens a message about it. */
+/** Deletes the files. `validate` checks a path and returns the prefix for its error messages. */
 export async function removeFiles(
-  at: LocalChanges,
+  changes: LocalChanges,
   files: readonly FileToRemove[],
-  going: Going,
-  need: (path: string) => string,
+  control: Going,
+  validate: (path: string) => string,
 ): Promise<readonly FileEnd[]> {
-  const kept = files.find(({ aside }) => aside !== undefined)?.aside;
-  const shelf = kept && splitPath(kept.path).parent;
-  const ends =
-    shelf !== undefined && (await hasShelf(at, shelf))
-      ? await at.changing(shelf, (anchor) => removeAll(at, { files, need, shelf: anchor }, going))
-      : await removeAll(at, { files, need, shelf: undefined }, going);
-  return needAnswers(ends);
+  const retained = files.find(({ aside }) => aside !== undefined)?.aside;
+  const shelf = retained && splitPath(retained.path).parent;
+  const results =
+    shelf !== undefined && (await hasShelf(changes, shelf))
+      ? await changes.changing(shelf, (anchor) =>
+          removeAll(changes, { files, validate, shelf: anchor }, control),
+        )
+      : await removeAll(changes, { files, validate, shelf: undefined }, control);
+  return needAnswers(results);
 }
 
-interface Many {
+interface Batch {
   readonly files: readonly FileToRemove[];
-  readonly need: (path: string) => string;
-  /** The directory aside, if there is one. */
+  readonly validate: (path: string) => string;
+  /** The hidden directory that retains unlinked files, if available. */
   readonly shelf: Anchor | undefined;
 }
 
 async function removeAll(
-  at: LocalChanges,
-  { files, need, shelf }: Many,
-  going: Going,
+  changes: LocalChanges,
+  { files, validate, shelf }: Batch,
+  control: Going,
 ): Promise<readonly FileEnd[]> {
   const errors = new Map<FileToRemove, WeirError | "changed">();
   const directories = new Map<string, FileToRemove[]>();
@@ -52,44 +54,44 @@ async function removeAll(
     else others.push(file);
   }
   for (const [directory, group] of directories) {
-    const removal = at.changing(directory, async (anchor) => {
+    const removal = changes.changing(directory, async (anchor) => {
       for (const file of group) {
-        const error = await removeOne(anchor, file, { need, shelf, going });
+        const error = await removeOne(anchor, file, { validate, shelf, control });
         if (error !== undefined) errors.set(file, error);
       }
-      if (shelf !== undefined) await at.sync(shelf);
-      await at.sync(anchor);
+      if (shelf !== undefined) await changes.sync(shelf);
+      await changes.sync(anchor);
     });
     await whereThere(() => removal).catch((thrown: unknown) => {
-      for (const file of group) errors.set(file, toWeirError(thrown, at.operation));
+      for (const file of group) errors.set(file, toWeirError(thrown, changes.operation));
     });
   }
-  const ends: FileEnd[] = [];
+  const results: FileEnd[] = [];
   for (const file of files) {
     const error = errors.get(file);
-    const kept = file.aside && shelf?.child(splitPath(file.aside.path).name);
-    // It may have been put there by an attempt that nobody heard of.
-    const aside = kept !== undefined && (await lstatIfAny(kept)) !== undefined;
-    if (error === "changed") ends.push({ aside, isChanged: true });
-    else ends.push(error === undefined ? { aside } : { aside: false, error });
+    const retained = file.aside && shelf?.child(splitPath(file.aside.path).name);
+    // An earlier attempt whose response was lost may have retained the file.
+    const aside = retained !== undefined && (await lstatIfAny(retained)) !== undefined;
+    if (error === "changed") results.push({ aside, isChanged: true });
+    else results.push(error === undefined ? { aside } : { aside: false, error });
   }
-  return ends;
+  return results;
 }
 
-/** Resolves with why the file stays. */
+/** Deletes one file. Returns undefined on success, or the reason why the file remains. */
 async function removeOne(
   anchor: Anchor,
   { path, fingerprint, aside }: FileToRemove,
-  { need, shelf, going }: Omit<Many, "files"> & { readonly going: Going },
+  { validate, shelf, control }: Omit<Batch, "files"> & { readonly control: Going },
 ): Promise<WeirError | "changed" | undefined> {
   const { name } = splitPath(path);
-  const kept = aside && shelf?.child(splitPath(aside.path).name);
-  const keep = kept && ((put: PutAway) => whereAllowed(() => put(kept)));
+  const retained = aside && shelf?.child(splitPath(aside.path).name);
+  const keep = retained && ((put: PutAway) => whereAllowed(() => put(retained)));
   let operation = `Cannot delete "${path}"`;
   try {
-    operation = need(path);
-    const isOut = await takeOut({ anchor, name, fingerprint, keep }, going, operation);
-    return isOut || fingerprint === undefined ? undefined : "changed";
+    operation = validate(path);
+    const isRemoved = await takeOut({ anchor, name, fingerprint, keep }, control, operation);
+    return isRemoved || fingerprint === undefined ? undefined : "changed";
   } catch (thrown) {
     const isGone =
       systemCode(thrown) === "ENOENT" && (await lstatIfAny(anchor.child(name))) === undefined;

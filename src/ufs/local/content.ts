@@ -1,4 +1,4 @@
-/** The bytes of local files: read while they are what they were listed as, and written whole or not at all. */
+/** Reads local files with fingerprint checks, and replaces them atomically. */
 import { randomBytes } from "node:crypto";
 import { constants } from "node:fs";
 import { type FileHandle, link, open, rename, unlink } from "node:fs/promises";
@@ -17,9 +17,9 @@ import { assertLength } from "../paths.ts";
 import type { Conditional, Expected, ReadOptions, UfsAttributes, WriteOptions } from "../types.ts";
 
 const readChunkBytes = 1024 ** 2;
-/** A block of common file systems: less saves nothing. */
+/** The usual file system block size. A smaller hole saves no space. */
 const smallestHoleBytes = 4096;
-/** Zeros that are left out in one turn of the event loop: a few milliseconds. */
+/** Bytes of zeros to skip before yielding to the event loop. */
 const skippedPerTurnBytes = 16 * 1024 ** 2;
 
 /** Opens a file to read it. O_NONBLOCK: opening a fifo must not wait for a writer. */
@@ -29,13 +29,13 @@ export async function openRegular(host: Buffer, operation: string): Promise<File
   } catch (thrown) {
     const code = (thrown as NodeJS.ErrnoException).code;
     if (code !== "ELOOP" && code !== "ENXIO") throw thrown;
-    throw new WeirError("InvalidArgument", `${operation}: it is no regular file`, {
+    throw new WeirError("InvalidArgument", `${operation}: it is not a regular file`, {
       cause: thrown,
     });
   }
 }
 
-/** Every chunk was read before a check that the file still has its fingerprint. */
+/** Reads a range, and verifies the file's fingerprint after reading each chunk. */
 export async function* readOpened(
   handle: FileHandle,
   options: ReadOptions,
@@ -45,21 +45,24 @@ export async function* readOpened(
   if (!stat.isFile()) {
     throw new WeirError(
       stat.isDirectory() ? "IsDirectory" : "InvalidArgument",
-      `${operation}: it is no regular file`,
+      `${operation}: it is not a regular file`,
     );
   }
-  const wanted = options.fingerprint ?? fingerprintOf(stat);
+  const expected = options.fingerprint ?? fingerprintOf(stat);
   let offset = options.offset;
   const end = offset + options.length;
   for (;;) {
     refuseIfAborted(options.signal, operation);
-    // A buffer of its own per chunk: the consumer may keep it.
+    // Allocate a new buffer for each chunk, because the consumer may retain it.
     const buffer = Buffer.allocUnsafe(Math.min(readChunkBytes, end - offset));
     const { bytesRead } = await handle.read(buffer, 0, buffer.length, offset);
     const now = await handle.stat({ bigint: true });
-    if (!isOf(wanted, now)) {
-      const is = fingerprintOf(now);
-      throw new WeirError("Stale", `${operation}: the file is ${is}, wanted ${wanted}`);
+    if (!isOf(expected, now)) {
+      const actual = fingerprintOf(now);
+      throw new WeirError(
+        "Stale",
+        `${operation}: the file has fingerprint ${actual}, expected ${expected}`,
+      );
     }
     if (bytesRead === 0) return;
     offset += bytesRead;
@@ -68,12 +71,12 @@ export async function* readOpened(
   }
 }
 
-/** A hidden name beside others, which listings leave out, and remove when it is old. */
+/** Returns a temporary file name. Listings hide such files and delete old ones. */
 export function temporaryName(): string {
   return `${temporaryPrefix}${randomBytes(8).toString("hex")}`;
 }
 
-/** Writes a file under a hidden name, and lets it take its place when it is whole and durable; its fingerprint. */
+/** Writes and syncs a temporary file, then renames it into place. Returns its fingerprint. */
 export async function replaceFile(
   anchor: Anchor,
   name: string,
@@ -81,13 +84,13 @@ export async function replaceFile(
   options: WriteOptions & { readonly inPlace?: boolean },
   operation: string,
 ): Promise<string> {
-  // A staging object is hidden already, and what a crash leaves of it must have a known name.
+  // A staging file is already hidden, and needs a known name for cleanup after a crash.
   const hidden = anchor.child(options.inPlace === true ? name : temporaryName());
   const flags = constants.O_WRONLY | constants.O_CREAT | constants.O_EXCL | constants.O_NOFOLLOW;
   const handle = await open(hidden, flags, 0o600);
   let placed = false;
   try {
-    // A size that the file system does not take shows at once.
+    // Fail early if the file system does not support this size.
     await handle.truncate(options.size);
     let offset = 0;
     let skippedBytes = 0;
@@ -103,7 +106,7 @@ export async function replaceFile(
       offset += chunk.length;
       skippedBytes += chunk.length;
       if (skippedBytes < skippedPerTurnBytes) continue;
-      // Nothing else here waits for anything, and others have to get on.
+      // Skipping holes does no I/O, so yield to avoid blocking the event loop.
       await nextTurn();
       skippedBytes = 0;
     }
@@ -145,11 +148,11 @@ export async function needEntry(
 export async function publish(
   hidden: Buffer,
   { anchor, name }: { readonly anchor: Anchor; readonly name: string },
-  how: Conditional,
+  options: Conditional,
   operation: string,
 ): Promise<void> {
-  if (how.expected === null) {
-    needPermit(how, operation);
+  if (options.expected === null) {
+    needPermit(options, operation);
     // Unlike rename(2), link(2) never replaces. Not every file system supports it.
     const isLinked = await link(hidden, anchor.child(name)).then(
       () => true,
@@ -157,15 +160,15 @@ export async function publish(
     );
     if (isLinked) return unlink(hidden);
   }
-  await needEntry(anchor, name, how.expected, operation);
-  needPermit(how, operation);
+  await needEntry(anchor, name, options.expected, operation);
+  needPermit(options, operation);
   await rename(hidden, anchor.child(name));
 }
 
-/** Whether all is zeros: it is left out then, since a file may have a tebibyte of them that no disk has room for. */
+/** Returns whether a chunk is all zeros. Such chunks are skipped to keep sparse files sparse. */
 function isHole(chunk: Uint8Array): boolean {
   if (chunk.length < smallestHoleBytes || chunk[0] !== 0) return false;
-  // Each byte is as the one before.
+  // Check that every byte equals its predecessor.
   return Buffer.compare(chunk.subarray(1), chunk.subarray(0, -1)) === 0;
 }
 

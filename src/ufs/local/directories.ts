@@ -1,6 +1,6 @@
 /**
- * The directories of a local store, each opened before something is done in it, so that nobody can lead out of the root
- * meanwhile (anchor.ts). System errors become WeirErrors that begin with `operation`.
+ * Runs operations inside open directories of a local UFS, so that symbolic links cannot escape the
+ * root (anchor.ts). System errors become WeirErrors prefixed with `operation`.
  */
 import { constants } from "node:fs";
 import { lstat, mkdir, open } from "node:fs/promises";
@@ -14,7 +14,7 @@ import type { Going } from "../types.ts";
 import { stagingDirectory } from "../../lib/reserved-names.ts";
 
 export class LocalDirectories {
-  /** Absolute, latin1, without symbolic links. */
+  /** Absolute latin1 path that contains no symbolic links. */
   readonly #root: string;
   readonly #owned = new OwnedDirectories();
 
@@ -41,14 +41,14 @@ export class LocalDirectories {
     }
   }
 
-  /** As `within`, for changes of what the directory holds. */
+  /** Like `within`, but temporarily makes the directory writable if the process owns it. */
   changing<T>(path: string, operation: string, use: (anchor: Anchor) => Promise<T>): Promise<T> {
     return this.within(path, operation, (anchor) =>
       this.#owned.changing(path, anchor, () => use(anchor)),
     );
   }
 
-  /** As `within`, on the directory that holds `path`; for the root, on itself with the name "". */
+  /** Like `within`, on the parent of `path`. For the root, passes the root and the name "". */
   at<T>(
     path: string,
     operation: string,
@@ -65,24 +65,24 @@ export class LocalDirectories {
     return this.within(parent, operation, (anchor) => use(anchor.child(name), anchor, name));
   }
 
-  /** Makes the directory and those above it that are not there. */
-  async makeParents(path: string, operation: string, going: Going): Promise<void> {
+  /** Creates the directory and any missing ancestors. */
+  async makeParents(path: string, operation: string, control: Going): Promise<void> {
     if (path === "") return;
     try {
       await this.within(path, operation, () => Promise.resolve());
     } catch (thrown) {
       if (!hasCode(thrown, "NotFound")) throw thrown;
-      await this.makeParents(splitPath(path).parent, operation, going);
-      await this.make(path, operation, going);
+      await this.makeParents(splitPath(path).parent, operation, control);
+      await this.make(path, operation, control);
     }
   }
 
-  /** An existing directory is fine. */
-  async make(path: string, operation: string, going: Going): Promise<void> {
+  /** Creates a directory unless it already exists. */
+  async make(path: string, operation: string, control: Going): Promise<void> {
     const { parent, name } = splitPath(path);
     await this.changing(parent, operation, async (anchor) => {
       const host = anchor.child(name);
-      needPermit(going, operation);
+      needPermit(control, operation);
       try {
         await mkdir(host, path === stagingDirectory ? 0o700 : 0o755);
         await syncDirectory(anchor);
@@ -93,7 +93,7 @@ export class LocalDirectories {
     });
   }
 
-  /** What removals need, in the name of one call. */
+  /** Returns the directory operations that the delete functions need. */
   changes(operation: string): LocalChanges {
     return {
       changing: (path, use) => this.changing(path, operation, use),
@@ -103,7 +103,7 @@ export class LocalDirectories {
   }
 }
 
-/** Makes what was done to the names of a directory durable. */
+/** Makes changes to a directory's entries durable. */
 export async function syncDirectory(anchor: Anchor): Promise<void> {
   const handle = await open(anchor.self, constants.O_RDONLY | constants.O_DIRECTORY);
   try {

@@ -1,14 +1,14 @@
 /**
- * The names of local directories in byte order, some at a time. The system gives them in no order, and all of them may be
- * more than fits in memory: so a directory is gone through, and the next names behind a place are kept, a *window*, which
- * serves as many pages as it has.
+ * Lists local directories in byte order, page by page. The OS returns names unordered, and they may
+ * not fit in memory. Each scan therefore keeps only a *window*, the first names after the cursor,
+ * which then serves several pages.
  *
  * Invariants
- * 1. In memory are the names of a window for each directory that is being gone through, and those of two beside.
- * 2. A window serves only while its directory is as it was when it was gone through: what was there before somebody asked
- *    is in the answer.
+ * 1. Memory holds one window per running scan, plus at most two windows' worth of cached names.
+ * 2. A window is used only while its directory is unchanged, so a page includes every entry that
+ *    existed before the request.
  *
- * So a listing goes through a directory of a million names five times, and once more for each change meanwhile.
+ * Listing a million names takes five scans, plus one for each concurrent change.
  */
 import { lstat, opendir, unlink } from "node:fs/promises";
 import { isExchangePath, temporaryPrefix } from "../../lib/reserved-names.ts";
@@ -16,39 +16,39 @@ import type { Anchor } from "./anchor.ts";
 import { refuseIfAborted } from "../errors.ts";
 import { isReplaced } from "./replaced.ts";
 
-/** Names of a window, about 10 MB. */
-const usualWindow = 200_000;
-const keptWindows = 16;
-/** Names that are sorted at once: it takes some milliseconds, in which the process does nothing else. */
+/** Number of names per window, about 10 MB. */
+const defaultWindowLength = 200_000;
+const maxCachedWindows = 16;
+/** Number of names sorted at once, which blocks the event loop for a few milliseconds. */
 const runLength = 16_384;
-/** Names that the system is asked for at once. */
+/** Number of names requested from the OS at once. */
 const readLength = 1024;
-/** Times of some file systems go by such steps: a second change within one does not show in them. */
+/** Timestamp granularity of some file systems. A second change within it is undetectable. */
 const timeStepMs = 1000;
-/** A hidden name this old is left from a process that died. */
+/** A temporary file this old is assumed to belong to a crashed process. */
 const abandonedAfterMs = 24 * 3600 * 1000;
 
-/** Names in order. */
+/** A sorted run of names. */
 interface Names {
   readonly names: readonly string[];
-  /** There are none behind these. */
+  /** True if no more names follow. */
   readonly last: boolean;
 }
 
 interface Window extends Names {
   readonly path: string;
-  /** Tells states of the directory apart. */
+  /** Version of the directory, derived from its inode number and timestamps. */
   readonly state: string;
-  /** Names up to this one are left out. */
+  /** Exclusive lower bound of the names. */
   readonly after: string;
 }
 
 export interface Search {
-  /** Exclusive; "": from the first name on. */
+  /** Exclusive lower bound; "" starts at the first name. */
   readonly after: string;
   readonly limit: number;
   readonly signal?: AbortSignal | undefined;
-  /** Called now and then while a directory is gone through. */
+  /** Called periodically during a scan. */
   readonly onProgress?: (() => void) | undefined;
   readonly operation: string;
 }
@@ -56,29 +56,29 @@ export interface Search {
 export class LocalListing {
   readonly #windowLength: number;
   readonly #nowMs: () => number;
-  /** Kept for later pages. The one used last comes last. */
+  /** Windows cached for later pages, least recently used first. */
   #windows: Window[] = [];
 
-  constructor({ windowLength = usualWindow, nowMs = Date.now } = {}) {
+  constructor({ windowLength = defaultWindowLength, nowMs = Date.now } = {}) {
     this.#windowLength = windowLength;
     this.#nowMs = nowMs;
   }
 
   /**
-   * The next names behind `after`, hidden ones left out: `limit` of them, or fewer if a window ends; none only if they end.
-   * @throws the system's error; WeirError for an aborted signal
+   * Returns up to `limit` visible names after `after`. The result is empty only at the end.
+   * @throws a system error, or WeirError if the signal aborts
    */
   async next(path: string, anchor: Anchor, search: Search): Promise<Names> {
     const { after, limit } = search;
-    // A first page begins a listing: it shows what is there now, also where a file system tells of changes late.
+    // Always rescan for the first page, because some file systems update timestamps late.
     if (after === "") this.forget(path);
     const { state, changedMs } = await stateOf(anchor);
     const isSettled = Math.abs(this.#nowMs() - changedMs) >= timeStepMs;
     const found = this.#take(path, state, after) ?? {
       ...{ path, state, after },
-      ...(await goThrough(anchor, search, this.#windowLength)),
+      ...(await scan(anchor, search, this.#windowLength)),
     };
-    const from = firstBehind(found.names, after);
+    const from = upperBound(found.names, after);
     const names = found.names.slice(from, from + limit);
     const last = found.last && from + names.length === found.names.length;
     if (isSettled && !last) this.#keep(found);
@@ -90,7 +90,7 @@ export class LocalListing {
   }
 
   #take(path: string, state: string, after: string): Window | undefined {
-    // Those of a directory that has changed serve nobody any more.
+    // Discard the directory's windows if it has changed.
     this.#windows = this.#windows.filter((each) => each.path !== path || each.state === state);
     const found = this.#windows.find(
       (each) =>
@@ -103,7 +103,7 @@ export class LocalListing {
   #keep(window: Window): void {
     this.#windows.push(window);
     let names = this.#windows.reduce((sum, each) => sum + each.names.length, 0);
-    while (this.#windows.length > keptWindows || names > 2 * this.#windowLength) {
+    while (this.#windows.length > maxCachedWindows || names > 2 * this.#windowLength) {
       names -= this.#windows.shift()!.names.length;
     }
   }
@@ -115,8 +115,8 @@ async function stateOf(anchor: Anchor): Promise<{ state: string; changedMs: numb
   return { state: `${ino}-${mtimeNs}-${ctimeNs}`, changedMs: Number(ctimeMs) };
 }
 
-/** Goes through the whole directory for the first names behind a place. */
-async function goThrough(anchor: Anchor, search: Search, limit: number): Promise<Names> {
+/** Scans the whole directory for the first `limit` names after the cursor. */
+async function scan(anchor: Anchor, search: Search, limit: number): Promise<Names> {
   const { after, signal, onProgress, operation } = search;
   const first = new FirstNames(limit);
   let read = 0;
@@ -130,14 +130,14 @@ async function goThrough(anchor: Anchor, search: Search, limit: number): Promise
       onProgress?.();
     }
     if (name.startsWith(temporaryPrefix)) {
-      // Once for each listing is enough.
+      // Clean up only once per listing.
       if (after === "" && !isExchangePath(name)) await removeAbandoned(anchor.child(name));
     } else if (name > after) first.add(name);
   }
   return first.end();
 }
 
-/** The first ones, in order, of names that come in no order. */
+/** Collects the smallest `limit` names of an unordered stream, in sorted order. */
 class FirstNames {
   readonly #limit: number;
   #sorted: readonly string[] = [];
@@ -160,7 +160,7 @@ class FirstNames {
   }
 
   #merge(): void {
-    // Default order of JavaScript is by code unit, which in latin1 is by byte.
+    // JavaScript sorts by code unit, which is byte order for latin1.
     const run = this.#run.sort();
     const before = this.#sorted;
     const total = before.length + run.length;
@@ -178,16 +178,16 @@ class FirstNames {
 async function removeAbandoned(path: Buffer): Promise<void> {
   try {
     const { mtimeMs, ctimeMs } = await lstat(path);
-    // What was replaced has the time of its content; when it was put aside is its change of status.
+    // A retained previous version has its old mtime, so its age is measured by ctime.
     const sinceMs = isReplaced(path) ? ctimeMs : mtimeMs;
     if (Date.now() - sinceMs > abandonedAfterMs) await unlink(path);
   } catch {
-    // Somebody else's listing took it, or it is not ours to take: it stays hidden.
+    // Another listing deleted the file, or permission is missing. It stays hidden either way.
   }
 }
 
-/** The place of the first name behind `after` in sorted names. */
-function firstBehind(names: readonly string[], after: string): number {
+/** Returns the index of the first name greater than `after`, by binary search. */
+function upperBound(names: readonly string[], after: string): number {
   let low = 0;
   let high = names.length;
   while (low < high) {

@@ -1,15 +1,13 @@
 /**
- * A local (or locally mounted) directory as an under file system.
+ * A UFS on a local or locally mounted directory.
  *
  * Invariants
- * 1. Nothing outside the root is read or changed: no "..", and no symbolic link is followed, neither in the middle of a
- *    path nor at its end.
- * 2. A file appears under its name whole and durable, or not at all: bytes go to a hidden name beside it, are fsynced,
- *    renamed, and the directory is fsynced.
- * 3. Every chunk that `read` yields was read before a check that the file still has its fingerprint.
+ * 1. Nothing outside the root is accessed: ".." is rejected and symbolic links are never followed.
+ * 2. Writes are atomic and durable: write a temporary file, fsync, rename, fsync the directory.
+ * 3. `read` verifies the file's fingerprint after reading each chunk and before yielding it.
  *
- * Ownership is set where the process may do so, and left alone where it may not. Times are set with the precision of a
- * double, which is a quarter of a microsecond.
+ * Ownership is set only if the process has permission. Times are set with the precision of a
+ * double, about a quarter of a microsecond.
  */
 import { lstat, opendir, realpath, rename, symlink, unlink, writeFile } from "node:fs/promises";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
@@ -62,7 +60,7 @@ import type {
   WriteOptions,
 } from "../types.ts";
 
-/** Stats in flight at once in one listing. */
+/** Number of concurrent stat calls per listing. */
 const listingConcurrency = 32;
 
 export class LocalFileSystem implements UnderFileSystem {
@@ -77,8 +75,8 @@ export class LocalFileSystem implements UnderFileSystem {
   }
 
   /**
-   * @param directory bytes of an absolute path
-   * @throws WeirError `NotFound` or `NotDirectory` when there is no directory, `PermissionDenied` when it is closed
+   * Opens the UFS at the absolute path `directory`.
+   * @throws WeirError `NotFound`, `NotDirectory` or `PermissionDenied`
    */
   static async open(uri: string, directory: Buffer): Promise<LocalFileSystem> {
     const operation = `Cannot use ${uri}`;
@@ -92,7 +90,7 @@ export class LocalFileSystem implements UnderFileSystem {
         const missing = (thrown as NodeJS.ErrnoException).code === "ENOENT";
         throw new WeirError(
           missing ? "NotFound" : "NotDirectory",
-          `${operation}: there is ${missing ? "nothing" : "no directory"} at "${directory.toString()}", wanted an existing directory`,
+          `${operation}: there is ${missing ? "nothing" : "no directory"} at "${directory.toString()}", expected an existing directory`,
           { cause: thrown },
         );
       }
@@ -115,7 +113,7 @@ export class LocalFileSystem implements UnderFileSystem {
         });
         const entries = await this.#entriesOf(anchor, names, options.signal, operation);
         if (entries.length > 0 || last) return { entries, last };
-        // All of them are gone since.
+        // All of these entries were deleted after the scan.
         after = names.at(-1)!;
       }
     });
@@ -189,103 +187,103 @@ export class LocalFileSystem implements UnderFileSystem {
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
-    const operation = cannot(this, "forget what was replaced at", path);
+    const operation = cannot(this, "delete the previous version of", path);
     const { parent, name } = this.#target(path, operation);
     await this.#directories.changing(parent, operation, (anchor) =>
       dropReplaced(anchor, name, fingerprint),
     );
   }
 
-  async delete(path: string, what: Removal & Going): Promise<FileEnd> {
+  async delete(path: string, options: Removal & Going): Promise<FileEnd> {
     const operation = cannot(this, "delete", path);
     if (!isUnlinkedPath(path)) this.#target(path, operation);
     const changes = this.#directories.changes(operation);
-    switch (what.of) {
+    switch (options.of) {
       case "file":
-        return removeFile(changes, path, what);
+        return removeFile(changes, path, options);
       case "emptyDirectory":
-        await removeEmpty(changes, path, what);
+        await removeEmpty(changes, path, options);
         return { aside: false };
     }
   }
 
-  deleteFiles(files: readonly FileToRemove[], going: Going): Promise<readonly FileEnd[]> {
-    const changes = this.#directories.changes(cannot(this, "delete files of", ""));
-    return removeFiles(changes, files, going, (path) => {
+  deleteFiles(files: readonly FileToRemove[], control: Going): Promise<readonly FileEnd[]> {
+    const changes = this.#directories.changes(cannot(this, "delete files under", ""));
+    return removeFiles(changes, files, control, (path) => {
       const operation = cannot(this, "delete", path);
       if (!isUnlinkedPath(path)) this.#target(path, operation);
       return operation;
     });
   }
 
-  async rename(from: string, to: string, how: Move & Going): Promise<{ aside: boolean }> {
+  async rename(from: string, to: string, options: Move & Going): Promise<{ aside: boolean }> {
     const operation = cannotRename(this, from, to);
     const source = this.#target(from, operation);
     const target = this.#target(to, operation);
     needOutside(from, to, operation);
     const changes = this.#directories.changes(operation);
-    const { aside } = how;
+    const { aside } = options;
     const done = async () => ({
       aside: aside !== undefined && (await isThere(changes, aside.path)),
     });
     const present = await this.stat(from);
     if (present === undefined) {
-      needExpected(how.source, undefined, operation);
+      needExpected(options.source, undefined, operation);
       if ((await this.stat(to)) !== undefined) return done();
       throw new WeirError("NotFound", `${operation}: there is no ${shown(from)}`);
     }
-    await this.#directories.makeParents(target.parent, operation, how);
+    await this.#directories.makeParents(target.parent, operation, options);
     const move = () =>
       this.#directories.changing(source.parent, operation, (sourceAnchor) =>
         this.#directories.changing(target.parent, operation, async (targetAnchor) => {
           const check = async () => {
             // rename(2) itself refuses to replace anything but an empty directory with a directory.
-            if (how.of === "directory") return;
-            await needEntry(sourceAnchor, source.name, how.source, operation);
-            await needEntry(targetAnchor, target.name, how.expected, operation);
+            if (options.of === "directory") return;
+            await needEntry(sourceAnchor, source.name, options.source, operation);
+            await needEntry(targetAnchor, target.name, options.expected, operation);
           };
-          needPermit(how, operation);
+          needPermit(options, operation);
           if (aside !== undefined) {
             await check();
             await keepAside(changes, { anchor: targetAnchor, name: target.name }, aside.path);
           }
-          // First what goes along: once the name has moved, nobody would look for it here any more.
+          // Move the retained previous version first: a retry after the rename would miss it.
           await moveReplaced([sourceAnchor, source.name], [targetAnchor, target.name]);
           await check();
-          needPermit(how, operation);
+          needPermit(options, operation);
           await rename(sourceAnchor.child(source.name), targetAnchor.child(target.name));
           await syncDirectory(targetAnchor);
           if (source.parent !== target.parent) await syncDirectory(sourceAnchor);
         }),
       );
-    // A directory that gets another parent is itself changed: its ".." is.
+    // Moving a directory updates its ".." entry, so the directory itself must be writable.
     if (present.kind === "directory") await this.#directories.changing(from, operation, move);
     else await move();
     return done();
   }
 
-  async mkdir(path: string, attributes?: UfsAttributes, going: Going = {}): Promise<void> {
+  async mkdir(path: string, attributes?: UfsAttributes, control: Going = {}): Promise<void> {
     const operation = cannot(this, "make directory", path);
     needLasting(path, operation);
     const { parent } = this.#target(path, operation);
-    await this.#directories.makeParents(parent, operation, going);
-    await this.#directories.make(path, operation, going);
-    if (attributes !== undefined) await this.setAttributes(path, attributes, going);
+    await this.#directories.makeParents(parent, operation, control);
+    await this.#directories.make(path, operation, control);
+    if (attributes !== undefined) await this.setAttributes(path, attributes, control);
   }
 
-  async symlink(path: string, target: string, going: LinkOptions = {}): Promise<void> {
+  async symlink(path: string, target: string, control: LinkOptions = {}): Promise<void> {
     const operation = cannot(this, "make symbolic link", path);
     needLasting(path, operation);
     const { parent, name } = this.#target(path, operation);
-    await this.#directories.makeParents(parent, operation, going);
+    await this.#directories.makeParents(parent, operation, control);
     await this.#directories.changing(parent, operation, async (anchor) => {
       const present = await entryOf(anchor, name);
       if (present?.target === target) return;
       const hidden = anchor.child(temporaryName());
       await symlink(Buffer.from(target, "latin1"), hidden);
       try {
-        await applyToLink(hidden, await lstat(hidden, { bigint: true }), going.attributes ?? {});
-        await publish(hidden, { anchor, name }, going, operation);
+        await applyToLink(hidden, await lstat(hidden, { bigint: true }), control.attributes ?? {});
+        await publish(hidden, { anchor, name }, control, operation);
       } catch (thrown) {
         await unlink(hidden).catch(() => undefined);
         throw thrown;
@@ -297,15 +295,15 @@ export class LocalFileSystem implements UnderFileSystem {
   async setAttributes(
     path: string,
     attributes: UfsAttributes,
-    going: Conditional = {},
+    control: Conditional = {},
   ): Promise<string | undefined> {
     const operation = cannot(this, "change attributes of", path);
     return this.#directories.at(path, operation, async (host) => {
       const itself = await openItself(host);
       try {
         const stat = await (itself?.handle.stat({ bigint: true }) ?? lstat(host, { bigint: true }));
-        needExpected(going.expected, fingerprintOf(stat), operation);
-        needPermit(going, operation);
+        needExpected(control.expected, fingerprintOf(stat), operation);
+        needPermit(control, operation);
         if (stat.isSymbolicLink()) await applyToLink(host, stat, attributes);
         else await applyToPath(itself?.path ?? host, stat, attributes);
         return fingerprintOf(

@@ -1,15 +1,13 @@
 /**
- * Changing directories that are ours and have no write bit for us, as trees from archives have: the owner's bits are
- * added for as long as somebody changes something in them, and the mode is restored after. Only for directories that the
- * process owns; for root, whom no mode holds up, nothing is done.
+ * Temporarily adds owner permissions to read-only directories that the process owns, such as those
+ * extracted from archives, so that their entries can be changed. Root does not need this.
  *
  * Invariants
- * 1. All changes of one directory that are in flight at a time share one addition, so that the mode restored is the one
- *    from before the first, and none of them loses the bits in its middle.
- * 2. A mode that somebody else set meanwhile is left alone.
+ * 1. Concurrent changes to a directory share one chmod. The last to finish restores the mode.
+ * 2. A mode that someone else set in the meantime is preserved.
  *
- * A process that dies in the middle leaves the owner's bits behind. Two processes that change one directory may take the
- * bits from each other: the later one fails with EACCES then, and is tried again by whoever asked.
+ * A crash leaves the added permissions in place. If two processes change one directory, one may
+ * restore the mode too early; the other then fails with EACCES and its caller retries.
  */
 import { chmod, stat } from "node:fs/promises";
 import type { Anchor } from "./anchor.ts";
@@ -17,7 +15,7 @@ import type { Anchor } from "./anchor.ts";
 const ownersBits = 0o700;
 const permissionBits = 0o7777;
 
-/** A directory whose mode is changed. */
+/** A directory with temporarily added permissions. */
 interface Opened {
   readonly before: number;
   readonly added: Promise<void>;
@@ -28,7 +26,7 @@ interface Opened {
 export class OwnedDirectories {
   readonly #opened = new Map<string, Opened>();
 
-  /** Runs `use` while the owner, if that is us, may change the directory. `path` tells directories apart. */
+  /** Runs `use` with full owner permissions on the directory, if the process owns it. */
   async changing<T>(path: string, anchor: Anchor, use: () => Promise<T>): Promise<T> {
     if (process.geteuid?.() === 0) return use();
     for (;;) {
@@ -68,19 +66,19 @@ export class OwnedDirectories {
   }
 }
 
-/** The mode of a directory that is ours and lacks a bit for us. */
+/** Returns the directory's mode if the process owns it but lacks an owner permission. */
 async function lackingMode(anchor: Anchor): Promise<number | undefined> {
   const { uid, mode } = await stat(anchor.self);
   const lacks = uid === process.geteuid?.() && (mode & ownersBits) !== ownersBits;
   return lacks ? mode & permissionBits : undefined;
 }
 
-/** What was done is done, whether its directory is still there or not. */
+/** Restores the mode. Ignores errors, because the change itself has already finished. */
 async function restore(anchor: Anchor, before: number): Promise<void> {
   try {
     const { mode } = await stat(anchor.self);
     if ((mode & permissionBits) === (before | ownersBits)) await chmod(anchor.self, before);
   } catch {
-    // Removed or given away meanwhile.
+    // The directory was deleted or changed owner.
   }
 }

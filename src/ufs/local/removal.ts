@@ -1,9 +1,10 @@
 /**
- * Taking names out of a local directory, for good or aside, where the bytes stay readable.
+ * Deletes local files and directories. A file can instead be moved to a hidden directory, where it
+ * stays readable for clients that have it open.
  *
  * Invariants
- * 1. What is asked for a file never takes a directory, and the other way round.
- * 2. `removeEmpty` takes nothing that somebody put into the directory.
+ * 1. Deleting a file never deletes a directory, and vice versa.
+ * 2. `removeEmpty` never deletes a user's files.
  */
 import { link, lstat, mkdir, opendir, rename, rmdir, unlink } from "node:fs/promises";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -15,14 +16,22 @@ import { isOf } from "./stat.ts";
 import { splitPath } from "../paths.ts";
 import type { FileEnd, Going, Removal } from "../types.ts";
 
-/** Names of a directory that are taken out before it is read on. */
+/** Maximum number of hidden names collected in one directory scan. */
 const namesAtOnce = 1000;
-/** rename(2) and link(2), where the file system or its owner does not let us put the file aside. */
-const noAside = new Set(["EACCES", "EPERM", "EROFS", "EXDEV", "EMLINK", "ENOTSUP", "EOPNOTSUPP"]);
+/** Errors of rename(2) and link(2) which mean that the file cannot be retained. */
+const cannotRetainCodes = new Set([
+  "EACCES",
+  "EPERM",
+  "EROFS",
+  "EXDEV",
+  "EMLINK",
+  "ENOTSUP",
+  "EOPNOTSUPP",
+]);
 
-/** What a local store lends for its changes. */
+/** The directory operations that the delete functions need. */
 export interface LocalChanges {
-  /** Runs `use` on the opened directory, which it may change. */
+  /** Runs `use` on the open, writable directory. */
   changing<T>(path: string, use: (anchor: Anchor) => Promise<T>): Promise<T>;
   readonly sync: (anchor: Anchor) => Promise<void>;
   readonly operation: string;
@@ -30,24 +39,24 @@ export interface LocalChanges {
 
 type FileRemoval = Extract<Removal, { of: "file" }> & Going;
 
-/** Takes the file's name out. A directory, or a file with another fingerprint, is not what was to be removed: it stays. */
+/** Deletes a file. Leaves a directory, or a file with a different fingerprint, in place. */
 export async function removeFile(
-  at: LocalChanges,
+  changes: LocalChanges,
   path: string,
   what: FileRemoval,
 ): Promise<FileEnd> {
   const { parent, name } = splitPath(path);
   const { aside, fingerprint } = what;
-  const keep = aside && ((put: PutAway) => putAside(at, aside.path, put));
+  const keep = aside && ((put: PutAway) => putAside(changes, aside.path, put));
   let changed: Pick<FileEnd, "isChanged"> = {};
   await whereThere(async () => {
-    await at.changing(parent, async (anchor) => {
-      const isOut = await takeOut({ anchor, name, fingerprint, keep }, what, at.operation);
-      if (isOut) await at.sync(anchor);
+    await changes.changing(parent, async (anchor) => {
+      const isRemoved = await takeOut({ anchor, name, fingerprint, keep }, what, changes.operation);
+      if (isRemoved) await changes.sync(anchor);
       else if (fingerprint !== undefined) changed = { isChanged: true };
     });
   });
-  return { aside: aside !== undefined && (await isThere(at, aside.path)), ...changed };
+  return { aside: aside !== undefined && (await isThere(changes, aside.path)), ...changed };
 }
 
 /** Moves a file to a host path. */
@@ -57,14 +66,14 @@ interface Named {
   readonly anchor: Anchor;
   readonly name: string;
   readonly fingerprint: string | undefined;
-  /** Has the file moved to where its bytes stay readable; false: that cannot be. */
+  /** Moves the file to the directory of unlinked files. Returns false if that is impossible. */
   readonly keep: ((put: PutAway) => Promise<boolean>) | undefined;
 }
 
-/** False: it is not what was to be removed, and stays. */
+/** Unlinks or retains a file. Returns false for a directory or a different fingerprint. */
 export async function takeOut(
   { anchor, name, fingerprint, keep }: Named,
-  going: Going,
+  control: Going,
   operation: string,
 ): Promise<boolean> {
   const host = anchor.child(name);
@@ -73,45 +82,45 @@ export async function takeOut(
   if (stat.isDirectory() || isOther) return false;
   const isUnchanged = async () =>
     fingerprint === undefined || isOf(fingerprint, await lstat(host, { bigint: true }));
-  let isOut = false;
-  needPermit(going, operation);
+  let isRemoved = false;
+  needPermit(control, operation);
   await dropReplaced(anchor, name, undefined);
-  // Much may have happened by now: it is asked anew right before the name goes.
+  // Check again right before the unlink, because the file may have changed.
   const take = async (step: () => Promise<void>) => {
-    isOut = await isUnchanged();
-    needPermit(going, operation);
-    if (isOut) await step();
+    isRemoved = await isUnchanged();
+    needPermit(control, operation);
+    if (isRemoved) await step();
   };
   const put = (kept: Buffer) => take(() => rename(host, kept));
   const isAside = keep !== undefined && stat.isFile() && (await keep(put));
   if (!isAside) await take(() => unlink(host));
-  return isOut;
+  return isRemoved;
 }
 
 /**
- * Before a rename replaces the file `name`: gives it a second name aside, so that at no time it has none. A crash in
- * between leaves it under both.
+ * Retains a file that a rename is about to replace. Uses a hard link so that the name never
+ * disappears. A crash leaves both links.
  */
 export async function keepAside(
-  at: LocalChanges,
+  changes: LocalChanges,
   from: { readonly anchor: Anchor; readonly name: string },
   asidePath: string,
 ): Promise<void> {
   const host = from.anchor.child(from.name);
   const stat = await lstatIfAny(host);
   if (stat?.isFile() !== true) return;
-  await putAside(at, asidePath, async (kept) => {
+  await putAside(changes, asidePath, async (kept) => {
     await link(host, kept).catch((thrown: unknown) => {
-      // It was put there before a crash.
+      // EEXIST means that an earlier attempt created the link.
       if ((thrown as NodeJS.ErrnoException).code !== "EEXIST") throw thrown;
     });
   });
 }
 
-export async function isThere(at: LocalChanges, path: string): Promise<boolean> {
+export async function isThere(changes: LocalChanges, path: string): Promise<boolean> {
   const { parent, name } = splitPath(path);
   try {
-    return await at.changing(
+    return await changes.changing(
       parent,
       async (anchor) => (await lstatIfAny(anchor.child(name))) !== undefined,
     );
@@ -121,26 +130,26 @@ export async function isThere(at: LocalChanges, path: string): Promise<boolean> 
   }
 }
 
-/** False where the file cannot be put aside: who reads it then is told that it is gone. */
-async function putAside(at: LocalChanges, path: string, put: PutAway): Promise<boolean> {
+/** Retains a file. Returns false if that is impossible; readers then find the file missing. */
+async function putAside(changes: LocalChanges, path: string, put: PutAway): Promise<boolean> {
   const { parent, name } = splitPath(path);
   return whereAllowed(async () => {
-    await makeShelf(at, parent);
-    await at.changing(parent, async (anchor) => {
+    await createUnlinkedDirectory(changes, parent);
+    await changes.changing(parent, async (anchor) => {
       await put(anchor.child(name));
-      await at.sync(anchor);
+      await changes.sync(anchor);
     });
   });
 }
 
-/** Makes the directory aside; false: the store does not let us. */
-export function hasShelf(at: LocalChanges, path: string): Promise<boolean> {
-  return whereAllowed(() => makeShelf(at, path));
+/** Creates the directory of unlinked files. Returns false if the file system forbids it. */
+export function hasShelf(changes: LocalChanges, path: string): Promise<boolean> {
+  return whereAllowed(() => createUnlinkedDirectory(changes, path));
 }
 
-async function makeShelf(at: LocalChanges, path: string): Promise<void> {
-  await at.changing("", async (root) => {
-    // Bytes that were deleted are shown to nobody but us.
+async function createUnlinkedDirectory(changes: LocalChanges, path: string): Promise<void> {
+  await changes.changing("", async (root) => {
+    // Only Weir's own user may read deleted data.
     await mkdir(root.child(path), 0o700).catch((thrown: unknown) => {
       if ((thrown as NodeJS.ErrnoException).code !== "EEXIST") throw thrown;
     });
@@ -152,7 +161,7 @@ export async function whereAllowed(change: () => Promise<void>): Promise<boolean
     await change();
     return true;
   } catch (thrown) {
-    if (noAside.has(systemCode(thrown) ?? "")) return false;
+    if (cannotRetainCodes.has(systemCode(thrown) ?? "")) return false;
     throw thrown;
   }
 }
@@ -162,43 +171,47 @@ export function systemCode(thrown: unknown): string | undefined {
   return (thrown as NodeJS.ErrnoException | undefined)?.code;
 }
 
-/** Removes the directory if nothing lies in it but what is ours and hidden. */
-export async function removeEmpty(at: LocalChanges, path: string, going: Going): Promise<void> {
+/** Deletes the directory if it contains only Weir's hidden files. */
+export async function removeEmpty(
+  changes: LocalChanges,
+  path: string,
+  control: Going,
+): Promise<void> {
   await whereThere(async () => {
     const { parent, name } = splitPath(path);
-    const { names, hidden } = await namesIn(at, path, 1);
+    const { names, hidden } = await namesIn(changes, path, 1);
     if (names.length > 0) return;
-    await at.changing(path, async (anchor) => {
+    await changes.changing(path, async (anchor) => {
       for (const each of hidden) {
-        needPermit(going, at.operation);
+        needPermit(control, changes.operation);
         await unlink(anchor.child(each));
       }
     });
-    await removeDirectory(at, { parent, name }, going).catch((thrown: unknown) => {
+    await removeDirectory(changes, { parent, name }, control).catch((thrown: unknown) => {
       if (!hasCode(thrown, "NotEmpty")) throw thrown;
     });
   });
 }
 
 async function removeDirectory(
-  at: LocalChanges,
+  changes: LocalChanges,
   { parent, name }: { parent: string; name: string },
-  going: Going,
+  control: Going,
 ): Promise<void> {
-  await at.changing(parent, async (anchor) => {
-    needPermit(going, at.operation);
+  await changes.changing(parent, async (anchor) => {
+    needPermit(control, changes.operation);
     await rmdir(anchor.child(name));
-    await at.sync(anchor);
+    await changes.sync(anchor);
   });
 }
 
-/** At most `limit` names of a directory, and of those the hidden ones apart. */
+/** Returns up to `limit` visible names of a directory, and the hidden names seen meanwhile. */
 async function namesIn(
-  at: LocalChanges,
+  changes: LocalChanges,
   path: string,
   limit: number,
 ): Promise<{ names: string[]; hidden: string[] }> {
-  return at.changing(path, async (anchor) => {
+  return changes.changing(path, async (anchor) => {
     const names: string[] = [];
     const hidden: string[] = [];
     const directory = await opendir(anchor.self.toString("latin1"), {

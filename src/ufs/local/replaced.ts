@@ -1,63 +1,63 @@
 /**
- * What a write replaced, kept under a hidden name beside it: a file that is written anew from parts of its own old content
- * must find that again, if the write was done and nobody learnt of it. A hard link costs nothing, and leaves the
- * fingerprint as it is.
+ * Retains the previous version of an overwritten file as a hidden hard link. A write may read parts
+ * of the old content, so its retry after a lost response needs that content again.
  *
  * Invariants
- * 1. One replaced file per name is kept: the one that the last write which asked for it was to keep.
- * 2. It moves and goes with its name. What is left by a crash goes with the next write of that name, or by its age.
+ * 1. At most one previous version is retained per name: the one most recently requested.
+ * 2. It is renamed and deleted with its file. After a crash it is deleted by the next write to that
+ *    name, or once it is old.
  *
- * Where the file system makes no hard links of the file (none at all, or none to what others own), nothing is kept, and
- * the write goes on: only that a repetition after a lost answer fails with `Stale` then, for as long as it is tried.
+ * If the file cannot be hard-linked, the write proceeds without retaining it. A retry after a lost
+ * response then keeps failing with `Stale`.
  */
 import { type FileHandle, link, lstat, rename, unlink } from "node:fs/promises";
 import type { Anchor } from "./anchor.ts";
 import { isOf } from "./stat.ts";
 import { replacedName, replacedPrefix } from "../paths.ts";
 
-/** link(2), where there are no hard links or not of this file. */
+/** Errors of link(2) which mean that the file cannot be hard-linked. */
 const noLink = new Set(["EPERM", "EACCES", "EMLINK", "ENOTSUP", "EOPNOTSUPP", "ENOSYS", "EXDEV"]);
 
-/** Whether a host path is that of something kept here. */
+/** Returns whether a host path names a retained previous version. */
 export function isReplaced(path: Buffer): boolean {
   return path.subarray(path.lastIndexOf("/") + 1).includes(replacedPrefix);
 }
 
-/** Before `name` is replaced: keeps it if it is `wanted`; what is kept already stays if a repetition needs it. */
+/** Retains `name` if it has fingerprint `wanted`. A retry leaves the retained version alone. */
 export async function keepReplaced(
   anchor: Anchor,
   name: string,
   wanted: string | undefined,
 ): Promise<void> {
-  if (wanted !== undefined && !(await hasPrint(anchor.child(name), wanted))) return;
-  const kept = anchor.child(replacedName(name));
-  await whereThere(unlink(kept));
+  if (wanted !== undefined && !(await hasFingerprint(anchor.child(name), wanted))) return;
+  const retained = anchor.child(replacedName(name));
+  await ignoreMissing(unlink(retained));
   if (wanted === undefined) return;
-  await link(anchor.child(name), kept).catch((thrown: unknown) => {
+  await link(anchor.child(name), retained).catch((thrown: unknown) => {
     if (!noLink.has((thrown as NodeJS.ErrnoException).code ?? "")) throw thrown;
   });
 }
 
-/** Lets go of what is kept for the name, if it is `wanted`; undefined: whatever it is. */
+/** Deletes the retained version if it has fingerprint `wanted`, or if `wanted` is undefined. */
 export async function dropReplaced(
   anchor: Anchor,
   name: string,
   wanted: string | undefined,
 ): Promise<void> {
-  const kept = anchor.child(replacedName(name));
-  if (wanted !== undefined && !(await hasPrint(kept, wanted))) return;
-  await whereThere(unlink(kept));
+  const retained = anchor.child(replacedName(name));
+  if (wanted !== undefined && !(await hasFingerprint(retained, wanted))) return;
+  await ignoreMissing(unlink(retained));
 }
 
-/** What is kept for a name goes to its next one. */
+/** Moves the retained version along with its renamed file. */
 export async function moveReplaced(
   [from, name]: readonly [Anchor, string],
   [to, nextName]: readonly [Anchor, string],
 ): Promise<void> {
-  await whereThere(rename(from.child(replacedName(name)), to.child(replacedName(nextName))));
+  await ignoreMissing(rename(from.child(replacedName(name)), to.child(replacedName(nextName))));
 }
 
-/** Opens the file, or what it replaced if that is `wanted` and the file is not. */
+/** Opens the file, or its previous version if only that has the fingerprint `wanted`. */
 export async function openVersion(
   anchor: Anchor,
   name: string,
@@ -65,17 +65,17 @@ export async function openVersion(
   open: (host: Buffer) => Promise<FileHandle>,
 ): Promise<FileHandle> {
   const host = anchor.child(name);
-  if (await hasPrint(host, wanted)) return open(host);
-  const kept = anchor.child(replacedName(name));
-  return open((await hasPrint(kept, wanted)) ? kept : host);
+  if (await hasFingerprint(host, wanted)) return open(host);
+  const retained = anchor.child(replacedName(name));
+  return open((await hasFingerprint(retained, wanted)) ? retained : host);
 }
 
-async function hasPrint(host: Buffer, wanted: string): Promise<boolean> {
-  const stat = await whereThere(lstat(host, { bigint: true }));
+async function hasFingerprint(host: Buffer, wanted: string): Promise<boolean> {
+  const stat = await ignoreMissing(lstat(host, { bigint: true }));
   return stat?.isFile() === true && isOf(wanted, stat);
 }
 
-async function whereThere<T>(change: Promise<T>): Promise<T | undefined> {
+async function ignoreMissing<T>(change: Promise<T>): Promise<T | undefined> {
   return change.catch((thrown: unknown) => {
     if ((thrown as NodeJS.ErrnoException).code === "ENOENT") return undefined;
     throw thrown;

@@ -1,10 +1,10 @@
-/** What lstat(2) says of a local file, as a store says it. */
+/** Converts lstat(2) results to UFS statuses and fingerprints. */
 import type { BigIntStats } from "node:fs";
 import { lstat, readlink } from "node:fs/promises";
 import type { Anchor } from "./anchor.ts";
 import type { UfsStat, UfsTimestamp } from "../types.ts";
 
-/** A name in an opened directory; undefined when it is not there. */
+/** Returns the status of an entry in an open directory, or undefined if it is missing. */
 export async function entryOf(anchor: Anchor, name: string): Promise<UfsStat | undefined> {
   const host = anchor.child(name);
   try {
@@ -12,7 +12,7 @@ export async function entryOf(anchor: Anchor, name: string): Promise<UfsStat | u
     const target = stat.isSymbolicLink() ? await readlink(host, { encoding: "latin1" }) : undefined;
     return toStat(stat, target);
   } catch (thrown) {
-    // Gone, or replaced by something else, since the directory was read.
+    // The entry was deleted or replaced after the directory was read.
     const code = (thrown as NodeJS.ErrnoException).code;
     if (code === "ENOENT" || code === "EINVAL") return undefined;
     throw thrown;
@@ -45,15 +45,15 @@ function kindOf(stat: BigIntStats): UfsStat["kind"] {
 }
 
 /**
- * What tells one content from another: size, mtime, inode and birth, since the number of an inode is given away again. And
- * the time of the last change of status, which nobody can set back: a file that was written in place and got its old mtime
- * again is found by it, when names are compared. Reading does not look at that part (`isOf`): a chmod changes no byte.
+ * Returns a fingerprint of size, mtime, inode number, birth time (inode numbers are reused) and
+ * ctime. The ctime lets metadata sync detect a write whose mtime was set back. Reads ignore the
+ * ctime, because a chmod changes no content.
  */
 export function fingerprintOf(stat: BigIntStats): string {
   return `${stat.size}-${stat.mtimeNs}-${stat.ino}-${stat.birthtimeNs}-${stat.ctimeNs}`;
 }
 
-/** Whether a file has the content of a fingerprint. */
+/** Returns whether a file matches a fingerprint, ignoring ctime. */
 export function isOf(fingerprint: string, stat: BigIntStats): boolean {
   const parts = fingerprint.split("-");
   const now = fingerprintOf(stat).split("-");
@@ -62,7 +62,7 @@ export function isOf(fingerprint: string, stat: BigIntStats): boolean {
 
 const withChangeTime = /^((?:[a-z0-9-]+:)?-?\d+(?:--?\d+){3})--?\d+$/;
 
-/** The part of a fingerprint that says which content it is: all but the time of change, of those that have one. */
+/** Returns the fingerprint without its ctime, if it has one. */
 export function contentPart(fingerprint: string): string {
   return withChangeTime.exec(fingerprint)?.[1] ?? fingerprint;
 }

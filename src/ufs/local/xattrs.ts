@@ -12,7 +12,7 @@ import type { PortableProperties } from "../types.ts";
 const maxBytes = 65_536;
 const aclName = "system.posix_acl_access";
 const objectName = "user.weir.object";
-/** These vouch for the old content; the kernel drops or recomputes them on a write too. */
+/** These attributes apply only to the old content. The kernel also resets them on a write. */
 const contentBound = new Set(["security.capability", "security.ima", "security.evm"]);
 
 const strings = z.record(z.string(), z.string().regex(/^\P{Cc}*$/u)).optional();
@@ -69,7 +69,7 @@ export async function applyProperties(
     return;
   }
   for (const [name, value] of xattrs) if (name !== aclName) await set(name, value);
-  // Last, because the ACL may take away the write permission that the others need.
+  // Set the ACL last: it may revoke the permission needed to set the other attributes.
   const acl = xattrs.get(aclName);
   // The new file may have inherited an ACL from its directory that the old one did not have.
   await (acl === undefined ? system.remove(fd, terminated(aclName)) : set(aclName, acl));

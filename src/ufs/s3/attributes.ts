@@ -8,15 +8,15 @@ import { toMetadata } from "./keys.ts";
 import type { Going, UfsAttributes } from "../types.ts";
 
 /**
- * Sets the given attributes and keeps everything else. Returns the new fingerprint; the object stays
- * known by its former one too.
- * @throws WeirError `Conflict` or `Stale` when the object was replaced after it was seen
+ * Sets the given attributes and preserves all other properties. Returns the new fingerprint; the
+ * previous one remains valid as an alias.
+ * @throws WeirError `Conflict` or `Stale` if the object was replaced after its HEAD
  */
 export async function setObjectAttributes(
   bucket: Bucket,
   seen: Seen,
   attributes: UfsAttributes,
-  going: Going,
+  control: Going,
   operation: string,
 ): Promise<string | undefined> {
   const { key, head } = seen;
@@ -27,21 +27,21 @@ export async function setObjectAttributes(
     formerOf(bucket, seen, operation),
   ]);
   const former = [...noted, printOf(head)];
-  // Only the MD5 of an object uploaded in one piece and without KMS is sure to survive a copy.
+  // A copy is only sure to preserve the ETag of a single-part upload without KMS.
   const usesKms = [head.ServerSideEncryption, bucket.options.sse].some((s) => s?.includes("kms"));
   const keepsEtag = /^[0-9a-f]{32}$/.test(printOf(head)) && !usesKms;
-  const announced = keepsEtag ? {} : await announceReplica(bucket, seen, former, going, operation);
+  const announced = keepsEtag ? {} : await announceReplica(bucket, seen, former, control, operation);
   const Metadata = { ...withMtime(head, properties.Metadata), ...wanted, ...announced };
-  needPermit(going, operation);
+  needPermit(control, operation);
   const now = await bucket.copy(
     key,
     key,
     head,
     operation,
     { ...properties, Metadata },
-    { ...going, expected: printOf(head) },
+    { ...control, expected: printOf(head) },
   );
   if (keepsEtag && now === printOf(head)) return now;
-  await noteFormer(bucket, key, { former, now, wasAnnounced: !keepsEtag }, going, operation);
+  await noteFormer(bucket, key, { former, now, wasAnnounced: !keepsEtag }, control, operation);
   return now;
 }

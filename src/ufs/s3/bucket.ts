@@ -1,6 +1,6 @@
 /**
- * The requests that are made to one bucket, by key. What fails is a WeirError that begins with `operation`; what is no object is
- * undefined.
+ * Key-level requests to one S3 bucket. Failures are WeirErrors prefixed with `operation`. A missing
+ * object is returned as undefined.
  */
 import type { Readable } from "node:stream";
 import { isDeepStrictEqual } from "node:util";
@@ -39,11 +39,11 @@ import { partBytesOf, smallestPartBytes, upload } from "./upload.ts";
 import { UploadMemory } from "./upload-memory.ts";
 import type { Conditional, Going, ReadOptions, WriteOptions } from "../types.ts";
 
-/** The most that a store lists or deletes at once. */
+/** Maximum number of keys per list or delete request. */
 export const pageLimit = 1000;
-/** CopyObject takes no larger source. */
+/** Maximum source size for CopyObject. */
 const maxCopyBytes = 5 * 1024 ** 3;
-/** For all buckets. */
+/** Upload memory budget shared by all buckets. */
 const uploadMemory = new UploadMemory();
 
 export interface KeyRange {
@@ -113,7 +113,7 @@ export class Bucket {
     }
   }
 
-  /** Undefined: nothing lies in the range. `length` is what will come, at most what was asked. Fails as the client does. */
+  /** Starts a ranged GET. Returns undefined past the end of the object. Throws raw SDK errors. */
   async get(
     key: string,
     { offset, length, fingerprint, signal }: ReadOptions,
@@ -123,7 +123,7 @@ export class Bucket {
     const range = `bytes=${offset}-${offset + length - 1}`;
     const etag = conditionOf(fingerprint);
     const ifMatch = etag === undefined ? undefined : `"${etag}"`;
-    // Where the etag tells nothing, more of the answer is looked at.
+    // Without a usable ETag, the fingerprint needs headers that the fast path does not return.
     const isQuick = fingerprint === undefined || etag !== undefined;
     try {
       const found = isQuick
@@ -132,7 +132,7 @@ export class Bucket {
       if (found !== undefined) {
         return { chunks: found.body, length: found.length, fingerprint: fingerprintOf(found.etag) };
       }
-      const answer = await this.#client.send(
+      const response = await this.#client.send(
         new this.#sdk.GetObjectCommand({
           Bucket: this.#name,
           Key: key,
@@ -141,14 +141,17 @@ export class Bucket {
         }),
         signal === undefined ? {} : { abortSignal: signal },
       );
-      const body = answer.Body as unknown as Readable;
-      const all = Number(answer.ContentRange?.split("/")[1] ?? answer.ContentLength);
-      const print = printOf({ ...answer, ContentLength: all });
+      const body = response.Body as unknown as Readable;
+      const all = Number(response.ContentRange?.split("/")[1] ?? response.ContentLength);
+      const print = printOf({ ...response, ContentLength: all });
       if (!isQuick && !isOf(print, fingerprint)) {
         body.destroy();
-        throw new WeirError("Stale", `Cannot read "${key}": it is ${print}, wanted ${fingerprint}`);
+        throw new WeirError(
+          "Stale",
+          `Cannot read "${key}": it has fingerprint ${print}, expected ${fingerprint}`,
+        );
       }
-      return { chunks: body, length: answer.ContentLength ?? 0, fingerprint: print };
+      return { chunks: body, length: response.ContentLength ?? 0, fingerprint: print };
     } catch (thrown) {
       const status = (thrown as { $metadata?: { httpStatusCode?: number } }).$metadata;
       if (status?.httpStatusCode === 416) return undefined;
@@ -156,7 +159,7 @@ export class Bucket {
     }
   }
 
-  /** Puts a stream into one object; resolves with its fingerprint. */
+  /** Uploads a stream as one object and returns its fingerprint. */
   async put(
     key: string,
     source: AsyncIterable<Uint8Array>,
@@ -166,8 +169,8 @@ export class Bucket {
   ): Promise<string> {
     const { size, properties, signal, permit, aside } = options;
     const [sdk, client, bucket] = [this.#sdk, this.#client, this.#name];
-    const look = () => this.#look(key, { signal }, operation);
-    const check = () => this.#look(key, options, operation);
+    const look = () => this.#checkedEtag(key, { signal }, operation);
+    const check = () => this.#checkedEtag(key, options, operation);
     const target = {
       ...{ sdk, client, bucket, key, properties, size, signal, permit, aside, look, operation },
       check,
@@ -178,12 +181,12 @@ export class Bucket {
     const etag = await this.#run(operation, signal, () => upload(target, source));
     if (size > smallestPartBytes) await this.properties.restoreTags(key, properties, operation);
     if (isTelling(etag)) return fingerprintOf(etag!);
-    // Ceph's gateway does not say it at the end of an upload in parts.
+    // Ceph's gateway omits the ETag when it completes a multipart upload.
     return printOf(await this.head(key, operation));
   }
 
-  /** The etag at a key, undefined if there is none. @throws WeirError `Conflict` */
-  async #look(
+  /** Checks the precondition and returns the key's ETag, if any. @throws WeirError `Conflict` */
+  async #checkedEtag(
     key: string,
     { expected, signal }: Conditional,
     operation: string,
@@ -199,20 +202,20 @@ export class Bucket {
   #copyGuard(
     { source, target }: { readonly source: string; readonly target: string },
     head: HeadObjectCommandOutput,
-    how: Conditional,
+    options: Conditional,
     operation: string,
   ): Guard {
-    if (how.expected === undefined) return (send) => send({});
-    // A refusal does not say whether the source or the target has changed.
+    if (options.expected === undefined) return (send) => send({});
+    // A failed precondition does not reveal whether the source or the target changed.
     const look = async () => {
       const [now, etag] = await Promise.all([
         this.head(source, operation),
-        this.#look(target, how, operation),
+        this.#checkedEtag(target, options, operation),
       ]);
       if (now !== undefined && printOf(now) === printOf(head)) return etag;
       throw new WeirError("Stale", `${operation}: "${source}" has changed`);
     };
-    return (send) => this.#copyFence.put({ ...how, look, operation }, send);
+    return (send) => this.#copyFence.put({ ...options, look, operation }, send);
   }
 
   async putEmpty(key: string, metadata: Record<string, string>, operation: string): Promise<void> {
@@ -223,9 +226,9 @@ export class Bucket {
   }
 
   /**
-   * Copies an object within the bucket; `head` is what it was when it was looked at. Resolves with the fingerprint of the copy,
-   * which is mostly the same where the object came from here; undefined where that is not said, and something else lies there
-   * already. `given`: properties to use instead of its own.
+   * Copies the object version described by `head` within the bucket. `given` overrides its
+   * properties. Returns the copy's fingerprint, or undefined if the server reported none and the
+   * target has already been replaced.
    */
   async copy(
     source: string,
@@ -233,7 +236,7 @@ export class Bucket {
     head: HeadObjectCommandOutput,
     operation: string,
     given?: ObjectProperties,
-    how: Conditional = {},
+    options: Conditional = {},
   ): Promise<string | undefined> {
     const own = given ?? (await this.properties.of({ key: source, head }, operation));
     const properties = this.options.attributes
@@ -242,7 +245,7 @@ export class Bucket {
     const size = head.ContentLength ?? 0;
     const etag = fingerprintOf(head.ETag ?? "");
     const partBytes = partBytesOf(size);
-    // The etag of an upload in parts depends on their sizes: it is kept only by copying part by part.
+    // A multipart ETag depends on the part sizes, so only a multipart copy preserves it.
     const uploadedByParts =
       size > smallestPartBytes && etag.endsWith(`-${Math.ceil(size / partBytes)}`);
     const to = { Bucket: this.#name, Key: target };
@@ -250,24 +253,24 @@ export class Bucket {
       CopySource: copySource(this.#name, source),
       CopySourceIfMatch: isTelling(etag) ? `"${etag}"` : undefined,
     };
-    const guard = this.#copyGuard({ source, target }, head, how, operation);
+    const guard = this.#copyGuard({ source, target }, head, options, operation);
     const copied = await this.#run(operation, undefined, async () => {
       if (uploadedByParts || size > maxCopyBytes) {
-        const of = { size, partBytes, uploads: this.#uploads, guard };
-        return copyParts(this.#sdk, this.#client, to, from, { ...of, properties });
+        const multipart = { size, partBytes, uploads: this.#uploads, guard };
+        return copyParts(this.#sdk, this.#client, to, from, { ...multipart, properties });
       }
       const copy = { ...properties, ...to, ...from, ...copyDirectives(head, own) };
-      const answer = await guard((condition) =>
+      const response = await guard((condition) =>
         this.#client.send(new this.#sdk.CopyObjectCommand({ ...copy, ...condition })),
       );
-      return answer.CopyObjectResult?.ETag;
+      return response.CopyObjectResult?.ETag;
     }).catch((thrown: unknown) => {
-      // Ceph cannot copy encrypted objects, so their bytes have to pass through here.
+      // Ceph cannot copy encrypted objects, so download and upload them instead.
       if (!hasCode(thrown, "NotSupported")) throw thrown;
       return this.put(
         target,
         this.#contentOf(source, head),
-        { ...how, size, properties },
+        { ...options, size, properties },
         operation,
       );
     });
@@ -277,7 +280,7 @@ export class Bucket {
     return made?.ContentLength === size ? printOf(made) : undefined;
   }
 
-  /** With a fingerprint, only an object that has it is deleted, where the store knows such a condition. */
+  /** Deletes an object, conditionally on `fingerprint` if the server supports that. */
   async delete(key: string, operation: string, fingerprint?: string): Promise<void> {
     const object = { Bucket: this.#name, Key: key, IfMatch: conditionOf(fingerprint) };
     try {
@@ -290,47 +293,44 @@ export class Bucket {
     }
   }
 
-  /** As `delete`, but compares first: time has passed, and the server may ignore the condition. */
+  /** Like `delete`, but checks the fingerprint first in case the server ignores conditions. */
   async deleteUnchanged(
     key: string,
     fingerprint: string,
-    going: Going,
+    control: Going,
     operation: string,
   ): Promise<void> {
     const head = await this.head(key, operation);
-    needPermit(going, operation);
+    needPermit(control, operation);
     if (head !== undefined && printOf(head) === fingerprint)
       await this.delete(key, operation, fingerprint);
   }
 
-  /** Deletes all keys below one, a page at a time. */
-  async deleteBelow(key: string, going: Going, operation: string): Promise<void> {
+  /** Deletes all objects under a directory key, page by page. */
+  async deleteBelow(key: string, control: Going, operation: string): Promise<void> {
     for await (const page of this.pagesBelow(key, operation))
-      await this.deleteAll(page, going, operation);
+      await this.deleteAll(page, control, operation);
   }
 
-  /** Deletes as many as a page has at most, with one request. */
+  /** Deletes up to `pageLimit` objects in one request. */
   async deleteAll(
     objects: readonly ListedObject[],
-    going: Going,
+    control: Going,
     operation: string,
   ): Promise<void> {
-    const [refusal] = await this.deleteMany(objects, going, operation);
-    if (refusal !== undefined) throw refusal.error;
+    const [failure] = await this.deleteMany(objects, control, operation);
+    if (failure !== undefined) throw failure.error;
   }
 
-  /**
-   * As `deleteAll`; resolves with what the store refuses. With a fingerprint, only an object that has it is deleted, where the store
-   * knows such a condition.
-   */
+  /** Like `deleteAll`, but returns per-key errors. Fingerprints are conditions, as in `delete`. */
   async deleteMany(
     objects: readonly { readonly key: string; readonly fingerprint?: string | undefined }[],
-    going: Going,
+    control: Going,
     operation: string,
   ): Promise<readonly { readonly key: string; readonly error: WeirError }[]> {
     if (objects.length === 0) return [];
-    needPermit(going, operation);
-    const answer = await this.#run(operation, undefined, () =>
+    needPermit(control, operation);
+    const response = await this.#run(operation, undefined, () =>
       this.#client.send(
         new this.#sdk.DeleteObjectsCommand({
           Bucket: this.#name,
@@ -346,18 +346,18 @@ export class Bucket {
       if (hasCode(thrown, "PermissionDenied", "NotSupported")) return undefined;
       throw thrown;
     });
-    // Ceph refuses the batch to credentials that may delete only below a prefix.
-    if (answer === undefined) {
-      const refusals = await inParallel(objects, ({ key, fingerprint }) => {
-        needPermit(going, operation);
+    // Ceph rejects batch deletes if the credentials are restricted to a prefix.
+    if (response === undefined) {
+      const failures = await inParallel(objects, ({ key, fingerprint }) => {
+        needPermit(control, operation);
         return this.delete(key, operation, fingerprint).then(
           () => [],
           (thrown: unknown) => [{ key, error: s3Error(thrown, operation) }],
         );
       });
-      return refusals.flat();
+      return failures.flat();
     }
-    return (answer.Errors ?? []).map(({ Key: key = "", Code: name, Message: message = "" }) => {
+    return (response.Errors ?? []).map(({ Key: key = "", Code: name, Message: message = "" }) => {
       return { key, error: s3Error({ name, message: `${key}: ${message}` }, operation) };
     });
   }
@@ -386,12 +386,12 @@ export class Bucket {
     return page.keys.length > 0;
   }
 
-  /** Whether there is an object below the key. */
+  /** Returns whether any object exists under the directory key. */
   hasBelow(key: string, operation: string, signal?: AbortSignal): Promise<boolean> {
     return this.hasPrefix(below(key), operation, signal);
   }
 
-  /** All objects below a key, in pages. */
+  /** Yields all objects under a directory key, page by page. */
   async *pagesBelow(key: string, operation: string): AsyncIterable<readonly ListedObject[]> {
     let startAfter: string | undefined;
     do {
@@ -421,10 +421,11 @@ export class Bucket {
   }
 }
 
-/** Whether one object is as good as a copy of the other: what a copy would make anew, bytes and attributes, is there. */
-export function isCopy(present: HeadObjectCommandOutput, of: HeadObjectCommandOutput): boolean {
-  const isSame = isTelling(of.ETag) && present.ETag === of.ETag;
+/** Returns whether two objects have the same content and metadata, so that no copy is needed. */
+export function isCopy(present: HeadObjectCommandOutput, source: HeadObjectCommandOutput): boolean {
+  const isSame = isTelling(source.ETag) && present.ETag === source.ETag;
   return (
-    isSame && [of.Metadata, withMtime(of)].some((each) => isDeepStrictEqual(present.Metadata, each))
+    isSame &&
+    [source.Metadata, withMtime(source)].some((each) => isDeepStrictEqual(present.Metadata, each))
   );
 }

@@ -1,4 +1,4 @@
-/** The client of a store from the options of its mount. */
+/** Creates an S3 client from mount options. */
 import type { S3Client, S3ClientConfig } from "@aws-sdk/client-s3";
 import { WeirError } from "../../lib/errors.ts";
 import { authoritiesOf } from "../http/ca-certificates.ts";
@@ -13,13 +13,12 @@ import {
 } from "./middleware.ts";
 import { type BucketOptions, bucketOptionsOf } from "./options.ts";
 
-/** The client library, which takes a second to load: only a process that opens a bucket does. */
+/** The AWS SDK. It is slow to load, so it is imported only when a bucket is opened. */
 export type Sdk = typeof import("@aws-sdk/client-s3");
 
 /**
- * The library warns on standard error, with its first client in a process, of versions of Node that releases to come
- * will not run on. Ours is of a fixed version, so operators could only wonder. Its own switch is on while `make` runs:
- * what else is in this process, or is started by it, sees the environment as it was.
+ * Suppresses the SDK's warning that future releases will drop this Node version, which is
+ * irrelevant to a pinned SDK. The environment is restored after `make` returns.
  */
 function withoutVersionWarning<T>(make: () => T): T {
   const { env } = process;
@@ -33,10 +32,10 @@ function withoutVersionWarning<T>(make: () => T): T {
 }
 
 const connectionTimeoutMs = 5000;
-/** Silence on a connection after which a request is given up. */
-const silenceTimeoutMs = 30_000;
+/** A request is aborted after its connection has been idle for this long. */
+const idleTimeoutMs = 30_000;
 
-/** @throws WeirError `InvalidArgument` for options that make no sense */
+/** Creates the client. @throws WeirError `InvalidArgument` for invalid options */
 export async function clientOf(
   sdk: Sdk,
   options: Readonly<Record<string, string>>,
@@ -44,20 +43,21 @@ export async function clientOf(
   bucketOptions = bucketOptionsOf(options, uri),
 ): Promise<S3Client> {
   const { endpoint, region, accessKey, secretKey, sessionToken, pathStyle, caFile } = options;
-  const refuse = (why: string) => new WeirError("InvalidArgument", `Cannot use ${uri}: ${why}`);
+  const refuse = (reason: string) =>
+    new WeirError("InvalidArgument", `Cannot use ${uri}: ${reason}`);
   if ((accessKey === undefined) !== (secretKey === undefined)) {
-    throw refuse("one of accessKey and secretKey is missing, wanted both or none");
+    throw refuse("one of accessKey and secretKey is missing, expected both or none");
   }
   if (pathStyle !== undefined && pathStyle !== "true" && pathStyle !== "false") {
-    throw refuse(`pathStyle is "${pathStyle}", wanted true or false`);
+    throw refuse(`pathStyle is "${pathStyle}", expected true or false`);
   }
   if (endpoint !== undefined && !/^https?:\/\/[^/?#@]+\/?$/.test(endpoint)) {
-    throw refuse('the endpoint is no address such as "http://127.0.0.1:7480"');
+    throw refuse('the endpoint is not a URL such as "http://127.0.0.1:7480"');
   }
   const ca = await authoritiesOf(caFile, refuse);
   const agent = { keepAlive: true, maxSockets: 64 };
   const config: S3ClientConfig = {
-    // The default for stores that know no regions.
+    // Servers without regions accept this default.
     region: region ?? "us-east-1",
     ...(endpoint === undefined ? {} : { endpoint }),
     forcePathStyle: pathStyle === undefined ? endpoint !== undefined : pathStyle === "true",
@@ -72,12 +72,12 @@ export async function clientOf(
         }),
     ...credentialSourceOf(options["profile"], bucketOptions),
     retryStrategy: new Retries(),
-    // Checksums beyond what the protocol asks for are unknown to many stores.
+    // Many S3-compatible servers do not support optional checksums.
     requestChecksumCalculation: "WHEN_REQUIRED",
     responseChecksumValidation: "WHEN_REQUIRED",
     requestHandler: {
       connectionTimeout: connectionTimeoutMs,
-      socketTimeout: silenceTimeoutMs,
+      socketTimeout: idleTimeoutMs,
       httpAgent: bulkAgent(agent),
       httpsAgent: secureBulkAgent(ca === undefined ? agent : { ...agent, ca }),
     },
@@ -107,18 +107,18 @@ function credentialSourceOf(
 }
 
 /**
- * A bucket of another region than the client was told says so once. (The library's own way, `followRegionRedirects`, forgets
- * it with each request, and does not know the answer that says so by the signature.)
+ * Switches the client to the bucket's region when an error names it. The SDK's
+ * `followRegionRedirects` forgets the region after each request and ignores signature errors.
  */
 function learnRegion(client: S3Client): void {
   client.middlewareStack.add(
     (next) => async (args) => {
-      const askedIn = await client.config.region();
+      const usedRegion = await client.config.region();
       try {
         return await next(args);
       } catch (thrown) {
         const region = regionIn(thrown);
-        if (region === undefined || region === askedIn) throw thrown;
+        if (region === undefined || region === usedRegion) throw thrown;
         client.config.region = () => Promise.resolve(region);
         return next(args);
       }
@@ -127,7 +127,7 @@ function learnRegion(client: S3Client): void {
   );
 }
 
-/** The region that a refusal names as the right one. */
+/** Returns the bucket's region if the error response names it. */
 function regionIn(thrown: unknown): string | undefined {
   const { Region, $metadata, $response } = thrown as {
     readonly Region?: unknown;

@@ -1,4 +1,4 @@
-/** Copying a large object within the store, part by part: no byte passes through here. Resolves with the etag, if it is said. */
+/** Server-side multipart copy of a large object. Returns the ETag if the server reports one. */
 import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
 import type { Guard } from "./fence.ts";
 import type { PartedUploads } from "./multipart.ts";

@@ -1,7 +1,7 @@
 /**
- * Conditional requests that create an object. The caller's `look` compares the key with the
- * expected version right before the request, which is all the protection there is on a server that
- * ignores conditions. Other servers refuse the request if the key has changed since that look.
+ * Conditional requests that create an object. The caller's `look` callback checks the key's version
+ * right before the request, which is the only protection on a server that ignores conditions. Other
+ * servers reject the request if the key has changed since that check.
  */
 import { WeirError } from "../../lib/errors.ts";
 import { needPermit, s3Error } from "../errors.ts";
@@ -15,51 +15,54 @@ export interface Condition {
 /** Sends the request that creates an object, with the condition that applies to it. */
 export type Guard = <T>(send: (condition: Condition) => Promise<T>) => Promise<T>;
 
-/** Others may write the same key from outside, whoever is permitted. */
+/** Limits retries when clients outside Weir keep writing the same key. */
 const maxAttempts = 5;
 
-/** How stores want the etag: Ceph's gateway compares it as it is written, with quotes if it has some. */
+/**
+ * ETag formats to try in If-Match. Ceph's gateway compares the value literally, quotes included.
+ */
 const forms = [(etag: string) => etag, (etag: string) => `"${etag}"`];
 
 export class Fence {
-  /** Of `forms`; beyond them, the store is asked without conditions. */
+  /** Index into `forms`. Past the end, requests are sent without conditions. */
   #form = 0;
 
   /**
-   * `look` says the etag of what is there, undefined for nothing, or throws `Conflict`.
-   * @throws WeirError `Busy` when others write it again and again; what `send` throws otherwise
+   * Sends a conditional request. `look` returns the current ETag, if any, or throws `Conflict`.
+   * @throws WeirError `Busy` if the object keeps changing, or the error of `send`
    */
   async put<T>(
-    of: Going & {
+    options: Going & {
       readonly look: () => Promise<string | undefined>;
       readonly operation: string;
     },
     send: (condition: Condition) => Promise<T>,
   ): Promise<T> {
-    let seen = await of.look();
+    let seen = await options.look();
     for (let attempt = 1; attempt <= maxAttempts; attempt++) {
-      needPermit(of, of.operation);
+      needPermit(options, options.operation);
       const form = this.#form;
       const written = forms[form];
       if (written === undefined) return send({});
       try {
         return await send(seen === undefined ? { IfNoneMatch: "*" } : { IfMatch: written(seen) });
       } catch (thrown) {
-        const isUnknown = s3Error(thrown, of.operation, of.signal).code === "NotSupported";
-        if (!isUnknown && !isOther(thrown)) throw thrown;
-        const now = await of.look();
-        if (isUnknown) this.#form = forms.length;
-        // What it refuses is what it has: it does not understand.
+        const isUnsupported =
+          s3Error(thrown, options.operation, options.signal).code === "NotSupported";
+        if (!isUnsupported && !isPreconditionFailure(thrown)) throw thrown;
+        const now = await options.look();
+        if (isUnsupported) this.#form = forms.length;
+        // The server rejected the current ETag, so it needs a different format.
         else if (now !== undefined && now === seen) this.#form = Math.max(this.#form, form + 1);
         seen = now;
       }
     }
-    throw new WeirError("Busy", `${of.operation}: others write it again and again`);
+    throw new WeirError("Busy", `${options.operation}: other clients keep overwriting the object`);
   }
 }
 
-/** Whether the store says that something else is there, or nothing any more. */
-function isOther(thrown: unknown): boolean {
+/** Returns whether an error means that the object was replaced or deleted. */
+function isPreconditionFailure(thrown: unknown): boolean {
   const { name, $metadata } = thrown as {
     readonly name?: unknown;
     readonly $metadata?: { readonly httpStatusCode?: number };

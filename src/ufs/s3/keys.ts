@@ -1,12 +1,10 @@
 /**
- * How paths, kinds and attributes are said in a bucket.
+ * Encodes paths, file types and attributes as S3 keys and metadata. See names.ts for escaping.
  *
- * A file is the object of its path. A directory is the prefix of objects below it; the empty object `path/` keeps an
- * empty directory and its attributes. A symbolic link is an object of `linkBytes` with its target in the metadata
- * `weir-symlink`. Mode, owner and mtime are in `weir-mode`, `weir-uid`, `weir-gid`, `weir-mtime`: HEAD shows them, a
- * listing does not, so listed entries are marked `attributesPending`.
- *
- * How the parts of keys are shown that are no names: names.ts.
+ * A file is an object. A directory is a key prefix; the empty marker object `path/` holds its
+ * attributes and lets it exist while empty. A symbolic link is an object of `linkBytes` with its
+ * target in the metadata `weir-symlink`. Attributes are in `weir-mode`, `weir-uid`, `weir-gid` and
+ * `weir-mtime`. Listings omit metadata, so their entries are marked `attributesPending`.
  */
 import { WeirError } from "../../lib/errors.ts";
 import { encodeTarget, maxKeyBytes, maxTargetBytes } from "../../lib/s3-limits.ts";
@@ -17,21 +15,21 @@ import type { UfsAttributes, UfsTimestamp } from "../types.ts";
 export const defaultFileMode = 0o644;
 export const defaultDirectoryMode = 0o755;
 
-/** Links are padded to this unusual size, so that a listing need not ask about other objects. */
+/** Links are padded to this unusual size, so listings need a HEAD only for objects of this size. */
 export const linkBytes = 1777;
 
-/** The key of a part below the key of a directory, "" being the whole bucket. */
+/** Appends a component to a directory key. "" is the root of the bucket. */
 export function keyBelow(directory: string, part: string): string {
   return directory === "" ? part : `${directory}/${part}`;
 }
 
-/** Refuses what no store takes. @throws WeirError `NameTooLong` beyond 1,024 bytes */
+/** Checks S3's key length limit. @throws WeirError `NameTooLong` beyond 1,024 bytes */
 export function needKeyLength(key: string, operation: string): void {
   if (Buffer.byteLength(key) <= maxKeyBytes) return;
   throw new WeirError("NameTooLong", `${operation}: its key is longer than ${maxKeyBytes} bytes`);
 }
 
-/** Where the object that a write of the key replaced is kept, hidden; undefined where its key would be too long. */
+/** Returns the hidden key of an object's previous version, or undefined if it is too long. */
 export function replacedKey(key: string): string | undefined {
   const at = key.lastIndexOf("/") + 1;
   const replaced = key.slice(0, at) + replacedName(nameOfText(key.slice(at)));
@@ -39,26 +37,26 @@ export function replacedKey(key: string): string | undefined {
 }
 
 /**
- * Where the note on the object of a key lies (previous-fingerprints.ts): under its path in a hidden directory of the mount's `root`, so that
- * notes neither slow down listings nor keep directories from going. Undefined where its key would be too long, and for the key of a
- * directory's marker.
+ * Returns the key of an object's fingerprint note (previous-fingerprints.ts). Notes live in a
+ * separate hidden tree, so they neither slow down listings nor keep directories alive. Returns
+ * undefined for a directory marker or if the key would be too long.
  */
 export function noteKey(root: string, key: string): string | undefined {
   const note = `${below(root)}${temporaryPrefix}former/${key.slice(below(root).length)}`;
   return key.endsWith("/") || Buffer.byteLength(note) >= maxKeyBytes ? undefined : note;
 }
 
-/** The prefix of what lies below a key; "" for the whole bucket. */
+/** Returns the prefix of the objects under a directory key; "" for the whole bucket. */
 export function below(key: string): string {
   return key === "" ? "" : `${key}/`;
 }
 
-/** A name from a listing: latin1, one character per byte. */
+/** Encodes text as UTF-8 in a latin1 string, one character per byte. */
 export function nameOfText(text: string): string {
   return Buffer.from(text, "utf8").toString("latin1");
 }
 
-/** A key from a listing with `EncodingType: "url"`; both `+` and `%20` are used for a space. */
+/** Decodes a key listed with `EncodingType: "url"`. Both `+` and `%20` stand for a space. */
 export function decodeListed(encoded: string): string {
   return decodeURIComponent(encoded.replaceAll("+", " "));
 }
@@ -68,19 +66,19 @@ export function copySource(bucket: string, key: string): string {
   return `${bucket}/${key.split("/").map(encodeURIComponent).join("/")}`;
 }
 
-/** What a page of a listing shows, in latin1. */
+/** The key components in one page of a listing, in latin1. */
 export interface ListedParts {
-  /** The last key or prefix that the store has shown, below the directory. */
+  /** The last key or prefix returned, relative to the directory. */
   readonly lastKey: string;
   readonly parts: readonly string[];
-  /** Those of them that are known to be directories. */
+  /** The components that are known to be directories. */
   readonly directories: ReadonlySet<string>;
 }
 
 /**
- * Directories that may exist among the parts of an incomplete listing and were not shown yet: a store sorts the directory
- * `a` as `a/`, behind `a-b`, whereas the name `a` sorts before. Only the greatest part and its prefixes can be hidden so.
- * All in UTF-8 as latin1; `after` is the exclusive start.
+ * Returns names of directories that could belong in this page but were not listed yet. S3 sorts the
+ * directory `a` as `a/`, after `a-b`, whereas the name `a` sorts before it. Only the greatest
+ * component and its prefixes are affected. Names are latin1; `after` is exclusive.
  */
 export function possiblyHidden(page: ListedParts, after: string): string[] {
   const greatest = page.parts.reduce((a, b) => (a > b ? a : b), "");
@@ -93,7 +91,7 @@ export function possiblyHidden(page: ListedParts, after: string): string[] {
   return hidden;
 }
 
-/** Attributes as the metadata of an object. */
+/** Encodes attributes as object metadata. */
 export function toMetadata(attributes: UfsAttributes): Record<string, string> {
   const metadata: Record<string, string> = {};
   if (attributes.mode !== undefined) metadata["weir-mode"] = attributes.mode.toString(8);
@@ -106,7 +104,7 @@ export function toMetadata(attributes: UfsAttributes): Record<string, string> {
   return metadata;
 }
 
-/** Attributes from the metadata of an object, as far as it has them and they make sense. */
+/** Decodes attributes from object metadata, ignoring invalid values. */
 export function fromMetadata(metadata: Readonly<Record<string, string>>): UfsAttributes {
   const mode = /^[0-7]{1,7}$/.exec(metadata["weir-mode"] ?? "");
   const mtime = /^(-?\d{1,15})\.(\d{9})$/.exec(metadata["weir-mtime"] ?? "");
@@ -123,10 +121,7 @@ function idOf(text: string | undefined): number | undefined {
   return /^\d{1,10}$/.test(text ?? "") && Number(text) < 2 ** 32 - 1 ? Number(text) : undefined;
 }
 
-/**
- * A link's target as metadata, which takes printable ASCII only.
- * @throws WeirError `NameTooLong`
- */
+/** Encodes a link's target as metadata (printable ASCII). @throws WeirError `NameTooLong` */
 export function linkMetadata(target: string, operation: string): Record<string, string> {
   const encoded = encodeTarget(target);
   if (encoded.length > maxTargetBytes) {
@@ -140,7 +135,7 @@ export function linkContent(metadata: Readonly<Record<string, string>>): Buffer 
   return Buffer.from(`Weir symbolic link to ${metadata["weir-symlink"]}\n`.padEnd(linkBytes));
 }
 
-/** The target, latin1, if the metadata is that of a link. */
+/** Returns the link's target in latin1, or undefined if the object is not a link. */
 export function targetOf(metadata: Readonly<Record<string, string>>): string | undefined {
   return metadata["weir-symlink"]?.replace(/%([0-9a-f]{2})/g, (_, hex: string) =>
     String.fromCharCode(Number.parseInt(hex, 16)),

@@ -1,6 +1,6 @@
 /**
- * What a bucket has directly below a key, as names of a directory in their order. The bucket sorts keys, a directory `a` as `a/`
- * behind `a-b`: so directories that a page has not shown yet may belong to it, and are asked for.
+ * Lists an S3 prefix as a directory, in name order. S3 sorts the directory `a` as `a/`, after
+ * `a-b`, so extra requests probe for directories that belong in the current page.
  */
 import { inParallel } from "../in-parallel.ts";
 import { directory, fileEntry, isHidden, type ListedObject, statOf, textOf } from "./responses.ts";
@@ -9,13 +9,13 @@ import { below, linkBytes, nameOfText, possiblyHidden } from "./keys.ts";
 import { nameOf, objectNameOf } from "./names.ts";
 import type { ListOptions, UfsListEntry, UfsPage } from "../types.ts";
 
-/** By part of a key, in latin1. */
+/** Listed objects and directories, by key component in latin1. */
 interface Parts {
   readonly objects: Map<string, ListedObject>;
   readonly directories: Set<string>;
 }
 
-/** A page as `UnderFileSystem.list` has it; undefined when nothing at all lies below the key. */
+/** Returns a page for `UnderFileSystem.list`, or undefined if the prefix has no objects. */
 export async function listBelow(
   bucket: Bucket,
   key: string,
@@ -41,7 +41,7 @@ export async function listBelow(
   return isLast ? { entries, last: true } : { entries, last: false, after: page.at(-1) };
 }
 
-/** At least `limit` parts behind `after`, and all up to the last of these; undefined: the bucket showed nothing. */
+/** Lists at least `limit` components after `after`, without gaps. Undefined if none exist. */
 async function partsBelow(
   bucket: Bucket,
   prefix: string,
@@ -50,11 +50,11 @@ async function partsBelow(
 ): Promise<(Parts & { readonly last: boolean }) | undefined> {
   const objects = new Map<string, ListedObject>();
   const directories = new Set<string>();
-  /** An empty part comes with the first page, whatever its limit: there is no going on from it. */
+  /** The empty component cannot serve as a cursor, so it does not count towards the limit. */
   const seen = () => new Set([...objects.keys(), ...directories, ""]).size - 1;
   const startAfter = after === "" ? undefined : prefix + textOf(after);
   let lastKey = "";
-  // A page that ends in a directory is gone on from by token: its key would bring the directory again.
+  // Continue by token: starting after a directory's key would return that directory again.
   let token: string | undefined;
   let last = false;
   let sawAnything = false;
@@ -64,13 +64,13 @@ async function partsBelow(
     sawAnything ||= page.keys.length + page.prefixes.length > 0;
     for (const object of page.keys) {
       const part = nameOfText(object.key.slice(prefix.length));
-      // Without content it only says that the directory is there.
+      // An empty object at the prefix itself is only the directory marker.
       if (part === "" ? after !== "" || object.size === 0 : part <= after) continue;
       if (!isHidden(part)) objects.set(part, object);
     }
     for (const each of page.prefixes) {
       const part = nameOfText(each.slice(prefix.length, -1));
-      // As a name, an empty one sorts before all others.
+      // The empty component sorts first, so it belongs only in the first page.
       if (part === "" ? after === "" : part > after && !isHidden(part)) directories.add(part);
     }
     last = page.token === undefined;
@@ -90,7 +90,7 @@ async function partsBelow(
   return { objects, directories, last };
 }
 
-/** The entries of some parts, with the objects behind those that are files. */
+/** Converts key components to directory entries, pairing each file with its object. */
 function entriesOf(
   parts: readonly string[],
   { objects, directories }: Parts,
@@ -109,7 +109,7 @@ function entriesOf(
   });
 }
 
-/** Only an object with the size of a link costs a HEAD. */
+/** Detects symbolic links. Only an object with the size of a link costs a HEAD. */
 async function withTarget(
   bucket: Bucket,
   entry: UfsListEntry,

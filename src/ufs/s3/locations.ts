@@ -1,4 +1,4 @@
-/** Where the path of an under file system leads in its bucket. */
+/** Resolves UFS paths to S3 keys. */
 import { WeirError } from "../../lib/errors.ts";
 import { placesOf } from "../paths.ts";
 import { type Bucket, pageLimit } from "./bucket.ts";
@@ -7,13 +7,13 @@ import { digestOf, type ParsedName, parseName } from "./names.ts";
 
 export interface Place {
   readonly key: string;
-  /** The object of that key alone is meant, whatever lies below it. */
+  /** True if the path denotes the object at this key, never a directory of the same name. */
   readonly isObject: boolean;
 }
 
 /**
- * The key of a path below the key `root`. The store is asked only for parts that are longer than names.
- * @throws WeirError `InvalidArgument` for a path that does not lead down, `NameTooLong`
+ * Returns the key of a path under `root`. Only abbreviated long components need a request.
+ * @throws WeirError `InvalidArgument` for an invalid path, `NameTooLong`
  */
 export async function placeOf(
   bucket: Bucket,
@@ -24,7 +24,8 @@ export async function placeOf(
   let key = root;
   let isObject = false;
   for (const name of placesOf(path, operation)) {
-    if (isObject) throw new WeirError("NotDirectory", `${operation}: an object is on the way`);
+    if (isObject)
+      throw new WeirError("NotDirectory", `${operation}: a path component is not a directory`);
     const parsed = parseName(name, operation);
     const part =
       parsed.kind === "part" ? parsed.part : await longPart(bucket, key, parsed, operation);
@@ -35,7 +36,7 @@ export async function placeOf(
   return { key, isObject };
 }
 
-/** The part below a key of which only the beginning and the digest are known. */
+/** Finds the full key component for an abbreviated name, by its prefix and digest. */
 async function longPart(
   bucket: Bucket,
   directoryKey: string,
@@ -53,5 +54,5 @@ async function longPart(
     if (found !== undefined) return found.slice(prefix.length);
     token = page.token;
   } while (token !== undefined);
-  throw new WeirError("NotFound", `${operation}: no key begins so and has this digest`);
+  throw new WeirError("NotFound", `${operation}: no key matches this abbreviated name`);
 }

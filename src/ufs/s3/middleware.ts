@@ -1,6 +1,6 @@
 /**
- * Rules for every request to a bucket. They are client middleware so that no call site can forget
- * them. Reads that bypass the middleware (quick-get.ts) come back to it after any error.
+ * S3 client middleware for rules that apply to every request. Reads that bypass the middleware
+ * (quick-get.ts) fall back to it after any error.
  */
 import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
 import { httpStatusOf } from "../errors.ts";
@@ -85,7 +85,7 @@ export function encryptObjects(client: S3Client, { sse, sseKmsKeyId }: BucketOpt
   client.middlewareStack.add(
     (next, context) => (args) => {
       const input = args.input as PutObjectCommandInput;
-      // An object's own key controls who can read it, so only another key replaces it.
+      // An object's KMS key controls who can read it, so only another KMS key may replace it.
       const keepsKey = input.SSEKMSKeyId !== undefined && sseKmsKeyId === undefined;
       if (!createsObject(context.commandName) || keepsKey) return next(args);
       const encrypted = { ...input, ServerSideEncryption: sse, SSEKMSKeyId: sseKmsKeyId };
@@ -113,7 +113,7 @@ export function sendMetadataAsUtf8(client: S3Client): void {
       for (const [name, value] of Object.entries(headers)) {
         if (!name.startsWith("x-amz-meta-") || !/[^ -~]/.test(value)) continue;
         headers[name] = Buffer.from(value).toString("latin1");
-        // With this header, Node would encode the others a second time.
+        // With an Expect header, Node would encode the other headers a second time.
         delete headers["Expect"];
       }
       return next(args);

@@ -1,7 +1,7 @@
 /**
- * Uploads in parts, from their beginning to their end. The store keeps the parts of one that was neither completed nor aborted for
- * ever, hidden, and takes money for them: so each has a record beside the data of the mount, hidden as well, and is aborted by any
- * worker when its record was left alone for a day. Uploads of others have no record and are not touched.
+ * Life cycle of multipart uploads. S3 stores and bills the parts of an unfinished upload
+ * indefinitely. Each upload therefore has a hidden record object, and any worker aborts uploads
+ * whose record has not been renewed for a day. Uploads by other programs are never touched.
  */
 import { createHash } from "node:crypto";
 import type { S3Client } from "@aws-sdk/client-s3";
@@ -18,12 +18,12 @@ export interface Part {
 }
 
 const hourMs = 3_600_000;
-/** An upload in flight renews its record as often, if it lasts so long. */
+/** Interval at which a running upload renews its record. */
 const renewalMs = hourMs;
 const abandonedMs = 24 * hourMs;
-/** How often a worker looks for what was abandoned. */
+/** Interval between sweeps for abandoned uploads. */
 const sweepMs = hourMs;
-/** Records that are looked at in one sweep. */
+/** Maximum number of records examined per sweep. */
 const sweepLimit = 1000;
 
 export interface PartedUploadsOptions {
@@ -46,7 +46,10 @@ export class PartedUploads {
     this.#prefix = `${below(options.root)}${temporaryPrefix}uploads/`;
   }
 
-  /** Begins an upload for `use`, which sends the parts, calls `onPart` with each, and completes it; aborts it when that fails. */
+  /**
+   * Starts an upload, and aborts it on failure. `use` must send the parts, call `onPart` for each,
+   * and complete the upload.
+   */
   async run<T>(
     target: { readonly Bucket: string; readonly Key: string },
     options: { readonly properties: ObjectProperties; readonly signal?: AbortSignal | undefined },
@@ -59,7 +62,7 @@ export class PartedUploads {
     );
     const upload = { ...target, UploadId: UploadId! };
     let recordedMs = nowMs();
-    // Beside the first part, which takes longer.
+    // Write the record concurrently with the first part.
     let recording = this.#record(upload);
     const onPart = () => {
       if (nowMs() - recordedMs < renewalMs) return;
@@ -75,7 +78,7 @@ export class PartedUploads {
       await forget();
       return done;
     } catch (thrown) {
-      // Without the signal: it may be why we are here. What cannot be aborted now keeps its record.
+      // Ignore the signal, which may be aborted. If the abort fails, leave the record for a sweep.
       if (await this.#abort(upload)) await forget();
       throw thrown;
     }
@@ -101,7 +104,7 @@ export class PartedUploads {
     }
   }
 
-  /** Aborts what was abandoned, if nobody looked for long; ends without an error whatever the store says. */
+  /** Aborts abandoned uploads, at most once per `sweepMs`. Never rejects. */
   async sweepIfDue(): Promise<void> {
     const { sdk, client, bucket: Bucket, nowMs } = this.#options;
     if (nowMs() - this.#sweptMs < sweepMs) return;
@@ -117,11 +120,11 @@ export class PartedUploads {
         if (isGone) await this.#forget(Key!);
       }
     } catch {
-      // The next sweep sees the rest.
+      // The next sweep handles the remaining records.
     }
   }
 
-  /** Resolves with whether the store has it no more. */
+  /** Aborts an upload and returns whether it is gone. */
   #abort(upload: Part): Promise<boolean> {
     const { sdk, client } = this.#options;
     return client
@@ -129,7 +132,7 @@ export class PartedUploads {
       .then(() => true, isNoSuchObject);
   }
 
-  /** An upload goes on without a record that cannot be written: it only matters when its worker dies. */
+  /** Writes the upload's record. Ignores errors, as the record matters only after a crash. */
   async #record({ Bucket, Key, UploadId }: Part): Promise<void> {
     const { sdk, client } = this.#options;
     const Body = JSON.stringify({ key: Key, uploadId: UploadId });
@@ -147,7 +150,7 @@ export class PartedUploads {
   }
 }
 
-/** What a record says; undefined for what is none. */
+/** Parses an upload record. Returns undefined if it is invalid. */
 function uploadIn(text: string | undefined): Pick<Part, "Key" | "UploadId"> | undefined {
   try {
     const { key, uploadId } = JSON.parse(text ?? "") as Record<string, unknown>;

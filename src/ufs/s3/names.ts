@@ -1,22 +1,22 @@
 /**
- * How the parts of a key (what is between its slashes) are shown as names, and names said as parts. Most parts are names.
- * Others are shown escaped, behind `%S3%`, so that every key has a path of its own and every path leads back to its key:
+ * Maps the slash-separated parts of S3 keys to file names and back. Parts that are not valid file
+ * names are escaped with the prefix `%S3%`, so that every key has a unique path:
  *
- * | key | shown as |
+ * | key | path |
  * |---|---|
  * | `a//b`, `/a` (empty parts) | `a/%S3%/b`, `%S3%/a` |
  * | `a/./b`, `a/../b` | `a/%S3%%2E/b`, `a/%S3%%2E%2E/b` |
- * | a part with NUL, or that begins with `%S3%` or `%B%` itself | `%S3%` and the part, NUL as `%00`, `%` as `%25` |
- * | `a` beside `a/b` | `a` is the directory, `%S3%a%` the object |
- * | `a/` with content | `%S3%%` in the directory `a`; without content it is the marker of the directory |
- * | a part of more than 255 bytes | `%S3%`, how it begins, `%#` and a digest |
+ * | a part with NUL, or starting with `%S3%` or `%B%` | `%S3%` + part, NUL and `%` escaped |
+ * | both `a` and `a/b` | `a` is the directory, `%S3%a%` the object |
+ * | `a/` with content (not a directory marker) | `a/%S3%%` |
+ * | a part longer than 255 bytes | `%S3%` + its start + `%#` + a digest |
  *
- * The other way round, a name that is no UTF-8, or that begins with `%B%`, is kept under a part that begins with `%B%`.
+ * Conversely, a name that is not UTF-8 or starts with `%B%` is stored with the prefix `%B%`.
  *
  * Invariants
- * 1. `nameOf` and `objectNameOf` together are injective over all parts, and `parseName` undoes them (a digest is undone by
- *    looking which part has it).
- * 2. `partOf` and `nameOf` undo each other over all names that are not escaped.
+ * 1. `nameOf` and `objectNameOf` together are injective, and `parseName` inverts them. A digest is
+ *    resolved by listing.
+ * 2. `partOf` and `nameOf` are inverses for all unescaped names.
  */
 import { createHash } from "node:crypto";
 import { escapePrefix, isEscaped } from "../../lib/escaped-names.ts";
@@ -24,29 +24,29 @@ import { WeirError } from "../../lib/errors.ts";
 import { bytesPrefix, partOf } from "../../lib/s3-limits.ts";
 
 const maxNameBytes = 255;
-/** Bytes of a long part that its name begins with, as they are escaped. */
+/** Number of bytes, after escaping, that an abbreviated name keeps of a long part. */
 const headBytes = 180;
 const digestLength = 32;
 
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
-/** What a name of the namespace says of a key. All text, not latin1. */
+/** The key part that a file name denotes. Strings are Unicode, not latin1. */
 export type ParsedName =
   | {
       readonly kind: "part";
       readonly part: string;
-      /** The object of that key, whatever lies below it. */
+      /** True if the name denotes the object at this key, never a directory of the same name. */
       readonly isObject: boolean;
     }
   | {
       readonly kind: "long";
-      /** How the part begins. */
+      /** The start of the part. */
       readonly head: string;
       readonly digest: string;
       readonly isObject: boolean;
     };
 
-/** The name of a part: of a directory, or of an object beside which there is no directory. */
+/** Returns the file name of a directory, or of an object that collides with no directory. */
 export function nameOf(part: string): string {
   const bytes = latin1Of(part);
   const kept = bytesOf(bytes);
@@ -54,14 +54,14 @@ export function nameOf(part: string): string {
   return isOrdinary(bytes) ? bytes : escaped(part, "");
 }
 
-/** The name of an object beside a directory, or of one whose part is empty. */
+/** Returns the file name of an object that collides with a directory or has an empty part. */
 export function objectNameOf(part: string): string {
   return escaped(part, "%");
 }
 
 /**
- * The part that a name stands for.
- * @throws WeirError `InvalidArgument` for a name that is escaped as none would be; `operation` opens the message
+ * Returns the key part that a file name denotes.
+ * @throws WeirError `InvalidArgument` for an invalid escaped name
  */
 export function parseName(name: string, operation: string): ParsedName {
   if (!isEscaped(name)) return { kind: "part", part: partOf(name), isObject: false };
@@ -79,11 +79,11 @@ export function parseName(name: string, operation: string): ParsedName {
   }
   throw new WeirError(
     "InvalidArgument",
-    `${operation}: names that begin with "${escapePrefix}" stand for keys that are no paths, and this is none of them`,
+    `${operation}: names that begin with "${escapePrefix}" are reserved for escaped S3 keys, and this is not a valid one`,
   );
 }
 
-/** Where the key of an escaped name sorts among other names; of a long one no later than there. */
+/** Returns the sort key of an escaped name, or a lower bound if the name is abbreviated. */
 export function placeOf(name: string): string {
   const rest = name.slice(escapePrefix.length).replace(/(?:%#[0-9a-f]{32})?%?$/, "");
   return percentDecoded(rest);
@@ -114,7 +114,7 @@ function escaped(part: string, end: string): string {
   return `${escapePrefix}${head}%#${digestOf(part)}${end}`;
 }
 
-/** As many characters as fit, none of them cut. */
+/** Returns the longest prefix of whole characters that fits in `headBytes`. */
 function headOf(part: string): string {
   let head = "";
   let space = headBytes;
@@ -126,12 +126,12 @@ function headOf(part: string): string {
   return head;
 }
 
-/** The text that was escaped; undefined for what no text is escaped as. */
+/** Decodes an escaped part. Returns undefined if the encoding is invalid. */
 function unescaped(rest: string): string | undefined {
   return /%(?!00|25|2E)/.test(rest) ? undefined : textOrUndefined(percentDecoded(rest));
 }
 
-/** The name that a part was made of since it is no UTF-8, or begins like such a part. */
+/** Decodes a `%B%` part to its original name. Returns undefined for any other part. */
 function bytesOf(bytes: string): string | undefined {
   if (!bytes.startsWith(bytesPrefix)) return undefined;
   const name = percentDecoded(bytes.slice(bytesPrefix.length));

@@ -6,7 +6,7 @@ export interface BucketOptions {
   /** Send requests unsigned. */
   readonly anonymous: boolean;
   readonly requesterPays: boolean;
-  /** False: show default modes and owners, and do not write changes of them back. */
+  /** If false, objects have default modes and owners, and changes to them are not persisted. */
   readonly attributes: boolean;
   readonly sse: ServerSideEncryption | undefined;
   readonly sseKmsKeyId: string | undefined;
@@ -26,11 +26,12 @@ export function bucketOptionsOf(
   uri: string,
   awsClasses?: readonly string[],
 ): BucketOptions {
-  const refuse = (why: string) => new WeirError("InvalidArgument", `Cannot use ${uri}: ${why}`);
+  const refuse = (reason: string) =>
+    new WeirError("InvalidArgument", `Cannot use ${uri}: ${reason}`);
   const flag = (name: string, fallback: boolean) => {
     const value = options[name] ?? String(fallback);
     if (value === "true" || value === "false") return value === "true";
-    throw refuse(`${name} is "${value}", wanted true or false`);
+    throw refuse(`${name} is "${value}", expected true or false`);
   };
   const [anonymous, requesterPays] = [flag("anonymous", false), flag("requesterPays", false)];
   const { sseKmsKeyId, storageClass } = options;
@@ -52,25 +53,25 @@ function credentialsError(options: Readonly<Record<string, string>>): string | u
   const { anonymous, requesterPays, accessKey, sessionToken, profile } = options;
   const sources = ["accessKey", "profile"].filter((name) => options[name] !== undefined);
   if (anonymous === "true") sources.push("anonymous=true");
-  if (sources.length > 1) return `${sources.join(" and ")} are given, wanted only one of them`;
-  if (profile === "") return "profile is empty, wanted the name of a profile in ~/.aws";
+  if (sources.length > 1) return `${sources.join(" and ")} are given, expected only one of them`;
+  if (profile === "") return "profile is empty, expected the name of a profile in ~/.aws";
   if (sessionToken !== undefined && accessKey === undefined) {
-    return "sessionToken is given alone, wanted accessKey and secretKey with it";
+    return "sessionToken is given alone, expected accessKey and secretKey with it";
   }
   return anonymous === "true" && requesterPays === "true"
-    ? "requesterPays=true needs an account to charge, wanted credentials instead of anonymous=true"
+    ? "requesterPays=true needs an account to charge, expected credentials instead of anonymous=true"
     : undefined;
 }
 
 function encryptionError(sse: string | undefined, keyId: string | undefined): string | undefined {
   if (sse !== undefined && !encryptions.some((each) => each === sse)) {
-    return `sse is "${sse}", wanted one of ${encryptions.join(", ")}`;
+    return `sse is "${sse}", expected one of ${encryptions.join(", ")}`;
   }
   if (keyId === undefined) return undefined;
-  if (sse === "AES256") return "sseKmsKeyId is given with sse=AES256, wanted sse=aws:kms";
+  if (sse === "AES256") return "sseKmsKeyId is given with sse=AES256, expected sse=aws:kms";
   return /^[!-~]+$/.test(keyId)
     ? undefined
-    : `sseKmsKeyId is "${keyId}", wanted the id, alias or ARN of a key`;
+    : `sseKmsKeyId is "${keyId}", expected the id, alias or ARN of a key`;
 }
 
 function storageClassError(
@@ -79,8 +80,8 @@ function storageClassError(
 ): string | undefined {
   if (name === undefined) return undefined;
   if (archiveClasses.includes(name)) {
-    return `storageClass is "${name}", whose objects cannot be read back, wanted GLACIER_IR or a lifecycle rule`;
+    return `storageClass is "${name}", whose objects cannot be read back, expected GLACIER_IR or a lifecycle rule`;
   }
   if (known?.includes(name) ?? /^[\w.-]+$/.test(name)) return undefined;
-  return `storageClass is "${name}", wanted a class such as STANDARD, STANDARD_IA or INTELLIGENT_TIERING`;
+  return `storageClass is "${name}", expected a class such as STANDARD, STANDARD_IA or INTELLIGENT_TIERING`;
 }

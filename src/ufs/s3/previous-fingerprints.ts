@@ -1,14 +1,16 @@
 /**
- * The fingerprints that an object had before it was copied here. A copy has another etag where the store encrypts it with a key of
- * its own, or where the original was uploaded in parts of other sizes; who knows the object from before has to find it all the same.
+ * Tracks the fingerprints that an object had before it was copied. Encryption or different part
+ * sizes give a copy a new ETag, but callers must still find it by the old one. A hidden object, the
+ * *note*, records these aliases.
  *
  * Invariants
- * 1. A note names the fingerprint of the copy that it is about, and says nothing of any other object under that key. So it is an
- *    object of its own: metadata is given before the etag is known, and others carry it along when they write other bytes.
- * 2. A note is written before the original goes, and only where a fingerprint has changed. One that is left over misleads nobody.
- * 3. A copy that is kept hidden has its former fingerprints in its metadata: nobody else writes there.
- * 4. A copy onto the same key destroys the original before its etag is known. The note announces it
- *    first, with a token that the copy has in its metadata; the token counts until the final note.
+ * 1. A note names the copy's fingerprint and applies to no other version. It cannot be object
+ *    metadata, which is set before the ETag is known and which other tools carry over.
+ * 2. A note is written before the original is deleted, and only if the fingerprint changed. A
+ *    leftover note is harmless.
+ * 3. A hidden copy has its previous fingerprints in its own metadata, as only Weir writes it.
+ * 4. An in-place copy destroys the original before the new ETag is known. A preliminary note
+ *    therefore identifies the copy by a token in its metadata, until the final note is written.
  */
 import { randomUUID } from "node:crypto";
 import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
@@ -20,13 +22,13 @@ import { noteKey } from "./keys.ts";
 import { encryptionOf } from "./properties.ts";
 import type { Going } from "../types.ts";
 
-/** In metadata: the former fingerprints, the latest last; and of a note, the one that the object has now. */
+/** Metadata keys for the previous fingerprints (oldest first) and for the current one. */
 const [formerName, nowName] = ["weir-former", "weir-now"];
 const tokenName = "weir-copy-token";
-/** Metadata has 2 KiB. */
+/** Bounded because S3 limits metadata to 2 KiB. */
 const maxFormer = 24;
 
-/** An object as it was when it was looked at. */
+/** An object's key and its HEAD response. */
 export interface Seen {
   readonly key: string;
   readonly head: HeadObjectCommandOutput;
@@ -46,12 +48,12 @@ export async function formerOf(
   return isAnnounced || note[nowName] === printOf(head) ? (note[formerName]?.split(" ") ?? []) : [];
 }
 
-/** Announces a copy of an object onto its own key; returns metadata that the copy must have. */
+/** Writes the preliminary note for an in-place copy. Returns metadata that the copy must have. */
 export async function announceReplica(
   bucket: Bucket,
   { key, head }: Seen,
   former: readonly string[],
-  going: Going,
+  control: Going,
   operation: string,
 ): Promise<Record<string, string>> {
   const at = noteKey(bucket.root, key);
@@ -62,12 +64,12 @@ export async function announceReplica(
     [nowName]: printOf(head),
     [tokenName]: `${token} ${head.ContentLength}`,
   };
-  needPermit(going, operation);
+  needPermit(control, operation);
   await bucket.putEmpty(at, note, operation);
   return { [tokenName]: token };
 }
 
-/** Whether an object is the one that is known by the fingerprint, or a copy of it. */
+/** Returns whether `fingerprint` is the object's current or a previous fingerprint. */
 export async function isKnownAs(
   bucket: Bucket,
   seen: Seen,
@@ -78,7 +80,7 @@ export async function isKnownAs(
   return (await formerOf(bucket, seen, operation)).includes(fingerprint);
 }
 
-/** The object of a key, if `isKnownAs` is true of it. */
+/** Returns the object at `key` if it has, or previously had, the fingerprint. */
 export async function findKnown(
   bucket: Bucket,
   key: string | undefined,
@@ -92,22 +94,22 @@ export async function findKnown(
   return isIt ? { key, head } : undefined;
 }
 
-/** Copies an object to a hidden key, where it is known by all fingerprints that it is known by now. */
+/** Copies an object to a hidden key, where all its fingerprints remain valid. */
 export async function keep(
   bucket: Bucket,
   seen: Seen,
   target: string,
-  going: Going,
+  control: Going,
   operation: string,
 ): Promise<void> {
   const { key, head } = seen;
   const former = [...(await formerOf(bucket, seen, operation)), printOf(head)];
   const metadata = { ...metadataOfKept(head), [formerName]: textOf(former) };
-  needPermit(going, operation);
+  needPermit(control, operation);
   await bucket.copy(key, target, head, operation, { ...encryptionOf(head), Metadata: metadata });
 }
 
-/** Lets the object of a key, which has the fingerprint `now`, be known by others too. */
+/** Records `former` as aliases of the object whose current fingerprint is `now`. */
 export async function noteFormer(
   bucket: Bucket,
   key: string,
@@ -116,7 +118,7 @@ export async function noteFormer(
     readonly now: string | undefined;
     readonly wasAnnounced?: boolean;
   },
-  going: Going,
+  control: Going,
   operation: string,
 ): Promise<void> {
   const { now } = options;
@@ -127,11 +129,11 @@ export async function noteFormer(
     if (options.wasAnnounced === true) await bucket.delete(at, operation);
     return;
   }
-  needPermit(going, operation);
+  needPermit(control, operation);
   await bucket.putEmpty(at, { [formerName]: textOf(former), [nowName]: now }, operation);
 }
 
-/** Whether any object below a key has a note. */
+/** Returns whether any object under a directory key has a note. */
 export async function hasNotesBelow(
   bucket: Bucket,
   key: string,
@@ -141,18 +143,18 @@ export async function hasNotesBelow(
   return at !== undefined && (await bucket.hasBelow(at, operation));
 }
 
-/** For a directory that is gone. */
+/** Deletes the notes of a directory that no longer exists. */
 export async function dropNotesBelow(
   bucket: Bucket,
   key: string,
-  going: Going,
+  control: Going,
   operation: string,
 ): Promise<void> {
   const at = noteKey(bucket.root, key);
-  if (at !== undefined) await bucket.deleteBelow(at, going, operation);
+  if (at !== undefined) await bucket.deleteBelow(at, control, operation);
 }
 
-/** The first one always stays: by that an object is known until its directory is listed again. */
+/** Joins the fingerprints. Always keeps the first, which Weir uses until the next listing. */
 function textOf([first, ...later]: readonly string[]): string {
   return [first, ...later.slice(1 - maxFormer)].join(" ");
 }

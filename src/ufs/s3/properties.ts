@@ -96,7 +96,7 @@ export function fromPortable(portable: PortableProperties): ObjectProperties {
 export function copyDirectives(head: HeadObjectCommandOutput, properties: ObjectProperties) {
   const isUnchanged = isDeepStrictEqual({ ...properties, ...headersOf(head) }, properties);
   return {
-    // Ceph copies tags only along with the metadata, which is the one way to keep unreadable ones.
+    // Ceph copies tags only with the metadata. This is the only way to preserve unreadable tags.
     MetadataDirective: properties.tagsUnknown === true && isUnchanged ? "COPY" : "REPLACE",
     TaggingDirective: properties.Tagging === undefined ? undefined : "REPLACE",
   } as const;
@@ -237,11 +237,11 @@ export class BucketProperties {
       if (name === "AccessControlListNotSupported") this.#hasAcls = false;
       for (const [what, omitted] of omissionsOf(input, name)) {
         try {
-          const answer = await send({ ...input, ...omitted });
+          const response = await send({ ...input, ...omitted });
           if (this.#hasAcls || what !== "ACL") {
             this.#warn(`Cannot write the ${what}`, input.Key!, thrown);
           }
-          return answer;
+          return response;
         } catch (again) {
           if (!isRejection(again)) throw again;
         }
@@ -260,7 +260,7 @@ export class BucketProperties {
   }
 }
 
-/** Lists what a rejected request can do without, the smallest loss first. */
+/** Lists the properties to omit when retrying a rejected request, smallest loss first. */
 function omissionsOf(input: ObjectProperties, errorName: string): [string, object][] {
   if (errorName === "MetadataTooLarge") {
     return [["mode, owner and mtime", { Metadata: userMetadataOf(input) }]];
@@ -268,7 +268,7 @@ function omissionsOf(input: ObjectProperties, errorName: string): [string, objec
   const noGrants = Object.fromEntries(grantFields.map((field) => [field, undefined]));
   const noTags = { Tagging: undefined, TaggingDirective: "REPLACE" };
   const hasGrants = grantFields.some((field) => input[field] !== undefined);
-  // A copy takes the tags of its source unless it is told otherwise.
+  // By default, a copy inherits the tags of its source.
   const hasTags = input.Tagging !== undefined || "CopySource" in input;
   const omissions: [string, object][] = [];
   if (hasGrants) omissions.push(["ACL", noGrants]);
@@ -277,10 +277,10 @@ function omissionsOf(input: ObjectProperties, errorName: string): [string, objec
   return omissions;
 }
 
-/** Whether the server forbids or does not support the request, as opposed to a passing failure. */
+/** Returns whether the request is forbidden or unsupported, as opposed to a transient failure. */
 function isRejection(thrown: unknown): boolean {
-  const isPassing = /Token|Timeout|AccessKey|Signature|Skewed/.test((thrown as Error).name);
-  return !isPassing && [400, 403, 405, 501].includes(httpStatusOf(thrown) ?? 0);
+  const isTransient = /Token|Timeout|AccessKey|Signature|Skewed/.test((thrown as Error).name);
+  return !isTransient && [400, 403, 405, 501].includes(httpStatusOf(thrown) ?? 0);
 }
 
 /** Returns the properties that a HEAD shows. Node gives header values as one character per byte. */
@@ -289,7 +289,7 @@ function headersOf(head: HeadObjectCommandOutput): ObjectProperties {
   const properties = { ...encryptionOf(head), Expires: expiryOf(head.ExpiresString) };
   for (const field of headerFields) {
     if (head[field] === undefined) continue;
-    // Node cannot send other bytes in Content-Disposition; browsers decode this form.
+    // Node cannot send non-ASCII bytes in Content-Disposition. Browsers decode percent escapes.
     properties[field] = head[field].replace(
       /[\x80-\xff]/g,
       (byte) => `%${byte.charCodeAt(0).toString(16).toUpperCase()}`,
@@ -313,7 +313,7 @@ function expiryOf(text: string | undefined): Date | undefined {
   return text === undefined ? undefined : new Date(Date.parse(text) || 0);
 }
 
-/** Includes the owner's grant: the new object belongs to Weir's account, which may be another. */
+/** Converts an ACL to grant headers. Includes the owner, who may differ from Weir's account. */
 function grantsOf(grants: GetObjectAclCommandOutput["Grants"] = []): ObjectProperties {
   const properties: ObjectProperties = {};
   for (const [permission, field] of Object.entries(grantFieldOf)) {

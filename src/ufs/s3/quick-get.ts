@@ -1,10 +1,9 @@
 /**
- * GetObject for those who read many small objects: the layers of the client library cost three times what the request itself
- * does. Its own first GetObject shows where the objects of the bucket are; each one here is that request for another key,
- * signed by the library's signer and sent over the library's connections.
+ * Fast path for GetObject that bypasses the SDK's middleware, which dominates the CPU cost of small
+ * reads. It uses an earlier SDK request as a template, with the SDK's signer and connections.
  *
- * Invariant: only an answer with bytes is given. Whatever else happens, the caller asks again in the library's way, which
- * knows about retries, regions, clocks and errors.
+ * Invariant: only successful responses are returned. Otherwise the caller falls back to the SDK,
+ * which handles retries, regions, clock skew and errors.
  */
 import type { IncomingMessage } from "node:http";
 import type { S3Client } from "@aws-sdk/client-s3";
@@ -12,15 +11,15 @@ import { sleep } from "../../lib/clock.ts";
 import { throttledPauseMs } from "../retries.ts";
 import { requestPayerHeader } from "./middleware.ts";
 
-/** What differs between two requests for objects of a bucket. */
+/** The parameters of one GET. */
 export interface Wanted {
   readonly key: string;
-  /** As in the header. */
+  /** The value of the Range header. */
   readonly range: string;
   readonly ifMatch: string | undefined;
 }
 
-/** The library's request, as much of it as counts here. */
+/** The fields of the SDK's HTTP request that are used here. */
 interface Request {
   readonly method: string;
   readonly protocol: string;
@@ -31,7 +30,7 @@ interface Request {
   readonly headers: Record<string, string>;
 }
 
-/** What the types of the library leave out. */
+/** SDK internals that its type definitions omit. */
 interface Inner {
   readonly systemClockOffset: number;
   signer(): Promise<{
@@ -51,13 +50,12 @@ interface Inner {
   };
 }
 
-/** Of no bytes. */
 const emptySha256 = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 export class QuickGet {
   readonly #config: Inner;
   readonly #region: () => Promise<string>;
-  /** A request for the key "". */
+  /** Request template, with an empty key. */
   #pattern: Request | undefined;
   #signer: Awaited<ReturnType<Inner["signer"]>> | undefined;
 
@@ -76,7 +74,7 @@ export class QuickGet {
     );
   }
 
-  /** From each one: the first may have gone to a region where the bucket is not. */
+  /** Updates the template on every SDK request, since the first may have used the wrong region. */
   #learn({ method, protocol, hostname, port, path, query, headers }: Request, key: string): void {
     const ending = pathOf(key);
     if (!path.endsWith(ending)) return;
@@ -93,7 +91,7 @@ export class QuickGet {
     };
   }
 
-  /** Undefined: it is to be asked for in the library's way. Rejects only when `signal` is aborted. */
+  /** Returns undefined if the caller must fall back to the SDK. Rejects only if `signal` aborts. */
   async get(
     { key, range, ifMatch }: Wanted,
     signal: AbortSignal | undefined,
@@ -113,7 +111,7 @@ export class QuickGet {
       this.#signer ??= await this.#config.signer();
       const signed = await this.#signer.sign(request, {
         signingDate: new Date(Date.now() + this.#config.systemClockOffset),
-        // The client may have learned that the bucket is in another one.
+        // The client may have switched regions.
         signingRegion: await this.#region(),
       });
       const handling = this.#config.requestHandler.handle(signed, { abortSignal: signal });
@@ -121,7 +119,7 @@ export class QuickGet {
       if (statusCode === 200 || statusCode === 206) {
         return { body, length: Number(headers["content-length"]), etag: headers["etag"] ?? "" };
       }
-      // What is wrong is said in few words; then the connection is free again.
+      // Drain the short error body so that the connection can be reused.
       body.resume();
       if (statusCode === 429 || statusCode === 503) await sleep(throttledPauseMs(), signal);
     } catch (thrown) {
@@ -131,7 +129,7 @@ export class QuickGet {
   }
 }
 
-/** A key as it stands in a path: as encodeURIComponent, and RFC 3986's reserved characters too, but for the slashes. */
+/** Percent-encodes a key, including all of RFC 3986's reserved characters except slashes. */
 function pathOf(key: string): string {
   return encodeURIComponent(key)
     .replace(/[!'()*]/g, (char) => `%${char.charCodeAt(0).toString(16).toUpperCase()}`)

@@ -1,4 +1,4 @@
-/** Taking objects out of a bucket, for good or aside, where their bytes stay readable. */
+/** Deletes S3 objects, optionally retaining a hidden copy for clients that have the file open. */
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { needPermit } from "../errors.ts";
 import { type ListedObject, printOf } from "./responses.ts";
@@ -7,16 +7,16 @@ import { isKnownAs, keep } from "./previous-fingerprints.ts";
 import { below, noteKey, replacedKey } from "./keys.ts";
 import type { FileEnd, Going } from "../types.ts";
 
-/** Keys of a directory that are looked at to see whether it is empty: a marker, and what is hidden. */
+/** Keys listed to check that a directory contains only its marker and hidden objects. */
 const emptyDirectoryKeys = 100;
 
 interface FileRemoval extends Going {
-  /** Only an object that is known by it is removed. */
+  /** Delete the object only if this is its current or a previous fingerprint. */
   readonly fingerprint?: string | undefined;
   readonly aside?: { readonly key: string; readonly must: boolean } | undefined;
 }
 
-/** Removes exactly this key: objects below a prefix of its name are others. Resolves with whether it lies aside. */
+/** Deletes exactly this key, not objects under it. Reports whether a hidden copy is retained. */
 export async function removeObject(
   bucket: Bucket,
   key: string,
@@ -24,7 +24,7 @@ export async function removeObject(
   operation: string,
 ): Promise<FileEnd> {
   const { fingerprint } = what;
-  /** Of the object that is to go. */
+  /** Current fingerprint of the object to delete. */
   let print = fingerprint;
   const aside = what.aside?.key;
   const keeps = what.aside?.must === true && aside !== undefined;
@@ -52,30 +52,30 @@ export async function removeObject(
     each === undefined
       ? undefined
       : bucket.delete(each, operation, each === key ? print : undefined);
-  // Without its note another attempt would take a copy for somebody else's.
+  // Delete a copy before its note, or a retry would mistake it for an outside write.
   const isCopy = print !== fingerprint;
   if (isCopy) await remove(key);
-  // What was put aside by an attempt that nobody heard of is not wanted any more.
+  // Also delete a hidden copy from an earlier attempt if it is no longer needed.
   const others = [replacedKey(key), noteKey(bucket.root, key), keeps ? undefined : aside];
   await Promise.all((isCopy ? others : [key, ...others]).map(async (each) => remove(each)));
   return { aside: keeps };
 }
 
-/** Removes the marker of a directory, and what is hidden, unless there is more below. */
+/** Deletes a directory's marker and hidden objects, unless it contains anything else. */
 export async function removeEmpty(
   bucket: Bucket,
   key: string,
-  going: Going,
+  control: Going,
   operation: string,
 ): Promise<void> {
   const range = { prefix: below(key), limit: emptyDirectoryKeys };
-  const { keys, token } = await bucket.list(range, operation, going.signal);
+  const { keys, token } = await bucket.list(range, operation, control.signal);
   const isOurs = ({ key: each, size }: ListedObject) => {
     const name = each.slice(below(key).length);
     if (name === "") return size === 0;
     return name.startsWith(temporaryPrefix) && !name.includes("/");
   };
   if (token !== undefined || !keys.every(isOurs)) return;
-  needPermit(going, operation);
+  needPermit(control, operation);
   await Promise.all(keys.map((each) => bucket.delete(each.key, operation)));
 }

@@ -1,10 +1,9 @@
 /**
- * Moving objects within a bucket, which can only copy and delete: an object is at both places in between, and asking again goes
- * on where it stopped, without copying again what is at the target as it is. A copy with another etag is known by the former one
- * too (previous-fingerprints.ts).
+ * Renames S3 objects by copying and deleting. This is not atomic; a retry resumes and skips
+ * finished copies. If a copy has a new ETag, the old one stays valid (previous-fingerprints.ts).
  *
- * Readers look for what is below a directory at its source until its move is over: nothing is taken away there before all has
- * been copied. What others put there meanwhile is moved with the rest.
+ * Readers use the source directory until its rename completes, so nothing is deleted before
+ * everything is copied. Objects that are added to the source meanwhile are moved too.
  */
 import { hasCode } from "../../lib/errors.ts";
 import { areSameBytes, conflictError, needExpected } from "../conditions.ts";
@@ -29,16 +28,16 @@ import {
 import { below, noteKey, replacedKey } from "./keys.ts";
 import type { Conditional, Going, Move } from "../types.ts";
 
-interface Way {
+interface RenameKeys {
   readonly source: string;
   readonly target: string;
 }
 
-/** `aside`: the key where what is replaced must stay. `wasThere`: false when nothing lies at the source (any more). */
+/** Renames an object, retaining the replaced one at `aside`. `wasThere`: the source existed. */
 export async function renameObject(
   bucket: Bucket,
-  { source, target, aside }: Way & { readonly aside: string | undefined },
-  going: Move & Going,
+  { source, target, aside }: RenameKeys & { readonly aside: string | undefined },
+  control: Move & Going,
   operation: string,
 ): Promise<{ aside: boolean; wasThere: boolean }> {
   const replaced = replacedKey(source);
@@ -47,21 +46,21 @@ export async function renameObject(
     bucket.head(target, operation),
     replaced === undefined ? undefined : bucket.head(replaced, operation),
   ]);
-  needExpected(going.source, head && printOf(head), operation);
-  needExpected(going.expected, present && printOf(present), operation);
-  const liesAside = async () =>
+  needExpected(control.source, head && printOf(head), operation);
+  needExpected(control.expected, present && printOf(present), operation);
+  const isRetained = async () =>
     aside !== undefined && (await bucket.head(aside, operation)) !== undefined;
   const keptAt = replacedKey(target);
   if (kept !== undefined && keptAt !== undefined) {
-    needPermit(going, operation);
+    needPermit(control, operation);
     await bucket.copy(replaced!, keptAt, kept, operation);
     await bucket.delete(replaced!, operation);
   }
   if (head !== undefined) {
-    // After a crash the target may be the source's copy already, with any etag: then what it replaced was put aside.
+    // After a crash the target may already be the copy. Do not overwrite the retained object then.
     const mayBeCopy = present?.ContentLength === head.ContentLength;
-    if (aside !== undefined && present !== undefined && !(mayBeCopy && (await liesAside()))) {
-      await keep(bucket, { key: target, head: present }, aside, going, operation);
+    if (aside !== undefined && present !== undefined && !(mayBeCopy && (await isRetained()))) {
+      await keep(bucket, { key: target, head: present }, aside, control, operation);
     }
     const noted = await formerOf(bucket, { key: source, head }, operation);
     let now: string | undefined = printOf(head);
@@ -76,72 +75,72 @@ export async function renameObject(
     ) {
       const properties = await bucket.properties.afterRename(
         { key: source, head },
-        { key: target, head: present, properties: going.replacedProperties },
+        { key: target, head: present, properties: control.replacedProperties },
         operation,
       );
-      needPermit(going, operation);
-      now = await bucket.copy(source, target, head, operation, properties, going);
+      needPermit(control, operation);
+      now = await bucket.copy(source, target, head, operation, properties, control);
     }
-    await noteFormer(bucket, target, { former: [...noted, printOf(head)], now }, going, operation);
-    await bucket.deleteUnchanged(source, printOf(head), going, operation);
+    await noteFormer(bucket, target, { former: [...noted, printOf(head)], now }, control, operation);
+    await bucket.deleteUnchanged(source, printOf(head), control, operation);
     if (noted.length > 0) await bucket.delete(noteKey(bucket.root, source)!, operation);
   }
-  return { aside: await liesAside(), wasThere: head !== undefined };
+  return { aside: await isRetained(), wasThere: head !== undefined };
 }
 
-/** Moves all that lies below a key; false when nothing does (any more). */
+/** Moves all objects under a directory key. Returns false if there are none. */
 export async function renameBelow(
   bucket: Bucket,
-  way: Way,
-  going: Conditional,
+  way: RenameKeys,
+  control: Conditional,
   operation: string,
 ): Promise<boolean> {
   if (!(await bucket.hasBelow(way.source, operation))) return false;
   const hasNotes = await hasNotesBelow(bucket, way.source, operation);
-  const move = new MoveBelow(bucket, { ...way, hasNotes }, going, operation);
+  const move = new DirectoryRename(bucket, { ...way, hasNotes }, control, operation);
   await move.pass({ takes: false });
   do await move.pass({ takes: true });
   while (await bucket.hasBelow(way.source, operation));
-  if (hasNotes) await dropNotesBelow(bucket, way.source, going, operation);
+  if (hasNotes) await dropNotesBelow(bucket, way.source, control, operation);
   return true;
 }
 
-interface WayBelow extends Way {
-  /** Whether any object at the source is known by former fingerprints. */
+interface DirectoryRenameKeys extends RenameKeys {
+  /** Whether any source object has previous fingerprints. */
   readonly hasNotes: boolean;
 }
 
-class MoveBelow {
+class DirectoryRename {
   readonly #bucket: Bucket;
-  readonly #way: WayBelow;
-  readonly #going: Conditional;
+  readonly #way: DirectoryRenameKeys;
+  readonly #control: Conditional;
   readonly #operation: string;
-  /** Fingerprints of what was copied, by key, where the copy has another one. */
+  /** Source fingerprints, by key, of copied objects whose copy has a different fingerprint. */
   readonly #changed = new Map<string, string>();
   /** Fingerprints of the copies made by this attempt, by source key: these may be replaced. */
   readonly #copies = new Map<string, string | undefined>();
 
-  constructor(bucket: Bucket, way: WayBelow, going: Conditional, operation: string) {
+  constructor(bucket: Bucket, way: DirectoryRenameKeys, control: Conditional, operation: string) {
     this.#bucket = bucket;
     this.#way = way;
-    this.#going = going;
+    this.#control = control;
     this.#operation = operation;
   }
 
-  /** Copies what is not at the target as it is; what is there already is deleted at the source if `takes`. */
+  /** Copies objects that the target lacks. With `takes`, deletes sources copied earlier. */
   async pass({ takes }: { readonly takes: boolean }): Promise<void> {
-    const [bucket, going, operation] = [this.#bucket, this.#going, this.#operation];
+    const [bucket, control, operation] = [this.#bucket, this.#control, this.#operation];
     const { source, target } = this.#way;
     let startAfter: string | undefined;
     for await (const page of bucket.pagesBelow(source, operation)) {
-      needPermit(going, operation);
+      needPermit(control, operation);
       const range = { prefix: below(target), startAfter, limit: pageLimit };
       const { keys, token } = await bucket.list(range, operation);
       const present = new Map(keys.map(({ key, etag }) => [key, fingerprintOf(etag)]));
-      const isCopied = (of: ListedObject) => {
-        const { key, size, etag } = of;
-        if (this.#changed.get(key) === listedPrintOf(of)) return true;
-        // All that is to know of an empty object may be in its metadata, as of a directory.
+      const isCopied = (object: ListedObject) => {
+        const { key, size, etag } = object;
+        if (this.#changed.get(key) === listedPrintOf(object)) return true;
+        // Empty objects, such as directory markers, may differ only in their metadata.
         if (!takes || size === 0 || !isTelling(etag)) return false;
         return present.get(this.#targetOf(key)) === fingerprintOf(etag);
       };
@@ -158,13 +157,13 @@ class MoveBelow {
   /** An object that has changed since it was listed stays for the next pass. */
   async #deleteCopied(objects: readonly ListedObject[]): Promise<void> {
     const known = objects.map((each) => ({ key: each.key, fingerprint: listedPrintOf(each) }));
-    const refusals = await this.#bucket.deleteMany(known, this.#going, this.#operation);
+    const refusals = await this.#bucket.deleteMany(known, this.#control, this.#operation);
     const refusal = refusals.find(({ error }) => !hasCode(error, "Stale", "NotFound"));
     if (refusal !== undefined) throw refusal.error;
   }
 
   /** Refuses to replace anything but a copy of the source. @throws WeirError `Conflict` */
-  async #needReplaceable(source: Seen, target: Seen): Promise<void> {
+  async #requireReplaceable(source: Seen, target: Seen): Promise<void> {
     if (this.#copies.get(source.key) === printOf(target.head)) return;
     const isSame =
       source.head.ContentLength === target.head.ContentLength &&
@@ -178,7 +177,7 @@ class MoveBelow {
   }
 
   async #move(key: string, { mayBeThere, takes }: { mayBeThere: boolean; takes: boolean }) {
-    const [bucket, going, operation] = [this.#bucket, this.#going, this.#operation];
+    const [bucket, control, operation] = [this.#bucket, this.#control, this.#operation];
     const target = this.#targetOf(key);
     const [head, present] = await Promise.all([
       bucket.head(key, operation),
@@ -198,31 +197,31 @@ class MoveBelow {
     const print = printOf(head);
     const noted = this.#way.hasNotes ? await formerOf(bucket, { key, head }, operation) : [];
     const note = (now: string | undefined) =>
-      noteFormer(bucket, target, { former: [...noted, print], now }, going, operation);
+      noteFormer(bucket, target, { former: [...noted, print], now }, control, operation);
     if (isThere) {
       // An earlier attempt may have ended between the copy and its note.
       await note(print);
       if (!takes) return;
-      needPermit(going, operation);
+      needPermit(control, operation);
       await bucket.delete(key, operation, print);
       return;
     }
-    let { expected } = going;
+    let { expected } = control;
     if (expected === null && present !== undefined) {
-      await this.#needReplaceable({ key, head }, { key: target, head: present });
+      await this.#requireReplaceable({ key, head }, { key: target, head: present });
       expected = printOf(present);
     }
-    needPermit(going, operation);
+    needPermit(control, operation);
     try {
       const now = await bucket.copy(key, target, head, operation, undefined, {
-        ...going,
+        ...control,
         expected,
       });
       this.#copies.set(key, now);
       await note(now);
       if (now !== print || !isTelling(head.ETag)) this.#changed.set(key, print);
     } catch (thrown) {
-      // Others replaced or removed it since it was looked at: the next pass sees what is there.
+      // The object was replaced or deleted after the HEAD. The next pass handles it.
       if (!hasCode(thrown, "Stale", "NotFound")) throw thrown;
     }
   }

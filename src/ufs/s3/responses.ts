@@ -1,4 +1,4 @@
-/** What an S3 store answers, in the words of an under file system. */
+/** Converts S3 responses to UFS types and fingerprints. */
 import type { HeadObjectCommandOutput, ListObjectsV2CommandOutput } from "@aws-sdk/client-s3";
 import {
   decodeListed,
@@ -21,58 +21,58 @@ export interface ListedObject {
 
 export interface ListedPage {
   readonly keys: readonly ListedObject[];
-  /** Each ends with the delimiter. */
+  /** Common prefixes, each ending with the delimiter. */
   readonly prefixes: readonly string[];
-  /** The greatest of both, by bytes; "" of an empty page. */
+  /** The greatest key or prefix in byte order; "" for an empty page. */
   readonly lastKey: string;
-  /** For the next page; undefined after the last one. */
+  /** Continuation token; undefined on the last page. */
   readonly token: string | undefined;
 }
 
-export function toPage(answer: ListObjectsV2CommandOutput): ListedPage {
-  const keys = (answer.Contents ?? []).map((each) => ({
+export function toPage(response: ListObjectsV2CommandOutput): ListedPage {
+  const keys = (response.Contents ?? []).map((each) => ({
     key: decodeListed(each.Key ?? ""),
     size: each.Size ?? 0,
     etag: each.ETag ?? "",
     modified: each.LastModified,
   }));
-  const prefixes = (answer.CommonPrefixes ?? []).map((each) => decodeListed(each.Prefix ?? ""));
+  const prefixes = (response.CommonPrefixes ?? []).map((each) => decodeListed(each.Prefix ?? ""));
   const ends = [keys.at(-1)?.key, prefixes.at(-1)].filter((each) => each !== undefined);
-  // By bytes of UTF-8, as the store sorts.
+  // S3 sorts by UTF-8 bytes.
   const greatest = ends.sort((a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b))).at(-1);
-  const token = answer.IsTruncated === true ? answer.NextContinuationToken : undefined;
+  const token = response.IsTruncated === true ? response.NextContinuationToken : undefined;
   return { keys, prefixes, lastKey: greatest ?? "", token };
 }
 
-/** Writes in progress and what they replaced: ours, and nobody's to see. */
+/** Returns whether a key component is one of Weir's internal names, which listings hide. */
 export function isHidden(part: string): boolean {
   return part.startsWith(temporaryPrefix);
 }
 
-/** The text of a latin1 name that came from a key. */
+/** Decodes the bytes of a latin1 name as UTF-8. */
 export function textOf(name: string): string {
   return Buffer.from(name, "latin1").toString("utf8");
 }
 
-/** Without quotes, which some stores leave out, and without the mark of a weak one. */
+/** Normalizes an ETag by removing quotes and the weak prefix `W/`. */
 export function fingerprintOf(etag: string): string {
   return etag.replace(/^W\//, "").replaceAll('"', "");
 }
 
-/** Of each object the same, or none: so say some servers that give files of theirs as a bucket. */
-const alike = /^(0+(-\d+)?)?$/;
+/** Matches the empty or all-zero ETags that some file-backed servers return for every object. */
+const placeholderEtag = /^(0+(-\d+)?)?$/;
 
-/** Whether equal etags are those of equal bytes. */
+/** Returns whether an ETag identifies the content, rather than being a placeholder. */
 export function isTelling(etag: string | undefined): boolean {
-  return !alike.test(fingerprintOf(etag ?? ""));
+  return !placeholderEtag.test(fingerprintOf(etag ?? ""));
 }
 
-/** In the metadata of a hidden copy: the fingerprint of what it is a copy of. */
+/** Metadata key under which a hidden copy stores the fingerprint of its original. */
 const originKey = "weir-copy-of";
 
 /**
- * What tells an object from others: its etag, or where that tells nothing size and time of the last write as well, in whole seconds,
- * since that is how some answers have them.
+ * Returns an object's fingerprint: its ETag, plus size and modification time if the ETag is a
+ * placeholder. The time is in whole seconds, the precision of HEAD responses.
  */
 export function printOf(
   object:
@@ -87,8 +87,8 @@ export function printOf(
 }
 
 /**
- * How long to wait before another object takes the place of this one. Where only time and size tell them apart, it is to be written
- * in a later second; clocks that differ by more than that are not accounted for.
+ * Returns how long to wait before overwriting an object. Without a usable ETag, the new version
+ * needs a later second to get a distinct fingerprint. Larger clock skew is not handled.
  */
 export function untilToldApartMs(
   { ETag, LastModified }: Pick<HeadObjectCommandOutput, "ETag" | "LastModified">,
@@ -100,7 +100,7 @@ export function untilToldApartMs(
   return leftMs > 0 && leftMs <= 2000 ? leftMs : 0;
 }
 
-/** The same of an object in a listing. */
+/** Returns the fingerprint of a listed object. */
 export function listedPrintOf({
   etag,
   size,
@@ -109,20 +109,20 @@ export function listedPrintOf({
   return printOf({ ETag: etag, ContentLength: size, LastModified: modified });
 }
 
-/** Whether an object may be the one that is known by `fingerprint`, which may be a bare etag. */
+/** Returns whether an object's fingerprint matches `fingerprint`, which may be a bare ETag. */
 export function isOf(print: string, fingerprint: string): boolean {
   return print === fingerprint || (!isTelling(fingerprint) && print.startsWith(`${fingerprint}-`));
 }
 
-/** The etag in a fingerprint, for requests that are about that object alone; undefined where it would be that of others, too. */
+/** Returns the ETag for a conditional request, or undefined if it is a placeholder. */
 export function conditionOf(fingerprint: string | undefined): string | undefined {
   const isWeak = fingerprint === undefined || /^(0+(-\d+)?)?(-\d+-\d+)?$/.test(fingerprint);
   return isWeak ? undefined : fingerprint;
 }
 
 /**
- * Metadata for a hidden copy of an object, by which it keeps its fingerprint where that has a time in it; undefined where the store
- * copies all that is needed. Without it the copy of a later object of the same size could pass for this one.
+ * Returns metadata that preserves a time-based fingerprint in a hidden copy, so that it is not
+ * confused with a later version of equal size. Returns undefined if the ETag suffices.
  */
 export function metadataOfKept(head: HeadObjectCommandOutput): Record<string, string> | undefined {
   return isTelling(head.ETag) ? undefined : { ...head.Metadata, [originKey]: printOf(head) };
@@ -136,7 +136,7 @@ export function withMtime(
   return { ...toMetadata({ mtime: timestampOf(head.LastModified) }), ...metadata };
 }
 
-/** Without `attributes`, mode and owner in the metadata are ignored. */
+/** Converts a HEAD response. If `attributes` is false, ignores the stored mode and owner. */
 export function statOf(head: HeadObjectCommandOutput, attributes = true): UfsStat {
   const metadata = head.Metadata ?? {};
   const target = targetOf(metadata);

@@ -1,22 +1,12 @@
 /**
- * A bucket, or a prefix of one, as an under file system.
+ * A UFS on an S3 bucket or prefix.
  *
  * Invariants
- * 1. A fingerprint is the etag: equal etags have equal bytes, also after a copy of equal part sizes; a read asks for its
- *    etag, so bytes of two versions are never mixed. Of a server whose etags are all alike, or missing, size and time of the last
- *    write are a part of it, a write waits until that is another one, and what is kept hidden has it in its metadata.
- *    What is moved or kept is read and removed by the fingerprints that it had before, too.
- * 2. No object is in memory whole, unless it is smaller than two parts of an upload.
- * 3. Credentials appear in no message and no address.
- *
- * | what | where |
- * |---|---|
- * | how paths, kinds and attributes are said in keys and metadata | locations.ts, keys.ts, names.ts |
- * | requests, and what is answered | bucket.ts, responses.ts, upload.ts, copy.ts, client.ts |
- * | what makes requests safe to repeat, and leaves nothing behind | ufs/retries.ts, fence.ts, multipart.ts |
- * | headers, tags, ACLs, mode and owner; mount options | properties.ts, attributes.ts, options.ts |
- * | how a copy with another etag is known | previous-fingerprints.ts |
- * | what takes several of them | listing.ts, removal.ts, rename.ts |
+ * 1. A fingerprint is the ETag. Reads are conditional on it, so they never mix two versions. If a
+ *    server has no usable ETags, size and modification time are added (responses.ts). Renamed and
+ *    retained objects stay accessible by their earlier fingerprints (previous-fingerprints.ts).
+ * 2. At most two upload parts of an object are in memory.
+ * 3. Credentials never appear in messages or URIs.
  */
 import { Readable } from "node:stream";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
@@ -83,10 +73,10 @@ import type {
   WriteOptions,
 } from "../types.ts";
 
-/** A body that breaks off is asked for again from where it stopped, so many times without a byte in between. */
+/** Maximum attempts to resume an interrupted download without receiving any data. */
 const bodyAttempts = 4;
 
-/** @throws WeirError `InvalidArgument` for options that make no sense; the store is not contacted */
+/** Opens the UFS without contacting it. @throws WeirError `InvalidArgument` for bad options */
 export async function openS3(
   { bucket, prefix }: { readonly bucket: string; readonly prefix: string },
   options: Readonly<Record<string, string>>,
@@ -97,12 +87,12 @@ export async function openS3(
   const sdk = await import("@aws-sdk/client-s3");
   const max = maxHoleBytes(
     options,
-    (why) => new WeirError("InvalidArgument", `Cannot use ${uri}: ${why}`),
+    (reason) => new WeirError("InvalidArgument", `Cannot use ${uri}: ${reason}`),
   );
   const bucketOptions = bucketOptionsOf(options, uri, Object.values(sdk.StorageClass));
   const client = await clientOf(sdk, options, uri, bucketOptions);
-  const store = new Bucket({ sdk, client, bucket, root: prefix, nowMs, warn }, bucketOptions);
-  return new S3FileSystem(uri, store, { root: prefix, maxHoleBytes: max });
+  const s3Bucket = new Bucket({ sdk, client, bucket, root: prefix, nowMs, warn }, bucketOptions);
+  return new S3FileSystem(uri, s3Bucket, { root: prefix, maxHoleBytes: max });
 }
 
 class S3FileSystem implements UnderFileSystem {
@@ -126,7 +116,7 @@ class S3FileSystem implements UnderFileSystem {
 
   async list(path: string, options: ListOptions): Promise<UfsPage> {
     const operation = cannot(this, "list", path);
-    const { key } = await this.#place(path, operation);
+    const { key } = await this.#locate(path, operation);
     const page = await listBelow(this.#bucket, key, options, operation);
     if (page !== undefined) return page;
     if (path !== "" && (await this.stat(path))?.kind !== "directory") {
@@ -137,13 +127,13 @@ class S3FileSystem implements UnderFileSystem {
 
   async stat(path: string): Promise<UfsStat | undefined> {
     const operation = cannot(this, "stat", path);
-    const { key, isObject } = await this.#place(path, operation);
+    const { key, isObject } = await this.#locate(path, operation);
     if (isObject) return this.#statObject(key, operation);
     const [object, hasBelow] = await Promise.all([
       path === "" ? undefined : this.#statObject(key, operation),
       path === "" ? true : this.#bucket.hasBelow(key, operation),
     ]);
-    // With something below it, what has the name is the directory.
+    // If a key is both an object and a prefix, the directory takes precedence.
     if (!hasBelow) return object;
     if (key === "" || !this.#bucket.options.attributes) return directory;
     const marker = await this.#describe(below(key), operation);
@@ -182,7 +172,7 @@ class S3FileSystem implements UnderFileSystem {
   async propertiesOf(path: string): Promise<PortableProperties | undefined> {
     const operation = cannot(this, "stat", path);
     const properties = await this.#propertiesAt(
-      (await this.#place(path, operation)).key,
+      (await this.#locate(path, operation)).key,
       operation,
     );
     return properties && toPortable(properties);
@@ -208,7 +198,7 @@ class S3FileSystem implements UnderFileSystem {
         ? ((await this.#propertiesAt(key, operation, options.signal)) ?? {})
         : fromPortable(options.properties);
     const { attributes, storageClass } = this.#bucket.options;
-    // A mount that ignores attributes leaves the recorded mode and owner for those that do not.
+    // A mount that ignores attributes preserves the stored mode and owner for other mounts.
     const { mode, uid, gid } = fromMetadata(attributes ? {} : (old.Metadata ?? {}));
     // Staging objects are short-lived, and other classes charge for a minimum duration.
     const isStaging = isStagingPath(key.slice(below(this.#root).length));
@@ -226,7 +216,7 @@ class S3FileSystem implements UnderFileSystem {
 
   async formerOf(path: string, fingerprint: string): Promise<readonly string[]> {
     const operation = cannot(this, "stat", path);
-    const { key } = await this.#place(path, operation);
+    const { key } = await this.#locate(path, operation);
     const head = await this.#bucket.head(key, operation);
     if (head === undefined || printOf(head) !== fingerprint) return [];
     return formerOf(this.#bucket, { key, head }, operation);
@@ -234,7 +224,7 @@ class S3FileSystem implements UnderFileSystem {
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const operation = cannot(this, "read", path);
-    let { key } = await this.#place(path, operation);
+    let { key } = await this.#locate(path, operation);
     const replaced = replacedKey(key);
     const { signal } = options;
     let { offset, length, fingerprint } = options;
@@ -245,7 +235,7 @@ class S3FileSystem implements UnderFileSystem {
       try {
         const body = await this.#bucket.get(key, { offset, length, fingerprint, signal });
         if (body === undefined) return;
-        // What the first answer was decides for those after it.
+        // Pin the version, so that a resumed download reads the same content.
         fingerprint = body.fingerprint;
         length = Math.min(length, body.length);
         for await (const chunk of body.chunks) {
@@ -258,7 +248,7 @@ class S3FileSystem implements UnderFileSystem {
         if (length > 0) {
           throw new WeirError(
             "Unavailable",
-            `${operation}: the store broke off ${length} bytes early`,
+            `${operation}: the response ended ${length} bytes early`,
           );
         }
       } catch (thrown) {
@@ -277,16 +267,17 @@ class S3FileSystem implements UnderFileSystem {
     }
   }
 
-  /** How else to ask for what was not found under a key: it was moved there and has another etag, or a write has kept it. */
+  /** Finds a version that got a new ETag in a rename, or that an overwrite retained. */
   async #copyOf(
-    of: { key: string; replaced: string | undefined; fingerprint: string | undefined },
+    version: { key: string; replaced: string | undefined; fingerprint: string | undefined },
     operation: string,
   ): Promise<{ key: string; fingerprint: string } | undefined> {
-    for (const key of new Set([of.key, of.replaced])) {
-      const found = await findKnown(this.#bucket, key, of.fingerprint, operation);
+    for (const key of new Set([version.key, version.replaced])) {
+      const found = await findKnown(this.#bucket, key, version.fingerprint, operation);
       if (found === undefined) continue;
       const fingerprint = printOf(found.head);
-      if (key !== of.key || fingerprint !== of.fingerprint) return { key: found.key, fingerprint };
+      if (key !== version.key || fingerprint !== version.fingerprint)
+        return { key: found.key, fingerprint };
     }
     return undefined;
   }
@@ -316,132 +307,137 @@ class S3FileSystem implements UnderFileSystem {
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
-    const operation = cannot(this, "forget what was replaced at", path);
+    const operation = cannot(this, "delete the previous version of", path);
     const key = replacedKey((await this.#target(path, operation)).key);
     const kept = await findKnown(this.#bucket, key, fingerprint, operation);
     if (kept !== undefined) await this.#bucket.delete(kept.key, operation);
   }
 
-  async delete(path: string, what: Removal & Going): Promise<FileEnd> {
+  async delete(path: string, options: Removal & Going): Promise<FileEnd> {
     const operation = cannot(this, "delete", path);
-    const { key } = await this.#removedPlace(path, operation);
-    if (what.of === "file") {
-      const aside = await this.#asideOf(what.aside, operation);
-      return removeObject(this.#bucket, key, { ...what, aside }, operation);
+    const { key } = await this.#locateForDelete(path, operation);
+    if (options.of === "file") {
+      const aside = await this.#asideOf(options.aside, operation);
+      return removeObject(this.#bucket, key, { ...options, aside }, operation);
     }
-    await removeEmpty(this.#bucket, key, what, operation);
+    await removeEmpty(this.#bucket, key, options, operation);
     return { aside: false };
   }
 
-  async deleteFiles(files: readonly FileToRemove[], going: Going): Promise<readonly FileEnd[]> {
+  async deleteFiles(files: readonly FileToRemove[], control: Going): Promise<readonly FileEnd[]> {
     const found = await inParallel(files, (file) =>
       this.#objectOf(file).catch((thrown: unknown) =>
         toWeirError(thrown, cannot(this, "delete", file.path)),
       ),
     );
     const objects = found.filter((each) => "key" in each);
-    const ends = await removeObjects(
+    const results = await removeObjects(
       this.#bucket,
       objects,
-      going,
-      cannot(this, "delete files of", ""),
+      control,
+      cannot(this, "delete files under", ""),
     );
-    let place = 0;
+    let index = 0;
     return found.map((each) =>
-      each instanceof WeirError ? { aside: false, error: each } : ends[place++]!,
+      each instanceof WeirError ? { aside: false, error: each } : results[index++]!,
     );
   }
 
   async #objectOf({ path, fingerprint, aside }: FileToRemove): Promise<ObjectToRemove> {
     const operation = cannot(this, "delete", path);
-    const { key } = await this.#removedPlace(path, operation);
+    const { key } = await this.#locateForDelete(path, operation);
     return { key, fingerprint, aside: await this.#asideOf(aside, operation), operation };
   }
 
-  /** As `#target`, or of what lies aside. */
-  #removedPlace(path: string, operation: string): Promise<Place> {
-    return isUnlinkedPath(path) ? this.#place(path, operation) : this.#target(path, operation);
+  /** Like `#target`, but also accepts the path of a retained unlinked file. */
+  #locateForDelete(path: string, operation: string): Promise<Place> {
+    return isUnlinkedPath(path) ? this.#locate(path, operation) : this.#target(path, operation);
   }
 
   async #asideOf(aside: Aside | undefined, operation: string) {
-    return aside && { key: (await this.#place(aside.path, operation)).key, must: aside.must };
+    return aside && { key: (await this.#locate(aside.path, operation)).key, must: aside.must };
   }
 
-  async rename(from: string, to: string, how: Move & Going): Promise<{ aside: boolean }> {
+  async rename(from: string, to: string, options: Move & Going): Promise<{ aside: boolean }> {
     const operation = cannotRename(this, from, to);
     const { key: source } = await this.#target(from, operation);
     const { key: target } = await this.#target(to, operation);
     needOutside(from, to, operation);
     if (from === to) return { aside: false };
     const aside =
-      how.aside?.must === true ? (await this.#place(how.aside.path, operation)).key : undefined;
+      options.aside?.must === true
+        ? (await this.#locate(options.aside.path, operation)).key
+        : undefined;
     const moved =
-      how.of === "file"
-        ? await renameObject(this.#bucket, { source, target, aside }, how, operation)
+      options.of === "file"
+        ? await renameObject(this.#bucket, { source, target, aside }, options, operation)
         : {
             aside: false,
-            wasThere: await renameBelow(this.#bucket, { source, target }, how, operation),
+            wasThere: await renameBelow(this.#bucket, { source, target }, options, operation),
           };
-    // It was done before, or cannot be.
+    // A missing source is fine only if an earlier attempt completed the rename.
     if (!moved.wasThere && (await this.stat(to)) === undefined) {
       throw new WeirError("NotFound", `${operation}: there is no ${shown(from)}`);
     }
     return { aside: moved.aside };
   }
 
-  async mkdir(path: string, attributes?: UfsAttributes, going: Going = {}): Promise<void> {
+  async mkdir(path: string, attributes?: UfsAttributes, control: Going = {}): Promise<void> {
     const operation = cannot(this, "make directory", path);
     needLasting(path, operation);
     const { key, isObject } = await this.#target(path, operation);
     if (isObject)
       throw new WeirError("InvalidArgument", `${operation}: it is the name of an object`);
     if ((await this.#bucket.head(key, operation)) !== undefined) {
-      throw new WeirError("AlreadyExists", `${operation}: there is something that is no directory`);
+      throw new WeirError("AlreadyExists", `${operation}: the path exists and is not a directory`);
     }
-    await this.#putMarker(below(key), attributes ?? {}, going, operation);
+    await this.#putMarker(below(key), attributes ?? {}, control, operation);
   }
 
   /** Creates the marker of a directory, or changes the attributes of the existing one. */
   async #putMarker(
     key: string,
     attributes: UfsAttributes,
-    going: Going,
+    control: Going,
     operation: string,
   ): Promise<void> {
     const head = await this.#bucket.head(key, operation);
-    needPermit(going, operation);
+    needPermit(control, operation);
     if (head === undefined) await this.#bucket.putEmpty(key, toMetadata(attributes), operation);
-    else await setObjectAttributes(this.#bucket, { key, head }, attributes, going, operation);
+    else await setObjectAttributes(this.#bucket, { key, head }, attributes, control, operation);
   }
 
-  async symlink(path: string, target: string, going: LinkOptions = {}): Promise<void> {
+  async symlink(path: string, target: string, control: LinkOptions = {}): Promise<void> {
     const operation = cannot(this, "make symbolic link", path);
     needLasting(path, operation);
-    needPermit(going, operation);
+    needPermit(control, operation);
     const { key } = await this.#target(path, operation);
-    const Metadata = { ...toMetadata(going.attributes ?? {}), ...linkMetadata(target, operation) };
-    const object = { ...going, size: linkBytes, properties: { Metadata } };
+    const Metadata = {
+      ...toMetadata(control.attributes ?? {}),
+      ...linkMetadata(target, operation),
+    };
+    const object = { ...control, size: linkBytes, properties: { Metadata } };
     await this.#bucket.put(key, Readable.from([linkContent(Metadata)]), object, operation);
   }
 
   async setAttributes(
     path: string,
     attributes: UfsAttributes,
-    going: Conditional = {},
+    control: Conditional = {},
   ): Promise<string | undefined> {
     const operation = cannot(this, "change attributes of", path);
-    const { key, isObject } = await this.#place(path, operation);
-    // The root of a bucket has no key to hold them.
+    const { key, isObject } = await this.#locate(path, operation);
+    // The root of a bucket has no object that could store attributes.
     if (key === "" || !this.#bucket.options.attributes) return;
     if (path === "" || (!isObject && (await this.#bucket.hasBelow(key, operation)))) {
-      await this.#putMarker(below(key), attributes, going, operation);
+      await this.#putMarker(below(key), attributes, control, operation);
       return;
     }
     const head = await this.#bucket.head(key, operation);
-    needExpected(going.expected, head && printOf(head), operation);
+    needExpected(control.expected, head && printOf(head), operation);
     // No error: a directory without a marker disappears with its last object.
     if (head === undefined) return;
-    return setObjectAttributes(this.#bucket, { key, head }, attributes, going, operation);
+    return setObjectAttributes(this.#bucket, { key, head }, attributes, control, operation);
   }
 
   checkWritable(): Promise<void> {
@@ -453,14 +449,14 @@ class S3FileSystem implements UnderFileSystem {
     return Promise.resolve();
   }
 
-  /** As `#place`, of what can be changed. */
+  /** Resolves a path that is to be modified. Rejects the root and reserved names. */
   async #target(path: string, operation: string): Promise<Place> {
     needBelowRoot(path, operation);
     componentsOf(path, operation);
-    return this.#place(path, operation);
+    return this.#locate(path, operation);
   }
 
-  #place(path: string, operation: string): Promise<Place> {
+  #locate(path: string, operation: string): Promise<Place> {
     return placeOf(this.#bucket, this.#root, path, operation);
   }
 }

@@ -1,44 +1,44 @@
 /**
- * The memory for parts of objects on their way to buckets. All uploads of a process share one bound, however many there are, and those
- * to one bucket two thirds of it: where that is slow or dead, the others go on.
+ * Memory budget for S3 upload parts, shared by the whole process. One bucket may use two thirds of
+ * it, so that a slow or unreachable bucket does not block the others.
  *
- * Invariant: an upload that waits in line holds nothing of what is shared by all, so what others hold comes back.
+ * Invariant: a waiting upload holds none of the shared budget, so uploads cannot deadlock.
  */
 
-/** Six parts of the usual size. */
-const usualLimitBytes = 96 * 1024 ** 2;
+/** Six parts of the default size. */
+const defaultLimitBytes = 96 * 1024 ** 2;
 
 export class UploadMemory {
   readonly #limitBytes: number;
-  /** What this is a share of. */
-  readonly #all: UploadMemory | undefined;
+  /** The parent budget, if this is one bucket's share. */
+  readonly #parent: UploadMemory | undefined;
   #usedBytes = 0;
-  readonly #line: { readonly bytes: number; readonly enter: () => void }[] = [];
+  readonly #queue: { readonly bytes: number; readonly enter: () => void }[] = [];
 
-  constructor(limitBytes = usualLimitBytes, all?: UploadMemory) {
+  constructor(limitBytes = defaultLimitBytes, parent?: UploadMemory) {
     this.#limitBytes = limitBytes;
-    this.#all = all;
+    this.#parent = parent;
   }
 
-  /** What one bucket may have of it. */
+  /** Creates the share for one bucket. */
   ofBucket(): UploadMemory {
     return new UploadMemory(Math.floor((2 * this.#limitBytes) / 3), this);
   }
 
-  /** False when there is not as much now. What is more than the bound is given to one that is alone. */
+  /** Reserves memory if it is available. An oversized request succeeds when nothing is in use. */
   tryTake(bytes: number): boolean {
     if (!this.#tryTakeHere(bytes)) return false;
-    if (this.#all?.tryTake(bytes) !== false) return true;
+    if (this.#parent?.tryTake(bytes) !== false) return true;
     this.#giveBackHere(bytes);
     return false;
   }
 
-  /** Resolves when it is this one's turn. @throws the reason of `signal` */
+  /** Waits for memory in FIFO order and reserves it. @throws the reason of `signal` */
   async take(bytes: number, signal?: AbortSignal): Promise<void> {
     signal?.throwIfAborted();
     if (!this.#tryTakeHere(bytes)) await this.#waitHere(bytes, signal);
     try {
-      await this.#all?.take(bytes, signal);
+      await this.#parent?.take(bytes, signal);
     } catch (reason) {
       this.#giveBackHere(bytes);
       throw reason;
@@ -46,12 +46,12 @@ export class UploadMemory {
   }
 
   giveBack(bytes: number): void {
-    this.#all?.giveBack(bytes);
+    this.#parent?.giveBack(bytes);
     this.#giveBackHere(bytes);
   }
 
   #tryTakeHere(bytes: number): boolean {
-    if (this.#line.length > 0 || !this.#isThere(bytes)) return false;
+    if (this.#queue.length > 0 || !this.#fits(bytes)) return false;
     this.#usedBytes += bytes;
     return true;
   }
@@ -59,7 +59,7 @@ export class UploadMemory {
   #waitHere(bytes: number, signal: AbortSignal | undefined): Promise<void> {
     return new Promise<void>((resolve, reject) => {
       const leave = () => {
-        this.#line.splice(this.#line.indexOf(waiting), 1);
+        this.#queue.splice(this.#queue.indexOf(waiting), 1);
         reject(signal!.reason as Error);
         this.#callNext();
       };
@@ -69,7 +69,7 @@ export class UploadMemory {
       };
       const waiting = { bytes, enter };
       signal?.addEventListener("abort", leave, { once: true });
-      this.#line.push(waiting);
+      this.#queue.push(waiting);
     });
   }
 
@@ -78,15 +78,15 @@ export class UploadMemory {
     this.#callNext();
   }
 
-  #isThere(bytes: number): boolean {
+  #fits(bytes: number): boolean {
     return this.#usedBytes === 0 || this.#usedBytes + bytes <= this.#limitBytes;
   }
 
   #callNext(): void {
     for (;;) {
-      const [next] = this.#line;
-      if (next === undefined || !this.#isThere(next.bytes)) return;
-      this.#line.shift();
+      const [next] = this.#queue;
+      if (next === undefined || !this.#fits(next.bytes)) return;
+      this.#queue.shift();
       this.#usedBytes += next.bytes;
       next.enter();
     }

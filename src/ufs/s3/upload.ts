@@ -1,6 +1,6 @@
 /**
- * Putting a stream into one object: a single PUT up to 16 MiB, a multipart upload above. At most two parts are in memory,
- * one being filled while the other is sent; one alone where others need the memory.
+ * Uploads a stream as one object: a single PUT up to 16 MiB, a multipart upload above that. One
+ * part is filled while another is sent. Under memory pressure only one part is held.
  */
 import { createHash } from "node:crypto";
 import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
@@ -14,18 +14,18 @@ import type { WriteOptions } from "../types.ts";
 import type { UploadMemory } from "./upload-memory.ts";
 
 export const smallestPartBytes = 16 * 1024 ** 2;
-/** What S3 allows in one upload. */
+/** S3's limit on parts per upload. */
 const maxParts = 10_000;
 
-/** The size of all parts but the last, for an object of `size` bytes: equal sizes make equal etags. */
+/** Returns the part size for an object. It is deterministic, so equal content gets equal ETags. */
 export function partBytesOf(size: number): number {
   const mebibytes = Math.ceil(size / maxParts / 1024 ** 2);
   return Math.max(smallestPartBytes, mebibytes * 1024 ** 2);
 }
 
-/** Longer than a store that works takes for an answer. */
+/** Grace period after cancellation, long enough for a healthy server to respond. */
 const graceMs = 5000;
-/** Behind the library's retries. */
+/** Middleware at this step runs inside the SDK's retry loop. */
 const eachAttempt = { step: "deserialize" } as const;
 
 export interface Upload {
@@ -39,32 +39,32 @@ export interface Upload {
   readonly permit: (() => void) | undefined;
   readonly fence: Fence;
   readonly uploads: PartedUploads;
-  /** Shared with others. */
+  /** Memory budget shared with other uploads. */
   readonly memory: UploadMemory;
   readonly aside: WriteOptions["aside"];
-  /** The etag of what the key has now, undefined for nothing. */
+  /** Returns the key's current ETag, or undefined if there is no object. */
   readonly look: () => Promise<string | undefined>;
   /** As `look`, but throws `Conflict` unless the key has the expected version. */
   readonly check: () => Promise<string | undefined>;
-  /** Opens error messages. */
+  /** Prefix of error messages. */
   readonly operation: string;
 }
 
-/** What one upload has of the memory. */
+/** Tracks the memory reserved by one upload. */
 class PartBuffers {
-  readonly #of: Pick<Upload, "memory" | "aside" | "signal">;
+  readonly #options: Pick<Upload, "memory" | "aside" | "signal">;
   #heldBytes = 0;
   #sending: Promise<unknown> | undefined;
 
-  constructor(of: Pick<Upload, "memory" | "aside" | "signal">) {
-    this.#of = of;
+  constructor(options: Pick<Upload, "memory" | "aside" | "signal">) {
+    this.#options = options;
   }
 
   async next(bytes: number): Promise<Buffer> {
     if (bytes === 0) return Buffer.alloc(0);
-    const { memory, signal, aside = (waiting) => waiting } = this.#of;
+    const { memory, signal, aside = (waiting) => waiting } = this.#options;
     if (!memory.tryTake(bytes)) {
-      // Who waits for others holds up nobody.
+      // Release the part in flight before waiting for memory, to avoid deadlock.
       await this.#sending;
       await aside(memory.take(bytes, signal));
     }
@@ -72,7 +72,7 @@ class PartBuffers {
     return Buffer.allocUnsafe(bytes);
   }
 
-  /** The part is of no use any more when it is sent. */
+  /** Sends a part and then releases its memory. */
   async send<T>(part: Buffer, send: (part: Buffer) => Promise<T>): Promise<T> {
     const sending = send(part);
     this.#sending = sending;
@@ -87,18 +87,18 @@ class PartBuffers {
 
   #giveBack(bytes: number): void {
     this.#heldBytes -= bytes;
-    this.#of.memory.giveBack(bytes);
+    this.#options.memory.giveBack(bytes);
   }
 }
 
-/** Resolves with the etag as the store says it; undefined when it says none. */
+/** Uploads the source. Returns the ETag if the server reports one. */
 export async function upload(
   uploadState: Upload,
   source: AsyncIterable<Uint8Array>,
 ): Promise<string | undefined> {
   const buffers = new PartBuffers(uploadState);
   try {
-    const parts = cut(source, uploadState, buffers);
+    const parts = splitIntoParts(source, uploadState, buffers);
     return await (uploadState.size > smallestPartBytes
       ? uploadParts(uploadState, parts, buffers)
       : uploadWhole(uploadState, parts));
@@ -114,12 +114,12 @@ async function uploadWhole(
   const { client, bucket, key, properties } = upload;
   const part = await parts.next();
   const body = part.done === true ? Buffer.alloc(0) : part.value;
-  // The source must have ended: what is longer than announced is refused before anything is stored.
+  // Read to the end, so that an overlong source is rejected before anything is stored.
   if (part.done !== true) await parts.next();
   return upload.fence.put({ ...upload, look: upload.check }, async (condition) => {
     const object = { ...properties, Bucket: bucket, Key: key, Body: body, ...condition };
     const command = new upload.sdk.PutObjectCommand(object);
-    command.middlewareStack.add(unlessGivenUp(upload), eachAttempt);
+    command.middlewareStack.add(unlessCancelled(upload), eachAttempt);
     return (await withGrace(upload.signal, (options) => client.send(command, options))).ETag;
   });
 }
@@ -140,7 +140,7 @@ function uploadParts(
         refuseIfAborted(upload.signal, upload.operation);
         const next = { ...begun, PartNumber: completed.length + 1 };
         sending = buffers.send(part, (body) => sendPart(upload, next, body));
-        // Awaited above or below; while the source is read, nobody listens yet.
+        // Avoid an unhandled rejection. The promise is awaited later.
         sending.catch(() => undefined);
       }
     } finally {
@@ -153,7 +153,7 @@ function uploadParts(
   });
 }
 
-/** A completion whose answer was lost is done, though the store knows no such upload any more. */
+/** Completes the upload. After a lost response, recognizes success by the object's ETag. */
 async function complete(
   upload: Upload,
   begun: Part,
@@ -162,7 +162,7 @@ async function complete(
 ): Promise<string | undefined> {
   const all = { ...begun, MultipartUpload: { Parts: parts }, ...condition };
   const command = new upload.sdk.CompleteMultipartUploadCommand(all);
-  command.middlewareStack.add(unlessGivenUp(upload), eachAttempt);
+  command.middlewareStack.add(unlessCancelled(upload), eachAttempt);
   try {
     return (await withGrace(upload.signal, (options) => upload.client.send(command, options))).ETag;
   } catch (thrown) {
@@ -172,7 +172,7 @@ async function complete(
   }
 }
 
-/** The etag of an object that was made of parts, as all stores say it that say digests of parts. */
+/** Computes the standard multipart ETag: the MD5 of the parts' digests, plus the part count. */
 function etagOf(parts: readonly CompletedPart[]): string {
   const hash = createHash("md5");
   for (const { ETag = "" } of parts) hash.update(fingerprintOf(ETag), "hex");
@@ -189,8 +189,8 @@ async function sendPart(
   return { ETag, PartNumber: part.PartNumber };
 }
 
-/** The source in parts of one size, each a buffer of its own; checks the length on the way. */
-async function* cut(
+/** Splits the source into parts, each in its own buffer, and checks the total length. */
+async function* splitIntoParts(
   source: AsyncIterable<Uint8Array>,
   upload: Upload,
   buffers: PartBuffers,
@@ -220,8 +220,8 @@ async function* cut(
 }
 
 /**
- * For the request that makes the object: the signal ends it only after `graceMs`. A store goes on with what it has got when the
- * connection is gone, and the object would come behind the removal for whose sake the write was given up.
+ * Delays cancellation of the request that creates the object by `graceMs`. A server may finish a
+ * request after a disconnect, which could recreate the object after a subsequent delete.
  */
 async function withGrace<T>(
   signal: AbortSignal | undefined,
@@ -241,8 +241,8 @@ async function withGrace<T>(
   }
 }
 
-/** A step of the library's requests: within the grace none begins, nor is one tried again. */
-function unlessGivenUp({ signal, operation }: Upload) {
+/** Returns middleware that prevents new attempts once the upload is cancelled. */
+function unlessCancelled({ signal, operation }: Upload) {
   return <Input, Output>(next: (input: Input) => Promise<Output>) =>
     async (input: Input): Promise<Output> => {
       refuseIfAborted(signal, operation);

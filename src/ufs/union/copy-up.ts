@@ -1,70 +1,73 @@
 /**
- * Bringing a tree of a union into its write layer, which can then move it in one step.
+ * Copies a union's directory tree up into the write layer, which can then rename it as a whole.
  *
- * Invariant: each file is shown at its path all the time, and read there by the fingerprint that it had: readers look for it at
- * the source until the move is over.
+ * Invariant: each file stays visible at its path and readable by its old fingerprint, because
+ * readers use the source path until the rename completes.
  */
 import type { Going, UnderFileSystem } from "../types.ts";
 import { type Found, parsePrint, type UnionLayers } from "./layers.ts";
 
-/** Names of a directory that are moved before it is listed again, which costs a local one as much as it is large. */
+/** Entries moved per listing. Large, because each local listing scans the whole directory. */
 export const movedAtOnce = 5000;
 
-interface Gathering {
+interface CopyUpContext {
   readonly union: Pick<UnderFileSystem, "list">;
   readonly layers: UnionLayers;
-  readonly going: Going;
+  readonly control: Going;
   readonly operation: string;
 }
 
-/** Has the write layer show all at and below a path, and takes it out of the others that may be changed. May be repeated. */
-export async function gather(of: Gathering, path: string, found: Found): Promise<void> {
-  const { layers, going } = of;
+/** Moves a tree into the write layer and out of the other writable layers. Idempotent. */
+export async function gather(context: CopyUpContext, path: string, found: Found): Promise<void> {
+  const { layers, control } = context;
   const { write } = layers;
   if ((await layers.having(layers.others, path)).length === 0) return;
   const { kind, mode, uid, gid } = found.stat;
   if (kind === "directory") {
     if (found.layer !== write) {
-      await layers.makeParents(path, going);
-      await write.ufs.mkdir(path, { mode, uid, gid }, going);
+      await layers.makeParents(path, control);
+      await write.ufs.mkdir(path, { mode, uid, gid }, control);
     }
     if (found.counting.some((layer) => layer !== write)) {
-      // Once more for what others have put there meanwhile.
+      // Repeat to pick up files that were added concurrently.
       let isAgain = false;
-      while (await gatherBelow(of, path, { isAgain })) isAgain = true;
+      while (await copyUpEntries(context, path, { isAgain })) isAgain = true;
     }
-    await layers.show(path, going);
-  } else if (found.layer === write) await layers.mendCopy(path, write, found.stat, going);
-  else await layers.copyUp(path, found, going);
+    await layers.show(path, control);
+  } else if (found.layer === write) await layers.mendCopy(path, write, found.stat, control);
+  else await layers.copyUp(path, found, control);
   await layers.dropHidden(
     path,
     kind === "directory" ? "emptyDirectory" : "file",
-    going,
+    control,
     found.stat,
   );
-  // It would move along, and stay for ever.
-  if (layers.all[0] !== write) await layers.dropIdleMask(path, going);
+  // An unneeded whiteout would move with the tree and never be cleaned up.
+  if (layers.all[0] !== write) await layers.dropIdleMask(path, control);
 }
 
-/** Goes through the names of a directory, `isAgain` only those that other layers show; whether there were any such. */
-async function gatherBelow(
-  of: Gathering,
+/**
+ * Copies up a directory's entries, and returns whether any came from another layer. With `isAgain`,
+ * skips entries of the write layer.
+ */
+async function copyUpEntries(
+  context: CopyUpContext,
   directory: string,
   { isAgain }: { readonly isAgain: boolean },
 ): Promise<boolean> {
-  const { union, layers, going, operation } = of;
-  let hasBrought = false;
+  const { union, layers, control, operation } = context;
+  let hasCopied = false;
   for (let after: string | undefined; ; ) {
-    const page = await union.list(directory, { after, limit: movedAtOnce, signal: going.signal });
+    const page = await union.list(directory, { after, limit: movedAtOnce, signal: control.signal });
     for (const { name, fingerprint } of page.entries) {
       if (isAgain && parsePrint(fingerprint).layer === layers.write.name) continue;
       const path = `${directory}/${name}`;
       const found = await layers.find(path, operation);
       if (found === undefined) continue;
-      hasBrought ||= found.layer !== layers.write;
-      await gather(of, path, found);
+      hasCopied ||= found.layer !== layers.write;
+      await gather(context, path, found);
     }
-    if (page.last) return hasBrought;
+    if (page.last) return hasCopied;
     after = page.after;
   }
 }

@@ -1,6 +1,6 @@
 /**
- * The layers of a union, in order of priority: what they have at a path, which of them is shown there, and how something gets
- * from one to another. What is written goes to the write layer; masks (whiteouts.ts) count in that one alone.
+ * The layers of a union, in priority order: path lookup and copying between layers. Writes go to
+ * the write layer, and only that layer's whiteouts (whiteouts.ts) take effect.
  */
 import { buffer } from "node:stream/consumers";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
@@ -31,23 +31,23 @@ import {
 } from "./whiteouts.ts";
 
 export interface UnionLayer {
-  /** Part of fingerprints: never that of another store in the same union. */
+  /** Prefix of the layer's fingerprints. Never reused for another UFS in the same union. */
   readonly name: string;
   readonly ufs: UnderFileSystem;
 }
 
-/** What is shown at a path. */
+/** The visible entry at a path. */
 export interface Found {
   readonly layer: UnionLayer;
   readonly stat: UfsStat;
-  /** Layers that count there: of a directory those that have it. */
+  /** The layers that contribute to the entry. Only a directory can have several. */
   readonly counting: readonly UnionLayer[];
 }
 
 /** The object that a write would replace. */
 interface WriteTarget {
   readonly found: Found | undefined;
-  /** Whether all layers answered. */
+  /** Whether all layers responded. */
   readonly isComplete: boolean;
 }
 
@@ -68,23 +68,23 @@ export class UnionLayers {
     this.write = this.named(writeLayer);
   }
 
-  /** @throws WeirError `InvalidArgument` */
+  /** Returns the layer with this name. @throws WeirError `InvalidArgument` */
   named(name: string): UnionLayer {
     const layer = this.all.find((each) => each.name === name);
     if (layer !== undefined) return layer;
     const known = this.all.map((each) => each.name).join(", ");
     throw new WeirError(
       "InvalidArgument",
-      `Cannot use layer "${name}" of ${this.#uri}: wanted one of ${known}`,
+      `Cannot use layer "${name}" of ${this.#uri}: expected one of ${known}`,
     );
   }
 
-  /** Those beside the write layer. */
+  /** All layers except the write layer. */
   get others(): readonly UnionLayer[] {
     return this.all.filter((layer) => layer !== this.write);
   }
 
-  /** What is shown at a path. @throws WeirError when a layer that might have it does not answer */
+  /** Returns the visible entry at a path. @throws WeirError if a relevant layer is unreachable */
   async find(path: string, operation: string): Promise<Found | undefined> {
     checkPath(path, operation);
     let counting: readonly UnionLayer[] = this.all;
@@ -98,10 +98,10 @@ export class UnionLayers {
       ]);
       const stats = masked ? [all[counting.indexOf(this.write)]] : all;
       if (masked) counting = [this.write];
-      if (prefix === "") this.#needRoots(stats, operation);
-      const place = stats.findIndex((stat) => stat !== undefined);
-      if (place < 0) return undefined;
-      const [layer, stat] = [counting[place]!, stats[place]!];
+      if (prefix === "") this.#requireRoots(stats, operation);
+      const index = stats.findIndex((stat) => stat !== undefined);
+      if (index < 0) return undefined;
+      const [layer, stat] = [counting[index]!, stats[index]!];
       counting =
         stat.kind === "directory"
           ? counting.filter((_, at) => stats[at]?.kind === "directory")
@@ -111,12 +111,12 @@ export class UnionLayers {
     return found;
   }
 
-  /** As `find`, for a write. While another layer does not answer, only the write layer counts. */
+  /** Like `find`, but falls back to the write layer if another layer is unreachable. */
   async findToReplace(path: string, operation: string): Promise<WriteTarget> {
     try {
       return { found: await this.find(path, operation), isComplete: true };
     } catch (thrown) {
-      if (!isAway(thrown)) throw thrown;
+      if (!isUnreachable(thrown)) throw thrown;
       const stat = await this.statIn(this.write, path);
       const found = stat && { layer: this.write, stat, counting: [this.write] };
       return { found, isComplete: false };
@@ -124,8 +124,8 @@ export class UnionLayers {
   }
 
   /**
-   * Checks a precondition on the union, and returns the one that follows for the write layer.
-   * Moves a hidden outside file out of the way.
+   * Checks a precondition on the union, and translates it into one for the write layer. Renames a
+   * shadowed file that was written outside Weir, so that it is not overwritten.
    * @throws WeirError `Conflict`
    */
   async prepareWrite(
@@ -142,8 +142,8 @@ export class UnionLayers {
     const hidden = await this.statIn(this.write, path);
     if (hidden === undefined) return null;
     if (isResultOf(incoming, hidden)) return hidden.fingerprint;
-    const going = { signal, permit, outlives };
-    return this.rescueHidden(path, { layer: this.write, hidden, visible: found }, going);
+    const control = { signal, permit, outlives };
+    return this.rescueHidden(path, { layer: this.write, hidden, visible: found }, control);
   }
 
   /**
@@ -152,12 +152,12 @@ export class UnionLayers {
    */
   async rescueHidden(
     path: string,
-    of: { layer: UnionLayer; hidden: UfsStat; visible: Pick<Found, "layer" | "stat"> },
-    going: Going,
+    versions: { layer: UnionLayer; hidden: UfsStat; visible: Pick<Found, "layer" | "stat"> },
+    control: Going,
   ): Promise<Expected> {
-    const { layer, hidden, visible } = of;
+    const { layer, hidden, visible } = versions;
     const read = ({ ufs }: UnionLayer, { size, fingerprint }: UfsStat) =>
-      ufs.read(path, { offset: 0, length: size, fingerprint, signal: going.signal });
+      ufs.read(path, { offset: 0, length: size, fingerprint, signal: control.signal });
     const source = hidden.fingerprint;
     if (hidden.kind === "directory") return source;
     if (hidden.kind === "symlink" && hidden.target === visible.stat.target) return source;
@@ -181,20 +181,20 @@ export class UnionLayers {
       const to = `${stem}.hidden-${number}`;
       const stats = await Promise.all(this.all.map((each) => this.statIn(each, to)));
       if (stats.some((stat) => stat !== undefined) || (await this.hasMask(to))) continue;
-      await layer.ufs.rename(path, to, { ...going, of: "file", source, expected: null });
+      await layer.ufs.rename(path, to, { ...control, of: "file", source, expected: null });
       return null;
     }
   }
 
-  /** A layer whose root is gone is away: what it had is not to be taken for removed. */
-  #needRoots(roots: readonly (UfsStat | undefined)[], operation: string): void {
-    const place = roots.findIndex((root) => root === undefined);
-    if (place < 0) return;
-    const { name, ufs } = this.all[place]!;
+  /** Treats a layer with a missing root as unavailable, so that its files do not appear deleted. */
+  #requireRoots(roots: readonly (UfsStat | undefined)[], operation: string): void {
+    const index = roots.findIndex((root) => root === undefined);
+    if (index < 0) return;
+    const { name, ufs } = this.all[index]!;
     throw new WeirError("Unavailable", `${operation}: there is no ${ufs.uri} (layer "${name}")`);
   }
 
-  /** Undefined also for names that the store could not have. */
+  /** Stats a path in one layer. Returns undefined if it is missing or invalid there. */
   async statIn(layer: UnionLayer, path: string): Promise<UfsStat | undefined> {
     try {
       return await namingLayer(layer, layer.ufs.stat(path));
@@ -204,98 +204,98 @@ export class UnionLayers {
     }
   }
 
-  /** Layers among `of` that have, or may have since they do not answer, something at the path that `which` is true of. */
+  /** Returns the layers that have a matching entry at the path, or are unreachable. */
   async having(
-    of: readonly UnionLayer[],
+    candidates: readonly UnionLayer[],
     path: string,
-    which: (stat: UfsStat, layer: UnionLayer) => boolean = () => true,
+    matches: (stat: UfsStat, layer: UnionLayer) => boolean = () => true,
   ): Promise<UnionLayer[]> {
     const have = await Promise.all(
-      of.map(async (layer) => {
+      candidates.map(async (layer) => {
         try {
           const stat = await this.statIn(layer, path);
-          return stat !== undefined && which(stat, layer);
+          return stat !== undefined && matches(stat, layer);
         } catch (thrown) {
-          if (isAway(thrown)) return true;
+          if (isUnreachable(thrown)) return true;
           throw thrown;
         }
       }),
     );
-    return of.filter((_, place) => have[place]);
+    return candidates.filter((_, index) => have[index]);
   }
 
   hasMask(path: string): Promise<boolean> {
     return namingLayer(this.write, hasMask(this.write.ufs, path));
   }
 
-  /** Of the path the write layer counts alone from now on. */
-  async mask(path: string, going: Going): Promise<void> {
-    await this.makeParents(path, going);
-    await putMask(this.write.ufs, path, going);
+  /** Creates a whiteout, which hides the path in all layers but the write layer. */
+  async mask(path: string, control: Going): Promise<void> {
+    await this.makeParents(path, control);
+    await putMask(this.write.ufs, path, control);
   }
 
-  /** Sees to it that of a path the write layer is shown. */
-  async show(path: string, going: Going): Promise<void> {
+  /** Makes the write layer's entry visible, adding a whiteout if necessary. */
+  async show(path: string, control: Going): Promise<void> {
     if (this.all[0] === this.write) return;
-    if ((await this.having(this.others, path)).length > 0) await this.mask(path, going);
+    if ((await this.having(this.others, path)).length > 0) await this.mask(path, control);
   }
 
-  /** Takes the mask of a path away if it hides nothing. */
-  async dropIdleMask(path: string, going: Going): Promise<void> {
+  /** Deletes the path's whiteout if it hides nothing. */
+  async dropIdleMask(path: string, control: Going): Promise<void> {
     if ((await this.having(this.others, path)).length > 0) return;
-    await dropMask(this.write.ufs, path, going);
+    await dropMask(this.write.ufs, path, control);
   }
 
-  /** Takes what is shown no more out of the other layers, but nothing newer than `shownStat`. */
+  /** Deletes shadowed entries from the other layers, except files newer than `shownStat`. */
   async dropHidden(
     path: string,
     of: "file" | "emptyDirectory",
-    going: Going,
+    control: Going,
     shownStat?: UfsStat,
   ): Promise<void> {
     const writable = this.others.filter(({ ufs }) => !ufs.readOnly);
     for (const { ufs } of await this.having(writable, path, (stat) => !isNewer(stat, shownStat))) {
-      // First: without its object no further attempt would look for it.
-      if (of === "file") await dropProvenance(ufs, path, going);
-      await ufs.delete(path, { of, ...going });
+      // Delete the provenance first: a retry would not look for it once the file is gone.
+      if (of === "file") await dropProvenance(ufs, path, control);
+      await ufs.delete(path, { of, ...control });
     }
   }
 
-  /** Makes the directories above a path that a layer does not have, as they are shown. */
-  async makeParents(path: string, going: Going, layer = this.write): Promise<void> {
+  /** Creates a path's missing parents in a layer, with their visible mode and owner. */
+  async makeParents(path: string, control: Going, layer = this.write): Promise<void> {
     const { parent } = splitPath(path);
     if (parent === "") return;
     const { ufs } = layer;
-    const there = await ufs.stat(parent);
-    if (there?.kind === "directory") return;
+    const existing = await ufs.stat(parent);
+    if (existing?.kind === "directory") return;
     const operation = `Cannot make directory ${shown(parent)} in ${ufs.uri}`;
-    if (there !== undefined) {
+    if (existing !== undefined) {
       throw new WeirError(
         "NotDirectory",
-        `${operation}: layer "${layer.name}" has a ${there.kind} there, hidden by a directory of another one`,
+        `${operation}: layer "${layer.name}" has a ${existing.kind} there, hidden by a directory of another one`,
       );
     }
-    await this.makeParents(parent, going, layer);
+    await this.makeParents(parent, control, layer);
     const above = await this.find(parent, operation).catch((thrown: unknown) => {
-      if (isAway(thrown)) return undefined;
+      if (isUnreachable(thrown)) return undefined;
       throw thrown;
     });
     const { mode, uid, gid } = above?.stat ?? {};
     const attributes = above?.stat.kind === "directory" ? { mode, uid, gid } : undefined;
-    await ufs.mkdir(parent, attributes, going);
+    await ufs.mkdir(parent, attributes, control);
   }
 
   /**
-   * Copies a file or link from a layer to the same path of another one, where it is known by its former fingerprints too.
-   * @throws WeirError `NotSupported` for what has no content
+   * Copies a file or link to another layer, where its previous fingerprints remain valid.
+   * @throws WeirError `NotSupported` for other file types
    */
   async copy(
     path: string,
     { source, stat, target }: { source: UnionLayer; stat: UfsStat; target: UnionLayer },
-    going: Going,
+    control: Going,
   ): Promise<void> {
-    await this.makeParents(path, going, target);
-    // An object in a higher layer would have been shown, so one that is there now is not ours.
+    await this.makeParents(path, control, target);
+    // A file in a higher layer would have been visible, so one found there now is an outside write.
     const isUpward = this.all.indexOf(target) < this.all.indexOf(source);
     const isMasked = isUpward && source === this.write && (await this.hasMask(path));
     const hidden = isUpward && !isMasked ? undefined : await this.statIn(target, path);
@@ -303,10 +303,10 @@ export class UnionLayers {
     const visible = { layer: source, stat };
     const expected =
       hidden !== undefined && (target === this.write || isNewer(hidden, stat))
-        ? await this.rescueHidden(path, { layer: target, hidden, visible }, going)
+        ? await this.rescueHidden(path, { layer: target, hidden, visible }, control)
         : (hidden?.fingerprint ?? null);
     if (stat.kind === "symlink") {
-      await target.ufs.symlink(path, stat.target!, { ...going, expected, attributes: stat });
+      await target.ufs.symlink(path, stat.target!, { ...control, expected, attributes: stat });
       return;
     }
     if (stat.kind !== "file") {
@@ -317,24 +317,24 @@ export class UnionLayers {
     }
     const { size, fingerprint, mode, uid, gid, mtime } = stat;
     const content = source.ufs.read(path, { offset: 0, length: size, fingerprint });
-    // Without setuid and setgid: whoever may write to a bucket can say any mode and owner there.
+    // Drop setuid and setgid: anyone who can write to a bucket can claim any mode and owner.
     const attributes = { mode: mode & 0o1777, uid, gid, mtime };
     const properties = await propertiesIn(source, path);
     const now = await target.ufs.write(path, content, {
       size,
       attributes,
       properties,
-      ...going,
+      ...control,
       expected,
     });
     const former = [
       ...(await formerOf(source.ufs, path, fingerprint)),
       printIn(source, fingerprint),
     ];
-    await putProvenance(target.ufs, path, { former, now }, going);
+    await putProvenance(target.ufs, path, { former, now }, control);
   }
 
-  /** Returns the properties that a write inherits from a file that another layer shows. */
+  /** Returns the properties that a write inherits from the visible file in another layer. */
   async inheritedProperties(
     path: string,
     { found }: WriteTarget,
@@ -344,29 +344,29 @@ export class UnionLayers {
       return await propertiesIn(found.layer, path);
     } catch (thrown) {
       // A write needs only the write layer.
-      if (isAway(thrown)) return undefined;
+      if (isUnreachable(thrown)) return undefined;
       throw thrown;
     }
   }
 
-  /** Brings what another layer shows into the write layer, where it is shown from then on. */
-  async copyUp(path: string, { layer, stat }: Found, going: Going): Promise<void> {
-    await this.copy(path, { source: layer, stat, target: this.write }, going);
-    await this.show(path, going);
+  /** Copies a file into the write layer and makes that copy visible. */
+  async copyUp(path: string, { layer, stat }: Found, control: Going): Promise<void> {
+    await this.copy(path, { source: layer, stat, target: this.write }, control);
+    await this.show(path, control);
   }
 
   /**
-   * Lets an object be known as the copy that it is, where an attempt was cut short before it said so: size, times and bytes
-   * are those of what another layer has there.
+   * Writes the provenance that an interrupted copy left missing. A file counts as a copy if its
+   * size, mtime and content match those in another layer.
    */
-  async mendCopy(path: string, layer: UnionLayer, stat: UfsStat, going: Going): Promise<void> {
+  async mendCopy(path: string, layer: UnionLayer, stat: UfsStat, control: Going): Promise<void> {
     const { kind, size, fingerprint: now } = stat;
     if (kind !== "file" || layer.ufs.readOnly) return;
     if ((await formerOf(layer.ufs, path, now)).length > 0) return;
     for (const source of this.all) {
       if (source === layer) continue;
       const original = await this.statIn(source, path).catch((thrown: unknown) => {
-        if (isAway(thrown)) return undefined;
+        if (isUnreachable(thrown)) return undefined;
         throw thrown;
       });
       if (original?.kind !== "file" || !looksAlike(original, stat)) continue;
@@ -378,12 +378,12 @@ export class UnionLayers {
       if (!isSame) continue;
       const former = await formerOf(source.ufs, path, fingerprint);
       const all = [...former, printIn(source, fingerprint)];
-      await putProvenance(layer.ufs, path, { former: all, now }, going);
+      await putProvenance(layer.ufs, path, { former: all, now }, control);
       return;
     }
   }
 
-  /** Whether what a layer has is what had the fingerprint once, here or elsewhere. */
+  /** Returns whether a layer's file is the version `wanted`, or a copy of it. */
   async isKnownAs(
     path: string,
     wanted: string,
@@ -396,13 +396,13 @@ export class UnionLayers {
     return await isCopyOf(layer.ufs, path, { former: wanted, now });
   }
 
-  /** By which fingerprint the write layer knows an object, or its copy of it; undefined: it had neither. */
+  /** Returns the write layer's fingerprint for a version or its copy, if it ever had either. */
   async printInWrite(path: string, known: string): Promise<string | undefined> {
     const { layer, own } = parsePrint(known);
     return layer === this.write.name ? own : await printOfCopy(this.write.ufs, path, known);
   }
 
-  /** Where to read what has the fingerprint, or what is shown. @throws WeirError `NotFound` */
+  /** Locates the version `wanted`, or by default the visible one. @throws WeirError `NotFound` */
   async sourceOf(
     path: string,
     wanted: string | undefined,
@@ -410,33 +410,33 @@ export class UnionLayers {
   ): Promise<{ layer: UnionLayer; fingerprint: string | undefined }> {
     if (wanted === undefined) {
       const found = await this.find(path, operation);
-      if (found === undefined) throw new WeirError("NotFound", `${operation}: it is not there`);
+      if (found === undefined) throw new WeirError("NotFound", `${operation}: it does not exist`);
       return { layer: found.layer, fingerprint: found.stat.fingerprint };
     }
     const { layer: name, own } = parsePrint(wanted);
     const layer = this.all.find((each) => each.name === name);
-    const there = layer && (await this.statIn(layer, path));
-    if (layer !== undefined && there !== undefined) {
-      // Nothing but the layer itself knows what lies aside.
-      const isIts = isSameContent(there.fingerprint, own) || isUnlinkedPath(path);
+    const existing = layer && (await this.statIn(layer, path));
+    if (layer !== undefined && existing !== undefined) {
+      // Only the layer itself can verify a retained unlinked file.
+      const isIts = isSameContent(existing.fingerprint, own) || isUnlinkedPath(path);
       if (isIts) return { layer, fingerprint: own };
     }
     for (const other of this.all) {
       const stat = await this.statIn(other, path).catch(() => undefined);
       if (stat === undefined) continue;
-      // A place aside is of one file alone, which may have come here from another layer.
+      // An unlinked path belongs to a single file, which may have moved between layers.
       if (isUnlinkedPath(path)) return { layer: other, fingerprint: undefined };
       if (await isCopyOf(other.ufs, path, { former: wanted, now: stat.fingerprint })) {
         return { layer: other, fingerprint: stat.fingerprint };
       }
     }
-    // What it replaced may be kept there: the layer knows.
-    if (layer !== undefined && there !== undefined) return { layer, fingerprint: own };
+    // The layer may have retained the version when it was overwritten.
+    if (layer !== undefined && existing !== undefined) return { layer, fingerprint: own };
     const copy = isUnlinkedPath(path) ? undefined : await printOfCopy(this.write.ufs, path, wanted);
-    if (copy !== undefined && (await isKept(this.write.ufs, path, copy))) {
+    if (copy !== undefined && (await isRetained(this.write.ufs, path, copy))) {
       return { layer: this.write, fingerprint: copy };
     }
-    throw new WeirError("NotFound", `${operation}: layer "${name}" has it no more`);
+    throw new WeirError("NotFound", `${operation}: it no longer exists in layer "${name}"`);
   }
 }
 
@@ -453,8 +453,8 @@ async function propertiesIn(
 }
 
 /**
- * Whether a hidden file was modified after the one that hides it. Weir's own copies and superseded
- * versions are not, so it counts as an outside write: it is masked, not deleted.
+ * Returns whether a shadowed file is newer than the visible one. Weir's own leftovers never are, so
+ * such a file is an outside write and gets a whiteout instead of being deleted.
  */
 export function isNewer(hidden: UfsStat, visible: UfsStat | undefined): boolean {
   if (hidden.kind !== "file" || visible?.kind !== "file") return false;
@@ -471,7 +471,7 @@ function isResultOf({ size, mtime, target }: Incoming, stat: UfsStat): boolean {
   return size !== undefined && mtime !== undefined && looksAlike({ size, mtime }, stat);
 }
 
-/** What fails says in which layer. */
+/** Adds the layer's name to any error. */
 export async function namingLayer<T>(layer: UnionLayer, result: Promise<T>): Promise<T> {
   try {
     return await result;
@@ -481,27 +481,27 @@ export async function namingLayer<T>(layer: UnionLayer, result: Promise<T>): Pro
   }
 }
 
-/** @throws WeirError `InvalidArgument` for what leads nowhere, or to what is ours */
+/** @throws WeirError `InvalidArgument` for an invalid path or a reserved name */
 export function checkPath(path: string, operation: string): void {
   if (!placesOf(path, operation).some((name) => name.startsWith(markPrefix))) return;
   throw new WeirError(
     "InvalidArgument",
-    `${operation}: names that begin with "${markPrefix}" are reserved for what a union keeps`,
+    `${operation}: names that begin with "${markPrefix}" are reserved for union metadata`,
   );
 }
 
-/** A path and those above it, the top first. */
+/** Returns a path's ancestors and the path itself, top down. */
 export function prefixesOf(path: string): string[] {
   const names = path.split("/");
   return names.map((_, end) => names.slice(0, end + 1).join("/"));
 }
 
-/** The fingerprint in the union of what has one in a layer. */
+/** Converts a layer's fingerprint to a union fingerprint. */
 export function printIn(layer: UnionLayer, fingerprint: string): string {
   return `${layer.name}:${fingerprint}`;
 }
 
-/** What a layer has, as it is in the union. */
+/** Returns a layer's file status with its union fingerprint. */
 export function inUnion<S extends UfsStat>(layer: UnionLayer, stat: S): S {
   return { ...stat, fingerprint: printIn(layer, stat.fingerprint) };
 }
@@ -511,8 +511,12 @@ export function parsePrint(fingerprint: string): { layer: string; own: string } 
   return { layer: fingerprint.slice(0, colon), own: fingerprint.slice(colon + 1) };
 }
 
-/** Whether what a write replaced can still be read. */
-async function isKept(ufs: UnderFileSystem, path: string, fingerprint: string): Promise<boolean> {
+/** Returns whether an overwritten version is still readable. */
+async function isRetained(
+  ufs: UnderFileSystem,
+  path: string,
+  fingerprint: string,
+): Promise<boolean> {
   try {
     await buffer(ufs.read(path, { offset: 0, length: 1, fingerprint }));
     return true;
@@ -522,7 +526,6 @@ async function isKept(ufs: UnderFileSystem, path: string, fingerprint: string): 
   }
 }
 
-/** Whether a store did not answer. */
-function isAway(thrown: unknown): boolean {
+function isUnreachable(thrown: unknown): boolean {
   return hasCode(thrown, "Unavailable", "DeadlineExceeded");
 }

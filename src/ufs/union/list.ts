@@ -1,9 +1,9 @@
 /**
- * The listings of layers as one, in pages.
+ * Merges the listings of a union's layers, page by page.
  *
- * Invariant: a page has all names up to the one that it ends at. Each layer's page is whole up to its own end, so the least
- * of these is how far all of them go. Some stores give some names where others sort (lib/escaped-names.ts): such a
- * name may come in two pages, but never in none, and which layer has it is to be asked.
+ * Invariant: a page contains all names up to its cursor, which is at most the smallest cursor of
+ * any layer. Escaped names (lib/escaped-names.ts) sort differently in some layers. They may appear
+ * in two pages but are never skipped, and their layer must be looked up.
  */
 import { isEscaped, mayBeElsewhere } from "../../lib/escaped-names.ts";
 import { placeOf } from "../s3/names.ts";
@@ -13,14 +13,14 @@ import { inUnion, namingLayer, type UnionLayer } from "./layers.ts";
 export interface MergedNames {
   readonly names: readonly {
     readonly name: string;
-    /** Undefined: to be looked up. */
+    /** The visible entry, or undefined if the caller must look it up. */
     readonly shown: UfsListEntry | undefined;
   }[];
-  /** Where the next page begins; undefined: these were the last. */
+  /** Cursor for the next page; undefined on the last page. */
   readonly upTo: string | undefined;
 }
 
-/** The names behind `after`, each of the first layer that `counts`, at most `limit` beside escaped ones. */
+/** Returns up to `limit` names, plus escaped ones, each from the first layer `counts` accepts. */
 export async function mergedNames(
   layers: readonly UnionLayer[],
   path: string,

@@ -1,4 +1,4 @@
-/** Moving and copying objects between the layers of a union: what policies on data are made of. */
+/** Moves and copies files between the layers of a union, on behalf of data policies. */
 import { WeirError } from "../../lib/errors.ts";
 import { shown, splitPath } from "../paths.ts";
 import type { Going, UfsStat } from "../types.ts";
@@ -6,59 +6,62 @@ import { prefixesOf, printIn, type UnionLayer, type UnionLayers } from "./layers
 import { dropMask, dropProvenance, isCopyOf } from "./whiteouts.ts";
 
 export interface Relocation extends Going {
-  /** Names of layers. */
+  /** Names of the source and target layers. */
   readonly from: string;
   readonly to: string;
-  /** Leaves the object where it was, too. */
+  /** Copy the file instead of moving it. */
   readonly keep?: boolean | undefined;
-  /** Only the object that is known by it goes: another one was put there by somebody else. */
+  /** Move the file only if it has or had this fingerprint, to protect outside writes. */
   readonly fingerprint?: string | undefined;
 }
 
 /**
- * Copies the file or link that the layer `from` shows to the layer `to`, whole and durable, and then takes it away from
- * `from`, unless `keep`. It is shown all the time; readers by the former fingerprint go on. May be repeated. Resolves with
- * the fingerprint that it is shown with then.
- * @throws WeirError `NotFound` when another layer or none shows it; `ReadOnly`; `InvalidArgument` for layers that are not
- *   there, a directory, or a place where something else would be shown; `Stale` when it is changed meanwhile, or another
- *   object than the one with the fingerprint
+ * Durably copies a visible file or link to layer `to`, then deletes it from `from` unless `keep` is
+ * set. It stays visible and readable by its old fingerprint throughout. Idempotent. Returns its new
+ * fingerprint.
+ * @throws WeirError `NotFound` if it is not visible in `from`; `ReadOnly`; `InvalidArgument` for an
+ *   unknown layer, a directory or a shadowed target; `Stale` if the file has changed
  */
 export async function relocate(
   layers: UnionLayers,
   path: string,
-  { from, to, keep = false, fingerprint, ...going }: Relocation,
+  { from, to, keep = false, fingerprint, ...control }: Relocation,
 ): Promise<string> {
   const operation = `Cannot move ${shown(path)} from layer "${from}" to "${to}"`;
   const [source, target] = [layers.named(from), layers.named(to)];
-  if (source === target) throw new WeirError("InvalidArgument", `${operation}: it is one layer`);
+  if (source === target)
+    throw new WeirError("InvalidArgument", `${operation}: source and target are the same layer`);
   if (target.ufs.readOnly || (source.ufs.readOnly && !keep)) {
     const readOnly = target.ufs.readOnly ? to : from;
     throw new WeirError("ReadOnly", `${operation}: layer "${readOnly}" is read-only`);
   }
   const found = await layers.find(path, operation);
   const stat = await layers.statIn(source, path);
-  if (found?.layer === target) await layers.mendCopy(path, target, found.stat, going);
+  if (found?.layer === target) await layers.mendCopy(path, target, found.stat, control);
   const isOther =
     found !== undefined &&
     fingerprint !== undefined &&
     !(await layers.isKnownAs(path, fingerprint, found.layer, found.stat));
-  if (isOther) throw new WeirError("Stale", `${operation}: another object lies there by now`);
+  if (isOther) throw new WeirError("Stale", `${operation}: the file has been replaced`);
   const isThere =
     found?.layer === target &&
     (stat === undefined || (await isCopy(path, [source, stat], [target, found.stat])));
   if (isThere) {
-    // An earlier attempt came as far as this.
-    if (!keep && stat !== undefined) await remove(source, path, stat, going);
+    // An earlier attempt already made the copy.
+    if (!keep && stat !== undefined) await remove(source, path, stat, control);
     return printIn(target, found.stat.fingerprint);
   }
   if (stat === undefined || found?.layer !== source) {
-    const place = found === undefined ? "it is not there" : `"${found.layer.name}" shows it`;
-    throw new WeirError("NotFound", `${operation}: ${place}`);
+    const reason =
+      found === undefined
+        ? "it does not exist"
+        : `the visible file is in layer "${found.layer.name}"`;
+    throw new WeirError("NotFound", `${operation}: ${reason}`);
   }
   if (stat.kind === "directory") {
     throw new WeirError(
       "InvalidArgument",
-      `${operation}: it is a directory, wanted what is below it`,
+      `${operation}: it is a directory, expected a file or symbolic link`,
     );
   }
   if (keep) {
@@ -66,14 +69,14 @@ export async function relocate(
     const isCopied = copy !== undefined && (await isCopy(path, [source, stat], [target, copy]));
     if (isCopied) return printIn(source, stat.fingerprint);
   }
-  if (target !== layers.write) await unmaskAbove(layers, path, going, operation);
-  await needShownIn(layers, path, { source, target, keep }, operation);
-  await layers.copy(path, { source, stat, target }, going);
-  // Both layers have the same now: whichever is shown, it is the right one.
+  if (target !== layers.write) await dropAncestorWhiteouts(layers, path, control, operation);
+  await requireNotShadowed(layers, path, { source, target, keep }, operation);
+  await layers.copy(path, { source, stat, target }, control);
+  // Both layers now have the same content, so either may be visible.
   if (target !== layers.write && !layers.write.ufs.readOnly) {
-    await dropMask(layers.write.ufs, path, going);
+    await dropMask(layers.write.ufs, path, control);
   }
-  if (!keep) await remove(source, path, stat, going);
+  if (!keep) await remove(source, path, stat, control);
   const after = await layers.find(path, operation);
   const isIt =
     after !== undefined &&
@@ -83,18 +86,18 @@ export async function relocate(
   return printIn(after.layer, after.stat.fingerprint);
 }
 
-/** Exactly the object that was copied. */
+/** Deletes exactly the version that was copied. */
 async function remove(
   layer: UnionLayer,
   path: string,
   { fingerprint }: UfsStat,
-  going: Going,
+  control: Going,
 ): Promise<void> {
-  await layer.ufs.delete(path, { of: "file", fingerprint, ...going });
-  await dropProvenance(layer.ufs, path, going);
+  await layer.ufs.delete(path, { of: "file", fingerprint, ...control });
+  await dropProvenance(layer.ufs, path, control);
 }
 
-/** Whether what the second layer has is a copy of what the first one has. */
+/** Returns whether the target layer's file is a copy of the source layer's file. */
 async function isCopy(
   path: string,
   [source, stat]: readonly [UnionLayer, UfsStat],
@@ -105,28 +108,28 @@ async function isCopy(
   return await isCopyOf(target.ufs, path, { former, now: copy.fingerprint });
 }
 
-/** Lets all layers count in the directories above a path; refuses where a mask still hides something. */
-async function unmaskAbove(
+/** Deletes the whiteouts of a path's ancestors. Fails if one still hides something. */
+async function dropAncestorWhiteouts(
   layers: UnionLayers,
   path: string,
-  going: Going,
+  control: Going,
   operation: string,
 ): Promise<void> {
   const { parent } = splitPath(path);
   for (const prefix of parent === "" ? [] : prefixesOf(parent)) {
     if (!(await layers.hasMask(prefix))) continue;
-    await layers.dropIdleMask(prefix, going);
-    // Asked anew: the move of another file may have dropped it, and made the directory, meanwhile.
+    await layers.dropIdleMask(prefix, control);
+    // Check again: a concurrent move may have deleted the whiteout and created the directory.
     if (!(await layers.hasMask(prefix))) continue;
     throw new WeirError(
       "InvalidArgument",
-      `${operation}: of a directory above it, layer "${layers.write.name}" alone is shown`,
+      `${operation}: a whiteout restricts a parent directory to layer "${layers.write.name}"`,
     );
   }
 }
 
-/** Refuses a move after which something else would be shown at the path than what was moved. */
-async function needShownIn(
+/** Rejects a move after which another entry would shadow the moved file. */
+async function requireNotShadowed(
   layers: UnionLayers,
   path: string,
   { source, target, keep }: { source: UnionLayer; target: UnionLayer; keep: boolean },
@@ -137,7 +140,7 @@ async function needShownIn(
     if (layer === source || (await layers.statIn(layer, path)) === undefined) continue;
     throw new WeirError(
       "InvalidArgument",
-      `${operation}: layer "${layer.name}", which comes before it, has something else there`,
+      `${operation}: an entry in the higher-priority layer "${layer.name}" would hide it`,
     );
   }
 }

@@ -1,15 +1,15 @@
 /**
- * Several stores as one: layers in an order of priority, one of which takes what is written. Directories merge; of any other
- * name the first layer that has it is shown. What cannot be removed where it lies is hidden by a mask in the write layer
- * (whiteouts.ts); masks in other layers, which were write layers once, mean nothing.
+ * A union of several UFSs, as layers in priority order with one write layer. Directories are
+ * merged; for other entries the first layer wins. An entry that cannot be deleted is hidden by a
+ * whiteout in the write layer (whiteouts.ts). Whiteouts in former write layers are ignored.
  *
  * Invariants
- * 1. A fingerprint begins with the name of its layer: an object that another layer shows now is another object. Reading by a
- *    fingerprint asks that layer alone, so it goes on while others are away, and finds a copy that was made in between.
- * 2. What was removed or moved away is shown no more, whatever layer had it; what was written is shown. A mask comes before
- *    the removal of what it would let through.
- * 3. Nothing is said to be missing, and nothing listed, while a layer that might have it does not answer.
- * 4. A write needs the write layer alone. Of a layer that does not answer it is assumed that it has the name.
+ * 1. A fingerprint starts with its layer's name. A read by fingerprint needs only that layer, so it
+ *    works while others are unreachable. It also finds a copy that was made in the meantime.
+ * 2. Deleted and renamed entries are invisible in all layers, and written ones are visible. A
+ *    whiteout is created before any delete that would expose a shadowed entry.
+ * 3. Lookups and listings fail while a layer that might contribute is unreachable.
+ * 4. A write needs only the write layer. An unreachable layer is assumed to have the name.
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
@@ -55,11 +55,11 @@ import {
 } from "./whiteouts.ts";
 import { relocate, type Relocation } from "./relocate.ts";
 
-/** What the layers have at a path. */
+/** The entries that each layer has at a path. */
 export interface Whereabouts {
-  /** The layer that is shown; undefined: the path is not there. */
+  /** The layer of the visible entry, or undefined if the path does not exist. */
   readonly shown: string | undefined;
-  /** Layers that have an object there, in order of priority, whether it is shown or not. */
+  /** All layers with an entry at the path, visible or not, in priority order. */
   readonly layers: readonly { readonly name: string; readonly stat: UfsStat }[];
 }
 
@@ -70,7 +70,7 @@ export class UnionFileSystem implements UnderFileSystem {
   readonly readOnly: boolean;
   readonly #layers: UnionLayers;
 
-  /** `layers` in order of priority; the one named `writeLayer` must not be read-only, unless nothing is ever written. */
+  /** `layers` are in priority order. The union is read-only if `writeLayer` is. */
   constructor(options: { uri: string; layers: readonly UnionLayer[]; writeLayer: string }) {
     this.uri = options.uri;
     this.#layers = new UnionLayers(options.uri, options.layers, options.writeLayer);
@@ -100,7 +100,7 @@ export class UnionFileSystem implements UnderFileSystem {
       const { names, upTo } = await mergedNames(counting, path, { ...options, after, counts });
       const entries = await Promise.all(
         names.map(async ({ name, shown }) => {
-          const isSure = isMasked(name) !== undefined || isOf(write, shown);
+          const isSure = isMasked(name) !== undefined || isInLayer(write, shown);
           const isShown = isSure || !(await this.#layers.hasMask(joined(path, name)));
           return (isShown ? shown : undefined) ?? (await this.#entryOf(path, name, operation));
         }),
@@ -122,7 +122,7 @@ export class UnionFileSystem implements UnderFileSystem {
     return found && inUnion(found.layer, found.stat);
   }
 
-  /** As `stat`, but answers from the write layer while another layer does not answer. */
+  /** Like `stat`, but falls back to the write layer if another layer is unreachable. */
   async statToReplace(path: string): Promise<UfsStat | undefined> {
     const { found } = await this.#layers.findToReplace(path, cannot(this, "stat", path));
     return found && inUnion(found.layer, found.stat);
@@ -145,7 +145,7 @@ export class UnionFileSystem implements UnderFileSystem {
     options: WriteOptions,
   ): Promise<string> {
     const operation = cannot(this, "write", path);
-    this.#needTarget(path, operation);
+    this.#requireTarget(path, operation);
     const { write } = this.#layers;
     if (isStagingPath(path)) return printIn(write, await write.ufs.write(path, source, options));
     const target = await this.#layers.findToReplace(path, operation);
@@ -156,8 +156,8 @@ export class UnionFileSystem implements UnderFileSystem {
       options,
       operation,
     );
-    await this.#layers.makeParents(path, goingOf(options));
-    // What another layer has stays there, hidden; but its copy here may be all that is left of it.
+    await this.#layers.makeParents(path, controlOf(options));
+    // Retain the write layer's copy of the old version, because it may be the only one left.
     const keeps = options.keeps && (await this.#layers.printInWrite(path, options.keeps));
     // The write layer enforces its own condition, but knows nothing of the other layers.
     // A layer that has just failed to answer is not asked again: each try costs a timeout.
@@ -171,111 +171,114 @@ export class UnionFileSystem implements UnderFileSystem {
       target.isComplete && expected !== undefined ? followedBy(source, check) : source;
     const properties = await this.#layers.inheritedProperties(path, target);
     const own = await write.ufs.write(path, checked, { ...options, properties, keeps, expected });
-    await this.#layers.show(path, goingOf(options));
+    await this.#layers.show(path, controlOf(options));
     return printIn(write, own);
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
-    this.#needTarget(path, cannot(this, "forget what was replaced at", path));
+    this.#requireTarget(path, cannot(this, "delete the previous version of", path));
     const own = await this.#layers.printInWrite(path, fingerprint);
     if (own !== undefined) await this.#layers.write.ufs.forgetReplaced(path, own);
   }
 
-  async delete(path: string, what: Removal & Going): Promise<FileEnd> {
+  async delete(path: string, options: Removal & Going): Promise<FileEnd> {
     const operation = cannot(this, "delete", path);
-    if (isStagingPath(path)) return this.#layers.write.ufs.delete(path, what);
+    if (isStagingPath(path)) return this.#layers.write.ufs.delete(path, options);
     if (isUnlinkedPath(path)) {
       for (const { ufs } of this.#layers.all) {
-        if (!ufs.readOnly) await ufs.delete(path, { of: "file", ...goingOf(what) });
+        if (!ufs.readOnly) await ufs.delete(path, { of: "file", ...controlOf(options) });
       }
       return { aside: false };
     }
-    this.#needTarget(path, operation);
+    this.#requireTarget(path, operation);
     const found = await this.#layers.find(path, operation);
-    if (what.of === "file") return await this.#deleteFile(path, found, what);
-    // An earlier attempt may have come as far as the mask.
-    if (found === undefined) await this.#layers.dropHidden(path, "emptyDirectory", goingOf(what));
+    if (options.of === "file") return await this.#deleteFile(path, found, options);
+    // An earlier attempt may have stopped after creating the whiteout.
+    if (found === undefined)
+      await this.#layers.dropHidden(path, "emptyDirectory", controlOf(options));
     if (found?.stat.kind !== "directory") return { aside: false };
-    await this.#deleteEmpty(path, what);
+    await this.#deleteEmpty(path, options);
     return { aside: false };
   }
 
-  deleteFiles(files: readonly FileToRemove[], going: Going): Promise<readonly FileEnd[]> {
-    return deleteEach(this, files, going);
+  deleteFiles(files: readonly FileToRemove[], control: Going): Promise<readonly FileEnd[]> {
+    return deleteEach(this, files, control);
   }
 
-  async rename(from: string, to: string, how: Move & Going): Promise<{ aside: boolean }> {
+  async rename(from: string, to: string, options: Move & Going): Promise<{ aside: boolean }> {
     const operation = cannotRename(this, from, to);
-    this.#needTarget(from, operation);
-    this.#needTarget(to, operation);
+    this.#requireTarget(from, operation);
+    this.#requireTarget(to, operation);
     needOutside(from, to, operation);
     const found = await this.#layers.find(from, operation);
-    needShown(how.source, found, operation);
+    needShown(options.source, found, operation);
     if (found !== undefined) {
-      await this.#layers.makeParents(to, goingOf(how));
-      if (found.stat.kind !== "directory") return await this.#moveFile(found, from, to, how);
-      await this.#moveTree(found, from, to, how);
+      await this.#layers.makeParents(to, controlOf(options));
+      if (found.stat.kind !== "directory") return await this.#moveFile(found, from, to, options);
+      await this.#moveTree(found, from, to, options);
       return { aside: false };
     }
     if ((await this.#layers.find(to, operation)) === undefined) {
       throw new WeirError("NotFound", `${operation}: there is no ${shown(from)}`);
     }
-    // It was done before: the layer knows what of it. What follows may be left.
-    const moved = await this.#layers.write.ufs.rename(from, to, how).catch((thrown: unknown) => {
-      if (hasCode(thrown, "NotFound")) return undefined;
-      throw thrown;
-    });
+    // An earlier attempt did the rename. Repeat it to get its result, then finish the cleanup.
+    const moved = await this.#layers.write.ufs
+      .rename(from, to, options)
+      .catch((thrown: unknown) => {
+        if (hasCode(thrown, "NotFound")) return undefined;
+        throw thrown;
+      });
     if (moved === undefined) return { aside: false };
-    await this.#endMove(from, to, how);
+    await this.#endMove(from, to, options);
     return moved;
   }
 
-  async mkdir(path: string, attributes?: UfsAttributes, going: Going = {}): Promise<void> {
+  async mkdir(path: string, attributes?: UfsAttributes, control: Going = {}): Promise<void> {
     const operation = cannot(this, "make directory", path);
-    this.#needTarget(path, operation);
+    this.#requireTarget(path, operation);
     const found = await this.#layers.find(path, operation);
     if (found !== undefined && found.stat.kind !== "directory") {
       throw new WeirError("AlreadyExists", `${operation}: there is a ${found.stat.kind}`);
     }
     const { write } = this.#layers;
     if (found === undefined || found.counting.includes(write)) {
-      await this.#layers.makeParents(path, going);
-      await write.ufs.mkdir(path, attributes, going);
+      await this.#layers.makeParents(path, control);
+      await write.ufs.mkdir(path, attributes, control);
     } else if (attributes !== undefined) {
-      await this.setAttributes(path, attributes, going);
+      await this.setAttributes(path, attributes, control);
     }
   }
 
-  async symlink(path: string, target: string, going: LinkOptions = {}): Promise<void> {
+  async symlink(path: string, target: string, control: LinkOptions = {}): Promise<void> {
     const operation = cannot(this, "make symbolic link", path);
-    this.#needTarget(path, operation);
+    this.#requireTarget(path, operation);
     const { found } = await this.#layers.findToReplace(path, operation);
     const incoming = { target };
-    const expected = await this.#layers.prepareWrite(path, { found, incoming }, going, operation);
-    await this.#layers.makeParents(path, goingOf(going));
-    await this.#layers.write.ufs.symlink(path, target, { ...going, expected });
-    await this.#layers.show(path, goingOf(going));
+    const expected = await this.#layers.prepareWrite(path, { found, incoming }, control, operation);
+    await this.#layers.makeParents(path, controlOf(control));
+    await this.#layers.write.ufs.symlink(path, target, { ...control, expected });
+    await this.#layers.show(path, controlOf(control));
   }
 
   /**
-   * Where the object lies, or in all layers that have the directory; those that are read-only keep what they have, and the
-   * change is known to Weir alone.
+   * Sets attributes in the file's layer, or in all layers of a directory. Read-only layers are
+   * skipped, so there the change exists only in Weir's metadata.
    */
   async setAttributes(
     path: string,
     attributes: UfsAttributes,
-    going: Conditional = {},
+    control: Conditional = {},
   ): Promise<string | undefined> {
     const operation = cannot(this, "change attributes of", path);
     const found = await this.#layers.find(path, operation);
-    if (found === undefined) throw new WeirError("NotFound", `${operation}: it is not there`);
+    if (found === undefined) throw new WeirError("NotFound", `${operation}: it does not exist`);
     const { stat } = found;
-    needShown(going.expected, found, operation);
-    const how = { ...going, expected: going.expected && stat.fingerprint };
+    needShown(control.expected, found, operation);
+    const options = { ...control, expected: control.expected && stat.fingerprint };
     let changed: string | undefined;
     for (const layer of found.counting) {
       if (layer.ufs.readOnly) continue;
-      const own = await changeAttributes(layer.ufs, path, { stat, attributes }, how);
+      const own = await changeAttributes(layer.ufs, path, { stat, attributes }, options);
       if (layer === found.layer && own !== undefined) changed = printIn(layer, own);
     }
     return changed;
@@ -292,7 +295,7 @@ export class UnionFileSystem implements UnderFileSystem {
     await Promise.all(this.#layers.all.map(({ ufs }) => ufs.close()));
   }
 
-  /** In which layers an object lies, and which of them is shown. @throws WeirError when a layer does not answer */
+  /** Returns each layer's entry at a path. @throws WeirError if a layer is unreachable */
   async whereIs(path: string): Promise<Whereabouts> {
     const found = await this.#layers.find(path, cannot(this, "locate", path));
     const { all } = this.#layers;
@@ -304,7 +307,7 @@ export class UnionFileSystem implements UnderFileSystem {
     return { shown: found?.layer.name, layers };
   }
 
-  /** What the object that is known by a fingerprint has for one now; undefined: another one is shown, or none. */
+  /** Returns the current fingerprint of version `known`, or undefined if it is not visible. */
   async presentOf(path: string, known: string): Promise<string | undefined> {
     const found = await this.#layers.find(path, cannot(this, "stat", path));
     if (found?.stat.kind !== "file") return undefined;
@@ -313,39 +316,41 @@ export class UnionFileSystem implements UnderFileSystem {
     return isIt ? printIn(layer, stat.fingerprint) : undefined;
   }
 
-  /** Whether the object with the fingerprint `now` is the version `known`, perhaps in another layer. */
+  /**
+   * Whether the object with the fingerprint `now` is the version `known`, perhaps in another layer.
+   */
   async isCopy(
     path: string,
     { known, now }: { known: string; now: string },
-    going: Going,
+    control: Going,
   ): Promise<boolean> {
     const found = await this.#layers.find(path, cannot(this, "stat", path));
     if (found === undefined || printIn(found.layer, found.stat.fingerprint) !== now) return false;
-    await this.#layers.mendCopy(path, found.layer, found.stat, going);
+    await this.#layers.mendCopy(path, found.layer, found.stat, control);
     return await this.#layers.isKnownAs(path, known, found.layer, found.stat);
   }
 
   /** Moves or copies an object between layers: see relocate.ts. */
-  relocate(path: string, how: Relocation): Promise<string> {
-    this.#needTarget(path, cannot(this, "move", path));
-    return relocate(this.#layers, path, how);
+  relocate(path: string, options: Relocation): Promise<string> {
+    this.#requireTarget(path, cannot(this, "move", path));
+    return relocate(this.#layers, path, options);
   }
 
   async #deleteFile(
     path: string,
     shownNow: Found | undefined,
-    what: FileRemoval,
+    options: FileRemoval,
   ): Promise<FileEnd> {
-    const { fingerprint, aside } = what;
-    const going = goingOf(what);
+    const { fingerprint, aside } = options;
+    const control = controlOf(options);
     const layers = this.#layers;
     let found = shownNow;
     if (found?.stat.kind === "directory") return { aside: false };
     if (found === undefined) {
-      await this.#deleteMasked(path, what);
-      return { aside: await this.#isAside(aside?.path) };
+      await this.#deleteMasked(path, options);
+      return { aside: await this.#isRetained(aside?.path) };
     }
-    if (fingerprint !== undefined) await layers.mendCopy(path, found.layer, found.stat, going);
+    if (fingerprint !== undefined) await layers.mendCopy(path, found.layer, found.stat, control);
     if (
       fingerprint !== undefined &&
       !(await layers.isKnownAs(path, fingerprint, found.layer, found.stat))
@@ -353,16 +358,16 @@ export class UnionFileSystem implements UnderFileSystem {
       return { aside: false, isChanged: true };
     }
     if (aside?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {
-      // It cannot lie aside where it is.
-      await layers.copyUp(path, found, going);
+      // A read-only layer cannot retain an unlinked file.
+      await layers.copyUp(path, found, control);
       found = (await layers.find(path, cannot(this, "delete", path))) ?? found;
     }
     const visible = fingerprint === undefined ? undefined : found.stat;
-    // A mask cannot hide a file of the write layer, so a newer one needs another name.
+    // A whiteout cannot hide a file in the write layer, so a newer one must be renamed.
     const hidden =
       found.layer === layers.write ? undefined : await layers.statIn(layers.write, path);
     if (hidden !== undefined && isNewer(hidden, visible)) {
-      await layers.rescueHidden(path, { layer: layers.write, hidden, visible: found }, going);
+      await layers.rescueHidden(path, { layer: layers.write, hidden, visible: found }, control);
     }
     const stays = await layers.having(
       layers.others,
@@ -370,12 +375,12 @@ export class UnionFileSystem implements UnderFileSystem {
       (stat, { ufs }) => ufs.readOnly || stat.kind === "directory" || isNewer(stat, visible),
     );
     if (stays.length > 0) {
-      // The mask would show what the write layer has hidden there.
+      // The whiteout would expose a shadowed file in the write layer.
       if (found.layer !== layers.write)
-        await layers.write.ufs.delete(path, { of: "file", ...going });
-      await layers.mask(path, going);
+        await layers.write.ufs.delete(path, { of: "file", ...control });
+      await layers.mask(path, control);
     }
-    // From the last on: what is shown goes when nothing is left that it hides.
+    // Delete from the lowest priority up, so that no shadowed file becomes visible.
     let isAside = false;
     for (const layer of [...layers.all].reverse()) {
       if (layer.ufs.readOnly) continue;
@@ -384,148 +389,150 @@ export class UnionFileSystem implements UnderFileSystem {
         !isShown && stays.includes(layer) ? await layers.statIn(layer, path) : undefined;
       if (masked !== undefined && isNewer(masked, visible)) continue;
       const removal = isShown ? { aside, fingerprint: found.stat.fingerprint } : {};
-      const done = await layer.ufs.delete(path, { of: "file", ...removal, ...going });
+      const done = await layer.ufs.delete(path, { of: "file", ...removal, ...control });
       isAside ||= done.aside;
-      await dropProvenance(layer.ufs, path, going);
+      await dropProvenance(layer.ufs, path, control);
     }
     return { aside: isAside };
   }
 
-  /** An earlier attempt may have come as far as the mask: who has the file open will look for it aside. */
-  async #deleteMasked(path: string, what: FileRemoval): Promise<void> {
+  /** Finishes a delete that stopped after the whiteout, retaining the file for open handles. */
+  async #deleteMasked(path: string, options: FileRemoval): Promise<void> {
     const layers = this.#layers;
-    if (what.fingerprint === undefined) return;
+    if (options.fingerprint === undefined) return;
     for (const layer of layers.others) {
       const stat = layer.ufs.readOnly ? undefined : await layers.statIn(layer, path);
       if (stat?.kind !== "file") continue;
-      if (!(await layers.isKnownAs(path, what.fingerprint, layer, stat))) continue;
-      await layer.ufs.delete(path, { ...what, fingerprint: stat.fingerprint });
-      await dropProvenance(layer.ufs, path, goingOf(what));
+      if (!(await layers.isKnownAs(path, options.fingerprint, layer, stat))) continue;
+      await layer.ufs.delete(path, { ...options, fingerprint: stat.fingerprint });
+      await dropProvenance(layer.ufs, path, controlOf(options));
     }
   }
 
-  async #isAside(path: string | undefined): Promise<boolean> {
+  async #isRetained(path: string | undefined): Promise<boolean> {
     if (path === undefined) return false;
     return (await this.#layers.having(this.#layers.all, path)).length > 0;
   }
 
-  /** What hides the names of others below it goes last, and what hides the others themselves comes first. */
-  async #deleteEmpty(path: string, what: Going): Promise<void> {
-    const going = goingOf(what);
+  /** Deletes an empty directory. Creates its whiteout before deleting the whiteouts inside it. */
+  async #deleteEmpty(path: string, options: Going): Promise<void> {
+    const control = controlOf(options);
     const layers = this.#layers;
     const { entries } = await this.list(path, { limit: 1 });
     if (entries.length > 0) return;
-    if ((await layers.having(layers.others, path)).length > 0) await layers.mask(path, going);
+    if ((await layers.having(layers.others, path)).length > 0) await layers.mask(path, control);
     for (const { ufs } of [...layers.all].reverse()) {
       if (ufs.readOnly) continue;
-      if (ufs === layers.write.ufs) await dropMarksIn(ufs, path, going);
-      await ufs.delete(path, { of: "emptyDirectory", ...going });
+      if (ufs === layers.write.ufs) await dropMarksIn(ufs, path, control);
+      await ufs.delete(path, { of: "emptyDirectory", ...control });
     }
   }
 
-  /** Moves what is shown at a path, whose new parent is in the write layer. */
+  /** Renames a visible file. The target's parent must exist in the write layer. */
   async #moveFile(
     found: Found,
     from: string,
     to: string,
-    how: Move & Going,
+    options: Move & Going,
   ): Promise<{ aside: boolean }> {
     const layers = this.#layers;
     const { write } = layers;
-    const going = goingOf(how);
+    const control = controlOf(options);
     const isWriteLayers = found.layer === write;
     let own = found.stat.fingerprint;
     if (!isWriteLayers) {
-      await layers.copyUp(from, found, going);
+      await layers.copyUp(from, found, control);
       own = (await write.ufs.stat(from))?.fingerprint ?? own;
     }
-    // First the mask: when it has moved, what others have of that name would be shown in its place.
-    if ((await layers.having(layers.others, from)).length > 0) await layers.mask(from, going);
-    if (isWriteLayers) await layers.mendCopy(from, write, found.stat, going);
+    // Create the whiteout first, or the rename would expose other layers' entries.
+    if ((await layers.having(layers.others, from)).length > 0) await layers.mask(from, control);
+    if (isWriteLayers) await layers.mendCopy(from, write, found.stat, control);
     const former = await formerOf(write.ufs, from, own);
-    if (former.length > 0) await putProvenance(write.ufs, to, { former, now: own }, going);
+    if (former.length > 0) await putProvenance(write.ufs, to, { former, now: own }, control);
     const operation = cannotRename(this, from, to);
     const target = await layers.findToReplace(to, operation);
     const expected = await layers.prepareWrite(
       to,
       { ...target, incoming: found.stat },
-      how,
+      options,
       operation,
     );
     const moved = await write.ufs.rename(from, to, {
-      ...how,
+      ...options,
       expected,
-      source: how.source && own,
+      source: options.source && own,
       replacedProperties: await layers.inheritedProperties(to, target),
     });
-    await this.#endMove(from, to, how);
+    await this.#endMove(from, to, options);
     return moved;
   }
 
-  /** What is left to do when the write layer has moved something. */
-  async #endMove(from: string, to: string, how: Move & Going): Promise<void> {
+  /** Makes the target visible and cleans up the source after a rename in the write layer. */
+  async #endMove(from: string, to: string, options: Move & Going): Promise<void> {
     const layers = this.#layers;
-    const going = goingOf(how);
-    await layers.show(to, going);
-    if (how.of === "directory") return;
-    await dropProvenance(layers.write.ufs, from, going);
-    await layers.dropHidden(from, "file", going, await layers.statIn(layers.write, to));
+    const control = controlOf(options);
+    await layers.show(to, control);
+    if (options.of === "directory") return;
+    await dropProvenance(layers.write.ufs, from, control);
+    await layers.dropHidden(from, "file", control, await layers.statIn(layers.write, to));
   }
 
   /**
-   * Whether a directory can be put at the path in one step. One that is shown there as empty is taken away: masks in it may be
-   * all that it has. In one with names an earlier attempt was cut short.
+   * Clears the target of a directory rename, deleting a directory that appears empty. Returns false
+   * if the target has entries, which an interrupted attempt leaves behind.
    */
-  async #hasSpace(to: string, going: Going): Promise<boolean> {
+  async #clearTarget(to: string, control: Going): Promise<boolean> {
     const layers = this.#layers;
     const { ufs } = layers.write;
-    // No name of others is ever shown below it.
-    if ((await layers.having(layers.others, to)).length > 0) await layers.mask(to, going);
+    // Entries of other layers must never appear under the target.
+    if ((await layers.having(layers.others, to)).length > 0) await layers.mask(to, control);
     if ((await ufs.stat(to)) === undefined) return true;
     if ((await this.list(to, { limit: 1 })).entries.length > 0) return false;
-    await dropMarksIn(ufs, to, going);
-    await ufs.delete(to, { of: "emptyDirectory", ...going });
+    await dropMarksIn(ufs, to, control);
+    await ufs.delete(to, { of: "emptyDirectory", ...control });
     return true;
   }
 
-  /** The move in the write layer comes last: from then on readers find nothing, until they are told of the new place. */
-  async #moveTree(found: Found, from: string, to: string, how: Move & Going): Promise<void> {
+  /** Copies a tree up, then renames it. The rename is last because readers use the old path. */
+  async #moveTree(found: Found, from: string, to: string, options: Move & Going): Promise<void> {
     const layers = this.#layers;
-    const going = goingOf(how);
+    const control = controlOf(options);
     await gather(
-      { union: this, layers, going, operation: cannotRename(this, from, to) },
+      { union: this, layers, control, operation: cannotRename(this, from, to) },
       from,
       found,
     );
-    if ((await layers.having(layers.others, from)).length > 0) await layers.mask(from, going);
-    if (await this.#hasSpace(to, going)) {
+    if ((await layers.having(layers.others, from)).length > 0) await layers.mask(from, control);
+    if (await this.#clearTarget(to, control)) {
       await layers.write.ufs.rename(from, to, {
         of: "directory",
-        expected: how.expected,
-        ...going,
+        expected: options.expected,
+        ...control,
       });
     } else {
-      await this.#mergeTree(found, from, to, going);
+      await this.#mergeTree(found, from, to, control);
     }
   }
 
-  /** Into a directory that has names: name by name, each of which is there or here at any time. */
-  async #mergeTree(found: Found, from: string, to: string, going: Going): Promise<void> {
+  /**
+   * Moves entries one by one into a non-empty directory. Each is always at one of its two paths.
+   */
+  async #mergeTree(found: Found, from: string, to: string, control: Going): Promise<void> {
     const { mode, uid, gid } = found.stat;
-    await this.#layers.write.ufs.setAttributes(to, { mode, uid, gid }, going);
+    await this.#layers.write.ufs.setAttributes(to, { mode, uid, gid }, control);
     for (;;) {
-      // Always the first page: what was moved is listed no more.
+      // Always list the first page, since moved entries disappear from the listing.
       const { entries } = await this.list(from, { limit: movedAtOnce });
       if (entries.length === 0) break;
       for (const { name, kind } of entries) {
         const of = kind === "directory" ? "directory" : "file";
-        await this.rename(`${from}/${name}`, `${to}/${name}`, { of, ...going });
+        await this.rename(`${from}/${name}`, `${to}/${name}`, { of, ...control });
       }
     }
-    await this.#deleteEmpty(from, going);
+    await this.#deleteEmpty(from, control);
   }
 
-  #needTarget(path: string, operation: string): void {
+  #requireTarget(path: string, operation: string): void {
     checkPath(path, operation);
     needBelowRoot(path, operation);
   }
@@ -543,11 +550,11 @@ function joined(directory: string, name: string): string {
   return directory === "" ? name : `${directory}/${name}`;
 }
 
-function isOf(layer: UnionLayer, shown: UfsStat | undefined): boolean {
+function isInLayer(layer: UnionLayer, shown: UfsStat | undefined): boolean {
   return shown !== undefined && parsePrint(shown.fingerprint).layer === layer.name;
 }
 
-/** What of an order says whether it goes on, for the steps that it is made of. */
-function goingOf({ signal, permit, outlives }: Going): Going {
+/** Extracts the cancellation and fencing options, to pass them to an operation's steps. */
+function controlOf({ signal, permit, outlives }: Going): Going {
   return { signal, permit, outlives };
 }

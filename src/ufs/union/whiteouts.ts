@@ -1,12 +1,12 @@
 /**
- * What a union of stores keeps in its layers beside the objects: small objects with reserved names, hidden from listings.
+ * Hidden marker files that a union stores next to the entries they describe.
  *
- * - A *mask* `.weir-layer-mask-HASH` beside a name, in the write layer, says that of this name, and of all below it, that
- *   layer counts alone, also if it has nothing there: so it hides what other layers have and cannot be removed.
- * - A *provenance* `.weir-layer-from-HASH` says of which fingerprints the object beside it is a copy, as long as it has one
- *   fingerprint itself: who knows the object by where it was before finds it here.
+ * - A *whiteout*, `.weir-layer-mask-HASH` in the write layer, hides a name and its subtree in all
+ *   other layers. It contains the name, for debugging.
+ * - A *provenance*, `.weir-layer-from-HASH`, lists the fingerprints that a file was copied from, so
+ *   that readers find the copy. It is valid only while the copy is unchanged.
  *
- * HASH is of the name, so that a mark is no longer than other names may be; a mask has the name as its content, for people.
+ * HASH is the hash of the entry's name, which keeps markers within the name length limit.
  */
 import { createHash } from "node:crypto";
 import { hasCode } from "../../lib/errors.ts";
@@ -15,12 +15,12 @@ import { contentPart, secondsOf } from "../local/stat.ts";
 import { splitPath } from "../paths.ts";
 import type { Going, UfsAttributes, UfsStat, UnderFileSystem } from "../types.ts";
 
-const maskPrefix = `${markPrefix}mask-`;
+const whiteoutPrefix = `${markPrefix}mask-`;
 const provenancePrefix = `${markPrefix}from-`;
-/** Former fingerprints that a copy is known by; earlier ones are forgotten. */
+/** Maximum number of previous fingerprints per copy. The oldest are dropped. */
 const maxFormer = 8;
 const pageLength = 1000;
-/** A mark is never longer; what is, is none. */
+/** Maximum size of a valid marker. */
 const maxMarkBytes = 16_384;
 
 function markPath(prefix: string, path: string): string {
@@ -33,44 +33,44 @@ function hashOf(name: string): string {
   return createHash("sha256").update(name, "latin1").digest("hex").slice(0, 32);
 }
 
-/** A mark whose key is too long for its layer cannot exist. */
+/** Ignores `NameTooLong`: a marker whose key is too long for its layer cannot exist. */
 function ifTooLong(thrown: unknown): undefined {
   if (!hasCode(thrown, "NameTooLong")) throw thrown;
 }
 
 export async function hasMask(ufs: UnderFileSystem, path: string): Promise<boolean> {
-  return (await ufs.stat(markPath(maskPrefix, path)).catch(ifTooLong)) !== undefined;
+  return (await ufs.stat(markPath(whiteoutPrefix, path)).catch(ifTooLong)) !== undefined;
 }
 
-export async function putMask(ufs: UnderFileSystem, path: string, going: Going): Promise<void> {
+export async function putMask(ufs: UnderFileSystem, path: string, control: Going): Promise<void> {
   const { name } = splitPath(path);
-  await putMark(ufs, markPath(maskPrefix, path), Buffer.from(name, "latin1"), going);
+  await putMark(ufs, markPath(whiteoutPrefix, path), Buffer.from(name, "latin1"), control);
 }
 
-export async function dropMask(ufs: UnderFileSystem, path: string, going: Going): Promise<void> {
-  await ufs.delete(markPath(maskPrefix, path), { of: "file", ...going }).catch(ifTooLong);
+export async function dropMask(ufs: UnderFileSystem, path: string, control: Going): Promise<void> {
+  await ufs.delete(markPath(whiteoutPrefix, path), { of: "file", ...control }).catch(ifTooLong);
 }
 
-/** Takes all marks out of a directory in which nothing else is left. */
+/** Deletes all markers from an otherwise empty directory. */
 export async function dropMarksIn(
   ufs: UnderFileSystem,
   directory: string,
-  going: Going,
+  control: Going,
 ): Promise<void> {
   for (;;) {
     if ((await ufs.stat(directory)) === undefined) return;
     const { entries, last } = await ufs.list(directory, { after: markPrefix, limit: pageLength });
     const marks = entries.filter(({ name }) => name.startsWith(markPrefix));
     for (const { name } of marks) {
-      await ufs.delete(`${directory}/${name}`, { of: "file", ...going });
+      await ufs.delete(`${directory}/${name}`, { of: "file", ...control });
     }
     if (last || marks.length < entries.length || marks.length === 0) return;
   }
 }
 
 /**
- * The masks of a directory, as a question for each name. Undefined: there are so many that `hasMask` is to be asked, since they
- * would fill the memory, and take longer to list than the names that are looked for.
+ * Loads a directory's whiteouts and returns a predicate on names. If there are too many to load,
+ * the predicate returns undefined and the caller must use `hasMask`.
  */
 export async function masksIn(
   ufs: UnderFileSystem,
@@ -78,12 +78,12 @@ export async function masksIn(
   signal: AbortSignal | undefined,
 ): Promise<(name: string) => boolean | undefined> {
   const hashes = new Set<string>();
-  // Mostly there are few, or none.
+  // Try a small page first, since most directories have few whiteouts.
   for (const limit of [16, pageLength]) {
-    const { entries, last } = await ufs.list(directory, { after: maskPrefix, limit, signal });
-    const masks = entries.filter(({ name }) => name.startsWith(maskPrefix));
-    for (const { name } of masks) hashes.add(name.slice(maskPrefix.length));
-    if (last || masks.length < entries.length) {
+    const { entries, last } = await ufs.list(directory, { after: whiteoutPrefix, limit, signal });
+    const whiteouts = entries.filter(({ name }) => name.startsWith(whiteoutPrefix));
+    for (const { name } of whiteouts) hashes.add(name.slice(whiteoutPrefix.length));
+    if (last || whiteouts.length < entries.length) {
       return (name) => hashes.size > 0 && hashes.has(hashOf(name));
     }
   }
@@ -91,27 +91,27 @@ export async function masksIn(
 }
 
 interface Provenance {
-  /** Fingerprints, with their layers, that the object had elsewhere; the latest last. */
+  /** The file's previous union fingerprints, oldest first. */
   readonly former: readonly string[];
-  /** Its own in the layer. */
+  /** The file's current fingerprint in its layer. */
   readonly now: string;
-  /** While it is given another time, and with that a fingerprint that nobody can foretell: what it is known by then. */
-  readonly next?: Looks | undefined;
+  /** Size and mtime that identify the file during an mtime change, which alters its fingerprint. */
+  readonly next?: SizeAndMtime | undefined;
 }
 
-type Looks = Pick<UfsStat, "size" | "mtime">;
+type SizeAndMtime = Pick<UfsStat, "size" | "mtime">;
 
-/** Whether size and time are the same; a store may round the time that it is given. */
-export function looksAlike(a: Looks, b: Looks): boolean {
+/** Returns whether size and mtime match, allowing for the UFS rounding the time. */
+export function looksAlike(a: SizeAndMtime, b: SizeAndMtime): boolean {
   return a.size === b.size && Math.abs(secondsOf(a.mtime) - secondsOf(b.mtime)) <= 0.001;
 }
 
-/** Whether two fingerprints, of one layer, are of one content: a move or a chmod changes a part of some. */
+/** Compares two fingerprints of one layer, ignoring the ctime that a rename or chmod changes. */
 export function isSameContent(a: string, b: string): boolean {
   return contentPart(a) === contentPart(b);
 }
 
-/** Whether the object at `path`, which has the fingerprint `now`, is a copy of what had the fingerprint `former`. */
+/** Returns whether the file at `path`, with fingerprint `now`, is a copy of version `former`. */
 export async function isCopyOf(
   ufs: UnderFileSystem,
   path: string,
@@ -120,7 +120,7 @@ export async function isCopyOf(
   return (await formerOf(ufs, path, now)).some((each) => isSameContent(each, former));
 }
 
-/** The fingerprint of the copy that was made at `path` of what had `former`, whether it still lies there or not. */
+/** Returns the recorded fingerprint of the copy of `former`, even if the copy was replaced. */
 export async function printOfCopy(
   ufs: UnderFileSystem,
   path: string,
@@ -130,7 +130,7 @@ export async function printOfCopy(
   return found?.former.some((each) => isSameContent(each, former)) ? found.now : undefined;
 }
 
-/** Former fingerprints of the object at `path`, if it still is that copy. */
+/** Returns the file's previous fingerprints, or [] if it changed after it was copied. */
 export async function formerOf(
   ufs: UnderFileSystem,
   path: string,
@@ -144,26 +144,26 @@ export async function formerOf(
   return stat?.fingerprint === now && looksAlike(stat, found.next) ? found.former : [];
 }
 
-/** As the store's `setAttributes`, of the object with `stat`; a copy stays known as one, wherever this is cut short. */
+/** Sets attributes and keeps the file's provenance valid, even if the call is interrupted. */
 export async function changeAttributes(
   ufs: UnderFileSystem,
   path: string,
   { stat, attributes }: { stat: UfsStat; attributes: UfsAttributes },
-  going: Going,
+  control: Going,
 ): Promise<string | undefined> {
   const { kind, size, fingerprint: now } = stat;
   const { mtime } = attributes;
-  const change = () => ufs.setAttributes(path, attributes, going);
+  const change = () => ufs.setAttributes(path, attributes, control);
   if (kind !== "file" || mtime === undefined) return await change();
   const former = await formerOf(ufs, path, now);
   if (former.length === 0) return await change();
-  await putProvenance(ufs, path, { former, now, next: { size, mtime } }, going);
+  await putProvenance(ufs, path, { former, now, next: { size, mtime } }, control);
   const changed = await change();
-  await putProvenance(ufs, path, { former, now: changed ?? now }, going);
+  await putProvenance(ufs, path, { former, now: changed ?? now }, control);
   return changed;
 }
 
-/** Whether the object at `path` is the one that its store knew by another fingerprint, perhaps before it moved it. */
+/** Returns whether `known` and `now` denote the same version within one UFS, across renames. */
 export async function isStill(
   ufs: UnderFileSystem,
   path: string,
@@ -176,20 +176,20 @@ export async function isStill(
 export async function putProvenance(
   ufs: UnderFileSystem,
   path: string,
-  of: Provenance,
-  going: Going,
+  provenance: Provenance,
+  control: Going,
 ): Promise<void> {
-  const value = { ...of, former: of.former.slice(-maxFormer) };
+  const value = { ...provenance, former: provenance.former.slice(-maxFormer) };
   const content = Buffer.from(JSON.stringify(value));
-  await putMark(ufs, markPath(provenancePrefix, path), content, going);
+  await putMark(ufs, markPath(provenancePrefix, path), content, control);
 }
 
 export async function dropProvenance(
   ufs: UnderFileSystem,
   path: string,
-  going: Going,
+  control: Going,
 ): Promise<void> {
-  await ufs.delete(markPath(provenancePrefix, path), { of: "file", ...going }).catch(ifTooLong);
+  await ufs.delete(markPath(provenancePrefix, path), { of: "file", ...control }).catch(ifTooLong);
 }
 
 async function provenanceOf(ufs: UnderFileSystem, path: string): Promise<Provenance | undefined> {
@@ -211,11 +211,11 @@ async function putMark(
   ufs: UnderFileSystem,
   path: string,
   content: Buffer,
-  going: Going,
+  control: Going,
 ): Promise<void> {
   async function* source(): AsyncIterable<Uint8Array> {
     yield await Promise.resolve(content);
   }
-  // A precondition of the caller is about the object, not about its marks.
-  await ufs.write(path, source(), { size: content.length, ...going, expected: undefined });
+  // The caller's precondition applies to the file, not to its markers.
+  await ufs.write(path, source(), { size: content.length, ...control, expected: undefined });
 }

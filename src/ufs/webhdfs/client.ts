@@ -1,6 +1,6 @@
 /**
- * The operations of WebHDFS, the REST interface of Hadoop's file system (its documentation: "WebHDFS REST API"), by the path of an
- * HDFS file as text. What the namenode refuses is a WeirError.
+ * Client for Hadoop's "WebHDFS REST API". Paths are Unicode strings. Errors of the namenode become
+ * WeirErrors.
  */
 import { type ErrorCode, hasCode, WeirError } from "../../lib/errors.ts";
 import { codeOfStatus } from "../errors.ts";
@@ -15,17 +15,17 @@ import {
 import { escapedName } from "../http/names.ts";
 
 export interface FileStatus {
-  /** "" in the status of the path itself. */
+  /** The entry's name in a listing; "" for the requested path itself. */
   readonly pathSuffix: string;
   readonly type: "FILE" | "DIRECTORY" | "SYMLINK";
   readonly length: number;
-  /** Octal. */
+  /** Permission bits in octal. */
   readonly permission: string;
   readonly owner: string;
   readonly group: string;
-  /** In milliseconds. */
+  /** Milliseconds since the epoch. */
   readonly modificationTime: number;
-  /** Never used again; some gateways leave it out. */
+  /** Unique id that is never reused. Some gateways omit it. */
   readonly fileId?: number;
 }
 
@@ -50,14 +50,14 @@ const codeOfException: Readonly<Record<string, ErrorCode>> = {
   LeaseExpiredException: "Busy",
 };
 
-const maxAnswerBytes = 64 * 1024 ** 2;
+const maxResponseBytes = 64 * 1024 ** 2;
 type Query = Readonly<Record<string, string | number | undefined>>;
 
 export class WebHdfs {
   readonly #http: HttpClient;
   /** `http://HOST:PORT`. */
   readonly #origin: string;
-  /** Who asks. */
+  /** Query parameters that authenticate the caller. */
   readonly #caller: Query;
 
   constructor(http: HttpClient, origin: string, caller: Query) {
@@ -72,15 +72,15 @@ export class WebHdfs {
 
   async status(path: string, operation: string): Promise<FileStatus | undefined> {
     try {
-      const answer = await this.#ask("GET", path, { op: "GETFILESTATUS" }, operation);
-      return (answer as { FileStatus: FileStatus }).FileStatus;
+      const response = await this.#call("GET", path, { op: "GETFILESTATUS" }, operation);
+      return (response as { FileStatus: FileStatus }).FileStatus;
     } catch (thrown) {
       if (hasCode(thrown, "NotFound", "NotDirectory")) return undefined;
       throw thrown;
     }
   }
 
-  /** Some names behind `after` in the order of their bytes, and how many are left. */
+  /** Returns a page of entries after `after` in byte order, and the number remaining. */
   async list(
     path: string,
     after: string,
@@ -88,7 +88,7 @@ export class WebHdfs {
     signal?: AbortSignal,
   ): Promise<{ readonly statuses: readonly FileStatus[]; readonly left: number }> {
     const query = { op: "LISTSTATUS_BATCH", startAfter: after === "" ? undefined : after };
-    const { DirectoryListing } = (await this.#ask("GET", path, query, operation, signal)) as {
+    const { DirectoryListing } = (await this.#call("GET", path, query, operation, signal)) as {
       DirectoryListing: {
         partialListing: { FileStatuses: { FileStatus: readonly FileStatus[] } };
         remainingEntries: number;
@@ -98,7 +98,7 @@ export class WebHdfs {
     return { statuses, left: DirectoryListing.remainingEntries };
   }
 
-  /** The bytes [offset, offset + length) of a file that has them, from a datanode. */
+  /** Reads [offset, offset + length) from a datanode. The range must be within the file. */
   async open(
     path: string,
     range: { readonly offset: number; readonly length: number },
@@ -106,11 +106,11 @@ export class WebHdfs {
     signal?: AbortSignal,
   ): Promise<HttpAnswer> {
     const url = this.#urlOf(path, { op: "OPEN", ...range });
-    const answer = await this.#http.follow({ method: "GET", url, signal }, operation);
-    return needSuccess(answer, operation);
+    const response = await this.#http.follow({ method: "GET", url, signal }, operation);
+    return requireSuccess(response, operation);
   }
 
-  /** Makes a file with its parents: the namenode says which datanode takes the bytes. */
+  /** Creates a file and its parents. The namenode redirects the upload to a datanode. */
   async create(
     path: string,
     body: AsyncIterable<Uint8Array>,
@@ -119,36 +119,39 @@ export class WebHdfs {
     signal?: AbortSignal,
   ): Promise<void> {
     const url = this.#urlOf(path, { op: "CREATE", overwrite: "true" });
-    const answer = await needSuccess(
+    const response = await requireSuccess(
       await this.#http.ask({ method: "PUT", url, signal }, operation),
       operation,
     );
-    discard(answer);
-    const datanode = redirectOf(answer, url);
+    discard(response);
+    const datanode = redirectOf(response, url);
     if (datanode === undefined) {
-      throw new WeirError("ProtocolError", `${operation}: the namenode names no datanode`);
+      throw new WeirError(
+        "ProtocolError",
+        `${operation}: the namenode did not redirect to a datanode`,
+      );
     }
     const headers = { "content-type": "application/octet-stream", "content-length": size };
     const request = { method: "PUT", url: datanode, headers, body, signal } as const;
-    discard(await needSuccess(await this.#http.send(request, operation), operation));
+    discard(await requireSuccess(await this.#http.send(request, operation), operation));
   }
 
   async makeDirectory(path: string, operation: string): Promise<void> {
-    await this.#ask("PUT", path, { op: "MKDIRS" }, operation);
+    await this.#call("PUT", path, { op: "MKDIRS" }, operation);
   }
 
-  /** Replaces a file at the target. Asked once: who hears nothing must look what came of it. */
+  /** Renames, replacing the target. Not retried: after a lost response the caller must check. */
   async rename(path: string, destination: string, operation: string): Promise<void> {
     const query = { op: "RENAME", destination, renameoptions: "OVERWRITE" };
     const url = this.#urlOf(path, query);
-    const answer = await needSuccess(
+    const response = await requireSuccess(
       await this.#http.send({ method: "PUT", url }, operation),
       operation,
     );
-    if ((await jsonOf(answer, operation))?.["boolean"] !== false) return;
-    // A gateway that does not know the option renames to what is not there.
+    if ((await jsonOf(response, operation))?.["boolean"] !== false) return;
+    // Some gateways ignore OVERWRITE, so delete the target and try again.
     await this.remove(destination, false, operation);
-    const second = await needSuccess(
+    const second = await requireSuccess(
       await this.#http.send({ method: "PUT", url }, operation),
       operation,
     );
@@ -158,9 +161,9 @@ export class WebHdfs {
     });
   }
 
-  /** Missing is done. @throws WeirError `NotEmpty` for a directory with something in it, unless it is `recursive` */
+  /** Deletes a path if it exists. @throws WeirError `NotEmpty`, unless `recursive` is set */
   async remove(path: string, recursive: boolean, operation: string): Promise<void> {
-    await this.#ask("DELETE", path, { op: "DELETE", recursive: String(recursive) }, operation);
+    await this.#call("DELETE", path, { op: "DELETE", recursive: String(recursive) }, operation);
   }
 
   async change(
@@ -168,10 +171,10 @@ export class WebHdfs {
     query: { readonly op: "SETPERMISSION" | "SETOWNER" | "SETTIMES" } & Query,
     operation: string,
   ): Promise<void> {
-    await this.#ask("PUT", path, query, operation);
+    await this.#call("PUT", path, query, operation);
   }
 
-  async #ask(
+  async #call(
     method: HttpRequest["method"],
     path: string,
     query: Query,
@@ -180,7 +183,7 @@ export class WebHdfs {
   ): Promise<Record<string, unknown> | undefined> {
     const request = { method, url: this.#urlOf(path, query), signal };
     return jsonOf(
-      await needSuccess(await this.#http.ask(request, operation), operation),
+      await requireSuccess(await this.#http.ask(request, operation), operation),
       operation,
     );
   }
@@ -195,32 +198,32 @@ export class WebHdfs {
   }
 }
 
-/** @throws WeirError what the server says instead */
-async function needSuccess(answer: HttpAnswer, operation: string): Promise<HttpAnswer> {
-  const { status } = answer;
-  if (status < 400) return answer;
-  const refusal = await jsonOf(answer, operation).catch(() => undefined);
+/** Returns a successful response. @throws WeirError converted from an error response */
+async function requireSuccess(response: HttpAnswer, operation: string): Promise<HttpAnswer> {
+  const { status } = response;
+  if (status < 400) return response;
+  const refusal = await jsonOf(response, operation).catch(() => undefined);
   const { exception, message } = (refusal?.["RemoteException"] ?? {}) as Record<string, string>;
   const code = codeOfException[exception ?? ""] ?? codeOfStatus(status) ?? "ProtocolError";
-  const detail = message?.split("\n")[0] ?? `the server says ${String(status)}`;
+  const detail = message?.split("\n")[0] ?? `the server returned ${String(status)}`;
   const hint =
-    status === 401 || exception === "InvalidToken"
-      ? ", wanted another one of the options user and delegation"
-      : "";
+    status === 401 || exception === "InvalidToken" ? "; check the options user and delegation" : "";
   throw new WeirError(code, `${operation}: ${detail}${hint}`, {
     outcome: status >= 500 ? "unknown" : "notApplied",
   });
 }
 
 async function jsonOf(
-  answer: HttpAnswer,
+  response: HttpAnswer,
   operation: string,
 ): Promise<Record<string, unknown> | undefined> {
-  const text = (await readBody(answer, maxAnswerBytes, operation)).toString("utf8");
+  const text = (await readBody(response, maxResponseBytes, operation)).toString("utf8");
   if (text === "") return undefined;
   try {
     return JSON.parse(text) as Record<string, unknown>;
   } catch (cause) {
-    throw new WeirError("ProtocolError", `${operation}: that is no answer of WebHDFS`, { cause });
+    throw new WeirError("ProtocolError", `${operation}: the response is not valid WebHDFS JSON`, {
+      cause,
+    });
   }
 }

@@ -1,4 +1,4 @@
-/** Users and groups of this machine, for stores that know names where the namespace has numbers. A number stands for itself. */
+/** Maps HDFS user and group names to this host's numeric ids. Numeric names map to themselves. */
 import { readFile } from "node:fs/promises";
 
 const nobody = 65_534;
@@ -12,7 +12,7 @@ export class HostUsers {
     this.#groups = idsIn(groups);
   }
 
-  /** Of files as passwd(5) and group(5); one that is not there has nobody. */
+  /** Reads passwd(5) and group(5) files. A missing file counts as empty. */
   static async read(passwd = "/etc/passwd", group = "/etc/group"): Promise<HostUsers> {
     const [users, groups] = await Promise.all(
       [passwd, group].map((path) => readFile(path, "utf8").catch(() => "")),
@@ -20,7 +20,7 @@ export class HostUsers {
     return new HostUsers(users!, groups!);
   }
 
-  /** Nobody's for a name that is not known here. */
+  /** Returns the user's id, or that of `nobody` for an unknown name. */
   uidOf(name: string): number {
     return idOf(this.#users, name);
   }

@@ -1,17 +1,14 @@
-/**
- * Names as HDFS takes them: text without ":". Others are kept as `%B%` and their bytes, escaped; `nameOf` undoes `partOf` for all
- * names.
- */
+/** HDFS names must be UTF-8 without ":". Other names are percent-encoded after this prefix. */
 const prefix = "%B%";
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
-/** A name (latin1, one character per byte) as a part of a path in HDFS (text). */
+/** Converts a latin1 file name to an HDFS path component. `nameOf` is the inverse. */
 export function partOf(name: string): string {
   if (!name.startsWith(prefix) && !name.includes(":")) {
     try {
       return utf8.decode(Buffer.from(name, "latin1"));
     } catch {
-      // No text.
+      // The name is not valid UTF-8, so escape it.
     }
   }
   return (

@@ -1,14 +1,13 @@
 /**
- * A directory of HDFS as an under file system, by WebHDFS. What needs no protocol of its own is as in a local store: a file is
- * written beside its place and moved there.
+ * A UFS on an HDFS directory, through WebHDFS. Writes rename a temporary file into place.
  *
  * Invariants
- * 1. A fingerprint is the id of the file, which is never used again, its time and its length. A file that is read is looked at before
- *    and after it was opened, so bytes of two versions are never mixed.
- * 2. A write that was cut off leaves its file hidden; listings remove it after a day.
+ * 1. A fingerprint is the unique file id, mtime and size. Reads check it before and after opening
+ *    the file, so they never mix two versions.
+ * 2. An interrupted write leaves a hidden file, which listings delete after a day.
  *
- * HDFS has no hard links: what a write or a rename replaces and keeps is moved out of the way first, so that for an instant the name
- * has no file. Symbolic links are switched off in all of its releases, and refused.
+ * HDFS has no hard links, so a replaced file is retained by renaming it, and its name is briefly
+ * missing. Symbolic links are rejected because all HDFS releases disable them.
  */
 import { randomUUID } from "node:crypto";
 import { Readable } from "node:stream";
@@ -55,20 +54,23 @@ import { type FileStatus, WebHdfs } from "./client.ts";
 import { nameOf, partOf } from "./names.ts";
 
 const writePrefix = `${temporaryPrefix}write-`;
-/** After which a file of a write is taken for one that was cut off. */
+/** Age at which a temporary file counts as abandoned. */
 const abandonedMs = 24 * 3_600_000;
 const readAttempts = 4;
 
-/** @throws WeirError `InvalidArgument` for options that make no sense; the namenode is not contacted */
+/** Opens the UFS without contacting it. @throws WeirError `InvalidArgument` for bad options */
 export async function openWebHdfs(
   uri: string,
   { origin, path }: { readonly origin: string; readonly path: string },
   { options, readOnly }: { options: Readonly<Record<string, string>>; readOnly: boolean },
 ): Promise<UnderFileSystem> {
   const { user, delegation, caFile } = options;
-  const refuse = (why: string) => new WeirError("InvalidArgument", `Cannot use ${uri}: ${why}`);
+  const refuse = (reason: string) =>
+    new WeirError("InvalidArgument", `Cannot use ${uri}: ${reason}`);
   if (user !== undefined && delegation !== undefined) {
-    throw refuse("it has user and delegation, wanted one of them: the token says who asks");
+    throw refuse(
+      "both user and delegation are set, expected only one: the token identifies the user",
+    );
   }
   const http = new HttpClient({ ca: await authoritiesOf(caFile, refuse), headers: {} });
   const caller =
@@ -84,7 +86,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
   readonly uri: string;
   readonly readOnly = false;
   readonly #hdfs: WebHdfs;
-  /** Of the mount, in HDFS: "" for all of it, else with a slash before it and none behind. */
+  /** The mount's absolute HDFS path without a trailing slash; "" for the HDFS root. */
   readonly #root: string;
   readonly #users: HostUsers;
   readonly #sweeps: boolean;
@@ -111,7 +113,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     { after = "", limit, signal, onProgress }: ListOptions,
   ): Promise<UfsPage> {
     const operation = cannot(this, "list", path);
-    const place = this.#placeOf(path, operation);
+    const place = this.#hdfsPathOf(path, operation);
     const missing = () => new WeirError("NotFound", `${operation}: there is no such directory`);
     if (limit === 0) {
       if ((await this.#hdfs.status(place, operation))?.type !== "DIRECTORY") throw missing();
@@ -122,7 +124,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
       const text = Buffer.from(from, "latin1").toString("utf8");
       const { statuses, left } = await this.#hdfs.list(place, text, operation, signal);
       for (const [index, status] of statuses.entries()) {
-        // What lists itself is a file.
+        // Listing a file returns the file itself, with an empty name.
         if (status.pathSuffix === "") throw missing();
         from = Buffer.from(status.pathSuffix, "utf8").toString("latin1");
         if (from.startsWith(temporaryPrefix)) this.#sweep(place, status, operation);
@@ -136,7 +138,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
 
   async stat(path: string): Promise<UfsStat | undefined> {
     const operation = cannot(this, "stat", path);
-    const status = await this.#hdfs.status(this.#placeOf(path, operation), operation);
+    const status = await this.#hdfs.status(this.#hdfsPathOf(path, operation), operation);
     return status && this.#statOf(status);
   }
 
@@ -151,13 +153,13 @@ class WebHdfsFileSystem implements UnderFileSystem {
         const { place, status } = await this.#versionOf(path, fingerprint, operation);
         length = Math.min(length, status.length - offset);
         if (length <= 0) return;
-        const answer = await this.#hdfs.open(place, { offset, length }, operation, signal);
+        const response = await this.#hdfs.open(place, { offset, length }, operation, signal);
         const opened = await this.#hdfs.status(place, operation);
         if (opened === undefined || fingerprintOf(opened) !== fingerprintOf(status)) {
-          discard(answer);
-          throw new WeirError("Unavailable", `${operation}: it is replaced again and again`);
+          discard(response);
+          throw new WeirError("Unavailable", `${operation}: the file keeps being replaced`);
         }
-        for await (const piece of answer.body as AsyncIterable<Buffer>) {
+        for await (const piece of response.body as AsyncIterable<Buffer>) {
           fingerprint = fingerprintOf(status);
           received += piece.length;
           offset += piece.length;
@@ -167,7 +169,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
         if (length > 0) {
           throw new WeirError(
             "Unavailable",
-            `${operation}: the datanode broke off ${length} bytes early`,
+            `${operation}: the datanode's response ended ${length} bytes early`,
           );
         }
       } catch (thrown) {
@@ -194,10 +196,10 @@ class WebHdfsFileSystem implements UnderFileSystem {
       await this.#hdfs.create(hidden, counted(source, options, operation), size, operation, signal);
       const written = await this.#change(hidden, options.attributes ?? {}, operation);
       const present = await this.#hdfs.status(place, operation);
-      needExpected(options.expected, printOf(present), operation);
+      needExpected(options.expected, fingerprintIfAny(present), operation);
       if (present !== undefined && fingerprintOf(present) === keeps) {
         needPermit(options, operation);
-        await this.#hdfs.rename(place, replacedPlace(place), operation);
+        await this.#hdfs.rename(place, replacedPath(place), operation);
       }
       needPermit(options, operation);
       await this.#hdfs.rename(hidden, place, operation);
@@ -209,43 +211,44 @@ class WebHdfsFileSystem implements UnderFileSystem {
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
-    const operation = cannot(this, "forget what was replaced at", path);
-    const replaced = replacedPlace(this.#targetOf(path, operation));
-    const kept = await this.#hdfs.status(replaced, operation);
-    if (kept !== undefined && fingerprintOf(kept) === fingerprint) {
+    const operation = cannot(this, "delete the previous version of", path);
+    const replaced = replacedPath(this.#targetOf(path, operation));
+    const retained = await this.#hdfs.status(replaced, operation);
+    if (retained !== undefined && fingerprintOf(retained) === fingerprint) {
       await this.#hdfs.remove(replaced, false, operation);
     }
   }
 
-  async delete(path: string, what: Removal & Going): Promise<FileEnd> {
+  async delete(path: string, options: Removal & Going): Promise<FileEnd> {
     const operation = cannot(this, "delete", path);
     const place = isUnlinkedPath(path)
-      ? this.#placeOf(path, operation)
+      ? this.#hdfsPathOf(path, operation)
       : this.#targetOf(path, operation);
     const present = await this.#hdfs.status(place, operation);
     const isDirectory = present?.type === "DIRECTORY";
-    if (what.of !== "file") {
+    if (options.of !== "file") {
       if (!isDirectory) return { aside: false };
-      needPermit(what, operation);
-      await this.#removeEmpty(place, what, operation);
+      needPermit(options, operation);
+      await this.#removeEmpty(place, options, operation);
       return { aside: false };
     }
-    const isOther = what.fingerprint !== undefined && what.fingerprint !== printOf(present);
+    const isOther =
+      options.fingerprint !== undefined && options.fingerprint !== fingerprintIfAny(present);
     if (present !== undefined && !isDirectory && !isOther) {
-      needPermit(what, operation);
-      await this.#hdfs.remove(replacedPlace(place), false, operation);
-      if (what.aside === undefined) await this.#hdfs.remove(place, false, operation);
-      else await this.#putAside(place, what.aside.path, what, operation);
+      needPermit(options, operation);
+      await this.#hdfs.remove(replacedPath(place), false, operation);
+      if (options.aside === undefined) await this.#hdfs.remove(place, false, operation);
+      else await this.#putAside(place, options.aside.path, options, operation);
     }
-    const end = await this.#asideOf(what.aside?.path, operation);
+    const end = await this.#asideOf(options.aside?.path, operation);
     return present !== undefined && isOther ? { ...end, isChanged: true } : end;
   }
 
-  deleteFiles(files: readonly FileToRemove[], going: Going): Promise<readonly FileEnd[]> {
-    return deleteEach(this, files, going);
+  deleteFiles(files: readonly FileToRemove[], control: Going): Promise<readonly FileEnd[]> {
+    return deleteEach(this, files, control);
   }
 
-  async rename(from: string, to: string, how: Move & Going): Promise<{ aside: boolean }> {
+  async rename(from: string, to: string, options: Move & Going): Promise<{ aside: boolean }> {
     const operation = cannotRename(this, from, to);
     const [source, target] = [this.#targetOf(from, operation), this.#targetOf(to, operation)];
     needOutside(from, to, operation);
@@ -254,63 +257,67 @@ class WebHdfsFileSystem implements UnderFileSystem {
       this.#hdfs.status(source, operation),
       this.#hdfs.status(target, operation),
     ]);
-    needExpected(how.source, printOf(moved), operation);
-    if (how.of === "file") needExpected(how.expected, printOf(present), operation);
+    needExpected(options.source, fingerprintIfAny(moved), operation);
+    if (options.of === "file") needExpected(options.expected, fingerprintIfAny(present), operation);
     if (moved === undefined) {
-      if (present !== undefined) return this.#asideOf(how.aside?.path, operation);
+      if (present !== undefined) return this.#asideOf(options.aside?.path, operation);
       throw new WeirError("NotFound", `${operation}: there is no ${shown(from)}`);
     }
-    needPermit(how, operation);
+    needPermit(options, operation);
     if (present === undefined) await this.#hdfs.makeDirectory(parentOf(target) || "/", operation);
-    if (present?.type === "FILE" && how.aside !== undefined) {
-      await this.#putAside(target, how.aside.path, how, operation);
+    if (present?.type === "FILE" && options.aside !== undefined) {
+      await this.#putAside(target, options.aside.path, options, operation);
     }
     if (moved.type === "FILE") {
-      // What goes along goes first: once the name has moved, nobody would look for it here any more.
+      // Move the retained previous version first: a retry after the rename would miss it.
       await this.#hdfs
-        .rename(replacedPlace(source), replacedPlace(target), operation)
+        .rename(replacedPath(source), replacedPath(target), operation)
         .catch((thrown: unknown) => {
           if (!hasCode(thrown, "NotFound")) throw thrown;
         });
     }
-    needPermit(how, operation);
+    needPermit(options, operation);
     await this.#hdfs.rename(source, target, operation);
-    return this.#asideOf(how.aside?.path, operation);
+    return this.#asideOf(options.aside?.path, operation);
   }
 
-  async mkdir(path: string, attributes?: UfsAttributes, going: Going = {}): Promise<void> {
+  async mkdir(path: string, attributes?: UfsAttributes, control: Going = {}): Promise<void> {
     const operation = cannot(this, "make directory", path);
     needLasting(path, operation);
     const place = this.#targetOf(path, operation);
     const present = await this.#hdfs.status(place, operation);
     if (present !== undefined && present.type !== "DIRECTORY") {
-      throw new WeirError("AlreadyExists", `${operation}: there is something that is no directory`);
+      throw new WeirError("AlreadyExists", `${operation}: the path exists and is not a directory`);
     }
-    needPermit(going, operation);
+    needPermit(control, operation);
     await this.#hdfs.makeDirectory(place, operation);
     if (attributes !== undefined) await this.#change(place, attributes, operation);
   }
 
-  async symlink(path: string, _target: string, going: Going = {}): Promise<void> {
+  async symlink(path: string, _target: string, control: Going = {}): Promise<void> {
     const operation = cannot(this, "make symbolic link", path);
     needLasting(path, operation);
     this.#targetOf(path, operation);
-    needPermit(going, operation);
+    needPermit(control, operation);
     throw new WeirError("NotSupported", `${operation}: HDFS has no symbolic links`);
   }
 
   async setAttributes(
     path: string,
     attributes: UfsAttributes,
-    going: Conditional = {},
+    control: Conditional = {},
   ): Promise<string | undefined> {
     const operation = cannot(this, "change attributes of", path);
-    const place = this.#placeOf(path, operation);
-    if (going.expected !== undefined) {
-      needExpected(going.expected, printOf(await this.#hdfs.status(place, operation)), operation);
+    const place = this.#hdfsPathOf(path, operation);
+    if (control.expected !== undefined) {
+      needExpected(
+        control.expected,
+        fingerprintIfAny(await this.#hdfs.status(place, operation)),
+        operation,
+      );
     }
-    needPermit(going, operation);
-    return printOf(await this.#change(place, attributes, operation));
+    needPermit(control, operation);
+    return fingerprintIfAny(await this.#change(place, attributes, operation));
   }
 
   async checkWritable(): Promise<void> {
@@ -325,9 +332,9 @@ class WebHdfsFileSystem implements UnderFileSystem {
     return Promise.resolve();
   }
 
-  /** Owner before mode, which the change of it may clear. Resolves with what the file is then. */
+  /** Sets the owner, then the mode (chown may clear bits) and mtime. Returns the new status. */
   async #change(place: string, attributes: UfsAttributes, operation: string): Promise<FileStatus> {
-    const status = await this.#needStatus(place, operation);
+    const status = await this.#requireStatus(place, operation);
     const { uid, gid, mode, mtime } = attributes;
     const owner =
       uid === undefined || uid === this.#users.uidOf(status.owner)
@@ -340,7 +347,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     if (owner !== undefined || group !== undefined) {
       const change = this.#hdfs.change(place, { op: "SETOWNER", owner, group }, operation);
       await change.catch((thrown: unknown) => {
-        // Only the superuser of HDFS gives files away: the data matters more than its owner.
+        // Only the HDFS superuser can change owners, and the data matters more than its owner.
         if (!hasCode(thrown, "PermissionDenied")) throw thrown;
       });
     }
@@ -352,22 +359,22 @@ class WebHdfsFileSystem implements UnderFileSystem {
       const modificationtime = mtime.sec * 1000 + Math.floor(mtime.nsec / 1_000_000);
       await this.#hdfs.change(place, { op: "SETTIMES", modificationtime }, operation);
     }
-    return this.#needStatus(place, operation);
+    return this.#requireStatus(place, operation);
   }
 
-  async #needStatus(place: string, operation: string): Promise<FileStatus> {
+  async #requireStatus(place: string, operation: string): Promise<FileStatus> {
     const status = await this.#hdfs.status(place, operation);
     if (status !== undefined) return status;
     throw new WeirError("NotFound", `${operation}: there is no such file or directory`);
   }
 
-  /** The file, or what it replaced if that is `wanted` and the file is not. */
+  /** Locates the file, or its previous version if only that has the fingerprint `wanted`. */
   async #versionOf(
     path: string,
     wanted: string | undefined,
     operation: string,
   ): Promise<{ readonly place: string; readonly status: FileStatus }> {
-    const place = this.#placeOf(path, operation);
+    const place = this.#hdfsPathOf(path, operation);
     const status = await this.#hdfs.status(place, operation);
     if (status?.type === "DIRECTORY")
       throw new WeirError("IsDirectory", `${operation}: it is a directory`);
@@ -375,10 +382,10 @@ class WebHdfsFileSystem implements UnderFileSystem {
       return { place, status };
     }
     if (wanted !== undefined) {
-      const replaced = replacedPlace(place);
-      const kept = await this.#hdfs.status(replaced, operation);
-      if (kept !== undefined && fingerprintOf(kept) === wanted)
-        return { place: replaced, status: kept };
+      const replaced = replacedPath(place);
+      const retained = await this.#hdfs.status(replaced, operation);
+      if (retained !== undefined && fingerprintOf(retained) === wanted)
+        return { place: replaced, status: retained };
     }
     throw status === undefined
       ? new WeirError("NotFound", `${operation}: there is no such file`)
@@ -388,33 +395,33 @@ class WebHdfsFileSystem implements UnderFileSystem {
   async #putAside(
     place: string,
     asidePath: string,
-    going: Going,
+    control: Going,
     operation: string,
   ): Promise<void> {
     await this.#hdfs.makeDirectory(`${this.#root}/${unlinkedDirectory}`, operation);
-    needPermit(going, operation);
-    await this.#hdfs.rename(place, this.#placeOf(asidePath, operation), operation);
+    needPermit(control, operation);
+    await this.#hdfs.rename(place, this.#hdfsPathOf(asidePath, operation), operation);
   }
 
   async #asideOf(path: string | undefined, operation: string): Promise<{ aside: boolean }> {
     if (path === undefined) return { aside: false };
     return {
-      aside: (await this.#hdfs.status(this.#placeOf(path, operation), operation)) !== undefined,
+      aside: (await this.#hdfs.status(this.#hdfsPathOf(path, operation), operation)) !== undefined,
     };
   }
 
-  /** A directory in which there is nothing, or only what is hidden. */
-  async #removeEmpty(place: string, going: Going, operation: string): Promise<void> {
+  /** Deletes the directory if it contains only Weir's hidden files. */
+  async #removeEmpty(place: string, control: Going, operation: string): Promise<void> {
     const { statuses, left } = await this.#hdfs.list(place, "", operation);
     if (left > 0 || statuses.some(({ pathSuffix }) => !pathSuffix.startsWith(temporaryPrefix)))
       return;
     for (const { pathSuffix } of statuses) {
-      needPermit(going, operation);
+      needPermit(control, operation);
       await this.#hdfs.remove(`${place}/${pathSuffix}`, false, operation);
     }
-    needPermit(going, operation);
+    needPermit(control, operation);
     await this.#hdfs.remove(place, false, operation).catch((thrown: unknown) => {
-      // Somebody was faster.
+      // Another client may have just created an entry.
       if (!hasCode(thrown, "NotEmpty")) throw thrown;
     });
   }
@@ -440,7 +447,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     };
   }
 
-  #placeOf(path: string, operation: string): string {
+  #hdfsPathOf(path: string, operation: string): string {
     return (
       this.#root +
       placesOf(path, operation)
@@ -449,11 +456,11 @@ class WebHdfsFileSystem implements UnderFileSystem {
     );
   }
 
-  /** As `#placeOf`, of what can be changed. */
+  /** Resolves a path that is to be modified. Rejects the root and reserved names. */
   #targetOf(path: string, operation: string): string {
     needBelowRoot(path, operation);
     componentsOf(path, operation);
-    return this.#placeOf(path, operation);
+    return this.#hdfsPathOf(path, operation);
   }
 }
 
@@ -462,7 +469,7 @@ function fingerprintOf({ type, fileId, modificationTime, length }: FileStatus): 
   return `${String(fileId ?? "")}.${String(modificationTime)}.${String(length)}`;
 }
 
-function printOf(status: FileStatus | undefined): string | undefined {
+function fingerprintIfAny(status: FileStatus | undefined): string | undefined {
   return status && fingerprintOf(status);
 }
 
@@ -470,13 +477,13 @@ function parentOf(place: string): string {
   return splitPath(place).parent;
 }
 
-/** Where the file that a write replaced is kept, hidden beside it. */
-function replacedPlace(place: string): string {
+/** Returns the hidden path of a file's retained previous version. */
+function replacedPath(place: string): string {
   const { parent, name } = splitPath(place);
   return `${parent}/${replacedName(Buffer.from(name, "utf8").toString("latin1"))}`;
 }
 
-/** The source, which is to have the announced length. */
+/** Passes the source through and checks that it has the declared length. */
 async function* counted(
   source: AsyncIterable<Uint8Array>,
   { size, signal }: WriteOptions,

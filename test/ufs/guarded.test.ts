@@ -96,13 +96,13 @@ describe("a store under guard", () => {
         [() => guarded.mkdir("d"), limits.callMs, /make directory "d"/],
         [() => guarded.symlink("l", "f"), limits.callMs, /make symbolic link "l"/],
         [() => guarded.setAttributes("f", { mode: 0o600 }), limits.callMs, /attributes of "f"/],
-        [() => guarded.forgetReplaced("f", "x"), limits.callMs, /replaced at "f"/],
+        [() => guarded.forgetReplaced("f", "x"), limits.callMs, /previous version of "f"/],
       ];
       for (const [call, limitMs, what] of calls) {
         stubborn.mood = "silent";
         const error = await failureAfter(limitMs, call());
         assert.equal(error.code, "DeadlineExceeded", String(what));
-        assert.match(error.message, /^Cannot .* in file:\/\/\/store: the store did not answer/);
+        assert.match(error.message, /^Cannot .* in file:\/\/\/store: the UFS did not respond/);
         assert.match(error.message, what);
         stubborn.recover();
         await guarded.stat("f");
@@ -149,7 +149,7 @@ describe("a store under guard", () => {
       ]) {
         await assert.rejects(call(), (thrown) => {
           assert(hasCode(thrown, "Unavailable"));
-          assert.match(thrown.message, /not answered for 1 s \(Cannot stat "f".*within 10 s\)/);
+          assert.match(thrown.message, /not responded for 1 s \(Cannot stat "f".*within 10 s\)/);
           return true;
         });
       }

@@ -24,6 +24,9 @@ describe("holes of a file for a store that has none", () => {
   it("are bounded by an option that is a number of bytes", () => {
     assert.equal(maxHoleBytes({}, refuse), gibibyte);
     assert.equal(maxHoleBytes({ maxHoleBytes: "0" }, refuse), 0);
-    assert.throws(() => maxHoleBytes({ maxHoleBytes: "1GiB" }, refuse), /wanted a number of bytes/);
+    assert.throws(
+      () => maxHoleBytes({ maxHoleBytes: "1GiB" }, refuse),
+      /expected a number of bytes/,
+    );
   });
 });

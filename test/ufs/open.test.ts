@@ -22,18 +22,24 @@ describe("the address of a store", () => {
     });
 
   it("is refused with what would be right", async () => {
-    await refused("/data", "InvalidArgument", /no address of a store, wanted file:\/\/\/DIRECTORY/);
-    await refused("ftp://host/x", "InvalidArgument", /scheme "ftp", wanted file:/);
+    await refused("/data", "InvalidArgument", /not a UFS URI, expected file:\/\/\/DIRECTORY/);
+    await refused(
+      "ftp://host/x",
+      "InvalidArgument",
+      /scheme "ftp" is not supported, expected file:/,
+    );
     await refused("file://data/x", "InvalidArgument", /relative or names the host "data"/);
     await refused("file://", "InvalidArgument", /names no directory/);
-    await refused("file:///a%zz", "InvalidArgument", /wanted %25/);
+    await refused("file:///a%zz", "InvalidArgument", /literal "%" as %25/);
     await refused("file:///no/such/directory", "NotFound", /there is nothing at "\/no\/such/);
-    await refused("s3:///prefix", "InvalidArgument", /no name of a bucket/);
+    await refused("s3:///prefix", "InvalidArgument", /not a valid bucket name/);
     await refused("s3://bucket/../x", "InvalidArgument", /component "\." or "\.\."/);
-    await refused("file:///tmp", "InvalidArgument", /"region" is no option of file/, {
+    await refused("file:///tmp", "InvalidArgument", /"region" is not an option of file/, {
       region: "x",
     });
-    await refused("s3://bucket", "InvalidArgument", /"colour" is no option of s3/, { colour: "x" });
+    await refused("s3://bucket", "InvalidArgument", /"colour" is not an option of s3/, {
+      colour: "x",
+    });
   });
 
   it("never shows credentials that were put into it", async () => {
@@ -75,7 +81,7 @@ describe("the address of a store", () => {
     const { stdout } = spawnSync(process.execPath, args, { encoding: "utf8", env });
     assert.match(
       stdout,
-      /^PermissionDenied .*no credentials; wanted the options accessKey and secretKey, or AWS_ACCESS_KEY_ID/,
+      /^PermissionDenied .*no credentials were found; set the options accessKey and secretKey, set AWS_ACCESS_KEY_ID/,
     );
   });
 

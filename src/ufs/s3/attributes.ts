@@ -30,7 +30,9 @@ export async function setObjectAttributes(
   // A copy is only sure to preserve the ETag of a single-part upload without KMS.
   const usesKms = [head.ServerSideEncryption, bucket.options.sse].some((s) => s?.includes("kms"));
   const keepsEtag = /^[0-9a-f]{32}$/.test(printOf(head)) && !usesKms;
-  const announced = keepsEtag ? {} : await announceReplica(bucket, seen, former, control, operation);
+  const announced = keepsEtag
+    ? {}
+    : await announceReplica(bucket, seen, former, control, operation);
   const Metadata = { ...withMtime(head, properties.Metadata), ...wanted, ...announced };
   needPermit(control, operation);
   const now = await bucket.copy(

@@ -99,7 +99,8 @@ async function removeKnown(
       const print = prints.get(key);
       return print !== undefined && fingerprint !== undefined && isOf(print, fingerprint);
     });
-    for (const each of await removeExpected(bucket, expected, control, operation)) removed.add(each);
+    for (const each of await removeExpected(bucket, expected, control, operation))
+      removed.add(each);
   }
   return removed;
 }

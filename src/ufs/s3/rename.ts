@@ -81,7 +81,13 @@ export async function renameObject(
       needPermit(control, operation);
       now = await bucket.copy(source, target, head, operation, properties, control);
     }
-    await noteFormer(bucket, target, { former: [...noted, printOf(head)], now }, control, operation);
+    await noteFormer(
+      bucket,
+      target,
+      { former: [...noted, printOf(head)], now },
+      control,
+      operation,
+    );
     await bucket.deleteUnchanged(source, printOf(head), control, operation);
     if (noted.length > 0) await bucket.delete(noteKey(bucket.root, source)!, operation);
   }

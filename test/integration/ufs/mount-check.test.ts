@@ -56,7 +56,7 @@ describe("Mounting a store", function () {
       endpoint: `http://127.0.0.1:${port}`,
       ...keys,
     });
-    await refused("s3://bucket", "InvalidArgument", /"colour" is no option/, { colour: "red" });
+    await refused("s3://bucket", "InvalidArgument", /"colour" is not an option/, { colour: "red" });
     await assert.rejects(client.stat("/m"), /no such|not/i);
     await mkdir(join(directory, "store"));
     await client.mounts.add("/m", `file://${join(directory, "store")}`);

@@ -107,7 +107,7 @@ describe("Mounts of several stores [needs: s3]", function () {
         (await client.mounts.all()).find(({ path }) => path === "/one/s3")?.unhealthy?.[0],
       90_000,
     );
-    assert.match(unhealthy.reason, /s3:\/\/weir-mounts-\d+\/p.*did not answer/);
+    assert.match(unhealthy.reason, /s3:\/\/weir-mounts-\d+\/p.*did not respond/);
     const others = (await client.mounts.all()).filter(({ uri }) => !uri.startsWith("s3:"));
     assert(others.every((each) => each.unhealthy?.length === 0));
 

@@ -90,7 +90,7 @@ describe("a web server as under storage", () => {
     assert.equal(ufs.readOnly, true);
     await assert.rejects(ufs.write("f", chunksOf("x"), { size: 1 }), (thrown) => {
       assert.ok(hasCode(thrown, "ReadOnly"));
-      assert.match(thrown.message, /a web server is only read/);
+      assert.match(thrown.message, /HTTP mounts are read-only/);
       return true;
     });
     server.before = (_, to) => {

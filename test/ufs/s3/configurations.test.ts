@@ -316,7 +316,7 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
       for (const options of invalid) {
         await assert.rejects(openUfs({ uri: "s3://bucket", readOnly: false, options }), {
           code: "InvalidArgument",
-          message: new RegExp(`${Object.keys(options)[0]}.*wanted`),
+          message: new RegExp(`${Object.keys(options)[0]}.*expected`),
         });
       }
     });

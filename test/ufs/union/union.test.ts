@@ -520,16 +520,19 @@ describe("a union of stores", () => {
         ufs = union({ hot, archive: readOnlyView(archive), cold }, "hot");
         await put(ufs, "f", "new");
         const down = { from: "hot", to: "cold" };
-        await assert.rejects(ufs.relocate("f", down), /"archive", which comes before it/);
+        await assert.rejects(ufs.relocate("f", down), /"archive" would hide it/);
         await put(archive, "d/x", "x");
         await remove(ufs, "d");
         await put(ufs, "d/y", "y");
-        await assert.rejects(ufs.relocate("d/y", down), /"hot" alone is shown/);
-        await assert.rejects(ufs.relocate("g", down), /it is not there/);
+        await assert.rejects(
+          ufs.relocate("d/y", down),
+          /restricts a parent directory to layer "hot"/,
+        );
+        await assert.rejects(ufs.relocate("g", down), /it does not exist/);
         const toArchive = { from: "hot", to: "archive" };
         await assert.rejects(ufs.relocate("f", toArchive), (e) => hasCode(e, "ReadOnly"));
         await assert.rejects(ufs.relocate("d", down), (e) => hasCode(e, "InvalidArgument"));
-        await assert.rejects(ufs.relocate("f", { from: "hot", to: "x" }), /wanted one of hot/);
+        await assert.rejects(ufs.relocate("f", { from: "hot", to: "x" }), /expected one of hot/);
         assert.equal(await text(ufs, "f"), "new");
       });
     });

@@ -1,7 +1,4 @@
-/**
- * Access control lists as text, in the way of getfacl(1) and setfacl(1), and what their options do to a list. Users and
- * groups are numbers. Pure.
- */
+/** Parses, formats and edits POSIX ACLs like getfacl(1) and setfacl(1), with numeric ids. */
 import { WeirError } from "../lib/errors.ts";
 import {
   type Acl,
@@ -12,7 +9,7 @@ import {
   isNamed,
 } from "../rpc/posix/acl.ts";
 
-/** What an entry is about; `permissions` is absent where it is only named, to be removed. */
+/** One parsed ACL entry. An entry that is to be removed has no `permissions`. */
 interface ParsedEntry {
   readonly isDefault: boolean;
   readonly tag: AclTag;
@@ -20,7 +17,7 @@ interface ParsedEntry {
   readonly permissions: number | undefined;
 }
 
-/** Entries for the two lists of an inode. */
+/** Entries for an inode's access ACL and default ACL. */
 export interface AclChange {
   readonly access: readonly AclEntry[];
   readonly defaults: readonly AclEntry[];
@@ -42,21 +39,21 @@ const wordOf: Readonly<Record<AclTag, string>> = {
 };
 
 /**
- * Entries as setfacl(1) takes them: `u:1000:rw,g::r,m::7,d:o::-`, separated by commas or lines; of one that is to be
- * removed (`isNaming`) without permissions. With `isDefault` all are for the default list.
- * @throws WeirError `InvalidArgument` that names the entry
+ * Parses setfacl(1) entries such as `u:1000:rw,g::r,d:o::-`, separated by commas or newlines. With
+ * `isRemoval` they have no permissions. With `isDefault` they all go to the default ACL.
+ * @throws WeirError `InvalidArgument`, naming the invalid entry
  */
 export function parseAclText(
   text: string,
-  options: { readonly isDefault: boolean; readonly isNaming: boolean },
+  options: { readonly isDefault: boolean; readonly isRemoval: boolean },
 ): AclChange {
   const parsed = text
     .split(/[,\n]/)
     .map((each) => each.replace(/#.*/, "").trim())
     .filter((each) => each !== "")
     .map((each) => parseEntry(each, options));
-  if (parsed.length === 0) throw wrong(text, "it has no entries");
-  const of = (isDefault: boolean) =>
+  if (parsed.length === 0) throw invalidEntry(text, "it has no entries");
+  const entriesFor = (isDefault: boolean) =>
     parsed
       .filter((each) => each.isDefault === isDefault)
       .map(({ tag, id, permissions = 0 }) => ({
@@ -64,40 +61,40 @@ export function parseAclText(
         ...(id === undefined ? {} : { id }),
         permissions,
       }));
-  return { access: of(false), defaults: of(true) };
+  return { access: entriesFor(false), defaults: entriesFor(true) };
 }
 
 function parseEntry(
   text: string,
-  options: { readonly isDefault: boolean; readonly isNaming: boolean },
+  options: { readonly isDefault: boolean; readonly isRemoval: boolean },
 ): ParsedEntry {
   const fields = text.split(":").map((field) => field.trim());
-  const saysDefault = isShortFor(fields[0]!, "default") && fields.length > 1;
-  if (saysDefault) fields.shift();
+  const hasDefaultPrefix = isShortFor(fields[0]!, "default") && fields.length > 1;
+  if (hasDefaultPrefix) fields.shift();
   const word = Object.keys(words).find((each) => isShortFor(fields[0]!, each));
-  if (word === undefined) throw wrong(text, "wanted user, group, mask or other");
+  if (word === undefined) throw invalidEntry(text, "expected user, group, mask or other");
   const { plain, named } = words[word]!;
   const qualifier = fields[1] ?? "";
-  // `m:rx` and `o:rx` are fine too.
-  const hasQualifier = named !== undefined || fields.length > 2 || options.isNaming;
+  // The short forms `m:rx` and `o:rx` are also valid.
+  const hasQualifier = named !== undefined || fields.length > 2 || options.isRemoval;
   if (hasQualifier && named === undefined && qualifier !== "") {
-    throw wrong(text, `"${word}" is nobody by number`);
+    throw invalidEntry(text, `"${word}" does not take an id`);
   }
   const shown = fields.slice(hasQualifier ? 2 : 1);
-  if (shown.length > 1 || (options.isNaming ? shown.length > 0 : shown.length === 0)) {
-    const wanted = options.isNaming ? "without permissions" : "with permissions";
-    throw wrong(text, `wanted an entry ${wanted}`);
+  if (shown.length > 1 || (options.isRemoval ? shown.length > 0 : shown.length === 0)) {
+    const wanted = options.isRemoval ? "without permissions" : "with permissions";
+    throw invalidEntry(text, `expected an entry ${wanted}`);
   }
   const id = hasQualifier && qualifier !== "" ? parseId(text, qualifier) : undefined;
   return {
-    isDefault: options.isDefault || saysDefault,
+    isDefault: options.isDefault || hasDefaultPrefix,
     tag: id === undefined ? plain : named!,
     id,
     permissions: shown[0] === undefined ? undefined : parsePermissions(text, shown[0]),
   };
 }
 
-/** Whether `text` is a beginning of the word, of one letter at least. */
+/** Returns whether `text` is the whole word or its first letter. */
 function isShortFor(text: string, word: string): boolean {
   return text !== "" && (text === word || text === word[0]);
 }
@@ -105,23 +102,23 @@ function isShortFor(text: string, word: string): boolean {
 function parseId(entry: string, text: string): number {
   const id = Number(text);
   if (/^\d+$/.test(text) && id < 0xffff_ffff) return id;
-  throw wrong(entry, `"${text}" is no number of a user or group`);
+  throw invalidEntry(entry, `"${text}" is not a numeric user or group id`);
 }
 
 function parsePermissions(entry: string, text: string): number {
   if (/^[0-7]$/.test(text)) return Number(text);
   if (!/^[rwx-]{1,3}$/.test(text)) {
-    throw wrong(entry, `"${text}" are no permissions, wanted some of r, w, x and -, or 0 to 7`);
+    throw invalidEntry(entry, `invalid permissions "${text}", expected r, w, x and -, or 0 to 7`);
   }
   const bit = (letter: string, value: number) => (text.includes(letter) ? value : 0);
   return bit("r", 4) | bit("w", 2) | bit("x", 1);
 }
 
-function wrong(text: string, reason: string): WeirError {
+function invalidEntry(text: string, reason: string): WeirError {
   return new WeirError("InvalidArgument", `Cannot use the access entry "${text}": ${reason}`);
 }
 
-/** The lines of a list, each with `prefix`; what the mask takes away is said beside. */
+/** Formats an ACL, adding the effective permissions where the mask restricts an entry. */
 export function aclLines(acl: Acl, prefix = ""): string[] {
   const mask = acl.find(({ tag }) => tag === "mask")?.permissions ?? 7;
   return acl.map(({ tag, id, permissions }) => {
@@ -142,26 +139,26 @@ function isSame(a: AclEntry, b: AclEntry): boolean {
 }
 
 /**
- * The list with these entries instead of those for the same users and groups. Unless `keepsMask`, or an entry says it, the
- * mask becomes what grants all that is granted to groups and to users by number.
+ * Adds or replaces entries. Unless `keepsMask` is set or a mask entry is given, the mask becomes
+ * the union of the permissions of all groups and named users.
  */
 export function withEntries(acl: Acl, entries: readonly AclEntry[], keepsMask: boolean): Acl {
   const kept = acl.filter((each) => !entries.some((entry) => isSame(entry, each)));
-  const saysMask = entries.some(({ tag }) => tag === "mask");
-  return masked([...kept, ...entries], keepsMask || saysMask);
+  const setsMask = entries.some(({ tag }) => tag === "mask");
+  return masked([...kept, ...entries], keepsMask || setsMask);
 }
 
-/** The list without the entries for these users and groups. @throws WeirError `InvalidArgument` where it has none of them */
+/** Removes entries. @throws WeirError `InvalidArgument` if one of them is not in the ACL */
 export function withoutEntries(acl: Acl, entries: readonly AclEntry[], keepsMask: boolean): Acl {
   for (const entry of entries) {
     if (acl.some((each) => isSame(entry, each))) continue;
-    throw wrong(`${wordOf[entry.tag]}:${entry.id ?? ""}`, "the list has no such entry");
+    throw invalidEntry(`${wordOf[entry.tag]}:${entry.id ?? ""}`, "the list has no such entry");
   }
   const kept = acl.filter((each) => !entries.some((entry) => isSame(entry, each)));
   return masked(kept, keepsMask);
 }
 
-/** What a list says of owner, owning group and all others. */
+/** Returns the entries for the owner, the owning group and others. */
 export function baseEntries(acl: Acl): Acl {
   return acl.filter(({ tag }) => !isNamed(tag) && tag !== "mask");
 }
@@ -179,5 +176,5 @@ function masked(entries: Acl, keepsMask: boolean): Acl {
   const sorted = [...all].sort((a, b) => place(a) - place(b));
   const fault = aclFault(sorted);
   if (fault === undefined) return sorted;
-  throw new WeirError("InvalidArgument", `Cannot make that access control list: ${fault}`);
+  throw new WeirError("InvalidArgument", `Cannot build the access control list: ${fault}`);
 }

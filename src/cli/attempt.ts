@@ -1,8 +1,8 @@
 /**
- * Failures in the words of who typed the command: `Cannot make "/a/dir": …`, with the path as it was given, where a
- * client or a master speaks of inodes and of the names it looked up on the way.
+ * Rewrites errors to name the paths that the user typed (`Cannot create "/a/dir": …`) instead of
+ * the inodes and path components that clients and masters report.
  *
- * Messages hold names of the namespace as latin1 (one character per byte), and so does what is added here.
+ * Paths in messages are latin1 strings (one character per byte), including those added here.
  */
 import type { WeirClient } from "../client/client.ts";
 import { partsOf, toWeirError, WeirError } from "../lib/errors.ts";
@@ -10,19 +10,16 @@ import { type CliContext, type CommonOptions, withClient } from "./context.ts";
 import type { Output } from "./output.ts";
 import { lastPart } from "./paths.ts";
 
-/** What is being done: `make "/a"`, or with two subjects `rename "/a" to "/b"`. */
+/** Names an operation in error messages: `create "/a"` or `rename "/a" to "/b"`. */
 export interface OperationName {
   readonly verb: string;
-  /** One or two, as they were typed. */
+  /** One or two operands, as the user typed them. */
   readonly subjects: readonly string[];
-  /** Between the two. */
+  /** The word between two operands; "and" by default. */
   readonly preposition?: string;
 }
 
-/**
- * Runs `use`; what it throws begins with what was being done, and keeps its code and outcome.
- * @throws WeirError whatever `use` throws, the original as its cause
- */
+/** Runs `use` and prefixes any error with the operation, keeping its code and outcome. */
 export async function attempt<T>(operation: OperationName, use: () => Promise<T>): Promise<T> {
   try {
     return await use();
@@ -31,7 +28,7 @@ export async function attempt<T>(operation: OperationName, use: () => Promise<T>
   }
 }
 
-/** As `withClient`, with failures in the words of the command. */
+/** Like `withClient`, but errors name the operation and the paths that the user typed. */
 export function withPaths<T>(
   context: CliContext,
   options: CommonOptions,
@@ -43,32 +40,32 @@ export function withPaths<T>(
   );
 }
 
-/** Exported for its test: the failure as `attempt` throws it. */
+/** Builds the error that `attempt` throws. Exported for tests. */
 export function inWordsOf(operation: OperationName, thrown: unknown): WeirError {
   const subjects = operation.subjects.map((each) => Buffer.from(each, "utf8").toString("latin1"));
-  const what = `Cannot ${operation.verb} ${subjects.map((each) => `"${each}"`).join(` ${operation.preposition ?? "and"} `)}`;
-  const error = toWeirError(thrown, what);
-  if (error.message.startsWith(`${what}: `)) return error;
+  const prefix = `Cannot ${operation.verb} ${subjects.map((each) => `"${each}"`).join(` ${operation.preposition ?? "and"} `)}`;
+  const error = toWeirError(thrown, prefix);
+  if (error.message.startsWith(`${prefix}: `)) return error;
   const { code, outcome } = error;
-  return new WeirError(code, `${what}: ${reasonOf(error.message, subjects)}`, {
+  return new WeirError(code, `${prefix}: ${reasonOf(error.message, subjects)}`, {
     cause: error,
     outcome,
   });
 }
 
-/** The message without its own head, where that only says the same in worse words. */
+/** Strips the message's own `Cannot …:` prefix if it only repeats the user's operation. */
 function reasonOf(message: string, subjects: readonly string[]): string {
   const { operation, reason } = partsOf(message);
   if (operation === undefined) return lowerFirst(message);
   const names = [...operation.matchAll(/"([^"]*)"/g)].map(([, name]) => name!);
   const known = subjects.flatMap((each) => [each, each.replace(/\/+$/, ""), lastPart(each)]);
-  const stranger = names.find((name) => !known.includes(name));
-  // What has a number was typed as that number.
+  const otherName = names.find((name) => !known.includes(name));
+  // An operand that is a numeric id appears in the message without quotes.
   const isSame =
     /\binode \d/.test(operation) || operation.split(" ").some((word) => subjects.includes(word));
-  if (stranger === undefined && (names.length > 0 || isSame)) return reason;
-  if (/\b(inode|directory) \d/.test(operation) && stranger !== undefined) {
-    return reason.includes(`"${stranger}"`) ? reason : `at "${stranger}": ${reason}`;
+  if (otherName === undefined && (names.length > 0 || isSame)) return reason;
+  if (/\b(inode|directory) \d/.test(operation) && otherName !== undefined) {
+    return reason.includes(`"${otherName}"`) ? reason : `at "${otherName}": ${reason}`;
   }
   return lowerFirst(message);
 }

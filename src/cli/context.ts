@@ -1,4 +1,4 @@
-/** What a command gets from the process: streams, environment, and the way to a client. Tests hand in their own. */
+/** The streams, environment and client factory that commands use. Tests supply their own. */
 import type { Command } from "commander";
 import type { WeirClient } from "../client/client.ts";
 import type { Config } from "../lib/config/config.ts";
@@ -15,12 +15,12 @@ export interface CliContext {
     isTTY?: boolean;
   };
   readonly stderr: { write(text: string): unknown };
-  /** From this call on SIGINT, SIGTERM and SIGHUP (or `signals`) abort the signal instead of ending the process. */
+  /** Makes SIGINT, SIGTERM and SIGHUP (or `signals`) abort the result instead of exiting. */
   interruption(signals?: readonly NodeJS.Signals[]): AbortSignal;
   connect(config: Config): Promise<WeirClient>;
   /** Runs `src/PART/main` in this process, with these arguments. */
   runPart(part: "master" | "worker" | "fuse", args: readonly string[]): Promise<void>;
-  /** The exit status when the command ends without an error. */
+  /** Sets the exit status used if the command does not throw. */
   setExitCode(code: number): void;
 }
 
@@ -28,17 +28,17 @@ export interface CliContext {
 export interface CommonOptions {
   readonly json?: true;
   readonly config?: string;
-  /** Where the command has it (`withActingAs`). */
+  /** The user to act as, for commands that use `withActingAs`. */
   readonly as?: string;
 }
 
-/** Adds the common options to a command that ends in an action. */
+/** Adds --json and --config to a command. */
 export function withCommonOptions(command: Command): Command {
   return command
-    .option("--json", "print JSON instead of text")
+    .option("--json", "Print JSON instead of text")
     .option(
       "-c, --config <file>",
-      "configuration (default: $WEIR_CONFIG, ./weir.yaml, ./.weir/weir.yaml)",
+      "Configuration file (default: $WEIR_CONFIG, ./weir.yaml, ./.weir/weir.yaml)",
     );
 }
 
@@ -46,17 +46,18 @@ export function withCommonOptions(command: Command): Command {
 export function withActingAs(command: Command): Command {
   return command.option(
     "--as <user>",
-    "act as another user, as root: name or uid, or UID:GID[,GID…] for its groups",
+    "Act as another user (requires root): name, UID, or UID:GID[,GID…]",
   );
 }
 
-/** Makes the commands below `parent`, with the common options; `path` and an example make a command line. */
+/** Returns a factory for subcommands with the common options. `path` prefixes each example. */
 export function commandsBelow(
   parent: Command,
   path: string,
+  { defaultCommand }: { readonly defaultCommand?: string } = {},
 ): (name: string, description: string, examples: readonly string[]) => Command {
   return (name, description, examples) =>
-    withCommonOptions(parent.command(name))
+    withCommonOptions(parent.command(name, { isDefault: name === defaultCommand }))
       .description(description)
       .addHelpText(
         "after",
@@ -75,7 +76,7 @@ export function configOf(context: CliContext, options: CommonOptions): Config {
   return readConfig(context, findConfig(context, options.config));
 }
 
-/** Connects, lets `use` work, and closes. */
+/** Runs `use` with a connected client, then closes the client. */
 export async function withClient<T>(
   context: CliContext,
   options: CommonOptions,

@@ -1,31 +1,31 @@
-/** What the disks of workers suffer from, as people are told. */
+/** Formats the disk problems that workers report. */
 import type { DiskTrouble, WorkerInfo } from "../rpc/protocol/namespace.ts";
 import { countOf } from "./output.ts";
 
-/** Lines about those that have any trouble. */
+/** Returns one line per problem, or "" if all disks are healthy. */
 export function disksText(workers: readonly Pick<WorkerInfo, "id" | "disks">[]): string {
   return workers
     .map(({ id, disks }) => (disks === undefined ? "" : troubleText(id, disks)))
     .join("");
 }
 
-function troubleText(worker: number, of: DiskTrouble): string {
-  const { damagedBlocks, repairedBlocks, failing } = of;
-  const found = countOf(damagedBlocks, "damaged block", "damaged blocks");
+function troubleText(worker: number, trouble: DiskTrouble): string {
+  const { damagedBlocks, repairedBlocks, failing } = trouble;
+  const found = countOf(damagedBlocks, "corrupt block", "corrupt blocks");
   const repaired = repairedBlocks === 0 ? "" : `, and repaired ${String(repairedBlocks)}`;
   const damaged =
     damagedBlocks === 0
       ? ""
-      : `Worker ${String(worker)} has found ${found}${repaired} since its start: its log names them\n`;
+      : `Worker ${String(worker)} has found ${found}${repaired} since it started: see its log\n`;
   const failed = failing.map(({ path, reason, blockFiles, hangs }) => {
     if (hangs === true) {
-      const kept = blockFiles === 0 ? "" : `; ${countOf(blockFiles, "blockFile")} kept there`;
+      const kept = blockFiles === 0 ? "" : `; it holds ${countOf(blockFiles, "block file")}`;
       return `Worker ${String(worker)} does not use "${path}" for now (${reason})${kept}\n`;
     }
     const left =
       blockFiles === 0
-        ? "all that had to be kept is elsewhere"
-        : `still to be moved away: ${countOf(blockFiles, "blockFile")}`;
+        ? "all needed data has been moved"
+        : `still to be moved: ${countOf(blockFiles, "block file")}`;
     return `Worker ${String(worker)} does not use "${path}" any more (${reason}); ${left}\n`;
   });
   return `${damaged}${failed.join("")}`;

@@ -1,13 +1,13 @@
-/** The same done to several things, as POSIX's tools do it: what fails is told, and the others are done all the same. */
+/** Applies a command to several operands and, like POSIX tools, continues after a failure. */
 import { hasCode } from "../lib/errors.ts";
 import { attempt, type OperationName } from "./attempt.ts";
 import type { CliContext } from "./context.ts";
 import { showMessage } from "./paths.ts";
 
 /**
- * What `use` makes of each item, one after the other. Failures are written to standard error as they come, but for the last
- * one: that ends the command, with its exit status. Without a cluster that answers there is nothing to go on with.
- * @throws WeirError the last failure
+ * Calls `use` on each item in order and returns the results. Prints every failure except the last
+ * to stderr. Stops early if the cluster is unreachable or the command is cancelled.
+ * @throws WeirError the last failure, which determines the exit status
  */
 export async function eachInTurn<T, R>(
   { stderr }: Pick<CliContext, "stderr">,

@@ -1,7 +1,7 @@
 /**
- * Which configuration a command means: --config, $WEIR_CONFIG, that of a running `weir start`,
- * ./weir.yaml, ./.weir/weir.yaml. A ./weir.yaml that lists no masters comes last: it holds
- * settings for `weir start`, and the generated file includes them.
+ * Finds the configuration in this order: --config, $WEIR_CONFIG, that of a running `weir start`,
+ * ./weir.yaml, ./.weir/weir.yaml. A ./weir.yaml that lists no masters comes last: it holds settings
+ * for `weir start`, and the generated file includes them.
  */
 import { existsSync, readFileSync } from "node:fs";
 import { join, resolve } from "node:path";
@@ -15,10 +15,7 @@ export interface ConfigPlace {
   readonly environment: Readonly<Record<string, string | undefined>>;
 }
 
-/**
- * The path of the configuration file.
- * @throws WeirError `ConfigInvalid` when there is none, with what to do
- */
+/** Returns the configuration file's path. @throws WeirError `ConfigInvalid` if there is none */
 export function findConfig(place: ConfigPlace, flag: string | undefined): string {
   const named = flag ?? place.environment["WEIR_CONFIG"];
   if (named !== undefined && named !== "") return resolve(place.cwd, named);
@@ -42,7 +39,7 @@ function listsMasters(path: string): boolean {
   );
 }
 
-/** The configuration in that file, with the environment's variables over it. */
+/** Reads a configuration file and applies overrides from environment variables. */
 export function readConfig(place: ConfigPlace, path: string): Config {
   let text: string;
   try {

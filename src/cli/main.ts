@@ -1,4 +1,4 @@
-/** Composition root of the command `weir`: gives the program the real streams, environment, signals and network. */
+/** Entry point of `weir`: connects the program to the real streams, signals and network. */
 import { WeirClient } from "../client/client.ts";
 import { WeirError } from "../lib/errors.ts";
 import { silentLogger } from "../lib/logger.ts";
@@ -8,14 +8,14 @@ import { runProgram } from "./program.ts";
 import { mainOf } from "./start/programs.ts";
 
 let interrupted = false;
-// `weir fs cat … | head` ends with a closed pipe, which is no failure.
+// A closed pipe, as in `weir fs cat … | head`, is not an error.
 process.stdout.on("error", (error: NodeJS.ErrnoException) => {
   // Ctrl-C also ends the `tee` of `weir start | tee`, and the shutdown must still finish.
   if (interrupted) return;
   process.exit(error.code === "EPIPE" ? 0 : 74);
 });
 
-let partRuns = false;
+let isServer = false;
 const context: CliContext = {
   cwd: process.cwd(),
   environment: process.env,
@@ -25,10 +25,10 @@ const context: CliContext = {
   interruption: (signals = ["SIGINT", "SIGTERM", "SIGHUP"]) => {
     const controller = new AbortController();
     for (const signal of signals) {
-      // npm passes on what the terminal has sent already: the second of a pair means no more than the first.
+      // Keep listening: npm forwards the terminal's signal, so it can arrive twice.
       process.on(signal, () => {
         interrupted = true;
-        controller.abort(new WeirError("Cancelled", "Cannot go on: interrupted"));
+        controller.abort(new WeirError("Cancelled", "Cannot continue: interrupted"));
       });
     }
     return controller.signal;
@@ -39,10 +39,10 @@ const context: CliContext = {
       logger: silentLogger,
       name: `weir-cli-${String(process.pid)}`,
       onRecoveryWait: ({ progress }) =>
-        process.stderr.write(`A lost file is being made again: ${progress}\n`),
+        process.stderr.write(`Recomputing a lost file: ${progress}\n`),
     }),
   runPart: async (part, args) => {
-    partRuns = true;
+    isServer = true;
     process.argv = [process.execPath, mainOf(part), ...args];
     if (part === "master") await import("../master/main.ts");
     else if (part === "worker") await import("../worker/main.ts");
@@ -52,9 +52,9 @@ const context: CliContext = {
 };
 
 void runProgram(context, packageVersion(), process.argv.slice(2)).then(async (status) => {
-  // A part that runs in this process decides about its own end; everything else is over now.
-  if (partRuns && status === 0) return;
-  // What is still on its way into a pipe would be lost.
+  // A master, worker or mount running in this process exits on its own.
+  if (isServer && status === 0) return;
+  // Exiting immediately would drop output that is still buffered for a pipe.
   await Promise.all([flushed(process.stdout), flushed(process.stderr)]);
   process.exit(status);
 });

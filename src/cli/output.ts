@@ -1,13 +1,13 @@
-/** How the CLI speaks: tables and figures for people, JSON for programs. The only place that knows of columns. */
+/** Formats CLI output as tables, readable numbers or JSON. */
 
 export interface Output {
   readonly json: boolean;
-  /** Whether people read along, so that colours help. */
+  /** Whether to use ANSI colours. */
   readonly colour: boolean;
   write(text: string): void;
 }
 
-/** The output of a command over a stream. */
+/** Creates an `Output` that writes to a stream. */
 export function outputTo(
   stream: { write(text: string): unknown; isTTY?: boolean },
   options: { json: boolean; environment: Readonly<Record<string, string | undefined>> },
@@ -19,7 +19,7 @@ export function outputTo(
   };
 }
 
-/** One answer: as JSON on one line, or as what `text` makes of it. */
+/** Prints a result as one line of JSON with --json, otherwise formatted by `text`. */
 export function answer<T>(output: Output, value: T, text: (value: T) => string): void {
   if (output.json) output.write(`${JSON.stringify(value)}\n`);
   else {
@@ -28,7 +28,7 @@ export function answer<T>(output: Output, value: T, text: (value: T) => string):
   }
 }
 
-/** Rows under headings; numbers are aligned to the right. Without rows, only the headings. */
+/** Formats rows under headings. Numeric columns are right-aligned. */
 export function table(
   headings: readonly string[],
   rows: readonly (readonly (string | number)[])[],
@@ -51,19 +51,19 @@ export function table(
   return `${[headings, ...cells].map(line).join("\n")}\n`;
 }
 
-/** Characters, counted as code points. */
+/** Counts code points. */
 function widthOf(text: string): number {
   return Array.from(text).length;
 }
 
-/** Lines of `name  value`, for one thing. */
+/** Formats aligned `name  value` lines, omitting undefined values. */
 export function sheet(fields: readonly (readonly [string, string | number | undefined])[]): string {
   const shown = fields.filter(([, value]) => value !== undefined);
   const width = Math.max(0, ...shown.map(([name]) => name.length));
   return shown.map(([name, value]) => `${name.padEnd(width)}  ${String(value)}\n`).join("");
 }
 
-/** Bytes in decimal units with three digits: `98.9 MB`. */
+/** Formats bytes in decimal units with three digits: `98.9 MB`. */
 export function bytesText(count: number): string {
   const units = ["B", "kB", "MB", "GB", "TB", "PB"];
   let value = count;
@@ -76,7 +76,7 @@ export function bytesText(count: number): string {
   return `${value.toFixed(digits)} ${units[unit]!}`;
 }
 
-/** A duration in the unit that reads best: `14 ms`, `2.31 s`, `3 min 5 s`. */
+/** Formats a duration: `14 ms`, `2.31 s`, `3 min 5 s`. */
 export function durationText(durationMs: number): string {
   if (durationMs < 10) return `${durationMs.toFixed(1)} ms`;
   if (durationMs < 1000) return `${durationMs.toFixed(0)} ms`;
@@ -85,17 +85,17 @@ export function durationText(durationMs: number): string {
   return `${String(Math.floor(seconds / 60))} min ${String(seconds % 60)} s`;
 }
 
-/** Bytes per second: `412 MB/s`. */
+/** Formats a throughput: `412 MB/s`. */
 export function rateText(byteCount: number, durationMs: number): string {
   return `${bytesText((byteCount / Math.max(durationMs, 0.001)) * 1000)}/s`;
 }
 
-/** An integer with commas between thousands: `4,367`. */
+/** Formats an integer with thousands separators: `4,367`. */
 export function countText(count: number): string {
   return String(count).replace(/\B(?=(\d{3})+$)/g, ",");
 }
 
-/** A number of things: `1 file`, `4,367 files`. */
+/** Formats a count and its noun: `1 file`, `4,367 files`. */
 export function countOf(count: number, one: string, many = `${one}s`): string {
   return `${countText(count)} ${count === 1 ? one : many}`;
 }

@@ -1,18 +1,18 @@
 /**
- * Paths at the edge: people type and read UTF-8, the namespace holds bytes as latin1 strings (one character per byte).
- * Only the CLI's commands call these.
+ * Converts between the UTF-8 paths that users type and read, and namespace paths, which are latin1
+ * strings (one character per byte).
  */
 import { WeirError } from "../lib/errors.ts";
 
 /**
- * A path as the namespace knows it: absolute, without empty, `.` or `..` parts.
+ * Converts user input to a namespace path, dropping empty and `.` components.
  * @throws WeirError `InvalidArgument` for a relative path or one with `..`
  */
 export function parsePath(text: string): string {
   if (!text.startsWith("/")) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot use the path "${text}": wanted an absolute path, such as "/${text}"`,
+      `Cannot use the path "${text}": expected an absolute path, such as "/${text}"`,
     );
   }
   const parts = text.split("/").filter((part) => part !== "" && part !== ".");
@@ -24,7 +24,7 @@ export function parsePath(text: string): string {
 
 const strictUtf8 = new TextDecoder("utf-8", { fatal: true });
 
-/** A name or path for people; bytes that are no UTF-8 are shown as `\xNN`. */
+/** Decodes a namespace path for display. Invalid UTF-8 is escaped as `\xNN`. */
 export function showPath(path: string): string {
   const bytes = Buffer.from(path, "latin1");
   try {
@@ -40,20 +40,20 @@ export function showPath(path: string): string {
   }
 }
 
-/** `directory/name` without a doubled slash. */
+/** Returns `directory/name` without a doubled slash. */
 export function joinPath(directory: string, name: string): string {
   return directory === "/" ? `/${name}` : `${directory}/${name}`;
 }
 
-/** The last part of a path; "" for the root. */
+/** Returns the last component of a path, or "" for the root. */
 export function lastPart(path: string): string {
   return path.slice(path.lastIndexOf("/") + 1);
 }
 
-/** An error's message for people: the paths in it are those of the namespace. */
+/** Decodes the namespace paths in an error message for display. */
 export function showMessage(message: string): string {
   for (let i = 0; i < message.length; i++) {
-    // Characters beyond a byte: the message is text already.
+    // A character above 0xff means that the message is already decoded.
     if (message.charCodeAt(i) > 0xff) return message;
   }
   try {

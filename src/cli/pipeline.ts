@@ -1,7 +1,4 @@
-/**
- * A pipeline as a file: jobs by their names, each with what it reads, makes and runs. Pure: text becomes jobs in an order in which they
- * can be recorded, or an error that says in which line what would be right.
- */
+/** Parses a YAML pipeline file into jobs in dependency order. Errors include line numbers. */
 import { isMap, isScalar, isSeq, LineCounter, parseDocument } from "yaml";
 import * as z from "zod";
 import { atMountPoint } from "../client/admin/lineages.ts";
@@ -11,7 +8,7 @@ import type { Job } from "../rpc/protocol/namespace.ts";
 import { parsePath } from "./paths.ts";
 import { parseDuration, parseSize } from "./units.ts";
 
-/** Paths are those of the namespace. */
+/** A named job. Its inputs and outputs are namespace paths. */
 export interface PipelineJob {
   readonly name: string;
   readonly inputs: readonly string[];
@@ -25,19 +22,19 @@ const path = z.string().transform((text, context) => {
   try {
     return parsePath(text);
   } catch {
-    context.addIssue("wanted an absolute path, such as /logs/monday");
+    context.addIssue("expected an absolute path, such as /logs/monday");
     return z.NEVER;
   }
 });
-const wantedPaths = "wanted a path, or a list of them";
+const expectedPaths = "expected a path, or a list of them";
 const paths = z.preprocess(
   (value) => (typeof value === "string" ? [value] : value),
-  z.array(path, wantedPaths),
+  z.array(path, expectedPaths),
 );
-/** `90s`, `2GiB`: as on the command line. */
+/** A schema for values with units, such as `90s` or `2GiB`. */
 const measure = (parse: (text: string) => number) =>
   z
-    .union([z.string(), z.number()], "wanted a text such as 90s or 2GiB")
+    .union([z.string(), z.number()], "expected a value such as 90s or 2GiB")
     .transform((value, context) => {
       try {
         return parse(String(value));
@@ -46,7 +43,7 @@ const measure = (parse: (text: string) => number) =>
         return z.NEVER;
       }
     });
-const plain = z.union([z.string(), z.number(), z.boolean()], "wanted a text");
+const plain = z.union([z.string(), z.number(), z.boolean()], "expected a string");
 const texts = z.record(z.string(), plain.transform(String));
 
 const options = z.strictObject({
@@ -61,19 +58,19 @@ const options = z.strictObject({
   cpus: z.number().min(0.01).optional(),
   memory: measure(parseSize).optional(),
 });
-const described = options.extend({
+const jobSchema = options.extend({
   in: paths.default([]),
-  out: paths.refine((made) => made.length > 0, wantedPaths),
+  out: paths.refine((made) => made.length > 0, expectedPaths),
   run: z.union(
     [z.string().min(1), z.array(plain.transform(String)).min(1)],
-    'wanted a text for the shell, such as sort "$WEIR_IN_0" > "$WEIR_OUT_0", or a list of a program and its arguments',
+    'expected a shell command, such as sort "$WEIR_IN_0" > "$WEIR_OUT_0", or a list of a program and its arguments',
   ),
 });
 const file = z.strictObject({
   defaults: options.default({}),
   jobs: z
-    .record(z.string().min(1), described)
-    .refine((jobs) => Object.keys(jobs).length > 0, "wanted jobs by their names"),
+    .record(z.string().min(1), jobSchema)
+    .refine((jobs) => Object.keys(jobs).length > 0, "expected at least one named job"),
 });
 
 type Place = readonly PropertyKey[];
@@ -83,8 +80,8 @@ interface ValidationError {
 }
 
 /**
- * The jobs of a pipeline, each behind those that make its inputs. `source` is the name of the file, for messages.
- * @throws WeirError `InvalidArgument`: all that is wrong, one line each
+ * Returns a pipeline's jobs in topological order. `source` names the file in errors.
+ * @throws WeirError `InvalidArgument` with one line per problem
  */
 export function parsePipeline(text: string, source: string): readonly PipelineJob[] {
   const lines = new LineCounter();
@@ -92,8 +89,10 @@ export function parsePipeline(text: string, source: string): readonly PipelineJo
   const refuse = (
     validationErrors: readonly { readonly line: number; readonly message: string }[],
   ) => {
-    const said = validationErrors.map(({ line, message }) => `  line ${String(line)}: ${message}`);
-    return new WeirError("InvalidArgument", `Cannot use "${source}":\n${said.join("\n")}`);
+    const details = validationErrors.map(
+      ({ line, message }) => `  line ${String(line)}: ${message}`,
+    );
+    return new WeirError("InvalidArgument", `Cannot use "${source}":\n${details.join("\n")}`);
   };
   if (document.errors.length > 0) {
     throw refuse(
@@ -112,7 +111,7 @@ export function parsePipeline(text: string, source: string): readonly PipelineJo
   const { ordered, waiting } = inOrder(all);
   if (waiting.length === 0) return ordered;
   const names = waiting.map(({ name }) => `"${name}"`).join(", ");
-  const message = `each of the jobs ${names} waits for what another one makes: none can be the first`;
+  const message = `the jobs ${names} are blocked by a dependency cycle`;
   throw refuse([withLine({ place: ["jobs", waiting[0]!.name], message })]);
 }
 
@@ -121,13 +120,13 @@ function validationErrorOf(issue: z.core.$ZodIssue): ValidationError {
   if (issue.code === "unrecognized_keys") {
     const [key = ""] = issue.keys;
     const at = shown === "" ? "" : ` of "${shown}"`;
-    return { place: [...issue.path, key], message: `"${key}" is no key${at}` };
+    return { place: [...issue.path, key], message: `"${key}" is not a key${at}` };
   }
   const input = issue.input === undefined ? "missing" : JSON.stringify(issue.input);
   return { place: issue.path, message: `"${shown}" is ${input}: ${issue.message}` };
 }
 
-/** Where the last key of a place stands that the document has. */
+/** Returns the source offset of the deepest key along `place` that exists in the document. */
 function keyOffset(contents: unknown, place: Place): number {
   let at = contents;
   let offset = 0;
@@ -147,10 +146,10 @@ function keyOffset(contents: unknown, place: Place): number {
 
 function jobOf(
   name: string,
-  of: z.infer<typeof described>,
+  definition: z.infer<typeof jobSchema>,
   defaults: z.infer<typeof options>,
 ): PipelineJob {
-  const { in: inputs, out: outputs, run, ...own } = of;
+  const { in: inputs, out: outputs, run, ...own } = definition;
   const { timeout, stdout, directory, mountPoint, deterministic, attempts, cpus, memory } = {
     ...defaults,
     ...own,
@@ -182,31 +181,31 @@ function validateJobs(jobs: readonly PipelineJob[]): ValidationError[] {
 }
 
 function validateOutputs(jobs: readonly PipelineJob[]): ValidationError[] {
-  const makers = new Map<string, string>();
+  const producers = new Map<string, string>();
   return jobs.flatMap(({ name, outputs }) =>
     outputs.flatMap((output) => {
-      const other = makers.get(output);
-      makers.set(output, name);
+      const other = producers.get(output);
+      producers.set(output, name);
       if (other === undefined) return [];
-      const message = `"${name}" makes "${output}", which "${other}" makes already`;
+      const message = `"${name}" and "${other}" both produce "${output}"`;
       return [{ place: ["jobs", name, "out"], message }];
     }),
   );
 }
 
-/** Each behind those that make its inputs, otherwise as in the file; `waiting` are those that no order has room for. */
+/** Sorts jobs topologically, otherwise in file order. `waiting` lists those blocked by a cycle. */
 function inOrder(jobs: readonly PipelineJob[]): {
   readonly ordered: readonly PipelineJob[];
   readonly waiting: readonly PipelineJob[];
 } {
-  const unmade = new Set(jobs.flatMap(({ outputs }) => outputs));
+  const pendingOutputs = new Set(jobs.flatMap(({ outputs }) => outputs));
   const ordered: PipelineJob[] = [];
   let waiting = jobs;
   for (let before = Infinity; waiting.length > 0 && waiting.length < before; ) {
     before = waiting.length;
     waiting = waiting.filter((job) => {
-      if (job.inputs.some((input) => unmade.has(input))) return true;
-      for (const output of job.outputs) unmade.delete(output);
+      if (job.inputs.some((input) => pendingOutputs.has(input))) return true;
+      for (const output of job.outputs) pendingOutputs.delete(output);
       ordered.push(job);
       return false;
     });

@@ -1,4 +1,4 @@
-/** The commands of `weir` as one program: parsing, help, and how a run ends in an exit status. */
+/** Assembles the `weir` commands and maps their errors to exit statuses. */
 import { Command, CommanderError } from "commander";
 import { exitCodeOf, toWeirError } from "../lib/errors.ts";
 import { registerBackup } from "./commands/cluster/backup.ts";
@@ -10,6 +10,7 @@ import { registerFuse } from "./commands/fuse/fuse.ts";
 import { registerJournal } from "./commands/cluster/journal.ts";
 import { registerLineage } from "./commands/lineage/lineage.ts";
 import { registerParts } from "./commands/cluster/servers.ts";
+import { registerWriteback } from "./commands/mounts/writeback.ts";
 import { registerPath } from "./commands/policy/path.ts";
 import { registerPolicy } from "./commands/policy/policy.ts";
 import { registerRun } from "./commands/lineage/run.ts";
@@ -23,13 +24,13 @@ import { showMessage } from "./paths.ts";
 
 const usageExitCode = 64;
 
-/** The program with all its commands. */
 export function buildProgram(context: CliContext, version: string): Command {
   const program = new Command("weir")
-    .description("One namespace and one POSIX mount over many stores")
-    .version(version, "-V, --version", "print the version")
+    .description("Access many storage systems through one cached namespace and POSIX mount")
+    .version(version, "-V, --version", "Print the version")
+    .helpOption("-h, --help", "Show this help")
     .helpCommand(false)
-    // `weir fuse` has options of its own, and those of `weir fuse mount` are not among them.
+    // Keeps the options of `weir fuse` separate from those of `weir fuse mount`.
     .enablePositionalOptions()
     .showSuggestionAfterError();
   registerStart(program, context);
@@ -39,6 +40,7 @@ export function buildProgram(context: CliContext, version: string): Command {
   registerParts(program, context);
   registerFuse(program, context);
   registerFs(program, context);
+  registerWriteback(program, context);
   registerPath(program, context);
   registerPolicy(program, context);
   registerTree(program, context);
@@ -53,8 +55,8 @@ export function buildProgram(context: CliContext, version: string): Command {
     "after",
     `
 Examples:
-  $ weir start --tour              bring up a cluster on this machine and show what it does
-  $ weir status                    who leads, which workers live, where it is mounted
+  $ weir start --tour              Start a local cluster and run a demonstration
+  $ weir status                    Show problems, masters, workers and the mount
   $ weir fs mount /data file:///srv/data --read-only
   $ weir fs ls /data
   $ weir run --in /data/a.txt --out /b.txt -- sort -o {out} {in}`,
@@ -88,7 +90,7 @@ export async function runProgram(
     return exitCode;
   } catch (error) {
     if (error instanceof CommanderError) return error.exitCode === 0 ? 0 : usageExitCode;
-    const failure = toWeirError(error, "Cannot go on");
+    const failure = toWeirError(error, "Cannot continue");
     context.stderr.write(`${showMessage(failure.message)}\n`);
     return exitCodeOf[failure.code];
   }

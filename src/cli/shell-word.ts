@@ -1,4 +1,4 @@
-/** A text as a shell takes it for one word: for commands that people copy, and for scripts. */
+/** Quotes text as a single shell word, if necessary. */
 export function shellWord(text: string): string {
   return /^[\w./@%+=:,-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }

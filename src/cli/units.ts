@@ -1,4 +1,4 @@
-/** Sizes, numbers and durations as people type them. */
+/** Parses sizes, numbers and durations with unit suffixes. */
 import { InvalidArgumentError } from "commander";
 
 const sizes: Readonly<Record<string, number>> = {
@@ -25,51 +25,51 @@ const durations: Readonly<Record<string, number>> = {
   w: 604_800_000,
 };
 
-/** `10GiB`, `500 MB`, `4096` in bytes. */
+/** Parses `10GiB`, `500 MB` or `4096` into bytes. */
 export function parseSize(text: string): number {
   return scaled(text, sizes, "a size such as 4096, 500MB or 10GiB");
 }
 
-/** `1M`, `250k`, `7`. */
+/** Parses a count such as `1M`, `250k` or `7`. */
 export function parseNumber(text: string): number {
   return scaled(text, numbers, "a number such as 7, 250k or 1M");
 }
 
-/** How many workers are to have something: 1 to 8. */
+/** Parses a replica count from 1 to 8. */
 export function parseReplicas(text: string): number {
   const count = Number(text);
   if (Number.isInteger(count) && count >= 1 && count <= 8) return count;
-  throw new InvalidArgumentError("wanted a number from 1 to 8");
+  throw new InvalidArgumentError("expected a number from 1 to 8");
 }
 
-/** `500ms`, `90s`, `10min`, `12h`, `7d` in milliseconds. */
+/** Parses `500ms`, `90s`, `10min`, `12h` or `7d` into milliseconds. */
 export function parseDuration(text: string): number {
   return scaled(text, durations, "a duration such as 90s, 10min, 12h or 7d");
 }
 
-/** How old something may get, in milliseconds: `60s`, `always` (0: looked at every time), `never` (-1: as old as it likes). */
+/** Parses a sync interval into milliseconds: a duration, `always` (0) or `never` (-1). */
 export function parseInterval(text: string): number {
   if (text === "never") return -1;
   if (text === "always") return 0;
   return scaled(text, durations, "always, never, or a time such as 500ms, 60s or 5min");
 }
 
-function scaled(text: string, units: Readonly<Record<string, number>>, wanted: string): number {
+function scaled(text: string, units: Readonly<Record<string, number>>, expected: string): number {
   const [, figure, unit] = /^([0-9]+(?:\.[0-9]+)?) ?([A-Za-z]*)$/.exec(text.trim()) ?? [];
   const scale = unit === undefined ? undefined : units[unit];
   const value = Math.round(Number(figure) * (scale ?? Number.NaN));
-  if (!Number.isSafeInteger(value)) throw new InvalidArgumentError(`wanted ${wanted}`);
+  if (!Number.isSafeInteger(value)) throw new InvalidArgumentError(`expected ${expected}`);
   return value;
 }
 
-/** An octal mode such as `755` or `0644`. */
+/** Parses an octal mode such as `755` or `0644`. */
 export function parseMode(text: string): number {
   if (!/^[0-7]{1,5}$/.test(text))
-    throw new InvalidArgumentError("wanted an octal mode such as 755");
+    throw new InvalidArgumentError("expected an octal mode such as 755");
   return Number.parseInt(text, 8);
 }
 
-/** A duration in the largest unit that it is a whole number of. */
+/** Formats a duration in the largest unit that divides it evenly. */
 export function spanText(durationMs: number): string {
   const fitting = Object.entries(durations).filter(([, scale]) => durationMs % scale === 0);
   const [unit, scale] = fitting[fitting.length - 1]!;

@@ -1,4 +1,4 @@
-/** Users and groups as people type them: by number, or by the names that this machine knows. */
+/** Parses users and groups given as numeric ids or as names known to this machine. */
 import { WeirError } from "../lib/errors.ts";
 import { readUserFiles, type Users, usersOf } from "../lib/os/user-files.ts";
 import type { Caller } from "../rpc/protocol/namespace.ts";
@@ -6,12 +6,12 @@ import type { Caller } from "../rpc/protocol/namespace.ts";
 /** The largest uid or gid. */
 const maxId = 0xffff_fffe;
 
-/** The users of this machine. Tests hand in their own. */
+/** Reads this machine's users and groups. */
 export async function localUsers(): Promise<Users> {
   return usersOf(await readUserFiles());
 }
 
-/** What chown(1) takes: `USER`, `USER:GROUP`, `:GROUP`, and `USER:` for the user's own group. */
+/** Parses chown(1) syntax: `USER`, `USER:GROUP`, `:GROUP`, or `USER:` for the primary group. */
 export function parseOwnership(
   text: string,
   users: Users,
@@ -20,18 +20,18 @@ export function parseOwnership(
   const user = colon < 0 ? text : text.slice(0, colon);
   const group = colon < 0 ? undefined : text.slice(colon + 1);
   if (user === "" && (group ?? "") === "") {
-    throw wrong(text, "wanted USER, USER:GROUP or :GROUP");
+    throw invalid(text, "expected USER, USER:GROUP or :GROUP");
   }
   const uid = user === "" ? undefined : parseUser(user, users);
   if (group !== "") return { uid, gid: group === undefined ? undefined : parseGroup(group, users) };
   const own = users.groups.get(uid!);
-  if (own === undefined) throw wrong(text, `this machine does not know the group of "${user}"`);
+  if (own === undefined) throw invalid(text, `this machine does not know the group of "${user}"`);
   return { uid, gid: own.gid };
 }
 
 /**
- * A name of digits is a name where there is one, as POSIX has it for chgrp(1) and chown(1).
- * @throws WeirError `InvalidArgument` for a name that this machine does not know
+ * Parses a group. As in POSIX chgrp(1), an all-digit name takes precedence over an id.
+ * @throws WeirError `InvalidArgument` for an unknown name
  */
 export function parseGroup(text: string, users: Users): number {
   return users.gidOfName.get(text) ?? numberOf(text) ?? fail(text, "group");
@@ -42,32 +42,30 @@ function parseUser(text: string, users: Users): number {
 }
 
 /**
- * Who `--as` means: `USER` with the groups that this machine knows of him, or `USER:GROUP[,GROUP…]`.
- * @throws WeirError `NotPermitted` for all but root: the masters believe a client, so who is whom is decided here
+ * Resolves `--as`: `USER` with that user's local groups, or `USER:GROUP[,GROUP…]`.
+ * @throws WeirError `NotPermitted` unless run by root. The check is here because masters trust the
+ *   identity that a client sends.
  */
 export async function actingAs(text: string): Promise<Caller> {
   if (process.geteuid?.() !== 0) {
-    throw new WeirError(
-      "NotPermitted",
-      `Cannot act as "${text}": wanted to be run by root for that`,
-    );
+    throw new WeirError("NotPermitted", `Cannot act as "${text}": --as requires root`);
   }
   return parseCaller(text, await localUsers());
 }
 
-/** Exported for its test. */
+/** Parses the value of `--as`. Exported for tests. */
 export function parseCaller(text: string, users: Users): Caller {
   const [user = "", groups] = text.split(":", 2);
   const uid = parseUser(user, users);
   if (groups !== undefined) {
-    const [gid, ...further] = groups.split(",").map((group) => parseGroup(group, users));
-    return { uid, gid: gid!, groups: further };
+    const [gid, ...supplementary] = groups.split(",").map((group) => parseGroup(group, users));
+    return { uid, gid: gid!, groups: supplementary };
   }
   const known = users.groups.get(uid);
   if (known === undefined) {
-    throw wrong(
+    throw invalid(
       text,
-      `this machine does not know the groups of "${user}", wanted ${user}:GID[,GID…]`,
+      `this machine does not know the groups of "${user}", expected ${user}:GID[,GID…]`,
     );
   }
   return { uid, ...known };
@@ -78,9 +76,12 @@ function numberOf(text: string): number | undefined {
 }
 
 function fail(text: string, what: "user" | "group"): never {
-  throw wrong(text, `this machine knows no such ${what}, wanted a name or a number up to ${maxId}`);
+  throw invalid(
+    text,
+    `this machine knows no such ${what}, expected a name or a number up to ${maxId}`,
+  );
 }
 
-function wrong(text: string, why: string): WeirError {
-  return new WeirError("InvalidArgument", `Cannot use "${text}": ${why}`);
+function invalid(text: string, reason: string): WeirError {
+  return new WeirError("InvalidArgument", `Cannot use "${text}": ${reason}`);
 }

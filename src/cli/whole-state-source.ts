@@ -1,12 +1,12 @@
-/** Which master to ask for all of its state: any has it, and the leader has other things to do. */
+/** Chooses the master for a backup or fsck, preferring a follower to spare the leader. */
 import type { Config } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
 import { type MasterView, viewCluster } from "../client/admin/cluster-view.ts";
 
-/** A follower that is at most so many entries behind the leader is as good a source as the leader. */
+/** A follower counts as up to date if it lags by at most this many entries. */
 const freshEntries = 1000;
 
-/** The master `from`, or the best one. */
+/** Returns the address of the master named `from`, or of the best source by default. */
 export async function sourceOf(
   config: Config,
   from: string | undefined,
@@ -16,18 +16,18 @@ export async function sourceOf(
     const known = config.masters.map((master) => master.name).join(", ");
     throw new WeirError(
       "InvalidArgument",
-      `Cannot use the master "${from}": there is none of that name, wanted one of ${known}`,
+      `Cannot use the master "${from}": unknown name, expected one of ${known}`,
     );
   }
   const chosen = named?.name ?? bestSource((await viewCluster(config)).masters)?.name;
   const found = config.masters.find((master) => master.name === chosen);
   if (found === undefined) {
-    throw new WeirError("Unavailable", "no master answers: weir status shows what is missing");
+    throw new WeirError("Unavailable", "No master responds; see weir status");
   }
   return { host: found.host, port: found.rpcPort };
 }
 
-/** A follower that is not behind; else the leader, or whoever is the furthest. */
+/** Returns an up-to-date follower if there is one, otherwise the leader. */
 export function bestSource(masters: readonly MasterView[]): MasterView | undefined {
   const answering = masters.filter((master) => master.appliedIndex !== undefined);
   const furthest = Math.max(...answering.map((master) => master.appliedIndex!));

@@ -4,7 +4,7 @@ import fc from "fast-check";
 import { aclLines, parseAclText, withEntries, withoutEntries } from "../../src/cli/acl-text.ts";
 import { type Acl, aclFault, aclOfMode } from "../../src/rpc/posix/acl.ts";
 
-const plain = { isDefault: false, isNaming: false };
+const plain = { isDefault: false, isRemoval: false };
 
 function access(text: string): Acl {
   return parseAclText(text, plain).access;
@@ -28,7 +28,7 @@ describe("access entries as text", () => {
         ],
       },
     );
-    const naming = parseAclText("u:10,d:g:20,m", { isDefault: false, isNaming: true });
+    const naming = parseAclText("u:10,d:g:20,m", { isDefault: false, isRemoval: true });
     deepEqual(naming.access, [
       { tag: "user", id: 10, permissions: 0 },
       { tag: "mask", permissions: 0 },
@@ -52,7 +52,7 @@ describe("access entries as text", () => {
     ] as const) {
       throws(() => access(text), wanted, text);
     }
-    throws(() => parseAclText("u:10:r", { ...plain, isNaming: true }), /without permissions/);
+    throws(() => parseAclText("u:10:r", { ...plain, isRemoval: true }), /without permissions/);
   });
 
   it("read as they were written", () => {

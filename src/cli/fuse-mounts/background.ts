@@ -1,4 +1,4 @@
-/** Starts the process of a mount in the background: a session of its own, its output in a log file. */
+/** Starts a mount process in the background, in its own session and with a log file. */
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, fstatSync, mkdirSync, openSync, readSync } from "node:fs";
 import { homedir } from "node:os";
@@ -7,11 +7,11 @@ import { sleep } from "../../lib/clock.ts";
 import { type ErrorCode, exitCodeOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import { argumentsOf } from "../start/programs.ts";
 
-/** The process gives up by itself long before, where the cluster does not answer. */
-const readyLimitMs = 180_000;
+/** A last resort: the process exits much sooner if the cluster is unreachable. */
+const readyTimeoutMs = 180_000;
 const maxLogBytes = 256 * 1024;
 
-/** What the process said when it was mounted. */
+/** The content of a mount process's READY line. */
 export interface MountReady {
   readonly mountPoint: string;
   readonly transport: string;
@@ -20,7 +20,7 @@ export interface MountReady {
   readonly supervisorPid: number;
 }
 
-/** Where the log of a mount lies by default: of root's below /var/log, of others' in their home. */
+/** Returns a mount's default log path: in /var/log for root, else in the user's state directory. */
 export function logOfMount(
   directory: string,
   environment: Readonly<Record<string, string | undefined>>,
@@ -31,8 +31,8 @@ export function logOfMount(
 }
 
 /**
- * Resolves when the mount is there.
- * @throws WeirError what the process said when it ended, with its code
+ * Resolves once the file system is mounted.
+ * @throws WeirError the error and code of the process, if it exits first
  */
 export async function mountInBackground(options: {
   readonly args: readonly string[];
@@ -44,7 +44,7 @@ export async function mountInBackground(options: {
   const log = openLog(path);
   const offset = fstatSync(log).size;
   const child = spawn(process.execPath, [...argumentsOf("fuse"), ...args], {
-    // It is to hold no directory, and no terminal.
+    // Do not hold on to the caller's working directory or terminal.
     cwd: "/",
     detached: true,
     stdio: ["ignore", log, log],
@@ -53,15 +53,15 @@ export async function mountInBackground(options: {
   child.on("error", () => undefined);
   child.unref();
   try {
-    for (const endMs = performance.now() + readyLimitMs; ; ) {
+    for (const endMs = performance.now() + readyTimeoutMs; ; ) {
       const hasEnded =
         child.pid === undefined || child.exitCode !== null || child.signalCode !== null;
-      const said = textFrom(log, offset);
-      const ready = readinessIn(said, child.pid);
+      const logText = textFrom(log, offset);
+      const ready = readinessIn(logText, child.pid);
       if (ready !== undefined) return ready;
-      if (hasEnded) throw failureOf(said, child, path);
+      if (hasEnded) throw failureOf(logText, child, path);
       if (performance.now() > endMs) {
-        throw new WeirError("DeadlineExceeded", `Cannot mount: no answer in time; see "${path}"`);
+        throw new WeirError("DeadlineExceeded", `Cannot mount: timed out; see "${path}"`);
       }
       await sleep(20, signal);
     }
@@ -87,18 +87,18 @@ function textFrom(log: number, offset: number): string {
   return buffer.toString("utf8", 0, readSync(log, buffer, 0, buffer.length, offset));
 }
 
-/** Exported for its test: others may write to the same log. */
-export function readinessIn(said: string, pid: number | undefined): MountReady | undefined {
-  for (const [, details] of said.matchAll(/^READY (\{.*\})$/gm)) {
+/** Finds the READY line of supervisor `pid`. Other processes may write to the same log. */
+export function readinessIn(logText: string, pid: number | undefined): MountReady | undefined {
+  for (const [, details] of logText.matchAll(/^READY (\{.*\})$/gm)) {
     const ready = JSON.parse(details!) as MountReady;
     if (ready.supervisorPid === pid) return ready;
   }
   return undefined;
 }
 
-/** What a process says last is for people, and may have several lines; all else in the log is JSON. */
-export function complaintIn(said: string): string | undefined {
-  const lines = said.split("\n");
+/** Extracts the last plain-text error, which may span lines, from a log of JSON lines. */
+export function complaintIn(logText: string): string | undefined {
+  const lines = logText.split("\n");
   const start = lines.findLastIndex((line) => line.startsWith("Cannot "));
   if (start < 0) return undefined;
   const rest = lines.slice(start);
@@ -106,10 +106,15 @@ export function complaintIn(said: string): string | undefined {
   return rest.slice(0, end < 0 ? undefined : end).join("\n");
 }
 
-function failureOf(said: string, { exitCode, signalCode }: ChildProcess, log: string): WeirError {
+function failureOf(
+  logText: string,
+  { exitCode, signalCode }: ChildProcess,
+  log: string,
+): WeirError {
   const codes = Object.keys(exitCodeOf) as ErrorCode[];
   const code = codes.find((each) => exitCodeOf[each] === exitCode) ?? "Internal";
-  const how = signalCode ?? `status ${String(exitCode)}`;
-  const text = complaintIn(said) ?? `Cannot mount: the process ended (${how}); see "${log}"`;
+  const exitReason = signalCode ?? `status ${String(exitCode)}`;
+  const text =
+    complaintIn(logText) ?? `Cannot mount: the process ended (${exitReason}); see "${log}"`;
   return new WeirError(code, text);
 }

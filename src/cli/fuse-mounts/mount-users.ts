@@ -1,15 +1,15 @@
-/** Which processes use what is mounted somewhere, read from /proc (proc(5)): links there are read without a look at the mount. */
+/** Finds the processes that use a mount. Reads only /proc, so a hung mount cannot block it. */
 import { readdir, readFile, readlink } from "node:fs/promises";
 import { join } from "node:path";
 
 export interface MountUser {
   readonly pid: number;
   readonly program: string;
-  /** One of the paths that it uses. */
+  /** One path under the mount that the process uses. */
   readonly path: string;
 }
 
-/** Of processes that this user may look at. */
+/** Returns the processes that use the mount, among those this user may inspect. */
 export async function usersOfMount(directory: string): Promise<MountUser[]> {
   const pids = (await readdir("/proc")).filter((name) => /^\d+$/.test(name));
   const found = await Promise.all(

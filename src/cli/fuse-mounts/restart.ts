@@ -20,9 +20,10 @@ export async function restartMount(directory: string): Promise<number> {
     );
   }
   if (mount.state === "dead" || mount.transport === "native") {
-    const why = mount.state === "dead" ? "it is dead" : "the native transport cannot hand it over";
+    const reason =
+      mount.state === "dead" ? "it is dead" : "the native transport cannot hand it over";
     const hint = `run \`weir fuse umount ${shellWord(directory)}\` and mount again`;
-    throw new WeirError("NotSupported", `${operation}: ${why}; ${hint}`);
+    throw new WeirError("NotSupported", `${operation}: ${reason}; ${hint}`);
   }
   const outcome = await requestRestart(device);
   if ("error" in outcome) throw new WeirError("Unavailable", `${operation}: ${outcome.error}`);

@@ -1,4 +1,4 @@
-/** The mounts of Weir on this machine, as the kernel's table and their processes tell: none is looked at itself. */
+/** Lists this machine's Weir mounts from the kernel's mount table and the mount processes. */
 import { realpath } from "node:fs/promises";
 import { basename, dirname, join, resolve } from "node:path";
 import { isDeadMount } from "../../lib/os/dead-mount.ts";
@@ -10,21 +10,21 @@ const attemptTimeoutMs = 1000;
 
 export interface SeenMount {
   readonly directory: string;
-  /** What it was mounted from. */
+  /** The source field of the kernel's mount table. */
   readonly source: string;
-  /** `silent`: its process says nothing, or is not known; `dead`: there is none, and programs get errors. */
-  readonly state: "answers" | "silent" | "dead";
+  /** `unresponsive`: the process is hung or cannot be found. `dead`: it has exited. */
+  readonly state: "running" | "unresponsive" | "dead";
   /** The serving process; its parent is the supervisor. */
   readonly pid?: number;
   readonly cluster?: string;
   readonly transport?: string;
-  /** As ISO 8601 has it. */
+  /** The start time, in ISO 8601. */
   readonly since?: string;
-  /** What to run where it does not answer. */
+  /** The command that cleans up a dead or unresponsive mount. */
   readonly hint?: string;
 }
 
-/** All of them, in the order in which they were mounted. */
+/** Returns all Weir mounts, oldest first. */
 export async function seenMounts(): Promise<SeenMount[]> {
   const mounts = mountTable().filter(isOfWeir);
   const served = await servedMounts(mounts);
@@ -34,27 +34,27 @@ export async function seenMounts(): Promise<SeenMount[]> {
       served.has(mount.device) ||
       mount === mounts.findLast(({ mountPoint }) => mountPoint === mount.mountPoint),
   );
-  return Promise.all(visible.map((each) => seen(each, served.get(each.device))));
+  return Promise.all(visible.map((each) => inspect(each, served.get(each.device))));
 }
 
-async function seen(mounted: Mounted, pid: number | undefined): Promise<SeenMount> {
+async function inspect(mounted: Mounted, pid: number | undefined): Promise<SeenMount> {
   const { mountPoint: directory, source, device } = mounted;
   const cleaning = `weir fuse umount ${shellWord(directory)}`;
   if (pid === undefined) {
-    // Its process may be one that is not seen from here.
+    // The process may be alive but invisible to this user or pid namespace.
     if (await isDeadMount(directory)) return { directory, source, state: "dead", hint: cleaning };
     // If the supervisor was just replacing the process, that check has waited for the new one.
     const successor = (await servedMounts([mounted])).get(device);
-    if (successor !== undefined) return seen(mounted, successor);
-    return { directory, source, state: "silent", hint: `${cleaning} --lazy` };
+    if (successor !== undefined) return inspect(mounted, successor);
+    return { directory, source, state: "unresponsive", hint: `${cleaning} --lazy` };
   }
   const presence = await askAboutMount(device, pid, attemptTimeoutMs);
-  if (presence !== undefined) return { directory, source, state: "answers", pid, ...presence };
+  if (presence !== undefined) return { directory, source, state: "running", pid, ...presence };
   const hint = `kill -9 ${String(pid)}; ${cleaning}`;
-  return { directory, source, state: "silent", pid, hint };
+  return { directory, source, state: "unresponsive", pid, hint };
 }
 
-/** The path of a directory in the kernel's table. Its parents may be looked at, itself may not. */
+/** Returns a directory's path in the mount table, without accessing the possibly hung mount. */
 export async function pathInTable(cwd: string, directory: string): Promise<string> {
   const path = resolve(cwd, directory);
   try {

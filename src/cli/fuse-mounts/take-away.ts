@@ -1,4 +1,4 @@
-/** Takes a mount of this machine away, and waits until its process has published what was written there. */
+/** Unmounts a FUSE mount and waits until its process has flushed pending writes. */
 import { execFile } from "node:child_process";
 import { sleep } from "../../lib/clock.ts";
 import { isDeadMount } from "../../lib/os/dead-mount.ts";
@@ -11,28 +11,28 @@ import { usersOfMount } from "./mount-users.ts";
 import type { SeenMount } from "./seen-mount.ts";
 
 const toolTimeoutMs = 5000;
-const endLimitMs = 15_000;
+const exitTimeoutMs = 15_000;
 const maxNamed = 5;
 
 /**
- * `lazy`: also from under programs that use it, which get errors then. One that is dead goes so in any case. Where the same is
- * mounted elsewhere, too (`mount --bind`), it goes on there.
- * @throws WeirError `Busy` naming who uses it; `DeadlineExceeded` when its process does not end
+ * Unmounts. `lazy` detaches even a busy mount, whose users then get errors; a dead mount is always
+ * detached lazily. Bind mounts of the same file system keep working.
+ * @throws WeirError `Busy` naming its users; `DeadlineExceeded` if the process does not exit
  */
 export async function takeAway(mount: SeenMount, { lazy }: { lazy: boolean }): Promise<void> {
   const { directory, state, pid } = mount;
   const served = pid === undefined ? undefined : identify(pid);
-  // Who waits for an answer would wait for ever where the device was inherited by somebody.
+  // Pending requests would hang forever if another process inherited the FUSE descriptor.
   if (state === "dead" || (lazy && pid === undefined)) abortConnection(directory);
   const isLazy = lazy || state === "dead";
   const before = countAt(directory);
   const device = mountAt(directory)?.device;
-  const ways: [string, string[]][] = [
+  const commands: [string, string[]][] = [
     ["umount", isLazy ? ["-l"] : []],
     ["fusermount3", isLazy ? ["-u", "-z"] : ["-u"]],
     ["fusermount", isLazy ? ["-u", "-z"] : ["-u"]],
   ];
-  for (const [program, flags] of ways) {
+  for (const [program, flags] of commands) {
     await run(program, [...flags, directory]);
     if (countAt(directory) < before) break;
   }
@@ -42,21 +42,21 @@ export async function takeAway(mount: SeenMount, { lazy }: { lazy: boolean }): P
     await takeAway(mount, { lazy });
   }
   if (mountTable().some((each) => isOfWeir(each) && each.device === device)) return;
-  // Programs that have it open would keep it.
+  // Open files would otherwise keep the mount process alive.
   if (lazy && served !== undefined) signalProcess(served, "SIGTERM");
-  const endMs = performance.now() + endLimitMs;
+  const endMs = performance.now() + exitTimeoutMs;
   while (served !== undefined && isAlive(served)) {
     if (performance.now() > endMs) {
       throw new WeirError(
         "DeadlineExceeded",
-        `Cannot end the mount at "${directory}" in order: it is unmounted here, but process ${String(pid)} still publishes what was written there, or serves containers that have it mounted`,
+        `Cannot finish unmounting "${directory}": it is detached, but process ${String(pid)} is still flushing writes or serving containers that have it mounted`,
       );
     }
     await sleep(20);
   }
 }
 
-/** Mounts may lie over each other. */
+/** Counts the Weir mounts stacked on a directory. */
 function countAt(directory: string): number {
   return mountTable().filter((each) => isOfWeir(each) && each.mountPoint === directory).length;
 }
@@ -67,10 +67,11 @@ async function inUse(directory: string): Promise<WeirError> {
     .slice(0, maxNamed)
     .map(({ pid, program, path }) => `${program} (process ${String(pid)}, at "${path}")`);
   const more = users.length > maxNamed ? ` and ${String(users.length - maxNamed)} more` : "";
-  const who = users.length === 0 ? "programs that this user cannot see" : named.join(", ") + more;
+  const userList =
+    users.length === 0 ? "programs that this user cannot see" : named.join(", ") + more;
   return new WeirError(
     "Busy",
-    `Cannot unmount "${directory}": it is used by ${who}. Hint: end them, or take it away from them: ` +
+    `Cannot unmount "${directory}": it is used by ${userList}. Hint: stop them, or force the unmount: ` +
       `weir fuse umount --lazy ${shellWord(directory)}`,
   );
 }

@@ -1,10 +1,10 @@
 /**
- * One supervised process: started with its output in a log file, known by a pid file, started again with back-off when
- * it crashes, ended within a bound.
+ * A supervised process with a log file and a pid file. It restarts with backoff after a crash.
  *
  * Invariants
- * 1. At most one process runs at a time, and only while `wanted`.
- * 2. The pid file exists exactly while a process may run, so a killed supervisor's children are found again.
+ * 1. At most one process runs at a time, and only while `wanted` is true.
+ * 2. The pid file exists exactly while a process may run, so that the children of a killed
+ *    supervisor can be found.
  */
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, fstatSync, openSync, readSync } from "node:fs";
@@ -18,22 +18,22 @@ export interface ChildSpec {
   readonly program: string;
   readonly args: readonly string[];
   readonly environment: Readonly<Record<string, string>>;
-  /** A line of the log that says that the process serves; its first group is JSON with `port`, where it tells one. */
+  /** Matches the log line that signals readiness. An optional group captures JSON with `port`. */
   readonly ready: RegExp;
-  /** Runs before each start, for what a crash of the last one left behind. */
+  /** Runs before each start, to clean up after a crash. */
   readonly beforeStart?: () => Promise<void>;
 }
 
-/** What a process told when it was ready. */
+/** The content of a process's readiness line. */
 export interface Readiness {
   readonly port: number | undefined;
 }
 
 const firstBackoffMs = 200;
 const longestBackoffMs = 5000;
-/** A process that lived this long starts its back-off anew. */
-const soundAfterMs = 10_000;
-/** Failed starts before the first readiness, after which `ready` rejects. */
+/** The backoff resets once a process has run for this long. */
+const stableAfterMs = 10_000;
+/** `ready` rejects after this many failed starts. */
 const attemptsToBecomeReady = 3;
 
 export class SupervisedChild {
@@ -74,13 +74,13 @@ export class SupervisedChild {
     if (this.#process === undefined) await this.#spawn();
   }
 
-  /** No restart from now on; a running process goes on. */
+  /** Disables restarts without stopping the running process. */
   suspend(): void {
     this.#wanted = false;
     this.#cancelRestart?.();
   }
 
-  /** SIGKILL, as a crash would end it; resolves when it is gone. */
+  /** Simulates a crash with SIGKILL and waits for the process to exit. */
   async kill(): Promise<void> {
     const child = this.#process;
     if (child === undefined) return;
@@ -89,23 +89,23 @@ export class SupervisedChild {
   }
 
   /**
-   * Resolves when the running process says that it serves.
-   * @throws WeirError `Unavailable` with the process's own words when it keeps ending, or says nothing in time
+   * Waits until the process reports that it is ready.
+   * @throws WeirError `Unavailable` with its last error if it keeps exiting or times out
    */
-  async ready(limitMs: number, signal?: AbortSignal): Promise<Readiness> {
-    const endMs = performance.now() + limitMs;
+  async ready(timeoutMs: number, signal?: AbortSignal): Promise<Readiness> {
+    const endMs = performance.now() + timeoutMs;
     for (;;) {
       const readiness = this.readiness();
       if (readiness !== undefined) return readiness;
-      if (this.#failures >= attemptsToBecomeReady) throw this.#failure("it ended at once");
+      if (this.#failures >= attemptsToBecomeReady) throw this.#failure("it exited immediately");
       if (performance.now() > endMs) {
-        throw this.#failure(`it was not ready within ${String(limitMs / 1000)} s`);
+        throw this.#failure(`it was not ready within ${String(timeoutMs / 1000)} s`);
       }
       await sleep(20, signal);
     }
   }
 
-  /** What the running process told when it became ready; undefined before. */
+  /** Returns the running process's readiness report, or undefined if it is not ready. */
   readiness(): Readiness | undefined {
     if (this.#process === undefined) return undefined;
     this.#readiness ??= parseReadiness(this.#logText(), this.spec.ready);
@@ -140,7 +140,7 @@ export class SupervisedChild {
         cwd: this.#layout.home,
         env: { ...process.env, ...this.spec.environment },
         stdio: ["ignore", log, log],
-        // Ctrl-C goes to the whole group of the terminal; the supervisor alone decides in which order its processes end.
+        // Ctrl-C signals the whole process group, but the supervisor must control the stop order.
         detached: true,
       });
       this.#process = child;
@@ -154,15 +154,15 @@ export class SupervisedChild {
     }
   }
 
-  #ended(child: ChildProcess, how: string, startedMs: number): void {
+  #ended(child: ChildProcess, exitReason: string, startedMs: number): void {
     if (this.#process !== child) return;
     this.#process = undefined;
     this.#hasExitedCleanly = child.exitCode === 0;
     removePidFile(this.#layout.run, this.name);
     if (!this.#wanted) return;
-    this.#failures = performance.now() - startedMs > soundAfterMs ? 1 : this.#failures + 1;
+    this.#failures = performance.now() - startedMs > stableAfterMs ? 1 : this.#failures + 1;
     const delayMs = Math.min(longestBackoffMs, firstBackoffMs * 2 ** (this.#failures - 1));
-    this.#onEvent(`${this.name} ended (${how}); it starts again in ${String(delayMs)} ms`);
+    this.#onEvent(`${this.name} exited (${exitReason}); restarting in ${String(delayMs)} ms`);
     this.#cancelRestart = systemClock.after(delayMs, () => {
       this.#spawn().catch((error: unknown) => {
         this.#onEvent(`${this.name} cannot start: ${String(error)}`);
@@ -170,7 +170,7 @@ export class SupervisedChild {
     });
   }
 
-  /** The log of the running process, up to 64 KiB: readiness comes early. */
+  /** Reads the first 64 KiB that the current process logged, which includes the readiness line. */
   #logText(): string {
     const log = openSync(this.log, "r");
     try {
@@ -181,27 +181,27 @@ export class SupervisedChild {
     }
   }
 
-  #failure(what: string): WeirError {
-    const words = this.#logText()
+  #failure(reason: string): WeirError {
+    const lastError = this.#logText()
       .split("\n")
       .filter((line) => line.startsWith("Cannot "))
       .at(-1);
-    const detail = words === undefined ? "" : `: ${words}`;
+    const detail = lastError === undefined ? "" : `: ${lastError}`;
     return new WeirError(
       "Unavailable",
-      `Cannot start ${this.name}: ${what}${detail}. Log: ${this.log}`,
+      `Cannot start ${this.name}: ${reason}${detail}. Log: ${this.log}`,
     );
   }
 }
 
-/** Exported for its test: finds the line that says ready. */
+/** Finds and parses the readiness line. Exported for tests. */
 export function parseReadiness(text: string, ready: RegExp): Readiness | undefined {
   const match = ready.exec(text);
   if (match === null) return undefined;
   if (match[1] === undefined) return { port: undefined };
   try {
-    const told = JSON.parse(match[1]) as { port?: unknown };
-    return { port: typeof told.port === "number" ? told.port : undefined };
+    const report = JSON.parse(match[1]) as { port?: unknown };
+    return { port: typeof report.port === "number" ? report.port : undefined };
   } catch {
     return undefined;
   }

@@ -1,10 +1,10 @@
-/** What the supervisor notices by itself: into its log file, and onto the screen unless that is busy with the tour. */
+/** Writes supervisor events to a log file and, except during the tour, to the terminal. */
 import { appendFileSync } from "node:fs";
 import { type Output, paint } from "../output.ts";
 import { type Layout, logOf } from "./layout.ts";
 
 export class EventLog {
-  /** Events go to the file alone. */
+  /** If true, events are written only to the file. */
   quiet = false;
   readonly #output: Output;
   readonly #early: string[] = [];
@@ -23,7 +23,7 @@ export class EventLog {
     else this.#output.write(paint(this.#output, "dim", `· ${line}\n`));
   }
 
-  /** From now on events are kept in `supervisor.log`, those before included. */
+  /** Starts logging to `supervisor.log`, beginning with the events buffered so far. */
   writeTo(layout: Layout): void {
     this.#file = logOf(layout, "supervisor");
     for (const line of this.#early) this.#append(line);

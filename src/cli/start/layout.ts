@@ -1,7 +1,7 @@
 /**
- * Where a local cluster keeps its things: all below `./.weir`, but for the memory tier, which lies on tmpfs, and the
- * mount point `./mnt`. An ephemeral cluster has its own state, so that deleting it never touches
- * saved state. Both kinds share the lock and the mount point.
+ * The paths of a local cluster. Everything is under `./.weir` except the memory tier (on tmpfs) and
+ * the mount point `./mnt`. An ephemeral cluster has its own state, so that deleting it never
+ * touches saved state. Both kinds share the lock and the mount point.
  */
 import { createHash } from "node:crypto";
 import { join, resolve } from "node:path";
@@ -13,18 +13,18 @@ export interface Layout {
   readonly ephemeral: boolean;
   readonly state: string;
   readonly config: string;
-  /** What masters and workers share, and nobody else has. */
+  /** The file with the secret that masters and workers share. */
   readonly secret: string;
   readonly logs: string;
   readonly run: string;
   readonly lock: string;
-  /** The under storage of "/". */
+  /** The UFS directory mounted at "/". */
   readonly root: string;
   /** Scratch space of the tour. */
   readonly tour: string;
   /** State of the S3 server, with --s3. */
   readonly s3: string;
-  /** Directory of the memory tiers, on tmpfs: its name is made of the state's path, so that two states never meet. */
+  /** The memory tiers' directory on tmpfs, made unique by a hash of the state path. */
   readonly memory: string;
   readonly mountPoint: string;
 }
@@ -51,12 +51,12 @@ export function layoutOf(home: string, { ephemeral = false } = {}): Layout {
   };
 }
 
-/** The log of one of the cluster's processes. */
+/** Returns the path of a process's log file. */
 export function logOf(layout: Layout, name: string): string {
   return join(layout.logs, `${name}.log`);
 }
 
-/** The address of a local directory as an under storage; `%` is its only special character. */
+/** Returns the UFS URI of a local directory. Only `%` needs escaping. */
 export function fileUri(directory: string): string {
   return `file://${directory.replaceAll("%", "%25")}`;
 }

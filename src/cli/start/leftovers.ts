@@ -1,6 +1,6 @@
 /**
- * What a start that was killed left behind: processes that still match their pid files, a mount whose daemon is gone,
- * directories on tmpfs. Called with the lock held, so nothing here belongs to a live supervisor.
+ * Cleans up the processes, mount and tmpfs directories of a `weir start` that was killed. The
+ * caller holds the lock, so none of them belongs to a live supervisor.
  */
 import { readdirSync, rmdirSync } from "node:fs";
 import { join } from "node:path";
@@ -17,22 +17,22 @@ import { stopS3 } from "./s3-server.ts";
 const supervisorName = "supervisor";
 const graceMs = 3000;
 
-/** Ends and removes leftovers; resolves with a line for each thing that was done. */
+/** Stops and removes leftovers, and returns a message for each action. */
 export async function clearLeftovers(layout: Layout): Promise<string[]> {
   const done: string[] = [];
   const left = readPidFiles(layout.run).filter(({ name }) => name !== supervisorName);
-  // The mount first: while its daemon lives it ends in order. Nothing here looks into it, which might wait for ever.
+  // Unmount first, so that a live daemon exits cleanly. Never access the mount: it may hang.
   if (isOfWeir(mountAt(layout.mountPoint))) {
     const served = left.some(({ name, identity }) => name === "fuse" && isAlive(identity));
     if (!served) abortConnection(layout.mountPoint);
     if (!(await unmount(layout.mountPoint))) {
       throw new WeirError(
         "Busy",
-        `Cannot take away the mount at "${layout.mountPoint}" that an earlier start left. ` +
+        `Cannot remove the mount at "${layout.mountPoint}" that an earlier start left. ` +
           `Hint: fusermount -u -z "${layout.mountPoint}"`,
       );
     }
-    done.push(`took away the ${served ? "mount" : "dead mount"} at ${layout.mountPoint}`);
+    done.push(`removed the ${served ? "mount" : "dead mount"} at ${layout.mountPoint}`);
   }
   const alive = left.filter(({ identity }) => signalProcess(identity, "SIGTERM"));
   for (const { name, identity } of alive) {
@@ -55,7 +55,7 @@ export async function clearLeftovers(layout: Layout): Promise<string[]> {
   return done;
 }
 
-/** Removes the state below `.weir` but for the lock and the names in `except`, and the memory tiers. */
+/** Deletes the memory tiers and the state, keeping only the lock and the names in `except`. */
 export function wipeState(layout: Layout, except: readonly string[] = []): void {
   for (const name of safeList(layout.state)) {
     if (name !== "run" && !except.includes(name)) removeTree(join(layout.state, name));
@@ -69,7 +69,7 @@ export function removeIfEmpty(...directories: readonly string[]): void {
     try {
       rmdirSync(directory);
     } catch {
-      // It holds something: not ours to remove.
+      // The directory is missing or not empty.
     }
   }
 }

@@ -1,10 +1,10 @@
 /**
- * A whole cluster on this machine as separate processes: nats-server, three masters, two workers, a mount. Brings it
- * up, keeps it up, takes it down.
+ * Starts, supervises and stops a local cluster: nats-server, three masters, two workers and a
+ * mount, each in its own process.
  *
  * Invariants
- * 1. While this object lives, its process holds the lock of the state directory.
- * 2. After `stop` there is no process, no mount and, if it is ephemeral, no file of it.
+ * 1. This process holds the state directory's lock while the cluster runs.
+ * 2. After `stop`, no process or mount remains. An ephemeral cluster also leaves no files.
  */
 import { randomBytes } from "node:crypto";
 import { existsSync, mkdirSync, renameSync, writeFileSync } from "node:fs";
@@ -38,16 +38,16 @@ import { StopChannel } from "./stop-channel.ts";
 
 export interface LocalClusterOptions {
   readonly home: string;
-  readonly ports: "usual" | "auto";
+  readonly ports: "default" | "auto";
   readonly fuse: boolean;
   /** Use a temporary state, which is deleted when the cluster stops. */
   readonly ephemeral: boolean;
-  /** What happens by itself: a process that ended, leftovers that were removed. */
+  /** Receives supervisor events, such as a process exit or the removal of leftovers. */
   readonly onEvent: (line: string) => void;
 }
 
-const readyLimitMs = 30_000;
-/** Free space for a later start: saved data must stay reachable on a disk that has filled up. */
+const readyTimeoutMs = 30_000;
+/** Free space required to restart. It is low so that data stays reachable on a full disk. */
 const restartDiskBytes = 64 * 1024 ** 2;
 const graceMs = 4000;
 
@@ -59,7 +59,7 @@ export class LocalCluster {
   readonly workers: readonly SupervisedChild[];
   readonly nats: SupervisedChild;
   readonly mount: SupervisedChild | undefined;
-  /** Time from the first process to a leader, all workers and a live mount. */
+  /** Time from starting the first process until the leader, workers and mount were ready. */
   readonly upAfterMs: number;
   /** Whether this start created the cluster. */
   readonly isNew: boolean;
@@ -79,8 +79,8 @@ export class LocalCluster {
   }
 
   /**
-   * Checks, cleans, starts all processes side by side, and resolves when the cluster serves.
-   * @throws WeirError with one line and its cure when something stands in the way; nothing is left running then
+   * Runs the preflight checks, starts all processes concurrently and waits until they are ready.
+   * @throws WeirError with a hint if start-up fails; no process is left running
    */
   static async start(options: LocalClusterOptions, signal: AbortSignal): Promise<LocalCluster> {
     const layout = layoutOf(options.home, options);
@@ -107,13 +107,13 @@ export class LocalCluster {
       await Promise.all(all.map((child) => child.start()));
       await Promise.all([
         addMasters(parts.config, toAdd, signal),
-        ...all.map((child) => child.ready(readyLimitMs, signal)),
+        ...all.map((child) => child.ready(readyTimeoutMs, signal)),
       ]);
       await untilServing(parts, signal);
       return new LocalCluster(parts, performance.now() - startedMs);
     } catch (error) {
       if (parts === undefined) {
-        // Nothing ran: what others keep here stays, an empty directory goes.
+        // No process was started, so remove only empty directories.
         lock.release();
         removeIfEmpty(layout.run, layout.state, dirname(layout.run));
       } else {
@@ -123,7 +123,7 @@ export class LocalCluster {
     }
   }
 
-  /** How the cluster stands, as its masters tell. */
+  /** Fetches the cluster's current state from the masters. */
   async view(): Promise<ClusterView> {
     const connection = connectMasters(this.config);
     try {
@@ -138,7 +138,7 @@ export class LocalCluster {
     return [this.nats, ...this.masters, ...this.workers, ...(this.mount ? [this.mount] : [])];
   }
 
-  /** Saves dirty data and ends all processes. `keepLogs`: even those of an ephemeral cluster. */
+  /** Saves dirty data and stops all processes. `keepLogs` keeps an ephemeral cluster's logs. */
   async stop(options: { keepLogs: boolean; shutdown: ShutdownOptions }): Promise<ShutdownReport> {
     return await takeDown(
       {
@@ -190,9 +190,9 @@ async function prepare(from: {
   for (const directory of [layout.logs, layout.root]) mkdirSync(directory, { recursive: true });
   if (!existsSync(layout.secret)) {
     const secret = randomBytes(32).toString("hex");
-    writeWhole(layout.secret, `${secret}\n`);
+    writeAtomically(layout.secret, `${secret}\n`);
   }
-  writeWhole(layout.config, text);
+  writeAtomically(layout.config, text);
   const child = (
     part: "master" | "worker" | "fuse",
     name: string,
@@ -205,7 +205,7 @@ async function prepare(from: {
         name,
         program: process.execPath,
         args: [...argumentsOf(part), "--config", layout.config, ...more],
-        // The SDK tells each process that a later version of it will want a later Node.
+        // Silence the AWS SDK's warning about future Node version requirements.
         environment: { AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED: "true", ...environment },
         ready: /^READY (\{.*\})$/m,
         ...(beforeStart === undefined ? {} : { beforeStart }),
@@ -223,7 +223,7 @@ async function prepare(from: {
         name: "nats-server",
         program: from.nats,
         args: ["-a", "127.0.0.1", "-p", String(ports.nats)],
-        // Its heap is small beside the chunks that pass: as it comes, Go collects all the time (docs/operating.md).
+        // The heap is small relative to the traffic, so Go's default would collect constantly.
         environment: { GOGC: "400" },
         ready: /Server is ready/,
       },
@@ -235,9 +235,9 @@ async function prepare(from: {
     ),
     workers: workerNames.map((name) =>
       child("worker", name, [], {
-        // A call of a store that hangs holds a thread.
+        // Each hung UFS call occupies a thread.
         UV_THREADPOOL_SIZE: "32",
-        // Memory of large buffers goes back to the system as soon as they are done with (glibc).
+        // Make glibc return large buffers to the system as soon as they are freed.
         MALLOC_MMAP_THRESHOLD_: "131072",
         ...workerEnvironment(layout, name, config),
       }),
@@ -250,8 +250,8 @@ async function prepare(from: {
   };
 }
 
-/** A file for its owner alone, whole or not at all: the next start reads it. */
-function writeWhole(path: string, text: string): void {
+/** Atomically writes a file that only its owner can read. */
+function writeAtomically(path: string, text: string): void {
   writeFileSync(`${path}.new`, text, { mode: 0o600, flush: true });
   renameSync(`${path}.new`, path);
 }
@@ -261,9 +261,9 @@ async function prepareMountPoint(layout: Layout): Promise<void> {
   if (mountAt(layout.mountPoint) === undefined) mkdirSync(layout.mountPoint, { recursive: true });
 }
 
-/** Waits for a leader, all workers live, and the mount in the kernel's table. */
+/** Waits until there is a leader, all workers are live and the file system is mounted. */
 async function untilServing(parts: Parts, signal: AbortSignal): Promise<void> {
-  const endMs = performance.now() + readyLimitMs;
+  const endMs = performance.now() + readyTimeoutMs;
   const connection = connectMasters(parts.config);
   try {
     for (;;) {
@@ -275,7 +275,7 @@ async function untilServing(parts: Parts, signal: AbortSignal): Promise<void> {
         const seen = `leader ${view.leader ?? "none"}, ${String(live)} workers, ${mounted ? "mounted" : "not mounted"}`;
         throw new WeirError(
           "Unavailable",
-          `Cannot bring the cluster up: after ${String(readyLimitMs / 1000)} s it has ${seen}. Logs: ${parts.layout.logs}`,
+          `Cannot bring the cluster up: after ${String(readyTimeoutMs / 1000)} s it has ${seen}. Logs: ${parts.layout.logs}`,
         );
       }
       await sleep(20, signal);
@@ -285,7 +285,7 @@ async function untilServing(parts: Parts, signal: AbortSignal): Promise<void> {
   }
 }
 
-/** `shutdown` is absent after a failed start. */
+/** Stops all processes and releases the lock. `shutdown` is absent after a failed start. */
 async function takeDown(
   parts: Parts,
   options: { keepLogs: boolean; shutdown?: ShutdownOptions },
@@ -303,9 +303,9 @@ async function takeDown(
   recordStop(layout, report);
   await Promise.all([parts.nats.stop(1000), stopS3(layout)]);
   // A first start that ended before all masters ran has stored nothing, and cannot be resumed.
-  const neverFormed =
+  const neverBootstrapped =
     parts.isNew && mastersWithData(layout, parts.config).length <= 1 && shutdown === undefined;
-  if (layout.ephemeral || neverFormed) {
+  if (layout.ephemeral || neverBootstrapped) {
     wipeState(layout, options.keepLogs ? ["logs"] : []);
   }
   channel.send({ report });

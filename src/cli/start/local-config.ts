@@ -1,7 +1,4 @@
-/**
- * The configuration of a local cluster: one weir.yaml for all its processes and clients, and the few values in which
- * one process differs from the next, as environment variables.
- */
+/** Generates a local cluster's shared weir.yaml and its per-process environment overrides. */
 import { dirname, join } from "node:path";
 import { stringify } from "yaml";
 import { type Config, loadConfig, type TierConfig } from "../../lib/config/config.ts";
@@ -11,19 +8,19 @@ import type { Settings, TierSetting } from "./settings.ts";
 
 /** Space that the tiers may use, in bytes. */
 export interface Space {
-  /** Free on the tmpfs of the memory tiers; 0: there is none. */
+  /** Free space on the memory tiers' tmpfs; 0 if there is no tmpfs. */
   readonly memoryBytes: number;
-  /** Free on the file system of the state directory. */
+  /** Free space on the state directory's file system. */
   readonly diskBytes: number;
 }
 
-/** Default sizes of blocks and tiers, in bytes, for those that the user does not set. */
+/** Block and tier sizes, in bytes, used unless the user sets them. */
 export interface Sizes {
   /** A power of two. */
   readonly blockSizeBytes: number;
-  /** Of one worker's memory tier; 0: it has none. */
+  /** Capacity of each worker's memory tier; 0 for no memory tier. */
   readonly memoryQuotaBytes: number;
-  /** Of one worker's disk tier. */
+  /** Capacity of each worker's disk tier. */
   readonly diskQuotaBytes: number;
 }
 
@@ -33,10 +30,10 @@ const mebibyte = 1024 ** 2;
 const gibibyte = 1024 ** 3;
 const smallestBlockBytes = 64 * 1024;
 const largestBlockBytes = 64 * mebibyte;
-/** A smaller memory tier is not worth its directory. */
+/** A memory tier smaller than this is omitted. */
 const minMemoryTierBytes = 16 * mebibyte;
 
-/** Default sizes: half of the memory that is free, shared by the workers; a quarter of the disk each. */
+/** Chooses sizes. Workers share up to half of free tmpfs and get up to a quarter of disk each. */
 export function sizesFor(space: Space, tiers?: readonly TierSetting[]): Sizes {
   const wanted = Math.min(gibibyte, Math.floor(space.memoryBytes / 2 / workerNames.length));
   const memoryQuotaBytes = wanted < minMemoryTierBytes ? 0 : wanted;
@@ -52,7 +49,7 @@ export function sizesFor(space: Space, tiers?: readonly TierSetting[]): Sizes {
   };
 }
 
-/** The text of weir.yaml. Its tiers are those of the first worker; each worker's own come by its environment. */
+/** Generates weir.yaml with the first worker's tiers. Each worker's environment overrides them. */
 export function localConfigText(
   layout: Layout,
   ports: ClusterPorts,
@@ -70,9 +67,9 @@ export function localConfigText(
     nats: { urls: [`nats://127.0.0.1:${String(ports.nats)}`] },
     master: {
       rootUri: fileUri(layout.root),
-      // One machine, no network between: a silent worker is known to be gone sooner than the default.
+      // With no network involved, a dead worker can be detected sooner than by default.
       workerTimeoutMs: Math.max(5000, 2 * (settings.worker?.heartbeatMs ?? 0)),
-      // Three masters share this disk; each fills a quarter of this before it opens the next segment.
+      // Use small journal segments, because three masters share this disk.
       segmentBytes: 16 * mebibyte,
       ...settings.master,
     },
@@ -88,17 +85,16 @@ export function localConfigText(
   return `# Overwritten by each "weir start". Put your settings in weir.yaml beside .weir.\n${stringify(values)}`;
 }
 
-/** The configuration that this text means, for the supervisor itself. */
+/** Parses the generated configuration for the supervisor's own use. */
 export function localConfig(layout: Layout, text: string): Config {
   return loadConfig({ file: { path: layout.config, text } });
 }
 
-/** Variables of one master's process. */
 export function masterEnvironment(layout: Layout, name: string): Record<string, string> {
   return { WEIR_MASTER_DATA_DIR: join(layout.state, name) };
 }
 
-/** Variables of one worker's process: its own tiers and scratch directory. */
+/** Returns the environment variables that give a worker its own tiers and scratch directory. */
 export function workerEnvironment(
   layout: Layout,
   name: string,
@@ -124,8 +120,8 @@ export function workerTiers(config: Config, name: string): TierConfig[] {
 
 function firstWorkerTiers(layout: Layout, tiers: readonly TierSetting[]): TierConfig[] {
   return tiers.map(({ medium, quotaBytes, directories }) => {
-    const usual = medium === "MEM" ? layout.memory : join(layout.state, medium.toLowerCase());
-    const own = (directories ?? [usual]).map((parent) => join(parent, workerNames[0]));
+    const defaultDir = medium === "MEM" ? layout.memory : join(layout.state, medium.toLowerCase());
+    const own = (directories ?? [defaultDir]).map((parent) => join(parent, workerNames[0]));
     return { medium, directories: own, quotaBytes };
   });
 }

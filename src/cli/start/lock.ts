@@ -1,6 +1,6 @@
 /**
- * The lock of a local cluster: one supervisor per state directory. The lock file holds the supervisor's identity and
- * comes into being whole (link(2) of a written file), so a killed supervisor's lock is told from a held one.
+ * Allows one supervisor per state directory. The lock file is created atomically with link(2) and
+ * holds the supervisor's identity, so that a stale lock can be recognised.
  */
 import { linkSync, mkdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
@@ -12,10 +12,7 @@ export interface Lock {
   release(): void;
 }
 
-/**
- * Takes the lock at `path` for this process.
- * @throws WeirError `Busy` naming the process that holds it and the cure
- */
+/** Takes the lock for this process. @throws WeirError `Busy` naming the current holder */
 export function takeLock(path: string): Lock {
   mkdirSync(dirname(path), { recursive: true });
   const own = identify(process.pid);
@@ -42,16 +39,16 @@ export function takeLock(path: string): Lock {
   } finally {
     rmSync(draft, { force: true });
   }
-  throw new WeirError("Busy", `Cannot start: the lock "${path}" changes hands all the time`);
+  throw new WeirError("Busy", `Cannot start: other processes keep taking the lock "${path}"`);
 }
 
-/** The live process that holds the lock, if one does. */
+/** Returns the live process that holds the lock, if any. */
 export function lockHolder(path: string): ProcessIdentity | undefined {
   const identity = readPidFile(path);
   return identity !== undefined && isAlive(identity) ? identity : undefined;
 }
 
-/** Moves a stale lock away; what a rival made of it in between is put back. */
+/** Removes a stale lock, but restores it if another process acquired it in the meantime. */
 function discardStale(path: string, draft: string): void {
   const aside = `${draft}.stale`;
   try {
@@ -63,7 +60,7 @@ function discardStale(path: string, draft: string): void {
     try {
       linkSync(aside, path);
     } catch {
-      // A third one has it now: the next attempt sees whom.
+      // A third process now holds the lock. The next attempt reports it.
     }
   }
   rmSync(aside, { force: true });

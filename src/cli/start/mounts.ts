@@ -1,4 +1,4 @@
-/** How to take a mount of this machine away, be its process alive or dead. */
+/** Unmounts a local FUSE mount, whether its process is alive or dead. */
 import { spawnSync } from "node:child_process";
 import { mkdtempSync, rmdirSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -7,15 +7,15 @@ import { sleep } from "../../lib/clock.ts";
 import { mountAt } from "../../lib/os/mount-table.ts";
 
 /**
- * Ends the connection of the kernel with a FUSE daemon that was killed: whoever waits for an answer gets an error. A
- * process that inherited the daemon's descriptor keeps the connection open otherwise, and all wait for ever, beyond
- * the reach of SIGKILL.
+ * Aborts the kernel's connection to a killed FUSE daemon, failing all pending requests. Otherwise a
+ * process that inherited the descriptor keeps the connection open, and callers hang forever, immune
+ * even to SIGKILL.
  */
 export function abortConnection(path: string): void {
   const minor = mountAt(path)?.device.split(":")[1];
   if (minor === undefined) return;
   if (writeAbort("/sys/fs/fuse/connections", minor) || process.getuid?.() !== 0) return;
-  // Where no system manager has mounted the control file system, root does for a moment.
+  // fusectl is not mounted, so mount it temporarily as root.
   const control = mkdtempSync(join(tmpdir(), "weir-fusectl-"));
   try {
     const mounted = spawnSync("mount", ["-t", "fusectl", "none", control], { stdio: "ignore" });
@@ -37,18 +37,18 @@ function writeAbort(control: string, minor: string): boolean {
 }
 
 /**
- * Takes the mount at `path` away, lazily where programs still use it; resolves with whether it is gone. Runs as the
- * user by fusermount, and as root by umount where fusermount is missing.
+ * Unmounts `path`, lazily if it is busy, and returns whether that succeeded. Tries fusermount
+ * first, then umount, which requires root.
  */
 export async function unmount(path: string): Promise<boolean> {
-  const ways: [string, string[]][] = [
+  const commands: [string, string[]][] = [
     ["fusermount3", ["-u", path]],
     ["fusermount", ["-u", path]],
     ["fusermount3", ["-u", "-z", path]],
     ["fusermount", ["-u", "-z", path]],
     ["umount", ["-l", path]],
   ];
-  for (const [program, args] of ways) {
+  for (const [program, args] of commands) {
     if (mountAt(path) === undefined) return true;
     spawnSync(program, args, { stdio: "ignore", timeout: 5000 });
     if (mountAt(path) === undefined) return true;

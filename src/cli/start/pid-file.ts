@@ -1,9 +1,9 @@
-/** Pid files: one JSON line with a process's identity, so that a later start knows its own processes from strangers. */
+/** Pid files. Each holds a full process identity as JSON, so that pid reuse is detected. */
 import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { identify, type ProcessIdentity } from "../../lib/os/process-identity.ts";
 
-/** Writes `directory/name.pid` for a running process; false when it has ended already. */
+/** Writes `directory/name.pid`. Returns false if the process has already exited. */
 export function writePidFile(directory: string, name: string, pid: number): boolean {
   const identity = identify(pid);
   if (identity === undefined) return false;
@@ -15,7 +15,7 @@ export function removePidFile(directory: string, name: string): void {
   rmSync(join(directory, `${name}.pid`), { force: true });
 }
 
-/** The identity in a pid file; undefined when the file is missing or cut short. */
+/** Reads a pid file. Returns undefined if it is missing or truncated. */
 export function readPidFile(path: string): ProcessIdentity | undefined {
   try {
     const value = JSON.parse(readFileSync(path, "utf8")) as Partial<ProcessIdentity>;
@@ -27,12 +27,12 @@ export function readPidFile(path: string): ProcessIdentity | undefined {
       return { pid: value.pid, startTicks: value.startTicks, bootId: value.bootId };
     }
   } catch {
-    // Missing, or written by a process that was killed half-way.
+    // The file is missing, or its writer was killed.
   }
   return undefined;
 }
 
-/** All pid files of a directory, by name. */
+/** Reads all pid files in a directory, sorted by name. */
 export function readPidFiles(directory: string): { name: string; identity: ProcessIdentity }[] {
   let files: string[];
   try {

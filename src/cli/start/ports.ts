@@ -1,4 +1,4 @@
-/** Ports of a local cluster: the usual ones, or free ones so that several clusters live side by side. */
+/** Chooses a local cluster's ports: the defaults, or free ones to run several clusters. */
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { createServer } from "node:net";
 import { WeirError } from "../../lib/errors.ts";
@@ -8,7 +8,7 @@ export interface ClusterPorts {
   readonly masters: readonly { readonly rpc: number; readonly raft: number }[];
 }
 
-/** RPC ports leave room for each master's web port, one above. */
+/** The port after each master's RPC port is reserved for its web server. */
 export const usualPorts: ClusterPorts = {
   nats: 4222,
   masters: [
@@ -29,7 +29,7 @@ export function isFree(port: number): Promise<boolean> {
   });
 }
 
-/** `count` different ports that are free now, below the range from which the system takes ports for connections. */
+/** Returns `count` distinct free ports below the kernel's ephemeral port range. */
 export async function freePorts(count: number): Promise<number[]> {
   const found = new Set<number>();
   for (let attempt = 0; attempt < 1000 && found.size < count; attempt++) {
@@ -58,7 +58,7 @@ export async function autoPorts(masters: number): Promise<ClusterPorts> {
 
 /**
  * Checks that all ports are free.
- * @throws WeirError `Unavailable` naming the first that is taken, who has it where that can be seen, and the cure
+ * @throws WeirError `Unavailable` naming the first port in use and, if known, its process
  */
 export async function requireFree(ports: ClusterPorts): Promise<void> {
   const named: [string, number][] = [
@@ -80,7 +80,7 @@ export async function requireFree(ports: ClusterPorts): Promise<void> {
   );
 }
 
-/** The program that listens on a port, as `name (process N)`, when /proc shows it to us. */
+/** Returns the program listening on a port as `name (process N)`, if /proc reveals it. */
 function listenerOf(port: number): string | undefined {
   const hexPort = `:${port.toString(16).toUpperCase().padStart(4, "0")}`;
   const inodes = new Set<string>();
@@ -104,7 +104,7 @@ function listenerOf(port: number): string | undefined {
         }
       }
     } catch {
-      // Gone meanwhile, or another user's.
+      // The process has exited or belongs to another user.
     }
   }
   return undefined;

@@ -1,4 +1,4 @@
-/** What must hold before a local cluster is started: each thing that does not is one line with its cure. */
+/** Checks the prerequisites of a local cluster. Each failure is a one-line error with a hint. */
 import { accessSync, constants, existsSync, mkdirSync, readdirSync, statfsSync } from "node:fs";
 import { delimiter, join } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
@@ -8,10 +8,10 @@ import type { Layout } from "./layout.ts";
 import type { Space } from "./local-config.ts";
 
 const mebibyte = 1024 ** 2;
-/** Journals, metadata and what the tour writes. */
+/** Space for the journals, the metadata and the tour's files. */
 const neededDiskBytes = 1024 * mebibyte;
 
-/** The path of a program, looked up in $PATH and where Debian keeps servers. */
+/** Finds a program in $PATH or /usr/sbin. */
 export function findProgram(name: string, path = process.env["PATH"] ?? ""): string | undefined {
   const directories = [...path.split(delimiter).filter((entry) => entry !== ""), "/usr/sbin"];
   return directories.map((directory) => join(directory, name)).find((file) => existsSync(file));
@@ -27,7 +27,7 @@ export function requireNatsServer(): string {
   );
 }
 
-/** @throws WeirError when this user cannot mount, or when the mount point is in other use */
+/** @throws WeirError if this user cannot mount, or the mount point is in use */
 export function requireFuse(layout: Layout, device = "/dev/fuse"): void {
   const orElse = "or go without a mount: npm start -- --no-fuse";
   if (!existsSync(device)) {
@@ -43,7 +43,7 @@ export function requireFuse(layout: Layout, device = "/dev/fuse"): void {
     throw new WeirError(
       "PermissionDenied",
       `Cannot mount: ${device} may not be opened by this user. Hint: sudo chmod 666 ${device} ` +
-        `(for good: echo 'KERNEL=="fuse", MODE="0666"' | sudo tee /etc/udev/rules.d/99-fuse.rules), ${orElse}`,
+        `(permanently: echo 'KERNEL=="fuse", MODE="0666"' | sudo tee /etc/udev/rules.d/99-fuse.rules), ${orElse}`,
       { cause },
     );
   }
@@ -96,8 +96,8 @@ export async function requireRoot(
 }
 
 /**
- * Free space of the two places where data goes.
- * @throws WeirError `DiskFull` when the state directory's file system is nearly full
+ * Returns the free space on disk and on tmpfs.
+ * @throws WeirError `DiskFull` if the state directory's file system is nearly full
  */
 export function requireSpace(layout: Layout, neededBytes = neededDiskBytes): Space {
   mkdirSync(layout.state, { recursive: true });
@@ -107,7 +107,7 @@ export function requireSpace(layout: Layout, neededBytes = neededDiskBytes): Spa
     throw new WeirError(
       "DiskFull",
       `Cannot start: the disk of "${layout.state}" has ${String(Math.floor(diskBytes / mebibyte))} MiB left, ` +
-        `wanted ${String(Math.ceil(neededBytes / mebibyte))} MiB. Hint: free some space, or start where there is more`,
+        `but needs ${String(Math.ceil(neededBytes / mebibyte))} MiB. Hint: free some space, or start on another disk`,
     );
   }
   return { diskBytes, memoryBytes: freeMemoryBytes() };

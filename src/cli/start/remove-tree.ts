@@ -1,4 +1,4 @@
-/** Removes a directory tree whatever its depth and the modes in it. */
+/** Removes a directory tree regardless of its depth and permissions. */
 import { spawnSync } from "node:child_process";
 import { WeirError } from "../../lib/errors.ts";
 
@@ -10,7 +10,7 @@ import { WeirError } from "../../lib/errors.ts";
 export function removeTree(path: string): void {
   const remove = () => spawnSync("rm", ["-rf", "--", path], { encoding: "utf8" });
   if (remove().status === 0) return;
-  // Copies of real trees have directories without the write bit.
+  // The tree may contain read-only directories.
   spawnSync("chmod", ["-R", "u+rwX", "--", path], { stdio: "ignore" });
   const { status, stderr, error } = remove();
   if (status === 0) return;

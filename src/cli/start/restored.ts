@@ -1,6 +1,6 @@
 /**
- * A local cluster whose metadata comes from a backup: one of its masters is seeded with it, while it is stopped, and the
- * next start adds the others, which are empty, as an operator does by hand where masters are services.
+ * Restores a local cluster from a backup. One stopped master is seeded with the backup, and the
+ * next start automatically adds the other, empty masters.
  */
 import { existsSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -14,29 +14,29 @@ import { type Layout, layoutOf } from "./layout.ts";
 const joinMs = 20_000;
 const pollMs = 50;
 
-/** The local cluster that a configuration file is of; undefined where it is of another one. */
+/** Returns the layout of the local cluster that generated this configuration file, if any. */
 export function layoutOfConfig(path: string): Layout | undefined {
   const layout = layoutOf(dirname(dirname(path)));
   return layout.config === path ? layout : undefined;
 }
 
 /**
- * Where a backup is to go to make `name` the first master of a local cluster.
- * @throws WeirError `AlreadyExists` while any of its masters has data: two clusters would write to the same stores
+ * Returns the directory to restore into, so that `name` becomes the first master.
+ * @throws WeirError `AlreadyExists` if any master has data: two clusters would share a UFS
  */
 export function restoredDataDir(layout: Layout, config: Config, name: string): string {
   const old = mastersWithData(layout, config).map((each) => join(layout.state, each));
   if (old.length > 0) {
     throw new WeirError(
       "AlreadyExists",
-      `Cannot restore into the cluster in "${layout.home}": its masters have their data. ` +
+      `Cannot restore into the cluster in "${layout.home}": its masters still have data. ` +
         `Hint: weir stop, then move ${old.join(" and ")} away`,
     );
   }
   return join(layout.state, name);
 }
 
-/** The masters that are to be added at this start: all but one, where only that one has data. */
+/** Returns the empty masters if exactly one master has data, otherwise none. */
 export function mastersToAdd(layout: Layout, config: Config): readonly string[] {
   const seeded = mastersWithData(layout, config);
   if (seeded.length !== 1) return [];
@@ -58,7 +58,7 @@ export async function addMasters(
       const member = { name, host, raftPort, rpcPort, promote: true };
       for (;;) {
         try {
-          // Asked again, it answers the same.
+          // Adding the same member again is safe.
           const options = { deadlineMs: joinMs, idempotent: true, signal };
           await connection.call(masterApi.addMember, member, options);
           break;

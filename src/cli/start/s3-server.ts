@@ -1,4 +1,4 @@
-/** The S3 server of `--s3`: a script of the checkout starts and stops it, its state lies below `.weir/s3`. */
+/** Runs the S3 server for `--s3` through scripts/s3-server.sh, with its state in `.weir/s3`. */
 import { execFile } from "node:child_process";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
@@ -15,32 +15,32 @@ export interface S3Access {
 }
 
 const run = promisify(execFile);
-const startLimitMs = 180_000;
-const stopLimitMs = 5000;
+const startTimeoutMs = 180_000;
+const stopTimeoutMs = 5000;
 
-/** @throws WeirError `NotSupported` where this is no checkout, `Unavailable` when the server does not come up */
+/** @throws WeirError `NotSupported` outside a source checkout; `Unavailable` if start-up fails */
 export async function startS3(layout: Layout, signal: AbortSignal): Promise<S3Access> {
   const script = scriptPath();
   if (script === undefined) {
     throw new WeirError(
       "NotSupported",
-      "Cannot start an S3 server: scripts/s3-server.sh belongs to the checkout of Weir",
+      "Cannot start an S3 server: scripts/s3-server.sh exists only in a source checkout",
     );
   }
   const [port] = await freePorts(1);
-  let told: string;
+  let stdout: string;
   try {
-    const options = { timeout: startLimitMs, signal };
-    told = (await run(script, ["start", layout.s3, String(port)], options)).stdout;
+    const options = { timeout: startTimeoutMs, signal };
+    stdout = (await run(script, ["start", layout.s3, String(port)], options)).stdout;
   } catch (cause) {
-    const said = ((cause as { stderr?: string }).stderr ?? "").trim();
+    const stderr = ((cause as { stderr?: string }).stderr ?? "").trim();
     throw new WeirError(
       "Unavailable",
-      `Cannot start an S3 server: ${said === "" ? String(cause) : said.split("\n").slice(-3).join(" / ")}`,
+      `Cannot start an S3 server: ${stderr === "" ? String(cause) : stderr.split("\n").slice(-3).join(" / ")}`,
       { cause },
     );
   }
-  const value = (name: string) => new RegExp(`^${name}=(.*)$`, "m").exec(told)?.[1] ?? "";
+  const value = (name: string) => new RegExp(`^${name}=(.*)$`, "m").exec(stdout)?.[1] ?? "";
   return {
     endpoint: value("S3_ENDPOINT"),
     accessKey: value("S3_ACCESS_KEY"),
@@ -48,11 +48,11 @@ export async function startS3(layout: Layout, signal: AbortSignal): Promise<S3Ac
   };
 }
 
-/** Ends the server whose state lies in this layout, if there is one. */
+/** Stops this cluster's S3 server, if it has one. */
 export async function stopS3(layout: Layout): Promise<void> {
   const script = scriptPath();
   if (script === undefined || !existsSync(layout.s3)) return;
-  await run(script, ["stop", layout.s3], { timeout: stopLimitMs }).catch(() => undefined);
+  await run(script, ["stop", layout.s3], { timeout: stopTimeoutMs }).catch(() => undefined);
 }
 
 function scriptPath(): string | undefined {

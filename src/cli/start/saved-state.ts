@@ -49,7 +49,7 @@ export function recordStop(layout: Layout, report: ShutdownReport | undefined): 
   try {
     writeFileSync(lastStopPath(layout), report.isPersisted ? "persisted" : "on disk");
   } catch {
-    // The disk is full. Without the record the next start is only more careful.
+    // The disk is full. Without the record, the next start assumes that there is dirty data.
   }
 }
 
@@ -87,7 +87,7 @@ export function changeTiers(layout: Layout, saved: Config, next: Config): void {
   }
 }
 
-/** The directories of a worker. The first on disk holds its identity. */
+/** Returns a worker's directories. The first one on disk holds the worker's identity. */
 function storageOf(layout: Layout, config: Config, name: string) {
   const tiers = workerTiers(config, name);
   const directories = (isMemory: boolean) =>

@@ -1,4 +1,6 @@
-/** The user's `./weir.yaml`, which `weir start` lays over the configuration that it generates. */
+/**
+ * Reads the user's `./weir.yaml`, which overrides the configuration that `weir start` generates.
+ */
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { stringify } from "yaml";
@@ -10,7 +12,7 @@ import {
 } from "../../lib/config/config.ts";
 import type { Layout } from "./layout.ts";
 
-/** A tier of each worker. Workers use subdirectories of `directories`, or else the state's own. */
+/** A tier setting. Each worker uses a subdirectory of `directories`, or a default location. */
 export type TierSetting = Omit<TierConfig, "directories"> & { directories?: readonly string[] };
 
 /** Only the keys that the user wrote, without defaults. */

@@ -29,7 +29,7 @@ const workerGraceMs = 600_000;
 export interface ShutdownOptions {
   /** How long to wait for write-back; by default `worker.shutdownTimeoutMs`. */
   readonly timeoutMs?: number | undefined;
-  /** Ends that wait early. */
+  /** Aborts the wait for write-back. */
   readonly skipWriteback: AbortSignal;
   readonly onProgress: (line: string) => void;
 }
@@ -39,7 +39,7 @@ export interface ShutdownReport {
   readonly isPersisted: boolean;
   /** False if data was discarded, or would be lost in a reboot. */
   readonly isSafe: boolean;
-  /** What is left, for the user. */
+  /** Messages for the user about unpersisted data and failures. */
   readonly messages: readonly string[];
 }
 
@@ -50,7 +50,7 @@ interface Running {
   readonly workers: readonly SupervisedChild[];
 }
 
-/** Without `options` nothing is waited for: the cluster never came up. */
+/** Stops the mount and workers. Without `options` (a failed start), skips write-back. */
 export async function stopDataPath(
   cluster: Running,
   options: ShutdownOptions | undefined,
@@ -95,7 +95,7 @@ export async function stopDataPath(
   return { isPersisted, isSafe: failures.length === 0, messages: [...messages, ...failures] };
 }
 
-/** Returns the failures, for the user. */
+/** Stops the mount and returns any error messages for the user. */
 async function stopMount(mount: SupervisedChild, { layout, config }: Running): Promise<string[]> {
   const { mountPoint } = layout;
   const wasServing = mount.readiness() !== undefined;
@@ -113,7 +113,7 @@ async function stopMount(mount: SupervisedChild, { layout, config }: Running): P
   ];
 }
 
-/** A program may create the directory again, or write to it just before it is removed. */
+/** Warns about local files that a program wrote to the mount point after the unmount. */
 function strayFilesText({ mountPoint }: Layout): string[] {
   if (mountAt(mountPoint) !== undefined || safeList(mountPoint).length === 0) return [];
   return [
@@ -153,7 +153,7 @@ async function persistAll(
   }
 }
 
-/** The stop itself may have made conflict copies, of files that were being overwritten. */
+/** Lists conflicts. The shutdown itself can cause them, for files that were being overwritten. */
 async function conflictsText(config: Config): Promise<string[]> {
   const masters = connectMasters(config);
   const { problems } = await masters

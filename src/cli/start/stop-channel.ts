@@ -8,9 +8,9 @@ import type { Layout } from "./layout.ts";
 import type { ShutdownReport } from "./shutdown.ts";
 
 export interface StopMessage {
-  /** From `weir stop`. */
+  /** The write-back timeout, sent by `weir stop`. */
   readonly timeoutMs?: number | undefined;
-  /** From the supervisor. */
+  /** A progress line, sent by the supervisor. */
   readonly progress?: string;
   readonly report?: ShutdownReport;
 }
@@ -26,7 +26,7 @@ export class StopChannel {
     quietly(() => (this.#descriptor = openSync(this.#path, "a+", 0o600)));
   }
 
-  /** Removes the messages of a stop that is over, or was killed. */
+  /** Removes the messages of a finished or killed shutdown. */
   static remove(layout: Layout): void {
     rmSync(pathOf(layout), { force: true });
   }

@@ -1,4 +1,4 @@
-/** The real data of the tour: a directory tree of this machine, and samples of it. */
+/** Chooses and samples the local directory tree that the tour uses as data. */
 import { constants, type Dirent } from "node:fs";
 import { access, lstat, opendir } from "node:fs/promises";
 import { join, resolve } from "node:path";
@@ -18,20 +18,24 @@ const enoughFiles = 1000;
 const maxFiles = 20_000;
 
 /**
- * The tree to show: `asked`, or the first well-known one with thousands of readable files, or the largest there is.
- * @throws WeirError `InvalidArgument` when `asked` is no directory that can be read
+ * Returns the requested tree, else the first candidate with enough files, else the largest.
+ * @throws WeirError `InvalidArgument` if the requested tree is not readable
  */
-export async function chooseData(asked: string | undefined): Promise<string> {
-  if (asked !== undefined) {
-    const size = await measureTree(asked, Number.POSITIVE_INFINITY).catch((cause: unknown) => {
-      throw new WeirError("InvalidArgument", `Cannot read --data "${asked}": ${String(cause)}`, {
-        cause,
-      });
+export async function chooseData(requested: string | undefined): Promise<string> {
+  if (requested !== undefined) {
+    const size = await measureTree(requested, Number.POSITIVE_INFINITY).catch((cause: unknown) => {
+      throw new WeirError(
+        "InvalidArgument",
+        `Cannot read --data "${requested}": ${String(cause)}`,
+        {
+          cause,
+        },
+      );
     });
-    if (size.unreadable === undefined) return resolve(asked);
+    if (size.unreadable === undefined) return resolve(requested);
     throw new WeirError(
       "InvalidArgument",
-      `Cannot read --data "${asked}": "${size.unreadable}" may not be read by this user`,
+      `Cannot read --data "${requested}": "${size.unreadable}" may not be read by this user`,
     );
   }
   let best: { directory: string; files: number } | undefined;
@@ -44,11 +48,11 @@ export async function chooseData(asked: string | undefined): Promise<string> {
   if (best !== undefined) return best.directory;
   throw new WeirError(
     "NotFound",
-    "Cannot find a directory tree to show. Hint: name one: --data DIR",
+    "Cannot find a directory tree for the tour. Hint: use --data DIR",
   );
 }
 
-/** Counts what lies below a directory, links not followed; stops early beyond `limit` files. */
+/** Counts a tree's entries and bytes without following links. Stops after `limit` files. */
 export async function measureTree(
   directory: string,
   limit = Number.POSITIVE_INFINITY,
@@ -75,7 +79,7 @@ export async function measureTree(
   return { ...total, unreadable };
 }
 
-/** Names directly below `directory` that together hold about `files` files: whole subtrees, in order of their names. */
+/** Picks entries of `directory`, in name order, whose subtrees total about `files` files. */
 export async function chooseSample(directory: string, files: number): Promise<string[]> {
   const chosen: string[] = [];
   let count = 0;
@@ -92,7 +96,7 @@ export async function chooseSample(directory: string, files: number): Promise<st
   return chosen;
 }
 
-/** The regular files below a directory, in order, with their sizes. */
+/** Yields the path and size of each regular file in a tree, in name order. */
 export async function* filesBelow(
   directory: string,
 ): AsyncGenerator<{ path: string; size: number }> {

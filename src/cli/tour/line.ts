@@ -1,4 +1,4 @@
-/** The face of the tour: one line per step, a tail when it failed, a summary. */
+/** Formats the tour's output: one line per step, failure details and a summary. */
 import { durationText, type Output, paint } from "../output.ts";
 import { StepFailure } from "./step.ts";
 
@@ -15,7 +15,7 @@ export interface StepRecord {
 
 const titleWidth = 28;
 
-/** ` 2 ✓ A real tree, read back        8.42 s  4,367 files · no difference`, and a tail when it failed. */
+/** Formats a step's number, result, title, duration and figures, plus details if it failed. */
 export function stepText(record: StepRecord, output: Output): string {
   const mark = record.passed ? paint(output, "green", "✓") : paint(output, "red", "✗");
   const title = paint(output, "bold", record.title.padEnd(titleWidth));
@@ -27,7 +27,7 @@ export function stepText(record: StepRecord, output: Output): string {
   return `${head}\n     expected  ${expected}\n     got       ${got}\n     log       ${log}\n`;
 }
 
-/** A step's record from whatever it threw. `logs` is where to look when the failure does not know better. */
+/** Builds a failed step's record. `logs` is shown unless the error names a specific log. */
 export function failedRecord(
   step: { number: number; title: string; durationMs: number },
   thrown: unknown,
@@ -44,19 +44,19 @@ export function failedRecord(
   return { ...step, passed: false, figures: [], failure };
 }
 
-/** Whether there will be logs to look at when the tour is over. */
+/** Returns whether the logs are kept after the tour. */
 export function logsStay(about: { once: boolean; failed: number }): boolean {
   return !about.once || about.failed > 0;
 }
 
-/** What the tour came to, and what to try next. */
+/** Formats the tour's result and suggests commands to try next. */
 export function summaryText(
   records: readonly StepRecord[],
   context: {
     number: number;
     logs: string;
     mount: string | undefined;
-    /** The cluster goes away now; its logs too, unless something failed. */
+    /** Whether the cluster is deleted after the tour. Its logs are kept only after a failure. */
     once: boolean;
     leftOut: readonly string[];
   },
@@ -82,11 +82,13 @@ export function summaryText(
     ],
   };
   const next = [
-    ["npx weir status", "who leads, which workers live"],
-    ["npx weir fs ls /tour", "what the tour wrote"],
-    ["npx weir fs locations /tour/kept", "where copies are"],
-    ["npx weir lineage ls", "recorded jobs"],
-    ...(context.mount === undefined ? [] : [[`ls ${context.mount}`, "the same through the mount"]]),
+    ["npx weir status", "Show the masters and workers"],
+    ["npx weir fs ls /tour", "List the tour's files"],
+    ["npx weir fs locations /tour/text", "Show where the replicas are"],
+    ["npx weir lineage ls", "List the recorded jobs"],
+    ...(context.mount === undefined
+      ? []
+      : [[`ls ${context.mount}`, "Browse the files through the mount"]]),
   ];
   const advice = context.once
     ? ""

@@ -1,4 +1,4 @@
-/** Runs real programs for the tour, each within a time limit, and tells how long they took. */
+/** Runs and times the tour's external programs, each with a timeout. */
 import { spawn } from "node:child_process";
 import { argumentsOf } from "../start/programs.ts";
 import { StepFailure } from "./step.ts";
@@ -29,8 +29,8 @@ export class Runner {
   }
 
   /**
-   * Runs a program to its end.
-   * @throws StepFailure when it ends with another status than 0, with the end of what it said
+   * Runs a program to completion.
+   * @throws StepFailure with the last lines of output if the exit status is not 0
    */
   async run(program: string, args: readonly string[], options: RunOptions = {}): Promise<Ran> {
     const limitMs = options.limitMs ?? defaultLimitMs;
@@ -52,13 +52,15 @@ export class Runner {
     this.#signal.throwIfAborted();
     const durationMs = performance.now() - startedMs;
     if (end === 0) return { stdout: stdout(), durationMs };
-    const said = `${stdout()}\n${stderr()}`.trim().split("\n").slice(-3).join(" / ");
-    const how =
-      durationMs >= limitMs ? `no end after ${String(limitMs / 1000)} s` : `status ${String(end)}`;
+    const lastLines = `${stdout()}\n${stderr()}`.trim().split("\n").slice(-3).join(" / ");
+    const reason =
+      durationMs >= limitMs
+        ? `timed out after ${String(limitMs / 1000)} s`
+        : `status ${String(end)}`;
     const call = [program, ...args].join(" ");
     throw new StepFailure(
       `"${call.length > 160 ? `${call.slice(0, 160)}…` : call}" to succeed`,
-      `${how}: ${said.slice(0, 600)}`,
+      `${reason}: ${lastLines.slice(0, 600)}`,
     );
   }
 
@@ -70,7 +72,7 @@ export class Runner {
     return this.run(process.execPath, [...argumentsOf("cli"), ...own], options);
   }
 
-  /** As `weir … --json`, parsed. */
+  /** Runs `weir … --json` and parses the output. */
   async weirJson<T>(args: readonly string[], options: RunOptions = {}): Promise<T> {
     const separator = args.indexOf("--");
     const place = separator === -1 ? args.length : separator;
@@ -82,7 +84,7 @@ export class Runner {
   }
 }
 
-/** Keeps the first part of a stream; the rest is read and dropped, so that no program waits for its reader. */
+/** Buffers the start of a stream and discards the rest, so that the writer never blocks. */
 function collect(stream: NodeJS.ReadableStream): () => string {
   const chunks: Buffer[] = [];
   let size = 0;

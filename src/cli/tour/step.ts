@@ -1,11 +1,11 @@
-/** What a step of the tour is, what it gets, and how it fails: with what was expected, what came, and where to look. */
+/** The interface, context and error type of tour steps. */
 import type { WeirClient } from "../../client/client.ts";
 import type { LocalCluster } from "../start/local-cluster.ts";
 import type { Runner } from "./run.ts";
 
 export interface Step {
   readonly title: string;
-  /** Resolves with the figures of the step's line. @throws StepFailure, or whatever went wrong */
+  /** Runs the step and returns the figures to print. @throws StepFailure or any other error */
   run(tour: TourContext): Promise<readonly string[]>;
 }
 
@@ -22,11 +22,11 @@ export interface TourContext {
   readonly signal: AbortSignal;
 }
 
-/** A step's expectation that did not hold. */
+/** A failed assertion in a tour step. */
 export class StepFailure extends Error {
   readonly expected: string;
   readonly got: string;
-  /** A log that may tell why. */
+  /** The path of a log that may explain the failure. */
   readonly log: string | undefined;
 
   constructor(expected: string, got: string, log?: string) {

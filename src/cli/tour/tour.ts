@@ -1,4 +1,4 @@
-/** The tour: shows on real data, with real programs, that the cluster does its job, and fails visibly when it does not. */
+/** The tour: a self-checking demonstration of the cluster with real data and programs. */
 import { mkdirSync } from "node:fs";
 import type { WeirClient } from "../../client/client.ts";
 import { type Output, paint } from "../output.ts";
@@ -23,11 +23,11 @@ export interface TourOptions {
   readonly signal: AbortSignal;
   readonly data: string | undefined;
   readonly s3: boolean;
-  /** The cluster goes away after the tour: no advice what to try next. */
+  /** Whether the cluster stops after the tour, in which case no next steps are suggested. */
   readonly once: boolean;
 }
 
-/** Runs all steps, also after one failed, and prints a line for each. */
+/** Runs all steps, even after a failure, and prints a line for each. */
 export async function runTour(options: TourOptions): Promise<TourOutcome> {
   const { cluster, output, signal } = options;
   const { layout } = cluster;
@@ -47,7 +47,7 @@ export async function runTour(options: TourOptions): Promise<TourOutcome> {
   if (!output.json) output.write(`\n${paint(output, "bold", "Weir")} on ${context.data}\n\n`);
   const records: StepRecord[] = [];
   for (const [index, step] of steps.entries()) {
-    // The first step began with the cluster's first process.
+    // The first step's duration includes the cluster's start-up time.
     const headStartMs = index === 0 ? cluster.upAfterMs : 0;
     const record = await runStep(step, index + 1, context, headStartMs);
     if (signal.aborted) return "interrupted";

@@ -1,4 +1,4 @@
-/** `weir backup`: the whole metadata as a file, taken from a running cluster, and back into a new one. */
+/** `weir backup`: backs up a running cluster's metadata and restores it into a new cluster. */
 import { existsSync, statSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
 import type { Command } from "commander";
@@ -38,7 +38,7 @@ export function registerBackup(program: Command, context: CliContext): void {
   const backup = program
     .command("backup")
     .helpCommand(false)
-    .description("the whole metadata as a file, taken online, and restored into a new cluster");
+    .description("Back up the metadata, or restore it into a new cluster");
   backup.addHelpText(
     "after",
     "\nExamples:\n  $ weir backup create /backups/\n  $ weir backup ls /backups",
@@ -47,14 +47,11 @@ export function registerBackup(program: Command, context: CliContext): void {
 
   command(
     "create <target>",
-    "back up all metadata while the cluster works; TARGET is a file, or a directory that gets one",
+    "Back up a running cluster's metadata to a file, or into a directory",
     ["create /backups/", "create before-upgrade.weirbackup --from master-2"],
   )
-    .option(
-      "--from <master>",
-      "which master to take it from (default: a follower that is not behind)",
-    )
-    .option("--force", "overwrite the file")
+    .option("--from <master>", "Master to back up from (default: an up-to-date follower)")
+    .option("--force", "Overwrite an existing file")
     .action(async (target: string, options: CreateOptions) => {
       const config = configOf(context, options);
       const path = targetPath(resolve(context.cwd, target), target, config, options.force === true);
@@ -74,7 +71,7 @@ export function registerBackup(program: Command, context: CliContext): void {
       );
     });
 
-  command("ls <directory>", "list the backups of a directory, oldest first", [
+  command("ls <directory>", "List the backups in a directory, oldest first", [
     "ls /backups",
   ]).action(async (directory: string, options: CommonOptions) => {
     const found = await listBackups(resolve(context.cwd, directory));
@@ -94,14 +91,14 @@ export function registerBackup(program: Command, context: CliContext): void {
     );
   });
 
-  command("verify <file>", "read a backup from end to end and check every byte of it", [
+  command("verify <file>", "Read a whole backup and verify its checksums", [
     "verify /backups/weir-20260701T020000Z.weirbackup",
   ]).action(async (file: string, options: CommonOptions) => {
     const { path, bytes, header, end } = await verifyBackup(resolve(context.cwd, file));
     answer(outputOf(context, options), { path, bytes, ...header, ...end }, () =>
       sheet([
         ["backup", path],
-        ["state", "whole: every checksum fits"],
+        ["state", "intact: all checksums match"],
         ["size", bytesText(bytes)],
         ["taken", new Date(header.takenMs).toISOString()],
         ["cluster", `${header.clusterName} (${header.clusterId})`],
@@ -114,38 +111,38 @@ export function registerBackup(program: Command, context: CliContext): void {
 
   command(
     "restore <file>",
-    "make the data directory of the first master of a new cluster; no process may use it",
+    "Restore a backup as the first master of a new cluster; that master must be stopped",
     [
       "restore /backups/weir-20260701T020000Z.weirbackup --name master-1 --data-dir /srv/weir/master",
     ],
   )
-    .requiredOption("-n, --name <name>", "which of the configuration's masters it is to be")
-    .option("--data-dir <dir>", "missing or empty (default: where that master has its data)")
+    .requiredOption("-n, --name <name>", "Name of the master in the configuration")
+    .option("--data-dir <dir>", "New or empty directory (default: the master's data directory)")
     .action(async (file: string, options: RestoreFlags) => {
       const configPath = findConfig(context, options.config);
       const config = readConfig(context, configPath);
       const { name } = options;
       const local = options.dataDir === undefined ? layoutOfConfig(configPath) : undefined;
-      const usual =
+      const defaultDir =
         local === undefined ? config.master.dataDir : restoredDataDir(local, config, name);
-      const dataDir = resolve(context.cwd, options.dataDir ?? usual);
-      const { backup: of, ...restored } = await restoreBackup({
+      const dataDir = resolve(context.cwd, options.dataDir ?? defaultDir);
+      const { backup: source, ...restored } = await restoreBackup({
         backup: resolve(context.cwd, file),
         dataDir,
         name,
         config,
         logger: silentLogger,
       });
-      const start = dataDir === usual ? "" : `WEIR_MASTER_DATA_DIR=${dataDir} `;
+      const start = dataDir === defaultDir ? "" : `WEIR_MASTER_DATA_DIR=${dataDir} `;
       const next =
         local === undefined
           ? nextSteps(config, name, start)
           : "\nNow start the cluster:\n  weir start\n";
       answer(outputOf(context, options), { dataDir, name, ...restored }, () =>
         sheet([
-          ["restored", `${of.path} (index ${String(of.header.index)})`],
+          ["restored", `${source.path} (index ${String(source.header.index)})`],
           ["into", dataDir],
-          ["inodes", countText(of.end.inodes)],
+          ["inodes", countText(source.end.inodes)],
           ["new cluster", restored.clusterId],
           ["sessions ended", restored.sessions],
         ]).concat(next),
@@ -153,7 +150,7 @@ export function registerBackup(program: Command, context: CliContext): void {
     });
 }
 
-/** What to run now; `start` goes before the master's own command. */
+/** Returns the instructions shown after a restore. `start` prefixes the master's command. */
 function nextSteps(config: Config, name: string, start: string): string {
   const others = config.masters.filter((master) => master.name !== name);
   const first = `\nNow start it:\n  ${start}weir master --name ${name}\n`;
@@ -162,7 +159,7 @@ function nextSteps(config: Config, name: string, start: string): string {
   return `${first}Then start the others with empty data directories, and add each:\n${adds}`;
 }
 
-/** The file to write: `target` itself, or a name in it that tells the time. */
+/** Returns the backup's path: the target, or a timestamped name if the target is a directory. */
 function targetPath(path: string, typed: string, config: Config, force: boolean): string {
   if (typed.endsWith("/") || (existsSync(path) && statSync(path).isDirectory())) {
     const time = new Date().toISOString().replace(/[-:]|\.\d+/g, "");
@@ -171,7 +168,7 @@ function targetPath(path: string, typed: string, config: Config, force: boolean)
   if (!force && existsSync(path)) {
     throw new WeirError(
       "AlreadyExists",
-      `Cannot back up to "${typed}": it exists, wanted a new name, or --force`,
+      `Cannot back up to "${typed}": it exists; choose another name or use --force`,
     );
   }
   if (!existsSync(dirname(path))) {

@@ -1,4 +1,4 @@
-/** `weir cluster`: who the masters are, and changes of that. The leader does it; each command finds it by itself. */
+/** `weir cluster`: shows and changes the Raft membership of the masters, through the leader. */
 import { type Command, InvalidArgumentError } from "commander";
 import { sleep } from "../../../lib/clock.ts";
 import type { Config } from "../../../lib/config/config.ts";
@@ -16,8 +16,8 @@ import {
 } from "../../context.ts";
 import { answer, durationText, type Output, table } from "../../output.ts";
 
-/** Longest time that a change of the members may take to be committed. */
-const changeMs = 60_000;
+/** Timeout for committing a membership change. */
+const changeTimeoutMs = 60_000;
 /** How long `--wait` waits for a new member to catch up. */
 const catchUpMs = 3_600_000;
 const pollMs = 200;
@@ -33,9 +33,9 @@ interface AddOptions extends AddressOptions {
   readonly wait?: true;
 }
 
-/** A member with what it says of itself; `undefined` where it does not answer. */
+/** A member and its progress. Fields are undefined if the member does not respond. */
 interface MemberView extends ClusterMember {
-  /** Entries of the leader's log that it is not known to hold. */
+  /** The number of log entries by which this member trails the leader. */
   readonly lag: number | undefined;
   readonly version: string | undefined;
 }
@@ -44,19 +44,19 @@ export function registerCluster(program: Command, context: CliContext): void {
   const cluster = program
     .command("cluster")
     .helpCommand(false)
-    .description("the masters of the cluster: who they are, and changes of that");
+    .description("List, add, remove and replace masters");
   cluster.addHelpText(
     "after",
     "\nExamples:\n  $ weir cluster members\n  $ weir cluster add master-4 --host 10.0.0.4 --wait",
   );
   const command = commandsBelow(cluster, "weir cluster");
-  const withAddress = (of: Command) =>
-    of
-      .option("--host <host>", "where it listens (default: as the configuration says)")
-      .option("--raft-port <port>", "its port for other masters", parsePort)
-      .option("--rpc-port <port>", "its port for clients", parsePort);
+  const withAddress = (subcommand: Command) =>
+    subcommand
+      .option("--host <host>", "Host of the master (default: from the configuration)")
+      .option("--raft-port <port>", "Port on which it serves other masters", parsePort)
+      .option("--rpc-port <port>", "Port on which it serves clients", parsePort);
 
-  command("members", "show the masters, their roles and how far each has come", [
+  command("members", "List the masters with their roles and replication lag", [
     "members",
     "members --json | jq '.members[].name'",
   ]).action((options: CommonOptions) =>
@@ -69,7 +69,7 @@ export function registerCluster(program: Command, context: CliContext): void {
   withAddress(
     command(
       "add <name>",
-      "add a master that runs with an empty directory; it becomes a voter when it has caught up",
+      "Add a running master with an empty data directory; it votes once it has caught up",
       [
         "add master-4 --host 10.0.0.4",
         "add master-4 --host 10.0.0.4 --wait",
@@ -77,8 +77,8 @@ export function registerCluster(program: Command, context: CliContext): void {
       ],
     ),
   )
-    .option("--learner", "let it follow only: it votes when it is promoted")
-    .option("--wait", "return when it is a voter, or with --learner when it has caught up")
+    .option("--learner", "Add it as a non-voting learner, to be promoted later")
+    .option("--wait", "Wait until it is a voter (with --learner: until it has caught up)")
     .action((name: string, options: AddOptions) =>
       withLeader(context, options, async (connection, output) => {
         const address = addressOf(configOf(context, options), name, options);
@@ -86,7 +86,7 @@ export function registerCluster(program: Command, context: CliContext): void {
         const { nodeId } = await attempt({ verb: "add", subjects: [name] }, () =>
           change(connection, masterApi.addMember, { name, ...address, promote }).catch(
             (thrown: unknown) => {
-              throw withStart(thrown, name, address);
+              throw withStartHint(thrown, name, address);
             },
           ),
         );
@@ -97,7 +97,7 @@ export function registerCluster(program: Command, context: CliContext): void {
       }),
     );
 
-  command("remove <name>", "take a master out of the cluster, whether it lives or not", [
+  command("remove <name>", "Remove a master from the cluster, even if it is down", [
     "remove master-3",
   ]).action((name: string, options: CommonOptions) =>
     withLeader(context, options, async (connection, output) => {
@@ -108,13 +108,13 @@ export function registerCluster(program: Command, context: CliContext): void {
         output,
         { name },
         () =>
-          `Removed "${name}": the cluster decides without it.\n` +
-          "Stop its process, take it out of the configurations, and remove its data directory.",
+          `Removed "${name}" from the cluster.\n` +
+          "Stop its process, remove it from all configuration files, and delete its data directory.",
       );
     }),
   );
 
-  command("promote <name>", "make a learner that has caught up a voter", ["promote spare"]).action(
+  command("promote <name>", "Promote an up-to-date learner to voter", ["promote spare"]).action(
     (name: string, options: CommonOptions) =>
       withLeader(context, options, async (connection, output) => {
         await attempt({ verb: "promote", subjects: [name] }, () =>
@@ -127,18 +127,18 @@ export function registerCluster(program: Command, context: CliContext): void {
   withAddress(
     command(
       "replace <name>",
-      "put a new, empty master in the place of one whose data is gone, under its name",
+      "Replace a master that lost its data with an empty master of the same name",
       ["replace master-3", "replace master-3 --host 10.0.0.9 --wait"],
     ),
   )
-    .option("--wait", "return when the new one is a voter")
+    .option("--wait", "Wait until the new master is a voter")
     .action((name: string, options: AddOptions) =>
       withLeader(context, options, async (connection, output) => {
         const address = addressOf(configOf(context, options), name, options);
         const { nodeId } = await attempt({ verb: "replace", subjects: [name] }, () =>
           change(connection, masterApi.replaceMember, { name, ...address }).catch(
             (thrown: unknown) => {
-              throw withStart(thrown, name, address);
+              throw withStartHint(thrown, name, address);
             },
           ),
         );
@@ -149,7 +149,7 @@ export function registerCluster(program: Command, context: CliContext): void {
       }),
     );
 
-  command("transfer [name]", "hand the leadership to a master, or to the one that is furthest", [
+  command("transfer [name]", "Transfer leadership (default: to the most up-to-date master)", [
     "transfer",
     "transfer master-2",
   ]).action((name: string | undefined, options: CommonOptions) =>
@@ -161,7 +161,7 @@ export function registerCluster(program: Command, context: CliContext): void {
       answer(
         output,
         { from, to, tookMs: Math.round(tookMs) },
-        () => `"${to}" leads now, "${from}" did before (took ${durationText(tookMs)})`,
+        () => `"${to}" is now the leader, replacing "${from}" (took ${durationText(tookMs)})`,
       );
     }),
   );
@@ -180,20 +180,23 @@ async function withLeader(
   }
 }
 
-/** Calls the leader once it is found; a change whose fate is unknown is not repeated but said to be. */
+/** Sends a change to the leader. An unknown outcome is reported, not retried. */
 async function change<Q, S>(
   connection: MasterConnection,
   method: Parameters<typeof connection.call<Q, S>>[0],
   request: Q,
 ): Promise<S> {
   try {
-    return await connection.call(method, request, { deadlineMs: changeMs, idempotent: false });
+    return await connection.call(method, request, {
+      deadlineMs: changeTimeoutMs,
+      idempotent: false,
+    });
   } catch (thrown) {
-    const error = toWeirError(thrown, "Cannot ask the leader");
+    const error = toWeirError(thrown, "Cannot reach the leader");
     if (error.outcome !== "unknown") throw error;
     throw new WeirError(
       error.code,
-      `${error.message}; it may have been done all the same: weir cluster members shows it`,
+      `${error.message}; the change may still have been applied: check weir cluster members`,
       { cause: error, outcome: "unknown" },
     );
   }
@@ -209,8 +212,8 @@ async function membersOf(connection: MasterConnection): Promise<{
   const found = await connection
     .call(masterApi.clusterMembers, {}, options)
     .catch((thrown: unknown): never => {
-      const { message } = toWeirError(thrown, "Cannot ask the leader");
-      const what = `Cannot show the members: no master leads (${message}); weir status shows who answers`;
+      const { message } = toWeirError(thrown, "Cannot reach the leader");
+      const what = `Cannot show the members: there is no leader (${message}); see weir status`;
       throw hasCode(thrown, "Unavailable", "DeadlineExceeded")
         ? new WeirError("Unavailable", what, { cause: thrown })
         : thrown;
@@ -248,7 +251,7 @@ function roleOf({ role, isLeader, promote }: ClusterMember): string {
   return role === "learner" && promote ? "learner, joining" : role;
 }
 
-/** Waits until a member is what it was added to be. */
+/** Waits until a new member is a voter or, without `promote`, has caught up. */
 async function waitFor(
   connection: MasterConnection,
   name: string,
@@ -267,14 +270,14 @@ async function waitFor(
   throw new WeirError("DeadlineExceeded", `Cannot wait any longer for "${name}" to catch up`);
 }
 
-/** The name of the master that leads after `from` did: `from` itself, if it was elected again. */
+/** Returns the new leader's name, which is `from` if that master was re-elected. */
 async function leaderAfter(connection: MasterConnection, from: string): Promise<string> {
   const options = { deadlineMs: 10_000, idempotent: true };
   const { members } = await connection.call(masterApi.clusterMembers, {}, options);
   return members.find((member) => member.isLeader)?.name ?? from;
 }
 
-/** Where a master listens: what the flags say, then what the configuration says of its name. */
+/** Returns a master's address. Flags override the configuration. */
 function addressOf(
   config: Config,
   name: string,
@@ -285,7 +288,7 @@ function addressOf(
   if (host === undefined) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot tell where "${name}" listens: the configuration does not name it; wanted --host HOST`,
+      `Cannot find the address of "${name}": it is not in the configuration; use --host HOST`,
     );
   }
   return {
@@ -295,8 +298,8 @@ function addressOf(
   };
 }
 
-/** Says what is to run where the leader found nobody. */
-function withStart(
+/** Adds start-up instructions to the error if the leader could not reach the new master. */
+function withStartHint(
   thrown: unknown,
   name: string,
   { host, raftPort }: { host: string; raftPort: number },
@@ -304,8 +307,8 @@ function withStart(
   if (!hasCode(thrown, "Unavailable") || thrown.outcome === "unknown") return thrown;
   return new WeirError(
     "Unavailable",
-    `${thrown.message}. It has to run there first, with an empty data directory and a configuration whose ` +
-      `masters name it at ${host}:${String(raftPort)} and the present ones: weir master --name ${name}`,
+    `${thrown.message}. Start it first, with an empty data directory and a configuration that ` +
+      `lists the current masters and this one at ${host}:${String(raftPort)}: weir master --name ${name}`,
     { cause: thrown },
   );
 }
@@ -316,13 +319,13 @@ function addedText(name: string, promote: boolean, isDone: boolean): string {
       ? "it has caught up and votes"
       : "it has caught up; weir cluster promote makes it a voter"
     : promote
-      ? "it becomes a voter by itself when it has caught up (weir cluster members)"
-      : "it follows; weir cluster promote makes it a voter";
-  return `Added "${name}": ${what}.\nName it in the configurations of masters, workers and clients (masters: …), and restart the workers.`;
+      ? "it becomes a voter once it has caught up (see weir cluster members)"
+      : "it is a learner; weir cluster promote makes it a voter";
+  return `Added "${name}": ${what}.\nAdd it to "masters" in every configuration file, then restart the workers.`;
 }
 
 function parsePort(text: string): number {
   const port = Number(text);
   if (Number.isInteger(port) && port >= 1 && port <= 65_535) return port;
-  throw new InvalidArgumentError("wanted a port from 1 to 65535");
+  throw new InvalidArgumentError("expected a port from 1 to 65535");
 }

@@ -14,9 +14,9 @@ import { savedConfig } from "../../start/saved-state.ts";
 export function registerDestroy(program: Command, context: CliContext): void {
   program
     .command("destroy")
-    .description("delete the state that `weir start` keeps for this directory")
-    .option("-y, --yes", "do not ask for confirmation")
-    .option("--json", "print JSON instead of text")
+    .description("Delete the state that `weir start` keeps for this directory")
+    .option("-y, --yes", "Do not ask for confirmation")
+    .option("--json", "Print JSON instead of text")
     .addHelpText("after", "\nExamples:\n  $ weir destroy")
     .action(async (options: CommonOptions & { yes?: true }) => {
       const layout = layoutOf(context.cwd);
@@ -63,7 +63,7 @@ function tierDirectories(layout: Layout): string[] {
     const tiers = workerNames.flatMap((name) => workerTiers(config, name));
     return tiers.flatMap((tier) => tier.directories);
   } catch (error) {
-    // The configuration of a copied state names the directories of the original.
+    // A copied state directory still refers to the original's tiers, which must not be deleted.
     if (hasCode(error, "ConfigInvalid")) return [];
     throw error;
   }

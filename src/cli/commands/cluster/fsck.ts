@@ -1,4 +1,4 @@
-/** `weir fsck`: looks through all metadata for what does not fit together. */
+/** `weir fsck`: checks all metadata for inconsistencies. */
 import { resolve } from "node:path";
 import { type Command, InvalidArgumentError } from "commander";
 import type { Config } from "../../../lib/config/config.ts";
@@ -25,37 +25,30 @@ interface FsckOptions extends CommonOptions {
   readonly limit: number;
 }
 
-/** Rows a second: about a quarter of the thread of the master that is asked. */
-const usualRate = 50_000;
-const usualLimit = 1000;
+/** Rows per second. This uses about a quarter of the checking master's main thread. */
+const defaultRate = 50_000;
+const defaultLimit = 1000;
 
 export function registerFsck(program: Command, context: CliContext): void {
   const command = program
     .command("fsck [source]")
-    .description(
-      "check all metadata: names, links, trees, extents, holders, leases, side effects, counts; exit status 65 with findings",
-    )
+    .description("Check the metadata for inconsistencies; exit with 65 if there are any")
     .addHelpText(
       "after",
-      `
-SOURCE is a backup, or the data directory of a master that is stopped. Without it a running master looks through its own
-state while it works. Nothing is mended: each finding says what can be done.
-
-Examples:
-  $ weir fsck
-  $ weir fsck --from master-2 --rate 0
-  $ weir fsck /backups/weir-20260701T020000Z.weirbackup
-  $ weir fsck /srv/weir/master --json`,
+      `\nSOURCE is a backup or the data directory of a stopped master. Without it, a running\n` +
+        `master checks its own state. Nothing is repaired; each finding includes a hint.\n\nExamples:\n` +
+        `  $ weir fsck\n  $ weir fsck --from master-2 --rate 0\n` +
+        `  $ weir fsck /backups/weir-20260701T020000Z.weirbackup\n  $ weir fsck /srv/weir/master --json`,
     );
   withCommonOptions(command)
-    .option("--from <master>", "which master is to check (default: a follower that is not behind)")
-    .option("--rate <rows>", "rows a second that it reads; 0: what it likes", parseCount, usualRate)
-    .option("--limit <findings>", "findings that are shown", parseCount, usualLimit)
+    .option("--from <master>", "Master that runs the check (default: an up-to-date follower)")
+    .option("--rate <rows>", "Rows to read per second; 0 for no limit", parseCount, defaultRate)
+    .option("--limit <findings>", "Maximum number of findings to show", parseCount, defaultLimit)
     .action(async (source: string | undefined, options: FsckOptions) => {
       if (source !== undefined && options.from !== undefined) {
         throw new WeirError(
           "InvalidArgument",
-          `Cannot check "${source}" from "${options.from}": wanted a source or a master`,
+          `Cannot check "${source}" from "${options.from}": give a source or --from, not both`,
         );
       }
       const end =
@@ -71,7 +64,7 @@ Examples:
       }));
       const output = outputOf(context, options);
       answer(output, output.json ? { ...end, findings } : end, textOf);
-      // Copies that nobody wants go by themselves.
+      // Orphaned replicas are removed automatically, so they are not an error.
       if (end.found > end.findings.filter(({ check }) => check === "orphan").length) {
         context.setExitCode(exitCodeOf.Corrupt);
       }
@@ -81,7 +74,7 @@ Examples:
 async function online(
   config: Config,
   options: FsckOptions,
-  told: (rows: number) => void,
+  onProgress: (rows: number) => void,
 ): Promise<FsckEnd> {
   const { host, port } = await sourceOf(config, options.from);
   const client = new RpcClient({ host, port, logger: silentLogger });
@@ -90,15 +83,15 @@ async function online(
     const request = { rowsPerSecond: options.rate, limit: options.limit };
     for await (const item of client.stream(masterApi.fsck, request, { signal })) {
       if (item.kind === "end") return item;
-      told(item.rows);
+      onProgress(item.rows);
     }
-    throw new WeirError("ProtocolError", "Cannot check the metadata: the master ended in between");
+    throw new WeirError("ProtocolError", "Cannot check the metadata: the response was cut short");
   } finally {
     client.close();
   }
 }
 
-/** Says how far it is where people read along. */
+/** Returns a callback that prints progress if the output is a terminal. */
 function progressOf(context: CliContext, options: FsckOptions): (rows: number) => void {
   if (options.json === true || context.stdout.isTTY !== true) return () => undefined;
   return (rows) => void context.stderr.write(`\r${countText(rows)} rows`);
@@ -118,7 +111,7 @@ function textOf(end: FsckEnd): string {
 
 function lineOf({ check, path, subject, is, wanted, hint }: Finding): string {
   const where = path === undefined ? "" : ` (${path})`;
-  return showMessage(`${check}: ${subject}${where} ${is}, wanted ${wanted}. Hint: ${hint}`);
+  return showMessage(`${check}: ${subject}${where} ${is}, expected ${wanted}. Hint: ${hint}`);
 }
 
 function countsOf(findings: readonly Finding[]): Map<string, number> {
@@ -129,5 +122,5 @@ function countsOf(findings: readonly Finding[]): Map<string, number> {
 
 function parseCount(text: string): number {
   if (/^\d{1,9}$/.test(text)) return Number(text);
-  throw new InvalidArgumentError("wanted a number from 0");
+  throw new InvalidArgumentError("expected a non-negative integer");
 }

@@ -1,4 +1,4 @@
-/** `weir journal`: looks at the journal of a stopped master, checks it and writes its entries out; it changes nothing. */
+/** `weir journal`: read-only tools for the journal of a stopped master. */
 import { resolve } from "node:path";
 import { type Command, InvalidArgumentError } from "commander";
 import { openStoppedJournal, verifyJournal } from "../../../journal/inspect.ts";
@@ -36,7 +36,7 @@ export function registerJournal(program: Command, context: CliContext): void {
   const journal = program
     .command("journal")
     .helpCommand(false)
-    .description("the journal of a stopped master: look at it, check it, write its entries out");
+    .description("Inspect, verify or export the journal of a stopped master");
   journal.addHelpText(
     "after",
     "\nExamples:\n  $ weir journal verify /srv/weir/master\n  $ weir journal inspect /srv/weir/master --entries --decode",
@@ -44,20 +44,20 @@ export function registerJournal(program: Command, context: CliContext): void {
   const command = (name: string, description: string, examples: readonly string[]) =>
     journal
       .command(`${name} <dir>`)
-      .description(`${description}; <dir> is the master's data directory, or "journal" in it`)
+      .description(`${description}; <dir> is the master's data or journal directory`)
       .addHelpText(
         "after",
         `\nExamples:\n${examples.map((each) => `  $ weir journal ${each}`).join("\n")}`,
       );
   const filesOf = (directory: string) => openStoppedJournal(resolve(context.cwd, directory));
 
-  command("inspect", "show segments, identity, term and vote, and what cannot be read", [
+  command("inspect", "Show the segments, node identity, term, vote and any corruption", [
     "inspect /srv/weir/master",
     "inspect /srv/weir/master --entries --decode | tail",
   ])
-    .option("--entries", "show each entry of the log as well")
-    .option("--decode", "with --entries: show what each one carries")
-    .option("--json", "print JSON instead of text")
+    .option("--entries", "Also list the log entries")
+    .option("--decode", "With --entries, show the commands in each entry")
+    .option("--json", "Print JSON instead of text")
     .action(async (directory: string, options: InspectOptions) => {
       const { summary, entries } = await readLog(await filesOf(directory));
       const shown = options.entries === true ? entries : [];
@@ -66,7 +66,7 @@ export function registerJournal(program: Command, context: CliContext): void {
         term: entry.term,
         kind: entry.kind,
         bytes: entry.payload.length,
-        ...(options.decode === true && { carries: contentOf(entry) }),
+        ...(options.decode === true && { content: contentOf(entry) }),
       }));
       const value = { ...summary, ...(options.entries === true && { entries: rows }) };
       answer(outputOf(context, options), value, () => {
@@ -75,10 +75,10 @@ export function registerJournal(program: Command, context: CliContext): void {
           row.term,
           row.kind,
           row.bytes,
-          row.carries?.join(", ") ?? "",
+          row.content?.join(", ") ?? "",
         ]);
         const list = table(
-          ["INDEX", "TERM", "KIND", "BYTES", options.decode ? "CARRIES" : ""],
+          ["INDEX", "TERM", "KIND", "BYTES", options.decode ? "CONTENT" : ""],
           listed,
         );
         return options.entries === true ? `${summaryText(summary)}\n${list}` : summaryText(summary);
@@ -86,12 +86,10 @@ export function registerJournal(program: Command, context: CliContext): void {
       context.setExitCode(summary.refusal === undefined ? 0 : exitCodeOf.Corrupt);
     });
 
-  command(
-    "verify",
-    "decide as opening would: sound, with a torn tail, or damaged (exit status 65)",
-    ["verify /srv/weir/master"],
-  )
-    .option("--json", "print JSON instead of text")
+  command("verify", "Check for a torn tail or corruption; exit with 65 if corrupt", [
+    "verify /srv/weir/master",
+  ])
+    .option("--json", "Print JSON instead of text")
     .action(async (directory: string, options: JournalOptions) => {
       const files = await filesOf(directory);
       const { state, segmentCount, frameCount, tornTails } = await verifyJournal(files);
@@ -101,23 +99,23 @@ export function registerJournal(program: Command, context: CliContext): void {
       answer(outputOf(context, options), value, () => {
         const torn = tornTails.map(
           ({ path, from, to }) =>
-            `torn tail: "${path}", bytes ${from} to ${to}: a write that nobody was told of; opening cuts it\n`,
+            `torn tail: "${path}", bytes ${from} to ${to}: an unacknowledged write, truncated at the next start\n`,
         );
         const found = [
           countOf(segmentCount, "segment"),
           countOf(frameCount, "frame"),
           `entries ${countText(baseIndex + 1)} to ${countText(lastIndex)}`,
         ];
-        return `sound: ${found.join(", ")}\n${torn.join("")}`;
+        return `intact: ${found.join(", ")}\n${torn.join("")}`;
       });
     });
 
-  command("export", "write the log as JSON lines: index, term, kind, payload (base64)", [
+  command("export", "Print the log as JSON lines: index, term, kind, payload (base64)", [
     "export /srv/weir/master > entries.jsonl",
     "export /srv/weir/master --from 1000 --to 1999",
   ])
-    .option("--from <index>", "first index", parseIndex)
-    .option("--to <index>", "last index", parseIndex)
+    .option("--from <index>", "First log index to export", parseIndex)
+    .option("--to <index>", "Last log index to export", parseIndex)
     .action(async (directory: string, { from = 1, to = Infinity }: ExportOptions) => {
       const { summary, entries } = await readLog(await filesOf(directory));
       for (const { index, term, kind, payload } of entries) {
@@ -129,12 +127,12 @@ export function registerJournal(program: Command, context: CliContext): void {
         });
       }
       if (summary.refusal === undefined) return;
-      context.stderr.write(`${summary.refusal}. What can be read was written out\n`);
+      context.stderr.write(`${summary.refusal}. The readable entries were exported\n`);
       context.setExitCode(exitCodeOf.Corrupt);
     });
 }
 
-/** Without credentials of stores; what is no entry of ours is shown as it is. */
+/** Removes UFS credentials from a payload. An undecodable payload is returned unchanged. */
 function shownPayload(payload: Uint8Array): Uint8Array {
   try {
     return payloadWithoutCredentials(payload);
@@ -143,7 +141,7 @@ function shownPayload(payload: Uint8Array): Uint8Array {
   }
 }
 
-/** What an entry carries, in a few words each. */
+/** Summarises a log entry as its command kinds or its membership. */
 function contentOf(entry: Entry): string[] {
   try {
     switch (entry.kind) {
@@ -162,11 +160,10 @@ function contentOf(entry: Entry): string[] {
       }
     }
   } catch (thrown) {
-    return [toWeirError(thrown, "Cannot decode it").message];
+    return [toWeirError(thrown, "Cannot decode the entry").message];
   }
 }
 
-/** A summary as people read it. */
 export function summaryText(summary: JournalSummary): string {
   const { identity, hardState, indexes, baseIndex, baseTerm, problems, refusal } = summary;
   const head = sheet([
@@ -206,5 +203,5 @@ function spanText(span: Span): string {
 function parseIndex(text: string): number {
   const index = Number(text);
   if (/^\d{1,15}$/.test(text) && index > 0) return index;
-  throw new InvalidArgumentError("wanted an index from 1");
+  throw new InvalidArgumentError("expected a positive log index");
 }

@@ -1,4 +1,4 @@
-/** `weir master`, `weir worker`: one process of a cluster by itself, in the foreground. */
+/** `weir master` and `weir worker`: run a single server process in the foreground. */
 import type { Command } from "commander";
 import type { CliContext } from "../../context.ts";
 import { findConfig } from "../../find-config.ts";
@@ -10,12 +10,12 @@ export function registerParts(program: Command, context: CliContext): void {
       .description(description)
       .option(
         "-c, --config <file>",
-        "configuration (default: $WEIR_CONFIG, ./weir.yaml, ./.weir/weir.yaml)",
+        "Configuration file (default: $WEIR_CONFIG, ./weir.yaml, ./.weir/weir.yaml)",
       )
-      .option("--json", "accepted as everywhere; the log is JSON lines anyway");
+      .option("--json", "Has no effect: the log is always JSON lines");
 
-  part("master", "run one master in the foreground, until SIGTERM")
-    .requiredOption("-n, --name <name>", "which of the configuration's masters this is")
+  part("master", "Run one master in the foreground, until SIGTERM")
+    .requiredOption("-n, --name <name>", "Name of this master in the configuration")
     .addHelpText("after", "\nExamples:\n  $ weir master --config weir.yaml --name master-1")
     .action((options: { config?: string; name: string }) =>
       context.runPart("master", [
@@ -23,7 +23,7 @@ export function registerParts(program: Command, context: CliContext): void {
         ...["--name", options.name],
       ]),
     );
-  part("worker", "run one worker in the foreground, until SIGTERM")
+  part("worker", "Run one worker in the foreground, until SIGTERM")
     .addHelpText("after", "\nExamples:\n  $ weir worker --config weir.yaml")
     .action((options: { config?: string }) =>
       context.runPart("worker", ["--config", findConfig(context, options.config)]),

@@ -1,4 +1,4 @@
-/** `weir start`: a whole cluster on this machine, with the tour where asked, until Ctrl-C. */
+/** `weir start`: runs a whole cluster on this machine until Ctrl-C, optionally with the tour. */
 import { once } from "node:events";
 import { type Command, InvalidArgumentError } from "commander";
 import { WeirClient } from "../../../client/client.ts";
@@ -17,38 +17,35 @@ interface StartOptions extends CommonOptions {
   readonly s3?: true;
   readonly fuse: boolean;
   readonly data?: string;
-  readonly ports: "usual" | "auto";
+  readonly ports: "default" | "auto";
 }
 
 export function registerStart(program: Command, context: CliContext): void {
   program
     .command("start")
     .description(
-      "bring up a cluster on this machine: nats-server, three masters, two workers, a mount at ./mnt; state is kept in ./.weir",
+      "Start a local cluster (NATS, three masters, two workers) with a mount at ./mnt and state in ./.weir",
     )
-    .option("--tour", "then show, on real data, what it does")
+    .option("--tour", "Run a demonstration on real data after starting")
+    .option("--once", "Exit after the tour or start-up, non-zero on failure; implies --ephemeral")
+    .option("--ephemeral", "Use a temporary state and delete it on exit; saved state is untouched")
+    .option("--s3", "Also start an S3 server and mount a bucket during the tour")
+    .option("--no-fuse", "Do not mount; the tour uses the CLI and the SDK instead")
+    .option("--data <dir>", "Directory tree for the tour to read")
     .option(
-      "--once",
-      "exit after the tour (or the start), with its result as exit status; implies --ephemeral",
-    )
-    .option("--ephemeral", "use a temporary state and delete it on exit; saved state is untouched")
-    .option("--s3", "the tour also mounts a bucket of an S3 server that it starts")
-    .option("--no-fuse", "no mount: the tour reads and writes through the CLI and the SDK")
-    .option("--data <dir>", "the directory tree that the tour reads")
-    .option(
-      "--ports <usual|auto>",
-      "auto: free ports, so that clusters live side by side",
+      "--ports <default|auto>",
+      "Use the default ports, or choose free ones to run several clusters",
       parsePorts,
       portsOf(context),
     )
-    .option("--json", "print events and the tour's steps as JSON lines")
+    .option("--json", "Print events and the tour's steps as JSON lines")
     .addHelpText(
       "after",
       `
 Examples:
-  $ weir start                     a cluster until Ctrl-C, with the files of the last start
-  $ weir start --tour --once       show what it does, then leave nothing behind
-  $ weir start --ephemeral         an empty cluster that is deleted on exit
+  $ weir start                     Run until Ctrl-C, keeping the files of earlier runs
+  $ weir start --tour --once       Run the tour on a temporary cluster, then exit
+  $ weir start --ephemeral         Run an empty cluster that is deleted on exit
   $ weir start --tour --data /srv/photos --no-fuse
 
 Settings are read from ./weir.yaml. For example, the tiers of each worker:
@@ -85,31 +82,34 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
   try {
     // The tour erases a worker, so it never runs on a cluster that may hold data.
     if (options.tour === true && cluster.isNew) {
-      events.quiet = true; // the tour kills on purpose, and says so itself
+      events.quiet = true; // The tour kills processes on purpose and reports that itself.
       outcome = await tourOf(cluster, options, output, signal);
       events.quiet = false;
     } else {
-      tell(output, readyText(cluster));
+      printEvent(output, readyText(cluster));
       if (options.tour === true) {
-        tell(output, "Using the saved state. To see the tour on a temporary one, add --once.");
+        printEvent(
+          output,
+          "Using the saved state. To see the tour on a temporary one, add --once.",
+        );
       }
     }
     if (options.once !== true && !signal.aborted) {
-      tell(output, "The cluster stays up. Ctrl-C stops it.", "dim");
+      printEvent(output, "The cluster stays up. Ctrl-C stops it.", "dim");
       await once(signal, "abort");
     }
   } finally {
-    tell(output, "Stopping. Press Ctrl-C again to skip write-back.", "dim");
-    const onProgress = (line: string) => tell(output, line, "dim");
+    printEvent(output, "Stopping. Press Ctrl-C again to skip write-back.", "dim");
+    const onProgress = (line: string) => printEvent(output, line, "dim");
     const shutdown = { skipWriteback: secondInterrupt(context), onProgress };
     const report = await cluster.stop({ keepLogs: outcome !== "passed", shutdown });
-    for (const line of report.messages) tell(output, line);
+    for (const line of report.messages) printEvent(output, line);
     if (!report.isSafe) outcome = "failed";
   }
   context.setExitCode(outcome === "passed" ? 0 : outcome === "failed" ? 1 : 130);
 }
 
-/** Aborts at a further Ctrl-C. npm repeats the first one at once, which must not count. */
+/** Aborts on a second Ctrl-C, ignoring the duplicate of the first that npm forwards. */
 function secondInterrupt(context: CliContext): AbortSignal {
   const second = new AbortController();
   const listen = () =>
@@ -144,8 +144,8 @@ async function tourOf(
   }
 }
 
-/** A line of what goes on; with --json an event, so that every line of the output is JSON. */
-function tell(output: Output, line: string, colour?: "dim"): void {
+/** Prints a status line, or a JSON event with --json. */
+function printEvent(output: Output, line: string, colour?: "dim"): void {
   if (output.json) output.write(`${JSON.stringify({ event: line })}\n`);
   else output.write(`${colour === undefined ? line : paint(output, colour, line)}\n`);
 }
@@ -156,23 +156,23 @@ function readyText(cluster: LocalCluster): string {
   return `Up in ${seconds} s: three masters, two workers${mount}. Next: weir status`;
 }
 
-function parsePorts(value: string): "usual" | "auto" {
-  if (value === "usual" || value === "auto") return value;
-  throw new InvalidArgumentError("wanted usual or auto");
+function parsePorts(value: string): "default" | "auto" {
+  if (value === "default" || value === "auto") return value;
+  throw new InvalidArgumentError("expected default or auto");
 }
 
-/** WEIR_START_PORTS=0 means what --ports auto means. */
-function portsOf(context: CliContext): "usual" | "auto" {
-  return context.environment["WEIR_START_PORTS"] === "0" ? "auto" : "usual";
+/** WEIR_START_PORTS=0 is equivalent to --ports auto. */
+function portsOf(context: CliContext): "default" | "auto" {
+  return context.environment["WEIR_START_PORTS"] === "0" ? "auto" : "default";
 }
 
-/** A disk that fills up while the cluster starts, as one line with the cure. */
+/** Converts an out-of-space error during start-up into a one-line error with a hint. */
 function diskFull(error: unknown, home: string): WeirError | undefined {
   const failure = toWeirError(error, "Cannot start");
   if (!hasCode(failure, "NoSpace")) return undefined;
   return new WeirError(
     "DiskFull",
-    `Cannot start: the disk of "${home}" is full. Hint: free some space, or start where there is more`,
+    `Cannot start: the disk of "${home}" is full. Hint: free some space, or start on another disk`,
     { cause: error },
   );
 }

@@ -24,20 +24,20 @@ import { stateOf } from "./workers.ts";
 
 interface Status extends ClusterView {
   readonly problems: readonly Problem[];
-  /** Of this machine: the configured mount point, and whether something is mounted there. */
+  /** This machine's configured mount point, and whether it is mounted. */
   readonly mount: { readonly path: string; readonly mounted: boolean };
 }
 
 export function registerStatus(program: Command, context: CliContext): void {
   withCommonOptions(program.command("status"))
     .description(
-      "show problems, masters, workers and the mount; exit status 1 if there is a problem",
+      "Show problems, masters, workers and the mount; exit status 1 if there is a problem",
     )
     .addHelpText("after", "\nExamples:\n  $ weir status\n  $ weir status --json | jq .problems")
     .action(async (options: CommonOptions) => {
       const config = configOf(context, options);
       const [view, masters] = await Promise.all([viewCluster(config), connectLeader(config)]);
-      // Do not wait for an election: the answer is about now.
+      // Report the current state instead of waiting for an election.
       const deadlineMs = view.leader === undefined ? 500 : undefined;
       const problems = await listProblems(masters, config, deadlineMs).finally(() =>
         masters.close(),
@@ -68,17 +68,16 @@ function problemsText(problems: readonly Problem[]): string {
 function misplacedText(worker: number, { medium, bytes, hasTier }: MisplacedPins): string {
   const size = bytesText(bytes);
   return hasTier
-    ? `Worker ${String(worker)} has no room for ${size} that are pinned in ${medium}: pin less, or give that tier more\n`
-    : `Worker ${String(worker)} has no ${medium} tier: ${size} that are pinned there lie in its others\n`;
+    ? `Worker ${String(worker)} has no space for ${size} pinned in ${medium}: pin less, or enlarge that tier\n`
+    : `Worker ${String(worker)} has no ${medium} tier: ${size} of pinned data is in its other tiers\n`;
 }
 
-function replicasText(short: number): string | undefined {
-  return short === 0
+function replicasText(count: number): string | undefined {
+  return count === 0
     ? undefined
-    : `${countOf(short, "file has", "files have")} fewer than asked for: see weir path copies`;
+    : `${countOf(count, "file is", "files are")} under-replicated: see weir path replicas`;
 }
 
-/** The status as people read it. */
 export function statusText(status: Status): string {
   const head = sheet([
     ["cluster", status.clusterName],

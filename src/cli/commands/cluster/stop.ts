@@ -18,10 +18,10 @@ const longestTimeoutMs = 86_400_000;
 
 export function registerStop(program: Command, context: CliContext): void {
   withCommonOptions(program.command("stop"))
-    .description("persist dirty data, then end the cluster that `weir start` runs here")
+    .description("Persist dirty data, then stop the cluster started in this directory")
     .option(
       "--timeout <duration>",
-      "how long to wait for write-back; the rest moves to disk (default: 60s)",
+      "How long to wait for write-back; the rest moves to disk (default: 60s)",
       (text) => Math.min(parseDuration(text), longestTimeoutMs),
     )
     .addHelpText(
@@ -38,7 +38,7 @@ export function registerStop(program: Command, context: CliContext): void {
       if (!signalProcess(supervisor, "SIGTERM") && isAlive(supervisor)) {
         throw new WeirError("PermissionDenied", "Cannot stop: another user started this cluster");
       }
-      // It may have been suspended with Ctrl-Z.
+      // The supervisor may have been suspended with Ctrl-Z.
       signalProcess(supervisor, "SIGCONT");
       let report: ShutdownReport | undefined;
       for (let isRunning = true; isRunning; ) {
@@ -64,8 +64,8 @@ export function registerStop(program: Command, context: CliContext): void {
 }
 
 function notRunning(layout: Layout): WeirError {
-  const why = readPidFiles(layout.run).some(({ identity }) => isAlive(identity))
+  const reason = readPidFiles(layout.run).some(({ identity }) => isAlive(identity))
     ? `weir start was killed and its processes still run. ${recoveryHint}`
     : `no cluster runs here ("${layout.lock}" names no live process)`;
-  return new WeirError("NotFound", `Cannot stop: ${why}`);
+  return new WeirError("NotFound", `Cannot stop: ${reason}`);
 }

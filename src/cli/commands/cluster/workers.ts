@@ -1,4 +1,4 @@
-/** `weir workers`: the workers of the cluster, and how one of them leaves it without taking data along. */
+/** `weir workers`: lists workers and removes them from the cluster without losing data. */
 import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import type { Duties } from "../../../client/admin/replicas.ts";
@@ -11,13 +11,12 @@ import { disksText } from "../../disks-text.ts";
 import { answer, bytesText, countOf, countText, durationText, table } from "../../output.ts";
 import { limitOption } from "../policy/data-jobs.ts";
 
-/** How often a worker that is drained is looked at; more seldom, if looking takes more than a tenth of the time. */
-const lookMs = 500;
-/** Between two lines about it. */
-const tellMs = 5000;
+/** Minimum poll interval during a drain. It grows to keep polling under 10% of the time. */
+const pollMs = 500;
+const progressIntervalMs = 5000;
 
-/** A worker with what it keeps that no store has; undefined where it neither leaves nor is lost. */
-type Shown = Omit<WorkerInfo, "state"> & {
+/** A row of `workers ls`. Only draining and lost workers list their unpersisted data. */
+type WorkerRow = Omit<WorkerInfo, "state"> & {
   readonly state: ReturnType<typeof stateOf>;
   readonly duties: Duties | undefined;
 };
@@ -25,8 +24,8 @@ type Shown = Omit<WorkerInfo, "state"> & {
 interface DrainOptions extends CommonOptions {
   readonly wait: boolean;
   readonly background?: true;
-  readonly end?: true;
-  /** Bytes a second. */
+  readonly cancel?: true;
+  /** Bytes per second. */
   readonly limit?: number;
 }
 
@@ -34,51 +33,54 @@ export function registerWorkers(program: Command, context: CliContext): void {
   const workers = program
     .command("workers")
     .helpCommand(false)
-    .description("the workers of the cluster: who they are, and how one leaves without loss");
+    .description("List, drain and remove workers");
   workers.addHelpText(
     "after",
-    "\nExamples:\n  $ weir workers ls\n  $ weir workers drain 3\n\nA worker is called by its number, its address, or its host where it is the only one.",
+    "\nExamples:\n  $ weir workers ls\n  $ weir workers drain 3\n\nName a worker by its id, its address, or its host if no other worker runs there.",
   );
   const command = commandsBelow(workers, "weir workers");
 
-  command("ls", "show the workers, and what those keep that leave or are lost", [
+  command("ls", "List workers and their unpersisted data", [
     "ls",
     "ls --json | jq '.[] | select(.state == \"lost\")'",
   ]).action((options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
       const all = await client.replicas.workers();
-      const shown = await Promise.all(all.map((each) => shownOf(client, each)));
+      const shown = await Promise.all(all.map((each) => rowOf(client, each)));
       answer(output, shown, workersText);
     }),
   );
 
-  command(
-    "drain <name>",
-    "have others keep what a worker keeps, and return when it may be stopped",
-    ["drain 3", "drain 10.0.0.3:19997 --limit 50MB --background", "drain 3 --end"],
-  )
+  command("drain <name>", "Move unpersisted data off a worker, and wait until it is safe to stop", [
+    "drain 3",
+    "drain 10.0.0.3:19997 --limit 50MB --background",
+    "drain 3 --cancel",
+  ])
     .option(...limitOption)
-    .option("--background", "do not wait; weir workers ls shows how far it is")
-    .option("--no-wait", "the same")
-    .option("--end", "drain it no more: it takes part again")
+    .option("--background", "Do not wait; weir workers ls shows the progress")
+    .option("--no-wait", "Same as --background")
+    .option("--cancel", "Cancel the drain and return the worker to service")
     .action((name: string, options: DrainOptions) =>
       withPaths(context, options, { verb: "drain", subjects: [name] }, async (client, output) => {
         const { id } = called(name, await client.replicas.workers());
-        const end = options.end === true;
+        const end = options.cancel === true;
         await client.replicas.drain(id, { end, bytesPerSecond: options.limit });
         const isWaitedFor = options.wait && options.background !== true && !end;
         const duties = await (isWaitedFor
           ? drained(context, client, name)
           : client.replicas.dutiesOf(id));
         answer(output, { id, draining: !end, duties }, () =>
-          end ? `Worker ${id} takes part again` : `Worker ${id} keeps ${dutiesText(duties)}`,
+          end ? `Worker ${id} is back in service` : `Worker ${id} holds ${dutiesText(duties)}`,
         );
       }),
     );
 
-  command("forget <name>", "wait no more for a lost worker", ["forget 3", "forget 3 --lose"])
-    .option("--lose", "also if it alone keeps data that no store has: that is lost then")
-    .action((name: string, options: CommonOptions & { lose?: true }) =>
+  command("forget <name>", "Remove a lost worker from the cluster", [
+    "forget 3",
+    "forget 3 --force",
+  ])
+    .option("--force", "Accept the loss of unpersisted data that only this worker holds")
+    .action((name: string, options: CommonOptions & { force?: true }) =>
       withPaths(context, options, { verb: "forget", subjects: [name] }, async (client, output) => {
         const { id, state } = called(name, await client.replicas.workers());
         if (state === "live") {
@@ -88,10 +90,10 @@ export function registerWorkers(program: Command, context: CliContext): void {
           );
         }
         const { alone } = await client.replicas.dutiesOf(id);
-        if (alone > 0 && options.lose !== true) {
+        if (alone > 0 && options.force !== true) {
           throw new WeirError(
             "NotEmpty",
-            `Cannot forget "${name}": ${aloneText(alone)}; start it again, or give them up by --lose`,
+            `Cannot forget "${name}": ${soleReplicaText(alone)}; restart it, or accept the loss with --force`,
           );
         }
         await client.replicas.forget(id);
@@ -100,42 +102,42 @@ export function registerWorkers(program: Command, context: CliContext): void {
     );
 }
 
-/** What a worker is, in a word. */
+/** Returns the state shown for a worker: live, draining or lost. */
 export function stateOf({ state, draining }: Pick<WorkerInfo, "state" | "draining">) {
   return state === "live" && draining === true ? "draining" : state;
 }
 
 /**
- * The worker that somebody means by a number, an address or a host. Exported for its test.
- * @throws WeirError `NotFound` when there is none, `InvalidArgument` when there are several
+ * Finds a worker by id, address or host. Exported for tests.
+ * @throws WeirError `NotFound` if none matches, `InvalidArgument` if several do
  */
 export function called(name: string, workers: readonly WorkerInfo[]): WorkerInfo {
   const exact = workers.find(({ id, address }) => String(id) === name || address === name);
   if (exact !== undefined) return exact;
-  const there = workers.filter(({ host }) => host === name);
-  const [only] = there;
+  const onHost = workers.filter(({ host }) => host === name);
+  const [only] = onHost;
   if (only === undefined) {
     throw new WeirError(
       "NotFound",
-      `Cannot find worker "${name}": none has this number, address or host, see weir workers ls`,
+      `Cannot find worker "${name}": no worker has this id, address or host; see weir workers ls`,
     );
   }
-  if (there.length === 1) return only;
-  const all = there.map((worker) => `${worker.id} (${stateOf(worker)})`).join(", ");
+  if (onHost.length === 1) return only;
+  const all = onHost.map((worker) => `${worker.id} (${stateOf(worker)})`).join(", ");
   throw new WeirError(
     "InvalidArgument",
-    `Cannot find worker "${name}": several are on this host, wanted the number of one: ${all}`,
+    `Cannot find worker "${name}": several are on this host, use one of these ids: ${all}`,
   );
 }
 
 /**
- * Waits until others keep what a worker keeps, and tells how far that is.
- * @throws WeirError `Lost` when the worker is gone with what it alone keeps, `Cancelled` when waiting was interrupted
+ * Waits until a worker is drained, printing progress.
+ * @throws WeirError `Lost` if it is lost with the only replica of some data; `Cancelled`
  */
 async function drained(context: CliContext, client: WeirClient, name: string): Promise<Duties> {
   const interruption = context.interruption();
   const firstMs = performance.now();
-  let toldMs = firstMs;
+  let reportedMs = firstMs;
   let max = 0;
   for (;;) {
     const beginMs = performance.now();
@@ -146,40 +148,38 @@ async function drained(context: CliContext, client: WeirClient, name: string): P
     if (state === "lost" && duties.alone > 0) {
       throw new WeirError(
         "Lost",
-        `Cannot drain "${name}": it is lost, and ${aloneText(duties.alone)}; start it again`,
+        `Cannot drain "${name}": it is lost, and ${soleReplicaText(duties.alone)}; start it again`,
       );
     }
-    if (performance.now() - toldMs >= tellMs) {
-      toldMs = performance.now();
-      const moved = { bytes: max - duties.bytes, tookMs: toldMs - firstMs };
+    if (performance.now() - reportedMs >= progressIntervalMs) {
+      reportedMs = performance.now();
+      const moved = { bytes: max - duties.bytes, tookMs: reportedMs - firstMs };
       context.stderr.write(
-        `Worker ${id} still keeps ${dutiesText(duties)}${wayText(duties, moved)}\n`,
+        `Worker ${id} still holds ${dutiesText(duties)}${progressText(duties, moved)}\n`,
       );
     }
-    const restMs = Math.max(lookMs, 9 * (performance.now() - beginMs));
+    const restMs = Math.max(pollMs, 9 * (performance.now() - beginMs));
     await sleep(restMs, interruption).catch(() => {
-      const is = "others go on taking over what it keeps, see weir workers ls; --end ends that";
-      throw new WeirError("Cancelled", `Cannot wait for "${name}" any longer: ${is}`);
+      const hint = "the drain continues; see weir workers ls, or stop it with --cancel";
+      throw new WeirError("Cancelled", `Cannot wait for "${name}" any longer: ${hint}`);
     });
   }
 }
 
-async function shownOf(client: WeirClient, worker: WorkerInfo): Promise<Shown> {
+async function rowOf(client: WeirClient, worker: WorkerInfo): Promise<WorkerRow> {
   const state = stateOf(worker);
   const duties = state === "live" ? undefined : await client.replicas.dutiesOf(worker.id);
   return { ...worker, state, duties };
 }
 
-function workersText(workers: readonly Shown[]): string {
+function workersText(workers: readonly WorkerRow[]): string {
   const all = table(
-    ["WORKER", "HOST", "ADDRESS", "STATE", "KEEPS"],
+    ["WORKER", "HOST", "ADDRESS", "STATE", "UNPERSISTED"],
     workers.map(({ id, host, address, state, duties, dirtyBytes = 0, drainBytesPerSecond }) => [
       String(id),
       host,
       address,
-      drainBytesPerSecond === undefined
-        ? state
-        : `${state}, ${bytesText(drainBytesPerSecond)} a second`,
+      drainBytesPerSecond === undefined ? state : `${state}, ${bytesText(drainBytesPerSecond)}/s`,
       duties === undefined ? bytesText(dirtyBytes) : dutiesText(duties),
     ]),
   );
@@ -187,22 +187,22 @@ function workersText(workers: readonly Shown[]): string {
 }
 
 function dutiesText({ blockFiles, bytes, alone, more }: Duties): string {
-  if (blockFiles === 0) return "nothing that is needed: it may be stopped and forgotten";
-  const min = more ? "at least " : "";
-  const last = alone === 0 ? "" : `, ${countText(alone)} of them alone`;
-  return `${min}${countOf(blockFiles, "blockFile")} with ${bytesText(bytes)}${last}`;
+  if (blockFiles === 0) return "no needed data: it is safe to stop and forget";
+  const prefix = more ? "at least " : "";
+  const last = alone === 0 ? "" : `, ${countText(alone)} with no other replica`;
+  return `${prefix}${countOf(blockFiles, "block file")} with ${bytesText(bytes)}${last}`;
 }
 
-/** What others have taken over since somebody looks, and how long the rest takes at that pace. */
-function wayText(
+/** Formats the bytes moved since the wait began, and the estimated time remaining. */
+function progressText(
   { bytes, more }: Duties,
   moved: { readonly bytes: number; readonly tookMs: number },
 ): string {
   if (moved.bytes === 0) return "";
   const left = more ? "" : `, about ${durationText((moved.tookMs * bytes) / moved.bytes)} to go`;
-  return `; ${bytesText(moved.bytes)} taken over${left}`;
+  return `; ${bytesText(moved.bytes)} moved${left}`;
 }
 
-function aloneText(alone: number): string {
-  return `${countOf(alone, "blockFile")} of data that no store has ${alone === 1 ? "is" : "are"} at no other live worker`;
+function soleReplicaText(alone: number): string {
+  return `${countOf(alone, "block file")} of unpersisted data ${alone === 1 ? "is" : "are"} on no other live worker`;
 }

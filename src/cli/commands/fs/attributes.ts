@@ -1,4 +1,4 @@
-/** `weir fs getfattr`, `setfattr`, `getfacl`, `setfacl`: what an inode has beyond its mode. */
+/** `weir fs getfattr|setfattr|getfacl|setfacl`: extended attributes and ACLs. */
 import type { Command } from "commander";
 import { WeirError } from "../../../lib/errors.ts";
 import type { AccessLists } from "../../../client/metadata/acls.ts";
@@ -24,11 +24,11 @@ export function registerAttributes(command: FsCommand, context: CliContext): voi
 }
 
 function registerXattrs(command: FsCommand, context: CliContext): void {
-  command("getfattr <path>", "show the extended attributes of a file or directory", [
+  command("getfattr <path>", "Show the extended attributes of a file or directory", [
     "getfattr /data/a.txt",
     "getfattr --name user.comment /data/a.txt",
   ])
-    .option("-n, --name <name>", "this one alone")
+    .option("-n, --name <name>", "Show only this attribute")
     .action((path: string, options: CommonOptions & { name?: string }) =>
       withClient(context, options, (client, output) =>
         attempt({ verb: "read the attributes of", subjects: [path] }, async () => {
@@ -47,14 +47,14 @@ function registerXattrs(command: FsCommand, context: CliContext): void {
         }),
       ),
     );
-  command("setfattr <path>", "set or remove an extended attribute", [
+  command("setfattr <path>", "Set or remove an extended attribute", [
     'setfattr --name user.comment --value "first draft" /data/a.txt',
     "setfattr --name user.key --value 0x00ff /data/a.txt",
     "setfattr --remove user.comment /data/a.txt",
   ])
-    .option("-n, --name <name>", "to set, with its namespace")
-    .option("-v, --value <value>", "text, 0x and hex, or 0s and base64; empty by default")
-    .option("-x, --remove <name>", "to remove")
+    .option("-n, --name <name>", "Attribute to set, including its namespace")
+    .option("-v, --value <value>", "Text, hex after 0x, or base64 after 0s (default: empty)")
+    .option("-x, --remove <name>", "Attribute to remove")
     .action(
       (path: string, options: CommonOptions & { name?: string; value?: string; remove?: string }) =>
         withClient(context, options, (client, output) =>
@@ -63,7 +63,7 @@ function registerXattrs(command: FsCommand, context: CliContext): void {
             if ((name === undefined) === (remove === undefined)) {
               throw new WeirError(
                 "InvalidArgument",
-                `Cannot change the attributes of "${path}": wanted either --name or --remove`,
+                `Cannot change the attributes of "${path}": expected either --name or --remove`,
               );
             }
             const at = parsePath(path);
@@ -79,26 +79,26 @@ function bytesOf(name: string): string {
   return Buffer.from(name, "utf8").toString("latin1");
 }
 
-/** A value as getfattr(1) writes it: text where it is printable, else base64. */
+/** Formats a value like getfattr(1): as text if it is printable, otherwise as base64. */
 function shownValue(value: Uint8Array): string {
   const bytes = Buffer.from(value);
   const text = bytes.toString("utf8");
-  // What is no UTF-8 does not come back from its text.
+  // Invalid UTF-8 does not survive the round trip.
   const isText = Buffer.from(text, "utf8").equals(bytes) && !/\p{Cc}/u.test(text);
   return isText ? JSON.stringify(text) : `0s${bytes.toString("base64")}`;
 }
 
-/** @throws WeirError `InvalidArgument` for what is announced as hex or base64 and is none */
+/** @throws WeirError `InvalidArgument` for invalid hex after `0x` or base64 after `0s` */
 function valueOf(text: string): Uint8Array {
   if (/^0x/i.test(text)) {
     const bytes = Buffer.from(text.slice(2), "hex");
     if (bytes.length * 2 === text.length - 2) return bytes;
-    throw new WeirError("InvalidArgument", `Cannot use the value "${text}": it is no hex`);
+    throw new WeirError("InvalidArgument", `Cannot use the value "${text}": invalid hex`);
   }
   if (/^0s/i.test(text)) {
     const bytes = Buffer.from(text.slice(2), "base64");
     if (bytes.toString("base64") === text.slice(2)) return bytes;
-    throw new WeirError("InvalidArgument", `Cannot use the value "${text}": it is no base64`);
+    throw new WeirError("InvalidArgument", `Cannot use the value "${text}": invalid base64`);
   }
   return Buffer.from(text, "utf8");
 }
@@ -113,7 +113,7 @@ interface SetAclOptions {
 }
 
 function registerAcls(command: FsCommand, context: CliContext): void {
-  command("getfacl <path>", "show who may do what: the access control lists of a path", [
+  command("getfacl <path>", "Show the access control lists (ACLs) of a path", [
     "getfacl /data",
   ]).action((path: string, options: CommonOptions) =>
     withClient(context, options, (client, output) =>
@@ -133,18 +133,18 @@ function registerAcls(command: FsCommand, context: CliContext): void {
       }),
     ),
   );
-  command("setfacl <path>", "change who may do what: the access control lists of a path", [
+  command("setfacl <path>", "Change the access control lists (ACLs) of a path", [
     "setfacl --modify u:1001:rw,g:2000:r /data/a.txt",
     "setfacl --default --modify g:2000:rwx /data",
     "setfacl --remove u:1001 /data/a.txt",
     "setfacl --remove-all /data/a.txt",
   ])
-    .option("-m, --modify <entries>", "set these: user, group, mask or other:NUMBER:rwx, …")
-    .option("-x, --remove <entries>", "remove these: user or group:NUMBER, …")
-    .option("-b, --remove-all", "leave nothing but what the mode says")
-    .option("-k, --remove-default", "remove the default list of a directory")
-    .option("-d, --default", "all entries are for the default list, which new names inherit")
-    .option("-n, --no-mask", "leave the mask as it is")
+    .option("-m, --modify <entries>", "Add or change entries, such as u:1001:rw,g:2000:r")
+    .option("-x, --remove <entries>", "Remove entries, such as u:1001,g:2000")
+    .option("-b, --remove-all", "Remove all entries except owner, group and other")
+    .option("-k, --remove-default", "Remove the default ACL of a directory")
+    .option("-d, --default", "Apply the entries to the default ACL, which new files inherit")
+    .option("-n, --no-mask", "Do not recalculate the mask")
     .action((path: string, options: CommonOptions & SetAclOptions) =>
       withClient(context, options, (client, output) =>
         attempt({ verb: "change the access list of", subjects: [path] }, async () => {
@@ -160,12 +160,13 @@ async function changeAcls(client: WeirClient, path: string, options: SetAclOptio
   if (modify === undefined && remove === undefined && !removeAll && !removeDefault) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot change the access list of "${path}": wanted --modify, --remove, --remove-all or --remove-default`,
+      `Cannot change the access list of "${path}": expected --modify, --remove, --remove-all or --remove-default`,
     );
   }
   const isDefault = options.default === true;
-  const added = modify === undefined ? none : parseAclText(modify, { isDefault, isNaming: false });
-  const removed = remove === undefined ? none : parseAclText(remove, { isDefault, isNaming: true });
+  const added = modify === undefined ? none : parseAclText(modify, { isDefault, isRemoval: false });
+  const removed =
+    remove === undefined ? none : parseAclText(remove, { isDefault, isRemoval: true });
   const at = parsePath(path);
   const before = await client.getAcls(at);
   const takesDefaults = removeAll === true || removeDefault === true;
@@ -174,7 +175,7 @@ async function changeAcls(client: WeirClient, path: string, options: SetAclOptio
     removed: removed.access,
     keepsMask: !options.mask,
   });
-  // A default list begins with what the mode says.
+  // A new default ACL starts with the base entries of the access ACL.
   const base = takesDefaults ? undefined : before.defaults;
   const changesDefaults = added.defaults.length + removed.defaults.length > 0;
   const defaults = changesDefaults

@@ -1,4 +1,4 @@
-/** Copies within the namespace: the bytes pass through this client, a file at a time each, several side by side. */
+/** Copies files within the namespace, several at a time. The data passes through this client. */
 import type { WeirClient } from "../../../client/client.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
@@ -7,7 +7,7 @@ import { showPath } from "../../paths.ts";
 import { eachOf } from "./each-of.ts";
 import type { Transferred, WriteOptions } from "./transfer.ts";
 
-/** What a copy asks of a client. */
+/** The client methods needed for copying. */
 type Copier = Pick<
   WeirClient,
   "stat" | "walk" | "readFile" | "writeFile" | "mkdir" | "symlink" | "remove" | "setAttributes"
@@ -15,15 +15,15 @@ type Copier = Pick<
 
 export interface CopyOptions extends WriteOptions {
   readonly recursive: boolean;
-  /** Owners and times as well as modes. */
+  /** Also copies owners and timestamps. Modes are always copied. */
   readonly preserve: boolean;
 }
 
 /**
- * Copies a file to `to`, or with `recursive` a directory with all below it. Files that exist are replaced; devices, fifos and
- * sockets are passed over.
- * @throws WeirError `InvalidArgument` where source and target of a file are one, as by hard links: to replace it would empty both.
- * The others below a directory are copied all the same.
+ * Copies a file or, with `recursive`, a directory tree. Replaces existing files, and skips devices,
+ * FIFOs and sockets.
+ * @throws WeirError `InvalidArgument` if a source and its target are the same inode, because
+ *   copying would truncate it. The other files are still copied.
  */
 export async function copyTree(
   client: Copier,
@@ -31,13 +31,13 @@ export async function copyTree(
   to: string,
   options: CopyOptions,
 ): Promise<Transferred> {
-  // As cp(1): a tree is copied with its links, also one that is named.
+  // Like cp(1), a recursive copy does not follow symlinks, even if the source is one.
   const follow = !options.recursive;
   const source = await client.stat(from, { follow });
   if (source.kind === "directory" && !options.recursive) {
     throw new WeirError(
       "IsDirectory",
-      `Cannot copy "${showPath(from)}": it is a directory, wanted --recursive`,
+      `Cannot copy "${showPath(from)}": it is a directory; use --recursive`,
     );
   }
   if (to === from || to.startsWith(from === "/" ? "/" : `${from}/`)) {
@@ -57,7 +57,7 @@ export async function copyTree(
       await attempt({ verb: "copy", subjects: [showPath(path)] }, async () => {
         if (status.kind === "symlink") await copyLink(client, at, status);
         if (status.kind !== "file") return;
-        if (await isAt(client, at, status)) {
+        if (await isSameFile(client, at, status)) {
           same.push({ path, at });
           return;
         }
@@ -66,7 +66,7 @@ export async function copyTree(
       });
     },
     async ({ path, status }) => {
-      // In order: a directory is there before what is in it.
+      // Runs sequentially, so that a directory is created before its entries.
       if (status.kind !== "directory") return;
       const at = to + path.slice(above);
       await client.mkdir(at, { mode: 0o700 | status.mode }).catch((error: unknown) => {
@@ -75,19 +75,20 @@ export async function copyTree(
       directories.push({ status, at });
     },
   );
-  // What is made in a directory changes its time, and its mode may forbid it: both come last.
-  for (const { status, at } of directories.reverse()) await setLike(client, at, status, options);
+  // Set directory attributes last: creating entries changes the mtime and needs write access.
+  for (const { status, at } of directories.reverse())
+    await copyAttributes(client, at, status, options);
   const [first, ...others] = same;
   if (first === undefined) return total;
-  const more = others.length === 0 ? "" : `, and so are ${others.length} more with theirs`;
+  const more = others.length === 0 ? "" : `, as are ${others.length} more pairs`;
   throw new WeirError(
     "InvalidArgument",
     `Cannot copy "${showPath(first.path)}": it and "${showPath(first.at)}" are the same file${more}`,
   );
 }
 
-/** Whether the path leads to the very file. */
-async function isAt(client: Copier, path: string, { inode }: FileStatus): Promise<boolean> {
+/** Returns whether `path` resolves to the given inode. */
+async function isSameFile(client: Copier, path: string, { inode }: FileStatus): Promise<boolean> {
   try {
     return (await client.stat(path, { follow: true })).inode === inode;
   } catch (error) {
@@ -105,13 +106,13 @@ async function copyFile(
 ): Promise<number> {
   const { writeType, writeReplicas } = options;
   const { mode } = status;
-  const made = await client.writeFile(to, client.readFile(from), {
+  const created = await client.writeFile(to, client.readFile(from), {
     writeType,
     writeReplicas,
     mode,
   });
-  await setLike(client, to, status, options);
-  return made.size;
+  await copyAttributes(client, to, status, options);
+  return created.size;
 }
 
 async function copyLink(client: Copier, at: string, { target }: FileStatus): Promise<void> {
@@ -122,7 +123,7 @@ async function copyLink(client: Copier, at: string, { target }: FileStatus): Pro
   });
 }
 
-async function setLike(
+async function copyAttributes(
   client: Copier,
   path: string,
   { mode, uid, gid, atime, mtime }: FileStatus,

@@ -1,10 +1,10 @@
-/** Work on many things, several at a time. */
+/** Processes a stream of items with bounded concurrency. */
 
-const sideBySide = 8;
+const concurrency = 8;
 
 /**
- * Calls `work` for each item, several at a time, after `inOrder` was awaited for it; the first error ends it, when what
- * is in flight has ended.
+ * Awaits `inOrder` for each item sequentially, then runs `work` on it concurrently. When `work`
+ * fails, waits for the calls in flight and throws the first error.
  */
 export async function eachOf<T>(
   items: AsyncIterable<T>,
@@ -21,7 +21,7 @@ export async function eachOf<T>(
       })
       .finally(() => running.delete(one));
     running.add(one);
-    if (running.size >= sideBySide) await Promise.race(running);
+    if (running.size >= concurrency) await Promise.race(running);
     if (failure !== undefined) break;
   }
   await Promise.all(running);

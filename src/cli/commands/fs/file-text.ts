@@ -1,4 +1,4 @@
-/** Files as the CLI shows them: a line of `ls`, the sheet of `stat`, the table of `locations`. */
+/** Formats the output of `weir fs ls`, `stat` and `locations`. */
 import type { DirectoryEntry } from "../../../client/file-system.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import type { FileLocations } from "../../../client/admin/replicas.ts";
@@ -7,7 +7,7 @@ import type { FileReplicas, FileStatus, Timestamp } from "../../../rpc/protocol/
 import { bytesText, type Output, sheet, table } from "../../output.ts";
 import { joinPath, lastPart, showPath } from "../../paths.ts";
 
-/** A status as JSON: names as text, times as ISO 8601. */
+/** Converts a file status for JSON output: names as UTF-8, times as ISO 8601. */
 export function statusValue(status: FileStatus): Record<string, unknown> {
   return {
     ...status,
@@ -19,10 +19,10 @@ export function statusValue(status: FileStatus): Record<string, unknown> {
   };
 }
 
-/** What is known of a file beside its status. */
+/** Details that `stat` shows in addition to the file's status. */
 export interface StateOfFile {
   readonly replicas?: FileReplicas | undefined;
-  /** Why its store does not take it. */
+  /** The reason why the UFS rejected the file. */
   readonly refusal?: string | undefined;
 }
 
@@ -52,27 +52,30 @@ export function statusSheet(
     ["accessed", isoTime(status.atime)],
     ["version", status.version],
     ["persistence", status.kind === "file" ? status.persistence : undefined],
-    ["refused by the store", refusal],
+    ["rejected by the UFS", refusal],
     ["replicas", replicas && replicasText(replicas)],
     ["write type", status.writeType],
-    ["made by", status.lineageId === undefined ? undefined : `lineage ${String(status.lineageId)}`],
+    [
+      "created by",
+      status.lineageId === undefined ? undefined : `lineage ${String(status.lineageId)}`,
+    ],
     ["mount", `${String(status.mountId)}${status.mountPoint ? " (its root)" : ""}`],
   ]);
 }
 
-/** How many workers have a file, and how many are to: `1, wanted at least 2`. */
+/** Formats the current and the required replica count: `1, expected at least 2`. */
 export function replicasText({ present, min, max }: FileReplicas): string {
-  if (min === max) return `${String(present)}, wanted ${String(min)}`;
+  if (min === max) return `${String(present)}, expected ${String(min)}`;
   const bounds = [
     ...(min === 0 ? [] : [`at least ${String(min)}`]),
     ...(max === undefined ? [] : [`at most ${String(max)}`]),
   ];
   return bounds.length === 0
     ? String(present)
-    : `${String(present)}, wanted ${bounds.join(" and ")}`;
+    : `${String(present)}, expected ${bounds.join(" and ")}`;
 }
 
-/** The major and the minor number of a device. */
+/** Formats a device number as `major:minor`. */
 function deviceText(rdev: number): string {
   return `${String(Math.floor(rdev / 2 ** 32))}:${String(rdev % 2 ** 32)}`;
 }
@@ -82,7 +85,7 @@ export interface ListFlags {
   readonly long?: boolean;
 }
 
-/** Lists a directory, or shows one file, as it comes: nothing waits for a large directory to end. */
+/** Prints one file, or streams a directory's entries as they arrive. */
 export async function listTo(
   output: Output,
   client: WeirClient,
@@ -90,7 +93,7 @@ export async function listTo(
   flags: ListFlags,
 ): Promise<void> {
   const entries = entriesOf(client, path, flags);
-  // The first page is asked for before anything is written: a path that does not exist leaves no half of an array.
+  // Fetch the first entry before printing, so that an error leaves no partial JSON array.
   let next = await entries.next();
   if (output.json) output.write("[");
   for (let first = true; next.done !== true; first = false) {
@@ -105,7 +108,7 @@ export async function listTo(
   if (output.json) output.write("]\n");
 }
 
-/** False also for a link that leads nowhere. */
+/** Returns whether `path` is a symlink to a directory; false for a dangling link. */
 async function leadsToDirectory(
   client: WeirClient,
   path: string,
@@ -163,7 +166,7 @@ const kindLetters = {
   blockDevice: "b",
 } as const;
 
-/** `drwxr-xr-x`, as in ls(1). */
+/** Formats a mode like ls(1): `drwxr-xr-x`. */
 export function modeText({ kind, mode }: Pick<FileStatus, "kind" | "mode">): string {
   const bits = [6, 3, 0].map((shift, place) => {
     const three = (mode >> shift) & 7;
@@ -178,7 +181,7 @@ export function modeText({ kind, mode }: Pick<FileStatus, "kind" | "mode">): str
 
 function isoTime({ sec, nsec }: Timestamp): string {
   const milliseconds = sec * 1000 + Math.floor(nsec / 1_000_000);
-  // Dates beyond what Date can show are valid times of files.
+  // A valid file timestamp can exceed the range of Date.
   if (Math.abs(milliseconds) > 8.64e15) return `${String(sec)} s since 1970`;
   return new Date(milliseconds).toISOString();
 }
@@ -190,7 +193,7 @@ interface LocationsValue {
   readonly ufs: { readonly mount: number; readonly path: string } | undefined;
 }
 
-/** For each worker that has some of the file: how many of its bytes. */
+/** Totals the bytes of the file that each worker holds. */
 export function locationsOf({ status, segments, ufs, workers }: FileLocations): LocationsValue {
   const bytesAt = new Map<number, number>();
   for (const { length, locations } of segments) {
@@ -224,9 +227,9 @@ export function locationsText(value: LocationsValue): string {
     state,
     `${bytesText(bytes)} of ${bytesText(value.size)}`,
   ]);
-  const store =
+  const ufsLine =
     value.ufs === undefined
-      ? `in the under storage: not yet (${value.persistence})`
-      : `in the under storage: mount ${String(value.ufs.mount)}, ${value.ufs.path}`;
-  return `${table(["WORKER", "ADDRESS", "STATE", "BYTES"], rows)}${store}\n`;
+      ? `in the UFS: not yet (${value.persistence})`
+      : `in the UFS: mount ${String(value.ufs.mount)}, ${value.ufs.path}`;
+  return `${table(["WORKER", "ADDRESS", "STATE", "BYTES"], rows)}${ufsLine}\n`;
 }

@@ -1,4 +1,4 @@
-/** `weir fs head|tail|test|touch|cp|fetch`: single files, and copies within the namespace. */
+/** `weir fs head|tail|test|touch|cp`: equivalents of the POSIX tools. */
 import { type Command, Option } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
@@ -18,12 +18,12 @@ type FsCommand = (name: string, description: string, examples: readonly string[]
 const shownBytes = 1024;
 
 export function registerFiles(command: FsCommand, context: CliContext): void {
-  registerEnds(command, context);
+  registerHeadAndTail(command, context);
   registerTest(command, context);
-  command("touch <path...>", "make empty files, or set the times of what is there to now", [
+  command("touch <path...>", "Create empty files, or update the timestamps of existing ones", [
     "touch /data/done",
   ])
-    .option("--no-create", "what is not there stays so")
+    .option("--no-create", "Do not create missing files")
     .action((paths: string[], options: CommonOptions & { create: boolean }) =>
       withClient(context, options, async (client, output) => {
         const touching = (path: string) => ({ verb: "touch", subjects: [path] });
@@ -33,16 +33,16 @@ export function registerFiles(command: FsCommand, context: CliContext): void {
         answer(output, { touched: paths }, () => "");
       }),
     );
-  command("cp <from> <to...>", "copy files, or whole trees, within the namespace", [
+  command("cp <from> <to...>", "Copy files, or whole trees, within the namespace", [
     "cp /data/a.txt /data/b.txt",
     "cp /data/a.txt /data/b.txt /directory",
     "cp --recursive --preserve /data /copy",
   ])
     .usage("[options] <from...> <to>")
-    .option("-r, --recursive", "a directory with everything below it")
-    .option("-p, --preserve", "owners and times too")
+    .option("-r, --recursive", "Copy directories recursively")
+    .option("-p, --preserve", "Also preserve owners and timestamps")
     .addOption(
-      new Option("-w, --write-type <type>", "how the copies become durable").choices([
+      new Option("-w, --write-type <type>", "How the new files are persisted").choices([
         "MUST_CACHE",
         "ASYNC_THROUGH",
         "CACHE_THROUGH",
@@ -57,7 +57,7 @@ export function registerFiles(command: FsCommand, context: CliContext): void {
       ) =>
         withClient(context, options, async (client, output) => {
           const places = await placesOf(client, [first, ...others], false);
-          const how = {
+          const copyOptions = {
             ...options,
             recursive: options.recursive === true,
             preserve: options.preserve === true,
@@ -66,10 +66,10 @@ export function registerFiles(command: FsCommand, context: CliContext): void {
             ...{ verb: "copy", subjects: [from, to], preposition: "to" },
           });
           const copied = await eachInTurn(context, places, copying, ({ from, to }) =>
-            copyTree(client, parsePath(from), parsePath(to), how),
+            copyTree(client, parsePath(from), parsePath(to), copyOptions),
           );
-          const sum = (of: "files" | "bytes") =>
-            copied.reduce((total, each) => total + each[of], 0);
+          const sum = (field: "files" | "bytes") =>
+            copied.reduce((total, each) => total + each[field], 0);
           answer(
             output,
             { files: sum("files"), bytes: sum("bytes") },
@@ -79,13 +79,13 @@ export function registerFiles(command: FsCommand, context: CliContext): void {
     );
 }
 
-function registerEnds(command: FsCommand, context: CliContext): void {
+function registerHeadAndTail(command: FsCommand, context: CliContext): void {
   const ends = (name: "head" | "tail", which: string) =>
-    command(`${name} <path>`, `write the ${which} bytes of a file to standard output`, [
+    command(`${name} <path>`, `Print the ${which} bytes of a file`, [
       `${name} /logs/today.log`,
       `${name} --bytes 4KiB /logs/today.log`,
     ])
-      .option("-n, --bytes <size>", "how many", parseSize, shownBytes)
+      .option("-n, --bytes <size>", "Number of bytes to print", parseSize, shownBytes)
       .action((path: string, options: CommonOptions & { bytes: number }) =>
         withClient(context, options, (client, output) =>
           attempt({ verb: "read", subjects: [path] }, async () => {
@@ -126,19 +126,19 @@ const tests: Readonly<Record<string, (status: FileStatus) => boolean>> = {
 };
 
 function registerTest(command: FsCommand, context: CliContext): void {
-  command("test <path>", "exit with 0 if it is so, with 1 if not", [
+  command("test <path>", "Check a path; exit with 0 if all conditions hold, otherwise 1", [
     "test --directory /data",
     "test --exists --not-empty /data/done && echo yes",
   ])
-    .option("-e, --exists", "there is such a path (what is asked when nothing else is)")
-    .option("-d, --directory", "it is a directory")
-    .option("-f, --file", "it is a file")
-    .option("-l, --link", "it is a symbolic link")
-    .option("-s, --not-empty", "it has bytes, or names")
-    .option("-z, --empty", "it has none")
+    .option("-e, --exists", "The path exists (default)")
+    .option("-d, --directory", "The path is a directory")
+    .option("-f, --file", "The path is a regular file")
+    .option("-l, --link", "The path is a symbolic link")
+    .option("-s, --not-empty", "The file or directory is not empty")
+    .option("-z, --empty", "The file or directory is empty")
     .action((path: string, options: CommonOptions & Record<string, unknown>) =>
       withClient(context, options, (client, output) =>
-        attempt({ verb: "look at", subjects: [path] }, async () => {
+        attempt({ verb: "stat", subjects: [path] }, async () => {
           const status = await statusIfAny(client, parsePath(path), {
             follow: options.link !== true,
           });
@@ -164,7 +164,7 @@ async function statusIfAny(
   }
 }
 
-/** Exported for its test: as touch(1), which who may write a file may do, though it is another one's. */
+/** Works like touch(1): write permission is enough, even on another user's file. */
 export async function touch(
   client: Pick<WeirClient, "stat" | "writeFile" | "setAttributes">,
   path: string,

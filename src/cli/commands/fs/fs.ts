@@ -1,4 +1,4 @@
-/** `weir fs`: the namespace from the command line. Transfers of whole trees are in transfer.ts. */
+/** `weir fs`: registers the file system commands. Uploads and downloads are in transfer.ts. */
 import { createHash } from "node:crypto";
 import { pipeline } from "node:stream/promises";
 import { type Command, Option } from "commander";
@@ -18,7 +18,7 @@ import { parsePath } from "../../paths.ts";
 import { parseReplicas } from "../../units.ts";
 import { registerAttributes } from "./attributes.ts";
 import { registerDataJobs } from "../policy/data-jobs.ts";
-import { registerWriteback } from "../mounts/writeback.ts";
+import { registerConflicts } from "../mounts/writeback.ts";
 import { registerFiles } from "./files.ts";
 import { registerUsage } from "./usage.ts";
 import {
@@ -51,13 +51,13 @@ export function registerFs(program: Command, context: CliContext): void {
   const fs = program
     .command("fs")
     .helpCommand(false)
-    .description("files, directories and mounts of the namespace");
+    .description("Manage files, directories and under file system (UFS) mounts");
   fs.addHelpText(
     "after",
     "\nExamples:\n  $ weir fs ls /\n  $ weir fs put report.csv /reports/today.csv",
   );
   const below = commandsBelow(fs, "weir fs");
-  const command: FsCommand = (...of) => withActingAs(below(...of));
+  const command: FsCommand = (...args) => withActingAs(below(...args));
   fs.commandsGroup("Files and directories:");
   registerReading(command, context);
   registerWriting(command, context);
@@ -67,52 +67,51 @@ export function registerFs(program: Command, context: CliContext): void {
   fs.commandsGroup("Owners, permissions and attributes:");
   registerOwners(command, context);
   registerAttributes(command, context);
-  fs.commandsGroup("Stores:");
+  fs.commandsGroup("Under file systems (UFS):");
   registerMounts(command, context);
   registerSync(command, context);
-  registerWriteback(command, context);
-  fs.commandsGroup("Copies in the tiers:");
+  registerConflicts(command, context);
+  fs.commandsGroup("Caching and persistence:");
   registerDataJobs(command, context);
   registerPlacement(command, context);
-  fs.commandsGroup("Usage:");
+  fs.commandsGroup("Space usage:");
   registerUsage(command, context);
 }
 
 function registerReading(command: FsCommand, context: CliContext): void {
-  command("ls [path]", "list a directory, in byte order of the names", [
+  command("ls [path]", "List a directory, sorted by name in byte order", [
     "ls /",
     "ls --recursive /data",
     "ls --json /data",
   ])
-    .option("-r, --recursive", "with everything below")
-    .option("-l, --long", 'fetch mode, owner and time where a bucket listing leaves them as "?"')
+    .option("-r, --recursive", "List subdirectories recursively")
+    .option("-l, --long", 'Fetch mode, owner and time where a bucket listing leaves them as "?"')
     .action((path: string | undefined, options: CommonOptions & ListFlags) =>
       withPaths(context, options, { verb: "list", subjects: [path ?? "/"] }, (client, output) =>
         listTo(output, client, parsePath(path ?? "/"), options),
       ),
     );
-  command("cat <path...>", "write the bytes of files to standard output", [
-    "cat /data/a.txt | head",
-  ]).action((paths: string[], options: CommonOptions) =>
-    withClient(context, options, async (client, output) => {
-      const reading = (path: string) => ({ verb: "read", subjects: [path] });
-      await eachInTurn(context, paths, reading, async (path) => {
-        const chunks = client.readFile(parsePath(path));
-        if (!output.json) return copyOut(chunks, context);
-        const kept: Uint8Array[] = [];
-        for await (const chunk of chunks) kept.push(chunk);
-        const content = Buffer.concat(kept);
-        const base64 = content.toString("base64");
-        answer(output, { path, size: content.length, base64 }, () => "");
-      });
-    }),
+  command("cat <path...>", "Print the contents of files", ["cat /data/a.txt | head"]).action(
+    (paths: string[], options: CommonOptions) =>
+      withClient(context, options, async (client, output) => {
+        const reading = (path: string) => ({ verb: "read", subjects: [path] });
+        await eachInTurn(context, paths, reading, async (path) => {
+          const chunks = client.readFile(parsePath(path));
+          if (!output.json) return copyOut(chunks, context);
+          const buffers: Uint8Array[] = [];
+          for await (const chunk of chunks) buffers.push(chunk);
+          const content = Buffer.concat(buffers);
+          const base64 = content.toString("base64");
+          answer(output, { path, size: content.length, base64 }, () => "");
+        });
+      }),
   );
   command(
     "get <path> <local>",
-    "copy a file, or a whole tree, to the local disk (- is standard output)",
+    "Copy a file, or a whole tree, to the local disk (- is standard output)",
     ["get /data/a.txt a.txt", "get --recursive /data ./data"],
   )
-    .option("-r, --recursive", "a directory with everything below")
+    .option("-r, --recursive", "Copy directories recursively")
     .action((path: string, local: string, options: CommonOptions & { recursive?: true }) =>
       withPaths(
         context,
@@ -128,7 +127,7 @@ function registerReading(command: FsCommand, context: CliContext): void {
           if (status.kind === "directory" && options.recursive !== true) {
             throw new WeirError(
               "IsDirectory",
-              `Cannot get "${path}" as "${local}": it is a directory, wanted --recursive`,
+              `Cannot get "${path}" as "${local}": it is a directory; use --recursive`,
             );
           }
           const done =
@@ -139,20 +138,19 @@ function registerReading(command: FsCommand, context: CliContext): void {
         },
       ),
     );
-  command("stat <path>", "show what is known of one file or directory", [
-    "stat /data/a.txt",
-  ]).action((path: string, options: CommonOptions) =>
-    withPaths(context, options, { verb: "show", subjects: [path] }, async (client, output) => {
-      const at = parsePath(path);
-      const status = await client.stat(at);
-      const { replicas, refusal }: StateOfFile =
-        status.kind === "file" ? await client.policies.get(at) : {};
-      answer(output, { path, ...statusValue(status), replicas, refusal }, () =>
-        statusSheet(path, status, { replicas, refusal }),
-      );
-    }),
+  command("stat <path>", "Show the metadata of a file or directory", ["stat /data/a.txt"]).action(
+    (path: string, options: CommonOptions) =>
+      withPaths(context, options, { verb: "show", subjects: [path] }, async (client, output) => {
+        const at = parsePath(path);
+        const status = await client.stat(at);
+        const { replicas, refusal }: StateOfFile =
+          status.kind === "file" ? await client.policies.get(at) : {};
+        answer(output, { path, ...statusValue(status), replicas, refusal }, () =>
+          statusSheet(path, status, { replicas, refusal }),
+        );
+      }),
   );
-  command("checksum <path>", "sha256 of a file's bytes, read through Weir", [
+  command("checksum <path>", "Read a file through Weir and print its SHA-256", [
     "checksum /data/a.txt",
   ]).action((path: string, options: CommonOptions) =>
     withPaths(context, options, { verb: "read", subjects: [path] }, async (client, output) => {
@@ -173,18 +171,18 @@ function registerWriting(command: FsCommand, context: CliContext): void {
       .addOption(
         new Option(
           "-w, --write-type <type>",
-          "how the file becomes durable (default: what weir path says, else client.writeType)",
+          "How the file is persisted (default: the path's policy, then client.writeType)",
         ).choices(writeTypes),
       )
       .option(
         "-k, --write-replicas <count>",
-        "copies until it is persisted (default: client.writeReplicas)",
+        "Replicas to hold until the file is persisted (default: client.writeReplicas)",
         parseReplicas,
       );
   writing(
     command(
       "put <local> <path>",
-      "copy a local file, or a whole tree, into the namespace (- is standard input)",
+      "Copy a local file, or a whole tree, into the namespace (- is standard input)",
       [
         "put report.csv /reports/today.csv",
         "put --recursive ./data /data",
@@ -192,7 +190,7 @@ function registerWriting(command: FsCommand, context: CliContext): void {
       ],
     ),
   )
-    .option("-r, --recursive", "a directory with everything below")
+    .option("-r, --recursive", "Copy directories recursively")
     .action(
       (local: string, path: string, options: CommonOptions & WriteOptions & { recursive?: true }) =>
         withPaths(
@@ -212,7 +210,7 @@ function registerWriting(command: FsCommand, context: CliContext): void {
 }
 
 function registerPlacement(command: FsCommand, context: CliContext): void {
-  command("locations <path>", "which workers have a file's bytes, and where it lies in its store", [
+  command("locations <path>", "Show the workers that hold a file, and its path in the UFS", [
     "locations /data/a.txt",
   ]).action((path: string, options: CommonOptions) =>
     withPaths(context, options, { verb: "locate", subjects: [path] }, async (client, output) => {
@@ -221,7 +219,7 @@ function registerPlacement(command: FsCommand, context: CliContext): void {
       if (status.kind !== "file") {
         throw new WeirError(
           "InvalidArgument",
-          `Cannot locate "${path}": it is a ${status.kind}, wanted a file`,
+          `Cannot locate "${path}": it is a ${status.kind}, expected a file`,
         );
       }
       answer(output, { path, ...locationsOf(await client.replicas.locations(at)) }, locationsText);

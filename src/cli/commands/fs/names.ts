@@ -1,4 +1,4 @@
-/** `weir fs mkdir|mv|rm`: names that come, move and go, with the words of their POSIX namesakes, and where several names go. */
+/** `weir fs mkdir|mv|rm`, with the options of the POSIX tools. */
 import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
@@ -14,12 +14,12 @@ import { statusValue } from "./file-text.ts";
 type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
 
 export function registerNames(command: FsCommand, context: CliContext): void {
-  command("mkdir <path...>", "make directories", [
+  command("mkdir <path...>", "Create directories", [
     "mkdir /reports /logs",
     "mkdir --parents --mode 750 /reports/2026/05",
   ])
-    .option("-p, --parents", "also those above; existing ones are fine, and stay as they are")
-    .option("-m, --mode <mode>", "permissions, as of chmod(1) (default: 755)")
+    .option("-p, --parents", "Create missing parents, and ignore directories that exist")
+    .option("-m, --mode <mode>", "Permissions, as in chmod(1) (default: 755)")
     .action((paths: string[], options: CommonOptions & { parents?: true; mode?: string }) =>
       withClient(context, options, async (client, output) => {
         const change = options.mode === undefined ? undefined : parseModeChange(options.mode);
@@ -31,15 +31,15 @@ export function registerNames(command: FsCommand, context: CliContext): void {
         showMade(output, made);
       }),
     );
-  command("mv <from> <to...>", "rename a file or directory, or move what is named into one", [
+  command("mv <from> <to...>", "Rename a path, or move paths into a directory", [
     "mv /a /b",
     "mv /a /b /directory",
     "mv --exchange /current /next",
   ])
     .usage("[options] <from...> <to>")
-    .option("-n, --no-clobber", "refuse to replace")
-    .option("-T, --no-target-directory", "take the place of a directory, and do not go into it")
-    .option("--exchange", "have the two change places; both must be there")
+    .option("-n, --no-clobber", "Do not replace an existing target")
+    .option("-T, --no-target-directory", "Replace a target directory instead of moving into it")
+    .option("--exchange", "Swap two existing paths")
     .action(
       (
         first: string,
@@ -56,12 +56,12 @@ export function registerNames(command: FsCommand, context: CliContext): void {
           answer(output, moves.length === 1 ? moves[0]! : { moved: moves }, () => "");
         }),
     );
-  command("rm <path...>", "remove files, links and empty directories", [
+  command("rm <path...>", "Remove files, links and empty directories", [
     "rm /a",
     "rm --recursive /old",
   ])
-    .option("-r, --recursive", "directories with everything below")
-    .option("-f, --force", "what is not there is fine")
+    .option("-r, --recursive", "Remove directories and their contents")
+    .option("-f, --force", "Ignore missing paths")
     .action((paths: string[], options: CommonOptions & { recursive?: true; force?: true }) =>
       withClient(context, options, async (client, output) => {
         await eachInTurn(context, paths, removeOf, (path) => remove(client, path, options));
@@ -70,7 +70,7 @@ export function registerNames(command: FsCommand, context: CliContext): void {
     );
 }
 
-/** One as an object, several as a list of such. */
+/** Prints created paths with --json: one as an object, several as a list. */
 export function showMade(
   output: Output,
   made: readonly { readonly path: string; readonly status: FileStatus }[],
@@ -79,21 +79,21 @@ export function showMade(
   answer(output, values.length === 1 ? values[0]! : { made: values }, () => "");
 }
 
-export const makeOf = (path: string) => ({ verb: "make", subjects: [path] });
+export const makeOf = (path: string) => ({ verb: "create", subjects: [path] });
 const removeOf = (path: string) => ({ verb: "remove", subjects: [path] });
 const renameOf = ({ from, to }: Move) => ({
   ...{ verb: "rename", subjects: [from, to], preposition: "to" },
 });
 
-/** As typed. */
+/** A source and its target, as the user typed them. */
 export interface Move {
   readonly from: string;
   readonly to: string;
 }
 
 /**
- * Where each of `paths` but the last goes: there, or where that is a directory, into it under its own name.
- * @throws WeirError `NotDirectory` for several that are to go where no directory is
+ * Pairs each source with its target: the last path, or a name inside it if it is a directory.
+ * @throws WeirError `NotDirectory` if there are several sources and no target directory
  */
 export async function placesOf(
   client: WeirClient,
@@ -106,7 +106,7 @@ export async function placesOf(
   if (sources.length > 1 && !isInto) {
     throw new WeirError(
       "NotDirectory",
-      `Cannot put ${String(sources.length)} names at "${to}": wanted a directory that is there`,
+      `Cannot put ${String(sources.length)} paths at "${to}": expected an existing directory`,
     );
   }
   return sources.map((from) => {
@@ -116,9 +116,9 @@ export async function placesOf(
 }
 
 async function isDirectory(client: WeirClient, path: string): Promise<boolean> {
-  const looking = { verb: "look at", subjects: [path] };
+  const operation = { verb: "stat", subjects: [path] };
   try {
-    return await attempt(looking, async () => {
+    return await attempt(operation, async () => {
       const { kind } = await client.stat(parsePath(path), { follow: true });
       return kind === "directory";
     });
@@ -139,7 +139,7 @@ async function remove(
   } catch (error) {
     if (options.force === true && hasCode(error, "NotFound", "NotDirectory")) return;
     if (recursive || !hasCode(error, "NotEmpty")) throw error;
-    const said = `Cannot remove "${path}": it is not empty, wanted --recursive`;
-    throw new WeirError("NotEmpty", said, { cause: error });
+    const message = `Cannot remove "${path}": it is not empty; use --recursive`;
+    throw new WeirError("NotEmpty", message, { cause: error });
   }
 }

@@ -1,4 +1,4 @@
-/** `weir fs ln`, `mkfifo`, `mknod`: names and inodes that are no plain files. */
+/** `weir fs ln|mkfifo|mknod`: create links and special files. */
 import { randomUUID } from "node:crypto";
 import { type Command, InvalidArgumentError } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
@@ -20,14 +20,14 @@ const kindOfType: Readonly<Record<string, FileKind>> = {
 };
 
 export function registerNodes(command: FsCommand, context: CliContext): void {
-  command("ln <target> <path...>", "give files one more name, or make symbolic links", [
+  command("ln <target> <path...>", "Create hard links or symbolic links", [
     "ln /data/a.txt /data/same.txt",
     "ln /data/a.txt /data/b.txt /directory",
     "ln --symbolic ../a.txt /data/links/a.txt",
   ])
     .usage("[options] <target...> <path>")
-    .option("-s, --symbolic", "a link to any text, whether there is such a path or not")
-    .option("-f, --force", "replace what has the name, but for a directory")
+    .option("-s, --symbolic", "Create symbolic links; the target need not exist")
+    .option("-f, --force", "Replace an existing path, unless it is a directory")
     .action(
       (
         first: string,
@@ -45,11 +45,11 @@ export function registerNodes(command: FsCommand, context: CliContext): void {
           showMade(output, made);
         }),
     );
-  command("mkfifo <path...>", "make named pipes", [
+  command("mkfifo <path...>", "Create named pipes", [
     "mkfifo /run/pipe",
     "mkfifo --mode 600 /run/one /run/two",
   ])
-    .option("-m, --mode <mode>", "permissions in octal", parseMode, 0o644)
+    .option("-m, --mode <mode>", "Permissions in octal", parseMode, 0o644)
     .action((paths: string[], options: CommonOptions & { mode: number }) =>
       withClient(context, options, async (client, output) => {
         const { mode } = options;
@@ -61,10 +61,10 @@ export function registerNodes(command: FsCommand, context: CliContext): void {
     );
   command(
     "mknod <path> <type> [major] [minor]",
-    "make a device (c, b), a named pipe (p) or a socket (s)",
+    "Create a device (c, b), a named pipe (p) or a socket (s)",
     ["mknod /dev/null c 1 3", "mknod --mode 660 /dev/loop3 b 7 3", "mknod /run/socket s"],
   )
-    .option("-m, --mode <mode>", "permissions in octal", parseMode, 0o644)
+    .option("-m, --mode <mode>", "Permissions in octal", parseMode, 0o644)
     .action(
       (
         path: string,
@@ -76,7 +76,7 @@ export function registerNodes(command: FsCommand, context: CliContext): void {
         withClient(context, options, (client, output) =>
           attempt(makeOf(path), async () => {
             const kind =
-              kindOfType[type] ?? wrong(path, `"${type}" is no type, wanted c, b, p or s`);
+              kindOfType[type] ?? reject(path, `unknown type "${type}", expected c, b, p or s`);
             const rdev = deviceOf(path, kind, [major, minor]);
             const { mode } = options;
             const status = await client.makeNode(parsePath(path), { kind, mode, rdev });
@@ -86,7 +86,7 @@ export function registerNodes(command: FsCommand, context: CliContext): void {
     );
 }
 
-/** With `force` the new name is made beside the other one and takes its place, so that there is always one. */
+/** Creates a link. `force` replaces an existing path atomically, through a temporary name. */
 async function link(
   client: WeirClient,
   { from, to }: Move,
@@ -103,16 +103,16 @@ async function link(
     if (options.force !== true || !hasCode(error, "AlreadyExists")) throw error;
     const { kind, inode } = await client.stat(at);
     if (kind === "directory") throw error;
-    const beside = `${at.slice(0, at.lastIndexOf("/") + 1)}.weir-ln-${randomUUID()}`;
-    const made = await make(beside);
-    // rename(2) of two names of one file does nothing: there is nothing to do.
-    if (made.inode === inode) await client.remove(beside);
-    else await client.rename(beside, at);
+    const temporary = `${at.slice(0, at.lastIndexOf("/") + 1)}.weir-ln-${randomUUID()}`;
+    const made = await make(temporary);
+    // rename(2) between two links to one inode is a no-op and would leave the temporary name.
+    if (made.inode === inode) await client.remove(temporary);
+    else await client.rename(temporary, at);
     return client.stat(at);
   }
 }
 
-/** Of a device major · 2^32 + minor; anything else has no numbers. */
+/** Returns major · 2^32 + minor for a device, and undefined for other kinds. */
 function deviceOf(
   path: string,
   kind: FileKind,
@@ -120,28 +120,28 @@ function deviceOf(
 ): number | undefined {
   if (kind !== "charDevice" && kind !== "blockDevice") {
     if (numbers.every((each) => each === undefined)) return undefined;
-    return wrong(path, `a ${kind} has no device numbers`);
+    return reject(path, `a ${kind} has no device numbers`);
   }
   const [major, minor] = numbers.map((text, i) => {
     const number = Number(text);
     const limit = i === 0 ? maxMajor : maxMinor;
     if (text !== undefined && /^\d+$/.test(text) && number <= limit) return number;
     const which = i === 0 ? "major" : "minor";
-    return wrong(path, `a device has a ${which} number, wanted 0 to ${String(limit)}`);
+    return reject(path, `a device needs a ${which} number from 0 to ${String(limit)}`);
   }) as [number, number];
   return major * 2 ** 32 + minor;
 }
 
-/** What Linux can have. */
+/** The limits of Linux device numbers. */
 const maxMajor = 0xfff;
 const maxMinor = 0xf_ffff;
 
-function wrong(path: string, reason: string): never {
-  throw new WeirError("InvalidArgument", `Cannot make "${path}": ${reason}`);
+function reject(path: string, reason: string): never {
+  throw new WeirError("InvalidArgument", `Cannot create "${path}": ${reason}`);
 }
 
 function parseMode(text: string): number {
   const mode = parseInt(text, 8);
   if (/^[0-7]{1,4}$/.test(text)) return mode;
-  throw new InvalidArgumentError("wanted a mode in octal, such as 644");
+  throw new InvalidArgumentError("expected a mode in octal, such as 644");
 }

@@ -1,4 +1,4 @@
-/** `weir fs chmod`, `chown`, `chgrp`: whose files are, and who may do what with them. */
+/** `weir fs chmod|chown|chgrp`: change permissions and ownership. */
 import type { WeirClient } from "../../../client/client.ts";
 import { sleep } from "../../../lib/clock.ts";
 import { changedMode, parseModeChange } from "../../../rpc/posix/mode-change.ts";
@@ -18,7 +18,7 @@ interface ChangeOptions extends CommonOptions {
   readonly recursive?: true;
 }
 
-/** How often it is asked how far the masters have come with a tree. */
+/** Poll interval for the progress of a recursive change. */
 const pollMs = 200;
 
 export function registerOwners(
@@ -27,11 +27,11 @@ export function registerOwners(
 ): void {
   const changing = (name: string, description: string, examples: readonly string[]) =>
     command(name, description, examples).option(
-      // As of chmod(1), to which -r is a mode.
+      // Upper case as in chmod(1), where -r is a mode.
       "-R, --recursive",
-      "with everything below; the masters do it, and go on with it when this command is interrupted",
+      "Change the whole tree; the masters continue if this command is interrupted",
     );
-  changing("chmod <mode> <path...>", "set permissions: octal digits, or clauses as of chmod(1)", [
+  changing("chmod <mode> <path...>", "Set permissions, in octal or symbolic form as in chmod(1)", [
     "chmod 640 /data/a.txt",
     "chmod --recursive u=rwX,go=rX /data",
   ]).action((mode: string, paths: string[], options: ChangeOptions) =>
@@ -40,16 +40,17 @@ export function registerOwners(
       await changeAll(context, { client, output, options }, paths, change);
     }),
   );
-  changing("chown <owner> <path...>", "set owner and group: USER, USER:GROUP, USER: or :GROUP", [
-    "chown ann /data/a.txt",
-    "chown --recursive 1000:100 /data",
-  ]).action((owner: string, paths: string[], options: ChangeOptions) =>
+  changing(
+    "chown <owner> <path...>",
+    "Set the owner and group: USER, USER:GROUP, USER: or :GROUP",
+    ["chown ann /data/a.txt", "chown --recursive 1000:100 /data"],
+  ).action((owner: string, paths: string[], options: ChangeOptions) =>
     withClient(context, options, async (client, output) => {
       const change = { mode: undefined, ...parseOwnership(owner, await localUsers()) };
       await changeAll(context, { client, output, options }, paths, change);
     }),
   );
-  changing("chgrp <group> <path...>", "set the group, by name or number", [
+  changing("chgrp <group> <path...>", "Set the group, by name or id", [
     "chgrp staff /data/a.txt",
     "chgrp --recursive 100 /data",
   ]).action((group: string, paths: string[], options: ChangeOptions) =>
@@ -71,14 +72,14 @@ interface Changed {
   readonly failures: readonly { path: string; code: string; detail: string }[];
 }
 
-/** Names below that could not be changed are told, and end the command with status 1: the answer is no for them. */
+/** Changes each path. Failures inside a tree are printed and set the exit status to 1. */
 async function changeAll(
   context: CliContext,
-  of: { client: WeirClient; output: Output; options: ChangeOptions },
+  params: { client: WeirClient; output: Output; options: ChangeOptions },
   paths: readonly string[],
   change: TreeChange,
 ): Promise<void> {
-  const { client, output, options } = of;
+  const { client, output, options } = params;
   const changing = (path: string) => ({ verb: "change", subjects: [path] });
   const changed = await eachInTurn(context, paths, changing, (path) =>
     options.recursive === true ? changeTree(client, path, change) : changeOne(client, path, change),
@@ -112,7 +113,7 @@ async function changeTree(client: WeirClient, path: string, change: TreeChange):
 function textOf(changed: readonly Changed[]): string {
   return changed
     .flatMap(({ path, done, failed, failures }) => [
-      `${path}: ${countOf(done, "inode")} changed${failed === 0 ? "" : `, ${failed} could not be`}`,
+      `${path}: ${countOf(done, "inode")} changed${failed === 0 ? "" : `, ${failed} failed`}`,
       ...failures.map((each) => `  ${each.path}: ${each.detail}`),
       ...(failed > failures.length ? [`  and ${failed - failures.length} more`] : []),
     ])

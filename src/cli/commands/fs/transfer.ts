@@ -1,6 +1,6 @@
 /**
- * Copies between the local disk and the namespace, file by file, several at a time. Local names are bytes too: they are
- * kept as buffers, never decoded.
+ * Copies files between the local disk and the namespace, several at a time. Local names stay in
+ * buffers, because they may not be valid UTF-8.
  */
 import { createReadStream } from "node:fs";
 import {
@@ -31,7 +31,7 @@ export interface WriteOptions {
   readonly writeReplicas?: number;
 }
 
-/** Copies one file of the namespace to `local`, replacing what is there. */
+/** Downloads one file to `local`, replacing any existing file. */
 export async function getFile(
   client: WeirClient,
   path: string,
@@ -52,7 +52,7 @@ export async function getFile(
   return { files: 1, bytes };
 }
 
-/** Copies a directory with everything below it; what exists is replaced. Devices, fifos and sockets are passed over. */
+/** Downloads a tree. Replaces existing files, and skips devices, FIFOs and sockets. */
 export async function getTree(
   client: WeirClient,
   path: string,
@@ -78,14 +78,14 @@ export async function getTree(
       }
     },
     async ({ path: each, status }) => {
-      // In order: a directory is there before what is in it.
+      // Runs sequentially, so that a directory is created before its entries.
       if (status.kind !== "directory") return;
       const at = Buffer.concat([Buffer.from(local), Buffer.from(each.slice(above), "latin1")]);
       await mkdir(at, { recursive: true });
       directories.push({ status, at });
     },
   );
-  // Writing into a directory changes its time: theirs come last, and modes that would lock us out too.
+  // Set directory attributes last: creating entries changes the mtime and needs write access.
   for (const { status, at } of directories.reverse()) {
     await chmod(at, status.mode & 0o777);
     await copyTimes(status, at);
@@ -93,7 +93,7 @@ export async function getTree(
   return total;
 }
 
-/** Writes what `source` yields as one file. */
+/** Uploads a stream as one file. */
 export async function putStream(
   client: WeirClient,
   source: AsyncIterable<Uint8Array>,
@@ -107,7 +107,7 @@ export async function putStream(
   return { files: 1, bytes: status.size };
 }
 
-/** Copies a local file, or with `recursive` a directory with everything below it. */
+/** Uploads a local file or, with `recursive`, a directory tree. */
 export async function putTree(
   client: WeirClient,
   local: string,
@@ -119,13 +119,10 @@ export async function putTree(
     throw toWeirError(error, `Cannot put "${local}"`);
   });
   if (stat.isDirectory() && !recursive) {
-    throw new WeirError(
-      "IsDirectory",
-      `Cannot put "${local}": it is a directory, wanted --recursive`,
-    );
+    throw new WeirError("IsDirectory", `Cannot put "${local}": it is a directory; use --recursive`);
   }
   const total = { files: 0, bytes: 0 };
-  // Below a directory, failures name the file that failed.
+  // Errors inside a tree name the file that failed.
   const each = (work: (entry: LocalEntry) => Promise<void>) => (entry: LocalEntry) =>
     entry.to === path
       ? work(entry)
@@ -169,7 +166,7 @@ interface LocalEntry {
   readonly mtimeMs: number;
 }
 
-/** Directories before what is in them; devices, fifos and sockets are passed over. */
+/** Walks a local tree in pre-order, skipping devices, FIFOs and sockets. */
 async function* localTree(at: Buffer, to: string): AsyncGenerator<LocalEntry> {
   const stat = await lstat(at);
   const common = { at, to, mode: stat.mode & 0o7777, mtimeMs: stat.mtimeMs };
@@ -177,7 +174,7 @@ async function* localTree(at: Buffer, to: string): AsyncGenerator<LocalEntry> {
   else if (stat.isSymbolicLink()) yield { kind: "link", ...common };
   if (!stat.isDirectory()) return;
   yield { kind: "directory", ...common };
-  // Node's directory entries come as latin1 here: one character per byte, as in the namespace.
+  // Read names as latin1 (one character per byte), the encoding of namespace paths.
   for await (const entry of await opendir(at, { encoding: "latin1" })) {
     const below = Buffer.concat([at, Buffer.from("/"), Buffer.from(entry.name, "latin1")]);
     yield* localTree(below, joinPath(to, entry.name));

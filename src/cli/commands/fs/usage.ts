@@ -1,4 +1,4 @@
-/** `weir fs du|count|df|quota`: what lies where, as the masters keep it up to date. Nothing is walked to be counted. */
+/** `weir fs du|count|df|quota`: show the masters' usage counters, without walking the tree. */
 import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import type { InodeId } from "../../../lib/ids.ts";
@@ -12,8 +12,8 @@ import { showQuotas } from "../policy/quota.ts";
 
 type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
 
-/** Most inodes that are asked for at once. */
-const askedAtOnce = 500;
+/** Maximum number of inodes per usage request. */
+const batchSize = 500;
 
 interface Line extends InodeUsage {
   readonly path: string;
@@ -21,15 +21,15 @@ interface Line extends InodeUsage {
 }
 
 export function registerUsage(command: FsCommand, context: CliContext): void {
-  command("du [path...]", "how much lies below directories, as it is kept up to date", [
+  command("du [path...]", "Show the space used under directories", [
     "du /data",
     "du --depth 1 --all /",
   ])
-    .option("-d, --depth <levels>", "also the directories so many levels below", parseNumber, 0)
-    .option("-a, --all", "also the files on those levels")
+    .option("-d, --depth <levels>", "Also show subdirectories down to this depth", parseNumber, 0)
+    .option("-a, --all", "Show files as well as directories")
     .addHelpText(
       "after",
-      "\nFiles count once, in the directory of their first name; mounts below count too. `at least`: some directories\nbelow have not been loaded from their store yet, and what lies in them is not counted.",
+      "\nA hard-linked file counts once, under its primary link. Nested mounts are included.\n`at least` means that some directories are not loaded from the UFS yet and are not counted.",
     )
     .action((paths: string[], options: CommonOptions & { depth: number; all?: true }) =>
       withClient(context, options, async (client, output) => {
@@ -46,7 +46,7 @@ export function registerUsage(command: FsCommand, context: CliContext): void {
         answer(output, lines.map(lineValue), () => duTable(lines));
       }),
     );
-  command("count <path...>", "how many files, directories and bytes lie below", [
+  command("count <path...>", "Count the directories, files and bytes under paths", [
     "count /data /logs",
   ]).action((paths: string[], options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
@@ -71,12 +71,12 @@ export function registerUsage(command: FsCommand, context: CliContext): void {
       );
     }),
   );
-  command("quota [path]", "the quotas that hold for a path, and what is used of them", [
+  command("quota [path]", "Show the quotas that apply to a path, and their usage", [
     "quota /data",
   ]).action((path: string | undefined, options: CommonOptions) =>
     showQuotas(context, path ?? "/", options),
   );
-  command("df", "the room in the workers' tiers, and what the namespace has", ["df"]).action(
+  command("df", "Show the cache capacity and the size of the namespace", ["df"]).action(
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
         await attempt({ verb: "show", subjects: ["/"] }, () => showSpace(client, output));
@@ -84,7 +84,7 @@ export function registerUsage(command: FsCommand, context: CliContext): void {
   );
 }
 
-/** A path and what lies on so many levels below it, in the order of a walk. */
+/** Returns the usage of a path and its descendants down to `depth`, in pre-order. */
 async function usagesBelow(
   client: WeirClient,
   top: { readonly path: string; readonly inode: InodeId; readonly kind: FileStatus["kind"] },
@@ -108,14 +108,14 @@ async function usagesBelow(
   return deeper;
 }
 
-/** Those that went meanwhile are left out. */
+/** Fetches usage in batches, omitting inodes that were deleted meanwhile. */
 async function usagesOf(
   client: WeirClient,
   wanted: readonly { path: string; inode: InodeId; kind: FileStatus["kind"] }[],
 ): Promise<Line[]> {
   const lines: Line[] = [];
-  for (let from = 0; from < wanted.length; from += askedAtOnce) {
-    const page = wanted.slice(from, from + askedAtOnce);
+  for (let from = 0; from < wanted.length; from += batchSize) {
+    const page = wanted.slice(from, from + batchSize);
     const usages = await client.policies.usageOf(page.map(({ inode }) => inode));
     const byInode = new Map(usages.map((each) => [each.inode, each]));
     for (const each of page) {

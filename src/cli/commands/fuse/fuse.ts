@@ -1,4 +1,4 @@
-/** `weir fuse`: mounts of this machine. By itself it serves one in the foreground; `mount` does so in the background. */
+/** `weir fuse`: manages this machine's FUSE mounts, or serves one in the foreground. */
 import { resolve } from "node:path";
 import { type Command, Option } from "commander";
 import { WeirError } from "../../../lib/errors.ts";
@@ -28,23 +28,23 @@ interface MountFlags extends CommonOptions {
 
 const optionsFlag = [
   "-o, --options <options>",
-  "as mount(8) has them: ro,allow_other,subdir=/path,uid=1000,…; a wrong one says which there are",
+  "Mount options as in mount(8), such as ro,allow_other,subdir=/path,uid=1000",
 ] as const;
 
 export function registerFuse(program: Command, context: CliContext): void {
   const fuse = registerServing(program, context);
   const command = commandsBelow(fuse, "weir fuse");
-  command("mount [dir]", "mount the namespace, and serve the mount in the background", [
+  command("mount [dir]", "Mount the namespace, and serve the mount in the background", [
     "mount /mnt/weir",
     "mount /mnt/data -o ro,subdir=/data,allow_other",
     "mount /mnt/weir --foreground",
   ])
     .option(...optionsFlag)
-    .option("--log <file>", "of its process (default: below /var/log/weir, or ~/.local/state/weir)")
-    .option("--foreground", "serve it here until SIGTERM, as services do")
+    .option("--log <file>", "Log file (default: in /var/log/weir or ~/.local/state/weir)")
+    .option("--foreground", "Stay in the foreground until SIGTERM, for service managers")
     .action(async (dir: string | undefined, options: MountFlags) => {
       const config = findConfig(context, options.config);
-      // A wrong option need not wait for a process.
+      // Reject invalid options before starting a process.
       settingsOfOptions(options.options ?? "");
       const { environment, cwd } = context;
       const mountPoint =
@@ -67,18 +67,18 @@ export function registerFuse(program: Command, context: CliContext): void {
           `READY: mounted at ${mountPoint} (${transport} transport, process ${String(pid)}, log ${log})`,
       );
     });
-  command("umount <dir>", "take a mount away, once what was written there is published", [
+  command("umount <dir>", "Flush pending writes and unmount", [
     "umount /mnt/weir",
     "umount --lazy /mnt/weir",
   ])
-    .option("--lazy", "also from under programs that use it: they get errors then")
+    .option("--lazy", "Unmount even if it is busy; programs that use it get errors")
     .action(async (dir: string, options: CommonOptions & { readonly lazy?: true }) => {
       const directory = await pathInTable(context.cwd, dir);
       const mount = (await seenMounts()).findLast((each) => each.directory === directory);
       if (mount === undefined) {
         throw new WeirError(
           "NotFound",
-          `Cannot unmount "${dir}": no mount of Weir is there; \`weir fuse list\` shows where there are some`,
+          `Cannot unmount "${dir}": it is not a Weir mount; see \`weir fuse list\``,
         );
       }
       await takeAway(mount, { lazy: options.lazy === true });
@@ -86,7 +86,7 @@ export function registerFuse(program: Command, context: CliContext): void {
     });
   command(
     "restart [dir]",
-    "replace a mount's process with the installed release, failing no call",
+    "Restart a mount's process on the installed version, without failing any file operation",
     ["restart", "restart /mnt/weir"],
   ).action(async (dir: string | undefined, options: CommonOptions) => {
     const path = dir ?? readConfig(context, findConfig(context, options.config)).fuse.mountPoint;
@@ -95,7 +95,7 @@ export function registerFuse(program: Command, context: CliContext): void {
     const text = `Restarted the mount at ${directory} (process ${String(pid)})`;
     answer(outputOf(context, options), { directory, pid }, () => text);
   });
-  command("list", "show the mounts of Weir on this machine, and whether they answer", [
+  command("list", "List the Weir mounts on this machine and their state", [
     "list",
     "list --json",
   ]).action(async (options: CommonOptions) => {
@@ -104,35 +104,35 @@ export function registerFuse(program: Command, context: CliContext): void {
   registerMountHelper(command, context);
 }
 
-/** `weir fuse` without a further word. */
+/** Registers `weir fuse` without a subcommand. */
 function registerServing(program: Command, context: CliContext): Command {
   return program
     .command("fuse")
-    .description("mount the namespace and serve the mount in the foreground, until SIGTERM")
+    .description("Manage FUSE mounts; without a subcommand, serve one in the foreground")
     .enablePositionalOptions()
     .option(
       "-c, --config <file>",
-      "configuration (default: $WEIR_CONFIG, ./weir.yaml, ./.weir/weir.yaml)",
+      "Configuration file (default: $WEIR_CONFIG, ./weir.yaml, ./.weir/weir.yaml)",
     )
-    .option("--json", "accepted as everywhere; the log is JSON lines anyway")
-    .option("-m, --mount <dir>", "mount point (default: fuse.mountPoint of the configuration)")
+    .option("--json", "Has no effect: the log is always JSON lines")
+    .option("-m, --mount <dir>", "Mount point (default: fuse.mountPoint of the configuration)")
     .option(...optionsFlag)
     .addOption(
       new Option(
         "-w, --write-type <type>",
-        "how files become durable that are made on the mount (default: client.writeType)",
+        "How new files are persisted (default: client.writeType)",
       ).choices(writeTypes),
     )
     .addOption(
       new Option(
         "-r, --read-type <type>",
-        "whether what is read there is kept by workers (default: client.readType)",
+        "Whether workers cache the data that is read (default: client.readType)",
       ).choices(readTypes),
     )
     .addHelpText(
       "after",
       `
-Policies of paths (weir path write-type, read-type) come before both.
+Path policies (see weir path) override --write-type and --read-type.
 
 Examples:
   $ weir fuse --config weir.yaml --mount /mnt/weir
@@ -150,7 +150,7 @@ Examples:
     );
 }
 
-/** The mounts as people read them; below, what to do about those that do not answer. */
+/** Formats the mount table, followed by a hint for each dead or unresponsive mount. */
 export function mountsText(mounts: readonly SeenMount[]): string {
   const rows = mounts.map(({ directory, cluster, transport, pid, state }) => [
     ...[directory, cluster ?? "-", transport ?? "-", pid === undefined ? "-" : String(pid)],

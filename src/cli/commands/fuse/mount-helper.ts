@@ -1,6 +1,6 @@
 /**
- * `mount -t weir` and lines of /etc/fstab: mount(8) looks for a program /sbin/mount.weir, which `install-helper` writes and which
- * calls `weir fuse helper`.
+ * Supports `mount -t weir` and /etc/fstab. mount(8) runs /sbin/mount.weir, a script that
+ * `install-helper` writes and that calls `weir fuse helper`.
  */
 import { chmodSync, existsSync, renameSync, writeFileSync } from "node:fs";
 import { isAbsolute, resolve } from "node:path";
@@ -18,10 +18,10 @@ import { answer } from "../../output.ts";
 import { shellWord } from "../../shell-word.ts";
 import { argumentsOf } from "../../start/programs.ts";
 
-/** Where a machine has its configuration: mount(8) runs in no directory of ours. */
+/** The system-wide configuration, used because mount(8) can run in any directory. */
 const machineConfig = "/etc/weir/weir.yaml";
 
-/** What mount(8) passes on, `SPEC DIR [-sfnv] [-N NAMESPACE] [-o OPTIONS] [-t TYPE]`. */
+/** The flags from mount(8): `SPEC DIR [-sfnv] [-N NAMESPACE] [-o OPTIONS] [-t TYPE]`. */
 interface HelperFlags extends CommonOptions {
   readonly sloppy?: true;
   readonly fake?: true;
@@ -33,7 +33,7 @@ export function registerMountHelper(
   command: ReturnType<typeof commandsBelow>,
   context: CliContext,
 ): void {
-  command("install-helper [file]", "as root: have `mount -t weir` and /etc/fstab work", [
+  command("install-helper [file]", "Enable `mount -t weir` and /etc/fstab (requires root)", [
     "install-helper",
     "install-helper /usr/local/sbin/mount.weir",
   ]).action((file: string | undefined, options: CommonOptions) => {
@@ -45,17 +45,18 @@ export function registerMountHelper(
       () => `Wrote ${path}. Next: mount -t weir ${machineConfig} /mnt/weir`,
     );
   });
-  command("helper <spec> <dir>", "what mount(8) calls, with a configuration file or masters", [
-    `helper ${machineConfig} /mnt/weir -o ro`,
-    "helper master-1:19998,master-2:19998 /mnt/weir",
-  ])
-    .option("-s, --sloppy", "pass over options that are not known")
-    .option("-f, --fake", "check, and do not mount")
-    .option("-n", "without /etc/mtab, which is not written anyway")
-    .option("-v, --verbose", "say what was done")
-    .option("-N <namespace>", "accepted: mount(8) has changed to it already")
-    .option("-t <type>", "accepted: there is one")
-    .option("-o, --options <options>", "as for `weir fuse mount`")
+  command(
+    "helper <spec> <dir>",
+    "Mount for mount(8); <spec> is a configuration file or master list",
+    [`helper ${machineConfig} /mnt/weir -o ro`, "helper master-1:19998,master-2:19998 /mnt/weir"],
+  )
+    .option("-s, --sloppy", "Ignore unknown mount options")
+    .option("-f, --fake", "Check the arguments without mounting")
+    .option("-n", "Ignored: /etc/mtab is never written")
+    .option("-v, --verbose", "Print a message after mounting")
+    .option("-N <namespace>", "Ignored: mount(8) has already entered the namespace")
+    .option("-t <type>", "Ignored: the type is always weir")
+    .option("-o, --options <options>", "Mount options, as for `weir fuse mount`")
     .action(async (spec: string, dir: string, options: HelperFlags) => {
       const sloppy = options.sloppy === true;
       const directory = resolve(context.cwd, dir);
@@ -78,7 +79,7 @@ export function registerMountHelper(
     });
 }
 
-/** The arguments that say which cluster is meant: a file by its path, `weir` for this machine's, or masters. */
+/** Converts `spec` (a file, a master list, or `weir` for the system default) to arguments. */
 function sourceOf(context: CliContext, spec: string, config: string | undefined): string[] {
   if (config !== undefined) return ["--config", findConfig(context, config)];
   if (spec === "weir" || spec === "none") {
@@ -91,12 +92,12 @@ function sourceOf(context: CliContext, spec: string, config: string | undefined)
   return ["--masters", spec];
 }
 
-/** A script that finds this very program, and this very node, whatever the PATH of mount(8). */
+/** Writes the helper script with absolute paths, so that it does not depend on PATH. */
 function installHelper(path: string): void {
   const program = [process.execPath, ...argumentsOf("cli")].map(shellWord).join(" ");
   const draft = `${path}.new`;
   try {
-    // mount(8) has meanings of its own for what a helper ends with: 1, used wrongly; 32, not mounted.
+    // Map exit statuses to those of mount(8): 1 for a usage error, 32 for a mount failure.
     const status = "case $? in 0) exit 0 ;; 64 | 78) exit 1 ;; *) exit 32 ;; esac";
     writeFileSync(draft, `#!/bin/sh\n${program} fuse helper "$@"\n${status}\n`);
     chmodSync(draft, 0o755);

@@ -1,4 +1,4 @@
-/** How recorded jobs hang together, and what would run to have a file again: for people, as JSON, and as DOT for Graphviz. */
+/** `weir lineage plan|graph`: show recovery plans and the dependencies between jobs. */
 import { type Command, Option } from "commander";
 import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
 import { withPaths } from "../../attempt.ts";
@@ -14,7 +14,7 @@ export function registerLineageGraph(
   command: (name: string, description: string, examples: readonly string[]) => Command,
   context: CliContext,
 ): void {
-  command("plan <path>", "show the jobs that would run now to have a file again", [
+  command("plan <path>", "Show the jobs that would run to recover a file", [
     "plan /logs.sorted",
   ]).action((path: string, options: CommonOptions) =>
     withPaths(context, options, { verb: "plan", subjects: [path] }, async (client, output) => {
@@ -22,12 +22,12 @@ export function registerLineageGraph(
       answer(output, { ...estimateOf(steps), steps: steps.map(nodeValue) }, () => planText(steps));
     }),
   );
-  command("graph <path>", "show the jobs that a file depends on, and those that depend on it", [
+  command("graph <path>", "Show the jobs that a file depends on, and those that depend on it", [
     "graph /logs.sorted",
     "graph /logs.sorted --format dot | dot -Tsvg > graph.svg",
   ])
     .addOption(
-      new Option("--format <format>", "how it is printed")
+      new Option("--format <format>", "Output format")
         .choices(["table", "json", "dot"])
         .default("table"),
     )
@@ -53,7 +53,7 @@ function labelOf({ path, outputs }: LineageNode): string {
 
 function nodeTable(nodes: readonly LineageNode[]): string {
   return table(
-    ["LINEAGE", "STATE", "TOOK", "AFTER", "OUTPUTS"],
+    ["LINEAGE", "STATE", "DURATION", "DEPENDS ON", "OUTPUTS"],
     nodes.map((node) => [
       node.id,
       node.state,
@@ -65,8 +65,8 @@ function nodeTable(nodes: readonly LineageNode[]): string {
 }
 
 /**
- * How long the steps take one after the other and, with a worker for each, side by side, by their last runs; `unknown` of them never
- * ran.
+ * Estimates the sequential and the fully parallel run time of a plan from each job's last run.
+ * `unknown` counts the jobs that never ran.
  */
 export function estimateOf(steps: readonly LineageNode[]): {
   readonly totalMs: number;
@@ -85,13 +85,13 @@ export function estimateOf(steps: readonly LineageNode[]): {
 }
 
 function planText(steps: readonly LineageNode[]): string {
-  if (steps.length === 0) return "Nothing is to be made: the file is whole";
+  if (steps.length === 0) return "Nothing to recompute: the file is intact";
   const { totalMs, longestChainMs, unknown } = estimateOf(steps);
   const never = unknown === 0 ? "" : `; ${countOf(unknown, "job")} never ran`;
-  return `${nodeTable(steps)}${countOf(steps.length, "job")}: ${durationText(longestChainMs)} side by side, ${durationText(totalMs)} one after the other${never}`;
+  return `${nodeTable(steps)}${countOf(steps.length, "job")}: ${durationText(longestChainMs)} in parallel, ${durationText(totalMs)} sequentially${never}`;
 }
 
-/** A graph for Graphviz: an arrow leads from the job that makes an input to the one that reads it. */
+/** Formats a Graphviz graph whose edges lead from producer jobs to consumer jobs. */
 export function dotOf(nodes: readonly LineageNode[]): string {
   const shown = new Set(nodes.map(({ id }) => id));
   const lines = nodes.flatMap((node) => [

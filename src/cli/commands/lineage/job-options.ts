@@ -1,4 +1,4 @@
-/** The options that say what a job reads and makes, and how it runs. */
+/** Command-line options for a job's inputs, outputs and execution. */
 import { type Command, InvalidArgumentError } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import { atMountPoint } from "../../../client/admin/lineages.ts";
@@ -19,7 +19,7 @@ export interface JobOptions extends CommonOptions {
   readonly directory?: string;
   readonly mountPoint?: string;
   readonly label?: Record<string, string>;
-  readonly unique?: true;
+  readonly nondeterministic?: true;
   readonly attempts?: number;
   readonly cpus?: number;
   readonly memory?: number;
@@ -29,34 +29,31 @@ const collect = (text: string, before: readonly string[] = []) => [...before, te
 
 export function withJobOptions(command: Command): Command {
   return command
-    .option("--in <path>", "an input; can be given several times", collect)
-    .option("--out <path>", "an output; can be given several times", collect)
-    .option("--env <key=value>", "of the job; can be given several times", collectPairs)
-    .option("--timeout <seconds>", "longest run of the job", parseSeconds, 600)
-    .option("--stdout", "standard output is the first output")
-    .option(
-      "--shell",
-      'the program is a text for /bin/sh, with paths as "$WEIR_IN_0", "$WEIR_OUT_0"',
-    )
+    .option("--in <path>", "Input file (repeatable)", collect)
+    .option("--out <path>", "Output file (repeatable)", collect)
+    .option("--env <key=value>", "Environment variable for the job (repeatable)", collectPairs)
+    .option("--timeout <seconds>", "Maximum run time of the job", parseSeconds, 600)
+    .option("--stdout", "Write standard output to the first output file")
+    .option("--shell", 'Run the command with /bin/sh; paths are "$WEIR_IN_0", "$WEIR_OUT_0", …')
     .option(
       "--directory <path>",
-      "where it starts, below the directory of its attempt or the mount point",
+      "Working directory, relative to the job's scratch directory or mount point",
     )
     .option(
       "--mount-point <dir>",
-      "it finds its files as on a mount there: fuse.mountPoint of the workers",
+      "Show the job its files under this path, the workers' fuse.mountPoint",
     )
-    .option("--label <key=value>", "to find the job by; can be given several times", collectPairs)
+    .option("--label <key=value>", "Label for filtering jobs (repeatable)", collectPairs)
     .option(
-      "--unique",
-      "each run makes other bytes: they go to the store at once, and are made once",
+      "--nondeterministic",
+      "Persist the outputs immediately and never recompute them, because each run differs",
     )
-    .option("--attempts <count>", "failures in a row after which it is given up", parseAttempts)
-    .option("--cpus <count>", "processors that it may take, such as 0.5", parseCpus)
-    .option("--memory <size>", "memory that it may take, such as 2GiB", parseSize);
+    .option("--attempts <count>", "Maximum number of consecutive failed attempts", parseAttempts)
+    .option("--cpus <count>", "CPU limit, such as 0.5", parseCpus)
+    .option("--memory <size>", "Memory limit, such as 2GiB", parseSize);
 }
 
-/** What is to be recorded. @throws WeirError `InvalidArgument` without outputs */
+/** Builds the lineage to record. @throws WeirError `InvalidArgument` without outputs */
 export function lineageOf(
   argv: readonly string[],
   options: JobOptions,
@@ -65,7 +62,7 @@ export function lineageOf(
   if (outputs.length === 0) {
     throw new WeirError(
       "InvalidArgument",
-      "Cannot record a job without outputs: wanted --out PATH",
+      "Cannot record a job without outputs: expected --out PATH",
     );
   }
   return {
@@ -75,33 +72,33 @@ export function lineageOf(
   };
 }
 
-/** How it runs, whatever its files are. */
+/** Builds the job's execution settings, without its inputs and outputs. */
 export function jobOf(argv: readonly string[], options: JobOptions): Job {
   const { env = {}, timeout, stdout, mountPoint } = options;
-  const { shell, directory, label, unique, attempts, cpus, memory } = options;
+  const { shell, directory, label, nondeterministic, attempts, cpus, memory } = options;
   return {
     ...{ argv, environment: env, timeoutMs: timeout * 1000, captureStdout: stdout === true },
     ...{ shell, directory, labels: label, attempts, memoryBytes: memory },
     ...atMountPoint(mountPoint),
     cpuMillis: cpus === undefined ? undefined : Math.round(1000 * cpus),
-    deterministic: unique === true ? false : undefined,
+    deterministic: nondeterministic === true ? false : undefined,
   };
 }
 
 function parseSeconds(text: string): number {
   const seconds = Number(text);
   if (seconds >= 1 && seconds <= 86_400) return Math.ceil(seconds);
-  throw new InvalidArgumentError("wanted seconds from 1 to 86400");
+  throw new InvalidArgumentError("expected seconds from 1 to 86400");
 }
 
 function parseCpus(text: string): number {
   const cpus = Number(text);
   if (cpus >= 0.01 && cpus <= 10_000) return cpus;
-  throw new InvalidArgumentError("wanted a number of processors from 0.01 on");
+  throw new InvalidArgumentError("expected a number of CPUs from 0.01 to 10000");
 }
 
 function parseAttempts(text: string): number {
   const count = Number(text);
   if (Number.isInteger(count) && count >= 1 && count <= 100) return count;
-  throw new InvalidArgumentError("wanted a number from 1 to 100");
+  throw new InvalidArgumentError("expected a number from 1 to 100");
 }

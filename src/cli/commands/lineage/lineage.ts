@@ -1,4 +1,4 @@
-/** `weir lineage`: jobs that make files, recorded so that a lost file can be made again. */
+/** `weir lineage`: records the jobs that produce files, so that lost files can be recomputed. */
 import type { Command } from "commander";
 import { WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
@@ -17,7 +17,7 @@ export function registerLineage(program: Command, context: CliContext): void {
   const lineage = program
     .command("lineage")
     .helpCommand(false)
-    .description("jobs that make files, and lost files made again");
+    .description("Record the jobs that produce files, and recompute lost files");
   lineage.addHelpText(
     "after",
     "\nExamples:\n  $ weir lineage record --in /a --out /b -- sort -o {out} {in}\n  $ weir lineage ls",
@@ -27,7 +27,7 @@ export function registerLineage(program: Command, context: CliContext): void {
   withJobOptions(
     command(
       "record <argv...>",
-      "record how outputs are made of inputs; {in}, {out}, {in:N}, {out:N} stand for their paths in the job",
+      "Record a job without running it; {in}, {out}, {in:N} and {out:N} expand to its file paths",
       [
         "record --in /logs --out /logs.sorted -- sort -o {out} {in}",
         "record --in /logs --out /logs.gz --stdout -- gzip -n -c {in}",
@@ -41,19 +41,15 @@ export function registerLineage(program: Command, context: CliContext): void {
       answer(output, lineageValue(recorded), () => `Recorded as lineage ${String(id)}`);
     });
   });
-  command("run <id>", "run a recorded job, after those that its inputs need", ["run 1"]).action(
+  command("run <id>", "Run a recorded job, first computing any missing inputs", ["run 1"]).action(
     (id: string, options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
         const done = await client.lineages.run(parseId(id));
         answer(output, lineageValue(done), () => lineageSheet(done));
       }),
   );
-  command("ls", "list the recorded jobs", ["ls", "ls --label stage=map"])
-    .option(
-      "--label <key=value>",
-      "only those that have it; can be given several times",
-      collectPairs,
-    )
+  command("ls", "List the recorded jobs", ["ls", "ls --label stage=map"])
+    .option("--label <key=value>", "List only jobs with this label (repeatable)", collectPairs)
     .action((options: CommonOptions & { readonly label?: Record<string, string> }) =>
       withClient(context, options, async (client, output) => {
         const all: LineageInfo[] = [];
@@ -72,32 +68,29 @@ export function registerLineage(program: Command, context: CliContext): void {
         );
       }),
     );
-  command("show <id>", "show a recorded job with its attempts", ["show 1"]).action(
+  command("show <id>", "Show a recorded job with its attempts", ["show 1"]).action(
     (id: string, options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
         const found = await client.lineages.get(parseId(id));
         answer(output, lineageValue(found), () => lineageSheet(found));
       }),
   );
-  command("recover <path>", "make a lost file again; a whole one stays as it is", [
-    "recover /logs.sorted",
-  ]).action((path: string, options: CommonOptions) =>
-    withClient(context, options, async (client, output) => {
-      const jobs = await attempt({ verb: "recover", subjects: [path] }, () =>
-        client.lineages.recover(parsePath(path)),
-      );
-      answer(output, { path, jobs }, () =>
-        jobs === 0 ? "Nothing was lost" : `Made again by ${countOf(jobs, "job")}`,
-      );
-    }),
+  command("recover <path>", "Recompute a file if it is lost", ["recover /logs.sorted"]).action(
+    (path: string, options: CommonOptions) =>
+      withClient(context, options, async (client, output) => {
+        const jobs = await attempt({ verb: "recover", subjects: [path] }, () =>
+          client.lineages.recover(parsePath(path)),
+        );
+        answer(output, { path, jobs }, () =>
+          jobs === 0 ? "Nothing was lost" : `Recomputed by ${countOf(jobs, "job")}`,
+        );
+      }),
   );
   registerApply(command, context);
   registerLineageGraph(command, context);
-  command(
-    "bound",
-    "show how long it would take, by past durations, to have files again that are in no store",
-    ["bound"],
-  ).action((options: CommonOptions) =>
+  command("recovery-time", "Estimate the longest time needed to recompute an unpersisted output", [
+    "recovery-time",
+  ]).action((options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
       const bound = await client.lineages.bound();
       answer(output, bound, () => boundSheet(bound));
@@ -105,19 +98,19 @@ export function registerLineage(program: Command, context: CliContext): void {
   );
   command(
     "invalidate <id>",
-    "have what a job made, and what was made of that, made anew of the inputs as they are now",
+    "Mark a job's outputs and everything downstream for recomputation from the current inputs",
     ["invalidate 1"],
   ).action((id: string, options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
       const lineages = await client.lineages.invalidate(parseId(id));
       answer(output, { id: Number(id), invalidated: lineages }, () => {
-        return `To run anew when its outputs are read: lineage ${lineages.join(", ")}`;
+        return `Will run again when the outputs are read: lineage ${lineages.join(", ")}`;
       });
     }),
   );
   command(
     "checkpoint <path>",
-    "write a file, or all below a directory, to its store; lost ones are made again",
+    "Persist a file or tree to the UFS, first recomputing any lost files",
     ["checkpoint /results"],
   ).action((path: string, options: CommonOptions) =>
     withPaths(
@@ -126,17 +119,17 @@ export function registerLineage(program: Command, context: CliContext): void {
       { verb: "checkpoint", subjects: [path] },
       async (client, output) => {
         const files = await client.lineages.checkpoint(parsePath(path));
-        answer(output, { path, files }, () => `${countOf(files, "file")} in the store`);
+        answer(output, { path, files }, () => `${countOf(files, "file")} persisted`);
       },
     ),
   );
-  command("rm <id>", "forget a recorded job; its outputs stay as ordinary files", [
+  command("rm <id>", "Remove a recorded job; its outputs remain as ordinary files", [
     "rm 1",
     "rm 1 --cascade",
   ])
     .option(
       "--cascade",
-      "write what it has made to its store first, and forget jobs that wait for what it never made",
+      "Persist its outputs first, and remove jobs that need outputs it never produced",
     )
     .action((id: string, options: CommonOptions & { readonly cascade?: true }) =>
       withClient(context, options, async (client, output) => {
@@ -145,13 +138,13 @@ export function registerLineage(program: Command, context: CliContext): void {
         answer(
           output,
           { id: Number(id), forgotten },
-          () => `Forgot lineage ${forgotten.join(", ")}`,
+          () => `Removed lineage ${forgotten.join(", ")}`,
         );
       }),
     );
 }
 
-/** A lineage as JSON: paths as text; the start of an attempt in milliseconds of the cluster's own clock, which is no date. */
+/** Converts a lineage for JSON output. Start times are cluster time in ms, not Unix time. */
 export function lineageValue(lineage: LineageInfo): Record<string, unknown> {
   return {
     ...lineage,
@@ -183,7 +176,7 @@ export function lineageSheet(lineage: LineageInfo): string {
   ]);
   if (lineage.attempts.length === 0) return head;
   const attempts = table(
-    ["ATTEMPT", "EPOCH", "WORKER", "STARTED", "TOOK", "EXIT", "ERROR"],
+    ["ATTEMPT", "EPOCH", "WORKER", "STARTED", "DURATION", "EXIT", "ERROR"],
     lineage.attempts.map(({ epoch, worker, startedMs, durationMs, exitCode, error }, index) => [
       index + 1,
       epoch,
@@ -195,19 +188,19 @@ export function lineageSheet(lineage: LineageInfo): string {
     ]),
   );
   const { log } = lineage.attempts.at(-1)!;
-  return `${head}\n${attempts}${log === undefined ? "" : `\nIt printed:\n${log}`}`;
+  return `${head}\n${attempts}${log === undefined ? "" : `\nJob output:\n${log}`}`;
 }
 
-/** How a job runs, as far as it says more than its program. */
+/** Returns display rows for the job's timeout and any optional settings. */
 function jobRows(job: Job): (readonly [string, string | number])[] {
   const { timeoutMs, shell, directory, labels = {}, deterministic, attempts } = job;
   const { cpuMillis, memoryBytes, mount } = job;
   const rows: (readonly [string, string | number])[] = [["timeout", durationText(timeoutMs)]];
-  if (shell === true) rows.push(["runs in", "/bin/sh"]);
-  if (mount !== undefined) rows.push(["files at", mount.point]);
+  if (shell === true) rows.push(["shell", "/bin/sh"]);
+  if (mount !== undefined) rows.push(["mount point", mount.point]);
   if (directory !== undefined) rows.push(["directory", directory]);
   for (const [key, value] of Object.entries(labels)) rows.push(["label", `${key}=${value}`]);
-  if (deterministic === false) rows.push(["outputs", "are unique: no other run takes its place"]);
+  if (deterministic === false) rows.push(["outputs", "nondeterministic: never recomputed"]);
   if (attempts !== undefined) rows.push(["attempts", `${String(attempts)} at most`]);
   if (cpuMillis !== undefined) rows.push(["processors", `${String(cpuMillis / 1000)} at most`]);
   if (memoryBytes !== undefined) rows.push(["memory", `${bytesText(memoryBytes)} at most`]);
@@ -217,16 +210,14 @@ function jobRows(job: Job): (readonly [string, string | number])[] {
 export function boundSheet(bound: RecoveryBound): string {
   const { longestMs, lineage, maxMs, slots, beyondBound, unstoredJobs, inTransit } = bound;
   const longest =
-    longestMs === Number.MAX_SAFE_INTEGER ? "longer than can be told" : durationText(longestMs);
+    longestMs === Number.MAX_SAFE_INTEGER ? "too long to estimate" : durationText(longestMs);
   return sheet([
     ["longest recovery", lineage === undefined ? "-" : `${longest} (lineage ${String(lineage)})`],
-    ["may take", `${durationText(maxMs)} (master.recoveryTimeMaxMs)`],
-    ["take longer", countOf(beyondBound, "job")],
-    ["in no store", `${countOf(unstoredJobs, "job")}, ${String(inTransit)} on their way there`],
+    ["limit", `${durationText(maxMs)} (master.recoveryTimeMaxMs)`],
+    ["over the limit", countOf(beyondBound, "job")],
+    ["unpersisted", `${countOf(unstoredJobs, "job")}, ${String(inTransit)} being persisted`],
     ["job slots", slots],
-    ...(bound.isComplete
-      ? []
-      : [["note", "the leader is new: it has yet to look at all jobs"] as const]),
+    ...(bound.isComplete ? [] : [["note", "the new leader has not scanned all jobs yet"] as const]),
   ]);
 }
 
@@ -235,6 +226,6 @@ function parseId(text: string): LineageId {
   if (Number.isSafeInteger(id) && id >= 1) return id as LineageId;
   throw new WeirError(
     "InvalidArgument",
-    `Cannot find lineage "${text}": wanted its number, as weir lineage ls shows it`,
+    `Cannot find lineage "${text}": expected a numeric id from weir lineage ls`,
   );
 }

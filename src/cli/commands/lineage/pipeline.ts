@@ -1,4 +1,4 @@
-/** `weir lineage apply`: the jobs of a file, recorded together. */
+/** `weir lineage apply`: records all jobs in a pipeline file. */
 import { readFile } from "node:fs/promises";
 import { resolve } from "node:path";
 import { isDeepStrictEqual } from "node:util";
@@ -13,7 +13,7 @@ import { answer, table } from "../../output.ts";
 import { showPath } from "../../paths.ts";
 import { parsePipeline, type PipelineJob } from "../../pipeline.ts";
 
-/** What it takes of a client. */
+/** The client methods needed to record a pipeline. */
 interface Recorder {
   readonly stat: (path: string) => Promise<Pick<FileStatus, "lineageId">>;
   readonly lineages: Pick<WeirClient["lineages"], "record" | "get" | "delete">;
@@ -22,7 +22,7 @@ interface Recorder {
 interface Applied {
   readonly name: string;
   readonly id: LineageId;
-  /** False: it was there already. */
+  /** False if the job was already recorded. */
   readonly isNew: boolean;
 }
 
@@ -30,12 +30,11 @@ export function registerApply(
   command: (name: string, description: string, examples: readonly string[]) => Command,
   context: CliContext,
 ): void {
-  command(
-    "apply <file>",
-    "record all jobs of a pipeline, but for those that are recorded already",
-    ["apply pipeline.yaml", "apply pipeline.yaml --run"],
-  )
-    .option("--run", "run them, as far as what they make is not there")
+  command("apply <file>", "Record the jobs in a pipeline file, skipping those already recorded", [
+    "apply pipeline.yaml",
+    "apply pipeline.yaml --run",
+  ])
+    .option("--run", "Also run the jobs whose outputs are missing")
     .action(async (file: string, options: CommonOptions & { readonly run?: true }) => {
       const text = await readFile(resolve(context.cwd, file), "utf8").catch((error: unknown) => {
         throw toWeirError(error, `Cannot read "${file}"`);
@@ -52,8 +51,8 @@ export function registerApply(
         }
         answer(output, applied, () =>
           table(
-            ["JOB", "LINEAGE", "WAS"],
-            applied.map(({ name, id, isNew }) => [name, id, isNew ? "recorded" : "there already"]),
+            ["JOB", "LINEAGE", "RESULT"],
+            applied.map(({ name, id, isNew }) => [name, id, isNew ? "recorded" : "unchanged"]),
           ),
         );
       });
@@ -61,8 +60,8 @@ export function registerApply(
 }
 
 /**
- * Records them in their order; where one cannot be, none is left that was not there before.
- * @throws WeirError that of the one that cannot be, with the names of those that could not be taken back
+ * Records the jobs in order. If one fails, rolls back those that this call recorded.
+ * @throws WeirError the failed job's error, naming any jobs that could not be rolled back
  */
 export async function recordAll(
   client: Recorder,
@@ -73,7 +72,7 @@ export async function recordAll(
     for (const job of jobs) {
       const { name } = job;
       await attempt({ verb: "record", subjects: [name] }, async () => {
-        const present = await presentOf(client, job);
+        const present = await findRecorded(client, job);
         const id = present ?? (await record(client, job));
         applied.push({ name, id, isNew: present === undefined });
       });
@@ -85,26 +84,29 @@ export async function recordAll(
     }
     if (left.length === 0) throw thrown;
     const { code, message, outcome } = toWeirError(thrown, "Cannot record the jobs");
-    const why = `${message}; recorded all the same, and not taken back: ${left.join(", ")}`;
-    throw new WeirError(code, why, { cause: thrown, outcome });
+    const fullMessage = `${message}; could not roll back: ${left.join(", ")}`;
+    throw new WeirError(code, fullMessage, { cause: thrown, outcome });
   }
   return applied;
 }
 
-/** Records one that was not there before. What was recorded though no answer came is looked up. */
+/** Records a new job. If the outcome is unknown, checks whether it was recorded. */
 async function record(client: Recorder, job: PipelineJob): Promise<LineageId> {
   try {
     return await client.lineages.record(job);
   } catch (error) {
     if (!(error instanceof WeirError) || error.outcome === "notApplied") throw error;
-    const id = await presentOf(client, job).catch(() => undefined);
+    const id = await findRecorded(client, job).catch(() => undefined);
     if (id === undefined) throw error;
     return id;
   }
 }
 
-/** The lineage that is recorded for the same job already. @throws WeirError `AlreadyExists` where another one makes its outputs */
-async function presentOf(
+/**
+ * Returns the id of an identical recorded job, if any.
+ * @throws WeirError `AlreadyExists` if a different job produces the output
+ */
+async function findRecorded(
   client: Recorder,
   { name, inputs, outputs, job }: PipelineJob,
 ): Promise<LineageId | undefined> {
@@ -116,15 +118,15 @@ async function presentOf(
   if (status?.lineageId === undefined) return undefined;
   const found = await client.lineages.get(status.lineageId);
   const pathsOf = (files: readonly { readonly path: string }[]) => files.map((each) => each.path);
-  const recorded = [pathsOf(found.inputs), pathsOf(found.outputs), said(found.job)];
-  if (isDeepStrictEqual(recorded, [inputs, outputs, said(job)])) return found.id;
+  const recorded = [pathsOf(found.inputs), pathsOf(found.outputs), normalized(found.job)];
+  if (isDeepStrictEqual(recorded, [inputs, outputs, normalized(job)])) return found.id;
   throw new WeirError(
     "AlreadyExists",
-    `Cannot record "${name}": lineage ${String(found.id)} makes "${showPath(path)}" in another way: forget it first (weir lineage rm), or give the output another name`,
+    `Cannot record "${name}": lineage ${String(found.id)} already produces "${showPath(path)}" differently; remove it (weir lineage rm) or rename the output`,
   );
 }
 
-/** All that a job says, without what it leaves out. */
-function said(job: PipelineJob["job"]): unknown {
+/** Drops undefined fields so that jobs can be compared. */
+function normalized(job: PipelineJob["job"]): unknown {
   return JSON.parse(JSON.stringify(job));
 }

@@ -1,4 +1,4 @@
-/** `weir run`: a program on a worker, recorded, so that what it makes can be made again. */
+/** `weir run`: runs a program on a worker and records its lineage. */
 import { type Command, Option } from "commander";
 import { hasCode } from "../../../lib/errors.ts";
 import { type CliContext, withClient, withCommonOptions } from "../../context.ts";
@@ -9,19 +9,17 @@ import { runTraced } from "./trace.ts";
 
 export function registerRun(program: Command, context: CliContext): void {
   withJobOptions(withCommonOptions(program.command("run <argv...>")))
-    .description(
-      "run a program on a worker that makes files of files, and record it: a lost output is made again when it is read",
-    )
+    .description("Run a program on a worker and record it, so that lost outputs can be recomputed")
     .addOption(
       new Option(
         "--trace",
-        "find inputs and outputs by running it here first, on the mount",
-      ).conflicts(["out", "stdout", "unique"]),
+        "Detect inputs and outputs by first running the program on the local mount",
+      ).conflicts(["out", "stdout", "nondeterministic"]),
     )
     .addHelpText(
       "after",
       `
-{in}, {out}, {in:N}, {out:N} stand for the paths of inputs and outputs in the job. Where it fails nothing is recorded.
+{in}, {out}, {in:N}, {out:N} expand to the paths of the inputs and outputs. If the job fails, nothing is recorded.
 
 Examples:
   $ weir run --in /logs --out /logs.sorted -- sort -o {out} {in}
@@ -42,7 +40,8 @@ Examples:
           const done = await client.lineages.run(id);
           answer(output, lineageValue(done), () => lineageSheet(done));
         } catch (error) {
-          // Its outputs would stand in the way of the next try. If it was made after all, the masters keep it.
+          // Delete the lineage, whose outputs would block a retry. The masters keep it if the job
+          // succeeded after all.
           const isOver = hasCode(error, "JobFailed", "Lost", "Unavailable");
           if (isOver) await client.lineages.delete(id).catch(() => undefined);
           throw error;

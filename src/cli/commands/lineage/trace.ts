@@ -1,4 +1,4 @@
-/** `weir run --trace`: a program runs here, on the mount, and is recorded with what it has read and written there. */
+/** `weir run --trace`: runs a program on the local mount and records the files it uses. */
 import { adopt, isUnchanged } from "../../../client/admin/adoption.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
@@ -12,7 +12,10 @@ import { pathInTable } from "../../fuse-mounts/seen-mount.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { jobOf, type JobOptions } from "./job-options.ts";
 
-/** @throws WeirError `InvalidArgument` without a mount, and for a program that makes nothing or changes what it reads; as `traceJob` and `adopt` */
+/**
+ * @throws WeirError `InvalidArgument` without a mount, or if the program writes no file or changes
+ *   an input; also the errors of `traceJob` and `adopt`
+ */
 export async function runTraced(
   argv: readonly string[],
   options: JobOptions,
@@ -22,13 +25,13 @@ export async function runTraced(
   const point = options.mountPoint ?? fuse.mountPoint;
   const realPoint = await pathInTable(context.cwd, point);
   if (!isOfWeir(mountAt(realPoint)) || fuse.subdirectory !== "/") {
-    throw refusal(`wanted a mount of the whole namespace at "${point}" (weir fuse mount)`);
+    throw recordError(`expected a mount of the whole namespace at "${point}" (weir fuse mount)`);
   }
   const here = pathBelow(realPoint, context.cwd);
   const directory = options.directory ?? (here === "" ? "." : here);
   const job = { ...jobOf(argv, options), directory, mount: { point, directories: undefined } };
   const validationError = validateJob(job);
-  if (validationError !== undefined) throw refusal(validationError);
+  if (validationError !== undefined) throw recordError(validationError);
   const named = (options.in ?? []).map(parsePath);
   const before = await Promise.all(named.map((path) => client.stat(path)));
 
@@ -37,12 +40,12 @@ export async function runTraced(
   const areSame = await Promise.all(named.map((path, i) => isUnchanged(client, path, before[i]!)));
   const changed = touched.changed[0] ?? named.find((_, i) => !areSame[i]);
   if (changed !== undefined) {
-    throw refusal(`it has changed its input "${changed}", which a second run would need as it was`);
+    throw recordError(`it changed its input "${changed}", so it cannot be run again`);
   }
-  // Programs open to write what they only read, such as databases: the user says which.
+  // Programs such as databases open their inputs for writing. --in marks those as inputs.
   const written = touched.outputs.filter((path) => !named.includes(path));
   const outputs = await pathsOf(client, "file", written);
-  if (outputs.length === 0) throw refusal(`it has left no file below "${point}"`);
+  if (outputs.length === 0) throw recordError(`it wrote no file under "${point}"`);
   const inputs = [...new Set([...named, ...(await pathsOf(client, "file", touched.inputs))])];
   const opened = await pathsOf(client, "directory", touched.inputs);
   const listed = (await pathsOf(client, "directory", touched.listed)).map(showPath);
@@ -51,7 +54,7 @@ export async function runTraced(
   return adopt(client, { inputs, outputs, job: { ...job, mount } }, signal);
 }
 
-/** Those of the paths at which the namespace has something of that kind. */
+/** Returns the paths that exist and are of the given kind. */
 async function pathsOf(
   client: WeirClient,
   kind: "file" | "directory",
@@ -64,6 +67,6 @@ async function pathsOf(
   return found;
 }
 
-function refusal(why: string): WeirError {
-  return new WeirError("InvalidArgument", `Cannot record the program: ${why}`);
+function recordError(reason: string): WeirError {
+  return new WeirError("InvalidArgument", `Cannot record the program: ${reason}`);
 }

@@ -1,4 +1,4 @@
-/** The layers of a union as flags of the command line say them. Options of a layer are typed as NAME.KEY=VALUE. */
+/** Builds the layers of a union mount from flags. A layer's options are NAME.KEY=VALUE. */
 import { WeirError } from "../../../lib/errors.ts";
 import type { Layer, LayerChange } from "../../../client/admin/mount-options.ts";
 import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
@@ -6,22 +6,22 @@ import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
 type Options = Readonly<Record<string, string>>;
 
 export interface LayerFlags {
-  /** Addresses by name, in the order in which they were typed. */
+  /** Layer URIs by name, in command-line order. */
   readonly layers: Options;
-  /** Names of those that nothing is to be changed in. */
+  /** Names of the read-only layers. */
   readonly readOnly: readonly string[];
 }
 
 export interface LayerChangeFlags {
   readonly added: Options;
   readonly removed: readonly string[];
-  /** Names, those that it leaves out behind the others. */
+  /** Layer names by priority. Layers that are not listed come last. */
   readonly order: readonly string[];
   readonly set: Options;
   readonly unset: readonly string[];
 }
 
-/** Those options that are of the mount itself, and those of its layers. */
+/** Separates the mount's own options from those of its layers. */
 export function splitOptions(options: Options): { own: Options; layered: Options } {
   const all = Object.entries(options);
   return {
@@ -30,17 +30,17 @@ export function splitOptions(options: Options): { own: Options; layered: Options
   };
 }
 
-/** The layers of a new union. @throws WeirError `InvalidArgument` for a name that is no layer */
+/** Builds a new union's layers. @throws WeirError `InvalidArgument` for an unknown layer */
 export function layersFrom({ layers, readOnly }: LayerFlags, options: Options): Layer[] {
   const names = Object.keys(layers);
-  for (const name of readOnly) needKnown(name, names);
+  for (const name of readOnly) requireKnown(name, names);
   const byLayer = optionsByLayer(options, names);
   return Object.entries(layers).map(([name, uri]) => ({
     ...{ name, uri, readOnly: readOnly.includes(name), options: byLayer.get(name) ?? {} },
   }));
 }
 
-/** The layers of a union as they are to be; undefined when no flag is about them. */
+/** Returns a union's updated layers, or undefined if no flag changes them. */
 export function layerChangesFrom(
   { layers: known = [] }: Pick<MountInfo, "layers">,
   flags: LayerChangeFlags,
@@ -51,12 +51,12 @@ export function layerChangesFrom(
   );
   if (!isChanged) return undefined;
   const before = known.map(({ name }) => name);
-  for (const name of removed) needKnown(name, before);
+  for (const name of removed) requireKnown(name, before);
   const names = [
     ...before.filter((name) => !removed.includes(name)),
     ...Object.keys(added).filter((name) => !before.includes(name)),
   ];
-  for (const name of order) needKnown(name, names);
+  for (const name of order) requireKnown(name, names);
   const sets = optionsByLayer(set, names);
   const unsets = optionsByLayer(Object.fromEntries(unset.map((key) => [key, ""])), names);
   return [...new Set([...order, ...names])].map((name) => ({
@@ -75,7 +75,7 @@ function optionsByLayer(options: Options, names: readonly string[]): Map<string,
     if (!names.includes(name)) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot use the option "${key}": wanted LAYER.${key.slice(dot + 1)}, of one of the layers ${names.join(", ")}`,
+        `Cannot use the option "${key}": expected LAYER.${key.slice(dot + 1)}, where LAYER is one of ${names.join(", ")}`,
       );
     }
     byLayer.set(name, { ...byLayer.get(name), [key.slice(dot + 1)]: value });
@@ -83,10 +83,10 @@ function optionsByLayer(options: Options, names: readonly string[]): Map<string,
   return byLayer;
 }
 
-function needKnown(name: string, names: readonly string[]): void {
+function requireKnown(name: string, names: readonly string[]): void {
   if (names.includes(name)) return;
   throw new WeirError(
     "InvalidArgument",
-    `Cannot use the layer "${name}": wanted one of ${names.join(", ")}`,
+    `Cannot use the layer "${name}": expected one of ${names.join(", ")}`,
   );
 }

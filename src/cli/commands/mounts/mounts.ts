@@ -1,4 +1,4 @@
-/** `weir fs mount`, `unmount`, `update-mount` and `mounts`: the mount table from the command line. */
+/** `weir fs mount|unmount|update-mount|mounts`: manage the table of UFS mounts. */
 import { type Command, InvalidArgumentError } from "commander";
 import type { LayerChange, MountChanges } from "../../../client/admin/mount-options.ts";
 import { WeirError } from "../../../lib/errors.ts";
@@ -49,7 +49,7 @@ export function registerMounts(
   withUfsOptions(
     command(
       "mount <path> [uri]",
-      "mount a store at a path: file:///directory, s3://bucket/prefix or https://host/path; or several, with --layer",
+      "Mount a UFS (file:///directory, s3://bucket/prefix, https://host/path), or a union of several with --layer",
       [
         "mount /data file:///srv/data --read-only",
         "mount /photos s3://photos --option endpoint=http://127.0.0.1:7480 --option-file photos.options",
@@ -62,27 +62,27 @@ export function registerMounts(
   )
     .option(
       "--layer <name=uri>",
-      "one of several stores under the path, the first one with most priority; its options are NAME.KEY",
+      "Add a union layer (repeatable, highest priority first); its options are NAME.KEY",
       collectPairs,
     )
-    .option("--write <name>", "the layer that takes what is written")
-    .option("--read-only-layer <name>", "change nothing in that layer", collectNames)
-    .option("--read-only", "refuse every change below")
+    .option("--write <name>", "Layer that receives writes")
+    .option("--read-only-layer <name>", "Never modify this layer (repeatable)", collectNames)
+    .option("--read-only", "Reject all changes under the mount")
     .option(
       "--private",
-      "let only who mounts it and the superuser in (default: whom the modes let)",
+      "Allow access only to you and the superuser (default: file permissions apply)",
     )
     .option(
       "--overlap",
-      "though another mount has the same store or a part of it, and neither sees the changes of the other",
+      "Allow the UFS to overlap another mount's; neither mount sees the other's changes",
     )
     .action((path: string, uri: string | undefined, options: MountFlags) => {
       const layerNames = Object.keys(options.layer ?? {});
-      const what = uri ?? (layerNames.length === 0 ? "a store" : layerNames.join("+"));
+      const source = uri ?? (layerNames.length === 0 ? "a UFS" : layerNames.join("+"));
       return withPaths(
         context,
         options,
-        { verb: "mount", subjects: [what, path], preposition: "at" },
+        { verb: "mount", subjects: [source, path], preposition: "at" },
         async (client, output) => {
           const readOnly = options.readOnly === true;
           const shared = options.private !== true;
@@ -91,7 +91,7 @@ export function registerMounts(
           if ((uri === undefined) === (options.layer === undefined)) {
             throw new WeirError(
               "InvalidArgument",
-              `Cannot mount "${what}" at "${path}": wanted either an address, such as file:///srv/data, or --layer`,
+              `Cannot mount "${source}" at "${path}": expected either an address, such as file:///srv/data, or --layer`,
             );
           }
           if (uri === undefined) {
@@ -112,13 +112,13 @@ export function registerMounts(
           answer(
             output,
             { path, uri, readOnly, shared, ...layers },
-            () => `Mounted ${what} at ${path}`,
+            () => `Mounted ${source} at ${path}`,
           );
         },
       );
     });
   withUfsOptions(
-    command("update-mount <path>", "change a mount while it is in use", [
+    command("update-mount <path>", "Change a mount while it is in use", [
       "update-mount /photos --option accessKey=@env:ACCESS_KEY --option secretKey=@env:SECRET_KEY",
       "update-mount /photos --unset sessionToken",
       "update-mount /data --read-only",
@@ -126,15 +126,15 @@ export function registerMounts(
       "update-mount /data --add-layer archive=file:///archive --order hot,cold,archive",
     ]),
   )
-    .option("--unset <key>", "take an option away; can be given several times", collectNames)
-    .option("--read-only", "refuse every change below from now on")
-    .option("--read-write", "take changes from now on")
-    .option("--shared", "let in whom the modes let")
-    .option("--private", "let only who mounted it and the superuser in")
-    .option("--overlap", "though another mount has the same store or a part of it")
-    .option("--add-layer <name=uri>", "a further layer, behind the others", collectPairs)
-    .option("--remove-layer <name>", "a layer that goes; its store keeps its files", collectNames)
-    .option("--order <names>", "the layers in order of priority, with commas", (text: string) =>
+    .option("--unset <key>", "Remove a UFS option (repeatable)", collectNames)
+    .option("--read-only", "Reject all changes under the mount")
+    .option("--read-write", "Allow changes under the mount")
+    .option("--shared", "Allow access to all users, subject to file permissions")
+    .option("--private", "Allow access only to the mount's owner and the superuser")
+    .option("--overlap", "Allow the UFS to overlap another mount's")
+    .option("--add-layer <name=uri>", "Add a layer with the lowest priority", collectPairs)
+    .option("--remove-layer <name>", "Remove a layer; its files stay in the UFS", collectNames)
+    .option("--order <names>", "Comma-separated layers, highest priority first", (text: string) =>
       text.split(","),
     )
     .action((path: string, options: UpdateFlags) =>
@@ -147,11 +147,11 @@ export function registerMounts(
           const set = ufsOptions(context, options.option ?? {}, options.optionFile);
           const unset = options.unset ?? [];
           const mount = (await client.mounts.all()).find((each) => each.path === at);
-          const isOfLayers = options.addLayer ?? options.removeLayer ?? options.order;
-          if (mount !== undefined && mount.layers === undefined && isOfLayers !== undefined) {
+          const layerFlags = options.addLayer ?? options.removeLayer ?? options.order;
+          if (mount !== undefined && mount.layers === undefined && layerFlags !== undefined) {
             throw new WeirError(
               "InvalidArgument",
-              `Cannot update the mount at "${path}": "${mount.uri}" is one store and has no layers`,
+              `Cannot update the mount at "${path}": "${mount.uri}" is not a union and has no layers`,
             );
           }
           const layers = mount?.layers === undefined ? undefined : layersOf(mount, options, set);
@@ -161,7 +161,7 @@ export function registerMounts(
           if ((readOnly ?? shared ?? layers) === undefined && count === 0) {
             throw new WeirError(
               "InvalidArgument",
-              `Cannot update the mount at "${path}": nothing is to be changed, wanted an option such as --read-only`,
+              `Cannot update the mount at "${path}": nothing to change, expected an option such as --read-only`,
             );
           }
           await client.mounts.update(at, {
@@ -173,31 +173,28 @@ export function registerMounts(
             ...(readOnly === undefined ? {} : { readOnly }),
             ...(shared === undefined ? {} : { shared }),
             ...(layers === undefined ? {} : { layers: layers.map(({ name }) => name) }),
-            // Of options only the names: a value may be a secret.
+            // Print only option names, because values may be secrets.
             ...(count === 0 ? {} : { set: Object.keys(set), unset }),
           };
           answer(output, { path, ...changed }, () => `Updated the mount at ${path}`);
         },
       ),
     );
-  command("unmount <path>", "take a mount away; its store keeps its files", [
+  command("unmount <path>", "Remove a mount; its files stay in the UFS", [
     "unmount /data",
     "unmount /data --force",
   ])
-    .option(
-      "--force",
-      "for a store that is gone: give up changes and content that it does not have",
-    )
+    .option("--force", "Discard unpersisted data and changes, for a UFS that is gone for good")
     .action((path: string, options: CommonOptions & { readonly force?: true }) =>
       withPaths(context, options, { verb: "unmount", subjects: [path] }, async (client, output) => {
         const force = options.force === true;
-        const givenUp = await client.mounts.remove(parsePath(path), { force });
+        const discarded = await client.mounts.remove(parsePath(path), { force });
         const lost =
-          givenUp === 0 ? "" : `, and gave up ${countOf(givenUp, "change")} of its store`;
-        answer(output, { path, ...(force ? { givenUp } : {}) }, () => `Unmounted ${path}${lost}`);
+          discarded === 0 ? "" : `, and discarded ${countOf(discarded, "unpersisted change")}`;
+        answer(output, { path, ...(force ? { discarded } : {}) }, () => `Unmounted ${path}${lost}`);
       }),
     );
-  command("mounts", "list the mounts, and their health", ["mounts"]).action(
+  command("mounts", "List the UFS mounts and their health", ["mounts"]).action(
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
         const [all, problems] = await Promise.all([client.mounts.all(), client.problems()]);
@@ -223,7 +220,7 @@ function layersOf(
   });
 }
 
-/** What of the options is of a union itself. */
+/** Selects the option changes that apply to the union itself rather than to a layer. */
 function ownOf(
   set: Readonly<Record<string, string>>,
   unset: readonly string[],
@@ -231,10 +228,9 @@ function ownOf(
   return { set: splitOptions(set).own, unset: unset.filter((key) => !key.includes(".")) };
 }
 
-/** The mounts as people read them. */
 function mountsText(mounts: readonly (MountInfo & { problems: readonly Problem[] })[]): string {
   return table(
-    ["PATH", "STORE", "ACCESS", "HEALTH", "OPTIONS"],
+    ["PATH", "UFS", "ACCESS", "HEALTH", "OPTIONS"],
     mounts.flatMap((mount) => [
       [
         mount.path,
@@ -246,7 +242,7 @@ function mountsText(mounts: readonly (MountInfo & { problems: readonly Problem[]
       ...(mount.layers ?? []).map(({ name, uri, readOnly, options }) => [
         `  ${name}`,
         uri,
-        readOnly ? "read-only" : name === mount.writeLayer ? "written" : "read-write",
+        readOnly ? "read-only" : name === mount.writeLayer ? "write layer" : "read-write",
         healthText({ unhealthy: mount.unhealthy?.filter(({ layer }) => layer === name) ?? [] }),
         optionsText(options),
       ]),
@@ -260,7 +256,7 @@ function optionsText(options: MountInfo["options"]): string {
     .join(" ");
 }
 
-/** Whether the store of a mount answers the workers. */
+/** Describes whether the workers can reach a mount's UFS. */
 function healthText(
   { unhealthy = [] }: Pick<MountInfo, "unhealthy">,
   problems: readonly Problem[] = [],
@@ -272,25 +268,29 @@ function healthText(
   }
   const workers = unhealthy.map(({ worker }) => String(worker)).join(", ");
   const seconds = String(Math.round(worst.forMs / 1000));
-  return `no answer to worker ${workers} for ${seconds} s: ${worst.reason}`;
+  return `unreachable from worker ${workers} for ${seconds} s: ${worst.reason}`;
 }
 
 function withUfsOptions(command: Command): Command {
   return command
     .option(
       "-o, --option <key=value>",
-      "of the store; can be given several times; the value @env:NAME stands for a variable",
+      "UFS option (repeatable); the value @env:NAME reads an environment variable",
       collectPairs,
     )
-    .option("--option-file <file>", "more of them, a line key=value each: ps does not show them");
+    .option(
+      "--option-file <file>",
+      "Read key=value options from a file, which hides secrets from ps",
+    );
 }
 
 function collectNames(name: string, before: readonly string[] = []): readonly string[] {
-  if (name === "" || name.includes("=")) throw new InvalidArgumentError("wanted the name alone");
+  if (name === "" || name.includes("="))
+    throw new InvalidArgumentError("expected a name without a value");
   return [...before, name];
 }
 
-/** True for the first of two flags, false for the second, undefined for neither. */
+/** Returns true if flag `yes` is set, false if flag `no` is set, otherwise undefined. */
 function oneOf<K extends string>(
   flags: { readonly [key in K]?: true },
   yes: K,
@@ -299,7 +299,7 @@ function oneOf<K extends string>(
   if (flags[yes] === true && flags[no] === true) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot take both of the flags "${yes}" and "${no}": they contradict each other`,
+      `Cannot combine the flags "${yes}" and "${no}": they contradict each other`,
     );
   }
   if (flags[yes] === true) return true;

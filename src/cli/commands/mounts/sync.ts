@@ -1,4 +1,4 @@
-/** `weir fs sync`, `sync-interval` and the names of `load`: the namespace and what lies below in the stores. */
+/** `weir fs sync`, `sync-interval` and `load --metadata-only`: read metadata from the UFS. */
 import type { Command } from "commander";
 import type { TreeSyncProgress } from "../../../client/admin/tree-sync.ts";
 import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
@@ -9,22 +9,22 @@ import { parseInterval } from "../../units.ts";
 
 type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
 
-/** A line of progress at most so often. */
+/** Minimum interval between progress lines. */
 const progressMs = 500;
 
 export function registerSync(command: FsCommand, context: CliContext): void {
   command(
     "sync <path>",
-    "look again at what lies below in the store: new, changed and removed names are shown as they are",
+    "Refresh metadata from the UFS to pick up added, changed and removed files",
     ["sync /data/report.csv", "sync --recursive /data", "sync --recursive --json /data"],
   )
-    .option("-r, --recursive", "a directory with everything below")
+    .option("-r, --recursive", "Sync subdirectories recursively")
     .action((path: string, options: CommonOptions & { recursive?: true }) =>
       walk(context, path, options, { verb: "sync", known: "stale" }),
     );
   command(
     "sync-interval <path>",
-    "show or set how old what is known of a directory and all below may get before its store is asked again",
+    "Show or set how long a tree's metadata is cached before the UFS is checked again",
     [
       "sync-interval /data",
       "sync-interval /data 60s",
@@ -33,7 +33,7 @@ export function registerSync(command: FsCommand, context: CliContext): void {
       "sync-interval /data inherit",
     ],
   )
-    .argument("[interval]", "a time, always, never, or inherit", (text) =>
+    .argument("[interval]", "A duration, always, never, or inherit", (text) =>
       text === "inherit" ? text : parseInterval(text),
     )
     .action((path: string, interval: number | "inherit" | undefined, options: CommonOptions) =>
@@ -61,7 +61,7 @@ export function registerSync(command: FsCommand, context: CliContext): void {
     );
 }
 
-/** Loads the names of a whole tree from its store, as far as they are unknown. */
+/** Loads the metadata of a tree from the UFS, skipping directories already loaded. */
 export function loadNames(
   context: CliContext,
   path: string,
@@ -97,7 +97,7 @@ async function walk(
   );
 }
 
-/** Lines on standard error, where somebody may read along. */
+/** Returns a callback that prints progress to stderr if the output is a terminal. */
 function progressTo(
   context: CliContext,
   output: Output,
@@ -127,14 +127,12 @@ function summaryOf({
     `${countText(changed)} changed`,
     `${countText(removed)} removed`,
   ];
-  if (kept > 0) parts.push(`${countText(kept)} kept that the store does not have`);
+  if (kept > 0) parts.push(`${countText(kept)} kept that are not in the UFS`);
   if (failed > 0) parts.push(`${countText(failed)} failed`);
   return parts.join(", ");
 }
 
 function intervalText(intervalMs: number): string {
-  if (intervalMs < 0) return "never looked at again";
-  return intervalMs === 0
-    ? "looked at again every time"
-    : `looked at again after ${durationText(intervalMs)}`;
+  if (intervalMs < 0) return "never synced";
+  return intervalMs === 0 ? "synced on every access" : `synced after ${durationText(intervalMs)}`;
 }

@@ -1,24 +1,24 @@
-/** Options of a store, `key=value`: on the command line, from a file, or with a value from the environment. */
+/** Reads `key=value` UFS options from the command line, a file and the environment. */
 import { readFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { InvalidArgumentError } from "commander";
 import { toWeirError, WeirError } from "../../../lib/errors.ts";
 import type { CliContext } from "../../context.ts";
 
-/** Collects `key=value` given several times. */
+/** Collects the values of a repeatable `key=value` option. */
 export function collectPairs(
   text: string,
   before: Readonly<Record<string, string>> = {},
 ): Record<string, string> {
   const pair = parsePair(text);
-  if (pair === undefined) throw new InvalidArgumentError("wanted key=value");
+  if (pair === undefined) throw new InvalidArgumentError("expected key=value");
   return { ...before, [pair[0]]: pair[1] };
 }
 
 /**
- * The options of both sources: those of the command line win, and a value `@env:NAME` stands for that variable, so that
- * a secret need not be where `ps` shows it.
- * @throws WeirError `InvalidArgument` for a line that is no key=value or a variable that is not set
+ * Merges command-line options over those in `file`. A value `@env:NAME` is read from that
+ * environment variable, which hides secrets from `ps`.
+ * @throws WeirError `InvalidArgument` for a malformed line or an unset variable
  */
 export function ufsOptions(
   context: Pick<CliContext, "cwd" | "environment">,
@@ -50,7 +50,7 @@ function optionsOf(file: string): Record<string, string> {
       // The line is not shown: it may be a secret.
       throw new WeirError(
         "InvalidArgument",
-        `Cannot use the options of "${file}": line ${String(index + 1)} is no key=value`,
+        `Cannot use the options of "${file}": line ${String(index + 1)} is not key=value`,
       );
     }
     options[pair[0]] = pair[1];

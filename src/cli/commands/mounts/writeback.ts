@@ -1,32 +1,35 @@
-/** `weir writeback ls`: changes that stores have yet to see, and what becomes of those that they refuse. */
+/** `weir writeback`, `weir fs conflicts` and `weir fs revert`: pending and failed UFS changes. */
 import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import type { WritebackEntry } from "../../../rpc/protocol/master-api.ts";
-import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
+import { type CliContext, type CommonOptions, commandsBelow, withActingAs, withClient } from "../../context.ts";
 import { eachInTurn } from "../../each-path.ts";
 import { answer, countOf, durationText, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 
-type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
+type CommandFactory = (name: string, description: string, examples: readonly string[]) => Command;
 
-/** Most that are shown or decided on at once. */
-const longestList = 100_000;
+/** Maximum number of operations that one command lists, retries or discards. */
+const maxOperations = 100_000;
 
-export function registerWriteback(command: FsCommand, context: CliContext): void {
-  command("writeback", "list the changes that stores have not seen yet, oldest first", [
-    "writeback",
-    "effects --failed",
-    "effects --json | jq '.[] | select(.attempts > 0)'",
+export function registerWriteback(program: Command, context: CliContext): void {
+  const writeback = program.command("writeback").helpCommand(false).description("List, retry or discard changes that have not reached the UFS yet").addHelpText("after", "\nExamples:\n  $ weir writeback --failed\n  $ weir writeback retry --all");
+  const below = commandsBelow(writeback, "weir writeback", { defaultCommand: "ls" });
+  const command: CommandFactory = (...args) => withActingAs(below(...args));
+  command("ls", "List pending write-back operations, oldest first (default)", [
+    "ls",
+    "ls --failed",
+    "ls --json | jq '.[] | select(.attempts > 0)'",
   ])
-    .option("--failed", "only those that were given up: they wait for effects-retry or -discard")
+    .option("--failed", "List only failed operations, which must be retried or discarded")
     .action((options: CommonOptions & { failed?: true }) =>
       withClient(context, options, async (client, output) => {
         const found = await writebackEntriesOf(client, options.failed === true);
         answer(output, found.map(shown), (all) =>
           table(
-            ["ID", "CHANGE", "PATH", "STATE", "ATTEMPTS", "AGE", "ERROR"],
+            ["ID", "OPERATION", "PATH", "STATE", "ATTEMPTS", "AGE", "ERROR"],
             all.map(({ op, kind, path, to, state, attempts, ageMs, error }) => [
               op,
               kind,
@@ -41,26 +44,28 @@ export function registerWriteback(command: FsCommand, context: CliContext): void
       }),
     );
   registerDecision(command, context, {
-    name: "effects-retry [id...]",
-    description: "try changes again that were given up, once their reason is gone",
-    examples: ["effects-retry 17 18", "effects-retry --all"],
+    name: "retry [id...]",
+    description: "Retry failed operations after you have fixed the cause",
+    examples: ["retry 17 18", "retry --all"],
     verb: "retry",
-    done: "tried again",
+    done: "retried",
     decide: (client, ops) => client.writeback.retry(ops),
   });
   registerDecision(command, context, {
-    name: "effects-discard [id...]",
+    name: "discard [id...]",
     description:
-      "forget changes that were given up: the store keeps what it has; a refused rename gets the name weir-renamed-N",
-    examples: ["effects-discard 17", "effects-discard --all"],
+      "Discard failed operations; a rejected rename gets the name weir-renamed-N instead",
+    examples: ["discard 17", "discard --all"],
     verb: "discard",
     done: "discarded",
     decide: (client, ops) => client.writeback.discard(ops),
   });
-  registerConflicts(command, context);
+}
+
+export function registerConflicts(command: CommandFactory, context: CliContext): void {
   command(
     "revert <path>",
-    "return a file to its version in the UFS; newer content is kept as NAME.partial-N",
+    "Revert a file to its version in the UFS; newer content is kept as NAME.partial-N",
     ["revert /data/model.ckpt"],
   ).action((path: string, options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
@@ -72,14 +77,11 @@ export function registerWriteback(command: FsCommand, context: CliContext): void
       );
     }),
   );
-}
-
-function registerConflicts(command: FsCommand, context: CliContext): void {
-  command("conflicts", "list conflict copies, partial files and changes that a UFS did not get", [
+  command("conflicts", "List conflict copies, partial files and changes that missed the UFS", [
     "conflicts",
     "conflicts --dismiss",
   ])
-    .option("--dismiss", "stop reporting the listed conflicts; conflict copies are kept")
+    .option("--dismiss", "Stop reporting the listed conflicts; conflict copies are kept")
     .action((options: CommonOptions & { dismiss?: true }) =>
       withClient(context, options, async (client, output) => {
         const found = await client.writeback.conflicts();
@@ -98,7 +100,7 @@ function registerConflicts(command: FsCommand, context: CliContext): void {
 }
 
 function registerDecision(
-  command: FsCommand,
+  command: CommandFactory,
   context: CliContext,
   params: {
     readonly name: string;
@@ -110,14 +112,14 @@ function registerDecision(
   },
 ): void {
   command(params.name, params.description, params.examples)
-    .option("--all", "all that were given up")
+    .option("--all", "Select all failed operations")
     .action((ids: string[], options: CommonOptions & { all?: true }) =>
       withClient(context, options, async (client, output) => {
         const all = options.all === true;
         if (all === ids.length > 0) {
           throw new WeirError(
             "InvalidArgument",
-            `Cannot ${params.verb} changes: wanted ids as "weir writeback ls --failed" shows them, or --all`,
+            `Cannot ${params.verb} operations: expected ids from "weir writeback ls --failed", or --all`,
           );
         }
         const ops = all
@@ -125,7 +127,7 @@ function registerDecision(
           : ids.map((id) => parseOp(id, params.verb));
         const deciding = (op: WritebackOpId) => ({ verb: params.verb, subjects: [String(op)] });
         await eachInTurn(context, ops, deciding, (op) => params.decide(client, [op]));
-        answer(output, { ops }, () => `${countOf(ops.length, "change")} ${params.done}`);
+        answer(output, { ops }, () => `${countOf(ops.length, "operation")} ${params.done}`);
       }),
     );
 }
@@ -136,12 +138,12 @@ async function writebackEntriesOf(
 ): Promise<WritebackEntry[]> {
   const found: WritebackEntry[] = [];
   for await (const each of client.writeback.all({ onlyFailed })) {
-    if (found.push(each) >= longestList) break;
+    if (found.push(each) >= maxOperations) break;
   }
   return found;
 }
 
-/** With paths from the root of the namespace. */
+/** Converts an entry's mount-relative paths to absolute paths for display. */
 function shown({ mount, path, to, ...rest }: WritebackEntry) {
   const at = (below: string) => showPath(mount === "/" ? `/${below}` : `${mount}/${below}`);
   return { ...rest, path: at(path), to: to === undefined ? undefined : at(to) };
@@ -152,6 +154,6 @@ function parseOp(text: string, verb: string): WritebackOpId {
   if (Number.isSafeInteger(op) && op > 0) return op as WritebackOpId;
   throw new WeirError(
     "InvalidArgument",
-    `Cannot ${verb} "${text}": wanted an id as "weir writeback ls --failed" shows it`,
+    `Cannot ${verb} "${text}": expected an id from "weir writeback ls --failed"`,
   );
 }

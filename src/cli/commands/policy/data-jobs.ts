@@ -1,6 +1,6 @@
 /**
- * `weir fs load|replicate|free|persist`: where the bytes of files are. Of a whole tree, or all that fits a pattern, the masters see to
- * it in the background, and this command waits and tells how far it is; a single file is freed or persisted at once.
+ * `weir fs load|replicate|free|persist`. For a tree or glob the masters run a background job, whose
+ * progress the command follows. A single file is freed or persisted directly.
  */
 import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
@@ -18,40 +18,36 @@ type FsCommand = (name: string, description: string, examples: readonly string[]
 
 interface JobOptions extends CommonOptions {
   readonly background?: true;
-  /** Bytes a second. */
+  /** Bytes per second. */
   readonly limit?: number;
 }
 
-const background = ["--background", "do not wait; see `weir tree ls`"] as const;
+const background = ["--background", "Do not wait; see `weir tree ls`"] as const;
 export const limitOption = [
   "--limit <size>",
-  "move no more than that in a second, all workers together, such as 50MB",
+  "Maximum bytes per second across all workers, such as 50MB",
   parseSize,
 ] as const;
 
 export function registerDataJobs(command: FsCommand, context: CliContext): void {
-  command("load <path>", "have workers read what none of them has: a file, a tree, or a pattern", [
+  command("load <path>", "Load a file, tree or glob from the UFS into the cache", [
     "load /data",
     "load '/data/**/*.parquet' --limit 50MB",
     "load --background /data",
-    "load --names /data",
+    "load --metadata-only /data",
   ])
     .option(...limitOption)
     .option(...background)
-    .option("--names", "load the names of a tree from its store alone, and no bytes")
-    .action(async (path: string, options: JobOptions & { names?: true }) => {
-      if (options.names === true) await loadNames(context, path, options);
+    .option("--metadata-only", "Load only the tree's metadata, not the file contents")
+    .action(async (path: string, options: JobOptions & { metadataOnly?: true }) => {
+      if (options.metadataOnly === true) await loadNames(context, path, options);
       else await run(context, path, options, { what: "load" });
     });
-  command(
-    "replicate <path>",
-    "have several workers have the bytes: of a file, a tree, or a pattern",
-    [
-      "replicate --replicas 3 /models/current",
-      "replicate --replicas 2 '/results/**/*.parquet' --limit 50MB",
-    ],
-  )
-    .requiredOption("--replicas <number>", "how many workers, at least", parseReplicas)
+  command("replicate <path>", "Replicate a file, tree or glob to several workers", [
+    "replicate --replicas 3 /models/current",
+    "replicate --replicas 2 '/results/**/*.parquet' --limit 50MB",
+  ])
+    .requiredOption("--replicas <number>", "Minimum number of replicas", parseReplicas)
     .option(...limitOption)
     .option(...background)
     .action((path: string, options: JobOptions & { replicas: number }) =>
@@ -59,27 +55,27 @@ export function registerDataJobs(command: FsCommand, context: CliContext): void 
     );
   command(
     "free <path>",
-    "drop the cached copies of persisted files, but those that a policy asks for",
+    "Evict persisted files from the cache, except replicas that a policy requires",
     ["free /data", "free '/data/2024-*/**'"],
   )
     .option(...background)
     .action((path: string, options: JobOptions) =>
       run(context, path, options, { what: "free" }, async (client) => {
         const blockFiles = await client.replicas.free(parsePath(path));
-        const text = `${countOf(blockFiles, "cached copy is", "cached copies are")} going`;
+        const text = `Freeing ${countOf(blockFiles, "cached replica")}`;
         return [{ path, blockFiles }, text];
       }),
     );
-  command("persist <path>", "write a file, or all below a directory, to the under storage", [
+  command("persist <path>", "Write a file or directory tree to the UFS", [
     "persist /reports/today.csv",
     "persist --wait /reports",
   ])
-    .option("--wait", "until it is there")
+    .option("--wait", "Wait until the data is persisted")
     .option(...limitOption)
     .action((path: string, options: JobOptions & { wait?: true }) => {
       const { wait = false } = options;
-      const how = wait ? options : { ...options, background: true as const };
-      return run(context, path, how, { what: "persist" }, async (client) => {
+      const jobOptions = wait ? options : { ...options, background: true as const };
+      return run(context, path, jobOptions, { what: "persist" }, async (client) => {
         const files = await client.replicas.persist(parsePath(path), { wait });
         const text = `${countOf(files, "file")} ${wait ? "persisted" : "queued"}`;
         return [{ path, files, persisted: wait }, text];
@@ -87,38 +83,38 @@ export function registerDataJobs(command: FsCommand, context: CliContext): void 
     });
 }
 
-/** `ofFile`: what is done with a single file, and what is to be said of it. */
+/** Runs a data job. `onFile` handles a single file and returns its JSON and text output. */
 function run(
   context: CliContext,
   path: string,
   options: JobOptions,
-  wanted: Pick<DataJob, "what" | "replicas">,
-  ofFile?: (client: WeirClient) => Promise<readonly [object, string]>,
+  request: Pick<DataJob, "what" | "replicas">,
+  onFile?: (client: WeirClient) => Promise<readonly [object, string]>,
 ): Promise<void> {
   return withPaths(
     context,
     options,
-    { verb: wanted.what, subjects: [path] },
+    { verb: request.what, subjects: [path] },
     async (client, output) => {
-      const { at, pattern } = await placeOf(client, parsePath(path));
-      if (ofFile !== undefined && pattern === undefined) {
+      const { at, pattern } = await splitGlob(client, parsePath(path));
+      if (onFile !== undefined && pattern === undefined) {
         const { kind } = await client.stat(at, { follow: true });
         if (kind !== "directory") {
-          const [value, text] = await ofFile(client);
+          const [value, text] = await onFile(client);
           answer(output, value, () => text);
           return;
         }
       }
-      const job = { ...wanted, pattern, bytesPerSecond: options.limit };
-      const begun = await client.treeOps.startDataJob(at, job);
+      const job = { ...request, pattern, bytesPerSecond: options.limit };
+      const started = await client.treeOps.startDataJob(at, job);
       const isBackground = options.background === true;
-      await followTreeOp(context, { client, output, isBackground }, begun);
+      await followTreeOp(context, { client, output, isBackground }, started);
     },
   );
 }
 
-/** A path that is there means itself, whatever is in its name; else what has `*`, `?` or `[` in it is a pattern. */
-async function placeOf(
+/** Splits a path into a directory and a glob (`*`, `?`, `[`). An existing path is literal. */
+async function splitGlob(
   client: WeirClient,
   path: string,
 ): Promise<{ readonly at: string; readonly pattern: string | undefined }> {

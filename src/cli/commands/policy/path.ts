@@ -35,9 +35,7 @@ export function registerPath(program: Command, context: CliContext): void {
   const path = program
     .command("path")
     .helpCommand(false)
-    .description(
-      "what is asked of files and of all below a directory: pins, quotas, times to live",
-    );
+    .description("Manage path policies such as pins, replication, quotas and TTLs");
   path.addHelpText(
     "after",
     "\nExamples:\n  $ weir path quota set /data --bytes 10GiB --inodes 1M\n  $ weir path get /data/a.txt",
@@ -46,14 +44,16 @@ export function registerPath(program: Command, context: CliContext): void {
   registerReading(command, context);
   registerReplicas(command, context);
   registerSetting(command, context);
-  registerSingle(command, context);
+  registerShortcuts(command, context);
   registerClock(command, context);
   registerQuota(path, context);
 }
 
 function registerReading(command: PathCommand, context: CliContext): void {
-  command("get <path>", "show what holds for a path, and where it is said", ["get /data/a.txt"])
-    .option("--own", "only what is said for the path itself")
+  command("get <path>", "Show a path's effective policies and where they are set", [
+    "get /data/a.txt",
+  ])
+    .option("--own", "Omit inherited policies")
     .action((path: string, options: CommonOptions & { own?: true }) =>
       withPaths(context, options, { verb: "show", subjects: [path] }, async (client, output) => {
         const at = parsePath(path);
@@ -69,7 +69,7 @@ function registerReading(command: PathCommand, context: CliContext): void {
         );
       }),
     );
-  command("ls [path]", "list the paths that have a policy of their own", ["ls", "ls /data"]).action(
+  command("ls [path]", "List the paths that have a policy of their own", ["ls", "ls /data"]).action(
     (path: string | undefined, options: CommonOptions) =>
       withPaths(
         context,
@@ -104,23 +104,20 @@ function registerReading(command: PathCommand, context: CliContext): void {
 }
 
 function registerReplicas(command: PathCommand, context: CliContext): void {
-  command(
-    "replicas",
-    "list files that have fewer copies than policies or their writers asked for, and why",
-    ["replicas"],
-  ).action((options: CommonOptions) =>
-    withClient(context, options, async (client, output) => {
-      const { count, files } = await client.policies.short();
-      const shown = files.map((each) => ({ ...each, path: showPath(each.path) }));
-      answer(output, { count, files: shown }, () =>
-        count === 0
-          ? "All files have the copies that they are to have"
-          : table(
-              ["PATH", "COPIES", "REASON"],
-              shown.map(({ path, replicas, reason }) => [path, replicasText(replicas), reason]),
-            ),
-      );
-    }),
+  command("replicas", "List under-replicated files and the reason for each", ["replicas"]).action(
+    (options: CommonOptions) =>
+      withClient(context, options, async (client, output) => {
+        const { count, files } = await client.policies.short();
+        const shown = files.map((each) => ({ ...each, path: showPath(each.path) }));
+        answer(output, { count, files: shown }, () =>
+          count === 0
+            ? "No files are under-replicated"
+            : table(
+                ["PATH", "REPLICAS", "REASON"],
+                shown.map(({ path, replicas, reason }) => [path, replicasText(replicas), reason]),
+              ),
+        );
+      }),
   );
 }
 
@@ -146,66 +143,59 @@ interface SetOptions extends CommonOptions, OwnerOptions {
 
 function registerSetting(command: PathCommand, context: CliContext): void {
   withOwnerOptions(
-    command("set <path>", "set any of the policies of a path; the others stay", [
+    command("set <path>", "Set the given policies on a path, leaving the others unchanged", [
       "set /scratch --write-type MUST_CACHE --ttl 7d --ttl-action delete",
       "set /data --replication-min 2 --replication-max 3",
       "set /datasets/v1 --immutable",
     ])
       .addOption(
-        new Option(
-          "--pin [medium]",
-          "keep a copy in the tiers, of a medium if one is said",
-        ).choices(media),
+        new Option("--pin [medium]", "Keep the data cached, optionally on a given medium").choices(
+          media,
+        ),
       )
-      .option("--ttl <duration>", "time to live since the last change", parseDuration)
+      .option("--ttl <duration>", "Time to live since the last change", parseDuration)
       .addOption(
         new Option(
           "--ttl-action <action>",
-          "free drops cached copies, delete removes files",
+          "On expiry, free the cached data or delete the files",
         ).choices(ttlActions),
       )
       .option(
         "--replication-min <count>",
-        "copies that workers are to have, or none",
+        "Minimum number of replicas, or none",
         orNone(parseNumber),
       )
       .option(
         "--replication-max <count>",
-        "copies that workers may have, or none",
+        "Maximum number of replicas, or none",
         orNone(parseNumber),
       )
       .addOption(
-        new Option("-w, --write-type <type>", "of files that are made without one").choices(
+        new Option("-w, --write-type <type>", "Default write type for new files").choices(
           writeTypes,
         ),
       )
+      .addOption(new Option("--read-type <type>", "Whether reads are cached").choices(readTypes))
+      .option("-k, --write-replicas <count>", "Number of replicas of unpersisted data", parseNumber)
       .addOption(
-        new Option("--read-type <type>", "whether reads leave copies in the tiers").choices(
-          readTypes,
-        ),
-      )
-      .option("-k, --write-replicas <count>", "copies of what is not persisted yet", parseNumber)
-      .addOption(
-        new Option("--strict-write-replicas <answer>", "fail writes that get fewer copies").choices(
-          ["yes", "no"],
-        ),
+        new Option(
+          "--strict-write-replicas <yes|no>",
+          "Fail writes that get too few replicas",
+        ).choices(["yes", "no"]),
       )
       .option(
         "--sync-interval <duration>",
-        "age of what is known of a store, or never",
+        "How long UFS metadata is cached: a duration, always or never",
         parseInterval,
       )
-      .option("--immutable", "refuse all changes; mounts then read large files by passthrough")
-      .option("--bytes <size>", "quota, or none", orNone(parseSize))
-      .option("--inodes <count>", "quota, or none", orNone(parseNumber)),
+      .option("--immutable", "Reject all changes, which enables FUSE passthrough for large files")
+      .option("--bytes <size>", "Byte quota, or none", orNone(parseSize))
+      .option("--inodes <count>", "Inode quota, or none", orNone(parseNumber)),
   ).action((path: string, options: SetOptions) =>
     setTo(context, path, options, policyOf(options), partsOf(options)),
   );
-  command("clear <path>", "take policies of a path away: those named, or all", [
-    "clear /data",
-    "clear /data ttl pin",
-  ])
-    .argument("[key...]", "which", keysOf, [])
+  command("clear <path>", "Remove policies from a path", ["clear /data", "clear /data ttl pin"])
+    .argument("[key...]", "Policies to remove; all if omitted", keysOf, [])
     .action((path: string, keys: PolicyKey[], options: CommonOptions) =>
       withPaths(context, options, { verb: "clear", subjects: [path] }, async (client, output) => {
         await client.policies.clear(parsePath(path), keys);
@@ -216,18 +206,18 @@ function registerSetting(command: PathCommand, context: CliContext): void {
 }
 
 function registerClock(command: PathCommand, context: CliContext): void {
-  command("clock", "whether the clock is trusted that times to live go by", [
+  command("clock", "Show whether the clock used for TTL expiry is trusted", [
     "clock",
     "clock --accept",
   ])
-    .option("--accept", "take the present time as the right one")
+    .option("--accept", "Accept the current time as correct")
     .action((options: CommonOptions & { accept?: true }) =>
       withClient(context, options, async (client, output) => {
         if (options.accept === true) await client.policies.acceptClock();
         const found = await client.policies.clock();
         answer(output, found, ({ trusted, driftMs, toleranceMs }) =>
           sheet([
-            ["trusted", trusted ? "yes" : "no: nothing is deleted by its time to live"],
+            ["trusted", trusted ? "yes" : "no: TTL deletion is suspended"],
             ["drift", durationText(Math.abs(driftMs))],
             ["tolerance", spanText(toleranceMs)],
           ]),
@@ -241,40 +231,44 @@ interface ReplicasOptions {
   readonly max?: number | "none";
 }
 
-/** A command each for what is asked for most. */
-function registerSingle(command: PathCommand, context: CliContext): void {
-  command("pin <path>", "keep a copy in the tiers, which is fetched in the background if need be", [
+/** Registers shortcut commands for the most common policies. */
+function registerShortcuts(command: PathCommand, context: CliContext): void {
+  command("pin <path>", "Keep files cached, loading them in the background if necessary", [
     "pin /models",
     "pin /models MEM",
   ])
-    .addArgument(new Argument("[medium]", "of the tiers where copies are to lie").choices(media))
+    .addArgument(new Argument("[medium]", "Storage medium to cache them on").choices(media))
     .action((path: string, medium: Medium | undefined, options: CommonOptions) =>
       withPaths(context, options, { verb: "pin", subjects: [path] }, async (client, output) => {
         await client.policies.set(parsePath(path), { pin: { medium } });
         const workers = (await client.replicas.workers()).filter(({ state }) => state === "live");
-        const able = workers.filter(
+        const eligible = workers.filter(
           ({ tiers }) => medium === undefined || tiers.some((tier) => tier.medium === medium),
         ).length;
-        answer(output, { path, pinned: true, medium, workers: able }, () =>
-          able > 0
+        answer(output, { path, pinned: true, medium, workers: eligible }, () =>
+          eligible > 0
             ? ""
-            : `No worker has ${medium ?? "a"} tiers now: copies lie in others until one has`,
+            : `No worker has ${medium ?? "any"} tiers; other tiers are used until one does`,
         );
       }),
     );
-  clearing(command, context, { name: "unpin", key: "pin", text: "let copies be evicted again" });
-  command("ttl <path>", "let files end when they are not changed for so long", [
+  clearing(command, context, {
+    name: "unpin",
+    key: "pin",
+    text: "Allow files to be evicted again",
+  });
+  command("ttl <path>", "Expire files that have not changed for a given time", [
     "ttl /scratch 7d",
     "ttl --action delete /scratch/tmp 12h",
     "ttl /scratch/kept none",
   ])
-    .argument("<duration>", "such as 12h or 7d; none takes it away", (text) =>
+    .argument("<duration>", "Time to live, such as 12h or 7d; none removes it", (text) =>
       text === "none" ? undefined : parseDuration(text),
     )
     .addOption(
       new Option(
         "--action <action>",
-        "free drops cached copies of what is persisted, delete removes files, in their store too",
+        "On expiry, free the cached data of persisted files, or delete files (also from the UFS)",
       )
         .choices(ttlActions)
         .default("free"),
@@ -291,29 +285,29 @@ function registerSingle(command: PathCommand, context: CliContext): void {
               ttl: { seconds: secondsOf(ttl), action: options.action },
             }),
     );
-  command("replication <path>", "how many workers are to have a file's bytes", [
+  command("replication <path>", "Set the minimum and maximum number of replicas", [
     "replication --min 2 --max 3 /models",
   ])
-    .option("--min <count>", "copies there are to be, or none", orNone(parseNumber))
-    .option("--max <count>", "copies there may be, or none", orNone(parseNumber))
+    .option("--min <count>", "Minimum number of replicas, or none", orNone(parseNumber))
+    .option("--max <count>", "Maximum number of replicas, or none", orNone(parseNumber))
     .action(async (path: string, options: CommonOptions & ReplicasOptions) => {
       const { min, max } = options;
       if (min === undefined && max === undefined) {
         throw new WeirError(
           "InvalidArgument",
-          `Cannot set the replication of "${path}": wanted --min or --max`,
+          `Cannot set the replication of "${path}": expected --min or --max`,
         );
       }
       await setTo(context, path, options, {}, { replication: { min, max } });
     });
-  command("write-type <path>", "how files become durable that are made without saying it", [
+  command("write-type <path>", "Set how new files under a path are persisted by default", [
     "write-type /scratch MUST_CACHE",
   ])
     .addArgument(new Argument("<type>").choices(writeTypes))
     .action((path: string, writeType: (typeof writeTypes)[number], options: CommonOptions) =>
       setTo(context, path, options, { writeType }),
     );
-  command("read-type <path>", "whether reads leave copies in the tiers", [
+  command("read-type <path>", "Set whether reads under a path are cached", [
     "read-type /archive NO_CACHE",
   ])
     .addArgument(new Argument("<type>").choices(readTypes))
@@ -321,7 +315,7 @@ function registerSingle(command: PathCommand, context: CliContext): void {
       setTo(context, path, options, { readType }),
     );
   withOwnerOptions(
-    command("owner <path>", "whom what is made below belongs to, and its mode", [
+    command("owner <path>", "Set the default owner and mode for new files under a directory", [
       "owner --gid 100 --umask 007 /projects",
     ]),
   ).action((path: string, options: SetOptions) =>
@@ -372,7 +366,7 @@ function setTo(
 function policyOf(options: SetOptions): Partial<PathPolicy> {
   const { pin, ttl } = options;
   if (ttl === undefined && options.ttlAction !== undefined) {
-    throw new WeirError("InvalidArgument", "Cannot set what becomes of files: wanted --ttl too");
+    throw new WeirError("InvalidArgument", "Cannot use --ttl-action without --ttl");
   }
   return {
     pin: pin === undefined ? undefined : { medium: pin === true ? undefined : pin },
@@ -398,7 +392,7 @@ function ownerOf({ uid, gid, mode, umask }: SetOptions): PolicyParts["owner"] {
   return { uid, gid, mode, umask };
 }
 
-/** Whole seconds, and no less than one for what is no nothing. */
+/** Rounds up to whole seconds, so that a short TTL does not become zero. */
 function secondsOf(durationMs: number): number {
   return Math.ceil(durationMs / 1000);
 }
@@ -406,7 +400,7 @@ function secondsOf(durationMs: number): number {
 function keysOf(name: string, before: readonly PolicyKey[]): PolicyKey[] {
   const found = policyKeys.find((key) => keyNames[key] === name);
   if (found !== undefined) return [...before, found];
-  throw new InvalidArgumentError(`"${name}" is no policy, wanted one of ${allKeys}`);
+  throw new InvalidArgumentError(`"${name}" is not a policy, expected one of ${allKeys}`);
 }
 
 const allKeys = policyKeys.map((key) => keyNames[key]).join(", ");

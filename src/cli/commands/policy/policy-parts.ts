@@ -1,13 +1,10 @@
-/**
- * Values of policies that have parts, of which people change one and mean the others to stay: quotas, copies, and whom what is made
- * belongs to.
- */
+/** Partial updates of the policies that have several fields: quota, replication and owner. */
 import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import type { PathPolicy, PolicyKey } from "../../../rpc/protocol/path-policy.ts";
 import { parseMode, parseNumber } from "../../units.ts";
 
-/** `none` takes a part away, one that is absent stays as it is. */
+/** A partial update: `none` clears a field, and an absent field stays unchanged. */
 type PartsOf<T> = { readonly [K in keyof T]?: Exclude<T[K], undefined> | "none" | undefined };
 
 export interface PolicyParts {
@@ -16,7 +13,7 @@ export interface PolicyParts {
   readonly owner?: PartsOf<NonNullable<PathPolicy["owner"]>> | undefined;
 }
 
-/** A parser that takes `none` too. */
+/** Extends a parser to accept `none`. */
 export function orNone(parse: (text: string) => number): (text: string) => number | "none" {
   return (text) => (text === "none" ? text : parse(text));
 }
@@ -30,18 +27,18 @@ export interface OwnerOptions {
 
 export function withOwnerOptions(command: Command): Command {
   return command
-    .option("--uid <uid>", "user of what is made below, or none", orNone(parseNumber))
-    .option("--gid <gid>", "group of what is made below, or none", orNone(parseNumber))
-    .option("--mode <bits>", "mode bits that what is made below has, or none", orNone(parseMode))
-    .option("--umask <bits>", "mode bits that it lacks, or none", orNone(parseMode));
+    .option("--uid <uid>", "Owner of new files, or none", orNone(parseNumber))
+    .option("--gid <gid>", "Group of new files, or none", orNone(parseNumber))
+    .option("--mode <bits>", "Mode bits to set on new files, or none", orNone(parseMode))
+    .option("--umask <bits>", "Mode bits to clear on new files, or none", orNone(parseMode));
 }
 
-/** Whether any part is said. */
+/** Returns whether any field is defined. */
 export function isSaid(parts: Readonly<Record<string, unknown>> | undefined): boolean {
   return parts !== undefined && Object.values(parts).some((part) => part !== undefined);
 }
 
-/** What is to be set and which keys are to go, where `own` is said so far. */
+/** Merges updates into a path's own policy. Returns the values to set and the keys to clear. */
 export function merged(
   own: PathPolicy,
   { quota, replication, owner }: PolicyParts,
@@ -49,32 +46,34 @@ export function merged(
   const values: { -readonly [K in PolicyKey]?: PathPolicy[K] } = {};
   const gone: PolicyKey[] = [];
   if (isSaid(quota)) {
-    const { bytes, inodes } = { ...own.quota, ...said(quota) };
+    const { bytes, inodes } = { ...own.quota, ...givenFields(quota) };
     if (bytes === undefined && inodes === undefined) gone.push("quota");
     else values.quota = { bytes, inodes };
   }
   if (isSaid(replication)) {
-    const { min = 0, max } = { ...own.replication, ...said(replication) };
+    const { min = 0, max } = { ...own.replication, ...givenFields(replication) };
     if (min === 0 && max === undefined) gone.push("replication");
     else values.replication = { min, max };
   }
   if (isSaid(owner)) {
-    const { uid, gid, mode, umask } = { ...own.owner, ...said(owner) };
+    const { uid, gid, mode, umask } = { ...own.owner, ...givenFields(owner) };
     if ([uid, gid, mode, umask].every((part) => part === undefined)) gone.push("owner");
     else values.owner = { uid, gid, mode, umask };
   }
   return { values, gone };
 }
 
-/** The parts that are said, those that are to go as `undefined`. */
-function said<T extends object>(parts: T | undefined): { [K in keyof T]: Exclude<T[K], "none"> } {
+/** Returns the given fields, with `none` converted to undefined. */
+function givenFields<T extends object>(
+  parts: T | undefined,
+): { [K in keyof T]: Exclude<T[K], "none"> } {
   const entries = Object.entries(parts ?? {}).filter(([, part]) => part !== undefined);
   return Object.fromEntries(
     entries.map(([name, part]: [string, unknown]) => [name, part === "none" ? undefined : part]),
   ) as { [K in keyof T]: Exclude<T[K], "none"> };
 }
 
-/** Sets whole values and parts of others; returns what is said for the path then. */
+/** Applies whole values and partial updates, and returns the path's resulting own policy. */
 export async function setPolicy(
   { policies }: Pick<WeirClient, "policies">,
   path: string,

@@ -1,4 +1,4 @@
-/** Policies as the CLI shows them: a line for each key. */
+/** Formats path policies, one line per key. */
 import type { FileReplicas } from "../../../rpc/protocol/namespace.ts";
 import {
   type EffectivePolicy,
@@ -11,14 +11,14 @@ import { showPath } from "../../paths.ts";
 import { replicasText } from "../fs/file-text.ts";
 import { spanText } from "../../units.ts";
 
-/** What people type for a key. */
+/** The command-line name of each policy key. */
 export const keyNames: Readonly<Record<PolicyKey, string>> = {
   pin: "pin",
   ttl: "ttl",
   replication: "replication",
   writeType: "write-type",
   readType: "read-type",
-  writeReplicas: "writeReplicas",
+  writeReplicas: "write-replicas",
   syncIntervalMs: "sync-interval",
   owner: "owner",
   quota: "quota",
@@ -64,7 +64,7 @@ function valueText<K extends PolicyKey>(key: K, value: NonNullable<PathPolicy[K]
   return texts[key](value);
 }
 
-/** The keys that a policy has, with their values in words. */
+/** Returns the name and formatted value of each key that is set. */
 export function policyLines(policy: PathPolicy): [name: string, value: string][] {
   return policyKeys.flatMap((key) => {
     const value = policy[key];
@@ -72,7 +72,7 @@ export function policyLines(policy: PathPolicy): [name: string, value: string][]
   });
 }
 
-/** What holds for a path, and where it is said. */
+/** Formats a path's effective policy, with the source of each inherited value. */
 export function effectiveSheet(
   { policy, sources }: EffectivePolicy,
   path: string,
@@ -84,15 +84,15 @@ export function effectiveSheet(
     return [name, source === path ? value : `${value} (from ${showPath(source)})`];
   });
   const shown = sheet([...lines, ["replicas", replicas && replicasText(replicas)]]);
-  return lines.length === 0 ? `No policy holds here\n${shown}` : shown;
+  return lines.length === 0 ? `No policy applies here\n${shown}` : shown;
 }
 
-/** A policy as JSON, without the keys that it does not have. */
+/** Converts a policy for JSON output, omitting unset keys. */
 export function policyValue(policy: PathPolicy): Record<string, unknown> {
   return Object.fromEntries(Object.entries(policy).filter(([, value]) => value !== undefined));
 }
 
-/** What holds, as JSON: `from` says for each key where. */
+/** Converts an effective policy for JSON output. `from` maps each key to the path that sets it. */
 export function effectiveValue({ policy, sources }: EffectivePolicy): Record<string, unknown> {
   const from = Object.fromEntries(sources.map(({ key, path }) => [key, showPath(path)]));
   return { ...policyValue(policy), from };

@@ -1,4 +1,4 @@
-/** `weir policy`: rules by which files of a union mount go from one of its layers to another. */
+/** `weir policy`: rules that migrate files between the layers of a union mount. */
 import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import { compileGlob } from "../../../lib/glob.ts";
@@ -19,16 +19,16 @@ interface SetOptions extends CommonOptions {
   readonly copy?: true;
   readonly olderThan?: number;
   readonly pattern?: string;
-  readonly atLeast?: number;
+  readonly minSize?: number;
   readonly every?: number;
-  /** Bytes a second. */
+  /** Bytes per second. */
   readonly limit?: number;
 }
 
 interface RunOptions extends CommonOptions {
   readonly dryRun?: true;
   readonly background?: true;
-  /** Bytes a second, in the place of the policy's. */
+  /** Bytes per second. Overrides the policy's limit. */
   readonly limit?: number;
 }
 
@@ -36,7 +36,7 @@ export function registerPolicy(program: Command, context: CliContext): void {
   const policy = program
     .command("policy")
     .helpCommand(false)
-    .description("move or copy files between the stores of a union mount, by age, name or size");
+    .description("Move or copy files between the layers of a union mount, by age, name or size");
   policy.addHelpText(
     "after",
     "\nExamples:\n  $ weir policy set cool /data --from hot --to cold --older-than 30d --every 1d\n  $ weir policy run cool --dry-run",
@@ -49,33 +49,37 @@ export function registerPolicy(program: Command, context: CliContext): void {
 type MakeCommand = ReturnType<typeof commandsBelow>;
 
 function registerSetting(command: MakeCommand, context: CliContext): void {
-  command("set <name> <path>", "make a policy for what is below a directory, or change it", [
+  command("set <name> <path>", "Create or update a migration policy for a directory tree", [
     "set cool /data --from hot --to cold --older-than 30d --every 1d",
     "set archive /data/logs --from hot --to cold --pattern '**/*.log' --copy",
   ])
-    .requiredOption("--from <layer>", "the layer that files leave")
-    .requiredOption("--to <layer>", "the layer that they go to")
-    .option("--copy", "the layer that they come from keeps them")
-    .option("--older-than <age>", "only what was last modified so long ago", parseDuration)
-    .option("--pattern <glob>", "only paths below the directory that fit: *, **, ?, [a-z]")
-    .option("--at-least <size>", "only files of that size or more", parseSize)
+    .requiredOption("--from <layer>", "Source layer")
+    .requiredOption("--to <layer>", "Target layer")
+    .option("--copy", "Copy files instead of moving them")
+    .option(
+      "--older-than <age>",
+      "Select files last modified at least this long ago",
+      parseDuration,
+    )
+    .option("--pattern <glob>", "Select files whose relative path matches: *, **, ?, [a-z]")
+    .option("--min-size <size>", "Select files of at least this size", parseSize)
     .option(...limitOption)
-    .option("--every <time>", "run by itself, so often (default: when asked for)", parseDuration)
+    .option("--every <time>", "Run at this interval (default: only on demand)", parseDuration)
     .action((name: string, path: string, options: SetOptions) =>
       withClient(context, options, (client, output) =>
         attempt({ verb: "set policy", subjects: [name, path], preposition: "for" }, async () => {
-          const of = { migration: migrationOf(options), everyMs: options.every };
-          await client.dataPolicies.set(name, parsePath(path), of);
+          const policy = { migration: migrationOf(options), everyMs: options.every };
+          await client.dataPolicies.set(name, parsePath(path), policy);
           answer(output, policyValue(await policyOf(client, name)), policySheet);
         }),
       ),
     );
-  command("ls", "list the policies", ["ls"]).action((options: CommonOptions) =>
+  command("ls", "List the policies", ["ls"]).action((options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
       answer(output, (await client.dataPolicies.all()).map(policyValue), listText);
     }),
   );
-  command("show <name>", "a policy and what its last runs came to", ["show cool"]).action(
+  command("show <name>", "Show a policy and its recent runs", ["show cool"]).action(
     (name: string, options: CommonOptions) =>
       withClient(context, options, (client, output) =>
         attempt({ verb: "show policy", subjects: [name] }, async () => {
@@ -83,7 +87,7 @@ function registerSetting(command: MakeCommand, context: CliContext): void {
         }),
       ),
   );
-  command("delete <name>", "forget a policy; a run that is in flight ends", ["delete cool"]).action(
+  command("delete <name>", "Delete a policy and cancel its current run", ["delete cool"]).action(
     (name: string, options: CommonOptions) =>
       withClient(context, options, (client, output) =>
         attempt({ verb: "delete policy", subjects: [name] }, async () => {
@@ -95,22 +99,22 @@ function registerSetting(command: MakeCommand, context: CliContext): void {
 }
 
 function registerRunning(command: MakeCommand, context: CliContext): void {
-  command("run <name>", "run a policy now, and wait for its end", [
+  command("run <name>", "Run a policy now and wait for it to finish", [
     "run cool --dry-run",
     "run cool --limit 50MB --background",
   ])
-    .option("--dry-run", "only say what would be done")
+    .option("--dry-run", "Show the matching files without migrating them")
     .option(...limitOption)
-    .option("--background", "do not wait; see `weir tree ls`")
+    .option("--background", "Do not wait; see `weir tree ls`")
     .action((name: string, options: RunOptions) =>
       withClient(context, options, (client, output) =>
         attempt({ verb: "run policy", subjects: [name] }, async () => {
-          const begun = await client.dataPolicies.run(name, {
+          const started = await client.dataPolicies.run(name, {
             isTrial: options.dryRun === true,
             bytesPerSecond: options.limit,
           });
           const isBackground = options.background === true;
-          await followTreeOp(context, { client, output, isBackground }, begun);
+          await followTreeOp(context, { client, output, isBackground }, started);
         }),
       ),
     );
@@ -125,7 +129,7 @@ function migrationOf(options: SetOptions): Migration {
     keep: options.copy === true,
     olderThanMs: options.olderThan,
     pattern,
-    atLeastBytes: options.atLeast,
+    atLeastBytes: options.minSize,
     bytesPerSecond: options.limit,
   };
 }
@@ -136,9 +140,9 @@ async function policyOf(client: WeirClient, name: string): Promise<DataPolicyInf
   throw new WeirError("NotFound", `Cannot find the data policy "${name}": there is none`);
 }
 
-function policyValue({ path, nextRunAt, migration, runs, ...of }: DataPolicyInfo) {
+function policyValue({ path, nextRunAt, migration, runs, ...policy }: DataPolicyInfo) {
   return {
-    ...of,
+    ...policy,
     path: path === undefined ? undefined : showPath(path),
     migration: {
       ...migration,
@@ -150,14 +154,14 @@ function policyValue({ path, nextRunAt, migration, runs, ...of }: DataPolicyInfo
 }
 type PolicyValue = ReturnType<typeof policyValue>;
 
-/** What goes where, in words. */
+/** Describes a migration rule in one line. */
 function ruleText({ migration }: PolicyValue): string {
   const { from, to, keep, olderThanMs, pattern, atLeastBytes, bytesPerSecond } = migration;
   const conditions = [
     ...(olderThanMs === undefined ? [] : [`older than ${spanText(olderThanMs)}`]),
     ...(pattern === undefined ? [] : [`named ${pattern}`]),
     ...(atLeastBytes === undefined ? [] : [`of ${bytesText(atLeastBytes)} or more`]),
-    ...(bytesPerSecond === undefined ? [] : [`${bytesText(bytesPerSecond)} a second`]),
+    ...(bytesPerSecond === undefined ? [] : [`${bytesText(bytesPerSecond)}/s`]),
   ];
   return [`${keep ? "copy" : "move"} ${from} → ${to}`, ...conditions].join(", ");
 }
@@ -174,23 +178,23 @@ function listText(policies: readonly PolicyValue[]): string {
         ruleText(each),
         each.everyMs === undefined ? "-" : spanText(each.everyMs),
         each.nextRunAt ?? "-",
-        each.running === undefined ? lastText : `operation ${String(each.running)} in flight`,
+        each.running === undefined ? lastText : `operation ${String(each.running)} running`,
       ];
     }),
   );
 }
 
-function policySheet(of: PolicyValue): string {
+function policySheet(policy: PolicyValue): string {
   const head = sheet([
-    ["policy", of.name],
-    ["path", of.path ?? "(removed)"],
-    ["rule", ruleText(of)],
-    ["every", of.everyMs === undefined ? "when asked for" : spanText(of.everyMs)],
-    ["next run", of.nextRunAt],
-    ["in flight", of.running],
+    ["policy", policy.name],
+    ["path", policy.path ?? "(removed)"],
+    ["rule", ruleText(policy)],
+    ["every", policy.everyMs === undefined ? "on demand" : spanText(policy.everyMs)],
+    ["next run", policy.nextRunAt],
+    ["running", policy.running],
   ]);
-  const runs = of.runs.map((run) => {
-    const kind = run.isTrial ? "trial" : run.state;
+  const runs = policy.runs.map((run) => {
+    const kind = run.isTrial ? "dry run" : run.state;
     return `${run.endedAt}  ${kind}: ${progressText(run)}\n${detailsText(run, run)}`;
   });
   return runs.length === 0 ? head : `${head}\nRuns:\n${runs.join("")}`;

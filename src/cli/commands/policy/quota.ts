@@ -1,4 +1,4 @@
-/** `weir path quota` and `weir fs quota`: limits with what is used of them. */
+/** `weir path quota` and `weir fs quota`: set quotas and show their usage. */
 import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
@@ -10,7 +10,7 @@ import { parsePath, showPath } from "../../paths.ts";
 import { orNone, setPolicy } from "./policy-parts.ts";
 import { parseNumber, parseSize } from "../../units.ts";
 
-/** A quota that holds for a path, with what is used of it. */
+/** A directory's quota and current usage. */
 interface Limit {
   readonly path: string;
   readonly quota: Quota;
@@ -27,15 +27,19 @@ export function registerQuota(parent: Command, context: CliContext): void {
   const quota = parent
     .command("quota")
     .helpCommand(false)
-    .description("limits of bytes and inodes below directories");
+    .description("Manage the byte and inode quotas of directories");
   quota.addHelpText("after", "\nExamples:\n  $ weir path quota set /data --bytes 10GiB");
   const command = commandsBelow(quota, "weir path quota");
-  command("set <path>", "limit what may lie below a directory; what is not named stays", [
+  command("set <path>", "Set a directory's quota; a limit that you omit is unchanged", [
     "set /data --bytes 10GiB --inodes 1M",
     "set /data --inodes none",
   ])
-    .option("--bytes <size>", "bytes of all files together, or none", orNone(parseSize))
-    .option("--inodes <count>", "files and directories together, or none", orNone(parseNumber))
+    .option("--bytes <size>", "Maximum total file size, or none", orNone(parseSize))
+    .option(
+      "--inodes <count>",
+      "Maximum number of files and directories, or none",
+      orNone(parseNumber),
+    )
     .action((path: string, options: CommonOptions & QuotaOptions) =>
       withClient(context, options, (client, output) =>
         attempt({ verb: "limit", subjects: [path] }, async () => {
@@ -43,7 +47,7 @@ export function registerQuota(parent: Command, context: CliContext): void {
           if (bytes === undefined && inodes === undefined) {
             throw new WeirError(
               "InvalidArgument",
-              `Cannot limit "${path}": wanted --bytes or --inodes`,
+              `Cannot limit "${path}": expected --bytes or --inodes`,
             );
           }
           const parts = { quota: { bytes, inodes } };
@@ -52,23 +56,22 @@ export function registerQuota(parent: Command, context: CliContext): void {
         }),
       ),
     );
-  command("get <path>", "show the quotas that hold for a path, and what is used of them", [
+  command("get <path>", "Show the quotas that apply to a path, and their usage", [
     "get /data/a",
   ]).action((path: string, options: CommonOptions) => showQuotas(context, path, options));
-  command("ls", "show all quotas, and what is used of them", ["ls"]).action(
-    (options: CommonOptions) =>
-      withClient(context, options, async (client, output) => {
-        const limits: Limit[] = [];
-        for await (const { path, inode, policy } of client.policies.all()) {
-          if (policy.quota === undefined || path === "") continue;
-          const [found] = await client.policies.usageOf([inode]);
-          if (found !== undefined) limits.push({ path, quota: policy.quota, ...found });
-        }
-        limits.sort((a, b) => (a.path < b.path ? -1 : 1));
-        answerLimits(output, limits);
-      }),
+  command("ls", "List all quotas and their usage", ["ls"]).action((options: CommonOptions) =>
+    withClient(context, options, async (client, output) => {
+      const limits: Limit[] = [];
+      for await (const { path, inode, policy } of client.policies.all()) {
+        if (policy.quota === undefined || path === "") continue;
+        const [found] = await client.policies.usageOf([inode]);
+        if (found !== undefined) limits.push({ path, quota: policy.quota, ...found });
+      }
+      limits.sort((a, b) => (a.path < b.path ? -1 : 1));
+      printLimits(output, limits);
+    }),
   );
-  command("clear <path>", "take the quota of a directory away", ["clear /data"]).action(
+  command("clear <path>", "Remove a directory's quota", ["clear /data"]).action(
     (path: string, options: CommonOptions) =>
       withClient(context, options, (client, output) =>
         attempt({ verb: "clear the quota of", subjects: [path] }, async () => {
@@ -79,7 +82,7 @@ export function registerQuota(parent: Command, context: CliContext): void {
   );
 }
 
-/** The quotas of a path and of those above it, the nearest first. */
+/** Prints the quotas of a path and its ancestors, nearest first. */
 export function showQuotas(
   context: CliContext,
   path: string,
@@ -87,7 +90,7 @@ export function showQuotas(
 ): Promise<void> {
   return withClient(context, options, (client, output) =>
     attempt({ verb: "show the quotas of", subjects: [path] }, async () => {
-      answerLimits(output, await limitsOf(client, parsePath(path)));
+      printLimits(output, await limitsOf(client, parsePath(path)));
     }),
   );
 }
@@ -103,7 +106,7 @@ async function limitsOf(client: WeirClient, path: string): Promise<Limit[]> {
   }
 }
 
-function answerLimits(output: Output, limits: readonly Limit[]): void {
+function printLimits(output: Output, limits: readonly Limit[]): void {
   const values = limits.map(({ path, quota, usage, complete }) => ({
     path: showPath(path),
     bytes: quota.bytes,

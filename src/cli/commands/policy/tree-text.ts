@@ -1,4 +1,4 @@
-/** How operations on trees and runs of data policies are shown. */
+/** Formats tree operations and migration policy runs. */
 import type { DataPolicyRun, Timestamp, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
 import { bytesText, countOf, countText, durationText } from "../../output.ts";
 import { showPath } from "../../paths.ts";
@@ -12,7 +12,7 @@ export function timeText({ sec }: Timestamp): string {
   return new Date(sec * 1000).toISOString().replace(".000", "");
 }
 
-/** As programs get it: paths as text, times as ISO 8601. */
+/** Converts an operation for JSON output: paths as UTF-8, times as ISO 8601. */
 export function treeOpValue(treeOp: TreeOpInfo) {
   const { path, startedAt } = treeOp;
   return {
@@ -40,9 +40,9 @@ function shownPaths({ failures, samples }: Progress) {
   };
 }
 
-/** What an operation does, in a few words. */
+/** Describes an operation in a few words. */
 export function workText({ work }: TreeOpInfo): string {
-  if (work.kind === "migrate") return work.isTrial ? "trial of a policy" : "run of a policy";
+  if (work.kind === "migrate") return work.isTrial ? "policy dry run" : "policy run";
   if (work.kind === "data") {
     const { what, pattern, replicas } = work.job;
     const job = replicas === undefined ? what : `${what} to ${countOf(replicas, "worker")}`;
@@ -65,48 +65,52 @@ const movedWords = {
   replicate: "copied",
 } as const;
 
-type Going = Pick<
+type LiveProgress = Pick<
   TreeOpInfo,
   "work" | "openDirectories" | "pendingFiles" | "movedBytes" | "leftMs" | "totalBytes"
 >;
 
-/** How far it is, on one line. */
-export function progressText(of: Progress & Partial<Going>): string {
+/** Formats an operation's progress as one line. */
+export function progressText(progress: Progress & Partial<LiveProgress>): string {
   const parts = [
-    ...doneTexts(of),
-    ...(of.failed > 0 ? [`${countText(of.failed)} failed`] : []),
-    ...(of.openDirectories
-      ? [`${countOf(of.openDirectories, "directory", "directories")} left`]
+    ...doneTexts(progress),
+    ...(progress.failed > 0 ? [`${countText(progress.failed)} failed`] : []),
+    ...(progress.openDirectories
+      ? [`${countOf(progress.openDirectories, "directory", "directories")} left`]
       : []),
-    ...(of.pendingFiles ? [`${countOf(of.pendingFiles, "file")} in flight`] : []),
-    ...(of.leftMs === undefined ? [] : [`about ${durationText(of.leftMs)} to go`]),
+    ...(progress.pendingFiles ? [`${countOf(progress.pendingFiles, "file")} in flight`] : []),
+    ...(progress.leftMs === undefined ? [] : [`about ${durationText(progress.leftMs)} to go`]),
   ];
   return parts.join(", ");
 }
 
-function doneTexts(of: Progress & Partial<Going>): readonly string[] {
-  const { work, scanned, matched, matchedBytes, done, movedBytes = 0, totalBytes } = of;
-  // Of a change all that is looked at is changed; a removal looks at few names.
+function doneTexts(progress: Progress & Partial<LiveProgress>): readonly string[] {
+  const { work, scanned, matched, matchedBytes, done, movedBytes = 0, totalBytes } = progress;
+  // The scan count adds nothing here: a change applies to every entry, and a removal scans few.
   if (work?.kind === "change" || work?.kind === "remove") return [`${countText(done)} done`];
-  const looked = `${countOf(scanned, "name")} looked at`;
+  const scannedText = `${countOf(scanned, "entry", "entries")} scanned`;
   if (work?.kind === "data") {
     const all = totalBytes === undefined ? "" : ` of ${bytesText(totalBytes)}`;
     return [
-      ...[looked, `${countOf(done, "file")} done`, `${bytesText(matchedBytes)}${all} gone through`],
+      ...[
+        scannedText,
+        `${countOf(done, "file")} done`,
+        `${bytesText(matchedBytes)}${all} processed`,
+      ],
       `${bytesText(movedBytes)} ${movedWords[work.job.what]}`,
     ];
   }
   const found = `${countOf(matched, "file")} found (${bytesText(matchedBytes)})`;
-  return [looked, found, `${countText(done)} done (${bytesText(movedBytes)})`];
+  return [scannedText, found, `${countText(done)} done (${bytesText(movedBytes)})`];
 }
 
-/** The first failures and samples, a line each: of a trial what would be done, else what was found to be done. */
+/** Formats the first matching files and the first failures, one per line. */
 export function detailsText(
   { failures, failed, samples, matched }: Progress,
   { isTrial }: { readonly isTrial: boolean },
 ): string {
   const lines = [
-    ...samples.map((path) => `  ${isTrial ? "would go" : "found"}: ${showPath(path)}`),
+    ...samples.map((path) => `  ${isTrial ? "would migrate" : "found"}: ${showPath(path)}`),
     ...(samples.length > 0 && matched > samples.length
       ? [`  … and ${countText(matched - samples.length)} more`]
       : []),

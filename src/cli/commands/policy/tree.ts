@@ -1,4 +1,4 @@
-/** `weir tree`: operations on whole trees, which the masters go on with by themselves. */
+/** `weir tree`: manages the recursive operations that the masters run in the background. */
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
@@ -11,26 +11,24 @@ import { answer, type Output, table } from "../../output.ts";
 import { showPath } from "../../paths.ts";
 import { detailsText, progressText, timeText, treeOpValue, workText } from "./tree-text.ts";
 
-/** Between two looks at an operation that is waited for. */
-const lookMs = 250;
-/** Between two lines about its progress. */
-const tellMs = 5000;
+const pollMs = 250;
+const progressIntervalMs = 5000;
 
 export function registerTree(program: Command, context: CliContext): void {
   const tree = program
     .command("tree")
     .helpCommand(false)
-    .description("operations on whole trees, in flight in the background");
+    .description("Manage background operations on directory trees");
   tree.addHelpText("after", "\nExamples:\n  $ weir tree ls\n  $ weir tree wait 3");
   const command = commandsBelow(tree, "weir tree");
-  command("ls", "list operations that are in flight or ended lately", ["ls", "ls --json"]).action(
+  command("ls", "List running and recently finished operations", ["ls", "ls --json"]).action(
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
         const operations = await client.treeOps.all();
         answer(output, operations.map(treeOpValue), () => listText(operations));
       }),
   );
-  command("wait <id>", "wait until an operation has ended", ["wait 3"]).action(
+  command("wait <id>", "Wait for an operation to finish", ["wait 3"]).action(
     (text: string, options: CommonOptions) =>
       withClient(context, options, (client, output) =>
         attempt({ verb: "wait for operation", subjects: [text] }, async () => {
@@ -38,7 +36,7 @@ export function registerTree(program: Command, context: CliContext): void {
         }),
       ),
   );
-  command("cancel <id>", "end an operation; what it has done stays done", ["cancel 3"]).action(
+  command("cancel <id>", "Cancel an operation without undoing its work", ["cancel 3"]).action(
     (text: string, options: CommonOptions) =>
       withClient(context, options, (client, output) =>
         attempt({ verb: "cancel operation", subjects: [text] }, async () => {
@@ -59,13 +57,13 @@ function parseId(text: string): TreeOpId {
   if (Number.isSafeInteger(id) && id > 0) return id as TreeOpId;
   throw new WeirError(
     "InvalidArgument",
-    `Cannot use "${text}": wanted the number of an operation, see \`weir tree ls\``,
+    `Cannot use "${text}": expected an operation id, see \`weir tree ls\``,
   );
 }
 
 function listText(operations: readonly TreeOpInfo[]): string {
   return table(
-    ["ID", "PATH", "WHAT", "STATE", "STARTED", "PROGRESS"],
+    ["ID", "PATH", "OPERATION", "STATE", "STARTED", "PROGRESS"],
     operations.map((each) => [
       each.id,
       each.path === undefined ? "(removed)" : showPath(each.path),
@@ -81,47 +79,50 @@ function isInFlight({ openDirectories, pendingFiles }: TreeOpInfo): boolean {
   return openDirectories > 0 || pendingFiles > 0;
 }
 
-/** Waits for an operation as `finishTreeOp`, or leaves it to the masters. */
+/** Waits for an operation or, with `isBackground`, only prints its id. */
 export async function followTreeOp(
   context: CliContext,
   options: { readonly client: WeirClient; readonly output: Output; readonly isBackground: boolean },
-  begun: TreeOpInfo,
+  started: TreeOpInfo,
 ): Promise<void> {
   const { client, output, isBackground } = options;
-  if (!isBackground) await finishTreeOp(context, output, client, begun);
-  else answer(output, treeOpValue(begun), () => `Operation ${String(begun.id)} is in flight`);
+  if (!isBackground) await finishTreeOp(context, output, client, started);
+  else answer(output, treeOpValue(started), () => `Operation ${String(started.id)} is running`);
 }
 
 /**
- * Waits for the end of an operation, tells how far it is meanwhile, and what it came to. An interruption leaves the
- * operation alone: it goes on.
- * @throws WeirError `Cancelled`, when waiting was interrupted
+ * Waits for an operation, printing its progress and result.
+ * @throws WeirError `Cancelled` if the wait is interrupted; the operation keeps running
  */
 export async function finishTreeOp(
   context: CliContext,
   output: Output,
   client: WeirClient,
-  begun: TreeOpInfo,
+  started: TreeOpInfo,
 ): Promise<void> {
   const interruption = context.interruption();
-  let told = Date.now();
-  let now = begun;
-  while (isInFlight(now)) {
+  let reportedMs = Date.now();
+  let current = started;
+  while (isInFlight(current)) {
     try {
-      await sleep(lookMs, undefined, { signal: interruption });
+      await sleep(pollMs, undefined, { signal: interruption });
     } catch {
-      const id = String(begun.id);
+      const id = String(started.id);
       throw new WeirError(
         "Cancelled",
-        `Cannot wait for operation ${id} any longer: it goes on, see \`weir tree wait ${id}\``,
+        `Cannot wait for operation ${id} any longer: it is still running, see \`weir tree wait ${id}\``,
       );
     }
-    now = await client.treeOps.get(begun.id);
-    if (Date.now() - told < tellMs) continue;
-    told = Date.now();
-    context.stderr.write(`${progressText(now)}\n`);
+    current = await client.treeOps.get(started.id);
+    if (Date.now() - reportedMs < progressIntervalMs) continue;
+    reportedMs = Date.now();
+    context.stderr.write(`${progressText(current)}\n`);
   }
-  if (now.failed > 0) context.setExitCode(1);
-  const isTrial = now.work.kind === "migrate" && now.work.isTrial;
-  answer(output, treeOpValue(now), () => `${progressText(now)}\n${detailsText(now, { isTrial })}`);
+  if (current.failed > 0) context.setExitCode(1);
+  const isTrial = current.work.kind === "migrate" && current.work.isTrial;
+  answer(
+    output,
+    treeOpValue(current),
+    () => `${progressText(current)}\n${detailsText(current, { isTrial })}`,
+  );
 }

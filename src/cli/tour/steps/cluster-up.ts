@@ -1,8 +1,8 @@
-/** Step 1: a leader, all workers and the mount are there; asked from outside, by the CLI. */
+/** Step 1: checks with `weir status` that the leader, all workers and the mount are up. */
 import { durationText } from "../../output.ts";
 import { expectEqual, type Step, StepFailure } from "../step.ts";
 
-interface StatusAnswer {
+interface StatusOutput {
   readonly leader?: string;
   readonly masters: readonly { readonly role: string }[];
   readonly workers: readonly { readonly state: string }[];
@@ -12,7 +12,7 @@ interface StatusAnswer {
 export const clusterUp: Step = {
   title: "Cluster up",
   async run({ cluster, runner, mount }) {
-    const status = await runner.weirJson<StatusAnswer>(["status"]);
+    const status = await runner.weirJson<StatusOutput>(["status"]);
     const { logs } = cluster.layout;
     if (status.leader === undefined) throw new StepFailure("a leader", "none", logs);
     const following = status.masters.filter((master) => master.role === "follower").length;

@@ -1,6 +1,6 @@
 /**
- * Step 4: kill -9 of the leader in the middle of a stream of creates. One client goes on all the time; every create that
- * it was told of is there afterwards, once, and another master leads.
+ * Step 4: kills the leader while a client is creating files. Checks that a new leader is elected
+ * and that every acknowledged file exists exactly once.
  */
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
@@ -27,7 +27,7 @@ export const leaderKill: Step = {
     await runner.weir(["fs", "mkdir", "--parents", directory]);
     const before = await leaderOf(tour);
     const child = cluster.masters.find((master) => master.name === before);
-    if (child === undefined) throw new StepFailure("a leader of ours", before);
+    if (child === undefined) throw new StepFailure("a leader in this cluster", before);
     const mountPid = cluster.mount?.pid;
 
     const load = new CreateLoad(tour);
@@ -63,13 +63,13 @@ export const leaderKill: Step = {
       (beforeKillMs / 1000);
     return [
       `${before} killed at ${rate.toFixed(0)} creates/s: next one acknowledged after ${durationText(next.acknowledgedMs - killedMs)}`,
-      `${countText(acknowledged.length)} acknowledged, each there once`,
+      `${countText(acknowledged.length)} acknowledged, none lost or duplicated`,
       `${after} leads`,
     ];
   },
 };
 
-/** Creates files side by side until it is told to end; a create that fails counts as not acknowledged. */
+/** Creates files concurrently until stopped. A failed create counts as unacknowledged. */
 class CreateLoad {
   readonly #tour: TourContext;
   readonly #acknowledged: Create[] = [];
@@ -82,7 +82,7 @@ class CreateLoad {
     this.#streams = Array.from({ length: streams }, (_, stream) => this.#run(stream));
   }
 
-  /** The first create that was sent after `timeMs` and acknowledged. */
+  /** Waits for the first acknowledged create that was sent after `timeMs`. */
   async firstSentAfter(timeMs: number): Promise<Create> {
     const endMs = timeMs + limitMs;
     for (;;) {

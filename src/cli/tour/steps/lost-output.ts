@@ -1,6 +1,6 @@
 /**
- * Step 5: a recorded job makes a file of which one worker has the only copy; that worker is killed and its memory
- * wiped; reading the file brings the right bytes, because the job was run again.
+ * Step 5: kills and wipes the worker with the only replica of a job's output. Checks that reading
+ * the file reruns the job and returns the correct content.
  */
 import { readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -32,7 +32,7 @@ interface Lineage {
 }
 
 export const lostOutput: Step = {
-  title: "Lost output made again",
+  title: "Lost output recomputed",
   async run(tour) {
     const { cluster, runner } = tour;
     const text = await makeInput(tour);
@@ -51,7 +51,7 @@ export const lostOutput: Step = {
     expectEqual("state of the lineage", first.state, "done", cluster.layout.logs);
 
     const locations = await runner.weirJson<{ locations: Location[] }>(["fs", "locations", output]);
-    expectEqual("copies of the output", locations.locations.length, 1, cluster.layout.logs);
+    expectEqual("replicas of the output", locations.locations.length, 1, cluster.layout.logs);
     const holder = childAt(tour, locations.locations[0]!);
     const lostMs = performance.now();
     holder.suspend();
@@ -68,8 +68,8 @@ export const lostOutput: Step = {
       }
       const jobMs = after.attempts.at(-1)?.durationMs;
       return [
-        `${holder.name}, with the only copy of a sort of ${bytesText(inputBytes)}, killed and wiped`,
-        `right bytes by ${tour.mount === undefined ? "weir fs checksum" : "cat"} after ${durationText(recoveredMs)}`,
+        `killed and wiped ${holder.name}, which held the only replica (${bytesText(inputBytes)})`,
+        `read back correctly by ${tour.mount === undefined ? "weir fs checksum" : "cat"} after ${durationText(recoveredMs)}`,
         `job run again${jobMs === undefined ? "" : ` (${durationText(jobMs)})`}`,
       ];
     } finally {
@@ -79,7 +79,7 @@ export const lostOutput: Step = {
   },
 };
 
-/** Text of this machine's real files, one after another, from the first again when it is not enough. */
+/** Builds the job's input by concatenating local files, repeating them if necessary. */
 async function makeInput({ data, scratch }: TourContext): Promise<string> {
   const parts: Buffer[] = [];
   let bytes = 0;
@@ -101,14 +101,14 @@ function childAt({ cluster }: TourContext, { address, worker }: Location): Super
   const child = cluster.workers.find((each) => each.readiness()?.port === port);
   if (child !== undefined) return child;
   throw new StepFailure(
-    `worker ${String(worker)} at ${address} to be one of ours`,
+    `worker ${String(worker)} at ${address} to belong to this cluster`,
     "none has that port",
   );
 }
 
 function wipeTiers({ cluster }: TourContext, worker: string): void {
   for (const tier of workerTiers(cluster.config, worker)) {
-    // Its identity stays, or the cluster would list a lost worker from then on.
+    // Keep the worker's identity, or the cluster would permanently list it as lost.
     for (const directory of tier.directories) removeTree(join(directory, "block-files"));
   }
 }

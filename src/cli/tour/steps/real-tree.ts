@@ -1,6 +1,6 @@
 /**
- * Step 2: a real directory tree as under storage, compared with its source by `diff -r`; and a file over 100 MB by
- * `sha256sum`, cold (nothing cached) and again warm.
+ * Step 2: mounts a local tree as a UFS and compares it with `diff -r`. Then checks the SHA-256 of a
+ * file over 100 MB with a cold and a warm cache.
  */
 import { copyFile, link, mkdir, stat } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
@@ -47,7 +47,7 @@ export const realTree: Step = {
   },
 };
 
-/** Node itself; where it is under 100 MB, in an archive with what surrounds it until it is not. */
+/** Returns a file over 100 MB: the Node binary, or a tar archive padded to that size. */
 async function largeFile({ scratch, runner, data }: TourContext): Promise<string> {
   const directory = join(scratch, "large");
   await mkdir(directory, { recursive: true });

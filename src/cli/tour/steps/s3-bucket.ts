@@ -1,4 +1,4 @@
-/** The step of --s3: a bucket of a real S3 server as a mount: read like a directory, written to, checked with the plain SDK. */
+/** The --s3 step: mounts a bucket, reads and writes it, and verifies it with the AWS SDK. */
 import { lstatSync } from "node:fs";
 import { cp, mkdir, readFile } from "node:fs/promises";
 import { join, relative } from "node:path";
@@ -27,7 +27,7 @@ export const s3Bucket: Step = {
     });
     try {
       await s3.send(new CreateBucketCommand({ Bucket: bucket }));
-      // A store has no links and no empty directories: the sample is its regular files.
+      // S3 has no symlinks or empty directories, so sample only regular files.
       const sample = join(scratch, "s3-sample");
       for (const name of await chooseSample(data, sampleFiles)) {
         await mkdir(sample, { recursive: true });
@@ -37,7 +37,7 @@ export const s3Bucket: Step = {
         });
       }
       for await (const { path } of filesBelow(sample)) {
-        // As bytes, not as a stream: the SDK sends only those again when the server is not quite up yet.
+        // Send a buffer: the SDK cannot retry a stream if the server is still starting.
         const Body = await readFile(path);
         await s3.send(new PutObjectCommand({ Bucket: bucket, Key: relative(sample, path), Body }));
       }

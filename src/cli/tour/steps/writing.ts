@@ -1,6 +1,6 @@
 /**
- * Step 3: files written by `cp -a` and `tar`, listed, renamed, read back, persisted, and found in the under storage by
- * the same programs.
+ * Step 3: writes files with `cp -a` and `tar`, then lists, renames, reads and persists them, and
+ * compares the UFS with the source.
  */
 import { mkdir, readdir } from "node:fs/promises";
 import { join } from "node:path";
@@ -9,7 +9,7 @@ import { chooseSample, measureTree } from "../data.ts";
 import { expectEqual, type Step, StepFailure, type TourContext } from "../step.ts";
 
 const sampleFiles = 400;
-/** Names, kinds, modes, sizes and link targets, one line each; and with times. */
+/** find(1) formats for name, type, mode, size and link target, without and with the mtime. */
 const listing = "%P %y %m %s %l\\n";
 const listingWithTimes = "%P %y %m %s %Ts %l\\n";
 
@@ -33,7 +33,7 @@ export const writing: Step = {
     const writtenBytes = mount === undefined ? size.bytes : 2 * size.bytes;
     return [
       `${countText(size.files)} files by ${mount === undefined ? "weir fs put" : "cp -a and by tar"} (${rateText(writtenBytes, writtenMs)}), renamed, read back: equal`,
-      `persisted in ${durationText(persisted.durationMs)}: equal in the under storage`,
+      `persisted in ${durationText(persisted.durationMs)}: identical in the under file system`,
     ];
   },
 };
@@ -49,7 +49,7 @@ async function writeByMount(tour: TourContext, sample: string, mount: string): P
     "tar",
     ...[sample, join(home, "unpacked")],
   ]);
-  // tar sets the time of change alone, which libfuse 2 drops without a word; cp sets both.
+  // tar sets only the mtime, which libfuse 2 silently ignores. cp sets both timestamps.
   const checks = [
     { copy: "copy", format: listingWithTimes },
     { copy: "unpacked", format: listing },
@@ -84,7 +84,7 @@ async function sortedListing(
   format: string,
 ): Promise<string[]> {
   const { stdout } = await runner.run("find", [directory, "-mindepth", "1", "-printf", format]);
-  // The size of a directory is its store's own affair.
+  // Ignore directory sizes, which depend on the file system.
   return stdout
     .split("\n")
     .map((line) => line.replace(/^(.*) d (\d+) \d+ /, "$1 d $2 - "))

@@ -39,16 +39,16 @@ describe("access entries as text", () => {
 
   it("are refused with the entry and what is wrong with it", () => {
     for (const [text, wanted] of [
-      ["u:me:r", /"u:me:r": "me" is no number/],
-      ["u:4294967295:r", /no number/],
-      ["x::r", /wanted user, group, mask or other/],
-      ["u::rwz", /"rwz" are no permissions/],
-      ["u::8", /"8" are no permissions/],
+      ["u:me:r", /"u:me:r": "me" is not a numeric/],
+      ["u:4294967295:r", /not a numeric/],
+      ["x::r", /expected user, group, mask or other/],
+      ["u::rwz", /invalid permissions "rwz"/],
+      ["u::8", /invalid permissions "8"/],
       ["u:10", /with permissions/],
       ["u:10:r:w", /with permissions/],
-      ["m:10:r", /nobody by number/],
+      ["m:10:r", /does not take an id/],
       ["", /no entries/],
-      ["d", /wanted user/],
+      ["d", /expected user/],
     ] as const) {
       throws(() => access(text), wanted, text);
     }

@@ -32,14 +32,14 @@ describe("the mounts of a machine", () => {
   it("are shown with what cleans up those that do not answer", () => {
     const text = mountsText([
       {
-        ...{ directory: "/mnt/a", source: "weir", state: "answers", pid: 12 },
+        ...{ directory: "/mnt/a", source: "weir", state: "running", pid: 12 },
         ...{ cluster: "weir", transport: "kernel", since: "2026-01-01T00:00:00.000Z" },
       },
       { directory: "/mnt/b", source: "weir", state: "dead", hint: "weir fuse umount /mnt/b" },
     ]);
     assert.deepEqual(text.trimEnd().split("\n"), [
       "DIRECTORY  CLUSTER  TRANSPORT  PROCESS  STATE",
-      "/mnt/a     weir     kernel     12       answers",
+      "/mnt/a     weir     kernel     12       running",
       "/mnt/b     -        -          -        dead",
       "/mnt/b is dead. To clean up: weir fuse umount /mnt/b",
     ]);

@@ -101,7 +101,7 @@ describe("weir journal", () => {
     const { stdout } = await weir("inspect", directory.path, "--entries", "--decode", "--json");
     const { entries } = JSON.parse(stdout) as { entries: Record<string, unknown>[] };
     assert.deepEqual(
-      entries.slice(0, 3).map(({ index, kind, carries }) => [index, kind, carries]),
+      entries.slice(0, 3).map(({ index, kind, content }) => [index, kind, content]),
       [
         [1, "noop", []],
         [2, "configuration", ["voters node-a", "learners node-b"]],
@@ -109,7 +109,7 @@ describe("weir journal", () => {
       ],
     );
     // What is no command is said, not thrown.
-    assert.match(String(entries[3]!["carries"]), /^Cannot decode/);
+    assert.match(String(entries[3]!["content"]), /^Cannot decode/);
     const { stdout: text } = await weir("inspect", directory.path, "--entries");
     assert.match(text, /INDEX +TERM +KIND +BYTES\n +1 +2 +noop +0\n/);
   });
@@ -120,7 +120,7 @@ describe("weir journal", () => {
     await rename(directory.path, join(dataDir, "journal"));
     const { status, stdout } = await weir("verify", dataDir);
     assert.equal(status, 0);
-    assert.match(stdout, /^sound: 1 segment, 6 frames, entries 1 to 4\n$/);
+    assert.match(stdout, /^intact: 1 segment, 6 frames, entries 1 to 4\n$/);
   });
 
   it("says that the torn tail of a write will be cut", async () => {
@@ -129,7 +129,10 @@ describe("weir journal", () => {
     await writeFile(path, bytes);
     const { status, stdout } = await weir("verify", directory.path);
     assert.equal(status, 0);
-    assert.match(stdout, /torn tail: ".*000000000000\.wal", bytes 3584 to 6656: .*opening cuts it/);
+    assert.match(
+      stdout,
+      /torn tail: ".*000000000000\.wal", bytes 3584 to 6656: .*truncated at the next start/,
+    );
     // Looking changed nothing.
     assert.ok(bytes.equals(await readFile(path)));
   });
@@ -159,7 +162,7 @@ describe("weir journal", () => {
     const exported = await weir("export", directory.path);
     assert.equal(exported.status, 65);
     assert.equal(exported.stdout.trim().split("\n").length, 2);
-    assert.match(exported.stderr, /What can be read was written out/);
+    assert.match(exported.stderr, /The readable entries were exported/);
     await writeFile(path, (await readFile(path)).fill(7, 0, 512));
     const beheaded = await weir("inspect", directory.path);
     assert.equal(beheaded.status, 65);

@@ -178,7 +178,7 @@ describe("what must hold before a start", () => {
     withTempDir((directory) => {
       assert.throws(
         () => requireSpace(layoutOf(directory), 1e18),
-        /has \d+ MiB left, wanted \d+ MiB\. Hint: free some space/,
+        /has \d+ MiB left, but needs \d+ MiB\. Hint: free some space/,
       );
       assert.ok(requireSpace(layoutOf(directory), 1).diskBytes > 0);
       return Promise.resolve();
@@ -242,7 +242,7 @@ describe("a supervised process", () => {
       await child.start();
       await assert.rejects(
         child.ready(20_000),
-        /Cannot start sample: it ended at once: Cannot listen on port 1.*Log: /,
+        /Cannot start sample: it exited immediately: Cannot listen on port 1.*Log: /,
       );
     }));
 

@@ -69,12 +69,12 @@ jobs:
     timeout: 90
 `);
     assert.match(said, /^Cannot use "p.yaml":\n/);
-    assert.match(said, /line 3: "a.out.0" is "relative": wanted an absolute path/);
-    assert.match(said, /line 5: "b.run" is missing: wanted a text for the shell/);
-    assert.match(said, /line 7: "rum" is no key of "b"/);
-    assert.match(said, /line 8: "b.timeout" is 90: wanted a duration such as 90s/);
+    assert.match(said, /line 3: "a.out.0" is "relative": expected an absolute path/);
+    assert.match(said, /line 5: "b.run" is missing: expected a shell command/);
+    assert.match(said, /line 7: "rum" is not a key of "b"/);
+    assert.match(said, /line 8: "b.timeout" is 90: expected a duration such as 90s/);
     assert.match(refusal("jobs:\n  a: [\n"), /line \d: /);
-    assert.match(refusal("jobs: {}"), /line 1: .*wanted jobs by their names/);
+    assert.match(refusal("jobs: {}"), /line 1: .*expected at least one named job/);
   });
 
   it("is refused where it cannot be run as a whole", () => {
@@ -82,11 +82,11 @@ jobs:
       `  ${name}: { in: ${from}, out: ${to}, run: ${run} }\n`;
     assert.match(
       refusal(`jobs:\n${job("a", "/x", "/y")}${job("b", "/x", "/y")}`),
-      /line 3: "b" makes "\/y", which "a" makes already/,
+      /line 3: "b" and "a" both produce "\/y"/,
     );
     assert.match(
       refusal(`jobs:\n${job("first", "/x", "/w")}${job("a", "/z", "/y")}${job("b", "/y", "/z")}`),
-      /line 3: each of the jobs "a", "b" waits for what another one makes/,
+      /line 3: the jobs "a", "b" are blocked by a dependency cycle/,
     );
     assert.match(
       refusal(`jobs:\n${job("a", "/x", "/y", '"cat {in} > {out}"')}`),
@@ -151,7 +151,7 @@ jobs:
     assert.equal(one.recorded.size, 0);
     await assert.rejects(
       recordAll(masters(refuse, refuse).client, jobs),
-      /not taken back: "first"$/,
+      /could not roll back: "first"$/,
     );
   });
 });

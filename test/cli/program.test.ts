@@ -35,9 +35,12 @@ describe("the weir command", () => {
   it("takes wrong words for wrong use, and says what was wanted", async () => {
     const connect = () => Promise.resolve({ close: () => Promise.resolve() } as never);
     const wrong: readonly (readonly [string[], RegExp])[] = [
-      [["fs", "sync-interval", "/a", "60q"], /'60q' is invalid .* wanted always, never, or a time/],
-      [["tree", "cancel", "abc"], /"abc": wanted the number of an operation/],
-      [["path", "replication", "/a"], /the replication of "\/a": wanted --min or --max/],
+      [
+        ["fs", "sync-interval", "/a", "60q"],
+        /'60q' is invalid .* expected always, never, or a time/,
+      ],
+      [["tree", "cancel", "abc"], /"abc": expected an operation id/],
+      [["path", "replication", "/a"], /the replication of "\/a": expected --min or --max/],
     ];
     await withTempDir(async (directory) => {
       const config = join(directory, "weir.yaml");
@@ -147,6 +150,7 @@ describe("the weir command", () => {
       "cluster",
       name,
     ]),
+    ...["ls", "retry", "discard"].map((name) => ["writeback", name]),
     ...["ls", "drain", "forget"].map((name) => ["workers", name]),
     ...["create", "ls", "verify", "restore"].map((name) => ["backup", name]),
   ]) {
@@ -168,24 +172,30 @@ describe("the weir command", () => {
     [["fs", "ls", "--colour"], /^Cannot run weir: unknown option '--colour'/],
     [
       ["fs", "put", "a", "/a", "--write-replicas", "0"],
-      /^Cannot run weir: .* wanted a number from 1 to 8/,
+      /^Cannot run weir: .* expected a number from 1 to 8/,
     ],
     [["fs", "put", "a", "/a", "--write-type", "FAST"], /^Cannot run weir: .* MUST_CACHE/],
-    [["fs", "mount", "/a", "file:///a", "--option", "x"], /^Cannot run weir: .* wanted key=value/],
-    [["path", "quota", "set", "/a", "--bytes", "10 giga"], /^Cannot run weir: .* wanted a size/],
+    [
+      ["fs", "mount", "/a", "file:///a", "--option", "x"],
+      /^Cannot run weir: .* expected key=value/,
+    ],
+    [["path", "quota", "set", "/a", "--bytes", "10 giga"], /^Cannot run weir: .* expected a size/],
     [
       ["path", "ttl", "/a", "soon"],
-      /^Cannot run weir: .*wanted a duration such as 90s, 10min, 12h or 7d/,
+      /^Cannot run weir: .*expected a duration such as 90s, 10min, 12h or 7d/,
     ],
     [["path", "write-type", "/a", "FAST"], /^Cannot run weir: .*MUST_CACHE/],
-    [["path", "clear", "/a", "pins"], /^Cannot run weir: .*"pins" is no policy, wanted one of pin/],
-    [["path", "owner", "/a", "--umask", "8"], /^Cannot run weir: .*wanted an octal mode/],
-    [["start", "--ports", "80"], /^Cannot run weir: .* wanted usual or auto/],
+    [
+      ["path", "clear", "/a", "pins"],
+      /^Cannot run weir: .*"pins" is not a policy, expected one of pin/,
+    ],
+    [["path", "owner", "/a", "--umask", "8"], /^Cannot run weir: .*expected an octal mode/],
+    [["start", "--ports", "80"], /^Cannot run weir: .* expected default or auto/],
     [
       ["lineage", "record", "--", "ls"],
-      /^Cannot record a job without outputs: wanted --out PATH\n$/,
+      /^Cannot record a job without outputs: expected --out PATH\n$/,
     ],
-    [["run", "--", "ls"], /^Cannot record a job without outputs: wanted --out PATH\n$/],
+    [["run", "--", "ls"], /^Cannot record a job without outputs: expected --out PATH\n$/],
     [["lineage", "graph", "/a", "--format", "svg"], /^Cannot run weir: .* table, json, dot/],
   ] as const) {
     it(`refuses "${args.join(" ")}" in one line with the exit status of wrong use`, async () => {
@@ -258,7 +268,7 @@ describe("the weir command", () => {
       const connect = () => Promise.resolve({ close: () => Promise.resolve() } as never);
       const ended = await weir(["fs", "cat", "a.txt"], { cwd: directory, connect });
       assert.equal(ended.status, 64);
-      assert.match(ended.stderr, /^Cannot read "a.txt": wanted an absolute path/);
+      assert.match(ended.stderr, /^Cannot read "a.txt": expected an absolute path/);
     });
   });
 
@@ -286,7 +296,7 @@ describe("the weir command", () => {
       await writeFile(join(directory, "weir.yaml"), "");
       const connect = () => Promise.resolve(client as never);
       const made = await weir(["fs", "mkdir", "/a/dir"], { cwd: directory, connect });
-      assert.deepEqual([made.status, made.stderr], [3, 'Cannot make "/a/dir": it exists\n']);
+      assert.deepEqual([made.status, made.stderr], [3, 'Cannot create "/a/dir": it exists\n']);
       const moved = await weir(["fs", "mv", "/ä/b", "/c"], { cwd: directory, connect });
       assert.equal(moved.stderr, 'Cannot rename "/ä/b" to "/c": it exists\n');
     });
@@ -357,7 +367,7 @@ describe("the weir command", () => {
       }
       const several = await fs("mv", "/a", "/b", "/f");
       assert.deepEqual(several.done, []);
-      assert.match(several.stderr, /^Cannot put 2 names at "\/f": wanted a directory/);
+      assert.match(several.stderr, /^Cannot put 2 paths at "\/f": expected an existing directory/);
       const partly = await fs("rm", "/gone1", "/a", "/gone2", "/b");
       assert.deepEqual(partly.done, [
         ["remove", "/a"],
@@ -431,7 +441,7 @@ describe("the weir command", () => {
       assert.match(unset.stderr, /^Cannot mount "s3:\/\/p" at "\/p": .*no variable "NONE"\n$/);
       await writeFile(join(directory, "o"), "secret\n");
       const wrong = await weir(mount, context);
-      assert.match(wrong.stderr, /line 1 is no key=value\n$/);
+      assert.match(wrong.stderr, /line 1 is not key=value\n$/);
       assert.doesNotMatch((await weir(["fs", "mount", "--help"])).stdout, /default: \{/);
       assert.doesNotMatch((await weir(["lineage", "record", "--help"])).stdout, /default: [[{]/);
     });

@@ -32,15 +32,15 @@ describe("weir status", () => {
       { ...second!, blockFiles: 0 },
     ];
     assert.deepEqual(linesOf({ damagedBlocks: 0, repairedBlocks: 0, failing }), [
-      'Worker 7 does not use "/a" any more (i/o error); still to be moved away: 2 block files',
-      'Worker 7 does not use "/b" any more (i/o error); all that had to be kept is elsewhere',
+      'Worker 7 does not use "/a" any more (i/o error); still to be moved: 2 block files',
+      'Worker 7 does not use "/b" any more (i/o error); all needed data has been moved',
     ]);
     const hanging = [{ ...first!, blockFiles: 2, hangs: true }];
     assert.deepEqual(linesOf({ damagedBlocks: 0, repairedBlocks: 0, failing: hanging }), [
-      'Worker 7 does not use "/a" for now (i/o error); 2 block files kept there',
+      'Worker 7 does not use "/a" for now (i/o error); it holds 2 block files',
     ]);
     assert.deepEqual(linesOf({ damagedBlocks: 3, repairedBlocks: 2, failing: [] }), [
-      "Worker 7 has found 3 damaged blocks, and repaired 2 since its start: its log names them",
+      "Worker 7 has found 3 corrupt blocks, and repaired 2 since it started: see its log",
     ]);
   });
 });

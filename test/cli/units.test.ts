@@ -15,9 +15,9 @@ describe("figures that people type", () => {
 
   it("are refused where a unit is not known, or where they are no figures", () => {
     const bad = ["", "GiB", "-1", "1e3", "10gib", "1 2", "0x10", "9999999PiB", "NaN"];
-    for (const text of bad) assert.throws(() => parseSize(text), /wanted a size/, text);
-    assert.throws(() => parseDuration("5 m"), /wanted a duration/);
-    assert.throws(() => parseNumber("1MB"), /wanted a number/);
+    for (const text of bad) assert.throws(() => parseSize(text), /expected a size/, text);
+    assert.throws(() => parseDuration("5 m"), /expected a duration/);
+    assert.throws(() => parseNumber("1MB"), /expected a number/);
     for (const text of ["8", "", "-7", "7777777"]) assert.throws(() => parseMode(text), /octal/);
   });
 

@@ -61,24 +61,27 @@ describe("weir workers", () => {
       ["b:2", 2],
       ["a", 1],
     ] as const) {
-      assert.match((await run("drain", name)).stdout, new RegExp(`^Worker ${id} keeps nothing`));
+      assert.match(
+        (await run("drain", name)).stdout,
+        new RegExp(`^Worker ${id} holds no needed data`),
+      );
     }
-    const several = "several are on this host, wanted the number of one: 2 (draining), 3 (lost)";
+    const several = "several are on this host, use one of these ids: 2 (draining), 3 (lost)";
     assert.equal((await run("drain", "b")).stderr, `Cannot drain "b": ${several}\n`);
-    const none = "none has this number, address or host, see weir workers ls";
+    const none = "no worker has this id, address or host; see weir workers ls";
     assert.equal((await run("forget", "c")).stderr, `Cannot forget "c": ${none}\n`);
   });
 
   it("wait until others keep all that a drained worker keeps, or not at all", async () => {
     kept = [2, 1, 0];
-    assert.match((await run("drain", "1")).stdout, /^Worker 1 keeps nothing/);
+    assert.match((await run("drain", "1")).stdout, /^Worker 1 holds no needed data/);
     assert.deepEqual(kept, [0]);
     kept = [2, 1, 0];
     assert.equal(
       (await run("drain", "1", "--no-wait")).stdout,
-      "Worker 1 keeps 2 block files with 2.00 kB\n",
+      "Worker 1 holds 2 block files with 2.00 kB\n",
     );
-    assert.equal((await run("drain", "1", "--end")).stdout, "Worker 1 takes part again\n");
+    assert.equal((await run("drain", "1", "--cancel")).stdout, "Worker 1 is back in service\n");
     assert.equal(workers[0]!.draining, false);
   });
 
@@ -86,11 +89,11 @@ describe("weir workers", () => {
     [kept, alone] = [[2], 1];
     assert.match(
       (await run("drain", "3")).stderr,
-      /^Cannot drain "3": it is lost, and 1 block file of data that no store has is at no other/,
+      /^Cannot drain "3": it is lost, and 1 block file of unpersisted data is on no other/,
     );
     interruption.abort(new WeirError("Cancelled", "The command was interrupted"));
     const { status, stderr } = await run("drain", "1");
-    assert.match(stderr, /^Cannot drain "1": .*others go on taking over what it keeps/);
+    assert.match(stderr, /^Cannot drain "1": .*the drain continues/);
     assert.equal(status, 130);
   });
 
@@ -101,9 +104,12 @@ describe("weir workers", () => {
     );
     [kept, alone] = [[2], 2];
     const { stderr } = await run("forget", "3");
-    assert.match(stderr, /^Cannot forget "3": 2 block files .* are at no other live worker; start/);
+    assert.match(
+      stderr,
+      /^Cannot forget "3": 2 block files .* are on no other live worker; restart/,
+    );
     assert.equal(workers.length, 3);
-    assert.equal((await run("forget", "3", "--lose")).stdout, "Worker 3 is forgotten\n");
+    assert.equal((await run("forget", "3", "--force")).stdout, "Worker 3 is forgotten\n");
     assert.equal(workers.length, 2);
   });
 });

@@ -211,7 +211,7 @@ describe("A backup", function () {
     const dead = await MasterCluster.prepare(join(base, "dead"));
     const failed = await weir(dead.configPath, "backup", "create", join(base, "none.weirbackup"));
     assert.equal(failed.status, 69);
-    assert.match(failed.stderr, /^Cannot back up to ".*none.weirbackup": no master answers/);
+    assert.match(failed.stderr, /^Cannot back up to ".*none.weirbackup": no master responds/);
     assert(!(await readdir(base)).some((each) => each.startsWith("none")));
   });
 

@@ -72,7 +72,7 @@ describe("a worker that leaves", function () {
     await ok("workers", "drain", "--no-wait", String(leaving));
     await ok("cluster", "transfer");
     await write("/new");
-    assert.match(await ok("workers", "drain", String(leaving)), /keeps nothing/);
+    assert.match(await ok("workers", "drain", String(leaving)), /holds no needed data/);
     assert.equal((await shown(leaving!))!.state, "draining");
     const { segments } = await client.replicas.locations("/new");
     assert.equal(segments[0]!.locations.includes(leaving!), false);
@@ -95,7 +95,7 @@ describe("a worker that leaves", function () {
     await write("/alone", 1);
     const [lost] = (await client.replicas.locations("/alone")).segments[0]!.locations;
     const place = (await Promise.all([0, 1, 2].map(idOf))).indexOf(lost!);
-    const live = await weir(cluster.configPath, "workers", "forget", "--lose", String(lost));
+    const live = await weir(cluster.configPath, "workers", "forget", "--force", String(lost));
     assert.match(live.stderr, /it is live; run weir workers drain/);
     await cluster.workers[place]!.kill();
     await eventually(
@@ -103,8 +103,8 @@ describe("a worker that leaves", function () {
       async () => (await shown(lost!))?.state === "lost" || undefined,
     );
     const refused = await weir(cluster.configPath, "workers", "forget", String(lost));
-    assert.match(refused.stderr, /data that no store has (is|are) at no other live worker/);
-    await ok("workers", "forget", "--lose", String(lost));
+    assert.match(refused.stderr, /unpersisted data (is|are) on no other live worker/);
+    await ok("workers", "forget", "--force", String(lost));
     await assert.rejects(areWhole(), { code: "Lost" });
     const more = randomBytes(1000);
     const handle = await client.open("/alone", "a");

@@ -78,7 +78,10 @@ describe("weir fsck", function () {
 
   it("refuses a source together with a master, and what is neither backup nor data directory", async () => {
     const both = await weir(cluster.configPath, "fsck", directory, "--from", "master-1");
-    assert.match(both.stderr, /^Cannot check ".*" from "master-1": wanted a source or a master/);
+    assert.match(
+      both.stderr,
+      /^Cannot check ".*" from "master-1": give a source or --from, not both/,
+    );
     const neither = await weir(cluster.configPath, "fsck", directory);
     assert.match(neither.stderr, /^Cannot check ".*": it holds no "state", wanted a backup/);
     const missing = await weir(cluster.configPath, "fsck", join(directory, "missing"));
@@ -107,7 +110,7 @@ describe("weir fsck", function () {
     assert.equal(status, 65);
     const named = new RegExp(`^names: inode ${file} \\(/data/f7\\) has the name "stray"`, "m");
     assert.match(stdout, named);
-    assert.match(stdout, /^links: directory \d+ \(\/data\) says \d+ names, wanted \d+\. Hint: /m);
+    assert.match(stdout, /^links: directory \d+ \(\/data\) says \d+ names, expected \d+\. Hint: /m);
     assert.match(stdout, /^2 findings: 1 links, 1 names; /m);
   });
 

@@ -147,7 +147,7 @@ describe("A master under late and long calls", function () {
         `masters: [{name: master-1, host: 127.0.0.1, rpcPort: ${port}, raftPort: 1}]\n`,
       );
       const { status, stderr } = await weir(path, "cluster", "members");
-      assert.match(stderr, /no master leads/);
+      assert.match(stderr, /there is no leader/);
       assert.equal(status, 69);
     } finally {
       await server.close();

@@ -268,7 +268,7 @@ describe("The members of a running cluster", function () {
     assert.deepEqual(await roles(), { "master-1": "voter" });
     const unknown = await command("add", "nowhere");
     assert.equal(unknown.status, 64);
-    assert.match(unknown.stderr, /wanted --host HOST/);
+    assert.match(unknown.stderr, /use --host HOST/);
   });
 
   it("form no second cluster over existing data, when two of three directories are gone", async () => {

@@ -245,7 +245,7 @@ describe("weir start", function () {
       ]);
       try {
         await once(holder.stdout, "data");
-        const ended = weir(home, "start", "--no-fuse", "--ports", "usual");
+        const ended = weir(home, "start", "--no-fuse", "--ports", "default");
         assert.equal(ended.status, 69);
         assert.match(
           ended.output,
@@ -306,7 +306,7 @@ describe("weir start with a mount [needs: fuse]", function () {
       const second = new Start(home, "--ephemeral");
       starts.push(second);
       await second.up();
-      assert.match(second.output, /left by an earlier start: took away the dead mount/);
+      assert.match(second.output, /left by an earlier start: removed the dead mount/);
       assert.deepEqual(before.filter(isAlive), []);
       assert.deepEqual(readdirSync(layout.mountPoint), []);
       const processes = processesOf(home);

@@ -79,7 +79,7 @@ describe("damage on the disks of workers", function () {
     await eventually("the first copy to be whole again", () => isWhole(first));
     await eventually("the damage to be told", async () => {
       const { stdout } = await weir(cluster.configPath, "status");
-      return /^Worker \d has found \d damaged blocks?, and repaired \d since/m.test(stdout);
+      return /^Worker \d has found \d corrupt blocks?, and repaired \d since/m.test(stdout);
     });
   });
 

@@ -86,7 +86,7 @@ describe("copies that policies ask for", function () {
       ...[cluster.configPath, "fs", "stat", "/data/MUST_CACHE-0"],
     );
     assert.deepEqual(replicas, { present: 2, min: 2 });
-    assert.match(await ok("path", "get", "/data/MUST_CACHE-0"), /copies +2, wanted at least 2/);
+    assert.match(await ok("path", "get", "/data/MUST_CACHE-0"), /replicas +2, expected at least 2/);
   });
 
   it("are written within the time of one operation though a worker is silent", async () => {
@@ -118,11 +118,11 @@ describe("copies that policies ask for", function () {
     await second!.kill();
     await areWhole();
     await eventually("it to be said that copies are missing", async () =>
-      /files have fewer than asked for/.test((await weir(cluster.configPath, "status")).stdout)
+      /files are under-replicated/.test((await weir(cluster.configPath, "status")).stdout)
         ? true
         : undefined,
     );
-    assert.match(await ok("path", "replicas"), /MUST_CACHE-0 +1, wanted at least 2 +no other worker/);
+    assert.match(await ok("path", "replicas"), /MUST_CACHE-0 +1, expected at least 2 +no other worker/);
     for (const worker of [first!, second!]) {
       worker.start();
       await worker.ready();
@@ -148,13 +148,13 @@ describe("copies that policies ask for", function () {
     // The room is taken before the bytes are there.
     await eventually("the copy to be shown", async () => {
       const shown = await ok("path", "get", "/pinned/below/x");
-      return /pin +in SSD.*\ncopies +1, wanted/.test(shown) ? true : undefined;
+      return /pin +in SSD.*\nreplicas +1, expected/.test(shown) ? true : undefined;
     });
     await ok("path", "pin", "/pinned", "MEM");
     await eventually("it to lie in memory", async () =>
       (await usedOf("SSD")) === 0 ? true : undefined,
     );
-    assert.match(await ok("path", "pin", "/pinned", "HDD"), /No worker has HDD tiers now/);
+    assert.match(await ok("path", "pin", "/pinned", "HDD"), /No worker has HDD tiers;/);
     await eventually("the workers to say that they have no such tier", async () =>
       /has no HDD tier: 300 kB/.test((await weir(cluster.configPath, "status")).stdout)
         ? true

@@ -439,7 +439,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
         return (JSON.parse(text) as Listed[]).find((each) => each.directory === at);
       };
       const { state, cluster: name } = (await listed())!;
-      assert.deepEqual([state, name], ["answers", cluster.config.clusterName]);
+      assert.deepEqual([state, name], ["running", cluster.config.clusterName]);
 
       const umount = () => weirIn({}, ["fuse", "umount", at]);
       const user = await open(join(at, "file"));
@@ -458,7 +458,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
       await user.close();
       assert.equal((await umount()).status, 0);
       assert.equal(await mountedAt(at), undefined);
-      assert.match((await umount()).stderr, /no mount of Weir is there/);
+      assert.match((await umount()).stderr, /it is not a Weir mount/);
     });
 
     it("come by mount(8) and /etc/fstab, and go by umount(8) [needs: root]", async () => {

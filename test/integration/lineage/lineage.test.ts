@@ -109,7 +109,7 @@ describe("Recorded jobs", function () {
     const other = "  up: { in: /in, out: /up, run: [cp, '{in}', '{out}'] }\n";
     assert.match(
       await refused(other),
-      /^Cannot record "up": lineage \d+ makes "\/up" in another way/,
+      /^Cannot record "up": lineage \d+ already produces "\/up" differently/,
     );
     const fine = "  fine: { out: /fine, run: date > $WEIR_OUT_0 }\n";
     const wrong = "  wrong: { in: [/fine, /nowhere], out: /wrong, run: [cat, '{in}'] }\n";
@@ -141,19 +141,16 @@ describe("Recorded jobs", function () {
       [later],
     );
     const bound = await weirJson<{ longestMs: number; maxMs: number; slots: number }>(
-      ...[cluster.configPath, "lineage", "bound"],
+      ...[cluster.configPath, "lineage", "recovery-time"],
     );
     assert.ok(bound.longestMs <= bound.maxMs && bound.slots > 0, JSON.stringify(bound));
     const refused = await command("lineage", "rm", String(id));
     assert.match(refused.stderr, /other recorded jobs need "\/sorted"/);
     const forgotten = await command("lineage", "rm", String(id), "--cascade");
-    assert.equal(forgotten.stdout, `Forgot lineage ${id}\n`, forgotten.stderr);
+    assert.equal(forgotten.stdout, `Removed lineage ${id}\n`, forgotten.stderr);
     assert.equal((await client.stat("/sorted")).persistence, "persisted");
     // It is made first, of what has outlived its job.
-    assert.equal(
-      (await command("lineage", "checkpoint", "/again")).stdout,
-      "1 file in the store\n",
-    );
+    assert.equal((await command("lineage", "checkpoint", "/again")).stdout, "1 file persisted\n");
     assert.equal(await contentOf("/again"), "a\nb\n");
     const invalidated = await command("lineage", "invalidate", String(later));
     assert.match(invalidated.stdout, new RegExp(`lineage ${later}\n`), invalidated.stderr);
@@ -172,7 +169,7 @@ describe("Recorded jobs", function () {
     const id = await record([], "/chatty", ["sh", "-c", script, "{out}"]);
     await client.lineages.run(id);
     const { stdout } = await weir(cluster.configPath, "lineage", "show", String(id));
-    assert.match(stdout, /It printed:\n…[\d\n]{494}100000\ncareful\n$/);
+    assert.match(stdout, /Job output:\n…[\d\n]{494}100000\ncareful\n$/);
   });
 
   it("L10: are all listed though files of theirs were deleted", async () => {
@@ -269,11 +266,11 @@ describe("Recorded jobs", function () {
         await said("date +%s%N > now"),
         /"\/project\/now" is made: a second run made other/,
       );
-      assert.match(await said("sed -i s/^/at/ now"), /has changed its input "\/project\/now"/);
+      assert.match(await said("sed -i s/^/at/ now"), /it changed its input "\/project\/now"/);
       // As a database is opened that is only asked.
       const asked = await trace("--in", "/in", "--shell", "cat <> ../in");
-      assert.match(asked.stderr, /has left no file/);
-      assert.match(await said("cat now"), /has left no file/);
+      assert.match(asked.stderr, /wrote no file/);
+      assert.match(await said("cat now"), /wrote no file/);
       assert.match(await said("echo no >&2; exit 3"), /status 3 and said: no/);
       assert.deepEqual(await readdir(mounted("/project")), ["now"]);
       assert.match(await contentOf("/project/now"), /^at\d+\n$/);

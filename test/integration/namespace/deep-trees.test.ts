@@ -79,7 +79,7 @@ describe("the deepest trees", function () {
     await client.writeFile(`${path}/file`, new Uint8Array([1, 2, 3]));
     await eventually(
       "write-back to finish",
-      async () => (await json<unknown[]>("fs", "writeback")).length === 0 || undefined,
+      async () => (await json<unknown[]>("writeback", "ls")).length === 0 || undefined,
       200_000,
     );
     assert.equal((await client.stat(`${path}/file`)).persistence, "persisted");

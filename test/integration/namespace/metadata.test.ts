@@ -65,7 +65,7 @@ describe("metadata of a cluster [needs: fuse]", function () {
     });
     await fs("setfattr", "--remove", "user.größe", "/kept");
     assert.match(await fs("getfattr", "--name", "user.größe", "/kept"), /no such attribute/);
-    assert.match(await fs("setfattr", "/kept"), /wanted either --name or --remove/);
+    assert.match(await fs("setfattr", "/kept"), /expected either --name or --remove/);
     assert.match(await fs("setfattr", "--name", "nowhere.a", "/kept"), /in no namespace/);
   });
 
@@ -113,9 +113,9 @@ describe("metadata of a cluster [needs: fuse]", function () {
     assert.doesNotMatch(await fs("getfacl", "/acl"), /^group:2000/m);
     await fs("setfacl", "--remove-all", "/acl");
     assert.equal(await fs("getfacl", "/acl"), `${head}user::rwx\ngroup::r-x\nother::r-x\n`);
-    assert.match(await fs("setfacl", "--modify", "u:me:r", "/acl"), /"me" is no number/);
+    assert.match(await fs("setfacl", "--modify", "u:me:r", "/acl"), /"me" is not a numeric/);
     assert.match(await fs("setfacl", "--remove", "u:9", "/acl"), /no such entry/);
-    assert.match(await fs("setfacl", "/acl"), /wanted --modify/);
+    assert.match(await fs("setfacl", "/acl"), /expected --modify/);
   });
 
   it("moves access times of what is read when they lag behind, unless the client is told not to", async () => {
@@ -210,9 +210,9 @@ describe("metadata of a cluster [needs: fuse]", function () {
       ].join("\n"),
     );
     assert.match(await fs("stat", "/nodes/disk"), /device +259:70000/);
-    assert.match(await fs("mknod", "/nodes/x", "c", "1"), /a device has a minor number/);
+    assert.match(await fs("mknod", "/nodes/x", "c", "1"), /a device needs a minor number/);
     assert.match(await fs("mknod", "/nodes/x", "p", "1"), /a fifo has no device numbers/);
-    assert.match(await fs("mknod", "/nodes/x", "f"), /"f" is no type/);
+    assert.match(await fs("mknod", "/nodes/x", "f"), /unknown type "f"/);
     await fs("persist", "--wait", "/nodes");
     const { stdout } = await run("ls", [join(directory, "root/nodes")]);
     assert.deepEqual(stdout.trim().split("\n"), ["link"]);

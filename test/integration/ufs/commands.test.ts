@@ -87,7 +87,7 @@ describe("The commands around stores", function () {
   });
 
   it("try again, or forget, what a store refused for good [needs: root]", async () => {
-    const givenUp = () => json<WritebackLine[]>("fs", "writeback", "--failed");
+    const givenUp = () => json<WritebackLine[]>("writeback", "--failed");
     const names = ["kept", "dropped"];
     for (const name of names) await writeFile(at("single", name), name);
     const mode = async (name: string) => (await stat(at("single", name))).mode & 0o777;
@@ -102,9 +102,9 @@ describe("The commands around stores", function () {
     const isGivenUp = async () => (await givenUp()).length === 2;
     await eventually("both to be given up, after growing pauses", isGivenUp, 60_000);
     const dropped = (await givenUp()).find(({ path }) => path.endsWith("dropped"))!;
-    await ok("fs", "effects-discard", String(dropped.op));
+    await ok("writeback", "discard", String(dropped.op));
     execFileSync("mount", ["-o", "remount,bind,rw", at("single")]);
-    await ok("fs", "effects-retry", "--all");
+    await ok("writeback", "retry", "--all");
     await eventually("the other one to get its mode", async () => (await mode("kept")) === 0o600);
     assert.deepEqual([await givenUp(), await mode("dropped")], [[], unseen]);
   });

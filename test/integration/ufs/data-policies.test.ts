@@ -145,7 +145,7 @@ describe("Data policies on a union mount", function () {
     const way = ["--from", "hot", "--to", "cold"];
     await refused(/"warm" is no layer of it/, "set", "x", "/u", "--from", "warm", "--to", "cold");
     await refused(/wanted a mount with layers/, "set", "x", "/", ...way);
-    await refused(/wanted a duration such as/, "set", "x", "/u", ...way, "--older-than", "soon");
+    await refused(/expected a duration such as/, "set", "x", "/u", ...way, "--older-than", "soon");
     await refused(/a "\[" has no "\]"/, "set", "x", "/u", ...way, "--pattern", "[a");
     await refused(/no data policy is named "nobody"/, "run", "nobody");
   });

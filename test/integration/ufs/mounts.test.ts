@@ -218,7 +218,7 @@ describe("Mounts of several stores [needs: s3]", function () {
     });
     const forced = await weir(cluster.configPath, "fs", "unmount", "/three", "--force");
     assert.equal(forced.status, 0, forced.stderr);
-    assert.match(forced.stdout, /^Unmounted \/three, and gave up \d+ changes? of its store/);
+    assert.match(forced.stdout, /^Unmounted \/three, and discarded \d+ unpersisted changes?/);
     assert(!(await list("/")).includes("three"));
     const { host, rpcPort } = cluster.config.masters[0]!;
     const master = new RpcClient({ host, port: rpcPort, logger: silentLogger });

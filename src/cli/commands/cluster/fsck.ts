@@ -35,10 +35,15 @@ export function registerFsck(program: Command, context: CliContext): void {
     .description("Check the metadata for inconsistencies; exit with 65 if there are any")
     .addHelpText(
       "after",
-      `\nSOURCE is a backup or the data directory of a stopped master. Without it, a running\n` +
-        `master checks its own state. Nothing is repaired; each finding includes a hint.\n\nExamples:\n` +
-        `  $ weir fsck\n  $ weir fsck --from master-2 --rate 0\n` +
-        `  $ weir fsck /backups/weir-20260701T020000Z.weirbackup\n  $ weir fsck /srv/weir/master --json`,
+      `
+SOURCE is a backup or the data directory of a stopped master. Without it, a running
+master checks its own state. Nothing is repaired; each finding includes a hint.
+
+Examples:
+  $ weir fsck
+  $ weir fsck --from master-2 --rate 0
+  $ weir fsck /backups/weir-20260701T020000Z.weirbackup
+  $ weir fsck /srv/weir/master --json`,
     );
   withCommonOptions(command)
     .option("--from <master>", "Master that runs the check (default: an up-to-date follower)")

@@ -4,7 +4,13 @@ import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import type { WritebackEntry } from "../../../rpc/protocol/master-api.ts";
-import { type CliContext, type CommonOptions, commandsBelow, withActingAs, withClient } from "../../context.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  commandsBelow,
+  withActingAs,
+  withClient,
+} from "../../context.ts";
 import { eachInTurn } from "../../each-path.ts";
 import { answer, countOf, durationText, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
@@ -15,7 +21,14 @@ type CommandFactory = (name: string, description: string, examples: readonly str
 const maxOperations = 100_000;
 
 export function registerWriteback(program: Command, context: CliContext): void {
-  const writeback = program.command("writeback").helpCommand(false).description("List, retry or discard changes that have not reached the UFS yet").addHelpText("after", "\nExamples:\n  $ weir writeback --failed\n  $ weir writeback retry --all");
+  const writeback = program
+    .command("writeback")
+    .helpCommand(false)
+    .description("List, retry or discard changes that have not reached the UFS yet")
+    .addHelpText(
+      "after",
+      "\nExamples:\n  $ weir writeback --failed\n  $ weir writeback retry --all",
+    );
   const below = commandsBelow(writeback, "weir writeback", { defaultCommand: "ls" });
   const command: CommandFactory = (...args) => withActingAs(below(...args));
   command("ls", "List pending write-back operations, oldest first (default)", [

@@ -274,7 +274,7 @@ describe("a move that a store refuses", () => {
     machine.done({ kind: "ufsFailed", op, error: "no", attempts: 5, code: "ReadOnly" });
     assert.match(
       machine.refused("InvalidArgument", { kind: "discardWriteback", op }),
-      /effects-retry/,
+      /writeback retry/,
     );
     machine.done({ kind: "retryWriteback", op });
     world.settle(Infinity);

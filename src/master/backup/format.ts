@@ -1,19 +1,19 @@
 /**
- * The file of a backup, around the items of `rpc/backup-items`. Pure.
+ * The backup file format: a sequence of framed backup items. Pure.
  *
- * file: magic (8 bytes) | frames | frame of the end | length of that frame with its header (u32, big-endian)
- * frame: length u32 | crc32 u32 | item, as in `lib/framing`
+ * - File: magic (8 bytes) | frames | end frame | end frame length with header (u32, big-endian)
+ * - Frame: length u32 | crc32 u32 | item, as in `lib/codec/framing`
  *
- * Invariant: whatever is cut, flipped or appended is found, by the crc of a frame, or by the end, which counts and hashes
- * all that lies before it.
+ * Invariant: truncation, bit flips and appended bytes are detected, either by a frame's CRC or by
+ * the end frame, which counts and hashes everything before it.
  */
 import { formatVersion } from "../../lib/codec/format-version.ts";
 
-/** Its last byte is the format version. */
+/** The last byte is the format version. */
 export const backupMagic = Buffer.from([...Buffer.from("WEIRBAK"), formatVersion]);
-/** Files in a directory of backups end in this. */
+/** File name extension of backups. */
 export const backupSuffix = ".weirbackup";
-/** Largest frame: chunks are far smaller, but for one with a single large value. */
+/** Maximum frame size. Chunks are far smaller unless they hold a single large value. */
 export const maxBackupFrameBytes = 64 * 1024 * 1024;
-/** In the data directory of a master while a backup is restored into it. */
+/** Temporary subdirectory of a master's data directory during a restore. */
 export const restoringName = "restoring";

@@ -1,4 +1,4 @@
-/** A backup whose rows can be read from any key on: it was gone through once, and where its parts begin is remembered. */
+/** Reads key ranges from a backup file, using an in-memory index of its chunks. */
 import { open } from "node:fs/promises";
 import { toWeirError } from "../../lib/errors.ts";
 import type { BackupHeader } from "../../rpc/protocol/backup-items.ts";
@@ -7,21 +7,21 @@ import { BackupReader } from "./read.ts";
 
 export interface IndexedBackup {
   readonly header: BackupHeader;
-  /** Log index that its rows are the state of. */
+  /** Log index at which the backup was taken. */
   readonly index: number;
   rows(range: KeyRange): AsyncIterable<readonly KeyValue[]>;
   close(): Promise<void>;
 }
 
-/** A part of the file: where it begins, and with which key. */
+/** The file offset and first key of a chunk. */
 interface Part {
   readonly offset: number;
   readonly first: string;
 }
 
 /**
- * Checks a backup from end to end and indexes it, with about a hundred bytes in the heap for each 64 KiB of it.
- * @throws WeirError `Corrupt` where the file is damaged
+ * Verifies and indexes a whole backup. Uses about 100 bytes of heap per 64 KiB of the file.
+ * @throws WeirError `Corrupt` if the file is damaged
  */
 export async function indexBackup(path: string): Promise<IndexedBackup> {
   const file = await open(path, "r").catch((thrown: unknown) => {
@@ -53,15 +53,15 @@ async function* rowsOf(
   parts: readonly Part[],
   { from, to }: KeyRange,
 ): AsyncGenerator<readonly KeyValue[]> {
-  for (let place = Math.max(0, lastUpTo(parts, from)); place < parts.length; place++) {
-    const { offset, first } = parts[place]!;
+  for (let index = Math.max(0, lastUpTo(parts, from)); index < parts.length; index++) {
+    const { offset, first } = parts[index]!;
     if (first >= to) return;
     const rows = (await reader.rowsAt(offset)).filter(([key]) => key >= from && key < to);
     if (rows.length > 0) yield rows;
   }
 }
 
-/** The place of the last part that begins with `key` or before it; -1: none. */
+/** Returns the index of the last chunk whose first key is at most `key`, or -1. */
 function lastUpTo(parts: readonly Part[], key: string): number {
   let [low, high] = [0, parts.length];
   while (low < high) {

@@ -1,6 +1,4 @@
-/**
- * Reads backups. Everything that is said about one was checked before: nothing of a damaged file is handed out as good.
- */
+/** Reads and verifies backup files. */
 import { createHash, type Hash } from "node:crypto";
 import { type FileHandle, open, readdir, stat } from "node:fs/promises";
 import { join } from "node:path";
@@ -20,7 +18,7 @@ import type { KeyValue } from "../metastore/types.ts";
 import { backupMagic, backupSuffix, maxBackupFrameBytes } from "./format.ts";
 import { needFormatVersion } from "../../lib/codec/format-version.ts";
 
-/** A backup that was read to its end and found whole. */
+/** A backup that passed full verification. */
 export interface VerifiedBackup {
   readonly path: string;
   readonly bytes: number;
@@ -28,7 +26,7 @@ export interface VerifiedBackup {
   readonly end: BackupEnd;
 }
 
-/** A file of a directory of backups, judged by its two ends alone. `damage` says why it is none that can be used. */
+/** A backup of which only the header and end were checked. `damage` says why it is unusable. */
 export interface ListedBackup {
   readonly path: string;
   readonly bytes: number;
@@ -38,14 +36,14 @@ export interface ListedBackup {
 }
 
 /**
- * Reads a backup from end to end and compares crcs, counts, hashes and the order of keys.
+ * Reads a whole backup and verifies its CRCs, counts, hashes and key order.
  * @throws WeirError `Corrupt` with file and offset; `NotFound`
  */
 export async function verifyBackup(path: string): Promise<VerifiedBackup> {
-  return reading(path, async (file) => {
+  return withFile(path, async (file) => {
     const reader = new BackupReader(path, file);
     const header = await reader.header();
-    // Going through the rows is what checks them.
+    // Iterating over the rows verifies them.
     const rows = reader.rows();
     while ((await rows.next()).done !== true);
     return { path, bytes: reader.offset, header, end: reader.end! };
@@ -53,8 +51,8 @@ export async function verifyBackup(path: string): Promise<VerifiedBackup> {
 }
 
 /**
- * The rows of a backup, in the order of their keys.
- * @throws WeirError `Corrupt`, from the iterator, where the file is damaged: what came before is of no use then
+ * Yields the rows of a backup in key order.
+ * @throws WeirError `Corrupt` during iteration; the caller must then discard all earlier rows
  */
 export async function* rowsOfBackup(path: string): AsyncGenerator<readonly KeyValue[]> {
   const file = await open(path, "r");
@@ -67,41 +65,41 @@ export async function* rowsOfBackup(path: string): AsyncGenerator<readonly KeyVa
   }
 }
 
-/** The backups of a directory, oldest first; nothing but their two ends is read. */
+/** Lists the backups in a directory, oldest first. Reads only their header and end frames. */
 export async function listBackups(directory: string): Promise<ListedBackup[]> {
   const names = await readdir(directory).catch((thrown: unknown) => {
     throw toWeirError(thrown, `Cannot list the backups in "${directory}"`);
   });
   const found: ListedBackup[] = [];
   for (const name of names.sort()) {
-    if (name.endsWith(backupSuffix)) found.push(await look(join(directory, name)));
+    if (name.endsWith(backupSuffix)) found.push(await inspect(join(directory, name)));
   }
   return found.sort((a, b) => (a.header?.takenMs ?? 0) - (b.header?.takenMs ?? 0));
 }
 
-async function look(path: string): Promise<ListedBackup> {
+async function inspect(path: string): Promise<ListedBackup> {
   const { size: bytes } = await stat(path);
   let header: BackupHeader | undefined;
   let end: BackupEnd | undefined;
   try {
-    await reading(path, async (file) => {
+    await withFile(path, async (file) => {
       header = await new BackupReader(path, file).header();
       end = await endOf(path, file, bytes);
     });
     return { path, bytes, header, end, damage: undefined };
   } catch (thrown) {
-    const { message } = toWeirError(thrown, "Cannot read it");
+    const { message } = toWeirError(thrown, "Cannot read the backup");
     return { path, bytes, header, end, damage: message };
   }
 }
 
-/** What the last bytes say. A file that was cut short, or that something was appended to, does not end in an end. */
+/** Reads the end frame. Fails if the file was truncated or appended to. */
 async function endOf(path: string, file: FileHandle, bytes: number): Promise<BackupEnd> {
   const length = (await readAt(file, bytes - 4, 4))?.readUInt32BE(0) ?? 0;
   const frame = await readAt(file, bytes - 4 - length, length);
   const item = frame !== undefined && isWholeFrame(frame) ? itemOf(frame) : undefined;
   if (item?.kind === "end") return item;
-  throw damage(path, bytes, "it does not end as a whole backup does: it was cut short");
+  throw damage(path, bytes, "the end frame is missing: the file is truncated");
 }
 
 function itemOf(frame: Buffer): BackupItem | undefined {
@@ -118,7 +116,7 @@ function isWholeFrame(frame: Buffer): boolean {
   return frame.readUInt32BE(0) === payload.length && frame.readUInt32BE(4) === crc32(payload);
 }
 
-async function reading<T>(path: string, use: (file: FileHandle) => Promise<T>): Promise<T> {
+async function withFile<T>(path: string, use: (file: FileHandle) => Promise<T>): Promise<T> {
   const file = await open(path, "r").catch((thrown: unknown) => {
     throw toWeirError(thrown, `Cannot open the backup "${path}"`);
   });
@@ -129,15 +127,15 @@ async function reading<T>(path: string, use: (file: FileHandle) => Promise<T>): 
   }
 }
 
-/** Goes through a file once: `header`, then `rows` to their end. */
+/** Reads a backup sequentially. Call `header`, then consume all of `rows`. */
 export class BackupReader {
   readonly #path: string;
   readonly #file: FileHandle;
-  readonly #sum: Hash = createHash("sha256");
+  readonly #sha256: Hash = createHash("sha256");
   #header: BackupHeader | undefined;
-  /** Of what comes next. */
+  /** File offset of the next frame. */
   offset = 0;
-  /** There once all rows were read, and fit it. */
+  /** The end frame. Set once all rows have been verified against it. */
   end: BackupEnd | undefined;
 
   constructor(path: string, file: FileHandle) {
@@ -148,13 +146,13 @@ export class BackupReader {
   async header(): Promise<BackupHeader> {
     const magic = await readAt(this.#file, 0, backupMagic.length);
     if (magic?.subarray(0, -1).equals(backupMagic.subarray(0, -1)) !== true) {
-      throw this.#damage("it does not begin as a backup does");
+      throw this.#corruptionError("the backup magic number is missing");
     }
     needFormatVersion(magic.at(-1)!, `the backup "${this.#path}"`);
-    this.#sum.update(magic);
+    this.#sha256.update(magic);
     this.offset = magic.length;
     const item = await this.#next();
-    if (item.kind !== "header") throw this.#damage("its first part is no header");
+    if (item.kind !== "header") throw this.#corruptionError("the first frame is not a header");
     this.#header = item;
     return item;
   }
@@ -167,15 +165,20 @@ export class BackupReader {
     for (;;) {
       const at = this.offset;
       const item = await this.#next();
-      if (item.kind === "header") throw this.#damage("it has a second header", at);
+      if (item.kind === "header") throw this.#corruptionError("it has a second header", at);
       if (item.kind === "end") {
-        const sum = { chunks, rows: count, hash: hash.digest(), sha256: this.#sum.digest("hex") };
+        const sum = {
+          chunks,
+          rows: count,
+          hash: hash.digest(),
+          sha256: this.#sha256.digest("hex"),
+        };
         await this.#finish(item, sum, at);
         return;
       }
       const rows = this.#rowsOf(item.chunk, at);
       for (const [key, value] of rows) {
-        if (key <= last) throw this.#damage("its keys are not in order", at);
+        if (key <= last) throw this.#corruptionError("its keys are not in order", at);
         last = key;
         hash.add(key, value);
       }
@@ -185,10 +188,11 @@ export class BackupReader {
     }
   }
 
-  /** The rows of the part at an offset where `rows` gave some before. */
+  /** Returns the chunk at `offset`, which must come from an earlier pass through `rows`. */
   async rowsAt(offset: number): Promise<readonly KeyValue[]> {
     const { item } = await this.#itemAt(offset);
-    if (item.kind !== "rows") throw this.#damage("it has changed while it was read", offset);
+    if (item.kind !== "rows")
+      throw this.#corruptionError("the file changed while it was being read", offset);
     return this.#rowsOf(item.chunk, offset);
   }
 
@@ -196,7 +200,7 @@ export class BackupReader {
     try {
       return decodeChunk(chunk);
     } catch (cause) {
-      throw this.#damage("the crc of a chunk is wrong", at, cause);
+      throw this.#corruptionError("a chunk has a CRC mismatch", at, cause);
     }
   }
 
@@ -208,49 +212,57 @@ export class BackupReader {
     const stated = { ...end, hash: this.#header!.stateHash };
     for (const what of ["chunks", "rows", "hash", "sha256"] as const) {
       if (stated[what] !== found[what]) {
-        const wanted = String(stated[what]);
-        throw this.#damage(`its ${what} are ${found[what]}, wanted ${wanted}`, at);
+        const expected = String(stated[what]);
+        throw this.#corruptionError(
+          `the computed "${what}" is ${found[what]}, expected ${expected}`,
+          at,
+        );
       }
     }
     const length = await readAt(this.#file, this.offset, 4);
-    if (length?.readUInt32BE(0) !== this.offset - at) throw this.#damage("its last bytes are gone");
+    if (length?.readUInt32BE(0) !== this.offset - at)
+      throw this.#corruptionError("the trailer is missing or invalid");
     this.offset += 4;
     if ((await this.#file.stat()).size !== this.offset) {
-      throw this.#damage("something was appended to it");
+      throw this.#corruptionError("there is unexpected data after the end frame");
     }
     this.end = end;
   }
 
   async #next(): Promise<BackupItem> {
     const { item, header, payload } = await this.#itemAt(this.offset);
-    if (item.kind !== "end") this.#sum.update(header).update(payload);
+    if (item.kind !== "end") this.#sha256.update(header).update(payload);
     this.offset += header.length + payload.length;
     return item;
   }
 
   async #itemAt(at: number): Promise<{ item: BackupItem; header: Buffer; payload: Buffer }> {
     const header = await readAt(this.#file, at, frameHeaderBytes);
-    if (header === undefined) throw this.#damage("it ends before its end: it was cut short");
+    if (header === undefined)
+      throw this.#corruptionError("the end frame is missing: the file is truncated");
     const length = header.readUInt32BE(0);
-    if (length > maxBackupFrameBytes) throw this.#damage(`a part of ${length} bytes is announced`);
+    if (length > maxBackupFrameBytes)
+      throw this.#corruptionError(`the frame length ${length} exceeds the limit`);
     const payload = await readAt(this.#file, at + frameHeaderBytes, length);
-    if (payload === undefined) throw this.#damage("it ends within a part: it was cut short");
-    if (crc32(payload) !== header.readUInt32BE(4)) throw this.#damage("the crc of a part is wrong");
+    if (payload === undefined)
+      throw this.#corruptionError("a frame is incomplete: the file is truncated");
+    if (crc32(payload) !== header.readUInt32BE(4))
+      throw this.#corruptionError("a frame has a CRC mismatch");
     let item: BackupItem;
     try {
       item = decode(backupItem, payload, "backup");
     } catch (cause) {
-      throw this.#damage("a part is none of this version", at, cause);
+      throw this.#corruptionError("a frame cannot be decoded", at, cause);
     }
     return { item, header, payload };
   }
 
-  #damage(what: string, at = this.offset, cause?: unknown): WeirError {
+  #corruptionError(what: string, at = this.offset, cause?: unknown): WeirError {
     return damage(this.#path, at, what, cause);
   }
 }
 
-/** Exactly these bytes; undefined where the file ends before. */
+/** Reads exactly `length` bytes, or returns undefined if the file is too short. */
 async function readAt(
   file: FileHandle,
   position: number,
@@ -271,7 +283,7 @@ async function readAt(
 function damage(path: string, offset: number, what: string, cause?: unknown): WeirError {
   return new WeirError(
     "Corrupt",
-    `Cannot use the backup "${path}": at byte ${offset} ${what}. Take another one: weir backup ls`,
+    `Cannot use the backup "${path}": at byte ${offset} ${what}. Choose another backup: weir backup ls`,
     { cause },
   );
 }

@@ -1,16 +1,17 @@
 /**
- * Seeds the first master of a new cluster from a backup: its state, and a journal that begins right behind it. The other
- * masters start empty and join it (`weir cluster add`), so nothing but this master ever holds a half of the truth.
+ * Restores a backup as the first master of a new cluster, with an empty journal. The other masters
+ * start empty and join with `weir cluster add`, so they never see a partial restore.
  *
  * Invariants
- * 1. No node of the old cluster can take part in the new one, or the other way round: cluster and node ids are new.
- * 2. No id that the old cluster gave out after the backup is given out again: ids are log positions, and the new log begins
- *    `restoredGap` entries further. Blocks that workers still have from that time are strangers here, never taken for others.
- * 3. Sessions of the old clients are over, with their leases: what they did after the backup is gone, and they must not go
- *    on as if it were not.
- * 4. The directory is a master's once it is whole: all is made in a directory `restoring` in it, which may be a mount point
- *    that nothing can take the place of. Its parts are renamed out of there, the journal last, and it goes when all is in
- *    place. While it is there no master starts, and what else is there is its own: the next restore removes it.
+ * 1. Cluster and node ids are new, so nodes of the old and new clusters cannot mix.
+ * 2. Ids issued by the old cluster after the backup are never reused. They are log positions, and
+ *    the new log starts `restoredGap` entries later. Blocks left on workers from that period
+ *    therefore cannot be mistaken for new blocks.
+ * 3. All old sessions and leases end, because their changes after the backup are lost.
+ * 4. A master never starts on a partial restore. The data directory may be a mount point and cannot
+ *    be replaced by a rename, so the restore works in the subdirectory `restoring`. It moves the
+ *    parts out, the journal last, and then removes the subdirectory. While `restoring` exists, no
+ *    master starts, and the next restore deletes the partial result.
  */
 import { randomUUID } from "node:crypto";
 import { existsSync } from "node:fs";
@@ -35,17 +36,17 @@ import type { Metastore } from "../metastore/types.ts";
 import { restoringName } from "./format.ts";
 import { rowsOfBackup, type VerifiedBackup, verifyBackup } from "./read.ts";
 
-/** Entries between the backup's place in the log and where the new log begins: more than a cluster writes in months. */
+/** Log indexes skipped after the backup's index. A cluster needs months to write this many. */
 export const restoredGap = 2 ** 34;
 
-/** What a master's directory consists of, in the order in which it comes to be. */
+/** Subdirectories of a master's data directory, in the order they are moved into place. */
 const restoredParts = ["state", "journal"] as const;
 
 export interface RestoreOptions {
   readonly backup: string;
-  /** Of the new master; must be missing or empty, but for what an interrupted restore left. A mount point will do. */
+  /** Must be missing, empty or left by an interrupted restore. May be a mount point. */
   readonly dataDir: string;
-  /** Which of the configuration's masters it is to be. */
+  /** Name of the restored master in the configuration. */
   readonly name: string;
   readonly config: Config;
   readonly logger: Logger;
@@ -53,19 +54,19 @@ export interface RestoreOptions {
 
 export interface Restored {
   readonly backup: VerifiedBackup;
-  /** Of the new cluster's consensus. */
+  /** Raft cluster id of the new cluster. */
   readonly clusterId: string;
   readonly nodeId: string;
-  /** Where the new log begins. */
+  /** Index at which the new log starts. */
   readonly index: number;
-  /** Sessions of the old cluster that were ended. */
+  /** Number of old sessions that were closed. */
   readonly sessions: number;
 }
 
 /**
- * Makes the data directory of a master that is, alone, a new cluster with the backup's state.
- * @throws WeirError `Corrupt` for a damaged backup; `AlreadyExists` when the directory is not empty; `ConfigInvalid` for a
- *   name that the configuration does not have
+ * Creates the data directory of a new single-master cluster from a backup.
+ * @throws WeirError `Corrupt` for a damaged backup; `AlreadyExists` if the directory is not empty;
+ *   `ConfigInvalid` if the configuration has no master with this name
  */
 export async function restoreBackup(options: RestoreOptions): Promise<Restored> {
   const { name, config } = options;
@@ -78,17 +79,17 @@ export async function restoreBackup(options: RestoreOptions): Promise<Restored> 
       `Cannot restore master "${name}": the configuration names ${known}`,
     );
   }
-  await checkFree(dataDir);
+  await requireEmpty(dataDir);
   const backup = await verifyBackup(options.backup);
   const { host, raftPort, rpcPort } = own;
   const member: Member = { nodeId: randomUUID(), name, host, raftPort, rpcPort, promote: false };
   const clusterId = randomUUID();
 
-  const firstMade = await mkdir(dataDir, { recursive: true, mode: 0o700 });
-  if (firstMade !== undefined) await syncParents(dataDir, firstMade);
+  const firstCreated = await mkdir(dataDir, { recursive: true, mode: 0o700 });
+  if (firstCreated !== undefined) await syncParents(dataDir, firstCreated);
   const partial = join(dataDir, restoringName);
-  // Reading the backup took its time.
-  await checkFree(dataDir);
+  // Check again, because verifying the backup can take a long time.
+  await requireEmpty(dataDir);
   try {
     await removeRestored(dataDir);
     await mkdir(partial, { mode: 0o700 });
@@ -105,12 +106,12 @@ export async function restoreBackup(options: RestoreOptions): Promise<Restored> 
     return { backup, clusterId, nodeId: member.nodeId, index, sessions };
   } catch (thrown) {
     await removeRestored(dataDir).catch(() => undefined);
-    if (firstMade !== undefined) await rmdir(dataDir).catch(() => undefined);
+    if (firstCreated !== undefined) await rmdir(dataDir).catch(() => undefined);
     throw toWeirError(thrown, `Cannot restore into "${dataDir}"`);
   }
 }
 
-/** Removes what a restore left that did not come to its end; last of all the directory that says so. */
+/** Cleans up an incomplete restore. Removes the `restoring` marker last. */
 async function removeRestored(dataDir: string): Promise<void> {
   for (const part of [...restoredParts].reverse()) {
     await rm(join(dataDir, part), { recursive: true, force: true });
@@ -120,20 +121,18 @@ async function removeRestored(dataDir: string): Promise<void> {
   await syncDirectory(dataDir);
 }
 
-/**
- * @throws WeirError `Corrupt` when a restore into the directory did not come to its end: nothing in it is a master's yet
- */
+/** @throws WeirError `Corrupt` if the directory contains an incomplete restore */
 export function checkRestored(dataDir: string): void {
   if (!existsSync(join(dataDir, restoringName))) return;
   throw new WeirError(
     "Corrupt",
-    `Cannot start on "${dataDir}": a restore into it is in flight, or was interrupted: run it again ` +
-      "(weir backup restore FILE), it begins anew",
+    `Cannot start on "${dataDir}": a restore is running or was interrupted; ` +
+      "to restart it, run weir backup restore FILE",
   );
 }
 
-/** Empty, missing, or left by a restore that did not come to its end. */
-async function checkFree(dataDir: string): Promise<void> {
+/** Throws unless the directory is empty, missing or left by an incomplete restore. */
+async function requireEmpty(dataDir: string): Promise<void> {
   const names: readonly string[] = await readdir(dataDir).catch((thrown: unknown) => {
     if ((thrown as NodeJS.ErrnoException).code === "ENOENT") return [];
     throw toWeirError(thrown, `Cannot restore into "${dataDir}"`);
@@ -143,12 +142,12 @@ async function checkFree(dataDir: string): Promise<void> {
   if (names.includes(restoringName) && names.every((name) => own.includes(name))) return;
   throw new WeirError(
     "AlreadyExists",
-    `Cannot restore into "${dataDir}": it holds "${names[0]!}", wanted an empty directory; ` +
-      "move it away first, it may be all that is left of a cluster",
+    `Cannot restore into "${dataDir}": it holds "${names[0]!}", expected an empty directory; ` +
+      "move its contents elsewhere first, as they may be the only copy of a cluster's state",
   );
 }
 
-/** Where the state stands after what the restore itself does to it. */
+/** The log position after the restore's own entries, and the number of closed sessions. */
 interface Seeded {
   readonly index: number;
   readonly term: number;
@@ -176,7 +175,7 @@ async function seedState(
       onInstalled: () => undefined,
     });
     const sessions = await endSessions(metastore, machine, term);
-    // Cluster time stood still since the backup, but the UFS did not.
+    // Cluster time has not advanced since the backup, but the UFS may have changed.
     await machine.apply([commandEntry(metastore, term, [{ kind: "expireUfsMetadata" }])]);
     const voters = [member.nodeId];
     const configuration = { voters, outgoing: [], learners: [], members: [member] };
@@ -189,7 +188,7 @@ async function seedState(
   }
 }
 
-/** Ends all sessions by the commands by which a leader ends expired ones; their number. */
+/** Closes all sessions with ordinary `closeSession` commands and returns their number. */
 async function endSessions(
   metastore: Metastore,
   machine: MachineHost,

@@ -1,6 +1,6 @@
 /**
- * Writes a backup to a file. It has its name only when it is whole and on disk: until then it is a file beside it that
- * ends in `.partial`, which goes when something fails. What was written is the state that its header names, by its hash.
+ * Writes a backup file atomically. The data goes to a `.partial` file, which is checked against the
+ * header's state hash, synced and renamed. On failure the partial file is removed.
  */
 import { createHash } from "node:crypto";
 import { open, rename, rm } from "node:fs/promises";
@@ -19,7 +19,6 @@ import { decodeChunk } from "../metastore/snapshot/chunk-codec.ts";
 import { StateHash } from "../metastore/state-hash.ts";
 import { backupMagic } from "./format.ts";
 
-/** What was written. */
 export interface WrittenBackup {
   readonly path: string;
   readonly bytes: number;
@@ -28,9 +27,9 @@ export interface WrittenBackup {
 }
 
 /**
- * Writes what `items` give to `path`, readable by its owner alone: it holds the credentials of all mounts.
- * @throws WeirError `ProtocolError` when the items are not a header, rows and an end; `Corrupt` when the rows do not sum up
- *   to what the header and the end say; what `items` throws
+ * Writes `items` to `path` with mode 0600, because a backup contains all mount credentials.
+ * @throws WeirError `ProtocolError` unless the items are a header, rows and an end; `Corrupt` if
+ *   the rows do not match the stated counts and hash; any error from `items`
  */
 export async function writeBackup(
   path: string,
@@ -68,7 +67,7 @@ async function writePartial(
     let end: BackupEnd | undefined;
     for await (const item of items) {
       if ((header === undefined) !== (item.kind === "header") || end !== undefined) {
-        throw outOfOrder(`"${item.kind}" comes out of order`);
+        throw outOfOrder(`item "${item.kind}" is out of order`);
       }
       if (item.kind === "header") header = item;
       if (item.kind === "rows") {
@@ -79,7 +78,7 @@ async function writePartial(
       }
       if (item.kind === "end")
         check({ ...item, hash: header!.stateHash }, { ...found, hash: state.digest() });
-      // The sum is over what lies before the end.
+      // The checksum covers everything before the end frame.
       const whole = item.kind === "end" ? { ...item, sha256: hash.digest("hex") } : item;
       if (whole.kind === "end") {
         end = whole;
@@ -92,7 +91,7 @@ async function writePartial(
         await write(frameOf(whole));
       }
     }
-    if (header === undefined || end === undefined) throw outOfOrder("it has no end");
+    if (header === undefined || end === undefined) throw outOfOrder("the end item is missing");
     await file.sync();
     return { bytes, header, end };
   } finally {
@@ -102,15 +101,15 @@ async function writePartial(
 
 type Checksums = Readonly<Record<"chunks" | "rows" | "hash", string | number>>;
 
-/** What was written is compared with what the master says of it: a backup that cannot be restored is none. */
+/** Checks the written rows against the master's totals. A mismatch would make a restore fail. */
 function check(stated: Checksums, found: Checksums): void {
   for (const what of ["chunks", "rows", "hash"] as const) {
     if (stated[what] === found[what]) continue;
     throw new WeirError(
       "Corrupt",
-      `Cannot take the backup that the master sends: its ${what} are ${found[what]}, wanted ${stated[what]}: the state of ` +
-        "that master is damaged; take the backup from another one (weir backup create --from NAME), and let this one " +
-        "join anew (weir cluster replace NAME)",
+      `Cannot create the backup: the computed "${what}" is ${found[what]}, expected ${stated[what]}; ` +
+        "the master's state is corrupt; back up another master (weir backup create --from NAME) " +
+        "and replace this one (weir cluster replace NAME)",
     );
   }
 }

@@ -1,4 +1,4 @@
-/** What the parts of a check share. Pure. */
+/** State shared by the fsck passes. Pure. */
 import type { InodeId, MountId, SessionId, TreeOpId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { decode, type Schema } from "../../lib/codec/schema.ts";
 import type { Usage } from "../../rpc/protocol/namespace.ts";
@@ -7,41 +7,41 @@ import type { FactSet } from "./fact-set.ts";
 import type { Found } from "./finding.ts";
 import type { Relation } from "./relation.ts";
 
-/** What the small tables say: read first, and held. */
+/** Contents of the small tables, which are read first and held in memory. */
 export interface SmallTables {
   blockSizeBytes: number;
   readonly mounts: Map<MountId, Mount>;
-  /** Roots of mounts, and the directories that they cover. */
+  /** Mount roots. `covered` holds the directories that the mounts hide. */
   readonly mountRoots: Set<InodeId>;
   readonly covered: Set<InodeId>;
   readonly workers: Set<WorkerId>;
-  /** Those of them that are not lost. */
+  /** Workers in state `live`. */
   readonly live: Set<WorkerId>;
-  /** Ids of the operations on trees that are remembered, as their list has them. */
+  /** The stored list of tree operation ids. */
   treeOps: readonly TreeOpId[];
-  /** Files that are on their way between stores, of each operation on a tree. */
+  /** Number of queued file migrations per tree operation. */
   readonly filesInTransit: Map<TreeOpId, number>;
   tree: Tree | undefined;
 }
 
 export interface CheckContext {
-  /** Log index that the state is of. */
+  /** Log index of the state being checked. */
   readonly index: number;
   readonly tables: SmallTables;
-  /** What is written in two places. Left is the place that is looked things up in, right the record that it follows from. */
+  /** Cross-checks redundant data. Index rows are the left side, primary records the right. */
   readonly relation: Relation;
-  /** Facts that others need to be there. */
+  /** Facts seen so far, used to check references from rows that are read later. */
   known: FactSet;
-  /** Garbage of so many inodes in turn fits into `known` at once: that of inodes with `id % parts === part`. */
+  /** Garbage rows are partitioned to fit in `known`. A pass covers `id % parts === part`. */
   parts: number;
   part: number;
-  /** `check`: the first reading of the inodes; `garbage`: one for another part of it alone; `collect`: one for facts. */
+  /** The first inode pass, a pass for another garbage partition, or the mismatch collection. */
   mode: "check" | "garbage" | "collect";
-  /** Takes a finding; what a reading in mode `collect` finds again is passed over. */
+  /** Reports a finding. Ignored in mode `collect`, which would repeat earlier findings. */
   report(found: Found): void;
 }
 
-/** The record of a row; reports one that cannot be read. */
+/** Decodes a row. On failure, reports a finding and returns undefined. */
 export function recordOf<T>(
   context: CheckContext,
   schema: Schema<T>,
@@ -56,13 +56,13 @@ export function recordOf<T>(
       inode: undefined,
       subject: `row ${shownKey(key)}`,
       is: thrown instanceof Error ? thrown.message : String(thrown),
-      wanted: "a record of this version",
+      wanted: "a valid record in the current format",
     });
     return undefined;
   }
 }
 
-/** A key for people: ids in it are bytes. */
+/** Formats a key for display, escaping non-printable bytes. */
 export function shownKey(key: string): string {
   const shown = key.replace(/[^!-~]|\\/g, (char) => {
     return `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`;
@@ -70,38 +70,38 @@ export function shownKey(key: string): string {
   return `"${shown}"`;
 }
 
-/** Facts, each as one string whose first part says what it is about. Names come last: they may hold anything but NUL. */
+/** Encodes facts as NUL-separated strings: the kind first, and any file name last. */
 export const facts = {
-  /** `mount`: of the inode, 0 where it may differ from its directory's. */
+  /** `mount` is the inode's mount, or 0 if it may differ from the parent's. */
   name: (child: InodeId, parent: InodeId, kind: string, mount: MountId | 0, name: string) =>
     `name\0${child}\0${parent}\0${kind}\0${mount}\0${name}`,
   kept: (worker: WorkerId, inode: InodeId, writeId: WriteId) =>
     `kept\0${inode}\0${worker}\0${writeId}`,
-  /** The block file has so many holders, and that is too few. */
+  /** The block file is under-replicated and has this many holders. */
   short: (writeReplicas: number, inode: InodeId, writeId: WriteId) =>
     `short\0${inode}\0${writeReplicas}\0${writeId}`,
   staging: (inode: InodeId, writeId: WriteId, path: string) =>
     `staging\0${inode}\0${writeId}\0${path}`,
   lease: (session: SessionId, inode: InodeId) => `lease\0${inode}\0${session}`,
   draft: (session: SessionId, inode: InodeId) => `draft\0${inode}\0${session}`,
-  /** A session has a lock on an inode, or waits for one; it has so many waits for a range of bytes there. */
+  /** The session holds or awaits a lock on the inode. `lockWait` counts its byte-range waits. */
   locker: (session: SessionId, inode: InodeId) => `locker\0${inode}\0${session}`,
   lockWait: (session: SessionId, inode: InodeId) => `lockWait\0${inode}\0${session}`,
-  /** One part of the total of a directory, as often as it says. */
+  /** One field of a directory's usage. The field's value is the fact's multiplicity. */
   usage: (directory: InodeId, part: keyof Usage) => `usage\0${directory}\0${part}`,
   hold: (inode: InodeId) => `hold\0${inode}`,
   garbage: (inode: InodeId, writeId: WriteId) => `garbage\0${inode}\0${writeId}`,
-  /** A name is hidden by some operation; by this one. */
+  /** The name has a tombstone. `tombstoneOf` also identifies the write-back operation. */
   tombstone: (directory: InodeId, name: string) => `tombstone\0${directory}\0${name}`,
   tombstoneOf: (op: number, directory: InodeId, name: string) =>
     `tombstoneOf\0${op}\0${directory}\0${name}`,
-  /** A name is brought into its store by some operation; by this one. */
+  /** The name awaits creation in the UFS. `arrivalOf` also identifies the operation. */
   arrival: (directory: InodeId, name: string) => `arrival\0${directory}\0${name}`,
   arrivalOf: (op: number, directory: InodeId, name: string) =>
     `arrivalOf\0${op}\0${directory}\0${name}`,
   /** An operation is queued for an inode. */
   op: (op: number, inode: InodeId) => `op\0${op}\0${inode}`,
-  /** A queued operation needs this key in the index of moves; the index has the key. */
+  /** A queued operation needs this key in the move index. `indexedMove`: the key exists. */
   queuedMove: (key: string) => `queuedMove\0${key}`,
   indexedMove: (key: string) => `indexedMove\0${key}`,
   lineage: (lineage: number) => `lineage\0${lineage}`,

@@ -1,10 +1,10 @@
-/** What facts say that only one of the two places has which should both have them. Pure. */
+/** Turns mismatches between indexes and primary records into fsck findings. Pure. */
 import type { InodeId } from "../../lib/ids.ts";
 import { shownKey } from "./check-context.ts";
 import type { Found } from "./finding.ts";
 import type { Difference } from "./relation.ts";
 
-/** The findings, in the order of the facts. */
+/** Yields one finding per difference, in order. */
 export function* foundIn(differences: readonly Difference[]): Generator<Found, void> {
   for (const { fact, excess } of differences) {
     const [kind, inode, ...rest] = fact.split("\0");
@@ -26,9 +26,9 @@ function describe(
       check: "names",
       is:
         excess > 0
-          ? `has ${what} in directory ${parent}, and does not know it`
-          : `has ${what}, and directory ${parent} does not know it`,
-      wanted: "both say the same",
+          ? `has ${what} in directory ${parent}, but no matching parent link`
+          : `has ${what}, but directory ${parent} has no matching entry`,
+      wanted: "matching records",
     };
   }
   if (kind === "kept") {
@@ -38,9 +38,9 @@ function describe(
       check: "holders",
       is:
         excess > 0
-          ? `block file ${writeId} is kept by ${who}, and does not say so`
-          : `block file ${writeId} names holder ${who}, who has no such duty`,
-      wanted: "both say the same",
+          ? `block file ${writeId} is indexed under ${who}, but does not list that holder`
+          : `block file ${writeId} lists ${who} as a holder, but the index row is missing`,
+      wanted: "matching records",
     };
   }
   if (kind === "short") {
@@ -49,9 +49,9 @@ function describe(
       check: "holders",
       is:
         excess > 0
-          ? `block file ${writeId} is to get more holders than ${count}, and does not say so`
-          : `block file ${writeId} has ${count} holders, too few, and nobody is told`,
-      wanted: "both say the same",
+          ? `block file ${writeId} is wrongly indexed as under-replicated with ${count} holders`
+          : `block file ${writeId} has only ${count} holders, but is not indexed as under-replicated`,
+      wanted: "matching records",
     };
   }
   if (kind === "lease" || kind === "draft") {
@@ -60,29 +60,29 @@ function describe(
       check: "leases",
       is:
         excess > 0
-          ? `${who} has its ${kind}, and it does not say so`
-          : `it names the ${kind} of ${who}, which has none`,
-      wanted: "both say the same",
+          ? `does not record the ${kind} that ${who} holds`
+          : `records a ${kind} that ${who} does not hold`,
+      wanted: "matching records",
     };
   }
   if (kind === "locker" || kind === "lockWait") {
-    const what = kind === "locker" ? "has a lock on it or waits for one" : "waits for bytes of it";
+    const what = kind === "locker" ? "holds or awaits a lock" : "awaits a byte-range lock";
     const who = `session ${rest[0]!}`;
     return {
       check: "leases",
       is:
         excess > 0
-          ? `${who} says that it ${what}, and its locks do not`
-          : `its locks say that ${who} ${what}, and the session does not`,
-      wanted: "both say the same",
+          ? `${who} ${what} according to the session, but not the lock table`
+          : `${who} ${what} according to the lock table, but not the session`,
+      wanted: "matching records",
     };
   }
   if (kind === "usage") {
     const part = rest[0]!;
     return {
       check: "usage",
-      is: `says ${Math.abs(excess)} ${excess > 0 ? "more" : "fewer"} ${part} than there are`,
-      wanted: "the sum of what lies in it",
+      is: `records ${Math.abs(excess)} ${excess > 0 ? "more" : "fewer"} ${part} than there are`,
+      wanted: "the total of its children",
     };
   }
   if (kind === "reader") {
@@ -90,17 +90,17 @@ function describe(
       check: "lineages",
       is:
         excess > 0
-          ? `${excess} recorded jobs read it that it does not count`
-          : `it counts ${-excess} recorded jobs that do not read it`,
-      wanted: "as many as there are",
+          ? `has a count of reading jobs that is ${excess} too low`
+          : `has a count of reading jobs that is ${-excess} too high`,
+      wanted: "the number of jobs with this input",
     };
   }
   return {
     check: "holds",
     is:
       excess > 0
-        ? `${excess} sessions hold it that it does not count`
-        : `it counts ${-excess} holds that no session has`,
-    wanted: "as many as there are",
+        ? `has a hold count that is ${excess} too low`
+        : `has a hold count that is ${-excess} too high`,
+    wanted: "the number of sessions that hold it",
   };
 }

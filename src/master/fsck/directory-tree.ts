@@ -1,28 +1,28 @@
 /**
- * Which directories are reached from the root, by the parent of each, and which know too little of how deep those below lie:
- * 25 bytes a directory, none for files. Pure.
+ * Finds directories that are unreachable from a root or whose recorded height is too low. Uses 25
+ * bytes per directory and none per file. Pure.
  *
- * Invariant: directories are added in the order of their ids.
+ * Invariant: directories are added in id order.
  */
 import type { InodeId } from "../../lib/ids.ts";
 
-const fewest = 1024;
+const initialCapacity = 1024;
 const unknown = 0;
 const pending = 1;
 const reached = 2;
 const unreached = 3;
-/** Directories that are looked at in one go. */
+/** Number of directories examined between yields. */
 const sliceLength = 20_000;
 
 export class DirectoryTree {
-  #ids = new Float64Array(fewest);
-  #parents = new Float64Array(fewest);
-  #heights = new Uint32Array(fewest);
-  /** What the parent's height has to be, for this one. */
-  #reaches = new Uint32Array(fewest);
+  #ids = new Float64Array(initialCapacity);
+  #parents = new Float64Array(initialCapacity);
+  #heights = new Uint32Array(initialCapacity);
+  /** The minimum height that each directory requires of its parent. */
+  #reaches = new Uint32Array(initialCapacity);
   #count = 0;
 
-  /** `parent` 0: it is a root of its own. */
+  /** Adds a directory. `parent` is 0 for a root. */
   add(
     id: InodeId,
     parent: InodeId | 0,
@@ -41,20 +41,20 @@ export class DirectoryTree {
   }
 
   has(id: InodeId): boolean {
-    return this.#placeOf(id) >= 0;
+    return this.#indexOf(id) >= 0;
   }
 
-  /** The parent of a directory; undefined of a root and of what is no directory. */
+  /** Returns the parent, or undefined for a root or a non-directory. */
   parentOf(id: InodeId): InodeId | undefined {
-    const place = this.#placeOf(id);
-    const parent = place < 0 ? 0 : this.#parents[place]!;
+    const index = this.#indexOf(id);
+    const parent = index < 0 ? 0 : this.#parents[index]!;
     return parent === 0 ? undefined : (parent as InodeId);
   }
 
-  /** Directories from which no root is reached: their parents lead in a circle, or to what is no directory. In slices. */
+  /** Yields directories whose ancestry has a cycle or a non-directory, and undefined to pause. */
   *unreached(): Generator<InodeId | undefined, void> {
     const states = new Uint8Array(this.#count);
-    const way: number[] = [];
+    const path: number[] = [];
     for (let start = 0; start < this.#count; start++) {
       if (start % sliceLength === sliceLength - 1) yield undefined;
       let at = start;
@@ -63,32 +63,32 @@ export class DirectoryTree {
         if (at < 0 || states[at] === pending) end = unreached;
         else if (states[at] !== unknown) end = states[at]!;
         else {
-          way.push(at);
+          path.push(at);
           states[at] = pending;
           const parent = this.#parents[at]!;
           if (parent === 0) end = reached;
-          else at = this.#placeOf(parent as InodeId);
+          else at = this.#indexOf(parent as InodeId);
         }
       }
-      for (const place of way) states[place] = end;
-      way.length = 0;
+      for (const index of path) states[index] = end;
+      path.length = 0;
       if (states[start] === unreached) yield this.#ids[start] as InodeId;
     }
   }
 
-  /** Directories whose parent has a height that is too low for them, with what it is and has to be. In slices. */
+  /** Yields directories whose height is too low for a child, and undefined to pause. */
   *tooLow(): Generator<{ id: InodeId; height: number; wanted: number } | undefined, void> {
-    for (let place = 0; place < this.#count; place++) {
-      if (place % sliceLength === sliceLength - 1) yield undefined;
-      const above = this.#placeOf(this.#parents[place] as InodeId);
-      if (above < 0 || this.#heights[above]! >= this.#reaches[place]!) continue;
-      const [height, wanted] = [this.#heights[above]!, this.#reaches[place]!];
+    for (let index = 0; index < this.#count; index++) {
+      if (index % sliceLength === sliceLength - 1) yield undefined;
+      const above = this.#indexOf(this.#parents[index] as InodeId);
+      if (above < 0 || this.#heights[above]! >= this.#reaches[index]!) continue;
+      const [height, wanted] = [this.#heights[above]!, this.#reaches[index]!];
       yield { id: this.#ids[above] as InodeId, height, wanted };
     }
   }
 
-  /** -1: not there. */
-  #placeOf(id: InodeId): number {
+  /** Returns the array index of a directory, or -1. */
+  #indexOf(id: InodeId): number {
     let [low, high] = [0, this.#count];
     while (low < high) {
       const middle = (low + high) >>> 1;

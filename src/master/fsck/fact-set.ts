@@ -1,22 +1,22 @@
 /**
- * A set of facts by 64 bits of their hashes, 12 to 24 bytes each: what is in it is found, and what is not is taken for
- * something that is with a chance of about 2^-40 in a set of millions. Pure.
+ * A set of strings stored as 64-bit hashes, at 12 to 24 bytes each. It has no false negatives. With
+ * millions of members the false positive rate is about 2^-40. Pure.
  */
 import { hashRow, type RowHash } from "../metastore/state-hash.ts";
 
-const fewestSlots = 1024;
+const initialSlots = 1024;
 const noBytes = new Uint8Array();
 
 export class FactSet {
-  /** Two words each, at the first free place from that of the second one on; two zeros are free. */
-  #words = new Int32Array(2 * fewestSlots);
+  /** Linear-probing table with two words per slot. Two zeros mark a free slot. */
+  #words = new Int32Array(2 * initialSlots);
   #count = 0;
   readonly #hash: RowHash = { low: 0, high: 0 };
 
   add(fact: string): void {
     const slots = this.#words.length / 2;
     if ((this.#count + 1) * 3 > slots * 2) this.#grow();
-    this.#place(fact);
+    this.#computeHash(fact);
     const at = this.#find();
     if (this.#isAt(at)) return;
     this.#put(at, this.#hash.low, this.#hash.high);
@@ -24,16 +24,16 @@ export class FactSet {
   }
 
   has(fact: string): boolean {
-    this.#place(fact);
+    this.#computeHash(fact);
     return this.#isAt(this.#find());
   }
 
-  #place(fact: string): void {
+  #computeHash(fact: string): void {
     hashRow(fact, noBytes, this.#hash);
     if (this.#hash.low === 0) this.#hash.low = 1;
   }
 
-  /** The slot of the hash, or the free one where it would be. */
+  /** Returns the slot of the current hash, or the free slot where it belongs. */
   #find(): number {
     const mask = this.#words.length / 2 - 1;
     let at = this.#hash.high & mask;

@@ -1,18 +1,18 @@
-/** Findings as a check reports them, and what to do about each kind. Pure. */
+/** Fsck findings and the repair hint for each kind. Pure. */
 import type { CheckName, Finding } from "../../rpc/protocol/fsck-items.ts";
 
-/** As a check reports it: the path is looked for later, and the cure is that of its kind unless it has one. */
+/** A finding before its path is resolved. `hint` overrides the default for its kind. */
 export type Found = Omit<Finding, "path" | "hint"> & { readonly hint?: string };
 
 export const hintOfOwnDamage =
-  "the disk of this master does not hold what was written: replace it (weir cluster replace NAME)";
+  "this master's on-disk state is corrupt: replace it (weir cluster replace NAME)";
 
 const replicated =
-  "compare the masters (weir status --exact): where only one has another state hash, replace it " +
-  "(weir cluster replace NAME); where all agree, the state itself is wrong: keep a backup of it for its makers, and " +
-  "restore one from before, or go on with what is shown here in mind";
+  "compare the masters (weir status --exact); if one has a different state hash, replace it " +
+  "(weir cluster replace NAME); if all agree, the replicated state is inconsistent: save a " +
+  "backup for a bug report, then restore an earlier backup or continue with this inconsistency";
 
-/** What to do about a finding of a kind. Nothing is mended here: state changes by committed commands alone. */
+/** Hints by kind. Fsck repairs nothing, because only committed commands may change the state. */
 export const hints: Readonly<Record<CheckName, string>> = {
   row: replicated,
   names: replicated,
@@ -22,7 +22,7 @@ export const hints: Readonly<Record<CheckName, string>> = {
   holders: replicated,
   leases: `close the session's client, which ends its leases; if that changes nothing, ${replicated}`,
   holds: `close the session's client, which ends its holds; if that changes nothing, ${replicated}`,
-  garbage: `it takes room and does no other harm; ${replicated}`,
+  garbage: `this only wastes space; ${replicated}`,
   writeback: replicated,
   attributes: replicated,
   usage: replicated,
@@ -31,6 +31,6 @@ export const hints: Readonly<Record<CheckName, string>> = {
   mounts: replicated,
   lineages: replicated,
   counters: replicated,
-  lost: "start the workers that kept it, or make it again (weir lineage run), or restore it, or remove the file",
-  orphan: "nothing: the leader has its worker remove it",
+  lost: "start the workers that held the data, recompute the file (weir lineage run), restore it or remove it",
+  orphan: "no action needed: the leader will ask the worker to remove it",
 };

@@ -1,6 +1,6 @@
 /**
- * Looks at one inode after the other, with all rows whose keys begin with its id: its names if it has several, its extents,
- * its block files, the edges of a directory. What leads to other inodes becomes facts. Pure.
+ * Checks each inode together with the rows keyed by its id: hard links, extents, block files and
+ * directory entries. References to other inodes are recorded for cross-checking. Pure.
  */
 import {
   type InodeId,
@@ -30,7 +30,7 @@ import type { DirectoryTree } from "./directory-tree.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 import { isInodeUnused } from "../state/content/block-files.ts";
 
-/** In the order in which the rows of one inode come. */
+/** Per-inode tables, in the order their rows are delivered. */
 export const inodeTables = [
   "inode/",
   "parent/",
@@ -48,7 +48,7 @@ export const inodeTables = [
   "policy/",
 ] as const;
 
-/** Whether anybody can give the bytes of a block file with these holders, of which `live` are not lost. */
+/** Returns whether any worker can serve a block file. `live` lists its live holders. */
 export type Holders = (
   options: { readonly inode: InodeId; readonly writeId: WriteId },
   live: readonly WorkerId[],
@@ -64,21 +64,21 @@ export class InodeRows {
   #links: model.Links | undefined;
   #extentCount = 0;
   #contentEnd = 0;
-  /** From where on the extents of a generation wait to be taken away. */
+  /** Per extent generation, the file offset from which extents await deletion. */
   readonly #clearings = new Map<number, number>();
   #isRecalled = false;
-  #isToCompact = false;
+  #needsCompaction = false;
   #needsBlockFileGc = false;
   #locks: model.Locks | undefined;
   #readings: model.Readings = [];
-  /** Of the extents, by write: their number, how far they reach in the block file, and whether any is not to be taken away. */
+  /** Per write id: extent count, highest block file offset, and whether any extent is live. */
   readonly #uses = new Map<WriteId, { count: number; reach: number; counts: boolean }>();
   #edgeCount = 0;
   #directoryCount = 0;
   readonly #xattrs: XattrRows;
   readonly #usage: UsageRows;
-  /** Words of rows whose inode is missing: one finding for each. */
-  readonly #ownerless = new Set<string>();
+  /** Key prefixes of rows whose inode is missing. Each produces one finding. */
+  readonly #orphanedTables = new Set<string>();
 
   #inodeCount = 0;
   #greatestId = 0;
@@ -103,13 +103,13 @@ export class InodeRows {
     return this.#greatestId;
   }
 
-  /** After all rows of all inodes. */
+  /** Checks the global counts. Call after the last inode. */
   counts(): void {
     this.#usage.counts();
     for (const { id, hardLinks } of this.#context.tables.mounts.values()) {
       const found = this.#hardLinks.get(id) ?? 0;
       if (hardLinks === found) continue;
-      const is = `says that it has ${hardLinks} hard links`;
+      const is = `records ${hardLinks} hard links`;
       this.#context.report({
         check: "links",
         inode: undefined,
@@ -120,26 +120,26 @@ export class InodeRows {
     }
   }
 
-  /** The next row, by the place of its table in `inodeTables`. */
+  /** Checks the next row. `table` is an index into `inodeTables`. */
   row(table: number, key: string, value: Uint8Array): void {
     const id = firstIdOf(key) as InodeId;
     if (id !== this.#id) {
       this.end();
       this.#id = id;
     }
-    const word = inodeTables[table]!;
-    if (word === "inode/") this.#begin(key, value);
-    else if (this.#inode === undefined) this.#ownerless.add(word);
-    else this.#rowOf(this.#inode, word, key, value);
+    const prefix = inodeTables[table]!;
+    if (prefix === "inode/") this.#begin(key, value);
+    else if (this.#inode === undefined) this.#orphanedTables.add(prefix);
+    else this.#rowOf(this.#inode, prefix, key, value);
   }
 
   #rowOf(
     inode: model.Inode,
-    word: Exclude<(typeof inodeTables)[number], "inode/">,
+    prefix: Exclude<(typeof inodeTables)[number], "inode/">,
     key: string,
     value: Uint8Array,
   ): void {
-    switch (word) {
+    switch (prefix) {
       case "parent/":
         this.#links = recordOf(this.#context, model.links, key, value);
         break;
@@ -150,7 +150,7 @@ export class InodeRows {
         this.#isRecalled = true;
         break;
       case "compact/":
-        this.#isToCompact = true;
+        this.#needsCompaction = true;
         break;
       case "sparse/":
         this.#needsBlockFileGc = true;
@@ -184,15 +184,15 @@ export class InodeRows {
     }
   }
 
-  /** After the last row of an inode. */
+  /** Finishes the current inode after its last row. */
   end(): void {
     const inode = this.#inode;
-    for (const table of this.#ownerless) {
+    for (const table of this.#orphanedTables) {
       this.#report(
         "row",
         `${table} rows of inode ${this.#id}`,
-        "are there",
-        "an inode that has them",
+        "are orphaned",
+        "an existing inode",
       );
     }
     if (inode !== undefined) {
@@ -211,17 +211,17 @@ export class InodeRows {
     this.#extentCount = this.#contentEnd = this.#edgeCount = this.#directoryCount = 0;
     this.#uses.clear();
     this.#clearings.clear();
-    this.#isRecalled = this.#isToCompact = this.#needsBlockFileGc = false;
+    this.#isRecalled = this.#needsCompaction = this.#needsBlockFileGc = false;
     this.#readings = [];
     this.#locks = undefined;
-    this.#ownerless.clear();
+    this.#orphanedTables.clear();
   }
 
   #begin(key: string, value: Uint8Array): void {
     const inode = recordOf(this.#context, model.inode, key, value);
     if (inode === undefined) return;
     if (inodeKey(inode.id) !== key) {
-      this.#report("row", `inode ${this.#id}`, `says that it is inode ${inode.id}`, "its own id");
+      this.#report("row", `inode ${this.#id}`, `records inode id ${inode.id}`, "the id in its key");
       return;
     }
     this.#inode = inode;
@@ -240,23 +240,23 @@ export class InodeRows {
     const generation = generationOfExtent(key);
     const isPresent = generation === (inode.cleared?.generation ?? 0);
     if (isPresent) this.#extentCount++;
-    // What waits to be taken away names its block file, and counts for nothing else.
+    // An extent awaiting deletion still references its block file, but is not file content.
     const counts = isPresent && fileOffset < (inode.cleared?.tailFrom ?? Number.MAX_SAFE_INTEGER);
     if (!counts && fileOffset < (this.#clearings.get(generation) ?? Number.MAX_SAFE_INTEGER)) {
-      const wanted = "a row that has it taken away";
-      this.#report("content", subject, `is of generation ${generation}, and leaks`, wanted);
+      const wanted = "a row that schedules its deletion";
+      this.#report("content", subject, `of generation ${generation} is leaked`, wanted);
     }
     if (counts && fileOffset < this.#contentEnd) {
       this.#report(
         "content",
         subject,
-        "begins before the end of the one before",
+        "starts before the end of the previous extent",
         `${this.#contentEnd}`,
       );
     }
     if (counts) this.#contentEnd = Math.max(this.#contentEnd, end);
     if (length === 0 || extent.offset + length > blockSizeBytes) {
-      const is = `has ${length} bytes from ${extent.offset} of a block`;
+      const is = `has ${length} bytes at block offset ${extent.offset}`;
       this.#report("content", subject, is, `1 to ${blockSizeBytes} bytes of one block`);
     }
     const begin = extent.blockIndex * blockSizeBytes + extent.offset;
@@ -270,8 +270,13 @@ export class InodeRows {
         use.counts ||= counts;
       }
     } else if (begin !== fileOffset || end > inode.source.size) {
-      const is = `names bytes ${begin} to ${begin + length} of the store's object of ${inode.source.size}`;
-      this.#report("content", subject, is, "bytes that lie where they lie in the file");
+      const is = `references bytes ${begin} to ${begin + length} of a UFS object of size ${inode.source.size}`;
+      this.#report(
+        "content",
+        subject,
+        is,
+        "a range inside the object, at the same offset as in the file",
+      );
     }
   }
 
@@ -285,11 +290,11 @@ export class InodeRows {
     this.#uses.delete(writeId);
     const isUnused = blockFile.references === 0 && inode.lease?.writeId !== writeId;
     if (isUnused && this.#leaks(writeId)) {
-      this.#report("garbage", subject, "is used by nothing and leaks", "a garbage row");
+      this.#report("garbage", subject, "is unreferenced and leaks", "a garbage row");
     }
     if (mode === "garbage") return;
     if (blockFile.references !== (use?.count ?? 0)) {
-      const is = `says that ${blockFile.references} extents name it`;
+      const is = `has reference count ${blockFile.references}`;
       this.#report("content", subject, is, `${use?.count ?? 0}`);
     }
     if (use !== undefined && use.reach > blockFile.size) {
@@ -297,21 +302,26 @@ export class InodeRows {
         "content",
         subject,
         `has ${blockFile.size} bytes`,
-        `${use.reach}, which extents name`,
+        `at least ${use.reach} to cover its extents`,
       );
     }
     if (indexOfPosition(writeId) > index) {
       this.#report(
         "content",
         subject,
-        "is of a write that has not been applied",
+        "has a write id beyond the applied log index",
         `index ${index} or less`,
       );
     }
     for (const worker of blockFile.holders) {
       relation.add(facts.kept(worker, inode.id, writeId), -1);
       if (tables.workers.has(worker)) continue;
-      this.#report("holders", subject, `is kept by worker ${worker}`, "a registered worker");
+      this.#report(
+        "holders",
+        subject,
+        `is held by unknown worker ${worker}`,
+        "a registered worker",
+      );
     }
     if (blockFile.staged !== undefined) {
       if (this.#context.known.has(facts.staging(inode.id, writeId, blockFile.staged.path))) return;
@@ -322,8 +332,8 @@ export class InodeRows {
     if (count < (blockFile.wanted ?? 1)) relation.add(facts.short(count, inode.id, writeId), -1);
     const live = blockFile.holders.filter((holder) => tables.live.has(holder));
     if (blockFile.references > 0 && !this.#holders({ inode: inode.id, writeId }, live)) {
-      const is = "is named by the file, and no live worker has it";
-      this.#report("lost", subject, is, "a copy at one of its holders");
+      const is = "is referenced by the file, but no live worker has it";
+      this.#report("lost", subject, is, "a replica on one of its holders");
     }
   }
 
@@ -335,7 +345,7 @@ export class InodeRows {
       this.#report(
         "names",
         `inode ${inode.id}`,
-        `is a ${inode.kind} and has names below`,
+        `is a ${inode.kind} but has directory entries`,
         "a directory",
       );
     }
@@ -352,7 +362,7 @@ export class InodeRows {
     const links = inode.link === undefined ? (this.#links ?? []) : [inode.link];
     const subject = `inode ${inode.id}`;
     if (inode.link !== undefined && this.#links !== undefined) {
-      this.#report("names", subject, "has its names in two places", "one");
+      this.#report("names", subject, "has both an inline parent link and a parent row", "one");
     }
     if (links.length > 1) {
       this.#hardLinks.set(
@@ -368,7 +378,12 @@ export class InodeRows {
     if (inode.kind === "directory") {
       this.#directory(inode, links);
     } else if (inode.nlink !== links.length) {
-      this.#report("links", subject, `has nlink ${inode.nlink}`, `${links.length}, its names`);
+      this.#report(
+        "links",
+        subject,
+        `has nlink ${inode.nlink}`,
+        `${links.length}, the number of its links`,
+      );
     }
   }
 
@@ -377,13 +392,13 @@ export class InodeRows {
     const { covered } = this.#context.tables;
     const isRoot =
       inode.id === rootInodeId || inode.id === model.trashInodeId || covered.has(inode.id);
-    // Without a name it was removed, and somebody holds it.
+    // A removed directory has no link, but remains while a session holds it.
     const isRemoved = !isRoot && links.length === 0 && inode.nlink === 0;
     const nlink = isRemoved ? 0 : 2 + this.#directoryCount;
     if (inode.nlink !== nlink)
       this.#report("links", subject, `has nlink ${inode.nlink}`, `${nlink}`);
     if (inode.childCount !== this.#edgeCount) {
-      this.#report("links", subject, `says ${inode.childCount} names`, `${this.#edgeCount}`);
+      this.#report("links", subject, `records ${inode.childCount} entries`, `${this.#edgeCount}`);
     }
     const wanted = isRoot || isRemoved ? 0 : 1;
     if (links.length !== wanted) {
@@ -400,7 +415,7 @@ export class InodeRows {
     if (this.#context.mode === "garbage") return;
     const subject = `inode ${inode.id}`;
     for (const [writeId, { counts }] of this.#uses) {
-      // What waits to be taken away may name a store's object that is gone.
+      // Extents awaiting deletion may reference a UFS object that no longer exists.
       if (!counts) continue;
       this.#report(
         "content",
@@ -410,24 +425,31 @@ export class InodeRows {
       );
     }
     if (inode.extentCount !== this.#extentCount) {
-      this.#report("content", subject, `says ${inode.extentCount} extents`, `${this.#extentCount}`);
+      this.#report(
+        "content",
+        subject,
+        `records ${inode.extentCount} extents`,
+        `${this.#extentCount}`,
+      );
     }
     const pending = inode.cleared?.pending ?? 0;
     if (pending !== this.#clearings.size) {
-      const is = `says that extents of ${pending} generations are taken away`;
+      const is = `records ${pending} extent generations awaiting deletion`;
       this.#report("content", subject, is, `${this.#clearings.size}`);
     }
     const isCut = this.#clearings.has(inode.cleared?.generation ?? 0);
     if (isCut !== (inode.cleared?.tailFrom !== undefined)) {
-      const is = isCut ? "has extents taken away that count" : "has a tail that is not taken away";
-      this.#report("content", subject, is, "what its inode says of the tail");
+      const is = isCut
+        ? "has live extents scheduled for deletion"
+        : "has a truncated tail that is not scheduled for deletion";
+      this.#report("content", subject, is, "a clearing row that matches the inode");
     }
     this.#compaction(inode);
     this.#blockFileGc(inode);
     const shown = inode.source?.shown ?? 0;
     if (shown > inode.size || shown > (inode.source?.size ?? 0)) {
-      const is = `shows ${shown} bytes of a store's object of ${inode.source?.size ?? 0}`;
-      this.#report("content", subject, is, "no more than there are, and than the file has");
+      const is = `exposes ${shown} bytes of a UFS object of size ${inode.source?.size ?? 0}`;
+      this.#report("content", subject, is, "at most the object size and the file size");
     }
     if (this.#contentEnd > inode.size) {
       const is = `has ${inode.size} bytes, and extents up to ${this.#contentEnd}`;
@@ -435,37 +457,41 @@ export class InodeRows {
     }
     if (inode.form !== "source") return;
     if (this.#extentCount > 0) {
-      this.#report("content", subject, "is a store's object as it is, and has extents", "none");
+      this.#report("content", subject, "is an unmodified UFS object but has extents", "none");
     }
     if (inode.source?.size !== inode.size) {
-      const is = `has ${inode.size} bytes of a store's object of ${inode.source?.size ?? "none"}`;
-      this.#report("content", subject, is, "all of the object");
+      const is = `has size ${inode.size}, but its UFS object has size ${inode.source?.size ?? "none"}`;
+      this.#report("content", subject, is, "equal sizes");
     }
   }
 
   #compaction(inode: model.Inode): void {
     const { isWanted = false, running } = inode.compaction ?? {};
     const subject = `inode ${inode.id}`;
-    if (this.#isToCompact !== isWanted) {
-      const is = isWanted ? "wants compaction without a row for it" : "has a row of no compaction";
+    if (this.#needsCompaction !== isWanted) {
+      const is = isWanted
+        ? "has a compaction flag but no index row"
+        : "has a compaction index row but no flag";
       this.#report("content", subject, is, "both or none");
     }
     if (running === undefined) return;
     const { from, to, writeId } = running;
     const end = Math.min(inode.size, inode.cleared?.tailFrom ?? inode.size);
     if (!isWanted || inode.form !== "extents" || from >= to || to > end) {
-      const is = `has bytes ${from} to ${to} put together, of ${end} in extents`;
-      this.#report("content", subject, is, "a range that it has, where that is wanted");
+      const is = `is compacting bytes ${from} to ${to} of ${end}`;
+      this.#report("content", subject, is, "a valid range in a file flagged for compaction");
     }
     if (indexOfPosition(writeId) > this.#context.index) {
-      this.#report("content", subject, `is compacted by write ${writeId}`, "one that was applied");
+      this.#report("content", subject, `is compacted by write ${writeId}`, "an applied write");
     }
   }
 
   #blockFileGc({ id, blockFileGc }: model.Inode): void {
     const isWanted = blockFileGc?.isWanted === true;
     if (this.#needsBlockFileGc === isWanted) return;
-    const is = isWanted ? "wants evacuation without a row for it" : "has a row of no evacuation";
+    const is = isWanted
+      ? "has a block file GC flag but no index row"
+      : "has a block file GC index row but no flag";
     this.#report("content", `inode ${id}`, is, "both or none");
   }
 
@@ -485,8 +511,8 @@ export class InodeRows {
     }
     if (this.#isRecalled !== (inode.lease?.recalledAtMs !== undefined)) {
       const is = this.#isRecalled
-        ? "has a recall of a lease that does not say so"
-        : "has a recalled lease without a row for it";
+        ? "has a recall row but no recalled lease"
+        : "has a recalled lease but no recall row";
       this.#report("leases", subject, is, "both or none");
     }
     const { held = [], waiting = [] } = this.#locks ?? {};
@@ -503,9 +529,9 @@ export class InodeRows {
     if (inode.readers !== undefined) relation.add(facts.reader(inode.id), -inode.readers);
     if (inode.mountPoint !== tables.mountRoots.has(inode.id)) {
       const is = inode.mountPoint
-        ? "says that it is a mount's root"
-        : "is a mount's root unknowingly";
-      this.#report("mounts", subject, is, "what the mount table says");
+        ? "is wrongly flagged as a mount root"
+        : "is not flagged as a mount root";
+      this.#report("mounts", subject, is, "agreement with the mount table");
     }
     if (
       inode.persistOp !== undefined &&
@@ -516,27 +542,32 @@ export class InodeRows {
         "writeback",
         subject,
         `waits for operation ${inode.persistOp}`,
-        "that it is queued",
+        "a queued operation",
       );
     }
     if (inode.removeOp !== undefined && !known.has(facts.op(inode.removeOp, inode.id))) {
-      const is = `leaves its object to operation ${inode.removeOp}`;
-      this.#report("writeback", subject, is, "that it is queued");
+      const is = `waits for operation ${inode.removeOp} to remove its UFS object`;
+      this.#report("writeback", subject, is, "a queued operation");
     }
     if (inode.aside === true && inode.nlink > 0) {
-      this.#report("writeback", subject, "has names, and its object lies aside", "it under a name");
+      this.#report(
+        "writeback",
+        subject,
+        "is linked, but its UFS object is set aside",
+        "the object at the file's path",
+      );
     }
     if (inode.lineageId !== undefined && !known.has(facts.lineage(inode.lineageId))) {
       this.#report(
         "lineages",
         subject,
-        `is made by lineage ${inode.lineageId}`,
-        "that it is recorded",
+        `is an output of lineage ${inode.lineageId}`,
+        "a recorded lineage",
       );
     }
   }
 
-  /** Whether no garbage row is there for what is unused; false in the readings that have the rows of others. */
+  /** Returns whether the garbage row is missing. False outside the current garbage partition. */
   #leaks(writeId: WriteId): boolean {
     const { part, parts, known } = this.#context;
     return this.#id % parts === part && !known.has(facts.garbage(this.#id, writeId));

@@ -1,4 +1,4 @@
-/** Checks what lies on a disk: a backup, or the state in the data directory of a master that is stopped. */
+/** Runs fsck on a backup file or on the data directory of a stopped master. */
 import { stat } from "node:fs/promises";
 import { join } from "node:path";
 import { systemClock } from "../../lib/clock.ts";
@@ -10,9 +10,9 @@ import { openMetastore } from "../metastore/level-store.ts";
 import { type RowSource, runCheck } from "./run-check.ts";
 
 /**
- * Checks a backup file, or a data directory; `told` hears how many rows were read. What the journal holds beyond the state
- * on disk is not looked at.
- * @throws WeirError `NotFound` where nothing is; `Busy` while a master runs there; `Corrupt` for what cannot be read at all
+ * Checks a backup or data directory, reporting the number of rows read to the progress callback.
+ * Journal entries newer than the on-disk state are ignored.
+ * @throws WeirError `NotFound`; `Busy` if a master is using it; `Corrupt` if it is unreadable
  */
 export async function checkOffline(
   path: string,
@@ -27,7 +27,7 @@ export async function checkOffline(
   }
   const directory = join(path, "state");
   if (!(await stat(directory).catch(() => undefined))?.isDirectory()) {
-    const wanted = "wanted a backup, or the data directory of a master";
+    const wanted = "expected a backup, or the data directory of a master";
     throw new WeirError("NotFound", `Cannot check "${path}": it holds no "state", ${wanted}`);
   }
   const metastore = await openMetastore({ directory, clock: systemClock, logger: silentLogger });

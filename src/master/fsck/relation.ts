@@ -1,22 +1,22 @@
 /**
- * Finds where two long lists differ that should say the same, in any order, without holding either: facts of the one side
- * are added to sums by bucket, those of the other are taken off. Where a bucket is not zero in the end, its facts are
- * collected in a second reading of the same state. Pure.
+ * Compares two large multisets of strings ("facts") without storing either. Hashes of left-side
+ * facts are added to buckets and those of right-side facts are subtracted. A second pass over the
+ * same state collects the facts of the nonzero buckets. Pure.
  *
- * Invariant: one fact that differs leaves a bucket that is not zero, by however much; several do but for a chance of about
- * 2^-64, or 2^(n-64) where all their differences are multiples of 2^n.
+ * Invariant: a single mismatched fact always leaves a nonzero bucket. Several cancel out with a
+ * probability of about 2^-64, or 2^(n-64) if all their differences are multiples of 2^n.
  */
 import { hashRow, type RowHash } from "../metastore/state-hash.ts";
 
-const usualBuckets = 65_536;
-/** Facts that the second reading may hold at once, roughly. */
+const defaultBuckets = 65_536;
+/** Approximate limit on the facts held in memory by the second pass. */
 const maxCollected = 200_000;
 const noBytes = new Uint8Array();
 
 /** A fact that one side has more often than the other. */
 export interface Difference {
   readonly fact: string;
-  /** Above 0: so many more on the left, where it is said; below 0: on the right. */
+  /** Occurrences on the left minus occurrences on the right. */
   readonly excess: number;
 }
 
@@ -25,16 +25,16 @@ export class Relation {
   readonly #high: Int32Array;
   readonly #hash: RowHash = { low: 0, high: 0 };
   #facts = 0;
-  /** Buckets of the second reading; undefined in the first. */
+  /** Buckets that the second pass collects. Undefined during the first pass. */
   #wanted: Set<number> | undefined;
   readonly #collected = new Map<string, number>();
 
-  constructor(buckets = usualBuckets) {
+  constructor(buckets = defaultBuckets) {
     this.#low = new Int32Array(buckets);
     this.#high = new Int32Array(buckets);
   }
 
-  /** A fact is said `times` (below 0: on the right). A character of it is a byte. */
+  /** Counts a fact `times` times, negative for the right side. Each character must be one byte. */
   add(fact: string, times: number): void {
     const hash = this.#hash;
     hashRow(fact, noBytes, hash);
@@ -49,13 +49,14 @@ export class Relation {
   }
 
   /**
-   * Adds the present hash `times` to a bucket, modulo 2^64. Two sums modulo 2^32 would not do: times are bytes as well, and
-   * 2^32 of anything would be nothing. An odd number times what is not 0 is not 0.
+   * Adds the current hash multiplied by `times` to a bucket, modulo 2^64. `times` can be a byte
+   * count, so 32-bit sums would miss a difference of 4 GiB. The hash is made odd so that the
+   * product is never zero.
    */
   #sum(bucket: number, times: number): void {
     const low = (this.#hash.low | 1) >>> 0;
     const [timesLow, timesHigh] = [times >>> 0, Math.floor(times / 2 ** 32)];
-    // The product of the low words, by halves of the one: each fits into 48 bits.
+    // Multiply the low words in 16-bit halves, so that each partial product fits in 48 bits.
     const lower = (low & 0xffff) * timesLow;
     const upper = (low >>> 16) * timesLow + Math.floor(lower / 2 ** 16);
     const high =
@@ -68,8 +69,8 @@ export class Relation {
   }
 
   /**
-   * After the first reading: how many buckets differ, and how many of them the next reading does not collect, since that
-   * would hold too much. Without one that differs, no second reading is needed.
+   * Ends the first pass. Returns the number of differing buckets, and in `left` how many of them
+   * the second pass must skip to bound memory. If none differs, no second pass is needed.
    */
   collect(): { readonly differing: number; readonly left: number } {
     const differing: number[] = [];
@@ -82,7 +83,7 @@ export class Relation {
     return { differing: differing.length, left: differing.length - this.#wanted.size };
   }
 
-  /** After the second reading, in order. */
+  /** Returns the sorted differences. Call after the second pass. */
   differences(): Difference[] {
     return [...this.#collected]
       .filter(([, excess]) => excess !== 0)

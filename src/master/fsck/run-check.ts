@@ -1,4 +1,4 @@
-/** Runs a check of the state over rows from anywhere, at a pace, and gives its findings paths. */
+/** Runs a rate-limited fsck over a row source and resolves the paths of its findings. */
 import { hasCode } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { decode } from "../../lib/codec/schema.ts";
@@ -9,43 +9,43 @@ import type { Finding } from "../../rpc/protocol/fsck-items.ts";
 import { hintOfOwnDamage, hints, type Found } from "./finding.ts";
 import { groupOf, type Reading, StateCheck, type StateCheckOptions } from "./state-check.ts";
 
-/** The rows of one state, which does not change while they are read. */
+/** An immutable snapshot of the state. */
 export interface RowSource {
-  /** Log index that it is of. */
+  /** Log index of the snapshot. */
   readonly index: number;
-  /** Rows of a range in the order of their keys, in pages. */
+  /** Yields pages of rows in key order. */
   rows(range: KeyRange): AsyncIterable<readonly KeyValue[]>;
-  /** All rows, of a source that knows what they must sum up to. @throws WeirError `Corrupt` at the end where they do not */
+  /** Yields all rows. @throws WeirError `Corrupt` at the end if the state hash does not match */
   chunks?(): AsyncIterable<Uint8Array>;
 }
 
 export interface RunOptions {
   readonly source: RowSource;
-  /** Called after so many rows more were read: resolves when the next ones may be. */
+  /** Called with the number of rows just read. Resolves when reading may continue. */
   readonly rateLimit: (rows: number) => Promise<void>;
   readonly holders?: StateCheckOptions["holders"];
-  /** Findings that are given; of more, only the number. */
+  /** Maximum number of findings returned. The rest are only counted. */
   readonly limit: number;
 }
 
 export interface CheckResult {
   readonly findings: readonly Finding[];
-  /** All findings, those that were not kept included. */
+  /** Total number of findings, including those beyond the limit. */
   readonly found: number;
   readonly inodes: number;
-  /** Rows that were read, each as often as it was. */
+  /** Rows read, summed over all passes. */
   readonly rows: number;
 }
 
-/** Rows between two calls of `rateLimit`: a millisecond or so. */
+/** Rows between calls to `rateLimit`, about a millisecond of work. */
 const rowsPerStep = 250;
-/** Between two tellings of how far it is. */
+/** Rows between progress reports. */
 const rowsPerProgress = 50_000;
 const bytesPerProgress = 16 * 1024 * 1024;
-/** Directories of a path that are looked for; paths that are longer are shown by their end. */
-const deepest = 256;
+/** Maximum depth for path resolution. Deeper inodes are reported without a path. */
+const maxDepth = 256;
 
-/** Yields the number of rows read, now and then. */
+/** Runs the check, periodically yielding the number of rows read. */
 export async function* runCheck(options: RunOptions): AsyncGenerator<number, CheckResult> {
   const { source, limit } = options;
   const kept: Found[] = [];
@@ -56,17 +56,17 @@ export async function* runCheck(options: RunOptions): AsyncGenerator<number, Che
   };
   const check = new StateCheck({ index: source.index, holders: options.holders, report });
   let rows = 0;
-  let told = 0;
-  for (const reading of check.readings()) {
-    if (reading === undefined) {
+  let reported = 0;
+  for (const pass of check.readings()) {
+    if (pass === undefined) {
       await options.rateLimit(0);
       continue;
     }
-    for await (const count of read(source, reading)) {
+    for await (const count of read(source, pass)) {
       rows += count;
       await options.rateLimit(count);
-      if (rows - told < rowsPerProgress) continue;
-      told = rows;
+      if (rows - reported < rowsPerProgress) continue;
+      reported = rows;
       yield rows;
     }
   }
@@ -79,25 +79,25 @@ export async function* runCheck(options: RunOptions): AsyncGenerator<number, Che
   return { findings, found, inodes: check.inodeCount, rows };
 }
 
-/** Finds rows that are lost, or have an older value again, of which no other row tells. Yields `rows` as a sign of life. */
+/** Detects lost or stale rows by the state hash. Yields `rows` as a keepalive. */
 async function* verifyChecksum(
   { source, rateLimit }: RunOptions,
   report: (found: Found) => void,
   rows: number,
 ): AsyncGenerator<number, void> {
-  let untoldBytes = 0;
+  let unreportedBytes = 0;
   try {
     for await (const chunk of source.chunks?.() ?? []) {
       await rateLimit(0);
-      untoldBytes += chunk.length;
-      if (untoldBytes < bytesPerProgress) continue;
-      untoldBytes = 0;
+      unreportedBytes += chunk.length;
+      if (unreportedBytes < bytesPerProgress) continue;
+      unreportedBytes = 0;
       yield rows;
     }
   } catch (thrown) {
     if (!hasCode(thrown, "Corrupt")) throw thrown;
-    const is = "has rows that are not those which were written";
-    const wanted = "rows that sum up to its hash";
+    const is = "has missing or altered rows";
+    const wanted = "rows that match the state hash";
     report({
       check: "row",
       inode: undefined,
@@ -114,14 +114,14 @@ interface Head {
   readonly pages: AsyncIterator<readonly KeyValue[]>;
   page: readonly KeyValue[];
   place: number;
-  /** Of the row at `place`. */
+  /** Merge key of the row at `place`. */
   group: string;
 }
 
-/** Hands all rows of the ranges to a reading, merged as it wants them; yields after each step how many rows that were. */
-async function* read(source: RowSource, reading: Reading): AsyncGenerator<number, void> {
+/** Merges the ranges of a pass and feeds it their rows. Yields the row count of each step. */
+async function* read(source: RowSource, pass: Reading): AsyncGenerator<number, void> {
   let heads: Head[] = [];
-  for (const [range, each] of reading.ranges.entries()) {
+  for (const [range, each] of pass.ranges.entries()) {
     const pages = source.rows(each)[Symbol.asyncIterator]();
     const head: Head = { range, pages, page: [], place: 0, group: "" };
     if (await advance(head)) heads.push(head);
@@ -132,7 +132,7 @@ async function* read(source: RowSource, reading: Reading): AsyncGenerator<number
       let min = heads[0]!;
       for (const head of heads) if (head.group < min.group) min = head;
       const [key, value] = min.page[min.place]!;
-      reading.row(min.range, key, value);
+      pass.row(min.range, key, value);
       min.place++;
       if (min.place < min.page.length) min.group = groupOf(min.page[min.place]![0]);
       else if (!(await advance(min))) heads = heads.filter((head) => head !== min);
@@ -146,7 +146,7 @@ async function* read(source: RowSource, reading: Reading): AsyncGenerator<number
   }
 }
 
-/** Goes on to the next page; false at the end. */
+/** Loads the next page. Returns false at the end. */
 async function advance(head: Head): Promise<boolean> {
   for (;;) {
     const next = await head.pages.next();
@@ -159,12 +159,12 @@ async function advance(head: Head): Promise<boolean> {
   }
 }
 
-/** The path of an inode by its first name; undefined where none leads to it from the root. */
+/** Returns an inode's path through its primary link, or undefined if it is unreachable. */
 async function pathOf(source: RowSource, inode: InodeId): Promise<string | undefined> {
   const parts: string[] = [];
   let at = inode;
   for (let depth = 0; at !== rootInodeId; depth++) {
-    const link = depth < deepest ? await firstLink(source, at) : undefined;
+    const link = depth < maxDepth ? await firstLink(source, at) : undefined;
     if (link === undefined) return undefined;
     parts.push(link.name);
     at = link.parent;
@@ -180,7 +180,7 @@ async function firstLink(source: RowSource, inode: InodeId): Promise<model.Link 
     const several = await valueOf(source, parentKey(inode));
     return several === undefined ? undefined : decode(model.links, several, "links")[0];
   } catch {
-    // What is damaged has no path that could be told; the finding says that it is.
+    // The corrupt row has its own finding, so only omit the path here.
     return undefined;
   }
 }
@@ -192,7 +192,7 @@ async function valueOf(source: RowSource, key: string): Promise<Uint8Array | und
   return undefined;
 }
 
-/** A check of rows in memory, at once; without paths. */
+/** Checks in-memory rows synchronously, without resolving paths. */
 export function checkRows(
   rows: readonly KeyValue[],
   options: Omit<StateCheckOptions, "report">,
@@ -200,21 +200,21 @@ export function checkRows(
   const found: Found[] = [];
   const check = new StateCheck({ ...options, report: (each) => found.push(each) });
   const sorted = rows.toSorted(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0));
-  for (const reading of check.readings()) {
-    if (reading === undefined) continue;
-    const own = reading.ranges.flatMap(({ from, to }, range) =>
+  for (const pass of check.readings()) {
+    if (pass === undefined) continue;
+    const own = pass.ranges.flatMap(({ from, to }, range) =>
       sorted
-        .slice(placeOf(sorted, from), placeOf(sorted, to))
+        .slice(lowerBound(sorted, from), lowerBound(sorted, to))
         .map(([key, value]) => ({ range, key, value, group: groupOf(key) })),
     );
     own.sort((a, b) => (a.group < b.group ? -1 : a.group > b.group ? 1 : a.range - b.range));
-    for (const { range, key, value } of own) reading.row(range, key, value);
+    for (const { range, key, value } of own) pass.row(range, key, value);
   }
   return found;
 }
 
-/** Of the first row whose key is not below `key`. */
-function placeOf(sorted: readonly KeyValue[], key: string): number {
+/** Returns the index of the first row whose key is at least `key`. */
+function lowerBound(sorted: readonly KeyValue[], key: string): number {
   let [low, high] = [0, sorted.length];
   while (low < high) {
     const middle = (low + high) >>> 1;

@@ -1,11 +1,11 @@
-/** Looks at one session after the other, with its answers, leases, holds and locks. Pure. */
+/** Checks each session with its cached responses, leases, holds and locks. Pure. */
 import type { SessionId } from "../../lib/ids.ts";
 import { firstIdOf, inodeAtEnd } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 
-/** In the order in which the rows of one session come. */
+/** Per-session tables, in the order their rows are delivered. */
 export const sessionTables = [
   "session/",
   "answers/",
@@ -21,30 +21,30 @@ const checkOf: readonly CheckName[] = ["row", "row", "row", "leases", "holds", "
 export class SessionRows {
   readonly #context: CheckContext;
   #id = 0 as SessionId;
-  #isThere = false;
-  /** Rows of a session that is not there, by table. */
-  readonly #ownerless = new Map<number, number>();
+  #exists = false;
+  /** Number of rows per table whose session is missing. */
+  readonly #orphanCounts = new Map<number, number>();
 
   constructor(context: CheckContext) {
     this.#context = context;
   }
 
-  /** The next row, by the place of its table in `sessionTables`. */
+  /** Checks the next row. `table` is an index into `sessionTables`. */
   row(table: number, key: string, value: Uint8Array): void {
     const id = firstIdOf(key) as SessionId;
     if (id !== this.#id) {
       this.end();
       this.#id = id;
-      this.#isThere = false;
+      this.#exists = false;
     }
     const { relation } = this.#context;
     if (table === 0) {
       const { waits = [] } = recordOf(this.#context, model.session, key, value) ?? {};
       for (const { inode } of waits) relation.add(facts.lockWait(id, inode), 1);
-      this.#isThere = true;
+      this.#exists = true;
       return;
     }
-    if (!this.#isThere) this.#ownerless.set(table, (this.#ownerless.get(table) ?? 0) + 1);
+    if (!this.#exists) this.#orphanCounts.set(table, (this.#orphanCounts.get(table) ?? 0) + 1);
     if (table === 1) recordOf(this.#context, model.storedAnswers, key, value);
     else if (table === 2) recordOf(this.#context, model.storedResults, key, value);
     else if (table === 3) relation.add(facts.lease(id, inodeAtEnd(key)), 1);
@@ -53,17 +53,17 @@ export class SessionRows {
     else relation.add(facts.draft(id, inodeAtEnd(key)), 1);
   }
 
-  /** After the last row of a session. */
+  /** Finishes the current session after its last row. */
   end(): void {
-    for (const [table, count] of this.#ownerless) {
+    for (const [table, count] of this.#orphanCounts) {
       this.#context.report({
         check: checkOf[table]!,
         inode: undefined,
         subject: `session ${this.#id}`,
-        is: `is not there, and ${count} rows "${sessionTables[table]!}" are of it`,
+        is: `does not exist, but has ${count} "${sessionTables[table]!}" rows`,
         wanted: "none",
       });
     }
-    this.#ownerless.clear();
+    this.#orphanCounts.clear();
   }
 }

@@ -1,12 +1,11 @@
 /**
- * Checks a whole namespace state, row by row, in memory that hardly grows with it: a few numbers for each directory, and
- * some for what waits to be done. It reads the state several times, in the order of its keys, and says itself what it has to
- * be given. Pure: who runs it reads the rows, and rests between them.
+ * Checks the consistency of the whole state in several key-ordered passes. Memory use is a few
+ * numbers per directory and per queued item. Pure: the caller reads the requested ranges.
  *
- * Everything that lies under the id of one inode (or session) is compared as the rows come by. What is written in two
- * places is summed up on both sides (`Relation`), and only where the sums differ a second reading collects what differs.
+ * Rows of one inode or session are compared as they stream by. Data stored in two places is
+ * compared by hash sums (`Relation`); only a mismatch needs an extra pass.
  *
- * Nothing is mended: state changes by committed commands alone, on all masters alike.
+ * Nothing is repaired, because only committed commands may change the replicated state.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { everything, type KeyRange, prefixRange } from "../metastore/types.ts";
@@ -21,26 +20,26 @@ import { SessionRows, sessionTables } from "./session-rows.ts";
 import { TableRows } from "./table-rows.ts";
 import { TreeOpRows, treeOpTables } from "./tree-op-rows.ts";
 
-/** One reading: of each range all rows, merged by the first id in their keys, and then by the place of the range. */
+/** One pass over `ranges`. Rows arrive ordered by the first id in the key, then by range index. */
 export interface Reading {
   readonly ranges: readonly KeyRange[];
   row(range: number, key: string, value: Uint8Array): void;
 }
 
 export interface StateCheckOptions {
-  /** Log index that the state is of. */
+  /** Log index of the state being checked. */
   readonly index: number;
   readonly report: (found: Found) => void;
-  /** What is known of who has copies; without it, holders that are not lost are believed to have theirs. */
+  /** Checks replica availability. By default, live holders are assumed to have their replicas. */
   readonly holders?: Holders | undefined;
-  /** Garbage rows that are held at once: 4,000,000. */
+  /** Maximum number of garbage rows in memory. Default: 4,000,000. */
   readonly maxGarbage?: number;
-  /** Of `Relation`. */
+  /** Number of hash buckets in the `Relation`. */
   readonly buckets?: number;
 }
 
-/** All words with which keys of the state begin, in order. */
-const words = [
+/** All key prefixes of the state, in order. */
+const keyPrefixes = [
   "answers/",
   "arrival/",
   "base/",
@@ -130,47 +129,44 @@ export class StateCheck {
     return this.#inodes.count;
   }
 
-  /**
-   * What is to be read, one after the other; between two the generator may be left alone as long as one likes. An undefined
-   * one only says that some work was done.
-   */
+  /** Yields the passes to run, in order. Yields undefined to let the caller pause. */
   *readings(): Generator<Reading | undefined, void> {
     const tables = this.#tables;
-    yield this.#strangers();
-    yield reading(["meta/", "mount/", "worker/", "uuid/", "datapolicy/"], (table, key, value) => {
+    yield this.#unknownRows();
+    yield passOver(["meta/", "mount/", "worker/", "uuid/", "datapolicy/"], (table, key, value) => {
       tables.small(table, key, value);
     });
     tables.endSmall();
-    yield reading(["lineage/", "ufsop/", "tombstone/", "arrival/"], (table, key, value) => {
+    yield passOver(["lineage/", "ufsop/", "tombstone/", "arrival/"], (table, key, value) => {
       tables.queue(table, key, value);
     });
-    yield reading(["ufsmove/"], (_table, key) => tables.moveIndexRow(key));
-    yield reading(["ufsop/", "tombstone/", "arrival/"], (table, key, value) => {
+    yield passOver(["ufsmove/"], (_table, key) => tables.moveIndexRow(key));
+    yield passOver(["ufsop/", "tombstone/", "arrival/"], (table, key, value) => {
       tables.queueAgain(table, key, value);
     });
     tables.endQueues();
-    yield reading(["staging/"], (_, key, value) => {
+    yield passOver(["staging/"], (_, key, value) => {
       tables.staging(key, value);
     });
-    yield reading(["base/", "conflict/"], (table, key, value) => {
+    yield passOver(["base/", "conflict/"], (table, key, value) => {
       tables.ufsName(table, key, value);
     });
-    yield* this.#inodeReadings();
+    yield* this.#inodePasses();
     yield* this.#others();
-    yield reading(treeOpTables, (table, key, value) => {
+    yield passOver(treeOpTables, (table, key, value) => {
       this.#treeOps.row(table, key, value);
     });
     this.#treeOps.endAll();
-    yield* this.#wholes();
+    yield* this.#globalChecks();
     yield* this.#differences();
   }
 
-  /** Rows of no kind that is known. */
-  #strangers(): Reading {
+  /** Returns a pass that reports rows with an unknown key prefix. */
+  #unknownRows(): Reading {
     const ranges: KeyRange[] = [];
     let { from } = everything;
-    for (const word of words) {
-      const known = prefixRange(word);
+    for (const prefix of keyPrefixes) {
+      const known = prefixRange(prefix);
       if (from < known.from) ranges.push({ from, to: known.from });
       from = known.to;
     }
@@ -179,51 +175,51 @@ export class StateCheck {
       ranges,
       row: (_, key) => {
         const subject = `row ${shownKey(key)}`;
-        const is = "is of no kind that is known here";
+        const is = "has an unknown key";
         this.#report({ check: "row", inode: undefined, subject, is, wanted: "none" });
       },
     };
   }
 
-  /** Of the inodes with all that is theirs, once for every part of the garbage that can be held. */
-  *#inodeReadings(): Generator<Reading, void> {
+  /** Yields the passes over the per-inode tables, once per garbage partition. */
+  *#inodePasses(): Generator<Reading, void> {
     const context = this.#context;
     const { maxGarbage = 4_000_000 } = this.#options;
     let count = 0;
-    yield reading(["garbage/"], () => {
+    yield passOver(["garbage/"], () => {
       count++;
     });
     context.parts = Math.max(1, Math.ceil(count / maxGarbage));
     for (context.part = 0; context.part < context.parts; context.part++) {
       context.mode = context.part === 0 ? "check" : "garbage";
       if (context.part > 0) context.known = new FactSet();
-      yield reading(["garbage/"], (_, key) => {
+      yield passOver(["garbage/"], (_, key) => {
         this.#tables.garbage(key);
       });
-      yield this.#inodeReading();
+      yield this.#inodePass();
       this.#inodes.end();
     }
     context.mode = "check";
   }
 
-  #inodeReading(): Reading {
-    return reading(inodeTables, (table, key, value) => {
+  #inodePass(): Reading {
+    return passOver(inodeTables, (table, key, value) => {
       this.#inodes.row(table, key, value);
     });
   }
 
   *#others(): Generator<Reading, void> {
-    yield reading(sessionTables, (table, key, value) => {
+    yield passOver(sessionTables, (table, key, value) => {
       this.#sessions.row(table, key, value);
     });
     this.#sessions.end();
-    yield reading(["kept/", "short/"], (table, key) => {
+    yield passOver(["kept/", "short/"], (table, key) => {
       this.#tables.duty(table === 0 ? "kept" : "short", key);
     });
   }
 
-  /** What can be said only when all was read. */
-  *#wholes(): Generator<undefined, void> {
+  /** Runs the checks that need all rows to have been read. */
+  *#globalChecks(): Generator<undefined, void> {
     this.#tables.counters(this.#inodes.count, {
       Inode: this.#inodes.greatestId,
       TreeOp: this.#treeOps.greatestId,
@@ -235,16 +231,16 @@ export class StateCheck {
       const parent = this.#tree.parentOf(id);
       const isThere = parent !== undefined && this.#tree.has(parent);
       const is = isThere
-        ? "is reached from no root"
-        : `lies in ${parent ?? "nothing"}, which is no directory`;
+        ? "is unreachable from any root"
+        : `has parent ${parent ?? "none"}, which is not a directory`;
       const subject = `directory ${id}`;
-      this.#report({ check: "tree", inode: id, subject, is, wanted: "a way from the root" });
+      this.#report({ check: "tree", inode: id, subject, is, wanted: "a path from the root" });
     }
     for (const found of this.#tree.tooLow()) {
       yield undefined;
       if (found === undefined) continue;
       const { id, height, wanted } = found;
-      const is = `says that those below lie up to ${height} bytes deeper`;
+      const is = `records a subtree height of ${height} path bytes`;
       this.#report({
         ...{ check: "tree", inode: id, subject: `directory ${id}` },
         ...{ is, wanted: `${wanted} or more` },
@@ -252,13 +248,13 @@ export class StateCheck {
     }
   }
 
-  /** Where sums differ, what differs. */
+  /** Yields the passes that identify the facts behind mismatched hash sums. */
   *#differences(): Generator<Reading, void> {
     const context = this.#context;
     const { differing, left } = context.relation.collect();
     if (differing === 0) return;
     context.mode = "collect";
-    yield this.#inodeReading();
+    yield this.#inodePass();
     this.#inodes.end();
     yield* this.#others();
     context.mode = "check";
@@ -268,8 +264,8 @@ export class StateCheck {
       check: "names",
       inode: undefined,
       subject: "names, holders, leases, holds and totals",
-      is: `differ in ${left} more places or so`,
-      wanted: "none: mend what is shown first",
+      is: `differ in about ${left} more places`,
+      wanted: "none: fix the reported findings first",
     });
   }
 
@@ -278,11 +274,11 @@ export class StateCheck {
   }
 }
 
-function reading(prefixes: readonly string[], row: Reading["row"]): Reading {
+function passOver(prefixes: readonly string[], row: Reading["row"]): Reading {
   return { ranges: prefixes.map(prefixRange), row };
 }
 
-/** Orders rows of several ranges: by the first id in their keys. */
+/** Returns the first id in a key, by which rows of several ranges are merged. */
 export function groupOf(key: string): string {
   const at = key.indexOf("/") + 1;
   return key.slice(at, at + 8);

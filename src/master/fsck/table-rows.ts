@@ -1,4 +1,4 @@
-/** Looks at the small tables (mounts, workers, counters), and at what waits: side effects, garbage, lineages. Pure. */
+/** Checks mounts, workers, counters, write-back operations, garbage and lineages. Pure. */
 import type { DataPolicyId, InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import type { Schema } from "../../lib/codec/schema.ts";
 import {
@@ -43,7 +43,7 @@ const counterNames: readonly CounterName[] = [
   "DataPolicy",
 ];
 
-/** Rows of `meta/` and what they hold. */
+/** Schemas of the `meta/` rows. */
 const metaSchemas: ReadonlyMap<string, Schema<unknown>> = new Map<string, Schema<unknown>>([
   [clusterKey, model.cluster],
   [clockKey, model.stateClock],
@@ -65,14 +65,14 @@ export class TableRows {
   /** Queued operations of each mount. */
   readonly #queued = new Map<MountId, number>();
   readonly #policies: DataPolicyId[] = [];
-  /** By uuid: the id that it has, less that of the worker who has it. */
+  /** Per UUID, the indexed worker id minus the id in the worker record. Zero if they agree. */
   readonly #uuids = new Map<string, number>();
 
   constructor(context: CheckContext) {
     this.#context = context;
   }
 
-  /** Rows of meta/, mount/, worker/, uuid/ and datapolicy/. */
+  /** Checks a row of meta/, mount/, worker/, uuid/ or datapolicy/. */
   small(table: number, key: string, value: Uint8Array): void {
     if (table === 0) this.#metaRow(key, value);
     else if (table === 1) this.#mountRow(key, value);
@@ -87,7 +87,7 @@ export class TableRows {
   #metaRow(key: string, value: Uint8Array): void {
     const schema = metaSchemas.get(key);
     if (schema === undefined) {
-      this.#report("row", `row ${shownKey(key)}`, "is of no kind that is known here", "none");
+      this.#report("row", `row ${shownKey(key)}`, "has an unknown key", "none");
       return;
     }
     const record = recordOf(this.#context, schema, key, value);
@@ -108,16 +108,16 @@ export class TableRows {
       this.#report(
         "row",
         `row ${shownKey(key)}`,
-        `says that it is mount ${mount.id}`,
-        "its own id",
+        `records mount id ${mount.id}`,
+        "the id in its key",
       );
     }
     if (mountRoots.has(mount.root)) {
       this.#report(
         "mounts",
         `mount ${mount.id}`,
-        `has the root ${mount.root} of another one`,
-        "its own",
+        `shares root ${mount.root} with another mount`,
+        "a unique root",
       );
     }
     mounts.set(mount.id, mount);
@@ -135,8 +135,8 @@ export class TableRows {
       this.#report(
         "row",
         `row ${shownKey(key)}`,
-        `says that it is worker ${worker.id}`,
-        "its own id",
+        `records worker id ${worker.id}`,
+        "the id in its key",
       );
     }
     if (worker.state !== "gone") this.#addUuid(workerUuidKey(worker.uuid), 0 - worker.id);
@@ -148,14 +148,14 @@ export class TableRows {
     this.#policies.push(id);
     recordOf(this.#context, model.dataPolicy, key, value);
     if (dataPolicyKey(id) === key) return;
-    this.#report("row", `row ${shownKey(key)}`, "is no key of a data policy", "its id alone");
+    this.#report("row", `row ${shownKey(key)}`, "has a malformed data policy key", "a single id");
   }
 
   #addUuid(key: string, id: number): void {
     this.#uuids.set(key, (this.#uuids.get(key) ?? 0) + id);
   }
 
-  /** After all rows of `small`. */
+  /** Checks the id lists after all rows have been passed to `small`. */
   endSmall(): void {
     const { mounts, workers } = this.#context.tables;
     const listed = (this.#meta.get(mountIdsKey) ?? []) as readonly MountId[];
@@ -172,11 +172,11 @@ export class TableRows {
     const last = this.#next("Worker");
     for (let id = 1; id < last; id++) {
       if (workers.has(id as WorkerId)) continue;
-      this.#report("counters", `worker ${id}`, "has no row", "one, since its id was given out");
+      this.#report("counters", `worker ${id}`, "has no row", "a row for every allocated id");
     }
   }
 
-  /** Rows of lineage/, ufsop/, tombstone/ and arrival/. */
+  /** Records a row of lineage/, ufsop/, tombstone/ or arrival/ for cross-checking. */
   queue(table: number, key: string, value: Uint8Array): void {
     const { known, relation } = this.#context;
     if (table === 0) {
@@ -198,7 +198,7 @@ export class TableRows {
     }
   }
 
-  /** Rows of base/ and conflict/. */
+  /** Checks that a row of base/ or conflict/ can be decoded. */
   ufsName(table: number, key: string, value: Uint8Array): void {
     if (table === 0) recordOf(this.#context, baseVersion, key, value);
     else recordOf(this.#context, model.conflict, key, value);
@@ -212,8 +212,8 @@ export class TableRows {
       this.#report(
         "row",
         `row ${shownKey(key)}`,
-        `says that it is operation ${op.id}`,
-        "its own id",
+        `records operation id ${op.id}`,
+        "the id in its key",
       );
     }
     const { action } = op;
@@ -240,7 +240,7 @@ export class TableRows {
     this.#report("writeback", `row ${shownKey(key)}`, "indexes no queued move", "no such row");
   }
 
-  /** Rows of ufsop/, tombstone/ and arrival/ again: each needs its counterpart. */
+  /** Checks, in a second pass, that a ufsop/, tombstone/ or arrival/ row has its counterpart. */
   queueAgain(table: number, key: string, value: Uint8Array): void {
     const { known } = this.#context;
     if (table === 0) {
@@ -255,11 +255,11 @@ export class TableRows {
         tombstone !== undefined &&
         !known.has(facts.tombstone(tombstone.directory, tombstone.name))
       ) {
-        const is = `takes ${shownKey(tombstone.name)} from the store, and nothing hides it`;
+        const is = `removes ${shownKey(tombstone.name)} from the UFS, but the name is not hidden`;
         this.#report("writeback", subject, is, "a tombstone", tombstone.directory);
       }
       if (arrival !== undefined && !known.has(facts.arrival(arrival.directory, arrival.name))) {
-        const is = `brings ${shownKey(arrival.name)} into the store, and nothing says so`;
+        const is = `creates ${shownKey(arrival.name)} in the UFS, but the name is not marked as pending`;
         this.#report("writeback", subject, is, "an arrival", arrival.directory);
       }
       return;
@@ -269,7 +269,7 @@ export class TableRows {
     if (table === 2) {
       const name = nameOfArrival(key);
       if (op === undefined || known.has(facts.arrivalOf(op, directory, name))) return;
-      const is = `is awaited from operation ${op}`;
+      const is = `awaits creation by operation ${op}`;
       const wanted = "an operation that is queued";
       this.#report("writeback", `name ${shownKey(name)}`, is, wanted, directory);
       return;
@@ -286,7 +286,7 @@ export class TableRows {
     );
   }
 
-  /** After all rows of `queueAgain`. */
+  /** Checks each mount's queue length after all rows have been passed to `queueAgain`. */
   endQueues(): void {
     const { mounts } = this.#context.tables;
     for (const { id, pendingOps } of mounts.values()) {
@@ -295,41 +295,51 @@ export class TableRows {
       this.#report(
         "writeback",
         `mount ${id}`,
-        `says ${pendingOps} pending operations`,
+        `records ${pendingOps} pending operations`,
         `${queued}`,
       );
     }
     for (const [id, count] of this.#queued) {
       if (mounts.has(id)) continue;
-      this.#report("writeback", `mount ${id}`, `is gone, and has ${count} operations`, "none");
+      this.#report(
+        "writeback",
+        `mount ${id}`,
+        `does not exist, but has ${count} operations`,
+        "none",
+      );
     }
   }
 
-  /** A row of garbage/, if it is of the part that is looked at. */
+  /** Records a garbage/ row if it belongs to the current partition. */
   garbage(key: string): void {
     const { known, part, parts } = this.#context;
     const garbage = parseGarbageKey(key);
     if (garbage === undefined) {
-      this.#report("row", `row ${shownKey(key)}`, "is no key of garbage", "its three parts");
+      this.#report(
+        "row",
+        `row ${shownKey(key)}`,
+        "has a malformed garbage key",
+        "a time, an inode id and a write id",
+      );
     } else if (garbage.inode % parts === part) {
       known.add(facts.garbage(garbage.inode, garbage.writeId));
     }
   }
 
-  /** A row of staging/, which may outlive its block file. */
+  /** Records a staging/ row, which may outlive its block file. */
   staging(key: string, value: Uint8Array): void {
     const { inode, writeId } = blockFileOfKept(key);
     const row = recordOf(this.#context, model.staging, key, value);
     if (row !== undefined) this.#context.known.add(facts.staging(inode, writeId, row.path));
   }
 
-  /** A row of kept/, or of short/. */
+  /** Records a row of the holder index (kept/) or the under-replication index (short/). */
   duty(kind: "kept" | "short", key: string): void {
     const { inode, writeId } = blockFileOfKept(key);
     this.#context.relation.add(facts[kind](firstIdOf(key) as WorkerId, inode, writeId), 1);
   }
 
-  /** After all rows: the counts, and the ids that come next. */
+  /** Checks the inode count, id counters and worker UUID index after all rows are read. */
   counters(inodes: number, greatest: Partial<Record<CounterName, number>>): void {
     const count = (this.#meta.get(inodeCountKey) ?? 0) as number;
     if (count !== inodes) {
@@ -348,7 +358,7 @@ export class TableRows {
     }
     for (const [key, difference] of this.#uuids) {
       if (difference === 0) continue;
-      this.#report("counters", `row ${shownKey(key)}`, "names no worker that has that name", "one");
+      this.#report("counters", `row ${shownKey(key)}`, "points to no worker with that UUID", "one");
     }
   }
 

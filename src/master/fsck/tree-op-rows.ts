@@ -1,10 +1,10 @@
-/** Looks at one operation on a tree after the other, with the directories that it has before it. Pure. */
+/** Checks each tree operation against its pending directories and files. Pure. */
 import type { TreeOpId } from "../../lib/ids.ts";
 import { firstIdOf } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { type CheckContext, recordOf } from "./check-context.ts";
 
-/** In the order in which the rows of one operation come. */
+/** Per-operation tables, in the order their rows are delivered. */
 export const treeOpTables = ["treeop/", "treedir/"] as const;
 
 export class TreeOpRows {
@@ -12,7 +12,7 @@ export class TreeOpRows {
   #id = 0 as TreeOpId;
   #operation: model.TreeOp | undefined;
   #directories = 0;
-  /** Bounded: few operations are remembered. */
+  /** Ids seen so far. The state retains only a bounded number of operations. */
   readonly #known: TreeOpId[] = [];
 
   constructor(context: CheckContext) {
@@ -24,7 +24,7 @@ export class TreeOpRows {
     return this.#id;
   }
 
-  /** The next row, by the place of its table in `treeOpTables`. */
+  /** Checks the next row. `table` is an index into `treeOpTables`. */
   row(table: number, key: string, value: Uint8Array): void {
     const id = firstIdOf(key) as TreeOpId;
     if (id !== this.#id) {
@@ -39,39 +39,40 @@ export class TreeOpRows {
     }
   }
 
-  /** After the last row of an operation. */
+  /** Finishes the current operation after its last row. */
   end(): void {
     const treeOp = this.#operation;
     const directories = this.#directories;
     this.#operation = undefined;
     this.#directories = 0;
     if (treeOp === undefined) {
-      if (directories > 0) this.#report(`is gone, and has ${directories} directories`, "none");
+      if (directories > 0)
+        this.#report(`does not exist, but has ${directories} directories`, "none");
       return;
     }
     if (treeOp.openDirectories !== directories) {
-      this.#report(`says ${treeOp.openDirectories} directories`, `${directories}`);
+      this.#report(`records ${treeOp.openDirectories} directories`, `${directories}`);
     }
     const files = this.#context.tables.filesInTransit.get(this.#id) ?? 0;
     if (treeOp.pendingFiles !== files) {
-      this.#report(`says ${treeOp.pendingFiles} files on their way`, `${files}`);
+      this.#report(`records ${treeOp.pendingFiles} pending files`, `${files}`);
     }
-    // One that was cancelled gives its directories up step by step.
+    // A cancelled operation deletes its directory rows incrementally.
     const left = directories + files;
     if (treeOp.state !== "cancelled" && (treeOp.state === "running") !== left > 0) {
       this.#report(
         `is ${treeOp.state} and has ${directories} directories and ${files} files left`,
-        "none once it is over",
+        "remaining work if and only if it is running",
       );
     }
   }
 
-  /** After the last row of all. */
+  /** Checks the list of operations after the last row. */
   endAll(): void {
     this.end();
     const { treeOps, filesInTransit } = this.#context.tables;
     if (treeOps.join() !== this.#known.join()) {
-      const subject = "the list of operations on trees";
+      const subject = "the list of tree operations";
       const is = `is ${treeOps.join(", ")}`;
       const wanted = this.#known.join(", ");
       this.#context.report({ check: "operations", inode: undefined, subject, is, wanted });
@@ -79,12 +80,12 @@ export class TreeOpRows {
     for (const [id, files] of filesInTransit) {
       if (this.#known.includes(id)) continue;
       this.#id = id;
-      this.#report(`is gone, and has ${files} files on their way`, "none");
+      this.#report(`does not exist, but has ${files} pending files`, "none");
     }
   }
 
   #report(is: string, wanted: string): void {
-    const subject = `operation ${this.#id} on a tree`;
+    const subject = `tree operation ${this.#id}`;
     this.#context.report({ check: "operations", inode: undefined, subject, is, wanted });
   }
 }

@@ -1,7 +1,6 @@
 /**
- * Compares the totals of directories with what lies below them, one level at a time: what a directory says is what its
- * files weigh, and what its directories weigh and say. And policies with what inodes and the tree as a whole say of them.
- * Pure.
+ * Checks that each directory's usage is the sum over its children and their subtrees. Also checks
+ * policy rows against inode flags and the global policy counts. Pure.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { type Usage, usageCarryBytes } from "../../rpc/protocol/namespace.ts";
@@ -13,7 +12,7 @@ import { weightOf } from "../state/quotas/usage.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 
-/** What is and what was wanted. */
+/** The check that failed, the actual state and the expected state. */
 type Problem = readonly [check: CheckName, is: string, wanted: string];
 
 export class UsageRows {
@@ -25,12 +24,12 @@ export class UsageRows {
     this.#context = context;
   }
 
-  /** The row of a policy. */
+  /** Records the current inode's policy row. */
   policy(key: string, value: Uint8Array): void {
     this.#policy = recordOf(this.#context, pathPolicy, key, value);
   }
 
-  /** What does not fit to the inode, whose first name is in `parent`; begins anew. */
+  /** Returns the inode's problems and resets. `parent` is the directory of its primary link. */
   end(inode: model.Inode, parent: InodeId | undefined): readonly Problem[] {
     const { mode } = this.#context;
     if (mode !== "garbage") this.#charge(inode, parent);
@@ -39,11 +38,11 @@ export class UsageRows {
     const problems: Problem[] = [];
     const bits = policy === undefined ? undefined : bitsOf(policy);
     if (bits !== inode.policies) {
-      const is = `says ${inode.policies ?? 0} as the bits of its policy`;
-      problems.push(["policies", is, `${bits ?? 0}, as its row has`]);
+      const is = `has policy flags ${inode.policies ?? 0}`;
+      problems.push(["policies", is, `${bits ?? 0}, matching its policy row`]);
     }
     if (inode.kind !== "directory" && inode.usage !== undefined) {
-      problems.push(["usage", "is no directory and has a total", "none"]);
+      problems.push(["usage", "has usage totals but is not a directory", "none"]);
     }
     if (mode !== "check") return problems;
     const counts = countsOf(policy);
@@ -57,13 +56,14 @@ export class UsageRows {
     const { relation } = this.#context;
     const add = (directory: InodeId, usage: Usage, sign: 1 | -1) => {
       const { bytesAbove = 0, unpersistedBytesAbove = 0, ...exact } = usage;
-      const say = (field: keyof typeof exact, value: number) => {
+      const addField = (field: keyof typeof exact, value: number) => {
         if (value !== 0) relation.add(facts.usage(directory, field), sign * value);
       };
-      for (const field of Object.keys(exact) as (keyof typeof exact)[]) say(field, exact[field]);
-      // Apart: each of the two is exact, their sum need not be.
-      say("bytes", bytesAbove * usageCarryBytes);
-      say("unpersistedBytes", unpersistedBytesAbove * usageCarryBytes);
+      for (const field of Object.keys(exact) as (keyof typeof exact)[])
+        addField(field, exact[field]);
+      // Add the carries separately, because the combined value could lose precision.
+      addField("bytes", bytesAbove * usageCarryBytes);
+      addField("unpersistedBytes", unpersistedBytesAbove * usageCarryBytes);
     };
     const { usage } = inode;
     if (usage !== undefined) add(inode.id, usage, 1);
@@ -72,16 +72,16 @@ export class UsageRows {
     if (usage !== undefined) add(parent, usage, -1);
   }
 
-  /** After all rows. */
+  /** Checks the global policy counts after all rows are read. */
   counts(): void {
-    const said = this.#context.tables.tree;
+    const recorded = this.#context.tables.tree;
     for (const name of Object.keys(this.#counts) as (keyof PolicyCounts)[]) {
-      if ((said?.[name] ?? 0) === this.#counts[name]) continue;
+      if ((recorded?.[name] ?? 0) === this.#counts[name]) continue;
       this.#context.report({
         check: "policies",
         inode: undefined,
         subject: `the number of ${name} (${treeKey})`,
-        is: `is ${said?.[name] ?? 0}`,
+        is: `is ${recorded?.[name] ?? 0}`,
         wanted: `${this.#counts[name]}`,
       });
     }

@@ -1,4 +1,4 @@
-/** Sums up the extended attributes of one inode, and compares them with what the inode says of them. Pure. */
+/** Checks an inode's extended attributes against its counts, ACL flags and mode. Pure. */
 import {
   accessAclName,
   decodeAcl,
@@ -11,17 +11,17 @@ import { nameOfXattr } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { type CheckContext, recordOf, shownKey } from "./check-context.ts";
 
-/** What is and what was wanted. */
+/** The actual state and the expected state. */
 export type Problem = readonly [is: string, wanted: string];
 
 export class XattrRows {
   readonly #context: CheckContext;
   #count = 0;
   #bytes = 0;
-  /** Bits of the lists that are there. */
-  #lists = 0;
+  /** Flags of the ACLs found so far. */
+  #aclFlags = 0;
   #problems: Problem[] = [];
-  /** Mode bits by the access list, over those of the inode. */
+  /** Applies the access ACL's permission bits to a mode. */
   #modeOf: ((mode: number) => number) | undefined;
 
   constructor(context: CheckContext) {
@@ -34,41 +34,42 @@ export class XattrRows {
     const name = nameOfXattr(key);
     this.#count++;
     this.#bytes += xattrBytesOf(name, value);
-    if (name === accessAclName) this.#list(name, value, model.accessAclBit);
-    else if (name === defaultAclName) this.#list(name, value, model.defaultAclBit);
+    if (name === accessAclName) this.#checkAcl(name, value, model.accessAclBit);
+    else if (name === defaultAclName) this.#checkAcl(name, value, model.defaultAclBit);
   }
 
-  #list(name: string, value: Uint8Array, bit: number): void {
-    this.#lists |= bit;
+  #checkAcl(name: string, value: Uint8Array, bit: number): void {
+    this.#aclFlags |= bit;
     const decoded = decodeAcl(value);
     if ("fault" in decoded) {
-      this.#problems.push([`has ${shownKey(name)} of which ${decoded.fault}`, "a valid list"]);
+      this.#problems.push([`has an invalid ${shownKey(name)}: ${decoded.fault}`, "a valid ACL"]);
     } else if (bit === model.accessAclBit) {
       const { acl } = decoded;
       this.#modeOf = (mode) => modeOfAcl(acl, mode);
       if (isEquivalentToMode(acl)) {
-        this.#problems.push(["has a list that says no more than its mode", "none"]);
+        this.#problems.push(["has an ACL that is equivalent to its mode", "none"]);
       }
     }
   }
 
-  /** What does not fit to the inode; begins anew. */
+  /** Returns the inode's problems and resets for the next inode. */
   end(inode: model.Inode): readonly Problem[] {
     const problems = this.#problems;
-    const says = (field: string, said: number | undefined, found: number) => {
-      if ((said ?? 0) !== found) problems.push([`says ${said ?? 0} ${field}`, `${found}`]);
+    const compare = (field: string, recorded: number | undefined, found: number) => {
+      if ((recorded ?? 0) !== found)
+        problems.push([`records ${recorded ?? 0} ${field}`, `${found}`]);
     };
-    says("attributes", inode.xattrCount, this.#count);
-    says("bytes of attributes", inode.xattrBytes, this.#bytes);
-    says("as the bits of its lists", inode.acl, this.#lists);
+    compare("attributes", inode.xattrCount, this.#count);
+    compare("bytes of attributes", inode.xattrBytes, this.#bytes);
+    compare("as its ACL flags", inode.acl, this.#aclFlags);
     const mode = this.#modeOf?.(inode.mode) ?? inode.mode;
     if (mode !== inode.mode) {
       problems.push([
         `has mode ${inode.mode.toString(8)}`,
-        `${mode.toString(8)}, as its list says`,
+        `${mode.toString(8)}, matching its ACL`,
       ]);
     }
-    this.#count = this.#bytes = this.#lists = 0;
+    this.#count = this.#bytes = this.#aclFlags = 0;
     this.#problems = [];
     this.#modeOf = undefined;
     return problems;

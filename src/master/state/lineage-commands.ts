@@ -1,11 +1,11 @@
 /**
- * Lineages: recorded jobs, their attempts, and the outputs that an attempt publishes, all or none.
+ * Commands for lineages (recorded jobs) and their attempts. Outputs are published atomically.
  *
  * Invariants
- * 1. At most one attempt of a lineage is in flight; only it may commit. Its epoch is the write id of what it writes.
- * 2. An output's bytes are those of the first committed attempt for ever: a later one that differs is refused.
- * 3. The graph has no cycle: outputs are new inodes, inputs are older ones.
- * 4. `readers` of an inode is the number of lineages that have it as an input.
+ * 1. A lineage has at most one running attempt, and only it may commit. Its epoch is its write id.
+ * 2. The first committed attempt fixes each output's bytes. A differing attempt is rejected.
+ * 3. The graph is acyclic, because outputs are new inodes and inputs are older ones.
+ * 4. An inode's `readers` is the number of lineages that have it as an input.
  */
 import type { InodeId, LineageId, WriteId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -40,9 +40,9 @@ import { withoutLineage } from "./without-lineage.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** Attempts that a lineage remembers. */
+/** Number of attempts retained in a lineage's history. */
 const keptAttempts = 8;
-/** Most inputs and outputs of one lineage, each. */
+/** Maximum number of inputs, and of outputs, per lineage. */
 export const maxLineageFiles = 1000;
 
 function putLineage(context: Context, id: LineageId, value: Lineage): void {
@@ -50,24 +50,24 @@ function putLineage(context: Context, id: LineageId, value: Lineage): void {
   context.notes.events.push({ kind: "lineageChanged", lineage: id });
 }
 
-function needLineage(context: Context, id: LineageId): Lineage {
+function requireLineage(context: Context, id: LineageId): Lineage {
   return lineageOf(context.state, id) ?? refuse("NotFound", `no lineage ${id} is recorded`);
 }
 
-/** Its job runs with the rights of the workers: that is the superuser's to say. Result: `id` is the lineage. */
+/** Records a job and returns its `id`. Superuser only, as jobs run with the workers' privileges. */
 export function recordLineage(context: Context, command: Of<"recordLineage">): CommandResult {
   needSuperuser(context);
   const { inputs, outputs, job, uid, gid } = command;
-  if (outputs.length === 0) refuse("InvalidArgument", "a lineage has at least one output");
+  if (outputs.length === 0) refuse("InvalidArgument", "a lineage needs at least one output");
   if (outputs.length > maxLineageFiles || inputs.length > maxLineageFiles) {
     refuse("InvalidArgument", `a lineage has at most ${maxLineageFiles} inputs and outputs`);
   }
-  if (job.argv.length === 0) refuse("InvalidArgument", "the job names no program");
+  if (job.argv.length === 0) refuse("InvalidArgument", "the job's command is empty");
   const validationError = validateJob(job);
   if (validationError !== undefined) refuse("InvalidArgument", validationError);
-  for (const input of inputs) needReproducible(context, input);
+  for (const input of inputs) requireReproducible(context, input);
   const id = takeId(context, "Lineage") as LineageId;
-  const made = outputs.map((output) => {
+  const created = outputs.map((output) => {
     const parent = needDirectory(context, output.parent);
     needWritable(context, parent);
     needFree(context, parent, output.name);
@@ -77,7 +77,7 @@ export function recordLineage(context: Context, command: Of<"recordLineage">): C
     const file = makeInode(
       context,
       { kind: "file", mode: 0o644, uid, gid, mountId: parent.mountId },
-      // What can be made again is not persisted unless someone asks.
+      // Recomputable files are persisted only on request.
       { lineageId: id, writeType: "MUST_CACHE" },
     );
     needStorableName(context.state, file, output);
@@ -86,7 +86,7 @@ export function recordLineage(context: Context, command: Of<"recordLineage">): C
   });
   putLineage(context, id, {
     inputs,
-    outputs: made,
+    outputs: created,
     job,
     state: "recorded",
     running: undefined,
@@ -99,7 +99,7 @@ export function recordLineage(context: Context, command: Of<"recordLineage">): C
   return { ok: true, id };
 }
 
-/** One lineage more, or less, has these inputs. */
+/** Adjusts the `readers` count of each distinct input. */
 function countReader(context: Context, inputs: readonly LineageInput[], delta: 1 | -1): void {
   for (const id of new Set(inputs.map(({ inode }) => inode))) {
     const readers = (inodeOf(context.state, id)?.readers ?? 0) + delta;
@@ -109,29 +109,29 @@ function countReader(context: Context, inputs: readonly LineageInput[], delta: 1
   }
 }
 
-/** Refuses an input that changed since it was looked at, or that nothing could bring back. */
-function needReproducible(context: Context, input: LineageInput): void {
+/** Requires an input that is still at the given version and is persisted or recomputable. */
+function requireReproducible(context: Context, input: LineageInput): void {
   const inode = needInode(context, input.inode);
   if (inode.kind !== "file") refuse("InvalidArgument", `input "${input.path}" is a ${inode.kind}`);
   if (inode.nlink === 0) refuse("NotFound", `input "${input.path}" was removed`);
   if (inode.version !== input.version) {
     refuse(
       "VersionConflict",
-      `input "${input.path}" has version ${inode.version}, wanted ${input.version}`,
+      `input "${input.path}" has version ${inode.version}, expected ${input.version}`,
     );
   }
   const isSafe = inode.persistence === "persisted";
   if (!isSafe && inode.lineageId === undefined) {
     refuse(
       "InvalidArgument",
-      `input "${input.path}" is neither persisted nor derived, wanted one that survives a lost worker`,
+      `input "${input.path}" is neither persisted nor derived by a job; persist it first`,
     );
   }
 }
 
-/** Result: `writeId` is the epoch. `Busy` while an attempt is in flight, `JobFailed` after the leader gave up. */
+/** Returns the new epoch as `writeId`. `Busy` if running; `JobFailed` after a final failure. */
 export function startAttempt(context: Context, command: Of<"startAttempt">): CommandResult {
-  const lineage = needLineage(context, command.lineage);
+  const lineage = requireLineage(context, command.lineage);
   if (lineage.running !== undefined) {
     refuse("Busy", `attempt ${lineage.running.epoch} is in flight`);
   }
@@ -148,53 +148,53 @@ export function startAttempt(context: Context, command: Of<"startAttempt">): Com
   return { ok: true, writeId: epoch };
 }
 
-/** The lineage whose attempt `epoch` is in flight, or `Stale`. */
-function needAttempt(
+/** Returns the lineage if attempt `epoch` is running. Otherwise fails with `Stale`. */
+function requireAttempt(
   context: Context,
   id: LineageId,
   epoch: WriteId,
 ): Lineage & { readonly running: NonNullable<Lineage["running"]> } {
-  const lineage = needLineage(context, id);
+  const lineage = requireLineage(context, id);
   const { running } = lineage;
-  if (running?.epoch !== epoch) refuse("Stale", `attempt ${epoch} is over`);
+  if (running?.epoch !== epoch) refuse("Stale", `attempt ${epoch} is no longer running`);
   return { ...lineage, running };
 }
 
-/** The lineage with its attempt ended. */
+/** Returns the lineage with its running attempt moved into the history. */
 function ended(
   lineage: Lineage & { readonly running: NonNullable<Lineage["running"]> },
-  how: Pick<LineageAttempt, "durationMs" | "exitCode" | "error" | "log">,
+  outcome: Pick<LineageAttempt, "durationMs" | "exitCode" | "error" | "log">,
 ): Lineage {
-  const attempts = [...lineage.attempts, { ...lineage.running, ...how }].slice(-keptAttempts);
+  const attempts = [...lineage.attempts, { ...lineage.running, ...outcome }].slice(-keptAttempts);
   const state = lineage.committed ? "done" : "recorded";
   return { ...lineage, state, running: undefined, attempts };
 }
 
 /**
- * Publishes all outputs or none. Outputs that were removed or overwritten meanwhile are passed over. Outputs that differ
- * from those of the first committed attempt end this one: `Corrupt`. `LeaseConflict` while somebody writes one that was never made:
- * what he writes is to stay, and he is asked to publish it.
+ * Publishes all outputs atomically, skipping any that were removed or overwritten. Fails the
+ * attempt with `Corrupt` if an output differs from the first committed one. Returns
+ * `LeaseConflict`, and recalls the lease, while a client is writing a not yet computed output.
  */
 export function commitAttempt(context: Context, command: Of<"commitAttempt">): CommandResult {
   const { epoch, durationMs, worker } = command;
-  const lineage = needAttempt(context, command.lineage, epoch);
-  // Nobody could make the same again.
-  const areUnique = lineage.job.deterministic === false;
-  const wanted = areUnique ? 2 : command.wanted;
-  const byInode = needAllOutputs(context, lineage, command);
+  const lineage = requireAttempt(context, command.lineage, epoch);
+  // Outputs of a nondeterministic job cannot be recomputed.
+  const isNondeterministic = lineage.job.deterministic === false;
+  const wanted = isNondeterministic ? 2 : command.wanted;
+  const byInode = requireAllOutputs(context, lineage, command);
   for (const known of lineage.outputs) {
     const output = byInode.get(known.inode)!;
     if (!lineage.committed || (known.hash === output.hash && known.size === output.size)) continue;
-    const detail = `output "${known.path}" differs from what the first attempt made`;
+    const detail = `output "${known.path}" differs from the output of the first attempt`;
     const failed = ended(lineage, { durationMs, exitCode: 0, error: detail });
     putLineage(context, command.lineage, { ...failed, failures: lineage.failures + 1 });
     return { ok: false, code: "Corrupt", detail };
   }
-  if (!lineage.committed) needUnwritten(context, command.lineage, lineage);
+  if (!lineage.committed) requireUnwritten(context, command.lineage, lineage);
   for (const output of byInode.values()) {
     const file = inodeOf(context.state, output.inode);
     if (file?.lineageId !== command.lineage) continue;
-    // The store has these bytes already; they need no holder. Of a file without names it may have lost them.
+    // Data in the UFS needs no holder, but an unlinked file's object may have been deleted.
     const isInUfs = file.form === "source" && file.nlink > 0;
     if (lineage.committed && isInUfs) continue;
     if (output.extents.length > 0) {
@@ -209,12 +209,13 @@ export function commitAttempt(context: Context, command: Of<"commitAttempt">): C
       finishStaging(context, { ...id, path, fingerprint: output.staged });
       if (file.nlink > 0) persistFile(context, inodeOf(context.state, file.id)!);
     }
-    // What was made before it was invalidated is in the store still, or was to come there.
+    // The output from before an invalidation may be in the UFS, or queued, and must be replaced.
     const isMeantForUfs = file.persistedVersion > 0 || file.persistOp !== undefined;
     const isOutdated = !lineage.committed && isMeantForUfs && file.nlink > 0;
     if (isOutdated) persistFile(context, inodeOf(context.state, file.id)!);
-    if (areUnique && file.nlink > 0) persistFile(context, inodeOf(context.state, file.id)!);
-    // One without names was made for other jobs alone.
+    if (isNondeterministic && file.nlink > 0)
+      persistFile(context, inodeOf(context.state, file.id)!);
+    // An unlinked output was recomputed only as input for other jobs.
     retireInode(context, file.id);
   }
   putLineage(context, command.lineage, {
@@ -230,16 +231,16 @@ export function commitAttempt(context: Context, command: Of<"commitAttempt">): C
   return { ok: true };
 }
 
-/** Refuses while somebody writes an output, who is asked to let it go. */
-function needUnwritten(context: Context, id: LineageId, lineage: Lineage): void {
+/** Fails, and recalls the lease, while a client is writing an output. */
+function requireUnwritten(context: Context, id: LineageId, lineage: Lineage): void {
   for (const { inode } of lineage.outputs) {
     const file = inodeOf(context.state, inode);
     if (file?.lineageId === id) needNoOtherLease(context, file);
   }
 }
 
-/** The attempt's outputs by inode: exactly those of the lineage, well-formed. */
-function needAllOutputs(
+/** Validates the attempt's outputs against the lineage and returns them by inode. */
+function requireAllOutputs(
   context: Context,
   lineage: Lineage,
   command: Of<"commitAttempt">,
@@ -269,7 +270,7 @@ function needAllOutputs(
 }
 
 export function failAttempt(context: Context, command: Of<"failAttempt">): CommandResult {
-  const lineage = needAttempt(context, command.lineage, command.epoch);
+  const lineage = requireAttempt(context, command.lineage, command.epoch);
   const { durationMs, exitCode, error } = command;
   const failed = ended(lineage, { durationMs, exitCode, error });
   putLineage(context, command.lineage, {
@@ -281,15 +282,15 @@ export function failAttempt(context: Context, command: Of<"failAttempt">): Comma
 }
 
 /**
- * Has the outputs made anew, and binds the job to its inputs as they are now. Until then who reads them waits; those that a store has
- * come there again. An attempt in flight is over.
+ * Discards the outputs, ends any running attempt and rebinds the job to its current inputs. Readers
+ * wait for the recomputation. Persisted outputs are then persisted again.
  */
 export function invalidateLineage(
   context: Context,
   { lineage: id, inputs, outputs, placeholders = [] }: Of<"invalidateLineage">,
 ): CommandResult {
   needSuperuser(context);
-  const lineage = needLineage(context, id);
+  const lineage = requireLineage(context, id);
   const isOurs = new Set(outputs);
   if (
     !lineage.outputs.every(({ inode }) => isOurs.has(inode)) ||
@@ -298,13 +299,16 @@ export function invalidateLineage(
     refuse("InvalidArgument", "these are not the outputs of the lineage");
   }
   if (inputs.length !== lineage.inputs.length) {
-    refuse("InvalidArgument", `${inputs.length} inputs, wanted ${lineage.inputs.length} as before`);
+    refuse(
+      "InvalidArgument",
+      `${inputs.length} inputs, expected ${lineage.inputs.length} as before`,
+    );
   }
-  for (const input of inputs) needEarlier(context, id, lineage, input);
-  // It would be forgotten that a store is to have them.
+  for (const input of inputs) requireEarlier(context, id, lineage, input);
+  // Resetting an output now would lose its pending write-back.
   const isPending = (inode: InodeId) => inodeOf(context.state, inode)?.persistence === "pending";
   if (outputs.some(isPending))
-    refuse("Busy", "an output is on its way to its store: wait for that");
+    refuse("Busy", "an output is being written to the UFS; retry when that has finished");
   countReader(context, inputs, 1);
   countReader(context, lineage.inputs, -1);
   for (const inode of outputs) {
@@ -314,11 +318,15 @@ export function invalidateLineage(
     setContent(context, file, { extents: [], size: 0, version: file.version + 1 });
     retireInode(context, inode);
   }
-  const how = { durationMs: undefined, exitCode: undefined, error: "its lineage was invalidated" };
+  const outcome = {
+    durationMs: undefined,
+    exitCode: undefined,
+    error: "its lineage was invalidated",
+  };
   const { running, job } = lineage;
   const mount = job.mount?.trace && { ...job.mount, trace: { ...job.mount.trace, placeholders } };
   putLineage(context, id, {
-    ...(running === undefined ? lineage : ended({ ...lineage, running }, how)),
+    ...(running === undefined ? lineage : ended({ ...lineage, running }, outcome)),
     ...{ inputs, state: "recorded", committed: false, failures: 0 },
     job: mount === undefined ? job : { ...job, mount },
     outputs: lineage.outputs.map((output) => ({ ...output, size: undefined, hash: undefined })),
@@ -326,19 +334,27 @@ export function invalidateLineage(
   return { ok: true };
 }
 
-/** Refuses an input that could not be one of a lineage which is recorded already. */
-function needEarlier(context: Context, id: LineageId, lineage: Lineage, input: LineageInput): void {
-  const maker = inodeOf(context.state, input.inode)?.lineageId;
-  // One that was deleted is made again for the job.
-  if (maker !== undefined && lineage.inputs.some(({ inode }) => inode === input.inode)) return;
-  needReproducible(context, input);
-  if (maker === undefined || maker < id) return;
-  refuse("InvalidArgument", `input "${input.path}" is made by a later job: record this one anew`);
+/** Requires a valid input for an existing lineage: reproducible and not from a later job. */
+function requireEarlier(
+  context: Context,
+  id: LineageId,
+  lineage: Lineage,
+  input: LineageInput,
+): void {
+  const producer = inodeOf(context.state, input.inode)?.lineageId;
+  // An existing derived input is valid even if deleted, because it can be recomputed.
+  if (producer !== undefined && lineage.inputs.some(({ inode }) => inode === input.inode)) return;
+  requireReproducible(context, input);
+  if (producer === undefined || producer < id) return;
+  refuse(
+    "InvalidArgument",
+    `input "${input.path}" is produced by a later job: record this job again`,
+  );
 }
 
-/** Lets a failed lineage try again; an attempt in flight goes on. */
+/** Resets the failure count so that the job can be retried. A running attempt continues. */
 export function resetLineage(context: Context, command: Of<"resetLineage">): CommandResult {
-  const lineage = needLineage(context, command.lineage);
+  const lineage = requireLineage(context, command.lineage);
   const state =
     lineage.state === "failed" ? (lineage.committed ? "done" : "recorded") : lineage.state;
   putLineage(context, command.lineage, { ...lineage, state, failures: 0 });
@@ -346,18 +362,18 @@ export function resetLineage(context: Context, command: Of<"resetLineage">): Com
 }
 
 /**
- * Outputs that were made stay as plain files, without a way to make them again: `NotEmpty` where one is in no store yet. Those that
- * never were go with the lineage, since as plain files they would read as empty ones, which nobody wrote: `NotEmpty` where other
- * jobs wait for them.
+ * Deletes a lineage. Computed outputs become plain files. Uncomputed outputs are removed, since
+ * they would read as empty. Fails with `NotEmpty` if an output is unpersisted or another job
+ * depends on recomputing it.
  */
 export function deleteLineage(context: Context, command: Of<"deleteLineage">): CommandResult {
   needSuperuser(context);
-  const lineage = needLineage(context, command.lineage);
-  needDispensable(context, command.lineage, lineage);
+  const lineage = requireLineage(context, command.lineage);
+  requireDispensable(context, command.lineage, lineage);
   for (const { inode } of lineage.outputs) {
     const file = inodeOf(context.state, inode);
     if (file?.lineageId !== command.lineage) continue;
-    if (!lineage.committed) dropNames(context, inode);
+    if (!lineage.committed) dropLinks(context, inode);
     if (inodeOf(context.state, inode) === undefined) continue;
     const madeVersion = file.version;
     patchInode(context, inode, { ...withoutLineage(file), madeVersion });
@@ -368,28 +384,28 @@ export function deleteLineage(context: Context, command: Of<"deleteLineage">): C
   return { ok: true };
 }
 
-/** Refuses where something that is wanted could not be made without the lineage. */
-function needDispensable(context: Context, id: LineageId, lineage: Lineage): void {
+/** Fails if a file that is still needed depends on this lineage for recovery. */
+function requireDispensable(context: Context, id: LineageId, lineage: Lineage): void {
   for (const { inode, path } of lineage.outputs) {
     const file = inodeOf(context.state, inode);
     if (file?.lineageId !== id) continue;
     const isSafe = lineage.committed && (file.size === 0 || file.persistence === "persisted");
     if (isSafe && file.nlink > 0) continue;
     if (file.readers !== undefined) {
-      refuse("NotEmpty", `other recorded jobs need "${path}", which only this one can make`);
+      refuse("NotEmpty", `other recorded jobs need "${path}", which only this job can produce`);
     }
     if (lineage.committed && file.nlink > 0) {
-      refuse("NotEmpty", `"${path}" is in no store, and nothing else could make it again`);
+      refuse("NotEmpty", `"${path}" is not persisted, and only this job can recompute it`);
     }
-    // It was invalidated: with its name what the store has would go.
+    // The output was invalidated. Removing it would also delete its old version from the UFS.
     if (file.persistedVersion > 0 && file.nlink > 0) {
-      refuse("NotEmpty", `"${path}" is to be made anew: run the job, or remove the file first`);
+      refuse("NotEmpty", `"${path}" awaits recomputation: run the job, or remove the file first`);
     }
   }
 }
 
-/** Takes all names from a file, the first one last: until then the store's object keeps it. */
-function dropNames(context: Context, inode: InodeId): void {
+/** Removes all links of a file. The primary link goes last, because it owns the UFS object. */
+function dropLinks(context: Context, inode: InodeId): void {
   for (const name of linksOf(context.state, inode).toReversed()) {
     dropFileLink(context, inodeOf(context.state, inode)!, name);
   }

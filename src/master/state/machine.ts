@@ -1,13 +1,12 @@
 /**
- * The replicated state machine: applies one committed entry to the state. Deterministic, and never throws for what a
- * client sent: a command that cannot be done has a result that says so.
+ * The replicated state machine. Applies committed entries deterministically. Invalid client input
+ * produces an error result and never throws.
  *
  * Invariants
- * 1. Equal states and equal entries make equal states, results and changes.
- * 2. A refused command leaves the state as it was; of an atomic request, all its commands do. A command that decides
- *    against its caller and still has to change something returns its refusal instead of throwing it, or says what is to be
- *    done after the refusal (`afterwards`).
- * 3. Neither cluster time nor wall time ever goes back.
+ * 1. The same state and entry always produce the same state, results and changes.
+ * 2. A rejected command is rolled back, along with the rest of an atomic request. A command that
+ *    must fail but still change state returns its error, or uses `Refusal.afterwards`.
+ * 3. Cluster time and wall time never decrease.
  */
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -92,13 +91,13 @@ export type { StateEvent, TransactionalState } from "./core/context.ts";
 export { rangesOf } from "./ranges.ts";
 import { finishStaging, forgetStaging, startStaging } from "./writeback/staging.ts";
 
-/** What an entry did. The lists of requests are in the order of the entry. */
+/** The outcome of a log entry. The lists follow the order of its requests. */
 export interface AppliedEntry {
-  /** Per request, per command. */
+  /** Indexed by request, then by command. */
   readonly results: readonly (readonly CommandResult[])[];
-  /** Per request: the position that its answer reflects; of a replayed one that of the first execution. */
+  /** Per request, the log position at which it was first executed. */
   readonly positions: readonly Position[];
-  /** Per request: true if it was executed before and is answered again. */
+  /** Per request, whether it was a duplicate served from the response cache. */
   readonly replayed: readonly boolean[];
   /** For the change feed. */
   readonly changes: Changes;
@@ -106,8 +105,8 @@ export interface AppliedEntry {
 }
 
 /**
- * Applies the entry at log index `index`. The ranges of `rangesOf` must be loaded. `newNames` is what was learned from the
- * entries before, all of them applied to this state.
+ * Applies the entry at `index`. The ranges from `rangesOf` must be loaded. `newNames` is a cache
+ * that must have been built only from entries applied to this state.
  */
 export function applyEntry(
   state: TransactionalState,
@@ -119,17 +118,17 @@ export function applyEntry(
   const notes = new ChangeNotes();
   const usage = new UsageLedger(state);
   const depths = new Depths(state);
-  const answers: Answer[] = [];
+  const outcomes: Outcome[] = [];
   let place = 0;
   for (const request of entry.requests) {
-    answers.push(serve({ state, index, clock, notes, newNames, usage, depths, place }, request));
+    outcomes.push(serve({ state, index, clock, notes, newNames, usage, depths, place }, request));
     place += request.commands.length;
   }
   usage.write();
   return {
-    results: answers.map((answer) => answer.results),
-    positions: answers.map((answer) => answer.position),
-    replayed: answers.map((answer) => answer.replayed),
+    results: outcomes.map((outcome) => outcome.results),
+    positions: outcomes.map((outcome) => outcome.position),
+    replayed: outcomes.map((outcome) => outcome.replayed),
     changes: notes.changes,
     events: notes.events,
   };
@@ -145,14 +144,14 @@ function advanceClock(state: TransactionalState, entry: EntryPayload): StateCloc
   return clock;
 }
 
-interface Answer {
+interface Outcome {
   readonly results: readonly CommandResult[];
   readonly position: Position;
   readonly replayed: boolean;
 }
 
-/** Where a request stands: in the log, in its entry, in time. */
-interface Place {
+/** The per-entry context in which a request is applied. */
+interface RequestScope {
   readonly state: TransactionalState;
   readonly index: number;
   readonly clock: StateClock;
@@ -160,32 +159,32 @@ interface Place {
   readonly newNames: NewNames;
   readonly usage: UsageLedger;
   readonly depths: Depths;
-  /** Of its first command in the entry. */
+  /** Index of the request's first command within the entry. */
   readonly place: number;
 }
 
-/** Executes a request, or answers it as before, or refuses it. */
-function serve(at: Place, request: Request): Answer {
+/** Executes a request, replays its cached response or rejects it. */
+function serve(scope: RequestScope, request: Request): Outcome {
   const { commands } = request;
-  if (at.place + commands.length > maxCommandsPerEntry) {
+  if (scope.place + commands.length > maxCommandsPerEntry) {
     const detail = `the entry has more than ${maxCommandsPerEntry} commands`;
-    const position = positionOf(at.index, maxCommandsPerEntry - 1);
+    const position = positionOf(scope.index, maxCommandsPerEntry - 1);
     return {
       results: forAll(commands, { ok: false, code: "Busy", detail }),
       position,
       replayed: false,
     };
   }
-  const position = positionOf(at.index, at.place);
-  const admission = admit(at.state, request, at.clock.clusterTimeMs);
+  const position = positionOf(scope.index, scope.place);
+  const admission = admit(scope.state, request, scope.clock.clusterTimeMs);
   switch (admission.kind) {
     case "refuse":
       return { results: forAll(commands, admission.result), position, replayed: false };
     case "replay":
       return { results: admission.results, position: admission.position, replayed: true };
     case "execute": {
-      const results = request.atomic ? executeAtomic(at, request) : executeEach(at, request);
-      remember(at.state, request, { position, results });
+      const results = request.atomic ? executeAtomic(scope, request) : executeEach(scope, request);
+      remember(scope.state, request, { position, results });
       return { results, position, replayed: false };
     }
   }
@@ -195,20 +194,20 @@ function forAll(commands: readonly Command[], result: CommandResult): CommandRes
   return commands.map(() => result);
 }
 
-/** Each command by itself: one that is refused leaves the others alone. */
-function executeEach(at: Place, request: Request): CommandResult[] {
+/** Executes commands independently, so that a failure does not affect the others. */
+function executeEach(scope: RequestScope, request: Request): CommandResult[] {
   return request.commands.map((command, i) => {
-    const savepoint = at.state.savepoint();
-    const mark = at.notes.mark();
-    const charged = at.usage.mark();
-    const moved = at.depths.mark();
-    const context = contextOf(at, request, i);
+    const savepoint = scope.state.savepoint();
+    const mark = scope.notes.mark();
+    const charged = scope.usage.mark();
+    const moved = scope.depths.mark();
+    const context = contextOf(scope, request, i);
     const { result, undo, afterwards } = execute(context, command);
     if (undo) {
       savepoint.rollback();
-      at.notes.undo(mark);
-      at.usage.undo(charged);
-      at.depths.undo(moved);
+      scope.notes.undo(mark);
+      scope.usage.undo(charged);
+      scope.depths.undo(moved);
       afterwards?.(context);
     } else {
       savepoint.commit();
@@ -217,23 +216,23 @@ function executeEach(at: Place, request: Request): CommandResult[] {
   });
 }
 
-/** All commands or none. */
-function executeAtomic(at: Place, request: Request): CommandResult[] {
-  const savepoint = at.state.savepoint();
-  const mark = at.notes.mark();
-  const charged = at.usage.mark();
-  const moved = at.depths.mark();
+/** Executes all commands, or rolls all of them back if one fails. */
+function executeAtomic(scope: RequestScope, request: Request): CommandResult[] {
+  const savepoint = scope.state.savepoint();
+  const mark = scope.notes.mark();
+  const charged = scope.usage.mark();
+  const moved = scope.depths.mark();
   const results: CommandResult[] = [];
   for (const [i, command] of request.commands.entries()) {
-    const context = contextOf(at, request, i);
+    const context = contextOf(scope, request, i);
     const { result, afterwards } = execute(context, command);
     if (!result.ok) {
       savepoint.rollback();
-      at.notes.undo(mark);
-      at.usage.undo(charged);
-      at.depths.undo(moved);
-      at.usage.forgetPlaces();
-      at.depths.forgetPlaces();
+      scope.notes.undo(mark);
+      scope.usage.undo(charged);
+      scope.depths.undo(moved);
+      scope.usage.forgetPlaces();
+      scope.depths.forgetPlaces();
       afterwards?.(context);
       const detail = `command ${i} of the same request was refused: ${result.detail}`;
       const cancelled = forAll(request.commands, { ok: false, code: "Cancelled", detail });
@@ -246,27 +245,27 @@ function executeAtomic(at: Place, request: Request): CommandResult[] {
   return results;
 }
 
-function contextOf(at: Place, request: Request, i: number): Context {
+function contextOf(scope: RequestScope, request: Request, i: number): Context {
   return {
-    state: at.state,
-    index: at.index,
-    position: positionOf(at.index, at.place + i),
+    state: scope.state,
+    index: scope.index,
+    position: positionOf(scope.index, scope.place + i),
     session: request.session,
     caller: request.caller,
     absent: request.absent,
-    clusterTimeMs: at.clock.clusterTimeMs,
-    wallTime: at.clock.wallTime,
-    blockSizeBytes: clusterOf(at.state)?.blockSizeBytes ?? 0,
-    notes: at.notes,
-    newNames: at.newNames,
-    usage: at.usage,
-    depths: at.depths,
+    clusterTimeMs: scope.clock.clusterTimeMs,
+    wallTime: scope.clock.wallTime,
+    blockSizeBytes: clusterOf(scope.state)?.blockSizeBytes ?? 0,
+    notes: scope.notes,
+    newNames: scope.newNames,
+    usage: scope.usage,
+    depths: scope.depths,
   };
 }
 
 const maxDetailLength = 1000;
 
-/** Executes one command. `undo`: it was refused on the way, its writes are to be taken back. */
+/** Executes one command. `undo` means that its writes must be rolled back. */
 function execute(
   context: Context,
   command: Command,
@@ -276,7 +275,7 @@ function execute(
 > {
   try {
     if (context.blockSizeBytes === 0 && command.kind !== "bootstrap") {
-      throw new Refusal("Unavailable", "the cluster has not been made yet");
+      throw new Refusal("Unavailable", "the cluster has not been bootstrapped yet");
     }
     if (context.session !== 0 && leaderOnly.has(command.kind)) {
       throw new Refusal("NotPermitted", `only the leader proposes ${command.kind}`);
@@ -292,10 +291,10 @@ function execute(
   }
 }
 
-/** A refusal of a bounded length: it may quote what its caller sent, and is kept once for each command of a request. */
+/** Builds an error result. The detail may quote client input and is stored, so it is truncated. */
 function refused({ code, detail }: Pick<Refusal, "code" | "detail">): CommandResult {
   if (detail.length <= maxDetailLength) return { ok: false, code, detail };
-  // A pair of surrogates that was cut in half would be another text when it is read again.
+  // Drop a split surrogate pair, which would not survive encoding.
   const cut = detail.slice(0, maxDetailLength).replace(/\p{Surrogate}$/u, "");
   return { ok: false, code, detail: `${cut}…` };
 }
@@ -340,7 +339,7 @@ const leaderOnly: ReadonlySet<Command["kind"]> = new Set([
 
 function dispatch(context: Context, command: Command): CommandResult {
   switch (command.kind) {
-    // Names
+    // Namespace
     case "create":
       return create(context, command);
     case "link":
@@ -408,7 +407,7 @@ function dispatch(context: Context, command: Command): CommandResult {
     case "endLockWait":
       return endLockWait(context, command);
 
-    // Side effects on stores
+    // Write-back
     case "retryWriteback":
       return retryWriteback(context, command);
     case "dismissConflicts":
@@ -472,7 +471,7 @@ function dispatch(context: Context, command: Command): CommandResult {
     case "forgetStaging":
       return forgetStaging(context, command);
 
-    // Stores
+    // UFS
     case "expireUfsMetadata":
       return expireUfsMetadata(context);
     case "loadPage":

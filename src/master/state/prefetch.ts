@@ -1,9 +1,8 @@
 /**
- * Which rows an entry will look at, as far as that can be told before it is applied: what has left the heap is read ahead by
- * another thread then, many rows at once, and the event loop goes on. A hint, no more: apply reads what it does not find by
- * itself, and comes to the same.
+ * Predicts the rows that a log entry will read, so that uncached ones can be fetched in batches
+ * without blocking the event loop. This is only a hint: apply reads any missed rows itself.
  *
- * Left out are rows that are nearly always at hand (directories above, mounts, counters), and those of what is new.
+ * Rows that are nearly always cached (ancestors, mounts, counters) and new rows are omitted.
  */
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import { maxLoweredDirectories } from "../../rpc/protocol/client-commands.ts";
@@ -47,18 +46,18 @@ function keyOf({ inode, writeId }: BlockFileName): string {
   return blockFileKey(inode, writeId);
 }
 
-/** What the commands of one entry are about. */
+/** The keys to prefetch for one log entry. */
 export class RowsAhead {
   readonly #commands: readonly Command[];
   readonly #names: Link[] = [];
   readonly #inodes = new Set<InodeId>();
   readonly #blockFiles: BlockFileName[] = [];
   readonly #garbage: string[] = [];
-  /** Have locks that end. */
+  /** Inodes whose locks will be released. */
   readonly #locked: InodeId[] = [];
 
   constructor({ requests }: EntryPayload) {
-    // Of new files there is nothing to be read, and most commands make some.
+    // Creates are the most common commands and have nothing to prefetch.
     this.#commands = requests.flatMap(({ commands }) =>
       commands.filter(({ kind }) => kind !== "create"),
     );
@@ -105,7 +104,7 @@ export class RowsAhead {
     else this.#addBlockFile(garbage);
   }
 
-  /** The rows that the commands name themselves; `rangesOf` looks at some of them. */
+  /** Returns the keys that the commands reference directly. `rangesOf` reads some of them. */
   named(): string[] {
     return [
       ...this.#garbage,
@@ -116,8 +115,8 @@ export class RowsAhead {
   }
 
   /**
-   * Those that follow from them, in steps: the rows of each are to be at hand when the next one is asked for. The ranges of
-   * `rangesOf` must be loaded, and the state stand just before the entry.
+   * Yields batches of dependent keys; load each before requesting the next. The ranges from
+   * `rangesOf` must be loaded, and all earlier entries applied.
    */
   *following(state: StateWriter): Generator<readonly string[], void, undefined> {
     if (this.#commands.length === 0) return;
@@ -134,7 +133,7 @@ export class RowsAhead {
       ...this.#commands.flatMap((command) => movedBy(state, command)),
     ];
     yield [
-      ...Array.from(this.#inodes, (inode) => besides(state, inode)).flat(),
+      ...Array.from(this.#inodes, (inode) => relatedKeys(state, inode)).flat(),
       ...this.#blockFiles.flatMap(({ inode, writeId }) => {
         const holders = blockFileOf(state, inode, writeId)?.holders ?? [];
         return holders.map((worker) => keptKey(worker, inode, writeId));
@@ -142,7 +141,7 @@ export class RowsAhead {
     ];
   }
 
-  /** What a command finds in its ranges. */
+  /** Adds the rows referenced by the results of a command's range scans. */
   #addFound(command: Command, state: StateWriter): void {
     if (command.kind === "closeSession") {
       for (const range of [leaseRange, draftRange, retainedRange]) {
@@ -159,8 +158,8 @@ export class RowsAhead {
         const garbage = parseGarbageKey(key);
         if (garbage?.writeId !== wholeInode) continue;
         const { inode } = garbage;
-        for (const [of] of state.scan(blockFilesToReap(inode, false))) {
-          this.#blockFiles.push({ inode, writeId: writeIdOfBlockFile(of) });
+        for (const [rowKey] of state.scan(blockFilesToReap(inode, false))) {
+          this.#blockFiles.push({ inode, writeId: writeIdOfBlockFile(rowKey) });
         }
       }
     } else if (command.kind === "clearExtents") {
@@ -182,8 +181,8 @@ function movedBy(reader: PointReader, command: Command): string[] {
   return inode ? command.extents.map(({ fileOffset }) => extentKey(inode, fileOffset)) : [];
 }
 
-/** Rows that an inode has beside its own. */
-function besides(reader: PointReader, id: InodeId): string[] {
+/** Returns the keys of an inode's links, policy and queued persist. */
+function relatedKeys(reader: PointReader, id: InodeId): string[] {
   const inode = inodeOf(reader, id);
   if (inode === undefined) return [];
   const keys: string[] = [];

@@ -1,13 +1,13 @@
 /**
- * What must be loaded before an entry is applied: apply is synchronous and scans only these ranges.
+ * Computes the key ranges to load before a log entry is applied, because apply is synchronous.
  *
  * Invariants
- * 1. Apply scans nothing else. Ranges follow from ids in the commands alone, never from names: what a name stands for may
- *    change within the entry. The extents of an inode without any (most writes: new files) are not loaded for the first
- *    command on it; its count is 0 then in apply too, which does not scan.
- * 2. The first command on a thing loads the part that it looks at. That part is as it was before the entry: what a second
- *    command of the entry looks at is loaded whole, once. So is what other commands may have taken rows from: how much of
- *    the rest a master finds in its heap differs from one to the next.
+ * 1. Apply scans no other ranges. They are derived from ids only, because a name may resolve
+ *    differently within the entry. If an inode has no extents, its first command loads none, and
+ *    apply does not scan them either.
+ * 2. The first command on an inode or session loads only the part that it reads. If an earlier
+ *    command in the entry may have changed the rows, the whole range is loaded once. Otherwise the
+ *    result would depend on each master's cache contents.
  */
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { Command, EntryPayload } from "../../rpc/protocol/commands.ts";
@@ -38,7 +38,7 @@ import { clusterOf, inodeOf, writebackOpOf } from "./core/queries.ts";
 import { blockFilesToReap } from "./namespace/reap-commands.ts";
 import { closeStepLimit } from "./sessions/commands.ts";
 
-/** Commands that scan. */
+/** Commands that use range scans. */
 const scanning: ReadonlySet<Command["kind"]> = new Set([
   "commit",
   "truncate",
@@ -55,24 +55,24 @@ const scanning: ReadonlySet<Command["kind"]> = new Set([
 ]);
 const none: readonly ScanRange[] = [];
 
-/** Ranges to `load` before `applyEntry` of this entry; the state must stand just before it. */
+/** Returns the ranges to load before `applyEntry`. All earlier entries must have been applied. */
 export function rangesOf(entry: EntryPayload, reader: PointReader): readonly ScanRange[] {
   if (!entry.requests.some(({ commands }) => commands.some(({ kind }) => scanning.has(kind)))) {
     return none;
   }
   const commands = entry.requests.flatMap((request) => request.commands);
-  const wanted = new Wanted(reader, blockSizeOf(commands, reader));
-  for (const command of commands) wanted.add(command);
+  const collector = new RangeCollector(reader, blockSizeOf(commands, reader));
+  for (const command of commands) collector.add(command);
   for (const request of entry.requests) {
     const resumes = request.commands.some(({ kind }) => kind === "resumeSession");
-    if (resumes) wanted.ranges.push(leaseRange(request.session), draftRange(request.session));
+    if (resumes) collector.ranges.push(leaseRange(request.session), draftRange(request.session));
   }
-  return wanted.ranges;
+  return collector.ranges;
 }
 
 /**
- * The file whose extents a command looks at, or undefined. Two of one file are better not in one entry, however they came in:
- * the second one would have to load all extents.
+ * Returns the file whose extents a command reads, if any. Avoid putting two such commands for one
+ * file in an entry, because the second would load all of its extents.
  */
 export function contentOf(command: Command, reader: PointReader): InodeId | undefined {
   const { kind } = command;
@@ -83,19 +83,19 @@ export function contentOf(command: Command, reader: PointReader): InodeId | unde
 }
 
 /** The ranges of the commands of one entry. */
-class Wanted {
+class RangeCollector {
   readonly ranges: ScanRange[] = [];
   readonly #reader: PointReader;
   readonly #blockSizeBytes: number;
   readonly #inodes = new Set<InodeId>();
-  /** Those of them with all extents. */
+  /** Inodes whose extents are loaded in full. */
   readonly #whole = new Set<InodeId>();
-  /** Lose block files by this entry. */
+  /** Inodes that lose block files in this entry. */
   readonly #reaped = new Set<InodeId>();
-  /** Get attributes by this entry. */
+  /** Inodes that gain extended attributes in this entry. */
   readonly #marked = new Set<InodeId>();
   readonly #sessions = new Set<SessionId>();
-  /** There were commands by which any session may have lost leases, locks, holds or answers. */
+  /** An earlier command may have removed any session's leases, locks, holds or responses. */
   #areSessionsTouched = false;
 
   constructor(reader: PointReader, blockSizeBytes: number) {
@@ -105,7 +105,7 @@ class Wanted {
 
   add(command: Command): void {
     this.#add(command);
-    // The end of a session takes nothing from another one.
+    // Closing a session removes no rows of other sessions.
     if (command.kind !== "closeSession") this.#areSessionsTouched = true;
   }
 
@@ -195,7 +195,7 @@ class Wanted {
   }
 }
 
-/** All extents, where a command looks at all: else they are taken away in steps. */
+/** Returns the range of all extents, or none if they are deleted incrementally. */
 function rangesOfAll(inode: Inode): readonly ScanRange[] {
   return isClearedAtOnce(inode) ? [extentRange(inode)] : [];
 }

@@ -1,10 +1,10 @@
 /**
- * Workers: who they are and whether their copies count. That a file is lost follows from it and is never stored: so it
- * holds from the moment that `workerLost` is applied, on every master, and heals when the worker registers again. One that
- * is there without its copies loses the duty to keep them by `holderGone`; that does not heal. Others take it by `addHolder`.
+ * Commands for worker membership and dirty replica holders. File loss is derived from worker state
+ * and never stored: it starts with `workerLost` and ends when the worker registers again.
+ * `holderGone` permanently removes a holder that lost its data, and `addHolder` adds one.
  *
- * A worker that is drained is as good as any for who reads, and no holder for who counts them: when it keeps nothing any more, it
- * may be stopped. One that was forgotten is lost for ever. It stays as a row, since ids are never used again.
+ * A draining worker still serves reads but does not count towards replication, and can be stopped
+ * once it holds nothing. A forgotten worker keeps its row, because ids are never reused.
  */
 import type { WorkerId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -26,17 +26,17 @@ import {
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** It is a part of a key. */
+/** Bounded because the UUID is part of a key. */
 const maxUuidLength = 255;
 
-/** Result: `id` is the worker. One uuid has one id for ever. */
+/** Registers a worker and returns its `id`. A known UUID keeps its id. */
 export function registerWorker(context: Context, command: Of<"registerWorker">): CommandResult {
   const { uuid, host, address, tiers } = command;
-  if (uuid === "") refuse("InvalidArgument", "a worker has a uuid");
+  if (uuid === "") refuse("InvalidArgument", "the worker's uuid is empty");
   if (uuid.length > maxUuidLength) {
     refuse(
       "InvalidArgument",
-      `the uuid has ${uuid.length} characters, wanted at most ${maxUuidLength}`,
+      `the uuid has ${uuid.length} characters, expected at most ${maxUuidLength}`,
     );
   }
   const known = workerByUuid(context.state, uuid);
@@ -56,7 +56,7 @@ export function registerWorker(context: Context, command: Of<"registerWorker">):
   return { ok: true, id };
 }
 
-function needWorker(context: Context, id: WorkerId): Worker {
+function requireWorker(context: Context, id: WorkerId): Worker {
   const worker = workerOf(context.state, id);
   if (worker === undefined || worker.state === "gone")
     refuse("NotFound", `no worker ${id} is registered`);
@@ -64,24 +64,27 @@ function needWorker(context: Context, id: WorkerId): Worker {
 }
 
 export function workerLost(context: Context, command: Of<"workerLost">): CommandResult {
-  const workerRow = needWorker(context, command.worker);
+  const workerRow = requireWorker(context, command.worker);
   context.state.write(worker, workerKey(workerRow.id), { ...workerRow, state: "lost" });
   context.notes.events.push({ kind: "workerLost", worker: workerRow.id });
   return { ok: true };
 }
 
-/** What is so already is fine. The last worker that takes what is written is not drained: nobody could write any more. */
+/** Starts or cancels draining. Idempotent. The last worker that accepts writes cannot drain. */
 export function drainWorker(context: Context, command: Of<"drainWorker">): CommandResult {
   needSuperuser(context);
-  const workerRow = needWorker(context, command.worker);
+  const workerRow = requireWorker(context, command.worker);
   if (!command.end && workerRow.draining !== true) {
     const others = workersOf(context.state).filter(({ id }) => id !== workerRow.id);
     if (!others.some(({ id }) => isStaying(context.state, id))) {
-      refuse("Unavailable", `no other live worker could keep what worker ${workerRow.id} keeps`);
+      refuse(
+        "Unavailable",
+        `no other live worker can take over the data of worker ${workerRow.id}`,
+      );
     }
   }
   const { bytesPerSecond = workerRow.drainBytesPerSecond } = command;
-  if (bytesPerSecond === 0) refuse("InvalidArgument", "0 bytes a second, wanted more");
+  if (bytesPerSecond === 0) refuse("InvalidArgument", "the rate limit must be positive");
   context.state.write(worker, workerKey(workerRow.id), {
     ...workerRow,
     draining: command.end ? undefined : true,
@@ -91,59 +94,58 @@ export function drainWorker(context: Context, command: Of<"drainWorker">): Comma
   return { ok: true };
 }
 
-/** One that is live would come back at once: `Busy`. */
+/** Removes a worker permanently. Fails with `Busy` for a live one, which would register again. */
 export function forgetWorker(context: Context, command: Of<"forgetWorker">): CommandResult {
   needSuperuser(context);
-  const workerRow = needWorker(context, command.worker);
-  if (workerRow.state === "live")
-    refuse("Busy", `worker ${workerRow.id} is live, wanted one that was stopped`);
+  const workerRow = requireWorker(context, command.worker);
+  if (workerRow.state === "live") refuse("Busy", `worker ${workerRow.id} is live; stop it first`);
   context.state.delete(workerUuidKey(workerRow.uuid));
   context.state.write(worker, workerKey(workerRow.id), { ...workerRow, state: "gone" });
   return { ok: true };
 }
 
 /**
- * Block files that the worker does not keep are passed over, and so are those that are being written: only when the write
- * is over nobody can have put their bytes there again since the leader looked.
+ * Removes a worker from the holders of block files. Skips those still being written, because the
+ * writer may have stored the data there again since the leader checked.
  */
 export function holderGone(context: Context, command: Of<"holderGone">): CommandResult {
   const { worker: gone, blockFiles } = command;
   if (workerOf(context.state, gone) === undefined) {
     refuse("NotFound", `no worker ${gone} is registered`);
   }
-  needFew(blockFiles);
+  requireBatchLimit(blockFiles);
   for (const { inode, writeId } of blockFiles) {
-    const usage = blockFileOf(context.state, inode, writeId);
-    if (usage === undefined || !usage.holders.includes(gone)) continue;
+    const record = blockFileOf(context.state, inode, writeId);
+    if (record === undefined || !record.holders.includes(gone)) continue;
     if (inodeOf(context.state, inode)?.lease?.writeId === writeId) continue;
-    const holders = usage.holders.filter((holder) => holder !== gone);
-    setHolders(context, { inode, writeId }, { holders, size: usage.size });
+    const holders = record.holders.filter((holder) => holder !== gone);
+    setHolders(context, { inode, writeId }, { holders, size: record.size });
   }
   context.notes.events.push({ kind: "holderGone", worker: gone });
   return { ok: true };
 }
 
 /**
- * The bytes are at the worker before this is proposed, so a holder that is lost may lose its duty: it comes back to a cached
- * copy. One that is live never does, unless it is drained, and their number does not fall.
+ * Adds a holder that already has the data. It replaces one lost or draining holder, if any, whose
+ * replica becomes evictable. The number of holders never decreases.
  */
 export function addHolder(context: Context, command: Of<"addHolder">): CommandResult {
   const { worker: id, blockFiles } = command;
   const added = workerOf(context.state, id);
   if (added === undefined) refuse("NotFound", `no worker ${id} is registered`);
   if (!isStaying(context.state, id)) refuse("Stale", `worker ${id} is lost, or drained`);
-  needFew(blockFiles);
+  requireBatchLimit(blockFiles);
   let count = 0;
   for (const { inode, writeId, size } of blockFiles) {
-    const usage = blockFileOf(context.state, inode, writeId);
-    if (usage === undefined || usage.references === 0 || usage.size !== size) continue;
-    if (usage.staged !== undefined) continue;
+    const record = blockFileOf(context.state, inode, writeId);
+    if (record === undefined || record.references === 0 || record.size !== size) continue;
+    if (record.staged !== undefined) continue;
     if (inodeOf(context.state, inode)?.lease?.writeId === writeId) continue;
-    if (!usage.holders.includes(id)) {
+    if (!record.holders.includes(id)) {
       const leaving =
-        usage.holders.find((holder) => workerOf(context.state, holder)?.state !== "live") ??
-        usage.holders.find((holder) => !isStaying(context.state, holder));
-      const holders = [...usage.holders.filter((holder) => holder !== leaving), id];
+        record.holders.find((holder) => workerOf(context.state, holder)?.state !== "live") ??
+        record.holders.find((holder) => !isStaying(context.state, holder));
+      const holders = [...record.holders.filter((holder) => holder !== leaving), id];
       setHolders(context, { inode, writeId }, { holders, size });
     }
     count++;
@@ -151,7 +153,7 @@ export function addHolder(context: Context, command: Of<"addHolder">): CommandRe
   return { ok: true, id: count };
 }
 
-function needFew(blockFiles: readonly unknown[]): void {
+function requireBatchLimit(blockFiles: readonly unknown[]): void {
   if (blockFiles.length <= maxKept) return;
-  refuse("InvalidArgument", `${blockFiles.length} block files, wanted at most ${maxKept}`);
+  refuse("InvalidArgument", `${blockFiles.length} block files, expected at most ${maxKept}`);
 }

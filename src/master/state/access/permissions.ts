@@ -1,13 +1,12 @@
 /**
- * Whether the caller of a command may do it. What is refused where is as on Linux: first the search of the directory, then
- * what is there, then the right to change it (EACCES, `PermissionDenied`), then what belongs to owners alone (EPERM,
- * `NotPermitted`).
+ * Permission checks for commands, in the order Linux uses: directory search, existence, write
+ * access (EACCES, `PermissionDenied`), then ownership (EPERM, `NotPermitted`).
  *
  * Invariants
- * 1. It is decided while the command is applied: whatever was committed before counts.
- * 2. A context without a caller is the superuser's, or of the leader itself: nothing here costs it more than a comparison.
- * 3. Inodes are named by their ids, as by file handles of NFS: that the caller came to the directory by a path that he may
- *    search was decided when he walked it.
+ * 1. Checks run while the command is applied, so they see every earlier commit.
+ * 2. A context without a caller belongs to the superuser or the leader and skips the checks.
+ * 3. Commands address inodes by id, like NFS file handles. Search permission on the ancestors was
+ *    checked when the caller resolved the path.
  */
 import {
   chmodMode,
@@ -26,58 +25,64 @@ import { may } from "../core/queries.ts";
 
 const groupExecute = 0o010;
 
-/** The caller, as refusals name him. */
-function who({ caller }: Context): string {
+/** Describes the caller for error messages. */
+function describeCaller({ caller }: Context): string {
   return caller === undefined ? "the superuser" : `user ${caller.uid}`;
 }
 
-/** Refuses who may not look for a name in the directory. */
+/** Requires search permission on the directory. */
 export function needSearch(context: Context, directory: Inode): void {
   if (
     context.caller === undefined ||
     may(context.state, context.caller, directory, permission.execute)
   )
     return;
-  refuse("PermissionDenied", `${who(context)} may not search directory ${directory.id}`);
+  refuse("PermissionDenied", `${describeCaller(context)} may not search directory ${directory.id}`);
 }
 
-/** Refuses who may not make or take names in the directory, which he may search. */
+/** Requires permission to create or remove entries in the directory. */
 export function needWriteIn(context: Context, directory: Inode): void {
   // One entry of an access control list has to grant both (acl(5)).
-  needChangeable(context, directory, permission.write | permission.execute);
+  requireChangeable(context, directory, permission.write | permission.execute);
 }
 
-function needChangeable(context: Context, directory: Inode, wanted: number): void {
+function requireChangeable(context: Context, directory: Inode, wanted: number): void {
   if (context.caller === undefined || may(context.state, context.caller, directory, wanted)) return;
-  refuse("PermissionDenied", `${who(context)} may not write in directory ${directory.id}`);
+  refuse(
+    "PermissionDenied",
+    `${describeCaller(context)} may not write in directory ${directory.id}`,
+  );
 }
 
-/** Refuses who may not change the content of the inode. */
+/** Requires write permission on the inode. */
 export function needWrite(context: Context, inode: Inode): void {
   if (context.caller === undefined || may(context.state, context.caller, inode, permission.write))
     return;
-  refuse("PermissionDenied", `${who(context)} may not write it`);
+  refuse("PermissionDenied", `${describeCaller(context)} may not write it`);
 }
 
 /**
- * As `needWrite`, or its owner: to set its times to now, and to write what was opened. That right is checked as a file is
- * opened, and a file may have been made or become read-only since; who opened it is not known here, so its owner is taken to
- * have.
+ * Requires write permission or ownership, for setting times to now and for writing an open file. A
+ * file may become read-only after it is opened. The master does not track opens, so it assumes that
+ * the owner opened the file for writing.
  */
 export function needWriteOrOwn(context: Context, inode: Inode): void {
   if (!isOwner(context.caller, inode)) needWrite(context, inode);
 }
 
-/** Refuses who may not take the name of `child` out of `directory`, which he may search. */
+/** Requires permission to unlink `child` from `directory`, honouring the sticky bit. */
 export function needRemovable(context: Context, directory: Inode, child: Inode): void {
   needMutable(context, child);
   if (context.caller === undefined) return;
   needWriteIn(context, directory);
   if (!isKeptBySticky(context.caller, directory, child)) return;
-  refuse("NotPermitted", `the directory is sticky, and ${who(context)} owns neither it nor that`);
+  refuse(
+    "NotPermitted",
+    `the directory is sticky, and ${describeCaller(context)} owns neither it nor the entry`,
+  );
 }
 
-/** Refuses who may not move `source` to the place of `target`, or of nothing. */
+/** Requires permission to rename `source`, replacing `target` if there is one. */
 export function needMovable(
   context: Context,
   move: {
@@ -91,25 +96,24 @@ export function needMovable(
   needRemovable(context, sourceParent, source);
   if (target === undefined) needWriteIn(context, targetParent);
   else needRemovable(context, targetParent, target);
-  // Its ".." becomes another one.
+  // Moving a directory changes its ".." entry.
   if (source.kind === "directory" && sourceParent.id !== targetParent.id) {
-    needChangeable(context, source, permission.write);
+    requireChangeable(context, source, permission.write);
   }
 }
 
-/** Refuses who does not own the inode. */
+/** Requires the caller to be the inode's owner or the superuser. */
 export function needOwner(context: Context, inode: Inode): void {
   if (isOwner(context.caller, inode)) return;
-  refuse("NotPermitted", `${who(context)} does not own it`);
+  refuse("NotPermitted", `${describeCaller(context)} does not own it`);
 }
 
-/** Refuses everybody but the superuser. */
 export function needSuperuser(context: Context): void {
   if (context.caller === undefined) return;
-  refuse("NotPermitted", `${who(context)} is not the superuser`);
+  refuse("NotPermitted", `${describeCaller(context)} is not the superuser`);
 }
 
-/** What a new inode is to be. */
+/** Requested attributes of a new inode. */
 interface NewOwnership {
   readonly kind: FileKind;
   readonly mode: number;
@@ -118,65 +122,69 @@ interface NewOwnership {
 }
 
 /**
- * Refuses to make an inode for somebody else. `inherits`: it gets the group of its directory. Returns its mode: it must not
- * let others run with a group that its maker does not belong to.
+ * Checks that the caller may create an inode with this owner and group, and returns its mode.
+ * `inherits` means that the group comes from the parent. An executable loses its setgid bit if the
+ * caller is not in the group.
  */
-export function ownMode(context: Context, made: NewOwnership, inherits: boolean): number {
+export function ownMode(context: Context, created: NewOwnership, inherits: boolean): number {
   const { caller } = context;
-  if (caller === undefined) return made.mode;
-  if (made.kind === "charDevice" || made.kind === "blockDevice") needSuperuser(context);
-  if (made.uid !== caller.uid) {
-    refuse("NotPermitted", `${who(context)} cannot make it for user ${made.uid}`);
+  if (caller === undefined) return created.mode;
+  if (created.kind === "charDevice" || created.kind === "blockDevice") needSuperuser(context);
+  if (created.uid !== caller.uid) {
+    refuse("NotPermitted", `${describeCaller(context)} cannot create it for user ${created.uid}`);
   }
-  if (isMember(caller, made.gid)) return made.mode;
+  if (isMember(caller, created.gid)) return created.mode;
   if (!inherits) {
-    refuse("NotPermitted", `${who(context)} does not belong to group ${made.gid}`);
+    refuse("NotPermitted", `${describeCaller(context)} does not belong to group ${created.gid}`);
   }
-  const runs = made.kind !== "directory" && (made.mode & groupExecute) !== 0;
-  return runs ? made.mode & ~setGroupId : made.mode;
+  const isExecutable = created.kind !== "directory" && (created.mode & groupExecute) !== 0;
+  return isExecutable ? created.mode & ~setGroupId : created.mode;
 }
 
-/** As Linux has it with `fs.protected_hardlinks`: who could neither read nor write a file must not hold on to it by a name. */
+/** Requires permission to hard-link the inode, following Linux's `fs.protected_hardlinks`. */
 export function needLinkable(context: Context, inode: Inode): void {
   needMutable(context, inode);
   if (isOwner(context.caller, inode)) return;
   const isPlain = inode.kind === "file" && inode.mode === withoutSetId(inode);
   if (isPlain && may(context.state, context.caller, inode, permission.read | permission.write))
     return;
-  refuse("NotPermitted", `${who(context)} neither owns it nor may read and write it`);
+  refuse(
+    "NotPermitted",
+    `${describeCaller(context)} must own it or have read and write permission`,
+  );
 }
 
-/** What a change of attributes says of them. */
+/** Requested attribute changes. */
 interface AttributesWanted {
   readonly mode?: number | undefined;
   readonly uid?: number | undefined;
   readonly gid?: number | undefined;
 }
 
-/** Refuses who may not give the inode this owner or group. */
+/** Requires permission to set this owner or group. */
 export function needMayChown(context: Context, inode: Inode, { uid, gid }: AttributesWanted): void {
   const { caller } = context;
   if (caller === undefined) return;
   if (uid !== undefined && (uid !== inode.uid || caller.uid !== inode.uid)) {
-    refuse("NotPermitted", `${who(context)} cannot give it to user ${uid}`);
+    refuse("NotPermitted", `${describeCaller(context)} cannot change the owner to user ${uid}`);
   }
   if (gid === undefined) return;
   needOwner(context, inode);
   if (gid !== inode.gid && !isMember(caller, gid)) {
-    refuse("NotPermitted", `${who(context)} does not belong to group ${gid}`);
+    refuse("NotPermitted", `${describeCaller(context)} does not belong to group ${gid}`);
   }
 }
 
-/** The mode after a change of attributes that the caller may make. */
+/** Returns the mode that results from a permitted attribute change. */
 export function modeAfter(context: Context, inode: Inode, wanted: AttributesWanted): number {
   const { mode, uid, gid } = wanted;
   if (mode !== undefined) return chmodMode(context.caller, mode & 0o7777, gid ?? inode.gid);
   const isChown = uid !== undefined || gid !== undefined;
-  // As on Linux for the superuser too: his chown must not have what somebody wrote run as another one.
+  // As on Linux, chown clears setuid and setgid even for the superuser.
   return isChown ? withoutSetId(inode) : inode.mode;
 }
 
-/** The mode of a file whose content the caller has changed. */
+/** Returns the mode after a write. An unprivileged write clears setuid and setgid. */
 export function modeAfterWrite(context: Context, inode: Inode): number {
   const hasSetId = (inode.mode & (setUserId | setGroupId)) !== 0;
   return hasSetId && context.caller !== undefined ? withoutSetId(inode) : inode.mode;

@@ -1,4 +1,4 @@
-/** Commands of extended attributes (xattr(7)) and, as attributes of their own, of access control lists (acl(5)). */
+/** Commands for extended attributes (xattr(7)), including ACLs (acl(5)). */
 import { chmodMode } from "../../../rpc/posix/access.ts";
 import {
   accessAclName,
@@ -29,32 +29,35 @@ import { putXattr } from "./xattrs.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** The inode, if the caller may change this attribute of it. */
-function needChangeable(context: Context, command: Of<"setXattr"> | Of<"removeXattr">): Inode {
+/** Returns the inode after checking that the caller may change the attribute. */
+function requireChangeable(context: Context, command: Of<"setXattr"> | Of<"removeXattr">): Inode {
   const inode = needInode(context, command.inode);
   needWritable(context, inode);
   const { name } = command;
   if (name.length > maxXattrNameBytes) {
-    refuse("NameTooLong", `the name has ${name.length} bytes, wanted at most ${maxXattrNameBytes}`);
+    refuse(
+      "NameTooLong",
+      `the name has ${name.length} bytes, expected at most ${maxXattrNameBytes}`,
+    );
   }
-  if (name.includes("\0")) refuse("InvalidArgument", "the name has a byte of zero");
+  if (name.includes("\0")) refuse("InvalidArgument", "the name contains a NUL byte");
   const refusal = xattrRefusal(context.state, context.caller, inode, { name, isWrite: true });
   if (refusal !== undefined) throw new Refusal(refusal.code, refusal.detail);
   return inode;
 }
 
-/** Result: the status. */
+/** Sets an extended attribute and returns the inode's status. */
 export function setXattr(context: Context, command: Of<"setXattr">): CommandResult {
-  const inode = needChangeable(context, command);
+  const inode = requireChangeable(context, command);
   const { name, value, how } = command;
   if (value.length > maxXattrValueBytes) {
-    const wanted = `wanted at most ${maxXattrValueBytes}`;
+    const wanted = `expected at most ${maxXattrValueBytes}`;
     refuse("TooLarge", `the value of "${name}" has ${value.length} bytes, ${wanted}`);
   }
   const exists = xattrOf(context.state, inode.id, name) !== undefined;
   if (exists && how === "create") refuse("AlreadyExists", `it has an attribute "${name}" already`);
   if (!exists && how === "replace") refuse("NoData", `it has no attribute "${name}"`);
-  if (name.startsWith("system.")) return setAcl(context, inode, name, needAcl(value));
+  if (name.startsWith("system.")) return setAcl(context, inode, name, requireAcl(value));
   patchInode(context, inode.id, {
     ...putXattr(context, inode, name, value),
     ctime: context.wallTime,
@@ -62,12 +65,12 @@ export function setXattr(context: Context, command: Of<"setXattr">): CommandResu
   return shown(context, inode.id);
 }
 
-/** Result: the status. */
+/** Removes an extended attribute and returns the inode's status. */
 export function removeXattr(context: Context, command: Of<"removeXattr">): CommandResult {
-  const inode = needChangeable(context, command);
+  const inode = requireChangeable(context, command);
   const { name } = command;
   if (xattrOf(context.state, inode.id, name) === undefined) {
-    // An access control list is always there: as a list, or as the mode that says the same.
+    // Removing a missing ACL succeeds, because the mode is an implicit ACL.
     if (name.startsWith("system.")) return shown(context, inode.id);
     refuse("NoData", `it has no attribute "${name}"`);
   }
@@ -76,10 +79,10 @@ export function removeXattr(context: Context, command: Of<"removeXattr">): Comma
   return shown(context, inode.id);
 }
 
-/** The list of its binary form, undefined for an empty one. */
-function needAcl(value: Uint8Array): Acl | undefined {
+/** Decodes and validates an ACL. Returns undefined if it is empty. */
+function requireAcl(value: Uint8Array): Acl | undefined {
   const decoded = decodeAcl(value);
-  if ("fault" in decoded) refuse("InvalidArgument", `the list is not valid: ${decoded.fault}`);
+  if ("fault" in decoded) refuse("InvalidArgument", `the ACL is not valid: ${decoded.fault}`);
   return decoded.acl.length === 0 ? undefined : decoded.acl;
 }
 

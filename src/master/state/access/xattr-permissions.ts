@@ -1,4 +1,4 @@
-/** Who may read and change which extended attributes: the rules of xattr(7) and acl(5), as Linux has them. */
+/** Access rules for extended attributes, following Linux's xattr(7) and acl(5). */
 import { isOwner, permission } from "../../../rpc/posix/access.ts";
 import { defaultAclName } from "../../../rpc/posix/acl.ts";
 import type { ErrorCode } from "../../../lib/errors.ts";
@@ -8,16 +8,13 @@ import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
 import { may } from "../core/queries.ts";
 
-/** Why the caller cannot have an attribute; `detail` follows `Cannot VERB "OBJECT": `. */
+/** The reason for denying access. `detail` follows `Cannot VERB "OBJECT": `. */
 interface XattrRefusal {
   readonly code: ErrorCode;
   readonly detail: string;
 }
 
-/**
- * Why the caller must not read or change this attribute, or undefined. Reading what he must not know of is answered as if
- * it were not there.
- */
+/** Returns why access is denied, or undefined. Hidden attributes are reported as missing. */
 export function xattrRefusal(
   reader: PointReader,
   caller: Caller | undefined,
@@ -39,7 +36,7 @@ export function xattrRefusal(
     case undefined:
       return name === "user." || name === "trusted." || name === "security."
         ? { code: "InvalidArgument", detail: `"${name}" has nothing after its namespace` }
-        : { code: "NotSupported", detail: `"${name}" is in no namespace that there is` };
+        : { code: "NotSupported", detail: `"${name}" is in an unknown namespace` };
   }
 }
 
@@ -56,9 +53,9 @@ function userRefusal(
   { name, isWrite }: { readonly name: string; readonly isWrite: boolean },
 ): XattrRefusal | undefined {
   if (inode.kind !== "file" && inode.kind !== "directory") {
-    // Permissions of these say who may use what is behind them, not who may fill a disk with attributes.
+    // The mode of a special file controls access to its target, not the right to store data.
     if (!isWrite) return absent(name);
-    return { code: "NotPermitted", detail: `a ${inode.kind} has no attributes of users` };
+    return { code: "NotPermitted", detail: `a ${inode.kind} cannot have user attributes` };
   }
   const isSticky = inode.kind === "directory" && (inode.mode & 0o1000) !== 0;
   if (isWrite && isSticky && !isOwner(caller, inode)) {
@@ -85,12 +82,12 @@ function aclRefusal(
     return { code: "NotPermitted", detail: "only its owner may change its access control list" };
   }
   if (name === defaultAclName && inode.kind !== "directory") {
-    return { code: "PermissionDenied", detail: `a ${inode.kind} has no default list` };
+    return { code: "PermissionDenied", detail: `a ${inode.kind} cannot have a default ACL` };
   }
   return undefined;
 }
 
-/** Whether the name is shown in listings to the caller. */
+/** Returns whether the caller sees this attribute in listings. */
 export function isListed(caller: Caller | undefined, name: string): boolean {
   return caller === undefined || namespaceOf(name) !== "trusted";
 }

@@ -1,11 +1,11 @@
 /**
- * Extended attributes and access control lists as the state has them.
+ * Storage of extended attributes and ACLs.
  *
  * Invariants
- * 1. An inode counts its attributes and their bytes (`xattrCount`, `xattrBytes`), within `maxXattrs` and `maxXattrBytes`:
- *    one without any costs no read, and what an inode takes along when it goes is bounded.
- * 2. The bits of its `acl` say which of the two lists it has. A list that says no more than a mode is not kept.
- * 3. The mode and the access list agree: `modeOfAcl` of the list is the mode.
+ * 1. An inode records `xattrCount` and `xattrBytes`, limited by `maxXattrs` and `maxXattrBytes`. An
+ *    inode without attributes needs no extra read, and deleting an inode is bounded work.
+ * 2. The `acl` flags show which ACLs exist. An access ACL equivalent to the mode is not stored.
+ * 3. The mode equals `modeOfAcl` of the access ACL.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import {
@@ -23,12 +23,12 @@ import { xattrKey, xattrRange } from "../core/keys.ts";
 import { accessAclBit, defaultAclBit, type Inode, xattrValue } from "../core/model.ts";
 import { aclOf, defaultAclOf, xattrOf } from "../core/queries.ts";
 
-/** The fields of an inode that tell of its attributes. */
+/** The inode fields that summarize its extended attributes. */
 export type XattrFields = Pick<Inode, "xattrCount" | "xattrBytes" | "acl">;
 
 /**
- * Sets an attribute of an inode, or takes it away (`undefined`), and returns the inode's fields as they are then, which
- * the caller puts. `NoSpace` beyond the bounds of one inode.
+ * Sets an attribute, or removes it if `value` is undefined. Returns updated inode fields, which the
+ * caller must store. Fails with `NoSpace` beyond the per-inode limits.
  */
 export function putXattr(
   context: Context,
@@ -49,10 +49,10 @@ export function putXattr(
     bytes += xattrBytesOf(name, value);
     if (count > maxXattrs) refuse("NoSpace", `it has ${maxXattrs} extended attributes`);
     if (bytes > maxXattrBytes) {
-      const detail = `its extended attributes would have ${bytes} bytes, wanted at most ${maxXattrBytes}`;
+      const detail = `its extended attributes would have ${bytes} bytes, expected at most ${maxXattrBytes}`;
       refuse("NoSpace", detail);
     }
-    // What a command carries is a part of its whole entry, which is not to be kept for it.
+    // Copy the value. It is a view that would keep the whole log entry in memory.
     context.state.write(xattrValue, key, Uint8Array.from(value));
   } else if (before !== undefined) context.state.delete(key);
   const bit = aclBitOf(name);
@@ -64,18 +64,18 @@ function aclBitOf(name: string): number {
   return name === accessAclName ? accessAclBit : name === defaultAclName ? defaultAclBit : 0;
 }
 
-/** A plain inode has the same bytes, whatever it once had. */
+/** Omits zeros, so that an inode encodes as before once its attributes are removed. */
 function noZero(value: number): number | undefined {
   return value === 0 ? undefined : value;
 }
 
-/** Brings the access list of an inode into line with a mode that it is to get. */
+/** Updates the inode's access ACL to match a new mode. */
 export function chmodList(context: Context, inode: Inode, mode: number): void {
   const acl = aclOf(context.state, inode);
   if (acl !== undefined) putXattr(context, inode, accessAclName, encodeAcl(chmodAcl(acl, mode)));
 }
 
-/** The rights of a new inode, and the lists that are to be entered once it is made. */
+/** The mode and ACLs of a new inode. */
 export interface NewRights {
   readonly mode: number;
   readonly access: Acl | undefined;
@@ -83,24 +83,24 @@ export interface NewRights {
 }
 
 /**
- * What an inode gets that is made in `parent` with this mode. As in Linux, a default list takes the place of the umask,
- * and symbolic links have no rights of their own.
+ * Computes the mode and ACLs of a new inode in `parent`. As on Linux, a default ACL replaces the
+ * umask, and neither applies to symbolic links.
  */
 export function rightsOfNew(
   context: Context,
   parent: Inode,
-  made: { readonly kind: FileKind; readonly mode: number; readonly umask: number },
+  created: { readonly kind: FileKind; readonly mode: number; readonly umask: number },
 ): NewRights {
-  const defaults = made.kind === "symlink" ? undefined : defaultAclOf(context.state, parent);
+  const defaults = created.kind === "symlink" ? undefined : defaultAclOf(context.state, parent);
   if (defaults === undefined) {
-    const mode = made.kind === "symlink" ? made.mode : made.mode & ~made.umask;
+    const mode = created.kind === "symlink" ? created.mode : created.mode & ~created.umask;
     return { mode, access: undefined, defaults: undefined };
   }
-  const { mode, acl } = inheritedAcl(defaults, made.mode);
-  return { mode, access: acl, defaults: made.kind === "directory" ? defaults : undefined };
+  const { mode, acl } = inheritedAcl(defaults, created.mode);
+  return { mode, access: acl, defaults: created.kind === "directory" ? defaults : undefined };
 }
 
-/** Enters the lists of an inode that is being made; returns its fields. */
+/** Stores a new inode's ACLs and returns its attribute fields. */
 export function putNewRights(context: Context, id: InodeId, rights: NewRights): XattrFields {
   let fields: XattrFields = { xattrCount: undefined, xattrBytes: undefined, acl: undefined };
   const { access, defaults } = rights;
@@ -113,7 +113,7 @@ export function putNewRights(context: Context, id: InodeId, rights: NewRights): 
   return fields;
 }
 
-/** Takes the attributes of an inode away that goes for good. `xattrRange` must be loaded if it has any. */
+/** Deletes all attributes of an inode. `xattrRange` must be loaded if it has any. */
 export function dropXattrs(context: Context, inode: Inode): void {
   if (inode.xattrCount === undefined) return;
   for (const [key] of context.state.scan(xattrRange(inode.id))) context.state.delete(key);

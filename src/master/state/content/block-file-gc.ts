@@ -1,13 +1,13 @@
 /**
- * Block files are reclaimed as a whole, so one byte that is still named keeps all that was overwritten around it. What is left in
- * such a block file is moved to a new one, without another version: the cleaning of a log-structured file system (Rosenblum and
- * Ousterhout, 1992, section 3.3), a file at a time.
+ * Block file garbage collection (GC). A block file is reclaimed as a whole, so one live byte pins
+ * all of it. GC copies a file's live extents to a new block file without changing the version, like
+ * segment cleaning in LFS (Rosenblum and Ousterhout, 1992, section 3.3).
  *
  * Invariants
- * 1. `sparse/<inode>` exists exactly if the inode says that evacuation is wanted: so any leader finds the file.
- * 2. Bytes of a block file never change. So an extent that still names the bytes which were copied may name the copy, whatever was
- *    written meanwhile: writers need not be fenced, and fence nothing.
- * 3. A move adds no extent, and raises `placement`: readers hear of that, and ask where their bytes are now.
+ * 1. `sparse/<inode>` exists if and only if the inode is flagged for GC, so any leader finds it.
+ * 2. Block file bytes are immutable. An extent that still references the copied bytes can be
+ *    redirected despite concurrent writes, so no fencing is needed.
+ * 3. A move adds no extents. It increases `placement`, which makes readers refetch the layout.
  */
 import type { WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -24,20 +24,20 @@ import { blockFileOf, namedSource } from "../core/queries.ts";
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 type BlockFileGc = Inode["blockFileGc"];
 
-/** Most extents that one command moves. */
+/** Maximum number of extents that one command moves. */
 export const moveLimit = 500;
-/** A file is looked at when it has lost this part of a block, and so much for each extent: the look costs a row for each. */
-const minBlockPart = 1 / 4;
+/** Dead bytes needed to trigger GC: a fraction of a block, and an amount per extent to scan. */
+const minBlockFraction = 1 / 4;
 const bytesPerExtent = 4096;
 
-/** What a change comes to that leaves `deadBytes` more in a file's block files that no extent names. The result is to be put into the inode. */
+/** Accounts for newly unreferenced bytes. Returns the GC state to store in the inode. */
 export function blockFileGcAfter(
   context: Context,
   inode: Inode,
   now: { readonly deadBytes: number; readonly extentCount: number },
 ): BlockFileGc {
   const known = inode.blockFileGc;
-  // Without extents, no block file is left in part.
+  // A file without extents has no partly used block files.
   if (now.deadBytes === 0 || now.extentCount === 0) return known;
   const deadBytes = Math.min((known?.deadBytes ?? 0) + now.deadBytes, Number.MAX_SAFE_INTEGER);
   const wasWanted = known?.isWanted === true;
@@ -46,39 +46,41 @@ export function blockFileGcAfter(
   return { deadBytes, isWanted, running: known?.running };
 }
 
-/** Whether a file of so many extents has lost enough for its block files to be looked at. */
+/** Returns whether a file has enough dead bytes to justify scanning its extents. */
 export function isWorthALook(
   { blockSizeBytes }: { readonly blockSizeBytes: number },
   deadBytes: number,
   extents: number,
 ): boolean {
-  return deadBytes >= Math.max(minBlockPart * blockSizeBytes, extents * bytesPerExtent);
+  return deadBytes >= Math.max(minBlockFraction * blockSizeBytes, extents * bytesPerExtent);
 }
 
-/** Whether the bytes of a write are those of the store's object by now, which need no block file. */
+/** Returns whether the write's data is now in the UFS object and needs no block file. */
 export function isOfSource(inode: Inode, writeId: WriteId): boolean {
   return writeId === inode.source?.writeId || writeId === namedSource(inode);
 }
 
-/** Result: `writeId` names the block file. One that was in flight is nobody's from now on. */
+/** Returns the `writeId` for the new block file. Abandons any GC already running on the file. */
 export function startBlockFileGc(context: Context, command: Of<"startBlockFileGc">): CommandResult {
   const { id, blockFileGc } = needInode(context, command.inode);
-  if (blockFileGc?.isWanted !== true) refuse("InvalidArgument", "little of it was overwritten");
+  if (blockFileGc?.isWanted !== true)
+    refuse("InvalidArgument", "the file does not need garbage collection");
   const writeId = context.position as number as WriteId;
   patchUnseen(context, id, { blockFileGc: { ...blockFileGc, running: writeId } });
   return { ok: true, writeId };
 }
 
-/** Result: `id` is how many were moved. With none the block file is nobody's. */
+/** Redirects extents to the new block file. Returns their number in `id`; 0 orphans that file. */
 export function moveExtents(context: Context, command: Of<"moveExtents">): CommandResult {
   const inode = needInode(context, command.inode);
   const { blockFileGc } = inode;
   const { writeId, extents } = command;
-  if (blockFileGc?.running !== writeId) refuse("Stale", `evacuation ${writeId} is over`);
+  if (blockFileGc?.running !== writeId)
+    refuse("Stale", `garbage collection ${writeId} is no longer running`);
   const size = bytesOf(extents);
   if (extents.length > moveLimit || size > context.blockSizeBytes) {
     const wanted = `${moveLimit} in one block at most`;
-    refuse("InvalidArgument", `${extents.length} extents have ${size} bytes, wanted ${wanted}`);
+    refuse("InvalidArgument", `${extents.length} extents have ${size} bytes, expected ${wanted}`);
   }
   const holders = [...new Set(command.holders)];
   needHolders(context, holders);
@@ -88,7 +90,7 @@ export function moveExtents(context: Context, command: Of<"moveExtents">): Comma
   let moved = 0;
   let offset = 0;
   for (const copied of extents) {
-    const left = leftOf(context, inode, copied);
+    const left = livePrefixOf(context, inode, copied);
     const from = blockFileOf(context.state, inode.id, copied.writeId);
     if (left !== undefined && from !== undefined && !isOfSource(inode, copied.writeId)) {
       rows.put({ ...left, writeId, blockIndex: 0, offset }, left);
@@ -104,15 +106,15 @@ export function moveExtents(context: Context, command: Of<"moveExtents">): Comma
   return { ok: true, id: moved };
 }
 
-/** An extent that was copied, or the beginning of it, if the file still has that. What is left behind a write in it stays. */
-function leftOf({ state }: Context, inode: Inode, copied: Extent): Extent | undefined {
+/** Returns the prefix of a copied extent that is still live. Later fragments are not moved. */
+function livePrefixOf({ state }: Context, inode: Inode, copied: Extent): Extent | undefined {
   const { fileOffset, writeId, blockIndex, offset } = copied;
   const now = state.read(storedExtent, extentKey(inode, fileOffset));
   const isSame = now?.writeId === writeId && now.blockIndex === blockIndex && now.offset === offset;
   return isSame && now.length <= copied.length ? { ...copied, length: now.length } : undefined;
 }
 
-/** One that is over already is fine. */
+/** Ends garbage collection of a file. Succeeds if it has already ended. */
 export function endBlockFileGc(context: Context, command: Of<"endBlockFileGc">): CommandResult {
   const { id, blockFileGc, extentCount } = needInode(context, command.inode);
   if (blockFileGc?.isWanted !== true) return { ok: true };

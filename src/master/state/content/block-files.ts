@@ -1,12 +1,13 @@
 /**
- * Block files of content that is in no store: how many extents name each, who keeps it, and when it becomes garbage. The
- * same for inodes that no name leads to.
+ * Tracks the reference counts and holders of unpersisted block files, and marks unused block files
+ * and inodes as garbage.
  *
  * Invariants
- * 1. `kept/<worker>/<inode>/<writeId>` exists exactly for the holders in `blockFile/<inode>/<writeId>`.
- * 2. `short/<number of holders>/<inode>/<writeId>` exists exactly for those with fewer holders than wanted.
- * 3. A block file without references, whose write lease is over, has a garbage key; so has an inode without names, holds
- *    and lease, unless it is hollow and has readers. A garbage key alone proves nothing: reaping looks again.
+ * 1. `kept/<worker>/<inode>/<writeId>` exists exactly for the holders of each block file.
+ * 2. `short/<holder count>/<inode>/<writeId>` exists exactly for under-replicated block files.
+ * 3. A block file without references or a lease has a garbage key. So does an inode without links,
+ *    holds or a lease, unless it is hollow and an input of recorded jobs. A garbage key is only a
+ *    hint: reaping checks again.
  */
 import type { InodeId, WorkerId, WriteId } from "../../../lib/ids.ts";
 import { type Context, patchUnseen, refuse } from "../core/context.ts";
@@ -23,9 +24,9 @@ import { blockFileOf, inodeOf, readingsOf, workerOf } from "../core/queries.ts";
 import type { StagedObject } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 
-/** Refuses holders that are none: none at all, or workers that are not known. */
+/** Requires at least one holder, and that all holders are registered workers. */
 export function needHolders(context: Context, holders: readonly WorkerId[]): void {
-  if (holders.length === 0) refuse("InvalidArgument", "no worker keeps the bytes");
+  if (holders.length === 0) refuse("InvalidArgument", "no worker holds the data");
   for (const holder of holders) {
     if (workerOf(context.state, holder) === undefined) {
       refuse("InvalidArgument", `no worker ${holder} is registered`);
@@ -34,13 +35,13 @@ export function needHolders(context: Context, holders: readonly WorkerId[]): voi
 }
 
 /**
- * Refuses holders that leave, or that are all lost: who wrote there did not know it yet, and is to write to others (`Stale`).
- * So a worker that is drained gets no new duty, and nothing is acknowledged that nobody has.
+ * Fails with `Stale` if any holder is draining or gone, or if all are lost, so that the writer
+ * picks other workers. This keeps new data off draining workers and never acknowledges lost data.
  */
 export function needStaying(context: Context, holders: readonly WorkerId[]): void {
   const all = holders.map((holder) => workerOf(context.state, holder)!);
   const leaving = all.find(({ state, draining }) => state === "gone" || draining === true);
-  if (leaving !== undefined) refuse("Stale", `worker ${leaving.id} is to keep nothing new`);
+  if (leaving !== undefined) refuse("Stale", `worker ${leaving.id} no longer accepts new data`);
   if (all.every(({ state }) => state === "lost")) {
     refuse("Stale", `worker ${holders.join(", ")} is lost`);
   }
@@ -51,22 +52,22 @@ export interface BlockFileName {
   readonly writeId: WriteId;
 }
 
-interface Keeping {
+interface HolderUpdate {
   readonly holders: readonly WorkerId[];
-  /** Bytes that they have. */
+  /** Bytes stored on each holder. */
   readonly size: number;
-  /** How many holders there are to be; undefined: as many as was said before. */
+  /** Target number of holders. Undefined leaves the target unchanged. */
   readonly wanted?: number | undefined;
 }
 
-/** Says who keeps the block file from now on, and how long it is; makes its record if there is none. Answers by how many bytes it grew. */
+/** Sets a block file's holders and size, creating its record if needed. Returns the bytes added. */
 export function setHolders(
   context: Context,
   { inode, writeId }: BlockFileName,
-  { holders, size, wanted }: Keeping,
+  { holders, size, wanted }: HolderUpdate,
 ): number {
   const before = blockFileOf(context.state, inode, writeId);
-  endDuties(context, { inode, writeId }, before);
+  deleteIndexRows(context, { inode, writeId }, before);
   const version = inodeOf(context.state, inode)?.version;
   const now: BlockFile = {
     references: before?.references ?? 0,
@@ -77,36 +78,37 @@ export function setHolders(
     wanted: wanted ?? before?.wanted,
   };
   for (const worker of holders) context.state.put(keptKey(worker, inode, writeId), presence);
-  if (isShort(now)) context.state.put(shortKey(holders.length, inode, writeId), presence);
+  if (isUnderReplicated(now)) context.state.put(shortKey(holders.length, inode, writeId), presence);
   context.state.write(blockFile, blockFileKey(inode, writeId), now);
   return now.size - (before?.size ?? 0);
 }
 
-/** Ends the duty of the block file's holders: a staging object has its bytes. */
+/** Releases the block file's holders, because a staging object now has its data. */
 export function markStaged(context: Context, name: BlockFileName, staged: StagedObject): void {
   const { inode, writeId } = name;
   const before = blockFileOf(context.state, inode, writeId)!;
-  endDuties(context, name, before);
+  deleteIndexRows(context, name, before);
   context.state.write(blockFile, blockFileKey(inode, writeId), { ...before, holders: [], staged });
   context.notes.events.push({ kind: "dutiesEnded", inode, writeId, holders: before.holders });
 }
 
-function isShort({ holders, wanted = 1, staged }: BlockFile): boolean {
+function isUnderReplicated({ holders, wanted = 1, staged }: BlockFile): boolean {
   return staged === undefined && holders.length < wanted;
 }
 
-/** Takes away what says who keeps the block file, but its record. */
-function endDuties(
+/** Deletes the block file's rows from the holder and under-replication indexes. */
+function deleteIndexRows(
   context: Context,
   { inode, writeId }: BlockFileName,
-  usage: BlockFile | undefined,
+  record: BlockFile | undefined,
 ): void {
-  if (usage === undefined) return;
-  for (const worker of usage.holders) context.state.delete(keptKey(worker, inode, writeId));
-  if (isShort(usage)) context.state.delete(shortKey(usage.holders.length, inode, writeId));
+  if (record === undefined) return;
+  for (const worker of record.holders) context.state.delete(keptKey(worker, inode, writeId));
+  if (isUnderReplicated(record))
+    context.state.delete(shortKey(record.holders.length, inode, writeId));
 }
 
-/** Adds to the reference counts; what falls to 0 becomes garbage. The blocks of `source` are not counted. */
+/** Adjusts reference counts and retires block files that reach 0. `source` is not counted. */
 export function addReferences(
   context: Context,
   inode: InodeId,
@@ -116,31 +118,31 @@ export function addReferences(
     const before = blockFileOf(context.state, inode, writeId);
     if (before === undefined || delta === 0) continue;
     const references = before.references + delta;
-    // The version that the command found may name it; where extents go in steps, that is later than need be.
+    // The current version may still reference it. With incremental deletion this bound is loose.
     const until = references > 0 ? undefined : inodeOf(context.state, inode)!.version + 1;
     context.state.write(blockFile, blockFileKey(inode, writeId), { ...before, references, until });
     retireBlockFile(context, inode, writeId);
   }
 }
 
-/** Whether nothing names or writes the block file any more. */
-function isUnused(owner: Inode | undefined, writeId: WriteId, usage: BlockFile): boolean {
-  return usage.references === 0 && owner?.lease?.writeId !== writeId;
+/** Returns whether the block file has neither references nor a writer. */
+function isUnused(owner: Inode | undefined, writeId: WriteId, record: BlockFile): boolean {
+  return record.references === 0 && owner?.lease?.writeId !== writeId;
 }
 
-/** Makes the block file garbage if it is unused. */
+/** Marks the block file as garbage if it is unused. */
 export function retireBlockFile(context: Context, inode: InodeId, writeId: WriteId): void {
-  const usage = blockFileOf(context.state, inode, writeId);
-  if (usage === undefined || !isUnused(inodeOf(context.state, inode), writeId, usage)) return;
+  const record = blockFileOf(context.state, inode, writeId);
+  if (record === undefined || !isUnused(inodeOf(context.state, inode), writeId, record)) return;
   putGarbage(context, inode, writeId);
 }
 
-/** Makes the inode garbage if no name, hold or lease keeps it. */
+/** Marks the inode as garbage if it has no link, hold, lease or draft. */
 export function retireInode(context: Context, id: InodeId): void {
   if (isInodeUnused(inodeOf(context.state, id))) putGarbage(context, id, wholeInode);
 }
 
-/** Holds an inode beyond its last name for the session, once. */
+/** Adds a hold for the session, which keeps the inode alive after unlink. Idempotent. */
 export function holdInode(context: Context, inode: InodeId): void {
   const key = retainedKey(context.session, inode);
   if (context.state.get(key) !== undefined) return;
@@ -164,17 +166,17 @@ function putGarbage(context: Context, inode: InodeId, writeId: WriteId): void {
   if (events[events.length - 1]?.kind !== "garbageAdded") events.push({ kind: "garbageAdded" });
 }
 
-/** Takes the record away if the block file is unused; while somebody reads a version that names it, it is garbage anew. */
+/** Deletes an unused block file, or requeues it while a reader's version still references it. */
 export function reapBlockFile(context: Context, inode: InodeId, writeId: WriteId): void {
-  const usage = blockFileOf(context.state, inode, writeId);
+  const record = blockFileOf(context.state, inode, writeId);
   const owner = inodeOf(context.state, inode);
-  if (usage === undefined || !isUnused(owner, writeId, usage)) return;
-  if (owner !== undefined && isRead(context.state, owner, usage))
+  if (record === undefined || !isUnused(owner, writeId, record)) return;
+  if (owner !== undefined && isRead(context.state, owner, record))
     putGarbage(context, inode, writeId);
   else dropBlockFile(context, inode, writeId);
 }
 
-/** Whether a session reads one of the versions that name the block file. */
+/** Returns whether a session is reading a version that references the block file. */
 export function isRead(
   reader: PointReader,
   owner: Inode,
@@ -185,11 +187,13 @@ export function isRead(
   return readingsOf(reader, owner.id).some(({ version }) => version >= since && version < end);
 }
 
-/** Takes the record away, and with it the duty of the holders: their copies are mere caches, or nothing. */
+/**
+ * Deletes the block file's record and releases its holders, which may then evict their replicas.
+ */
 export function dropBlockFile(context: Context, inode: InodeId, writeId: WriteId): void {
-  const usage = blockFileOf(context.state, inode, writeId);
-  if (usage === undefined) return;
-  endDuties(context, { inode, writeId }, usage);
-  context.notes.events.push({ kind: "dutiesEnded", inode, writeId, holders: usage.holders });
+  const record = blockFileOf(context.state, inode, writeId);
+  if (record === undefined) return;
+  deleteIndexRows(context, { inode, writeId }, record);
+  context.notes.events.push({ kind: "dutiesEnded", inode, writeId, holders: record.holders });
   context.state.delete(blockFileKey(inode, writeId));
 }

@@ -1,4 +1,4 @@
-/** Commands of content: leases, commits, sizes, and what holds content beyond its name. */
+/** Commands on file content: leases, commits, truncation, holds and persistence. */
 import type { SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
@@ -38,55 +38,60 @@ import {
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** Result: the status, and in `writeId` the write that the session may commit now. */
+/** Grants the write lease. Returns the status and the `writeId` that the session may commit. */
 export function lease(context: Context, command: Of<"lease">): CommandResult {
   const inode = needInode(context, command.inode);
   needWriteOrOwn(context, inode);
   return shown(context, inode.id, grantLease(context, inode.id));
 }
 
-/** The file whose lease the session has under this write id, or `LeaseLost`. */
-function needLease(context: Context, command: Of<"commit"> | Of<"releaseLease">): Inode {
+/** Returns the file if the session holds its lease under this write id. Otherwise `LeaseLost`. */
+function requireLease(context: Context, command: Of<"commit"> | Of<"releaseLease">): Inode {
   const inode = needInode(context, command.inode);
   const { session, writeId } = inode.lease ?? {};
   if (session !== context.session || writeId !== command.writeId) {
-    refuse("LeaseLost", `write ${command.writeId} is over`);
+    refuse("LeaseLost", `the lease for write ${command.writeId} has ended`);
   }
   return inode;
 }
 
 /**
- * Result: the status with the new version. Without extents and at the old size the content stays as it is. One that
- * replaces more extents than go at once does the first part of it and answers `Busy`: sent again it goes on.
+ * Commits extents and returns the new status. With no extents and the same size, the content is
+ * unchanged. A commit that replaces too many extents is partly applied and returns `Busy`;
+ * resending it continues the work.
  */
 export function commit(context: Context, command: Of<"commit">): CommandResult {
-  const inode = needLease(context, command);
+  const inode = requireLease(context, command);
   needWritableMount(context, inode);
   const { writeId, size, extents } = command;
   const holders = [...new Set(command.holders)];
   const part = inode.lease?.part;
-  const isRest = part?.of === command.baseVersion && part.is === inode.version;
-  if (command.baseVersion !== inode.version && !isRest) {
-    refuse("VersionConflict", `it has version ${inode.version}, wanted ${command.baseVersion}`);
+  const isContinuation = part?.of === command.baseVersion && part.is === inode.version;
+  if (command.baseVersion !== inode.version && !isContinuation) {
+    refuse("VersionConflict", `it has version ${inode.version}, expected ${command.baseVersion}`);
   }
   const { blockSizeBytes } = context;
   const validationError = validationErrorOf(extents, { writeId, size, blockSizeBytes });
   if (validationError !== undefined) refuse("InvalidArgument", validationError);
   needTime(command.mtime);
-  let unnamedBytes = 0;
+  let unreferencedBytes = 0;
   if (extents.length > 0) {
     needHolders(context, holders);
-    if (!isRest) needStaying(context, holders);
+    if (!isContinuation) needStaying(context, holders);
     const length = reachOf(extents, blockSizeBytes);
-    const keeping = { holders, size: length, wanted: command.wanted };
-    const grown = setHolders(context, { inode: inode.id, writeId }, keeping);
-    unnamedBytes = Math.max(0, grown - bytesOf(extents));
+    const update = { holders, size: length, wanted: command.wanted };
+    const grown = setHolders(context, { inode: inode.id, writeId }, update);
+    unreferencedBytes = Math.max(0, grown - bytesOf(extents));
   }
   if (extents.length > 0 || size !== inode.size) {
-    const { isWhole } = changeContent(context, inode, { added: extents, size, unnamedBytes });
+    const { isWhole } = changeContent(context, inode, {
+      added: extents,
+      size,
+      unnamedBytes: unreferencedBytes,
+    });
     dropSetId(context, inode);
-    if (!isWhole) return partDone(context, inode.id, command.baseVersion);
-    keepSeen(context, inode, command.seenAt);
+    if (!isWhole) return recordPartialCommit(context, inode.id, command.baseVersion);
+    preserveReportedTime(context, inode, command.seenAt);
   }
   if (command.mtime !== undefined) patchInode(context, inode.id, { mtime: command.mtime });
   noteCommit(context, inode.id, command.release);
@@ -94,23 +99,31 @@ export function commit(context: Context, command: Of<"commit">): CommandResult {
   return shown(context, inode.id);
 }
 
-/** Gives a file that was written to the times that somebody was shown before: not long ago, nor to come. */
-function keepSeen(context: Context, { id, ctime }: Inode, time: Timestamp | undefined): void {
+/** Preserves the modification time that a client already reported, if it is in the recent past. */
+function preserveReportedTime(
+  context: Context,
+  { id, ctime }: Inode,
+  time: Timestamp | undefined,
+): void {
   const seenAt = needTime(time);
   if (seenAt === undefined || isLater(seenAt, context.wallTime)) return;
   if (!isLater(seenAt, earliestSeen(context.wallTime))) return;
   patchInode(context, id, { mtime: seenAt, ctime: laterOf(ctime, seenAt) });
 }
 
-/** Notes for the rest of a commit, which comes with the same base, that the version moved on by its first part. */
-function partDone(context: Context, id: Inode["id"], baseVersion: number): CommandResult {
+/** Records a partial commit, so that its retry is accepted with the same base version. */
+function recordPartialCommit(
+  context: Context,
+  id: Inode["id"],
+  baseVersion: number,
+): CommandResult {
   const { lease: held, version } = inodeOf(context.state, id)!;
   patchUnseen(context, id, { lease: { ...held!, part: { of: baseVersion, is: version } } });
-  const detail = `it replaces more than ${replaceLimit} extents, the first part is done`;
+  const detail = `it replaces more than ${replaceLimit} extents and was partly applied; retry to continue`;
   return { ok: false, code: "Busy", detail };
 }
 
-/** Nobody is to run with the owner's rights what somebody else has written. */
+/** Clears setuid and setgid, so that modified content cannot run with the owner's privileges. */
 function dropSetId(context: Context, inode: Inode): void {
   const mode = modeAfterWrite(context, inode);
   if (mode === inode.mode) return;
@@ -123,7 +136,7 @@ function dropSetId(context: Context, inode: Inode): void {
   });
 }
 
-/** Result: the status with the new version. A session that holds the lease itself keeps it, and has shown its right. */
+/** Sets the size and returns the status. The lease holder skips the permission check. */
 export function truncate(context: Context, command: Of<"truncate">): CommandResult {
   const inode = needInode(context, command.inode);
   needFile(inode);
@@ -131,7 +144,7 @@ export function truncate(context: Context, command: Of<"truncate">): CommandResu
   if (inode.lease?.session !== context.session) needWrite(context, inode);
   needNoOtherLease(context, inode);
   const { size } = command;
-  // Who empties what a job has yet to make wants none of that.
+  // Truncating to 0 also discards content that a job or a restore has yet to supply.
   const isReplaced =
     size === 0 && (isUnmade(context.state, inode) || inode.pendingRestore !== undefined);
   const isDraft = command.draft === true && size === 0;
@@ -152,7 +165,7 @@ export function truncate(context: Context, command: Of<"truncate">): CommandResu
   return shown(context, inode.id);
 }
 
-/** Result: the status, with a new version where anything was there. */
+/** Punches a hole and returns the status. The version changes only if the range held data. */
 export function punch(context: Context, command: Of<"punch">): CommandResult {
   const inode = needInode(context, command.inode);
   needFile(inode);
@@ -166,26 +179,26 @@ export function punch(context: Context, command: Of<"punch">): CommandResult {
   const isChanged = inodeOf(context.state, inode.id)!.version !== inode.version;
   if (isChanged) dropSetId(context, inode);
   if (!isWhole) {
-    const detail = `it takes more than ${replaceLimit} extents away, the first part is done`;
+    const detail = `it removes more than ${replaceLimit} extents and was partly applied; retry to continue`;
     return { ok: false, code: "Busy", detail };
   }
   if (isChanged && inode.lease === undefined) persistByWriteType(context, inode.id);
   return shown(context, inode.id);
 }
 
-/** Result: the status. */
+/** Ends the session's write lease and returns the status. */
 export function releaseLease(context: Context, command: Of<"releaseLease">): CommandResult {
-  needLease(context, command);
+  requireLease(context, command);
   endLease(context, command.inode, command);
   return shown(context, command.inode);
 }
 
-/** Most versions of one file that are held, all sessions together. */
+/** Maximum number of version holds on one file, across all sessions. */
 export const maxReadings = 1000;
 
 /**
- * Holds a version of a file for its readers, and with it the inode, until `release` or the end of the session. Where what
- * it is made of is gone already, beyond the grace, that shows when it is read. Result: the status.
+ * Holds a file version and its inode until `release` or the end of the session, and returns the
+ * status. If the version's data was already reclaimed, the error appears on read.
  */
 export function retain(context: Context, command: Of<"retain">): CommandResult {
   const { session } = context;
@@ -194,7 +207,10 @@ export function retain(context: Context, command: Of<"retain">): CommandResult {
   if (session === 0) refuse("InvalidArgument", "a hold needs a session");
   const { version } = command;
   if (version === 0 || version > inode.version) {
-    refuse("InvalidArgument", `it has version ${inode.version}, wanted no later one than that`);
+    refuse(
+      "InvalidArgument",
+      `version ${version} is invalid: the current version is ${inode.version}`,
+    );
   }
   const known = readingsOf(context.state, inode.id);
   const isKnown = known.some((each) => each.session === session && each.version === version);
@@ -206,7 +222,7 @@ export function retain(context: Context, command: Of<"retain">): CommandResult {
   return shown(context, inode.id);
 }
 
-/** A hold that is not there is released already. With a version that alone; the inode stays held. */
+/** Releases the session's hold on an inode, or only on one version if given. Idempotent. */
 export function release(context: Context, command: Of<"release">): CommandResult {
   const { inode, version } = command;
   if (version === undefined) releaseHold(context, context.session, inode);
@@ -214,7 +230,7 @@ export function release(context: Context, command: Of<"release">): CommandResult
   return { ok: true };
 }
 
-/** Ends readings of the session. */
+/** Removes the session's matching version holds. */
 function dropReadings(
   context: Context,
   inode: Inode["id"],
@@ -228,7 +244,7 @@ function dropReadings(
   else context.state.write(readings, readingKey(inode), left);
 }
 
-/** Ends the session's hold of an inode beyond its last name. */
+/** Releases the session's hold on an inode and on all its versions. */
 export function releaseHold(context: Context, session: SessionId, inode: Inode["id"]): void {
   const key = retainedKey(session, inode);
   if (context.state.get(key) === undefined) return;
@@ -238,13 +254,13 @@ export function releaseHold(context: Context, session: SessionId, inode: Inode["
   retireInode(context, inode);
 }
 
-/** Result: the status; `persistence` is `pending` unless the store has the present version. */
+/** Requests write-back. The returned status is `pending` unless the UFS has the current version. */
 export function persist(context: Context, command: Of<"persist">): CommandResult {
   const inode = needInode(context, command.inode);
   needWritableMount(context, inode);
   // fsync may send this for a file that was created read-only.
   needWriteOrOwn(context, inode);
-  if (ufsPathOf(context.state, inode) === undefined) refuse("NotFound", "no name leads to it");
+  if (ufsPathOf(context.state, inode) === undefined) refuse("NotFound", "it has been unlinked");
   if (inode.draft?.kind === "overwrite") {
     refuse("Busy", "it is being overwritten; close or fsync it first");
   }
@@ -252,12 +268,12 @@ export function persist(context: Context, command: Of<"persist">): CommandResult
     persistFile(context, inode);
     context.notes.events.push({ kind: "persistRequested", inode: inode.id });
   } else if (inode.kind !== "directory" && inode.kind !== "symlink") {
-    refuse("NotSupported", `stores have no ${inode.kind}`);
+    refuse("NotSupported", `a UFS cannot store a ${inode.kind}`);
   } else if (!inode.mountPoint && !ufsMayHold(inode)) queueMake(context, inode);
   return shown(context, inode.id);
 }
 
-/** Returns a file's names to the version in the UFS. Weir's version becomes `NAME.partial-N`. */
+/** Reverts a file to the version in the UFS. Weir's version becomes `NAME.partial-N`. */
 export function revert(context: Context, command: Of<"revert">): CommandResult {
   if (context.caller !== undefined) refuse("NotPermitted", "only the superuser reverts files");
   const inode = needInode(context, command.inode);
@@ -270,7 +286,7 @@ export function revert(context: Context, command: Of<"revert">): CommandResult {
   if (objectToRestore(context, inode) === undefined) {
     refuse("InvalidArgument", "Weir knows of no earlier version in the UFS");
   }
-  // A new version makes the queued uploads superseded, those of hard links too.
+  // A new version supersedes the queued uploads, including those of hard links.
   changeContent(context, inode, { added: [], size: inode.size });
   restoreFromUfs(context, inode.id, { keepsBytes: true });
   persistByWriteType(context, inode.id);

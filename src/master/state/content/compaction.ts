@@ -1,12 +1,13 @@
 /**
- * Very many small extents become few large ones, without another version: a worker puts the bytes of a range together in
- * one block file, and that takes the place of what was there.
+ * Compaction merges many small extents into a few large ones without changing the file version. A
+ * worker copies a byte range into one block file, which then replaces the range's extents.
  *
  * Invariants
- * 1. `compact/<inode>` exists exactly if the inode says that compaction is wanted: so any leader finds the file.
- * 2. As long as `running` is there, the bytes of its range are those that the file had when it began: whatever changes a
- *    byte of it ends it, and then its block file is nobody's. So bytes that were read since are the ones to put there.
- * 3. A compaction makes extents fewer, and `done` another: in one version, equal `done` means the same extents.
+ * 1. `compact/<inode>` exists if and only if the inode is flagged, so any leader finds the file.
+ * 2. While `running` is set, its range is unchanged. A write to the range cancels the compaction
+ *    and orphans its block file, so stale data is never installed.
+ * 3. A compaction reduces the extent count and changes `done`. Within one version, equal `done`
+ *    values imply the same extents.
  */
 import type { WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -24,10 +25,10 @@ type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 type Compaction = Inode["compaction"];
 type Running = NonNullable<NonNullable<Compaction>["running"]>;
 
-/** Files with fewer extents are left as they are. */
+/** Files with at most this many extents are not compacted. */
 export const fewExtents = 1000;
 
-/** The extents of a block file that holds the bytes of a range and nothing else. */
+/** Returns the extents that map the compacted range to its new block file. */
 export function placesOf(running: Running, blockSizeBytes: number): Extent[] {
   const { writeId, from, to } = running;
   const extents: Extent[] = [];
@@ -39,7 +40,7 @@ export function placesOf(running: Running, blockSizeBytes: number): Extent[] {
   return extents;
 }
 
-/** What of the stored extents the end of a compaction looks at. */
+/** Returns the key ranges of the extents that `compactContent` reads. */
 export function rangesOfCompaction(inode: Inode, writeId: WriteId, blockSizeBytes: number) {
   const running = inode.compaction?.running;
   if (running?.writeId !== writeId) return [];
@@ -47,14 +48,14 @@ export function rangesOfCompaction(inode: Inode, writeId: WriteId, blockSizeByte
   return replacedRanges(inode, { added, size: inode.size }, blockSizeBytes);
 }
 
-/** Of a file whose content is replaced as a whole: what was put together is of no use. */
-export function withoutRunning(of: Compaction): Compaction {
-  return of?.running === undefined ? of : { ...of, running: undefined };
+/** Cancels the running compaction, for a file whose whole content is replaced. */
+export function withoutRunning(compaction: Compaction): Compaction {
+  return compaction?.running === undefined ? compaction : { ...compaction, running: undefined };
 }
 
 /**
- * What a change of the ranges `removed` comes to: it ends a compaction of what it changes, and asks for one when the file
- * has become one of very many small extents. The result is to be put into the inode.
+ * Returns the inode's compaction state after a change to the ranges `removed`. Cancels an
+ * overlapping compaction, and requests one if the file has become fragmented.
  */
 export function compactionAfter(
   context: Context,
@@ -73,38 +74,41 @@ export function compactionAfter(
   const after = isHit ? withoutRunning(known) : known;
   const { above = fewExtents, isWanted = false } = known ?? {};
   if (isWanted || now.extentCount <= above) return after;
-  // Extents of a quarter of a block in the mean are large ones.
+  // Extents that average a quarter of a block are large enough.
   if (now.size >= (now.extentCount * context.blockSizeBytes) / 4) return after;
   context.state.put(compactKey(inode.id), presence);
   return { above, isWanted: true, running: after?.running, done: after?.done };
 }
 
-/** Result: `writeId` names the block file. `Busy` while another range is being put together. */
+/** Returns the `writeId` for the new block file. Fails with `Busy` if a compaction is running. */
 export function startCompaction(context: Context, command: Of<"startCompaction">): CommandResult {
   const inode = needInode(context, command.inode);
   const { compaction } = inode;
-  if (compaction?.isWanted !== true) refuse("InvalidArgument", "its extents are few, or large");
+  if (compaction?.isWanted !== true) refuse("InvalidArgument", "the file does not need compaction");
   if (compaction.running !== undefined) {
     refuse("Busy", `compaction ${compaction.running.writeId} is in flight`);
   }
   const { from, to } = command;
   const end = Math.min(inode.size, inode.cleared?.tailFrom ?? inode.size);
   if (inode.form !== "extents" || from >= to || to > end) {
-    refuse("InvalidArgument", `bytes ${from} to ${to} are no range of extents up to ${end}`);
+    refuse(
+      "InvalidArgument",
+      `bytes ${from} to ${to} are not a valid range of the extents, which end at ${end}`,
+    );
   }
   const writeId = context.position as number as WriteId;
   patchUnseen(context, inode.id, { compaction: { ...compaction, running: { writeId, from, to } } });
   return { ok: true, writeId };
 }
 
-/** Puts the block file in the place of the range. The bytes are the same: the version stays. */
+/** Replaces the range's extents with the compacted block file. The version does not change. */
 export function compactContent(context: Context, command: Of<"compactContent">): CommandResult {
   const inode = needInode(context, command.inode);
   const { writeId } = command;
   const { compaction } = inode;
   const running = compaction?.running;
   if (compaction === undefined || running?.writeId !== writeId) {
-    refuse("Stale", `compaction ${writeId} is over`);
+    refuse("Stale", `compaction ${writeId} is no longer running`);
   }
   const holders = [...new Set(command.holders)];
   needHolders(context, holders);
@@ -125,12 +129,13 @@ export function compactContent(context: Context, command: Of<"compactContent">):
     rows.delete(extent);
     for (const piece of pieces) rows.put(piece);
   }
-  const keeping = { holders, size: running.to - running.from, wanted };
-  setHolders(context, { inode: inode.id, writeId }, keeping);
+  const update = { holders, size: running.to - running.from, wanted };
+  setHolders(context, { inode: inode.id, writeId }, update);
   for (const extent of added) rows.put(extent);
-  if (rows.count >= inode.extentCount) refuse("InvalidArgument", "the extents would not be fewer");
+  if (rows.count >= inode.extentCount)
+    refuse("InvalidArgument", "compaction would not reduce the number of extents");
   rows.settle();
-  // Small holes between them are written now.
+  // Compaction filled the small holes between the extents.
   const filled = running.to - running.from - dataIn([running], found, shownSource(inode)?.end ?? 0);
   const holes = Math.max(0, (inode.holes ?? 0) - filled);
   patchUnseen(context, inode.id, {
@@ -142,7 +147,7 @@ export function compactContent(context: Context, command: Of<"compactContent">):
   return { ok: true };
 }
 
-/** One that is over already is fine. */
+/** Cancels the run with `writeId`, or without one clears the compaction flag. Idempotent. */
 export function endCompaction(context: Context, command: Of<"endCompaction">): CommandResult {
   const { compaction, id, extentCount, version } = needInode(context, command.inode);
   if (compaction === undefined) return { ok: true };
@@ -157,10 +162,10 @@ export function endCompaction(context: Context, command: Of<"endCompaction">): C
     refuse("Busy", `compaction ${compaction.running.writeId} is in flight`);
   }
   if (command.version !== undefined && command.version !== version) {
-    refuse("Stale", `it has version ${version}, looked at was ${command.version}`);
+    refuse("Stale", `it has version ${version}, expected ${command.version}`);
   }
   context.state.delete(compactKey(id));
-  // What could not be put together is not looked at again before there is much more of it.
+  // Do not try again until the number of extents has doubled.
   const above = Math.max(fewExtents, 2 * extentCount);
   patchUnseen(context, id, { compaction: { ...compaction, isWanted: false, above } });
   return { ok: true };

@@ -1,15 +1,16 @@
 /**
- * A file's content as it changes: extents in the state, their block files' counts, and the two forms. Overwriting a part
- * of a store's object lets the rest of the object show between the extents; a persist turns extents into the source form
- * again.
+ * Applies changes to file content. A file is in source form (identical to its UFS object, the
+ * "source") or extent form. After a partial overwrite, the source remains visible between the
+ * extents. Persisting returns the file to source form.
  *
  * Invariants
- * 1. `extentCount` is the number of rows of its extents; in the source form it is 0.
- * 2. Bytes of `source` are in the file where they are in the object, those that show between extents and those of an extent
- *    that names the source (`namedSource`). So a later object of the same file has the same bytes there, as long as they show.
- * 3. A file whose source shows between extents has no extents that name the source.
- * 4. One command touches as many rows as it adds, and a bounded number besides: what it would take away beyond that goes in
- *    steps (truncation.ts), and what it would replace beyond that is replaced by the same command, sent again.
+ * 1. `extentCount` is the number of extent rows. It is 0 in source form.
+ * 2. Source bytes have the same offset in the file and in the object, whether they are visible
+ *    between extents or referenced by one (`namedSource`). A later upload of the file therefore has
+ *    the same bytes at those offsets.
+ * 3. If the source is visible between extents, no extent references it.
+ * 4. A command touches the rows it adds plus a bounded number of others. Larger deletions run
+ *    incrementally (truncation.ts). Larger overwrites continue when the command is resent.
  */
 import type { WriteId } from "../../../lib/ids.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
@@ -46,7 +47,7 @@ import { blockFileOf, holesOf, namedSource, shownSource } from "../core/queries.
 import { needStorableSize } from "../writeback/ufs-limits.ts";
 import { withoutLineage } from "../without-lineage.ts";
 
-/** Stored extents that each range of a change may overlap or touch and that do not count: a commit has few ranges. */
+/** Extents per changed range that do not count towards `replaceLimit`. Commits have few ranges. */
 const rowsPerRange = 3;
 
 /** All stored extents of a file. */
@@ -55,16 +56,16 @@ function storedExtents(context: Context, inode: Inode): Extent[] {
   return context.state.scan(extentRange(inode)).map(decodeExtent);
 }
 
-interface Met {
+interface Affected {
   readonly extents: readonly Extent[];
-  /** The change cuts off more than goes at once. */
+  /** The change truncates more extents than one command can delete. */
   readonly isTailLong: boolean;
-  /** From here on the change replaces more than goes at once. */
+  /** File offset at which the change exceeds `replaceLimit`. */
   readonly until?: number | undefined;
 }
 
-/** The stored extents that a change overlaps, and those that end where it begins. */
-function met(context: Context, inode: Inode, change: ContentChange): Met {
+/** Returns the stored extents that a change overlaps or directly follows. */
+function affectedExtents(context: Context, inode: Inode, change: ContentChange): Affected {
   const { state, blockSizeBytes } = context;
   if (inode.extentCount === 0) return { extents: [], isTailLong: false };
   const byOffset = new Map<number, Extent>();
@@ -90,9 +91,10 @@ function met(context: Context, inode: Inode, change: ContentChange): Met {
 }
 
 /**
- * The next version of a file: `added` (in order) replaces what it overlaps, all beyond `size` is cut. The link to a lineage
- * is broken, the store has an older version. Of a change that replaces too many extents only the first part is done:
- * `isWhole` false, and the file keeps its size. `unnamedBytes` came to the block file with it, and were overwritten before it.
+ * Creates the next version of a file: the sorted `added` extents replace the data they overlap, and
+ * the file is cut to `size`. This detaches the file from its lineage and makes it dirty. If too
+ * many extents are replaced, only a prefix is applied, the size stays and `isWhole` is false.
+ * `unnamedBytes` counts bytes written to the block file but overwritten before the commit.
  */
 export function changeContent(
   context: Context,
@@ -100,8 +102,8 @@ export function changeContent(
   change: ContentChange & { readonly unnamedBytes?: number },
 ): { readonly isWhole: boolean } {
   needStorableSize(context.state, inode, change.size);
-  needOutsideTail(inode, change.added);
-  const { extents, isTailLong, until } = met(context, inode, change);
+  requireOutsideTail(inode, change.added);
+  const { extents, isTailLong, until } = affectedExtents(context, inode, change);
   const isWhole = until === undefined;
   const added = isWhole ? change.added : partBefore(change.added, until);
   const size = isWhole ? change.size : inode.size;
@@ -126,7 +128,7 @@ export function changeContent(
   rows.settle();
   const cleared = isTailLong ? startClearing(context, inode, size) : inode.cleared;
   const extentCount = isTailLong && size === 0 ? 0 : rows.count;
-  const taken = dataIn(removed, counting(inode, extents), shownSource(inode)?.end ?? 0);
+  const taken = dataIn(removed, liveExtents(inode, extents), shownSource(inode)?.end ?? 0);
   const data = inode.size - (inode.holes ?? 0) - taken + bytesOf(added);
   const compaction = compactionAfter(context, inode, { removed, extentCount, size });
   const lost = inode.extentCount === 0 ? 0 : taken + (isTailLong ? inode.size - size : 0);
@@ -134,7 +136,7 @@ export function changeContent(
   const deadBytes = lost + (change.unnamedBytes ?? 0);
   patchInode(context, inode.id, {
     form: "extents",
-    // Not first: V8 would make a new hidden class each time.
+    // A spread in first position would make V8 create a new hidden class each time.
     ...keepForJobs(context, inode),
     extentCount,
     size,
@@ -143,7 +145,7 @@ export function changeContent(
     cleared,
     compaction,
     blockFileGc: blockFileGcAfter(context, inode, { deadBytes, extentCount }),
-    holes: isTailLong ? undefined : holesBeside(data, size),
+    holes: isTailLong ? undefined : holeBytes(data, size),
     version: inode.version + 1,
     persistence: inode.persistOp === undefined ? "none" : "pending",
     ...withoutLineage(inode),
@@ -155,16 +157,16 @@ export function changeContent(
   return { isWhole };
 }
 
-/** Tells of a file that is being changed if recorded jobs read it; answers the fields by which they still find what they read. */
+/** Reports a change to a job input. Returns inode fields that let jobs find the old version. */
 export function keepForJobs(context: Context, inode: Inode): Pick<Inode, "former" | "madeVersion"> {
   if (inode.readers !== undefined)
     context.notes.events.push({ kind: "inputChanged", inode: inode.id });
   const former = formerObject(inode);
-  const isOfJob = former !== undefined && inode.lineageId !== undefined;
-  return { former, madeVersion: isOfJob ? inode.version : inode.madeVersion };
+  const isJobOutput = former !== undefined && inode.lineageId !== undefined;
+  return { former, madeVersion: isJobOutput ? inode.version : inode.madeVersion };
 }
 
-/** What recorded jobs read in the store when the file is changed. With that, no job makes it again that did. */
+/** Returns the UFS object that recorded jobs can still read after the file changes. */
 function formerObject(inode: Inode): Inode["former"] {
   if (inode.readers === undefined) return undefined;
   if (inode.form !== "source" || inode.source === undefined) return inode.former;
@@ -172,23 +174,23 @@ function formerObject(inode: Inode): Inode["former"] {
   return inode.persistedVersion === inode.version ? { writeId, fingerprint, size } : undefined;
 }
 
-/** Without those of a tail that is being taken away. */
-function counting(inode: Inode, extents: readonly Extent[]): readonly Extent[] {
+/** Excludes the extents of a truncated tail that awaits deletion. */
+function liveExtents(inode: Inode, extents: readonly Extent[]): readonly Extent[] {
   const end = inode.cleared?.tailFrom;
   return end === undefined ? extents : partBefore(extents, end);
 }
 
-/** What of a file's size is no data, as its inode has it. */
-function holesBeside(data: number, size: number): number | undefined {
+/** Returns the inode's `holes` value: the size minus the data bytes, or undefined for none. */
+function holeBytes(data: number, size: number): number | undefined {
   return data >= size ? undefined : size - Math.max(0, data);
 }
 
-/** Refuses to add extents where others wait to be taken away. */
-function needOutsideTail(inode: Inode, added: readonly Extent[]): void {
+/** Fails with `Busy` if new extents overlap a truncated tail that awaits deletion. */
+function requireOutsideTail(inode: Inode, added: readonly Extent[]): void {
   const from = inode.cleared?.tailFrom;
   const last = added[added.length - 1];
   if (from === undefined || last === undefined || endOf(last) <= from) return;
-  refuse("Busy", `what was cut off at ${from} is still being taken away`);
+  refuse("Busy", `the truncation at offset ${from} is still in progress`);
 }
 
 /**
@@ -200,7 +202,7 @@ export function withFewerHoles(source: Inode["source"], bytes: number): Inode["s
   return { ...source, holes: source.holes > bytes ? source.holes - bytes : undefined };
 }
 
-/** What is left of the source when the file has changed. */
+/** Returns the part of the source that is still in use after a change. */
 function sourceAfter(
   { form, source }: Inode,
   now: { readonly size: number; readonly extentCount: number },
@@ -214,8 +216,8 @@ function sourceAfter(
 }
 
 /**
- * Replaces the whole content by that of one attempt of its lineage. `version` is said by the caller, who knows whether
- * the bytes are the same.
+ * Replaces the whole content with the output of a job attempt. The caller supplies `version`,
+ * because it knows whether the bytes are unchanged.
  */
 export function setContent(
   context: Context,
@@ -235,7 +237,7 @@ export function setContent(
     form: "extents",
     extentCount: rows.count,
     size: content.size,
-    holes: holesBeside(bytesOf(content.extents), content.size),
+    holes: holeBytes(bytesOf(content.extents), content.size),
     version: content.version,
     source: undefined,
     cleared,
@@ -248,12 +250,12 @@ export function setContent(
 }
 
 /**
- * The store's object has the bytes of `persisted.version` now. While the file is still at that version, it takes the
- * source form: cached copies of a content that came from one write stay valid under its id. If it moved on, the parts of
- * the old object that it still names are found in the new one (invariant 2), under a new write id, since the blocks as a
- * whole differ.
+ * Records that the UFS object now holds `persisted.version`. If that version is current, the file
+ * takes source form, and content from a single write keeps its id so that cached blocks stay valid.
+ * Otherwise references to the old object move to the new one (invariant 2), under a new write id
+ * because whole blocks differ.
  *
- * The object is replaced by an atomic write of the whole, after its source was read: nobody ever reads a half of each.
+ * The upload replaces the object atomically after reading it, so readers never see a mixture.
  */
 export function markPersisted(
   context: Context,
@@ -283,7 +285,7 @@ export function markPersisted(
   patchInode(context, inode.id, { persistedVersion: persisted.version, former: undefined });
 }
 
-/** The store's object is another one: what the file still names of the old one is found in it. */
+/** Redirects the file's references from its old UFS object to the new one. */
 export function moveSource(
   context: Context,
   inode: Inode,
@@ -296,12 +298,12 @@ export function moveSource(
 }
 
 /**
- * The write under whose id the present content may be read from the store: its block file must be exactly the file, and
- * nobody may go on writing it.
+ * Returns a write id that the UFS object can reuse, if any. The write must be finished and its
+ * block file identical to the file.
  */
 function adoptableWrite(context: Context, inode: Inode): WriteId | undefined {
   if (inode.form === "source") return inode.source!.writeId;
-  // A file of so many extents gets another id: cached copies are loaded anew.
+  // Too many extents to examine. The file gets a new id, so cached blocks are reloaded.
   if (!isClearedAtOnce(inode)) return undefined;
   const { blockSizeBytes } = context;
   const writeId = singleWriteOf(storedExtents(context, inode), {
@@ -325,6 +327,6 @@ function moveToNewObject(
   const writeId = context.position as number as WriteId;
   const { shown, holes } = inode.source;
   if (shown !== undefined) return { writeId, fingerprint, size, shown, holes };
-  // However many extents name it, none is written for that.
+  // `named` aliases the old write id, so no extent has to be rewritten.
   return { writeId, fingerprint, size, named: namedSource(inode), holes };
 }

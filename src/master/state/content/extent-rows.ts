@@ -1,10 +1,10 @@
 /**
- * Extents as rows of the state: their encoding, which of them a change has to look at, and the account of what a change
- * adds and takes.
+ * Extent rows: their encoding, the key ranges that a change reads, and reference counting.
  *
  * Invariants
- * 1. Extents do not overlap: of all that begin before an offset only the last one can reach beyond it.
- * 2. A range is scanned only of a file whose count is not 0 when its entry begins: `rangesOf` relies on it.
+ * 1. Extents do not overlap, so only the last one starting before an offset can extend past it.
+ * 2. A range is scanned only if the file had extents when the log entry began. `rangesOf` relies on
+ *    this.
  */
 import type { WriteId } from "../../../lib/ids.ts";
 import { decode } from "../../../lib/codec/schema.ts";
@@ -16,24 +16,23 @@ import { type ByteRange, coveredBy } from "./extents.ts";
 import { type ExtentOwner, extentKey, extentRange, offsetOfExtent } from "../core/keys.ts";
 import { type Inode, storedExtent } from "../core/model.ts";
 
-/** Most extents that one command takes away because the file ends before them. */
+/** Maximum number of extents that one command deletes by truncation. */
 export const clearStepLimit = 250;
 
-/** Most stored extents in whose place one command puts others. */
+/** Maximum number of stored extents that one command overwrites. */
 export const replaceLimit = 1000;
 
-/** A change of content, as far as it says which extents it meets: `added` are in order, the file gets `size`. */
+/** A change to file content: the new extents in offset order, and the new size. */
 export interface ContentChange {
   readonly added: readonly Extent[];
   readonly size: number;
 }
 
-/** An extent as it is stored. */
 export function decodeExtent([key, value]: KeyValue): Extent {
   return { fileOffset: offsetOfExtent(key), ...decode(storedExtent, value, "extent") };
 }
 
-/** The keys of all extents that can reach `fromOffset` or what follows it. */
+/** Returns the key range of all extents that can cover `fromOffset` or later bytes. */
 export function extentsFrom(
   owner: ExtentOwner,
   fromOffset: number,
@@ -42,13 +41,13 @@ export function extentsFrom(
   return extentRange(owner, Math.max(0, fromOffset - blockSizeBytes + 1));
 }
 
-/** The extents that overlap bytes [from, to) or end where they begin, and the one before at most. */
+/** Returns a scan of the extents that start in [from, to), plus at most one predecessor. */
 function reaching(owner: ExtentOwner, { from, to }: ByteRange, blockSizeBytes: number): ScanRange {
   const since = extentKey(owner, Math.max(0, from - blockSizeBytes));
   return { ...extentRange(owner, from, to), since };
 }
 
-/** What overlaps a range, and the one before at most: one more than are replaced at once. */
+/** Returns a scan of the extents that may overlap `range`. The extra row detects overflow. */
 export function overlapping(
   owner: ExtentOwner,
   range: ByteRange,
@@ -57,13 +56,13 @@ export function overlapping(
   return { ...reaching(owner, range, blockSizeBytes), limit: replaceLimit + 1 };
 }
 
-/** The extents behind the new end of a file, one more than are taken away at once. */
-function behind(inode: Inode, size: number): ScanRange {
+/** Returns a scan of the extents past the new size. The extra row detects overflow. */
+function pastEnd(inode: Inode, size: number): ScanRange {
   const end = inode.cleared?.tailFrom;
   return { ...extentRange(inode, size, end), limit: clearStepLimit + 1 };
 }
 
-/** What lies where a change adds something: of each range one row more than are replaced at once. */
+/** Returns scans of the extents that a change overwrites. */
 export function replacedRanges(
   inode: Inode,
   { added }: ContentChange,
@@ -72,7 +71,7 @@ export function replacedRanges(
   return coveredBy(added).map((range) => overlapping(inode, range, blockSizeBytes));
 }
 
-/** What a change cuts off, or shortens. */
+/** Returns scans of the extents that a change truncates. */
 export function cutRanges(
   inode: Inode,
   { size }: ContentChange,
@@ -80,11 +79,11 @@ export function cutRanges(
 ): readonly ScanRange[] {
   if (size >= inode.size) return [];
   const ranges = [reaching(inode, { from: size, to: size }, blockSizeBytes)];
-  if (size < (inode.cleared?.tailFrom ?? inode.size)) ranges.push(behind(inode, size));
+  if (size < (inode.cleared?.tailFrom ?? inode.size)) ranges.push(pastEnd(inode, size));
   return ranges;
 }
 
-/** What of a file's extents a change looks at. */
+/** Returns all extent scans that a change needs. */
 export function rangesOfChange(
   inode: Inode,
   change: ContentChange,
@@ -96,28 +95,28 @@ export function rangesOfChange(
   ];
 }
 
-/** Whether no step is needed to take all extents away: then a command may scan all. */
+/** Returns whether a single command may scan and delete all of the file's extents. */
 export function isClearedAtOnce(inode: Inode): boolean {
   return inode.extentCount <= clearStepLimit && inode.cleared?.tailFrom === undefined;
 }
 
-/** The rows of a file's extents while one command changes them. */
+/** Edits a file's extent rows during one command and tracks the reference count changes. */
 export class ExtentRows {
   readonly #context: Context;
-  readonly #of: Inode;
+  readonly #inode: Inode;
   readonly #deltas = new Map<WriteId, number>();
   count: number;
 
   constructor(context: Context, inode: Inode) {
     this.#context = context;
-    this.#of = inode;
+    this.#inode = inode;
     this.count = inode.extentCount;
   }
 
-  /** Adds a row, or puts another extent in the place of `before`, which begins at the same offset. */
+  /** Adds an extent, or replaces `before`, which must start at the same offset. */
   put(extent: Extent, before?: Extent): void {
     const { state } = this.#context;
-    state.write(storedExtent, extentKey(this.#of, extent.fileOffset), extent);
+    state.write(storedExtent, extentKey(this.#inode, extent.fileOffset), extent);
     if (before?.writeId === extent.writeId) return;
     if (before === undefined) this.count++;
     else this.#add(before.writeId, -1);
@@ -125,14 +124,14 @@ export class ExtentRows {
   }
 
   delete(extent: Extent): void {
-    this.#context.state.delete(extentKey(this.#of, extent.fileOffset));
+    this.#context.state.delete(extentKey(this.#inode, extent.fileOffset));
     this.#add(extent.writeId, -1);
     this.count--;
   }
 
-  /** Enters into the block files how often they are named now. */
+  /** Writes the accumulated reference count changes to the block file records. */
   settle(): void {
-    addReferences(this.#context, this.#of.id, this.#deltas);
+    addReferences(this.#context, this.#inode.id, this.#deltas);
   }
 
   #add(writeId: WriteId, delta: number): void {

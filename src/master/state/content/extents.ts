@@ -1,7 +1,4 @@
-/**
- * Arithmetic of extents: which parts stay when ranges of a file are replaced, how a store's object reads as extents, and
- * when extents are as good as one object. Lists are in the order of their file offsets and do not overlap.
- */
+/** Extent arithmetic. All extent lists are sorted by file offset and do not overlap. */
 import type { WriteId } from "../../../lib/ids.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
 
@@ -16,14 +13,14 @@ export function endOf(extent: Extent): number {
   return extent.fileOffset + extent.length;
 }
 
-/** Their lengths together. */
+/** Returns the total length of the extents. */
 export function bytesOf(extents: readonly Extent[]): number {
   let bytes = 0;
   for (const { length } of extents) bytes += length;
   return bytes;
 }
 
-/** Bytes [0, size) of the block file of `writeId`, at equal offsets, one extent per block. */
+/** Returns one extent per block, mapping bytes [0, size) to the same block file offsets. */
 export function wholeBlocks(options: {
   readonly writeId: WriteId;
   readonly size: number;
@@ -42,21 +39,21 @@ export function wholeBlocks(options: {
   return extents;
 }
 
-/** Extents of bytes [from, to) of a file with those of a store's object that show between them. */
+/** Fills the gaps between the extents in [from, to) with extents of the UFS object. */
 export function withSource(
   extents: readonly Extent[],
   source: { readonly writeId: WriteId; readonly end: number } | undefined,
-  of: ByteRange & { readonly blockSizeBytes: number },
+  range: ByteRange & { readonly blockSizeBytes: number },
 ): readonly Extent[] {
   if (source === undefined) return extents;
   const { writeId, end } = source;
   const all: Extent[] = [];
-  let at = of.from;
+  let at = range.from;
   const showUpTo = (to: number) => {
     while (at < to) {
-      const blockIndex = Math.floor(at / of.blockSizeBytes);
-      const offset = at - blockIndex * of.blockSizeBytes;
-      const length = Math.min(of.blockSizeBytes - offset, to - at);
+      const blockIndex = Math.floor(at / range.blockSizeBytes);
+      const offset = at - blockIndex * range.blockSizeBytes;
+      const length = Math.min(range.blockSizeBytes - offset, to - at);
       all.push({ fileOffset: at, length, writeId, blockIndex, offset });
       at += length;
     }
@@ -66,24 +63,24 @@ export function withSource(
     all.push(extent);
     at = endOf(extent);
   }
-  showUpTo(Math.min(of.to, end));
+  showUpTo(Math.min(range.to, end));
   return all;
 }
 
-/** The part [from, to) of an extent, which must lie in it. */
-function part(of: Extent, from: number, to: number): Extent {
-  const skipped = from - of.fileOffset;
-  return { ...of, fileOffset: from, length: to - from, offset: of.offset + skipped };
+/** Returns the slice [from, to) of an extent. The range must lie inside it. */
+function part(extent: Extent, from: number, to: number): Extent {
+  const skipped = from - extent.fileOffset;
+  return { ...extent, fileOffset: from, length: to - from, offset: extent.offset + skipped };
 }
 
-/** What of the extents lies before an offset of the file. */
+/** Returns the extents clipped to the file offset `end`. */
 export function partBefore(extents: readonly Extent[], end: number): Extent[] {
   return extents
     .filter(({ fileOffset }) => fileOffset < end)
     .map((extent) => part(extent, extent.fileOffset, Math.min(endOf(extent), end)));
 }
 
-/** The ranges that `extents` cover, joined where they touch. */
+/** Returns the ranges that `extents` cover, merging adjacent ones. */
 export function coveredBy(extents: readonly Extent[]): ByteRange[] {
   const ranges: { from: number; to: number }[] = [];
   for (const extent of extents) {
@@ -94,7 +91,7 @@ export function coveredBy(extents: readonly Extent[]): ByteRange[] {
   return ranges;
 }
 
-/** For each extent what stays of it when `removed` (in order, disjoint) is cut out: itself, pieces, or nothing. */
+/** Subtracts the sorted, disjoint ranges `removed` and returns each extent's remaining pieces. */
 export function cut(
   extents: readonly Extent[],
   removed: readonly ByteRange[],
@@ -116,7 +113,7 @@ export function cut(
   });
 }
 
-/** How many bytes of `ranges` (in order, disjoint) lie in extents, or where a store's object shows between them, up to `end`. */
+/** Counts the bytes of sorted, disjoint `ranges` covered by extents or by the source [0, end). */
 export function dataIn(
   ranges: readonly ByteRange[],
   extents: readonly Extent[],
@@ -138,7 +135,7 @@ export function dataIn(
   return bytes;
 }
 
-/** Whether `extent` goes on where `before` ends, in the file and in its block. */
+/** Returns whether `extent` directly follows `before`, both in the file and in its block. */
 export function follows(before: Extent, extent: Extent): boolean {
   return (
     endOf(before) === extent.fileOffset &&
@@ -148,7 +145,7 @@ export function follows(before: Extent, extent: Extent): boolean {
   );
 }
 
-/** The same bytes in as few extents as can be. */
+/** Merges contiguous extents. */
 export function joined(extents: readonly Extent[]): readonly Extent[] {
   const all: Extent[] = [];
   for (const extent of extents) {
@@ -159,33 +156,33 @@ export function joined(extents: readonly Extent[]): readonly Extent[] {
   return all;
 }
 
-/** What is wrong with the extents of a commit, or undefined if nothing is. */
+/** Validates the extents of a commit. Returns an error message, or undefined. */
 export function validationErrorOf(
   extents: readonly Extent[],
-  wanted: { readonly writeId: WriteId; readonly size: number; readonly blockSizeBytes: number },
+  expected: { readonly writeId: WriteId; readonly size: number; readonly blockSizeBytes: number },
 ): string | undefined {
   let end = 0;
   for (const extent of extents) {
     const at = `the extent at ${extent.fileOffset}`;
     if (extent.length === 0) return `${at} is empty`;
-    if (extent.writeId !== wanted.writeId) {
-      return `${at} names write ${extent.writeId}, wanted ${wanted.writeId}`;
+    if (extent.writeId !== expected.writeId) {
+      return `${at} belongs to write ${extent.writeId}, expected ${expected.writeId}`;
     }
     if (extent.fileOffset < end) return `${at} overlaps the one before or is out of order`;
-    if (extent.offset + extent.length > wanted.blockSizeBytes) {
+    if (extent.offset + extent.length > expected.blockSizeBytes) {
       return `${at} crosses the end of its block`;
     }
-    if (!Number.isSafeInteger(reachOf([extent], wanted.blockSizeBytes))) {
+    if (!Number.isSafeInteger(reachOf([extent], expected.blockSizeBytes))) {
       return `${at} lies in block ${extent.blockIndex}, beyond what a block file can hold`;
     }
     end = endOf(extent);
   }
-  return end > wanted.size
-    ? `the extents end at ${end}, beyond the size ${wanted.size}`
+  return end > expected.size
+    ? `the extents end at ${end}, beyond the size ${expected.size}`
     : undefined;
 }
 
-/** The bytes of the block file that the extents reach: the end of the last one in it. */
+/** Returns the minimum block file length that covers the extents. */
 export function reachOf(extents: readonly Extent[], blockSizeBytes: number): number {
   let reach = 0;
   for (const { blockIndex, offset, length } of extents) {
@@ -195,8 +192,8 @@ export function reachOf(extents: readonly Extent[], blockSizeBytes: number): num
 }
 
 /**
- * The one write whose block file has the bytes [0, size) at equal offsets, or undefined where the file is made of several,
- * has holes, or is empty.
+ * Returns the write whose block file holds bytes [0, size) at the same offsets. Returns undefined
+ * if the file is empty, has holes or combines several writes.
  */
 export function singleWriteOf(
   extents: readonly Extent[],

@@ -1,7 +1,7 @@
 /**
- * Holes in files: bytes that were there and read as zeros from now on. A hole is where no extent lies, so nothing is written for
- * one. Where a store's object shows between extents there is none: before the first one is made, extents name all that shows
- * of the object, as `source.shown` has it.
+ * Hole punching. A hole is a range without extents and reads as zeros. Where the UFS object is
+ * visible between extents (`source.shown`), a gap is not a hole, so the first punch converts the
+ * visible parts of the object into explicit extents.
  */
 import { compactionAfter } from "./compaction.ts";
 import { keepForJobs, withFewerHoles } from "./content.ts";
@@ -21,12 +21,12 @@ import type { Inode } from "../core/model.ts";
 import { shownSource } from "../core/queries.ts";
 import { withoutLineage } from "../without-lineage.ts";
 
-/** Most blocks of a store's object that become extents by one command. */
+/** Maximum number of UFS blocks that one command converts into extents. */
 const maxBlocks = 1000;
 
 /**
- * The next version of a file, without the bytes of `range`, which lies within its size; where these are a hole already it stays
- * as it is. `isWhole` false: there are too many extents, and the first part is done.
+ * Punches `range`, which must lie inside the file, and creates a new version unless it is already a
+ * hole. `isWhole` is false if there were too many extents and only a prefix was punched.
  */
 export function makeHole(
   context: Context,
@@ -71,7 +71,7 @@ export function makeHole(
   patchInode(context, inode.id, {
     ...keepForJobs(context, inode),
     ...{ form: "extents", extentCount, holes: (inode.holes ?? 0) + taken },
-    source: withFewerHoles(sourceBeside(inode, { isNamed: isShown, extentCount }), taken),
+    source: withFewerHoles(sourceAfterPunch(inode, { isNamed: isShown, extentCount }), taken),
     compaction: compactionAfter(context, inode, { removed: [hole], extentCount, size: inode.size }),
     blockFileGc: blockFileGcAfter(context, inode, { deadBytes: taken, extentCount }),
     version: inode.version + 1,
@@ -82,12 +82,12 @@ export function makeHole(
   return { isWhole };
 }
 
-/** The bytes that a command takes away: those that the file has, and none that are being taken away already. */
+/** Clips a range to the file size, excluding any tail that awaits deletion. */
 export function holeIn(inode: Inode, { from, to }: ByteRange): ByteRange {
   return { from, to: Math.min(to, inode.size, inode.cleared?.tailFrom ?? inode.size) };
 }
 
-/** What of the extents `makeHole` looks at. */
+/** Returns the extent scans that `makeHole` needs. */
 export function rangesOfHole(inode: Inode, range: ByteRange, blockSizeBytes: number): ScanRange[] {
   const source = shownSource(inode);
   if (source === undefined || range.from >= source.end) {
@@ -96,7 +96,7 @@ export function rangesOfHole(inode: Inode, range: ByteRange, blockSizeBytes: num
   return isClearedAtOnce(inode) ? [extentRange(inode)] : [];
 }
 
-/** Refuses where what shows of the store's object is too much to be named by extents at once. */
+/** Fails with `NotSupported` if one command cannot convert the UFS object into extents. */
 export function needNameable(context: Context, inode: Inode, { from }: ByteRange): void {
   const source = shownSource(inode);
   if (source === undefined || from >= source.end) return;
@@ -104,12 +104,12 @@ export function needNameable(context: Context, inode: Inode, { from }: ByteRange
   if (isClearedAtOnce(inode) && blocks <= maxBlocks) return;
   refuse(
     "NotSupported",
-    `the file has ${inode.extentCount} extents and ${blocks} blocks in the store`,
+    `the file has ${inode.extentCount} extents and ${blocks} blocks in the UFS`,
   );
 }
 
-/** The source when a hole was made: it stays as long as any of it shows, by itself or (`isNamed`: from now on) by extents. */
-function sourceBeside(
+/** Returns the source if still used after a punch. `isNamed`: it was converted into extents. */
+function sourceAfterPunch(
   { source }: Inode,
   { isNamed, extentCount }: { readonly isNamed: boolean; readonly extentCount: number },
 ): Inode["source"] {

@@ -1,9 +1,9 @@
 /**
- * Write leases: who may change a file's content, under which write id.
+ * Write leases. A lease gives one session the right to change a file under one write id.
  *
  * Invariants
- * 1. `lease/<session>/<inode>` exists exactly if the inode's lease names the session.
- * 2. `recall/<inode>` exists exactly if the inode's lease is recalled, so that any leader finds those whose time is over.
+ * 1. `lease/<session>/<inode>` exists if and only if that session has the inode's lease.
+ * 2. `recall/<inode>` exists if and only if the lease is recalled, so any leader can expire it.
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -15,13 +15,13 @@ import { type Inode, presence } from "../core/model.ts";
 import { inodeOf, isOpen } from "../core/queries.ts";
 import { isEntryFull, persistByWriteType } from "../writeback/queue.ts";
 
-/** Refuses what has no content that could be written. */
+/** Requires a regular file. */
 export function needFile(inode: Inode): void {
   if (inode.kind === "directory") refuse("IsDirectory", "directories have no content");
   if (inode.kind !== "file") refuse("InvalidArgument", `a ${inode.kind} has no content`);
 }
 
-/** The write id of the lease that the session has or gets; `LeaseConflict` while another session holds it. */
+/** Grants or reuses the session's lease. Fails with `LeaseConflict` if another session has it. */
 export function grantLease(context: Context, id: InodeId): WriteId {
   const inode = inodeOf(context.state, id)!;
   const { session } = context;
@@ -37,7 +37,7 @@ export function grantLease(context: Context, id: InodeId): WriteId {
   return writeId;
 }
 
-/** The lease that a file is made with; `noteFirstLease` completes it. */
+/** Returns the initial lease of a new file. The caller must also call `noteFirstLease`. */
 export function firstLease(context: Context): NonNullable<Inode["lease"]> {
   const { session } = context;
   if (session === 0) refuse("InvalidArgument", "a write lease needs a session");
@@ -52,7 +52,7 @@ export function noteFirstLease(
   context.state.put(leaseKey(lease.session, id), presence);
 }
 
-/** `LeaseConflict` while the lease is held by another session that is not gone; that one is to let it go. */
+/** Fails with `LeaseConflict`, and recalls the lease, if another open session holds it. */
 export function needNoOtherLease(context: Context, inode: Inode): void {
   const holder = inode.lease?.session;
   if (holder === undefined || holder === context.session || !isOpen(context.state, holder)) return;
@@ -61,7 +61,7 @@ export function needNoOtherLease(context: Context, inode: Inode): void {
   });
 }
 
-/** Tells the holder that another session waits; that it was told before counts. */
+/** Notifies the lease holder that another session is waiting. Keeps the first recall's time. */
 function recall(context: Context, id: InodeId): void {
   const lease = inodeOf(context.state, id)?.lease;
   if (lease === undefined || lease.recalledAtMs !== undefined) return;
@@ -71,8 +71,8 @@ function recall(context: Context, id: InodeId): void {
 }
 
 /**
- * Ends a lease whose holder did not let it go in time; one that is over, or another one by now, stays as it is. So does one for which
- * the entry has no room: it is still recalled, and the leader finds it again.
+ * Revokes a recalled lease that was not released in time. Does nothing if the lease has changed, or
+ * if the log entry's work budget is spent; in that case the leader tries again.
  */
 export function fenceLease(
   context: Context,
@@ -86,7 +86,7 @@ export function fenceLease(
   return { ok: true };
 }
 
-/** Ends the lease: what was committed is persisted by the write type, what was not is nobody's. */
+/** Ends the lease. Committed data is persisted per the write type; the rest is discarded. */
 export function endLease(
   context: Context,
   id: InodeId,

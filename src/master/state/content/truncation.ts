@@ -1,13 +1,12 @@
 /**
- * Extents that go all at once for who reads the file, and in steps in the state: those behind a new end, those of a
- * content that was replaced as a whole, those of a file that is reclaimed.
+ * Incremental deletion of extents after a file is truncated, replaced or reclaimed. Readers see the
+ * change at once, but the rows are deleted in bounded steps.
  *
  * Invariants
- * 1. `clearing/<inode>/<generation>` exists exactly for what is still to be taken away, so that any leader goes on with it;
- *    the inode counts these keys, and is not reclaimed before.
- * 2. In the present generation nothing is added behind `tailFrom` until the tail is gone: a step takes no extent that
- *    counts.
- * 3. A block file is named by every extent that is there, waiting or not: it becomes garbage when the last one is gone.
+ * 1. `clearing/<inode>/<generation>` exists exactly while extents await deletion, so any leader can
+ *    continue. The inode counts these keys and is not reclaimed until they are gone.
+ * 2. No extent is added past `tailFrom` until the tail is deleted, so no step deletes live data.
+ * 3. Extents awaiting deletion still count as references to their block files.
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -22,13 +21,13 @@ import { inodeOf } from "../core/queries.ts";
 type Cleared = Inode["cleared"];
 
 /**
- * From now on none of the extents from `from` on counts; they are taken away in steps. From 0 the file has a new generation
- * of extents, where new ones may be put at once. The result is to be put into the inode.
+ * Hides the extents from offset `from` and schedules their deletion. Offset 0 starts a new
+ * generation, which accepts new extents at once. Returns the inode's new `cleared` field.
  */
 export function startClearing(context: Context, inode: Inode, from: number): NonNullable<Cleared> {
   const { generation = 0, pending = 0 } = inode.cleared ?? {};
   const key = clearingKey(inode.id, generation);
-  // What waits already lies behind: nothing was added there since.
+  // An existing row can be overwritten: its range lies within the new one (invariant 2).
   const isNew = context.state.get(key) === undefined;
   context.state.write(clearing, key, { from });
   const now = { pending: isNew ? pending + 1 : pending };
@@ -38,8 +37,8 @@ export function startClearing(context: Context, inode: Inode, from: number): Non
 }
 
 /**
- * Takes all extents of a file away, at once if they are few; their block files become garbage, but `except` (which loses its
- * record at once). The result is to be put into the inode, and its count is 0.
+ * Deletes all extents, incrementally if there are many. Their block files become garbage, but the
+ * record of `except` is dropped at once. The caller stores the result and zeroes `extentCount`.
  */
 export function clearExtents(context: Context, inode: Inode, except?: WriteId): Cleared {
   if (except !== undefined) dropBlockFile(context, inode.id, except);
@@ -52,13 +51,13 @@ export function clearExtents(context: Context, inode: Inode, except?: WriteId): 
   return inode.cleared;
 }
 
-/** The extents that one `clearExtents` takes away. */
-export function clearingStep(of: { inode: InodeId; generation: number; from: number }) {
-  const { inode: id, generation, from } = of;
+/** Returns the scan of the extents that one `clearExtents` command deletes. */
+export function clearingStep(step: { inode: InodeId; generation: number; from: number }) {
+  const { inode: id, generation, from } = step;
   return { ...extentRange({ id, cleared: { generation } }, from), limit: clearStepLimit };
 }
 
-/** Result: `id` 1 while more is to do: then the same command is to be proposed again. */
+/** Deletes one batch of extents. Returns `id` 1 if the command must be proposed again. */
 export function clearExtentsStep(
   context: Context,
   command: Extract<Command, { kind: "clearExtents" }>,

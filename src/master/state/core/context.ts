@@ -1,9 +1,8 @@
 /**
- * What a command has at hand while it is applied: the state, its place in the log, the two times of its entry, and the
- * lists of what it changed. Commands read a record afresh before each change of it, so that none overwrites what another
- * part of the same command did.
+ * The context in which a command is applied, and helpers for changing records. Commands reread a
+ * record before each change, so that they do not overwrite their own earlier updates.
  *
- * Invariant: a command that refuses leaves nothing behind; the executor takes back its writes and its notes.
+ * Invariant: the executor rolls back the writes and change notes of a rejected command.
  */
 import type { ErrorCode } from "../../../lib/errors.ts";
 import type {
@@ -37,17 +36,17 @@ import { countsOf, ownPolicy, type PolicyCounts } from "../policies/path-policie
 import { inodeCount, inodeOf, mountOf, nextId } from "./queries.ts";
 import type { UsageLedger } from "../quotas/usage-ledger.ts";
 
-/** What apply works on: a store, or a part of it that can take back writes. */
+/** Writable state that supports rollback. */
 export interface TransactionalState extends StateWriter {
   savepoint(): { rollback(): void; commit(): void };
 }
 
-/** What happened, for the services of the leader: hints to look, the state itself says what is to do. */
+/** Wake-up hints for the leader's services. The state remains the source of truth. */
 export type StateEvent =
   /** The upload is superseded, and a file returns to its UFS version once that has ended. */
   | { readonly kind: "restoreWaits"; readonly mount: MountId; readonly op: WritebackOpId }
   | { readonly kind: "writebackOpQueued"; readonly mount: MountId; readonly op: WritebackOpId }
-  /** It was given up, or is to be tried again. */
+  /** The operation was marked as failed, or is to be retried. */
   | { readonly kind: "writebackOpChanged"; readonly mount: MountId; readonly op: WritebackOpId }
   | { readonly kind: "writebackOpDone"; readonly mount: MountId; readonly op: WritebackOpId }
   /** Operations have ended that may have changed these names in the UFS. */
@@ -62,22 +61,22 @@ export type StateEvent =
   | { readonly kind: "sessionClosed"; readonly session: SessionId }
   | { readonly kind: "workerRegistered"; readonly worker: WorkerId }
   | { readonly kind: "workerLost"; readonly worker: WorkerId }
-  /** Others are to keep what it keeps, or not any more. */
+  /** Draining of the worker was started or cancelled. */
   | { readonly kind: "workerDrained"; readonly worker: WorkerId }
-  /** It has lost copies that it was to keep. */
+  /** The worker has lost dirty replicas. */
   | { readonly kind: "holderGone"; readonly worker: WorkerId }
-  /** Nobody is to keep the block file any more: a store has it, or nothing names it. */
+  /** The block file's holders are released, because it is in the UFS or unreferenced. */
   | {
       readonly kind: "dutiesEnded";
       readonly inode: InodeId;
       readonly writeId: WriteId;
       readonly holders: readonly WorkerId[];
     }
-  /** What is said for its path. */
+  /** The inode's path policy changed. */
   | { readonly kind: "policyChanged"; readonly inode: InodeId }
   | { readonly kind: "lineageRecorded"; readonly lineage: LineageId }
   | { readonly kind: "lineageChanged"; readonly lineage: LineageId }
-  /** A file that recorded jobs read has other content, or one name less. */
+  /** An input of recorded jobs was modified or lost a link. */
   | { readonly kind: "inputChanged"; readonly inode: InodeId }
   /** A persisted file was changed; its other bytes may exist only in its UFS object. */
   | { readonly kind: "persistedFileChanged"; readonly inode: InodeId }
@@ -94,21 +93,21 @@ interface NotesMark {
   readonly links: number;
 }
 
-/** What an entry changed, for the change feed. */
+/** The changes made by one log entry, for the change feed. */
 export interface Changes {
-  /** Number of notes: at least what the lists together hold. */
+  /** Upper bound on the total length of the lists. */
   readonly size: number;
   /** Inodes whose status changed, each once. */
   readonly inodes: readonly InodeId[];
-  /** For each name that came or went its directory, and the inode that it names or named. */
+  /** The (parent, child) pair of each directory entry that was added or removed. */
   readonly links: readonly (readonly [InodeId, InodeId])[];
   /** Inodes whose write lease another session waits for. */
   readonly recalled?: readonly InodeId[] | undefined;
-  /** Waits for locks that are over, by the positions of their commands. */
+  /** Lock waits that ended, identified by the log positions of their commands. */
   readonly endedWaits?: readonly Position[] | undefined;
 }
 
-/** Changes as they are noted. The lists are made when they are asked for: on most masters nobody does. */
+/** Collects changes. The lists are built lazily, because followers rarely need them. */
 class NotedChanges implements Changes {
   readonly #inodes: InodeId[] = [];
   readonly #parents: InodeId[] = [];
@@ -116,12 +115,12 @@ class NotedChanges implements Changes {
   readonly recalled: InodeId[] = [];
   readonly endedWaits: Position[] = [];
 
-  /** An inode whose status changed. */
+  /** Records that an inode's status changed. */
   inode(id: InodeId): void {
     this.#inodes.push(id);
   }
 
-  /** A name of `child` came or went in `parent`. */
+  /** Records that an entry for `child` was added to or removed from `parent`. */
   link(parent: InodeId, child: InodeId): void {
     this.#parents.push(parent);
     this.#children.push(child);
@@ -132,7 +131,7 @@ class NotedChanges implements Changes {
     return this.#inodes.length + this.#children.length + recalled.length + endedWaits.length;
   }
 
-  /** What is noted so far, after so many events. */
+  /** Returns a savepoint for `undo`. `events` is the current number of events. */
   mark(events: number): NotesMark {
     const { length: recalled } = this.recalled;
     const { length: endedWaits } = this.endedWaits;
@@ -140,7 +139,7 @@ class NotedChanges implements Changes {
     return { events, recalled, endedWaits, inodes, links };
   }
 
-  /** Forgets what was noted since the mark. */
+  /** Discards everything recorded since the mark. */
   undo({ inodes, links, recalled, endedWaits }: NotesMark): void {
     this.#inodes.length = inodes;
     this.#parents.length = links;
@@ -158,38 +157,38 @@ class NotedChanges implements Changes {
   }
 }
 
-/** Notes of what changed, in the order of the changes. */
+/** The events and changes of one log entry, in order. */
 export class ChangeNotes {
   readonly events: StateEvent[] = [];
   readonly changes = new NotedChanges();
 
-  /** An inode whose status changed. */
+  /** Records that an inode's status changed. */
   inode(id: InodeId): void {
     this.changes.inode(id);
   }
 
-  /** A name of `child` came or went in `parent`. */
+  /** Records that an entry for `child` was added to or removed from `parent`. */
   link(parent: InodeId, child: InodeId): void {
     this.changes.link(parent, child);
   }
 
-  /** What is noted so far, for `undo`. */
+  /** Returns a savepoint for `undo`. */
   mark(): NotesMark {
     return this.changes.mark(this.events.length);
   }
 
-  /** Forgets what was noted since the mark. */
+  /** Discards everything recorded since the mark. */
   undo(mark: NotesMark): void {
     this.events.length = mark.events;
     this.changes.undo(mark);
   }
 }
 
-/** The decision against a command; the executor turns it into `{ ok: false, code, detail }`. */
+/** Thrown to reject a command. The executor turns it into `{ ok: false, code, detail }`. */
 export class Refusal extends Error {
   readonly code: string;
   readonly detail: string;
-  /** What stays of the refused command: done once all that it wrote was taken back. */
+  /** Runs after the rollback, for changes that must survive the rejection. */
   readonly afterwards: ((context: Context) => void) | undefined;
 
   constructor(code: string, detail: string, afterwards?: (context: Context) => void) {
@@ -201,7 +200,7 @@ export class Refusal extends Error {
   }
 }
 
-/** Ends the command. `detail` follows `Cannot VERB "OBJECT": `. */
+/** Rejects the current command. `detail` follows `Cannot VERB "OBJECT": `. */
 export function refuse(
   code: ErrorCode,
   detail: string,
@@ -214,13 +213,13 @@ export interface Context {
   readonly state: StateWriter;
   /** Log index of the entry. */
   readonly index: number;
-  /** Of this command: no other command has the same. */
+  /** Unique log position of this command. */
   readonly position: Position;
-  /** 0: the leader itself. */
+  /** 0 for the leader's own commands. */
   readonly session: SessionId;
-  /** Who asks for the command; undefined: the superuser, or the leader itself. */
+  /** The requesting user. Undefined for the superuser and the leader. */
   readonly caller: Caller | undefined;
-  /** Names of directories that are not loaded, which their stores do not have. */
+  /** Names in unloaded directories that are known not to exist in the UFS. */
   readonly absent: Request["absent"];
   readonly clusterTimeMs: number;
   readonly wallTime: Timestamp;
@@ -231,39 +230,39 @@ export interface Context {
   readonly depths: Depths;
 }
 
-/** The next id of a kind. */
+/** Allocates the next id from a counter. */
 export function takeId(context: Context, name: CounterName): number {
   const id = nextId(context.state, name);
   context.state.write(storedId, counterKey(name), id + 1);
   return id;
 }
 
-/** Puts a changed inode and notes that its status changed. */
+/** Stores an inode and reports it to the change feed. */
 function putInode(context: Context, value: Inode): void {
   context.state.write(inode, inodeKey(value.id), value);
   context.notes.inode(value.id);
 }
 
-/** Sets some fields of an inode that exists; returns it as it is now. */
+/** Updates fields of an existing inode and returns the new record. */
 export function patchInode(context: Context, id: InodeId, patch: Partial<Inode>): Inode {
   return patchKnown(context, inodeOf(context.state, id)!, patch);
 }
 
-/** `patchInode` for a caller who has just read the inode. */
-export function patchKnown(context: Context, now: Inode, patch: Partial<Inode>): Inode {
-  const changed = inode.with(now, patch);
+/** Like `patchInode`, for a caller that has just read the inode. */
+export function patchKnown(context: Context, current: Inode, patch: Partial<Inode>): Inode {
+  const changed = inode.with(current, patch);
   putInode(context, changed);
   if (
-    changed.size !== now.size ||
-    changed.persistence !== now.persistence ||
-    changed.loaded !== now.loaded
+    changed.size !== current.size ||
+    changed.persistence !== current.persistence ||
+    changed.loaded !== current.loaded
   ) {
-    context.usage.changed(now, changed);
+    context.usage.changed(current, changed);
   }
   return changed;
 }
 
-/** Sets fields of an inode that exists and that no status shows. */
+/** Updates internal inode fields without notifying the change feed. */
 export function patchUnseen(
   context: Context,
   id: InodeId,
@@ -299,13 +298,13 @@ export function patchUnseen(
   context.state.write(inode, inodeKey(id), changed);
 }
 
-/** Sets which keys the own policy of an inode has. */
+/** Sets the flags that show which keys the inode's own policy has. */
 export function patchPolicies(context: Context, id: InodeId, policies: number | undefined): void {
   context.state.write(inode, inodeKey(id), inode.with(inodeOf(context.state, id)!, { policies }));
   context.notes.inode(id);
 }
 
-/** Keeps the numbers of policies of each kind. */
+/** Updates the global policy counts when a policy changes. */
 export function countPolicy(
   context: Context,
   before: PathPolicy | undefined,
@@ -320,13 +319,13 @@ export function countPolicy(
   if (Object.keys(counts).length > 0) context.usage.setTree(counts);
 }
 
-/** Sets some fields of a mount that exists. */
+/** Updates fields of an existing mount. */
 export function patchMount(context: Context, id: MountId, patch: Partial<Mount>): void {
   const changed = mount.with(mountOf(context.state, id)!, patch);
   context.state.write(mount, mountKey(id), changed);
 }
 
-/** What makes an inode; the rest begins empty. */
+/** The attributes required to create an inode. */
 export interface NewInode {
   readonly kind: FileKind;
   readonly mode: number;
@@ -337,31 +336,33 @@ export interface NewInode {
   readonly rdev?: number | undefined;
 }
 
-/**
- * Makes an inode; the edge of its `link` is the caller's. `patch` sets what differs from an empty one made by a client.
- */
-export function makeInode(context: Context, wanted: NewInode, patch: Partial<Inode> = {}): Inode {
+/** Creates an empty inode with `patch` applied. The caller adds the directory entry. */
+export function makeInode(
+  context: Context,
+  attributes: NewInode,
+  patch: Partial<Inode> = {},
+): Inode {
   const id = patch.id ?? (takeId(context, "Inode") as InodeId);
-  const isDirectory = wanted.kind === "directory";
+  const isDirectory = attributes.kind === "directory";
   const empty: Inode = {
     id,
-    kind: wanted.kind,
-    mode: wanted.mode & 0o7777,
-    uid: wanted.uid,
-    gid: wanted.gid,
+    kind: attributes.kind,
+    mode: attributes.mode & 0o7777,
+    uid: attributes.uid,
+    gid: attributes.gid,
     size: 0,
     nlink: isDirectory ? 2 : 1,
     atime: context.wallTime,
     mtime: context.wallTime,
     ctime: context.wallTime,
     version: 1,
-    mountId: wanted.mountId,
+    mountId: attributes.mountId,
     mountPoint: false,
     childCount: 0,
-    // Nothing can lie in the store below what was just made here.
+    // A directory created through Weir has no UFS children to load.
     loaded: isDirectory,
     removedIndex: 0,
-    target: wanted.target,
+    target: attributes.target,
     lineageId: undefined,
     writeType: undefined,
     persistence: "none",
@@ -373,7 +374,7 @@ export function makeInode(context: Context, wanted: NewInode, patch: Partial<Ino
     lease: undefined,
     holds: 0,
     link: undefined,
-    rdev: wanted.rdev,
+    rdev: attributes.rdev,
     xattrCount: undefined,
     acl: undefined,
     xattrBytes: undefined,
@@ -383,16 +384,16 @@ export function makeInode(context: Context, wanted: NewInode, patch: Partial<Ino
     aside: undefined,
     syncedAtMs: undefined,
   };
-  const made = inode.with(empty, patch);
-  context.state.add(inode, inodeKey(id), made);
+  const created = inode.with(empty, patch);
+  context.state.add(inode, inodeKey(id), created);
   if (isDirectory) context.newNames.begin(id);
   context.notes.inode(id);
   context.state.write(count, inodeCountKey, inodeCount(context.state) + 1);
-  if (made.link !== undefined) context.usage.made(made, made.link.parent);
-  return made;
+  if (created.link !== undefined) context.usage.made(created, created.link.parent);
+  return created;
 }
 
-/** Takes the record of an inode away, and its policy; its names, extents and block files are the caller's. */
+/** Deletes an inode and its policy. The caller deletes its links, extents and block files. */
 export function deleteInode(context: Context, id: InodeId): void {
   const policy = ownPolicy(context.state, inodeOf(context.state, id)!);
   if (policy !== undefined) {
@@ -404,12 +405,12 @@ export function deleteInode(context: Context, id: InodeId): void {
   context.state.write(count, inodeCountKey, inodeCount(context.state) - 1);
 }
 
-/** The inode, or `NotFound`. */
+/** Returns the inode, or fails with `NotFound`. */
 export function needInode(context: Context, id: InodeId): Inode {
   return inodeOf(context.state, id) ?? refuse("NotFound", `no inode ${id} exists`);
 }
 
-/** The directory, or `NotFound` or `NotDirectory`. */
+/** Returns the directory, or fails with `NotFound` or `NotDirectory`. */
 export function needDirectory(context: Context, id: InodeId): Inode {
   const found = needInode(context, id);
   if (found.kind !== "directory") refuse("NotDirectory", `inode ${id} is a ${found.kind}`);

@@ -1,8 +1,8 @@
 /**
- * The keys of the replicated state: a word, then ids of 8 bytes (big-endian, so that keys sort like numbers), then a name
- * where there is one. Keys are latin1 strings, one character per byte. Values are said in model.ts.
+ * Keys of the replicated state: a table prefix, 8-byte big-endian ids (which sort numerically) and
+ * an optional name. Keys are latin1 strings, one character per byte. model.ts has the values.
  *
- * Invariant: every range that is scanned ends in "/", so that the end of the range can be written by counting up.
+ * Invariant: every scanned prefix ends in "/", so incrementing that byte gives the range's end.
  */
 import type {
   DataPolicyId,
@@ -41,7 +41,7 @@ function idAt(key: string, offset: number): number {
   return value;
 }
 
-/** The id that stands first in a key, behind its word. */
+/** Returns the first id after a key's table prefix. */
 export function firstIdOf(key: string): number {
   return idAt(key, key.indexOf("/") + 1);
 }
@@ -49,8 +49,8 @@ export function firstIdOf(key: string): number {
 const slots = 4096;
 
 /**
- * Keys made of one id, kept for the ids that come again and again: making the string and its hash costs more than what is
- * then done with it. A slot holds the last id that fell into it.
+ * Memoizes single-id keys in a direct-mapped cache, because building and hashing a key costs more
+ * than using it.
  */
 function idKeys(make: (value: number) => string): (value: number) => string {
   const ids = new Float64Array(slots);
@@ -65,18 +65,18 @@ function idKeys(make: (value: number) => string): (value: number) => string {
 
 export const clusterKey = "meta/cluster";
 export const clockKey = "meta/clock";
-/** The members of the cluster, as of the last committed change of them. */
+/** The last committed cluster membership. */
 export const configurationKey = "meta/configuration";
 /** Ids of all mounts. */
 export const mountIdsKey = "meta/mounts";
-/** Wall time and cluster time as they were when they were last taken as right. */
+/** The last trusted pair of wall time and cluster time. */
 export const ttlClockKey = "meta/ttlClock";
-/** What holds for the tree as a whole. */
+/** Namespace-wide policy counts. */
 export const treeKey = "meta/tree";
 /** Number of inodes that exist. */
 export const inodeCountKey = "meta/inodes";
 
-/** Says that some directory or mount has, or had, an interval of its own at which its store is asked again. */
+/** Exists if any directory or mount has ever had its own UFS sync interval. */
 export const syncIntervalsKey = "meta/syncIntervals";
 
 export type CounterName =
@@ -87,7 +87,7 @@ export type CounterName =
   | "WritebackOp"
   | "TreeOp"
   | "DataPolicy";
-/** The next id of a kind. */
+/** Key of the counter that holds the next id of a kind. */
 export function counterKey(name: CounterName): string {
   return counterKeys[name];
 }
@@ -102,7 +102,7 @@ const counterKeys: Readonly<Record<CounterName, string>> = {
 };
 
 export const inodeKey: (inode: InodeId) => string = idKeys(flatInodeKey);
-/** In one piece from the start: a string that was put together is copied once more before it can be looked up. */
+/** Builds a flat string. V8 would have to copy a concatenated one before each first lookup. */
 function flatInodeKey(inode: number): string {
   const high = Math.floor(inode / 2 ** 32);
   const low = inode >>> 0;
@@ -133,7 +133,7 @@ export function isInodeKey(key: string): boolean {
 
 const edgePrefixLength = "edge/".length + idLength + 1;
 const edgePrefix = idKeys((parent) => `edge/${id(parent)}/`);
-/** One command asks for the same key several times. */
+/** Caches the last key, because a command usually needs it several times. */
 const lastEdge = { parent: 0 as InodeId, name: "", key: "" };
 export function edgeKey(parent: InodeId, name: string): string {
   if (lastEdge.parent !== parent || lastEdge.name !== name) {
@@ -151,7 +151,7 @@ export function nameOfEdge(key: string): string {
   return key.slice(edgePrefixLength);
 }
 
-/** The own policy of a file or directory. */
+/** Key of the policy set directly on a file or directory. */
 export function policyRowKey(inode: InodeId): string {
   return `policy/${id(inode)}`;
 }
@@ -161,18 +161,18 @@ export function policyRange(after: InodeId | undefined): KeyRange {
   return after === undefined ? all : { from: policyRowKey((after + 1) as InodeId), to: all.to };
 }
 
-/** The names of an inode that has several. */
+/** Key of the parent links of an inode with hard links. */
 export function parentKey(inode: InodeId): string {
   return `parent/${id(inode)}`;
 }
 
-/** A name in a directory that a pending side effect takes out of the store. */
+/** Marks a name that a queued write-back operation will remove from the UFS. */
 export function tombstoneKey(directory: InodeId, name: string): string {
   return `tombstone/${id(directory)}/${name}`;
 }
 /** The name in a `tombstoneKey`. */
 export function nameOfTombstone(key: string): string {
-  return key.slice(edgePrefixLength);
+  return key.slice("tombstone/".length + idLength + 1);
 }
 
 /** An extended attribute by its full name, as in `user.comment`. */
@@ -188,7 +188,7 @@ export function nameOfXattr(key: string): string {
 }
 const xattrPrefixLength = "xattr/".length + idLength + 1;
 
-/** A name in a directory that a pending side effect brings into the store, though its inode is there already. */
+/** Marks a name that write-back will add for an inode that is already in the UFS. */
 export function arrivalKey(directory: InodeId, name: string): string {
   return `arrival/${id(directory)}/${name}`;
 }
@@ -208,7 +208,7 @@ export function conflictKey(directory: InodeId, name: string): string {
   return `${conflictPrefix}${id(directory)}/${name}`;
 }
 
-/** Whose extents: those of a later generation of an inode lie apart from all before. */
+/** The inode and generation that determine an extent's key prefix. */
 export interface ExtentOwner {
   readonly id: InodeId;
   readonly cleared?: { readonly generation: number } | undefined;
@@ -244,7 +244,7 @@ export function generationOfExtent(key: string): number {
   return key.startsWith("extents/") ? idAt(key, key.length - 2 * idLength - 1) : 0;
 }
 
-/** Says which extents of a generation are being taken away, in steps. */
+/** Marks an extent generation for incremental deletion. */
 export function clearingKey(inode: InodeId, generation: number): string {
   return `clearing/${id(inode)}/${id(generation)}`;
 }
@@ -257,13 +257,13 @@ export function clearingOfKey(key: string): { inode: InodeId; generation: number
   };
 }
 
-/** Says that a file has very many small extents. */
+/** Marks a file for compaction. */
 export function compactKey(inode: InodeId): string {
   return `compact/${id(inode)}`;
 }
 export const compactRange = prefixRange("compact/");
 
-/** Says that block files of a file may be mostly overwritten. */
+/** Marks a file for block file garbage collection. */
 export function sparseKey(inode: InodeId): string {
   return `sparse/${id(inode)}`;
 }
@@ -280,7 +280,7 @@ export function writeIdOfBlockFile(key: string): WriteId {
   return idAt(key, key.length - idLength) as WriteId;
 }
 
-/** Says that a worker keeps a block file: the reverse of the block file's list of workers. */
+/** Index from a worker to the dirty block files that it holds. */
 export function keptKey(worker: WorkerId, inode: InodeId, writeId: WriteId): string {
   return `kept/${id(worker)}/${id(inode)}/${id(writeId)}`;
 }
@@ -288,11 +288,11 @@ export function keptRange(worker: WorkerId): KeyRange {
   return prefixRange(`kept/${id(worker)}/`);
 }
 
-/** Says that a block file has only so many holders, fewer than its writer wanted. */
+/** Index of under-replicated block files, ordered by their current number of holders. */
 export function shortKey(writeReplicas: number, inode: InodeId, writeId: WriteId): string {
   return `short/${id(writeReplicas)}/${id(inode)}/${id(writeId)}`;
 }
-/** Block files that have fewer than `holders`. */
+/** Under-replicated block files with fewer than `writeReplicas` holders. */
 export function shortRange(writeReplicas: number): KeyRange {
   return { from: "short/", to: `short/${id(writeReplicas)}/` };
 }
@@ -319,11 +319,11 @@ export function sessionOfKey(key: string): SessionId {
   return idAt(key, key.length - idLength) as SessionId;
 }
 
-/** Sequences whose results lie in one row. */
+/** Number of consecutive requests whose cached responses share a row. */
 const sequencesPerRow = 16;
 const answersPrefix = idKeys((session) => `answers/${id(session)}/`);
 const lastAnswers = { session: 0 as SessionId, row: -1, key: "" };
-/** The results of the requests of a session whose sequences fall into one row with `sequence`. */
+/** Key of the row that holds the cached response to request `sequence`. */
 export function answersKey(session: SessionId, sequence: number): string {
   const row = Math.floor(sequence / sequencesPerRow);
   if (lastAnswers.session !== session || lastAnswers.row !== row) {
@@ -339,12 +339,12 @@ export function answersRange(session: SessionId): KeyRange {
 export function isFirstOfRow(sequence: number): boolean {
   return sequence % sequencesPerRow === 0;
 }
-/** The first sequence of the row after that of `sequence`. */
+/** Returns the first sequence number of the next response row. */
 export function nextAnswersRow(sequence: number): number {
   return (Math.floor(sequence / sequencesPerRow) + 1) * sequencesPerRow;
 }
 
-/** The results of one request of a session that are too many for a shared row. */
+/** Key of a cached response that is too large for a shared row. */
 export function resultKey(session: SessionId, sequence: number): string {
   return `result/${id(session)}/${id(sequence)}`;
 }
@@ -352,7 +352,7 @@ export function resultRange(session: SessionId): KeyRange {
   return prefixRange(`result/${id(session)}/`);
 }
 
-/** Says that a session holds the write lease of an inode. */
+/** Index from a session to its write leases. */
 export function leaseKey(session: SessionId, inode: InodeId): string {
   return `lease/${id(session)}/${id(inode)}`;
 }
@@ -361,7 +361,7 @@ export function leaseRange(session: SessionId): KeyRange {
 }
 export const allLeasesRange = prefixRange("lease/");
 
-/** Says that a session has a draft of an inode. */
+/** Index from a session to its drafts. */
 export function draftKey(session: SessionId, inode: InodeId): string {
   return `draft/${id(session)}/${id(inode)}`;
 }
@@ -370,7 +370,7 @@ export function draftRange(session: SessionId): KeyRange {
 }
 export const allDraftsRange = prefixRange("draft/");
 
-/** Says that another session waits for the write lease of an inode. */
+/** Marks a write lease that another session is waiting for. */
 export function recallKey(inode: InodeId): string {
   return `recall/${id(inode)}`;
 }
@@ -380,7 +380,7 @@ export const recallRange = prefixRange("recall/");
 export function lockKey(inode: InodeId): string {
   return `lock/${id(inode)}`;
 }
-/** Says that a session has a lock on an inode, or waits for one. */
+/** Index from a session to the inodes on which it holds or awaits locks. */
 export function lockerKey(session: SessionId, inode: InodeId): string {
   return `locker/${id(session)}/${id(inode)}`;
 }
@@ -388,18 +388,18 @@ export function lockerRange(session: SessionId): KeyRange {
   return prefixRange(`locker/${id(session)}/`);
 }
 
-/** Says that a session holds an inode beyond its last name. */
+/** Index from a session to the inodes that it keeps alive after unlink. */
 export function retainedKey(session: SessionId, inode: InodeId): string {
   return `retained/${id(session)}/${id(inode)}`;
 }
-/** Which versions of an inode are read. */
+/** Key of the list of file versions held by readers. */
 export function readingKey(inode: InodeId): string {
   return `reading/${id(inode)}`;
 }
 export function retainedRange(session: SessionId): KeyRange {
   return prefixRange(`retained/${id(session)}/`);
 }
-/** The inode in a `leaseKey`, a `lockerKey`, a `recallKey`, a `compactKey`, a `sparseKey`, a `retainedKey`, a `treeDirectoryKey` or a `policyRowKey`. */
+/** Returns the inode id at the end of a key such as `leaseKey` or `policyRowKey`. */
 export function inodeAtEnd(key: string): InodeId {
   return idAt(key, key.length - idLength) as InodeId;
 }
@@ -409,7 +409,7 @@ export const mountKey: (mount: MountId) => string = idKeys((mount) => `mount/${i
 export function workerKey(worker: WorkerId): string {
   return `worker/${id(worker)}`;
 }
-/** Of the UTF-8 bytes: a text may have characters that no key has. */
+/** Encodes the UUID as UTF-8, because keys hold only one byte per character. */
 export function workerUuidKey(uuid: string): string {
   return `uuid/${Buffer.from(uuid, "utf8").toString("latin1")}`;
 }
@@ -451,10 +451,10 @@ export function treeOpKey(treeOp: TreeOpId): string {
 export function treeOpOfKey(key: string): TreeOpId {
   return idAt(key, key.length - idLength) as TreeOpId;
 }
-/** Operations on trees, the newest of which has the highest id. */
+/** All tree operations, oldest first. */
 export const treeOpRange = prefixRange("treeop/");
 
-/** Ids of all operations on trees that are remembered. */
+/** Ids of all retained tree operations. */
 export const treeOpIdsKey = "meta/treeOps";
 /** Ids of all data policies. */
 export const dataPolicyIdsKey = "meta/dataPolicies";
@@ -462,7 +462,7 @@ export function dataPolicyKey(policy: DataPolicyId): string {
   return `datapolicy/${id(policy)}`;
 }
 
-/** A directory that an operation on a tree has not finished. */
+/** Key of a directory that a tree operation has not finished. */
 export function treeDirectoryKey(treeOp: TreeOpId, directory: InodeId): string {
   return `treedir/${id(treeOp)}/${id(directory)}`;
 }
@@ -473,7 +473,7 @@ export function treeDirectoryRange(treeOp: TreeOpId): KeyRange {
 const garbagePrefix = "garbage/";
 const garbageKeyLength = garbagePrefix.length + 3 * idLength + 2;
 
-/** Retired at a cluster time: a block file, or (`writeId` 0) an inode with all that it has. */
+/** A block file, or a whole inode if `writeId` is 0, and the cluster time it became garbage. */
 export interface GarbageId {
   readonly retiredAtMs: number;
   readonly inode: InodeId;
@@ -483,7 +483,7 @@ export const wholeInode = 0 as WriteId;
 export function garbageKey(garbage: GarbageId): string {
   return `${garbagePrefix}${id(garbage.retiredAtMs)}/${id(garbage.inode)}/${id(garbage.writeId)}`;
 }
-/** What a `garbageKey` says, or undefined for any other string. */
+/** Parses a `garbageKey`. Returns undefined for any other string. */
 export function parseGarbageKey(key: string): GarbageId | undefined {
   if (key.length !== garbageKeyLength || !key.startsWith(garbagePrefix)) return undefined;
   const at = garbagePrefix.length;

@@ -1,9 +1,9 @@
 /**
- * The records of the replicated state, one per kind of key (keys.ts), each encoded with its version first.
+ * Record schemas of the replicated state, one per kind of key (keys.ts).
  *
  * Invariants
- * 1. Records are values: a change puts a new one. Fields are only ever appended, as `optional`.
- * 2. Nothing here is a float, a local time or an address in memory: equal logs make equal bytes on every master.
+ * 1. Records are immutable: a change writes a new one. New fields are appended and optional.
+ * 2. Records hold no floats, local times or pointers, so equal logs give identical bytes.
  */
 import type {
   DataPolicyId,
@@ -58,29 +58,29 @@ import { inodeId, mountId, sessionId, workerId, writeId } from "../../../rpc/pro
 import { fileLock } from "../../../rpc/posix/locks.ts";
 import { mountTarget } from "../../../rpc/protocol/tasks.ts";
 
-/** Holds what leaves the namespace until it is reaped; no name leads there. */
+/** Hidden directory that holds removed subtrees until they are reclaimed. */
 export const trashInodeId = 2 as InodeId;
 
 /** `meta/cluster`: fixed by the first command. */
 export const cluster = struct({
   clusterId: text,
   clusterName: text,
-  /** For ever: block i of a block file begins at i times this. */
+  /** Never changes. Block i of a block file starts at i times this size. */
   blockSizeBytes: unsigned(),
 });
 export type Cluster = Infer<typeof cluster>;
 
-/** `meta/clock`: neither ever goes back. `meta/ttlClock`: as they were at some moment. */
+/** `meta/clock`: both times are monotonic. `meta/ttlClock`: an earlier snapshot of them. */
 export const stateClock = struct({ clusterTimeMs: unsigned(), wallTime: timestamp });
 export type StateClock = Infer<typeof stateClock>;
 
-/** `meta/tree`: what holds for the tree as a whole. */
+/** `meta/tree`: namespace-wide policy counts. */
 export const tree = struct({
   /** Number of policies with a quota. */
   quotas: unsigned(),
-  /** Number of policies that say what new files and directories are like: a write type, or an owner. */
+  /** Number of policies that set a default write type or owner. */
   defaults: unsigned(),
-  /** Number of policies that readers and writers are to be told of: a read type, holders, replication. */
+  /** Number of policies that clients must know: read type, write replicas or replication. */
   transfers: unsigned(),
   pins: unsigned(),
   ttls: unsigned(),
@@ -89,10 +89,10 @@ export const tree = struct({
 });
 export type Tree = Infer<typeof tree>;
 
-/** `meta/configuration`: the payload is consensus' own, the state only carries it. */
+/** `meta/configuration`: Raft membership. The payload is opaque to the state machine. */
 export const storedConfiguration = struct({ index: unsigned(), payload: bytes });
 
-/** `inode/<id>`: small and of a bounded size, whatever the file holds. */
+/** `inode/<id>`. Its size is bounded regardless of the file's content. */
 export const inode = struct({
   id: inodeId,
   kind: fileKind,
@@ -100,176 +100,175 @@ export const inode = struct({
   mode: unsigned(),
   uid: unsigned(),
   gid: unsigned(),
-  /** Bytes of a file's content; 0 of all others (see `statusOf` for what `stat` says of them). */
+  /** File size in bytes; 0 for other kinds. `statusOf` derives their `stat` size. */
   size: unsigned(),
-  /** Of a directory 2 + its subdirectories. 0: no name leads here any more. */
+  /** Link count; 0 once unlinked. For a directory, 2 plus the number of subdirectories. */
   nlink: unsigned(),
   atime: timestamp,
   mtime: timestamp,
   ctime: timestamp,
-  /** From 1, raised by each change of content. Equal versions have equal bytes. */
+  /** Starts at 1 and increases with each content change. Equal versions have equal bytes. */
   version: unsigned(),
   mountId,
   /** The directory is the root of its mount. */
   mountPoint: boolean,
-  /** Names in a directory, as far as they are loaded. */
+  /** Number of loaded directory entries. */
   childCount: unsigned(),
-  /** Of a directory: every name in the store is known here. Never goes back to false. */
+  /** All UFS entries of the directory have been loaded. Never reverts to false. */
   loaded: boolean,
-  /** Of a directory: the last log index at which something below a name of it changed in the store by our doing. */
+  /** Last log index at which write-back changed one of the directory's entries in the UFS. */
   removedIndex: unsigned(),
   target: optional(name),
   lineageId: optional(unsigned<LineageId>()),
-  /** Absent: of a store's file, written like ASYNC_THROUGH. */
+  /** Absent for files loaded from the UFS, which are written as ASYNC_THROUGH. */
   writeType: optional(writeType),
   persistence,
-  /** The version that the store's object has; 0: the store has none. */
+  /** The version stored in the UFS, or 0 for none. */
   persistedVersion: unsigned(),
   /** The latest queued persist (mkdir, symlink); earlier ones are superseded. */
   persistOp: optional(unsigned<WritebackOpId>()),
-  /**
-   * The store's object as far as its bytes count: block i of the block file (inode, writeId) is its bytes
-   * [i · block size, …), which end at `size`.
-   */
+  /** The UFS object that backs the file. It is cached as block file (inode, writeId). */
   source: optional(
     struct({
       writeId,
       fingerprint: text,
       size: unsigned(),
       /**
-       * In the form `extents`: the object's bytes [0, shown) are the file's wherever no extent lies. Absent: the extents
-       * name all of them that are the file's.
+       * In extent form, object bytes [0, shown) fill the gaps between extents. If absent, only
+       * object bytes referenced by extents belong to the file.
        */
       shown: appended(unsigned()),
       /**
-       * By which write id the extents name it, where that is another one: the object was replaced since, and has the same bytes
-       * where they do.
+       * The older write id by which extents reference the object, if it has since been replaced.
+       * The referenced bytes are unchanged.
        */
       named: appended(writeId),
-      /** Wall time in seconds at which a listing first told of the file. Absent: it was made here. */
+      /** Wall time in seconds of the first listing. Absent if Weir created the file. */
       since: appended(unsigned()),
-      /** A lower bound of the bytes in holes of the object that still show in the file; for `du`. */
+      /** Lower bound on the object's hole bytes that are still part of the file, for `du`. */
       holes: appended(unsigned()),
     }),
   ),
   /**
-   * `source`: the content is exactly the source's bytes, no extents are stored. `extents`: the content is what the
-   * extents say, and between them what is shown of the source, then holes; some extents may name the source's blocks.
+   * `source`: the content equals the UFS object and has no extents. `extents`: the content is the
+   * extents, with gaps filled by the visible part of the source, or else by holes.
    */
   form: word("source", "extents"),
-  /** Number of keys of its extents (of the present generation, those behind `tailFrom` too). */
+  /** Number of extent rows in the current generation, including those past `tailFrom`. */
   extentCount: unsigned(),
-  /** Who may write. The session may be gone: then the lease is free to take. */
+  /** The write lease. If its session has ended, another session may take it. */
   lease: optional(
     struct({
       session: sessionId,
       writeId,
-      /** Cluster time at which another session first asked for it: from then on the holder is to let it go. */
+      /** Cluster time at which another session first requested the lease. */
       recalledAtMs: appended(unsigned()),
-      /** A commit that follows version `of` has been done in part, and `is` is the version by that. */
+      /** A partly applied commit: `of` is its base version and `is` the resulting version. */
       part: appended(struct({ of: unsigned(), is: unsigned() })),
     }),
   ),
-  /** Sessions that hold the inode beyond its last name (`retained/…`). */
+  /** Number of sessions that keep the inode alive after unlink (`retained/…`). */
   holds: unsigned(),
-  /** Its name, if it has only one. */
+  /** Parent and name, if the inode has exactly one link. */
   link: optional(struct({ parent: inodeId, name })),
-  /** Of a device node: major · 2^32 + minor. */
+  /** Device number: major · 2^32 + minor. */
   rdev: appended(unsigned()),
   /** Number of `xattr/<id>/…` keys; absent: 0. */
   xattrCount: appended(unsigned()),
-  /** Bit 0: it has an access ACL, bit 1: a default ACL (directories); both are xattrs. Absent: 0. */
+  /**
+   * Bit 0: it has an access ACL, bit 1: a default ACL (directories); both are xattrs. Absent: 0.
+   */
   acl: appended(unsigned()),
-  /** What its attributes count together (`xattrBytesOf`); absent: 0. */
+  /** Total size of the extended attributes (`xattrBytesOf`). Absent means 0. */
   xattrBytes: appended(unsigned()),
-  /** Of a file that had so many extents that they were, or are, taken away in steps. */
+  /** State of incremental extent deletion, if the file has ever needed it. */
   cleared: appended(
     struct({
-      /** All extents of earlier generations are gone, or wait to be taken away. */
+      /** Current extent generation. Earlier generations are deleted or await deletion. */
       generation: unsigned(),
-      /** From here on those of the present one wait to be taken away too: none of them counts, and none may be added. */
+      /** Extents from this offset are hidden and await deletion. None may be added there. */
       tailFrom: optional(unsigned()),
       /** Number of `clearing/<id>/…` keys. */
       pending: unsigned(),
     }),
   ),
-  /** Of a directory: what is counted below it; absent: nothing. */
+  /** Usage totals of the directory's subtree. Absent means zero. */
   usage: appended(usage),
-  /** The keys of its own policy (`policy/<id>`), a bit each as in `policyKeys`; absent: it has none. */
+  /** One bit per `policyKeys` entry set in `policy/<id>`. Absent without a policy. */
   policies: appended(unsigned()),
-  /** The queued operation that takes its object out of the store, of one that lost its last name. */
+  /** The queued operation that removes an unlinked file's UFS object. */
   removeOp: appended(unsigned<WritebackOpId>()),
-  /** Its object lies at its `unlinkedPath`, until it is reaped. */
+  /** The UFS object was moved to `unlinkedPath` and stays there until the inode is reclaimed. */
   aside: appended(boolean),
-  /** Of a directory: cluster time at which the last whole listing of it in its store began. Absent: unknown, or never. */
+  /** Cluster time at which the directory's last complete UFS listing started, if known. */
   syncedAtMs: appended(unsigned()),
-  /** Of a file that has or had very many small extents. */
+  /** Compaction state, if the file has ever been fragmented. */
   compaction: appended(
     struct({
-      /** With no more extents it is left as it is. */
+      /** Extent count above which compaction is requested. */
       above: unsigned(),
-      /** The key `compact/<id>` is there. */
+      /** Compaction is requested, and `compact/<id>` exists. */
       isWanted: boolean,
-      /** Bytes [from, to) of the file are being put together in the block file of this write. */
+      /** Bytes [from, to) are being copied into the block file of `writeId`. */
       running: optional(struct({ writeId, from: unsigned(), to: unsigned() })),
-      /** The last one that took the place of what was there. */
+      /** Write id of the last completed compaction. */
       done: optional(writeId),
     }),
   ),
-  /** Of a directory: how much deeper than it those below may lie (master/state/namespace/heights.ts); absent: none is in it. */
+  /** Upper bound on the subtree's depth (namespace/heights.ts). Absent without subdirectories. */
   height: appended(unsigned()),
-  /** The last queued operation that gives its object other attributes: until its end that may look otherwise. */
+  /** The latest queued attribute update. The UFS fingerprint may change until it completes. */
   attributesOp: appended(unsigned<WritebackOpId>()),
-  /** Bytes of its holes, as far as they are counted: not those of a store's object, nor all behind a long tail that was cut off. Absent: 0. */
+  /** Bytes in holes, excluding those of the UFS object. May be too low after a large truncation. */
   holes: appended(unsigned()),
   /**
-   * The version that a lineage had made when it was deleted, or when the file was changed that it could not make again: jobs that were
-   * recorded before may name an earlier one, and mean this.
+   * The version produced by a lineage that has since been deleted or detached. Jobs recorded before
+   * that version existed store an earlier number but refer to this one.
    */
   madeVersion: appended(unsigned()),
-  /** Number of recorded jobs that have it as an input; absent: 0. It stays as long as there are any. */
+  /** Number of recorded jobs with this input; absent means 0. They keep the inode alive. */
   readers: appended(unsigned()),
-  /** All but this row was reaped when it had no name any more: what reads it has it made again. */
+  /** The unlinked file's content was reclaimed. Reading it triggers recomputation. */
   isHollow: appended(boolean),
-  /**
-   * Of a directory: when it last came into another one, or was found in a store. Absent: it is where it was made.
-   * Also of a symbolic link that was found in a store.
-   */
+  /** When a directory last changed parent, or a directory or symlink was loaded from the UFS. */
   movedAt: appended(timestamp),
-  /** Of a directory: a name went out of it in the store by our doing; or is about to. */
+  /** Weir has removed, or is about to remove, one of the directory's entries in the UFS. */
   hasLostNames: appended(boolean),
   /**
-   * Of an input of recorded jobs that was changed since it was last persisted: what its store's object is until the new content
-   * comes there. It has the bytes of `persistedVersion`, and whoever was recorded with that version reads them there.
+   * The UFS object of a job input that was modified but not yet persisted again. It still holds
+   * `persistedVersion`, so jobs recorded with that version can read it.
    */
   former: appended(struct({ writeId, fingerprint: text, size: unsigned() })),
-  /** Of a directory: the last log index at which it got another name or place. */
+  /** Last log index at which the directory was renamed or moved. */
   movedIndex: appended(unsigned()),
-  /** Of a file that has lost a part of what its block files have. */
+  /** Garbage collection state, if the file's block files contain dead bytes. */
   blockFileGc: appended(
     struct({
-      /** Overwritten, cut off or made a hole since its block files were last looked at. An estimate. */
+      /** Estimated bytes overwritten, truncated or punched since the last collection. */
       deadBytes: unsigned(),
-      /** The key `sparse/<id>` is there. */
+      /** Collection is requested, and `sparse/<id>` exists. */
       isWanted: boolean,
       /** Extents are being copied into the block file of this write. */
       running: optional(writeId),
     }),
   ),
-  /** Position of the last command by which bytes of a file went to another block file without another version. */
+  /** Log position of the last move of data between block files without a version change. */
   placement: appended(unsigned()),
-  /** A file was to be written under a further name: its store may have that, whatever became of the first. */
+  /** A hard link was queued for write-back, so the UFS may have an object under that name. */
   hasFurtherObjects: appended(boolean),
-  /** Of a directory in a union: cluster time at which it last got another name or place. */
+  /** Cluster time at which a directory in a union mount was last renamed or moved. */
   gatheredAtMs: appended(unsigned()),
-  /** Mode, owner and mtime have not been fetched from the UFS yet (master/state/mounts/pending-attributes.ts). */
+  /**
+   * Mode, owner and mtime have not been fetched from the UFS yet
+   * (master/state/mounts/pending-attributes.ts).
+   */
   attributesPending: appended(boolean),
   /** Write-back waits for this session to finish the file: see master/state/writeback/drafts.ts. */
   draft: appended(
     struct({
       session: sessionId,
       kind: word("new", "overwrite"),
-      /** Of the file when the draft began. */
+      /** The file's version when the draft began. */
       version: unsigned(),
       /** Another session has written to the file too. */
       isShared: boolean,
@@ -277,7 +276,7 @@ export const inode = struct({
   ),
   /** The UFS object of a file whose content no longer refers to it (`source` is absent). */
   oldObject: appended(struct({ fingerprint: text, size: unsigned(), mtime: timestamp })),
-  /** Of a directory that was created through Weir: the cluster time of that. */
+  /** Cluster time of creation, for a directory created through Weir. */
   createdAtMs: appended(unsigned()),
   /** The name returns to the UFS version when `persistOp` ends: see `restoreFromUfs`. */
   pendingRestore: appended(struct({ keepsBytes: boolean })),
@@ -288,19 +287,19 @@ export type Inode = Infer<typeof inode>;
 export const accessAclBit = 1;
 export const defaultAclBit = 2;
 
-/** `xattr/<inode>/<name>`: the value; of the two ACLs their binary form (rpc/posix/acl.ts), always a valid one. */
+/** `xattr/<inode>/<name>`. ACLs are stored in validated binary form (rpc/posix/acl.ts). */
 export const xattrValue = bytes;
 
-/** `edge/<parent>/<name>`. */
+/** `edge/<parent>/<name>`: a directory entry. */
 export const edge = struct({ child: inodeId, kind: fileKind });
 export type Edge = Infer<typeof edge>;
 
-/** `parent/<inode>`: its names where they are not in its `link`; the first is the one that its store path is made of. */
+/** `parent/<inode>`: links not stored inline. The first, the primary link, sets the UFS path. */
 export const links = list(struct({ parent: inodeId, name }));
 export type Links = Infer<typeof links>;
 export type Link = Links[number];
 
-/** `extent/<inode>/<fileOffset>`, of later generations `extents/<inode>/<generation>/<fileOffset>`. */
+/** `extent/<inode>/<offset>` in generation 0, otherwise `extents/<inode>/<generation>/<offset>`. */
 export const storedExtent = struct({
   length: unsigned(),
   writeId,
@@ -308,24 +307,22 @@ export const storedExtent = struct({
   offset: unsigned(),
 });
 
-/** `clearing/<inode>/<generation>`: extents from this file offset on are to be taken away. */
+/** `clearing/<inode>/<generation>`: extents from this file offset await deletion. */
 export const clearing = struct({ from: unsigned() });
 
-/** `blockFile/<inode>/<writeId>`: bytes that are in no store, and who must keep them. */
+/** `blockFile/<inode>/<writeId>`: unpersisted data and the workers that must retain it. */
 export const blockFile = struct({
-  /** Extents that name it; at 0 it is garbage, unless its lease is still held. */
+  /** Number of extents that reference it. At 0 it is garbage, unless its lease is still held. */
   references: unsigned(),
-  /** Its length as far as it was committed. */
+  /** Committed length in bytes. */
   size: unsigned(),
   holders: list(workerId),
-  /**
-   * No version of the file before `since` names it, and none from `until` on, if that is there: then it has no references.
-   */
+  /** Only file versions in [since, until) reference it. `until` is set once it is unreferenced. */
   since: appended(unsigned()),
   until: appended(unsigned()),
-  /** How many holders its writer wanted. Absent: one. With fewer, lost ones counted, there is a `shortKey`. */
+  /** Target number of holders, default 1. With fewer (counting lost ones) it has a `shortKey`. */
   wanted: appended(unsigned()),
-  /** The staging object that has its bytes; then it has no holders. */
+  /** The staging object that stores the data. A staged block file has no holders. */
   staged: appended(stagedObject),
 });
 export type BlockFile = Infer<typeof blockFile>;
@@ -334,11 +331,11 @@ export type BlockFile = Infer<typeof blockFile>;
 export const staging = struct({ path: name, mount: mountTarget });
 export type Staging = Infer<typeof staging>;
 
-/** `reading/<inode>`: versions that sessions read, each of them once for each session; never empty. */
+/** `reading/<inode>`: the distinct (session, version) pairs held by readers. Never empty. */
 export const readings = list(struct({ session: sessionId, version: unsigned() }));
 export type Readings = Infer<typeof readings>;
 
-/** `lock/<inode>`: never empty. Who waits does so since the command at a position; the first one comes first. */
+/** `lock/<inode>`: held locks and waiters, the latter in log order. Never empty. */
 export const locks = struct({
   held: list(fileLock),
   waiting: list(struct({ position: unsigned<Position>(), lock: fileLock })),
@@ -351,27 +348,27 @@ export const session = struct({
   timeoutMs: unsigned(),
   /** Cluster time at which the leader may close it. */
   expiresAtMs: unsigned(),
-  /** Results of all sequences below are forgotten. */
+  /** Cached responses below this sequence number have been deleted. */
   prunedBelow: unsigned(),
-  /** It is being closed, in steps: no request is served any more, its leases are free to take. */
+  /** The session is closing: its requests are rejected and others may take its leases. */
   closing: boolean,
-  /** No sequence from here on was executed. */
+  /** All executed requests have sequence numbers below this. */
   executedBelow: unsigned(),
-  /** Each wait of its owners for a lock on a range of bytes. Absent: none. */
+  /** The session's pending waits for byte-range locks, if any. */
   waits: appended(list(struct({ owner: name, inode: inodeId }))),
 });
 export type Session = Infer<typeof session>;
 
 /**
- * `answers/<session>/<sequence / 16>`: the answers to some requests, for when they are sent again. One without results has
- * them in `result/<session>/<sequence>`, unless the request had no commands.
+ * `answers/<session>/<sequence / 16>`: cached responses for deduplicating retries. Empty `results`
+ * are found in `result/<session>/<sequence>`, unless the request had no commands.
  */
 const allAnswers = list(
   struct({ sequence: unsigned(), position: unsigned(), results: list(commandResult) }),
 );
 export const storedAnswers: typeof allAnswers = {
   ...allAnswers,
-  // It is weighed anew with each answer: what a result takes is not looked up.
+  // A cheap estimate, because the size is recomputed for every added response.
   weigh: (answers) => {
     let weight = 0;
     for (const { results } of answers) weight += 100 + 400 * results.length;
@@ -379,7 +376,7 @@ export const storedAnswers: typeof allAnswers = {
   },
 };
 
-/** `result/<session>/<sequence>`: a long answer to one request. */
+/** `result/<session>/<sequence>`: a large cached response. */
 export const storedResults = struct({ position: unsigned(), results: list(commandResult) });
 
 /** `mount/<id>`. */
@@ -387,22 +384,22 @@ export const mount = struct({
   id: mountId,
   uri: text,
   readOnly: boolean,
-  /** With credentials. */
+  /** Includes credentials. */
   options: textMap,
   root: inodeId,
   /** Number of `ufsop/<id>/…` keys. */
   pendingOps: unsigned(),
   /** The empty directory that the mount point hides; it comes back at unmount. */
   covered: optional(inodeId),
-  /** Of a mount that is not shared: the mode that its root gets back when it is. Absent: shared. */
+  /** Set for a private mount: the root's mode to restore when the mount becomes shared. */
   sharedMode: appended(unsigned()),
-  /** Of several stores under one path, in order of priority. With credentials. */
+  /** Layers of a union mount in priority order, including credentials. */
   layers: appended(list(mountLayer)),
-  /** Name of the layer that takes what is written. */
+  /** Name of the layer that receives writes. */
   writeLayer: appended(text),
-  /** Number of names that files of the mount have beyond their first. */
+  /** Number of hard links in the mount, not counting primary links. */
   hardLinks: unsigned(),
-  /** Cluster time up to which listings of the UFS count as expired: that of a restore. */
+  /** UFS listings up to this cluster time are expired. Set when a backup is restored. */
   expiredAtMs: appended(unsigned()),
 });
 export type Mount = Infer<typeof mount>;
@@ -417,23 +414,23 @@ export const worker = struct({
   address: text,
   state: workerState,
   tiers: list(struct({ medium, quotaBytes: unsigned() })),
-  /** Others are to keep what it keeps; absent: no. */
+  /** The worker's dirty replicas are being moved to other workers. */
   draining: appended(boolean),
-  /** How much may go for that; absent: as fast as it goes. */
+  /** Rate limit for draining. Absent means unlimited. */
   drainBytesPerSecond: appended(unsigned()),
 });
 export type Worker = Infer<typeof worker>;
 
-/** `ufsop/<mount>/<id>`: paths are below the mount's root, as of the command that queued it. */
+/** `ufsop/<mount>/<id>`. Paths are relative to the mount root at the time of queuing. */
 export const writebackOpAction = union({
-  /** Writes the file's content as of `version`. `primary` is false for a further hard link. */
+  /** Uploads the file's content at `version`. `primary` is false for an additional hard link. */
   persist: {
     path: name,
     inode: inodeId,
     version: unsigned(),
     size: unsigned(),
     primary: boolean,
-    /** Where the store has the file before: what no worker has is read from there, so nothing takes it away until then. */
+    /** UFS path from which uncached data is read. It must remain until the upload completes. */
     reads: appended(name),
     /** The object that the file was based on is gone: ranges that were only there become zeros. */
     salvage: appended(boolean),
@@ -441,7 +438,7 @@ export const writebackOpAction = union({
   delete: {
     path: name,
     of: word("file", "emptyDirectory"),
-    /** The file whose object it is; it has no other name. */
+    /** The file that owned the object, if this was its last link. */
     inode: appended(inodeId),
   },
   rename: {
@@ -449,14 +446,14 @@ export const writebackOpAction = union({
     to: name,
     inode: inodeId,
     of: appended(word("file", "directory")),
-    /** The file whose object it replaces; it has no other name. */
+    /** The file whose object is replaced, if this was its last link. */
     replaces: appended(inodeId),
     /** Set by `discardWriteback`: a target name that the UFS refuses may be replaced by another. */
     maySubstitute: appended(boolean),
   },
   mkdir: { path: name, inode: inodeId, mode: unsigned(), uid: unsigned(), gid: unsigned() },
   symlink: { path: name, inode: inodeId, target: name },
-  /** Moves or copies the object of the file's version between layers of a union, for a run of a data policy. */
+  /** Moves or copies a file version between union layers for a data policy. */
   migrate: {
     path: name,
     inode: inodeId,
@@ -477,7 +474,7 @@ export const writebackOpAction = union({
 });
 export type WritebackOpAction = Infer<typeof writebackOpAction>;
 
-/** Operations that are queued for the same name, next to one of them. */
+/** Links in the doubly linked list of operations queued for one name. */
 const neighbours = struct({
   before: optional(unsigned<WritebackOpId>()),
   after: optional(unsigned<WritebackOpId>()),
@@ -487,39 +484,41 @@ export const writebackOp = struct({
   id: unsigned<WritebackOpId>(),
   mountId,
   action: writebackOpAction,
-  /** Directories whose names in the store it changes: of a rename, that of the source first. */
+  /** Directories whose UFS entries change. For a rename, the source directory comes first. */
   directories: list(inodeId),
-  /** The name that it takes out of the store: loading skips it until then. */
+  /** The name being removed from the UFS. Metadata loading skips it in the meantime. */
   tombstone: optional(struct({ directory: inodeId, name })),
-  /** It moves or removes a directory. */
+  /** The operation moves or removes a directory. */
   moves: boolean,
-  /** Cluster time at which it was queued. */
+  /** Cluster time at which the operation was queued. */
   queuedMs: appended(unsigned()),
-  /** It was given up: it waits for somebody to retry or to discard it, and the store is as it was. */
+  /** Set once retries have stopped. The UFS is unchanged; an operator must retry or discard. */
   failed: appended(
     struct({
       error: text,
       attempts: unsigned(),
       sinceMs: unsigned(),
-      /** An `ErrorCode` of some version. */
+      /** An `ErrorCode`, possibly from another Weir version. */
       code: appended(text),
     }),
   ),
-  /** The name that it brings into the store for an inode that is there under another one already. */
+  /** The name being added for an inode that is already in the UFS under another name. */
   arrival: appended(struct({ directory: inodeId, name })),
-  /** Others with the same `tombstone`, with the same `arrival`; see master/state/writeback/pending-names.ts. Absent: there never were any. */
+  /** Other operations with the same `tombstone` or `arrival` (writeback/pending-names.ts). */
   tombstoneChain: appended(neighbours),
   arrivalChain: appended(neighbours),
-  /** Of a persist: its object is then renamed over another file. */
+  /** For a persist: the uploaded object is then renamed over another file. */
   precedesReplacement: appended(boolean),
-  /** Of such a persist: the renames that would destroy the only object of another file. */
+  /** For such a persist: the renames that would destroy the only object of another file. */
   replacements: appended(list(unsigned<WritebackOpId>())),
-  /** Of such a rename: the persist was dropped, so the source is deleted and the target stays. */
+  /** For such a rename: the persist was dropped, so the source is deleted and the target stays. */
   isOutdated: appended(boolean),
 });
 export type WritebackOp = Infer<typeof writebackOp>;
 
-/** `conflict/<parent>/<name>`. `path` is the contested path below the mount, as it was at the time. */
+/**
+ * `conflict/<parent>/<name>`. `path` is the contested path below the mount, as it was at the time.
+ */
 export const conflict = struct({
   kind: conflictKind,
   mountId,
@@ -538,7 +537,7 @@ export const lineage = struct({
   state: lineageState,
   /** The attempt in flight, if `state` is `running`. */
   running: optional(struct({ epoch: writeId, worker: workerId, startedMs: unsigned() })),
-  /** An attempt was committed once: sizes and hashes of the outputs are known. */
+  /** An attempt has committed, so the sizes and hashes of the outputs are known. */
   committed: boolean,
   /** Ended attempts, oldest first, at most 8. */
   attempts: list(lineageAttempt),
@@ -546,7 +545,7 @@ export const lineage = struct({
 });
 export type Lineage = Infer<typeof lineage>;
 
-/** `treeop/<id>`: an operation on a tree; kept for a while when it has ended. What its fields mean: `treeOpInfo`. */
+/** `treeop/<id>`: a running or recently ended tree operation. See `treeOpInfo` for the fields. */
 export const treeOp = struct({
   root: inodeId,
   work: treeWork,
@@ -555,7 +554,7 @@ export const treeOp = struct({
   state: treeOpState,
   /** Number of `treedir/<id>/…` keys. */
   openDirectories: unsigned(),
-  /** Number of queued side effects that tell of it. */
+  /** Number of queued write-back operations that belong to this tree operation. */
   pendingFiles: unsigned(),
   done: unsigned(),
   failed: unsigned(),
@@ -566,7 +565,7 @@ export const treeOp = struct({
   matchedBytes: unsigned(),
   /** At most 8. */
   samples: list(name),
-  /** When the first of those files changed that a run which copies had to leave. */
+  /** Earliest change time among the files that a copy run had to skip. */
   leftSince: appended(timestamp),
   movedBytes: appended(unsigned()),
 });
@@ -581,31 +580,31 @@ export const dataPolicy = struct({
   root: inodeId,
   migration,
   everyMs: optional(unsigned()),
-  /** Wall time; it runs by itself from then on. */
+  /** Wall time of the next scheduled run. */
   nextRunAt: optional(timestamp),
   running: optional(unsigned<TreeOpId>()),
-  /** Of a policy that copies: what was last modified up to then has been copied. */
+  /** For a copy policy: files last modified up to this time have been copied. */
   copiedUpTo: optional(timestamp),
   /** At most 20, the oldest first. */
   runs: list(dataPolicyRun),
-  /** Of a policy that copies: inodes from this one on were made since, whatever their times say. */
+  /** For a copy policy: inodes from this id on are new, regardless of their timestamps. */
   madeFrom: appended(inodeId),
 });
 export type DataPolicy = Infer<typeof dataPolicy>;
 
 export const dataPolicyIds = list(unsigned<DataPolicyId>());
 
-/** `treedir/<op>/<directory>`: the names up to and with `after` are done. */
+/** `treedir/<op>/<directory>`: entries up to and including `after` are done. */
 export const treeDirectory = struct({
   after: optional(name),
-  /** Of a data job: the directories in it have been opened, and it is the files' turn. */
+  /** For a data job: the subdirectories are queued and the files are being processed. */
   isOfFiles: appended(boolean),
-  /** Of a data job: bytes of files behind `after` that count as looked at though their files do not: large ones are in flight. */
+  /** For a data job: bytes already counted as progress for unfinished files past `after`. */
   aheadBytes: appended(unsigned()),
 });
 export type TreeDirectory = Infer<typeof treeDirectory>;
 
 export const count = unsigned();
 export const storedId = unsigned();
-/** The value of keys that say all by being there. */
+/** Placeholder value for keys whose existence is the only information. */
 export const presence: Uint8Array = encode(signed, 1);

@@ -1,6 +1,6 @@
 /**
- * What the replicated state says, by point reads alone: for apply itself and for the services that answer clients. Lists
- * of unknown length are read by master/reads/listings.ts.
+ * Point queries on the replicated state, for commands and request handlers. Range scans are in
+ * master/reads/listings.ts.
  */
 import assert from "node:assert";
 import {
@@ -112,12 +112,12 @@ export function inodeOf(reader: PointReader, id: InodeId): Inode | undefined {
   return reader.read(inode, inodeKey(id));
 }
 
-/** Number of inodes that exist, directories and what waits to be reclaimed included. */
+/** Returns the number of inodes, including directories and inodes awaiting reclamation. */
 export function inodeCount(reader: PointReader): number {
   return reader.read(count, inodeCountKey) ?? 0;
 }
 
-/** The id that the next thing of a kind will get. */
+/** Returns a counter's next id without allocating it. */
 export function nextId(reader: PointReader, name: CounterName): number {
   return reader.read(storedId, counterKey(name)) ?? 1;
 }
@@ -126,13 +126,13 @@ export function edgeOf(reader: PointReader, parent: InodeId, name: string): Edge
   return reader.read(edge, edgeKey(parent, name));
 }
 
-/** All names of an inode; none for the root, the trash and what was unlinked. */
+/** Returns all links of an inode. The root, the trash and unlinked inodes have none. */
 export function linksOf(reader: PointReader, id: InodeId): Links {
   const only = inodeOf(reader, id)?.link;
   return only === undefined ? (reader.read(links, parentKey(id)) ?? []) : [only];
 }
 
-/** The first of the names of an inode. */
+/** Returns the inode's primary link. */
 export function firstLinkOf(reader: PointReader, id: InodeId): Link | undefined {
   if (id === rootInodeId) return undefined;
   return inodeOf(reader, id)?.link ?? reader.read(links, parentKey(id))?.[0];
@@ -143,7 +143,7 @@ export function holesOf({ holes, source }: Inode): number | undefined {
   return source?.holes === undefined ? holes : source.holes + (holes ?? 0);
 }
 
-/** What `stat` shows of an inode. */
+/** Returns the inode's attributes as `stat` reports them. */
 export function statusOf(inode: Inode): FileStatus {
   return {
     inode: inode.id,
@@ -181,12 +181,12 @@ export function statusOf(inode: Inode): FileStatus {
   };
 }
 
-/** What holds for the tree as a whole; undefined before `bootstrap`. */
+/** Returns the namespace-wide policy counts, or undefined before `bootstrap`. */
 export function treeOf(reader: PointReader): Tree | undefined {
   return reader.read(tree, treeKey);
 }
 
-/** What lies below a directory, or what another inode is. */
+/** Returns the usage of a directory's subtree, or of a single non-directory inode. */
 export function inodeUsageOf(reader: PointReader, id: InodeId): InodeUsage | undefined {
   const inode = inodeOf(reader, id);
   if (inode === undefined) return undefined;
@@ -201,19 +201,19 @@ export function inodeStatus(reader: PointReader, id: InodeId): FileStatus | unde
   return found === undefined ? undefined : statusOf(found);
 }
 
-/** The value of an extended attribute, whoever asks. */
+/** Returns an extended attribute without checking permissions. */
 export function xattrOf(reader: PointReader, id: InodeId, name: string): Uint8Array | undefined {
   return reader.read(xattrValue, xattrKey(id, name));
 }
 
-/** The access control list of an inode; undefined where its mode says it all, which reads nothing. */
+/** Returns the inode's access ACL. Needs no read if there is none. */
 export function aclOf(reader: PointReader, inode: Inode): Acl | undefined {
   return ((inode.acl ?? 0) & accessAclBit) === 0
     ? undefined
     : readAcl(reader, inode.id, accessAclName);
 }
 
-/** What new names in a directory inherit; undefined, without a read, where there is no such list. */
+/** Returns the directory's default ACL. Needs no read if there is none. */
 export function defaultAclOf(reader: PointReader, inode: Inode): Acl | undefined {
   return ((inode.acl ?? 0) & defaultAclBit) === 0
     ? undefined
@@ -222,29 +222,29 @@ export function defaultAclOf(reader: PointReader, inode: Inode): Acl | undefined
 
 function readAcl(reader: PointReader, id: InodeId, name: string): Acl {
   const decoded = decodeAcl(xattrOf(reader, id, name)!);
-  assert("acl" in decoded, `inode ${id} has a list that is not valid`);
+  assert("acl" in decoded, `inode ${id} has an invalid ACL`);
   return decoded.acl;
 }
 
-/** A name that a directory may have, whose names in the store are not all known. */
+/** A name in an unloaded directory, which may or may not exist in the UFS. */
 export interface Unknown {
   readonly directory: InodeId;
   readonly name: string;
 }
 
-/** When there is an `unloaded` name, the answer may be another once it is known. */
+/** A lookup result. If `unloaded` is set, the result may change once that name is loaded. */
 export type Found =
   | { readonly found: true; readonly inode: Inode; readonly parent: InodeId | undefined }
   | {
       readonly found: false;
-      /** `InvalidArgument`: it leads through too many symbolic links. */
+      /** `InvalidArgument` means too many symbolic links. */
       readonly code: "NotFound" | "NotDirectory" | "PermissionDenied" | "InvalidArgument";
       readonly unloaded: Unknown | undefined;
-      /** A directory with pending attributes: the answer may differ once they are loaded. */
+      /** A directory with pending attributes. The result may change once they are loaded. */
       readonly pending?: Inode;
     };
 
-/** Whether the caller (undefined: the superuser) has all of `wanted`, a sum of `permission`. */
+/** Returns whether the caller (undefined for the superuser) has all `wanted` permission bits. */
 export function may(
   reader: PointReader,
   caller: Caller | undefined,
@@ -255,8 +255,8 @@ export function may(
 }
 
 /**
- * The inode at `name` in the directory `parent`, which the caller must be allowed to search. `.` and `..` are understood;
- * `..` of the root is the root.
+ * Looks up `name` in `parent`, checking search permission. Handles `.` and `..`; the root is its
+ * own parent.
  */
 export function lookup(reader: PointReader, parent: InodeId, name: string, caller?: Caller): Found {
   const directory = inodeOf(reader, parent);
@@ -289,7 +289,7 @@ export function deniedBy(directory: Inode): Found {
   return directory.attributesPending === true ? { ...denied, pending: directory } : denied;
 }
 
-/** The ancestors of a link's place, nearest first, from its directory up to the root or the trash. */
+/** Yields `directory` and its ancestors, up to the root or the trash. */
 export function* ancestorsOf(reader: PointReader, directory: InodeId): Iterable<InodeId> {
   let at: InodeId | undefined = directory;
   while (at !== undefined) {
@@ -307,7 +307,7 @@ export function isReachable(reader: PointReader, directory: InodeId): boolean {
   return top === rootInodeId;
 }
 
-/** The absolute path of an inode by its first link, or undefined when no name leads there. */
+/** Returns the absolute path through the primary link, or undefined if it is unreachable. */
 export function pathOf(reader: PointReader, id: InodeId): string | undefined {
   const parts: string[] = [];
   let at = id;
@@ -320,7 +320,7 @@ export function pathOf(reader: PointReader, id: InodeId): string | undefined {
   return `/${parts.reverse().join("/")}`;
 }
 
-/** Whether the caller may search every directory on the way to a name. */
+/** Returns whether the caller may search every ancestor directory of a link. */
 export function mayReach(reader: PointReader, link: Link, caller: Caller): boolean {
   for (let up: Link | undefined = link; up !== undefined; up = firstLinkOf(reader, up.parent)) {
     const directory = inodeOf(reader, up.parent)!;
@@ -329,7 +329,7 @@ export function mayReach(reader: PointReader, link: Link, caller: Caller): boole
   return true;
 }
 
-/** The path of a link below the root of its mount, or undefined where the mount is gone or it lies in the trash. */
+/** Returns a link's path relative to its mount root, or undefined if removed or unmounted. */
 export function ufsPathOfLink(reader: PointReader, link: Link): string | undefined {
   const parts: string[] = [link.name];
   let at = link.parent;
@@ -346,7 +346,7 @@ export function ufsPathOfLink(reader: PointReader, link: Link): string | undefin
   return parts.reverse().join("/");
 }
 
-/** The path below the root of its mount ("" is the root) by its first link, or undefined as above. */
+/** Like `ufsPathOfLink`, for the primary link. Returns "" for the mount root. */
 export function ufsPathOf(reader: PointReader, inode: Inode): string | undefined {
   if (inode.mountPoint) return isReachable(reader, inode.id) ? "" : undefined;
   const link = firstLinkOf(reader, inode.id);
@@ -357,13 +357,13 @@ export function mountOf(reader: PointReader, id: MountId): Mount | undefined {
   return reader.read(mount, mountKey(id));
 }
 
-/** All mounts, the root first, then in the order of their making. */
+/** Returns all mounts in creation order, starting with the root. */
 export function mountsOf(reader: PointReader): Mount[] {
   const ids = reader.read(mountIds, mountIdsKey) ?? [];
   return ids.map((id) => mountOf(reader, id)!);
 }
 
-/** A mount as clients see it. */
+/** Describes a mount for clients, without credentials. */
 export function mountInfoOf(reader: PointReader, mount: Mount): MountInfo {
   return {
     id: mount.id,
@@ -385,7 +385,7 @@ export function mountInfoOf(reader: PointReader, mount: Mount): MountInfo {
   };
 }
 
-/** A mount as workers need it. */
+/** Describes a mount for workers, with credentials. */
 export function mountTargetOf(mount: Mount): MountTarget {
   const { id, uri, readOnly, options, layers, writeLayer } = mount;
   return { id, uri, readOnly, options, ...(layers === undefined ? {} : { layers, writeLayer }) };
@@ -395,7 +395,7 @@ export function sessionOf(reader: PointReader, id: SessionId): Session | undefin
   return reader.read(session, sessionKey(id));
 }
 
-/** Whether a session's requests are served and its leases count. */
+/** Returns whether the session exists and is not closing. */
 export function isOpen(reader: PointReader, id: SessionId): boolean {
   const found = sessionOf(reader, id);
   return found !== undefined && !found.closing;
@@ -426,12 +426,12 @@ export function blockFileOf(
   return reader.read(blockFile, blockFileKey(inode, writeId));
 }
 
-/** The versions of an inode that sessions read. */
+/** Returns the file versions held by readers. */
 export function readingsOf(reader: PointReader, id: InodeId): Readings {
   return reader.read(readings, readingKey(id)) ?? [];
 }
 
-/** Up to where the store's object shows wherever the file has no extent; undefined where it does not. */
+/** Returns the prefix of the UFS object that fills the gaps between extents, if any. */
 export function shownSource({
   form,
   source,
@@ -440,44 +440,40 @@ export function shownSource({
   return source === undefined || end === undefined ? undefined : { writeId: source.writeId, end };
 }
 
-/** The write id by which the extents of a file name its store's object. */
+/** Returns the write id by which the file's extents reference its UFS object. */
 export function namedSource({ source }: Pick<Inode, "source">): WriteId | undefined {
   return source?.named ?? source?.writeId;
 }
 
-/** Holders that are not lost. */
 export function liveHoldersOf(reader: PointReader, usage: BlockFile): WorkerId[] {
   return usage.holders.filter((holder) => workerOf(reader, holder)?.state === "live");
 }
 
-/** Whether a worker is live and may keep what is new: nobody drains it. */
+/** Returns whether the worker is live and not draining, and so accepts new dirty replicas. */
 export function isStaying(reader: PointReader, id: WorkerId): boolean {
   const worker = workerOf(reader, id);
   return worker?.state === "live" && worker.draining !== true;
 }
 
-/**
- * True while extents name the block file and no holder of it is live: all are lost, which heals when one of them comes
- * back, or none is left that has the bytes.
- */
+/** Returns whether a referenced, unstaged block file has no live holder. One may yet return. */
 export function isBlockFileLost(reader: PointReader, usage: BlockFile): boolean {
   return (
     usage.references > 0 && usage.staged === undefined && liveHoldersOf(reader, usage).length === 0
   );
 }
 
-/** Whether the worker must not drop the block file (inode, writeId). */
+/** Returns whether the worker is a holder of the block file and so must retain it. */
 export function isKept(
   reader: PointReader,
-  of: { worker: WorkerId; inode: InodeId; writeId: WriteId },
+  replica: { worker: WorkerId; inode: InodeId; writeId: WriteId },
 ): boolean {
-  return reader.get(keptKey(of.worker, of.inode, of.writeId)) !== undefined;
+  return reader.get(keptKey(replica.worker, replica.inode, replica.writeId)) !== undefined;
 }
 
 /**
- * What the state knows of a block file that some worker holds: `kept` (the only copies, by its holders), `source` (blocks
- * of a store's object), `writing` (its write lease or its attempt is in flight), `unknown` (nothing names it: it may be
- * dropped, if the state has applied at least the entry of its write id).
+ * Classifies a worker's block file as `kept` (dirty), `source` (cached UFS data), `writing` (still
+ * being written) or `unknown` (unreferenced). An unknown block file may be deleted only if the
+ * state has applied the log entry of its write id.
  */
 export function blockFileUse(
   reader: PointReader,
@@ -499,30 +495,30 @@ export function lineageOf(reader: PointReader, id: LineageId): Lineage | undefin
   return reader.read(lineage, lineageKey(id));
 }
 
-/** A lineage as clients see it: the attempt in flight is the last of its attempts. */
+/** Describes a lineage for clients. A running attempt is listed last. */
 export function lineageInfoOf(id: LineageId, lineage: Lineage): LineageInfo {
-  const under = lineage.running;
+  const running = lineage.running;
   const attempts =
-    under === undefined
+    running === undefined
       ? lineage.attempts
       : [
           ...lineage.attempts,
-          { ...under, durationMs: undefined, exitCode: undefined, error: undefined },
+          { ...running, durationMs: undefined, exitCode: undefined, error: undefined },
         ].slice(-8);
   const { inputs, outputs, job, state, failures } = lineage;
   return { id, inputs, outputs, job, state, attempts, failures };
 }
 
 /**
- * Whether a file's content is the one that a job was recorded with. What a lineage makes has equal bytes whenever it is made, also
- * where it was not yet when the job was recorded; of other files only that version will do.
+ * Returns whether a file still has the content that a job was recorded with. A lineage output
+ * always does, even if it was produced later. Other files must match by version.
  */
 export function isAsRecorded(inode: Inode, input: Pick<LineageInput, "version">): boolean {
   if (inode.lineageId !== undefined) return true;
   return inode.version === input.version || inode.version === inode.madeVersion;
 }
 
-/** Whether the file has moved on since a job was recorded with it, and its store still has the content of then. */
+/** Returns whether the UFS still has the recorded version of a job input that has changed. */
 export function hasFormer(
   { former, persistedVersion, madeVersion }: Inode,
   input: Pick<LineageInput, "version">,
@@ -531,12 +527,12 @@ export function hasFormer(
   return persistedVersion === input.version || persistedVersion === madeVersion;
 }
 
-/** Whether a job makes a file that would make the same bytes again. */
+/** Returns whether the file is an output of a deterministic job. */
 export function canBeMadeAgain(reader: PointReader, { lineageId }: Inode): boolean {
   return lineageId !== undefined && lineageOf(reader, lineageId)?.job.deterministic !== false;
 }
 
-/** True of a file that has yet to be made: an output whose lineage never committed an attempt, or one that was reaped. */
+/** Returns whether a job output has no content, because it was never computed or was reclaimed. */
 export function isUnmade(reader: PointReader, inode: Inode): boolean {
   if (inode.isHollow === true) return true;
   return inode.lineageId !== undefined && lineageOf(reader, inode.lineageId)?.committed === false;
@@ -550,7 +546,7 @@ export function dataPolicyOf(reader: PointReader, id: DataPolicyId): DataPolicy 
   return reader.read(dataPolicy, dataPolicyKey(id));
 }
 
-/** All data policies, in the order of their making. */
+/** Returns all data policies in creation order. */
 export function dataPoliciesOf(reader: PointReader): DataPolicyInfo[] {
   const ids = reader.read(dataPolicyIds, dataPolicyIdsKey) ?? [];
   return ids.map((id) => {
@@ -559,7 +555,7 @@ export function dataPoliciesOf(reader: PointReader): DataPolicyInfo[] {
   });
 }
 
-/** A queued side effect of any mount. */
+/** Finds a queued write-back operation in any mount. */
 export function writebackOpOf(reader: PointReader, id: WritebackOpId): WritebackOp | undefined {
   for (const mountId of reader.read(mountIds, mountIdsKey) ?? []) {
     const found = reader.read(writebackOp, writebackOpKey(mountId, id));
@@ -568,7 +564,7 @@ export function writebackOpOf(reader: PointReader, id: WritebackOpId): Writeback
   return undefined;
 }
 
-/** Why the store does not take what an inode is now; undefined where it does, or has yet to. */
+/** Returns the error of the inode's failed write-back, if any. */
 export function refusalOf(reader: PointReader, inode: Inode): string | undefined {
   if (inode.persistOp === undefined) return undefined;
   return reader.read(writebackOp, writebackOpKey(inode.mountId, inode.persistOp))?.failed?.error;
@@ -584,19 +580,17 @@ function overlap(a: string, b: string): boolean {
   return a === b || a.startsWith(`${b}/`) || b.startsWith(`${a}/`) || a === "" || b === "";
 }
 
-/** Whether a listing or a read at `path` would meet the effects of `op` half-way. */
+/** Returns whether `op` affects `path`, one of its ancestors or one of its descendants. */
 export function touchesPath(op: WritebackOp, path: string): boolean {
   return pathsOf(op).some((each) => overlap(each, path));
 }
 
-/** Whether `op` brings or takes away the directory at `path`, by itself or with one above it. */
+/** Returns whether `op` moves or removes the directory at `path` or one of its ancestors. */
 export function movesPath(op: WritebackOp, path: string): boolean {
   return op.moves && pathsOf(op).some((each) => path === each || path.startsWith(`${each}/`));
 }
 
-/**
- * Where the store has what the namespace shows at `path`, while none of `pending` (in order) was executed.
- */
+/** Maps a namespace path to its current UFS path by undoing the `pending` renames. */
 export function pathInUfs(path: string, pending: readonly WritebackOp[]): string {
   let at = path;
   for (let i = pending.length - 1; i >= 0; i--) {

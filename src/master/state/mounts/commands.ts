@@ -1,9 +1,9 @@
 /**
- * The mount table, from the first command of a cluster on.
+ * Commands for cluster bootstrap and the mount table.
  *
  * Invariants
- * 1. Two mounts of which one may be written reach no common object, unless one was made by somebody who knows of it.
- * 2. The root of a mount that is not shared has no mode for its group or for others.
+ * 1. A writable mount shares no UFS object with another mount, unless `--overlap` was given.
+ * 2. The root of a private mount grants no permissions to its group or to others.
  */
 import {
   type InodeId,
@@ -83,13 +83,13 @@ import { noteSyncOption } from "./sync-interval.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** Makes the cluster: "/" as the root of its first mount, and the trash. */
+/** Initializes the cluster with the root mount at "/" and the trash directory. */
 export function bootstrap(context: Context, command: Of<"bootstrap">): CommandResult {
   if (clusterOf(context.state) !== undefined) {
-    refuse("AlreadyExists", "the cluster has been made already");
+    refuse("AlreadyExists", "the cluster is already bootstrapped");
   }
   const { clusterId, clusterName, blockSizeBytes, uid, gid } = command;
-  if (blockSizeBytes === 0) refuse("InvalidArgument", "blocks have at least 1 byte");
+  if (blockSizeBytes === 0) refuse("InvalidArgument", "the block size must be at least 1 byte");
   context.state.write(cluster, clusterKey, { clusterId, clusterName, blockSizeBytes });
   context.usage.setTree({});
   const directory = { kind: "directory", mode: 0o755, uid, gid, mountId: rootMountId } as const;
@@ -120,15 +120,15 @@ function putMount(context: Context, mount: Mount): void {
 }
 
 /**
- * The superuser's alone, as `unmount`. The name must be free, or that of an empty directory, which comes back at unmount.
- * The store below `parent` is not touched. Result: the status of the new directory; `id` is the mount.
+ * Mounts a UFS at a free name, or over an empty directory that reappears at unmount. Superuser
+ * only. The parent's UFS is not changed. Returns the new root's status and the mount `id`.
  */
 export function mount(context: Context, command: Of<"mount">): CommandResult {
   needSuperuser(context);
   const parent = needDirectory(context, command.parent);
   needValidName(command.name);
-  const stores = storesOfMount(command);
-  const validationError = validateLayers(stores);
+  const spec = storesOfMount(command);
+  const validationError = validateLayers(spec);
   if (validationError !== undefined) refuse("InvalidArgument", validationError);
   if (context.depths.of(parent.id) === undefined) {
     refuse("NotFound", `directory ${parent.id} was removed`);
@@ -140,7 +140,7 @@ export function mount(context: Context, command: Of<"mount">): CommandResult {
     needSpaceToMake(context, name);
   }
   if (covered === undefined) needWritable(context, parent);
-  if (command.overlap !== true) needStoresOfItsOwn(context, stores);
+  if (command.overlap !== true) requireNoOverlap(context, spec);
   const id = takeId(context, "Mount") as MountId;
   const above = covered === undefined ? parent : inodeOf(context.state, covered)!;
   const isPrivate = command.shared === false;
@@ -159,7 +159,7 @@ export function mount(context: Context, command: Of<"mount">): CommandResult {
   addLink(context, root, name);
   putMount(context, {
     id,
-    ...stores,
+    ...spec,
     root: root.id,
     pendingOps: 0,
     hardLinks: 0,
@@ -169,72 +169,71 @@ export function mount(context: Context, command: Of<"mount">): CommandResult {
   return { ...shown(context, root.id), id } as CommandResult;
 }
 
-/** Whom a mount that is not shared lets in, if nobody is named. */
+/** Default owner of a private mount. */
 const superuser = { uid: 0, gid: 0 };
 
-/** Refuses stores of which another mount, or another layer, has a part, when one of them may be written. */
-function needStoresOfItsOwn(context: Context, wanted: Stores, itself?: MountId): void {
-  const why =
-    "neither would see what is changed through the other; wanted both read-only, or --overlap";
+/** Rejects a UFS that overlaps another mount or layer, unless both are read-only. */
+function requireNoOverlap(context: Context, wanted: Stores, itself?: MountId): void {
+  const reason = "neither would see the other's changes; make both read-only, or use --overlap";
   const within = overlapWithin(wanted);
-  if (within !== undefined) refuse("Busy", `${within} another layer: ${why}`);
+  if (within !== undefined) refuse("Busy", `${within} another layer: ${reason}`);
   for (const other of mountsOf(context.state)) {
-    const how = other.id === itself ? undefined : overlapOf(wanted, other);
-    if (how === undefined) continue;
+    const overlap = other.id === itself ? undefined : overlapOf(wanted, other);
+    if (overlap === undefined) continue;
     const path = pathOf(context.state, other.root) ?? "/";
-    refuse("Busy", `${how} mounted at "${path}": ${why}`);
+    refuse("Busy", `${overlap} mounted at "${path}": ${reason}`);
   }
 }
 
-/** The superuser's alone. Result: the status of the mount's root. */
+/** Changes a mount's settings and returns the status of its root. Superuser only. */
 export function updateMount(context: Context, command: Of<"updateMount">): CommandResult {
   needSuperuser(context);
   const mount = mountOf(context.state, command.mount);
   if (mount === undefined) refuse("NotFound", `no mount ${command.mount} exists`);
   if (command.layers !== undefined && mount.layers === undefined) {
-    refuse("InvalidArgument", `"${mount.uri}" is one store and has no layers`);
+    refuse("InvalidArgument", `"${mount.uri}" is not a union mount and has no layers`);
   }
-  const stores = storesAfter(mount, command);
-  const validationError = validateLayers(stores);
+  const spec = storesAfter(mount, command);
+  const validationError = validateLayers(spec);
   if (validationError !== undefined) refuse("InvalidArgument", validationError);
-  if (stores.readOnly && !mount.readOnly) needNothingToCome(context, mount);
-  if (command.overlap !== true && reachFurther(stores, mount)) {
-    needStoresOfItsOwn(context, stores, mount.id);
+  if (spec.readOnly && !mount.readOnly) requireNoPendingWrites(context, mount);
+  if (command.overlap !== true && reachFurther(spec, mount)) {
+    requireNoOverlap(context, spec, mount.id);
   }
-  patchMount(context, mount.id, stores);
-  noteSyncOption(context, stores);
+  patchMount(context, mount.id, spec);
+  noteSyncOption(context, spec);
   if (command.shared !== undefined) share(context, mount, command.shared);
   context.notes.events.push({ kind: "mountUpdated", mount: mount.id });
   return shown(context, mount.root);
 }
 
-/** Most write leases that one command looks through. */
+/** Maximum number of write leases that one command scans. */
 export const maxLeasesSeen = 10_000;
 
 /**
- * Refuses while the store is still to get something: what is queued, and what would be at the end of a write lease. The totals of
- * directories do not tell that: they count what no store is to have (`MUST_CACHE`), and not a file that was emptied.
+ * Fails while the mount has queued write-back or open files that will need it. Usage totals cannot
+ * show this: they include `MUST_CACHE` files and miss files truncated to zero.
  */
-function needNothingToCome({ state }: Context, { id, pendingOps }: Mount): void {
+function requireNoPendingWrites({ state }: Context, { id, pendingOps }: Mount): void {
   if (pendingOps > 0) {
-    refuse("Busy", `${pendingOps} changes are not in the store yet, and could not get there`);
+    refuse("Busy", `${pendingOps} changes are not in the UFS yet; wait for write-back to finish`);
   }
   const leases = state.scan({ ...allLeasesRange, limit: maxLeasesSeen + 1 });
   const drafts = state.scan({ ...allDraftsRange, limit: maxLeasesSeen + 1 });
   if (Math.max(leases.length, drafts.length) > maxLeasesSeen) {
-    refuse("Busy", `more than ${maxLeasesSeen} files are being written, wanted fewer to look at`);
+    refuse("Busy", `more than ${maxLeasesSeen} files are being written; retry when fewer are open`);
   }
   for (const [key] of [...leases, ...drafts]) {
     const file = inodeOf(state, inodeAtEnd(key))!;
     if (file.mountId !== id || file.writeType === "MUST_CACHE") continue;
     if (file.persistedVersion === file.version || ufsPathOf(state, file) === undefined) continue;
     const path = pathOf(state, file.id)!;
-    const wish = `wanted it closed, or persisted as it is (fs persist ${path})`;
-    refuse("Busy", `"${path}" is being written and not in the store yet, ${wish}`);
+    const hint = `close it or persist it first (fs persist ${path})`;
+    refuse("Busy", `"${path}" is being written and not in the UFS yet; ${hint}`);
   }
 }
 
-/** Opens the root to whom its mode lets in, or closes it to all but its owner. */
+/** Restores the root's mode for a shared mount, or restricts it to its owner for a private one. */
 function share(context: Context, mount: Mount, isShared: boolean): void {
   const isPrivate = mount.sharedMode !== undefined;
   if (isShared !== isPrivate) return;
@@ -246,14 +245,14 @@ function share(context: Context, mount: Mount, isShared: boolean): void {
 }
 
 /**
- * A command that the leader decided against: what a store says must not be asked for twice. Result: that refusal, whether its
- * code is known here or not.
+ * Records a rejection decided by the leader, so that a retry gets the same result regardless of the
+ * UFS. Unknown error codes pass through.
  */
 export function refuseCommand({ code, detail }: Of<"refuseCommand">): never {
   throw new Refusal(code, detail);
 }
 
-/** Takes the name from the empty directory that has it; returns that directory, if there is one. */
+/** Detaches and returns the empty directory at a new mount point, if there is one. */
 function cover(context: Context, name: Link): InodeId | undefined {
   const existing = edgeOf(context.state, name.parent, name.name);
   if (existing === undefined) return undefined;
@@ -266,18 +265,18 @@ function cover(context: Context, name: Link): InodeId | undefined {
   return hidden.id;
 }
 
-/** Most queued changes that one command gives up. */
+/** Maximum number of write-back operations that one forced unmount command discards. */
 export const giveUpLimit = 1000;
 
-/** What is below leaves the namespace; the store keeps it. Result: nothing, or how many changes are still to be given up. */
+/** Unmounts, leaving the UFS intact. If forced, `id` counts the operations left to discard. */
 export function unmount(context: Context, command: Of<"unmount">): CommandResult {
   needSuperuser(context);
   const parent = needDirectory(context, command.parent);
   const name: Link = { parent: parent.id, name: command.name };
   const root = inodeOf(context.state, needEdge(context, parent, command.name).child)!;
-  if (!root.mountPoint) refuse("InvalidArgument", `"${command.name}" is no mount point`);
+  if (!root.mountPoint) refuse("InvalidArgument", `"${command.name}" is not a mount point`);
   const mount = mountOf(context.state, root.mountId)!;
-  if (command.force === undefined) needAllStored(context, mount, root);
+  if (command.force === undefined) requireAllPersisted(context, mount, root);
   for (const other of mountsOf(context.state)) {
     if (other.id === mount.id) continue;
     for (const ancestor of ancestorsOf(context.state, other.root)) {
@@ -285,7 +284,7 @@ export function unmount(context: Context, command: Of<"unmount">): CommandResult
     }
   }
   if (command.force !== undefined) {
-    giveUp(context, mount.id, command.force);
+    discardOps(context, mount.id, command.force);
     const { pendingOps } = mountOf(context.state, mount.id)!;
     if (pendingOps > 0) return { ok: true, id: pendingOps };
   }
@@ -303,33 +302,30 @@ export function unmount(context: Context, command: Of<"unmount">): CommandResult
   return { ok: true };
 }
 
-/**
- * Refuses to take away what no store has. Who writes a file below, and has not committed, is told by the commit: its mount is
- * gone.
- */
-function needAllStored(context: Context, { pendingOps }: Mount, root: Inode): void {
-  const orForce = "or that you give them up (unmount --force)";
+/** Fails if the mount has unpersisted data. Uncommitted writes fail later, at their commit. */
+function requireAllPersisted(context: Context, { pendingOps }: Mount, root: Inode): void {
+  const orForce = "or discard them (unmount --force)";
   if (pendingOps > 0) {
     refuse(
       "Busy",
-      `${pendingOps} changes are not in the store yet, wanted none (writeback ls), ${orForce}`,
+      `${pendingOps} changes are not in the UFS yet; wait for them (writeback ls), ${orForce}`,
     );
   }
   const total = context.usage.totalOf(root);
   if (total.unpersistedBytes > 0) {
     const path = pathOf(context.state, root.id) ?? "/";
-    const wish = `wanted none (fs persist ${path}), ${orForce}`;
+    const hint = `persist them (fs persist ${path}), ${orForce}`;
     refuse(
       "Busy",
-      `${total.unpersistedBytes} bytes of files below "${path}" are in no store, ${wish}`,
+      `${total.unpersistedBytes} bytes of files below "${path}" are not persisted; ${hint}`,
     );
   }
 }
 
-/** Forgets queued changes of the mount, as if each was discarded. */
-function giveUp(context: Context, mount: MountId, ops: readonly WritebackOpId[]): void {
+/** Discards the given write-back operations of a mount. */
+function discardOps(context: Context, mount: MountId, ops: readonly WritebackOpId[]): void {
   if (ops.length > giveUpLimit) {
-    refuse("InvalidArgument", `${ops.length} changes at once, wanted at most ${giveUpLimit}`);
+    refuse("InvalidArgument", `${ops.length} changes at once, expected at most ${giveUpLimit}`);
   }
   for (const id of new Set(ops)) {
     const op = writebackOpOf(context.state, id);

@@ -1,9 +1,9 @@
 /**
- * What the state can tell from fingerprints of stores' objects. Pure. That of a local file says layer, size, mtime, inode,
- * birth and time of the last change of status, see ufs/local/stat.ts; any other one is only equal or not.
+ * Compares UFS fingerprints. A local file's fingerprint encodes layer, size, mtime, inode number,
+ * birth time and ctime (ufs/local/stat.ts). All others are opaque. Pure.
  */
 
-/** Parts that change with a file's attributes, and not with what file it is. */
+/** Index of the mtime among a fingerprint's fields. */
 const mtimePart = 2;
 const localFile = /^((?:[a-z0-9-]+:)?)(\d+)-(-?\d+)-(\d+)(?:-(-?\d+))?(?:-(-?\d+))?$/;
 
@@ -11,7 +11,7 @@ export function isOfLocalFile(fingerprint: string | undefined): fingerprint is s
   return fingerprint !== undefined && localFile.test(fingerprint);
 }
 
-/** All parts but the time of the last change of status. */
+/** Returns all fields except the ctime. */
 function partsOf(fingerprint: string): readonly string[] {
   const parts = localFile
     .exec(fingerprint)
@@ -20,7 +20,7 @@ function partsOf(fingerprint: string): readonly string[] {
   return parts ?? [fingerprint];
 }
 
-/** Whether a change of attributes, with or without a new mtime, may be all that lies between two fingerprints. */
+/** Returns whether an attribute change alone could explain the difference between fingerprints. */
 export function mayBeSameObject(
   before: string,
   after: string,

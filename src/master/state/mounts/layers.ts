@@ -1,6 +1,6 @@
 /**
- * The stores of a mount: one, or the layers of a union. What they become by a change, what is wrong with them, and whether
- * they overlap with others. Pure: the state machine decides by it, and the leader looks at the same stores before.
+ * Updates, validates and compares the UFS settings of mounts and union layers. Pure: both the state
+ * machine and the leader's checks before a proposal use it.
  */
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import { type MountLayer, syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
@@ -9,34 +9,34 @@ import { validateUfsAddress, validateWriteLayer, isInside, placeOfStore } from "
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** What of a mount says which stores it has. */
+/** The UFS settings of a mount. */
 export type Stores = Pick<Mount, "uri" | "readOnly" | "options" | "layers" | "writeLayer">;
 
-type OneStore = Pick<Mount, "uri" | "readOnly" | "options">;
+type SingleUfs = Pick<Mount, "uri" | "readOnly" | "options">;
 
-/** A list of layers with more of them is refused: each is asked for each name. */
+/** Bounded because a lookup may query every layer. */
 const maxLayers = 16;
 
-/** The stores that a `mount` names. */
+/** Returns the UFS settings of a `mount` command. */
 export function storesOfMount({ uri, readOnly, options, layers, writeLayer }: Of<"mount">): Stores {
   if (layers === undefined) return { uri, readOnly, options };
   return { uri: uriOfLayers(layers), readOnly, options, layers, writeLayer };
 }
 
-/** The stores of a mount as they are. */
+/** Extracts the UFS settings from a mount. */
 export function storesOf({ uri, readOnly, options, layers, writeLayer }: Stores): Stores {
   return { uri, readOnly, options, ...(layers === undefined ? {} : { layers, writeLayer }) };
 }
 
-/** The stores of a mount as an update leaves them. */
-export function storesAfter(of: Stores, command: Of<"updateMount">): Stores {
-  const readOnly = command.readOnly ?? of.readOnly;
-  const options = optionsAfter(of.options, command);
-  const { writeLayer } = of;
-  if (of.layers === undefined || command.layers === undefined) {
-    return { ...storesOf(of), readOnly, options };
+/** Returns the UFS settings that result from an update. */
+export function storesAfter(mount: Stores, command: Of<"updateMount">): Stores {
+  const readOnly = command.readOnly ?? mount.readOnly;
+  const options = optionsAfter(mount.options, command);
+  const { writeLayer } = mount;
+  if (mount.layers === undefined || command.layers === undefined) {
+    return { ...storesOf(mount), readOnly, options };
   }
-  const known = new Map(of.layers.map((layer) => [layer.name, layer]));
+  const known = new Map(mount.layers.map((layer) => [layer.name, layer]));
   const layers = command.layers.map((change): MountLayer => {
     const before = known.get(change.name);
     return {
@@ -59,7 +59,7 @@ function optionsAfter(
   );
 }
 
-/** What is wrong with stores, with what would be right; undefined when nothing is. */
+/** Returns an error message if the UFS settings are invalid. */
 export function validateLayers({
   uri,
   readOnly,
@@ -70,15 +70,15 @@ export function validateLayers({
   if (layers === undefined)
     return validateUfsAddress(uri) ?? (readOnly ? undefined : validateWriteLayer(uri));
   if (layers.length < 2 || layers.length > maxLayers) {
-    return `it has ${layers.length} layers, wanted 2 to ${maxLayers}`;
+    return `it has ${layers.length} layers, expected 2 to ${maxLayers}`;
   }
   if (Object.keys(options).some((key) => key !== syncIntervalOption)) {
-    return `options belong to its layers, but for ${syncIntervalOption}: wanted NAME.KEY=VALUE`;
+    return `options other than ${syncIntervalOption} must be set per layer: expected NAME.KEY=VALUE`;
   }
   const names = layers.map(({ name }) => name);
   const bad = names.find((name) => !/^[a-z0-9-]{1,32}$/.test(name));
   if (bad !== undefined) {
-    return `"${bad}" is no name of a layer, wanted 1 to 32 of a to z, 0 to 9 and "-"`;
+    return `"${bad}" is not a valid layer name, expected 1 to 32 characters from a-z, 0-9 and "-"`;
   }
   const twice = names.find((name, place) => names.indexOf(name) !== place);
   if (twice !== undefined) return `it has two layers "${twice}"`;
@@ -86,68 +86,68 @@ export function validateLayers({
     const validationError =
       validateUfsAddress(layer.uri) ??
       (readOnly || layer.readOnly ? undefined : validateWriteLayer(layer.uri));
-    if (validationError !== undefined) return `of layer "${layer.name}": ${validationError}`;
+    if (validationError !== undefined) return `layer "${layer.name}": ${validationError}`;
   }
   if (readOnly && writeLayer === undefined) return undefined;
   const write = layers.find(({ name }) => name === writeLayer);
   if (write === undefined) {
-    return `it has no layer "${writeLayer ?? ""}" to write to, wanted one of ${names.join(", ")}`;
+    return `it has no layer "${writeLayer ?? ""}" to write to, expected one of ${names.join(", ")}`;
   }
-  return write.readOnly ? `layer "${write.name}" is to be written and is read-only` : undefined;
+  return write.readOnly ? `the write layer "${write.name}" is read-only` : undefined;
 }
 
-/** How a union of layers is called. */
+/** Returns the display URI of a union mount. */
 function uriOfLayers(layers: readonly MountLayer[]): string {
   return `union://${layers.map(({ name }) => name).join("+")}`;
 }
 
-/** Each store by itself. */
-function each({ uri, readOnly, options, layers }: Stores): readonly OneStore[] {
+/** Returns the mount's single UFS, or one per layer. */
+function ufsListOf({ uri, readOnly, options, layers }: Stores): readonly SingleUfs[] {
   if (layers === undefined) return [{ uri, readOnly, options }];
   return layers.map((layer) => ({ ...layer, readOnly: readOnly || layer.readOnly }));
 }
 
-/** Whether stores reach a place that those before did not, or may write where those could only read. */
-export function reachFurther(stores: Stores, before: Stores): boolean {
+/** Returns whether the new settings add a UFS location or make one writable. */
+export function reachFurther(spec: Stores, before: Stores): boolean {
   const known = new Set<string>();
-  for (const { uri, readOnly, options } of each(before)) {
+  for (const { uri, readOnly, options } of ufsListOf(before)) {
     const place = placeOfStore(uri, options);
     known.add(`r ${place}`);
     if (!readOnly) known.add(`w ${place}`);
   }
-  return each(stores).some(
+  return ufsListOf(spec).some(
     ({ uri, readOnly, options }) =>
       !known.has(`${readOnly ? "r" : "w"} ${placeOfStore(uri, options)}`),
   );
 }
 
 /**
- * How the first of two mounts' stores overlap, of which one may be written: a sentence but for its end, which says who has
- * the other; undefined when they do not.
+ * Describes the first overlap between two mounts that involves a writable UFS, if any. The caller
+ * completes the sentence by naming the other mount.
  */
 export function overlapOf(a: Stores, b: Stores): string | undefined {
-  for (const one of each(a)) {
-    for (const other of each(b)) {
-      const how = overlapOfTwo(one, other);
-      if (how !== undefined) return how;
+  for (const one of ufsListOf(a)) {
+    for (const other of ufsListOf(b)) {
+      const overlap = overlapOfTwo(one, other);
+      if (overlap !== undefined) return overlap;
     }
   }
   return undefined;
 }
 
-/** As `overlapOf`, among the layers of one union. */
-export function overlapWithin(stores: Stores): string | undefined {
-  const all = each(stores);
+/** Like `overlapOf`, among the layers of one union. */
+export function overlapWithin(spec: Stores): string | undefined {
+  const all = ufsListOf(spec);
   for (const [place, one] of all.entries()) {
     for (const other of all.slice(place + 1)) {
-      const how = overlapOfTwo(one, other);
-      if (how !== undefined) return how;
+      const overlap = overlapOfTwo(one, other);
+      if (overlap !== undefined) return overlap;
     }
   }
   return undefined;
 }
 
-function overlapOfTwo(one: OneStore, other: OneStore): string | undefined {
+function overlapOfTwo(one: SingleUfs, other: SingleUfs): string | undefined {
   if (one.readOnly && other.readOnly) return undefined;
   const [place, otherPlace] = [one, other].map(({ uri, options }) =>
     placeOfStore(uri, options),
@@ -155,6 +155,6 @@ function overlapOfTwo(one: OneStore, other: OneStore): string | undefined {
   if (place === otherPlace) {
     return one.uri === other.uri ? `"${one.uri}" is` : `"${one.uri}" is "${other.uri}",`;
   }
-  if (isInside(place, otherPlace)) return `"${one.uri}" lies in "${other.uri}",`;
-  return isInside(otherPlace, place) ? `"${one.uri}" has in it "${other.uri}",` : undefined;
+  if (isInside(place, otherPlace)) return `"${one.uri}" is inside "${other.uri}",`;
+  return isInside(otherPlace, place) ? `"${one.uri}" contains "${other.uri}",` : undefined;
 }

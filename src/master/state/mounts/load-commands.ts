@@ -1,9 +1,9 @@
 /**
- * Names that a store has, as workers listed them. A listing is older than the state that it meets: what was changed here
- * since wins, and a listing that may show something as it was before our own side effect is refused.
+ * Merges UFS listings into the namespace. A listing is always older than the state, so changes made
+ * through Weir win, and a listing that may predate a completed write-back is rejected.
  *
- * Invariant: only what the store is known to have had is taken away or replaced. A name stays while it has content that
- * is nowhere else (not persisted, being written, a directory with names), and while a side effect on it is pending.
+ * Invariant: only entries known to have been in the UFS are removed or replaced. Dirty files, files
+ * being written, non-empty directories and names with queued write-back are kept.
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -38,7 +38,7 @@ import { ufsMayHold, writeFurtherName } from "../writeback/queue.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { withoutLineage } from "../without-lineage.ts";
 
-/** Result: the status of the directory is not shown; `Stale` asks for a new listing. */
+/** Applies one page of a listing. `Stale` means that the directory must be listed again. */
 export function loadPage(
   context: Context,
   command: Extract<Command, { kind: "loadPage" }>,
@@ -51,20 +51,20 @@ export function loadPage(
   const movedIndex = movedIndexOf(context.state, directory);
   const changedIndex = command.omitsChanged === true ? 0 : directory.removedIndex;
   if (command.listedAtIndex < Math.max(changedIndex, movedIndex)) {
-    refuse("Stale", `the store was listed at index ${command.listedAtIndex}, before a change`);
+    refuse("Stale", `the UFS was listed at index ${command.listedAtIndex}, before a change`);
   }
-  if (command.entries.length > 0) takeAsStored(context, directory);
+  if (command.entries.length > 0) markInUfs(context, directory);
   for (const entry of command.entries) {
-    if (isValidName(entry.name)) takeEntry(context, { directory, mount }, entry);
+    if (isValidName(entry.name)) mergeEntry(context, { directory, mount }, entry);
   }
   for (const { name, inode } of command.missing ?? []) {
-    takeAway(context, { directory, mount }, name, { inode, isReplaced: false });
+    removeIfClean(context, { directory, mount }, name, { inode, isReplaced: false });
   }
-  if (command.last) takeEnd(context, directory, command.startedAtMs);
+  if (command.last) finishListing(context, directory, command.startedAtMs);
   return { ok: true };
 }
 
-/** The last log index at which a directory came to another path in its mount: by itself, or with one above it. */
+/** Returns the last log index at which the directory or an ancestor in its mount was moved. */
 function movedIndexOf(reader: PointReader, directory: Inode): number {
   let index = 0;
   for (let inode = directory; !inode.mountPoint; inode = parentOf(reader, inode)) {
@@ -73,7 +73,7 @@ function movedIndexOf(reader: PointReader, directory: Inode): number {
   return index;
 }
 
-/** Of a directory that can be reached, and is not the root. */
+/** Returns the parent of a reachable directory other than the root. */
 function parentOf(reader: PointReader, { id }: Inode): Inode {
   return inodeOf(reader, firstLinkOf(reader, id)!.parent)!;
 }
@@ -83,17 +83,17 @@ interface Place {
   readonly mount: Mount;
 }
 
-/** Whether a side effect is pending that takes the name out of the store. */
+/** Returns whether a queued operation will remove the name from the UFS. */
 function hasTombstone({ state }: Context, { directory, mount }: Place, name: string): boolean {
   return mount.pendingOps > 0 && state.get(tombstoneKey(directory.id, name)) !== undefined;
 }
 
-/** Whether a side effect is pending that brings the name into the store. */
+/** Returns whether a queued operation will add the name to the UFS. */
 function hasArrival({ state }: Context, { directory, mount }: Place, name: string): boolean {
   return mount.pendingOps > 0 && state.get(arrivalKey(directory.id, name)) !== undefined;
 }
 
-function takeEntry(context: Context, at: Place, entry: UfsEntry): void {
+function mergeEntry(context: Context, at: Place, entry: UfsEntry): void {
   const { directory } = at;
   if (hasTombstone(context, at, entry.name)) return;
   const existing = edgeIfAny(context, directory.id, entry.name);
@@ -106,39 +106,39 @@ function takeEntry(context: Context, at: Place, entry: UfsEntry): void {
   if (isSameKind(inode, entry) && !hasDiverged(context.state, inode, directory.id, entry)) {
     const link: Link = { parent: directory.id, name: entry.name };
     if (isContentName(context.state, inode, link)) refresh(context, inode, entry);
-    takeAsStored(context, inode);
-  } else if (takeAway(context, at, entry.name, { inode: inode.id, isReplaced: true })) {
+    markInUfs(context, inode);
+  } else if (removeIfClean(context, at, entry.name, { inode: inode.id, isReplaced: true })) {
     addEntry(context, directory, entry);
   }
 }
 
-/** The store has the directory, and so those above it: it is to see them moved and removed, whoever made them there. */
-function takeAsStored(context: Context, directory: Inode): void {
+/** Marks a directory and its ancestors as persisted, so that renames and removals reach the UFS. */
+function markInUfs(context: Context, directory: Inode): void {
   for (let inode = directory; isCacheDirectory(inode); inode = parentOf(context.state, inode)) {
     patchInode(context, inode.id, { persistence: "persisted" });
   }
 }
 
-/** Whether it is a directory that only a listing can show to be in the store. */
+/** Returns whether the inode is a directory that is not known to exist in the UFS. */
 export function isCacheDirectory(inode: Inode): boolean {
   return inode.kind === "directory" && !inode.mountPoint && !ufsMayHold(inode);
 }
 
-/** Whether the inode can stand for what the store shows now: neither kind nor target of an inode ever change. */
+/** Returns whether the entry has the inode's kind and symlink target, both of which are fixed. */
 export function isSameKind(inode: Inode, entry: UfsEntry): boolean {
   return inode.kind === entry.kind && (inode.kind !== "symlink" || inode.target === entry.target);
 }
 
 /**
- * Whether what the store has under this name of an inode tells what its content is. Under its further names it has copies of
- * its own, which look otherwise.
+ * Returns whether this is the primary link, whose UFS object defines the content. Other hard links
+ * are separate UFS objects with their own fingerprints.
  */
 export function isContentName(reader: PointReader, { id }: Inode, { parent, name }: Link): boolean {
   const first = firstLinkOf(reader, id);
   return first?.parent === parent && first.name === name;
 }
 
-/** What the store has under a name that is new here. */
+/** Creates the inode for a newly discovered UFS entry. */
 function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
   const { kind, mode, uid, gid, target, mtime, size, fingerprint } = entry;
   if (kind === "symlink" && (target === undefined || target.length > maxTargetBytes)) return;
@@ -146,10 +146,10 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
   const isFile = kind === "file";
   const writeId = context.position as number as WriteId;
   const since = context.wallTime.sec;
-  // Times to live count from now on: of a file by its source.
+  // TTLs start now: `source.since` records that for files, and `movedAt` for other kinds.
   const { mtime: modified, ctime: changed } = directory;
   const link: Link = { parent: directory.id, name: entry.name };
-  const made = makeInode(
+  const created = makeInode(
     context,
     { kind, mode, uid, gid, mountId: directory.mountId, target: isFile ? undefined : target },
     {
@@ -171,37 +171,37 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
       movedAt: !isFile ? context.wallTime : undefined,
     },
   );
-  addEdge(context, made, link);
+  addEdge(context, created, link);
   adoptBase(context, link, entry);
-  // One that was not loaded did not change itself, it became known.
+  // The first load does not modify the directory, so restore its timestamps.
   if (!directory.loaded) {
     patchInode(context, directory.id, { mtime: modified, ctime: changed });
   }
 }
 
-/** A file whose object changed in the store gets the new content as its next version; a pending change here wins. */
+/** Adopts a changed UFS object as the file's next version, unless the file is dirty. */
 function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   if (!isRefreshable(inode) || entry.kind !== "file") return;
   const { fingerprint } = entry;
   const source = inode.source!;
   if (source.fingerprint === fingerprint) return;
-  // The end of the change that was asked for here says how the object looks with it.
+  // The queued attribute update will report the new fingerprint when it completes.
   const isChanging = inode.attributesOp !== undefined;
   if (isChanging && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: true })) return;
   adoptBase(context, firstLinkOf(context.state, inode.id)!, { ...entry, mode: inode.mode });
   if (inode.nlink > 1 && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: false })) {
-    // A new ctime alone is no reason to write every copy again.
+    // A new ctime alone is no reason to upload every hard link again.
     patchUnseen(context, inode.id, { source: { ...source, fingerprint } });
     return;
   }
-  takeContent(context, inode, entry);
+  adoptContent(context, inode, entry);
   const now = inodeOf(context.state, inode.id)!;
   for (const link of linksOf(context.state, inode.id).slice(1))
     writeFurtherName(context, now, link);
 }
 
 /** Makes an object the next version of a clean file. */
-function takeContent(
+function adoptContent(
   context: Context,
   inode: Inode,
   { size, fingerprint, mtime, holes }: Pick<UfsEntry, "size" | "fingerprint" | "mtime" | "holes">,
@@ -220,12 +220,12 @@ function takeContent(
     },
     version: inode.version + 1,
     persistedVersion: inode.version + 1,
-    // A job that made the former content makes this one no more.
+    // The new content is not the output of the file's job.
     ...withoutLineage(inode),
   });
 }
 
-/** Whether the content of the inode is nothing but the store's object. */
+/** Returns whether the file is clean and not being written. */
 export function isRefreshable(inode: Inode): boolean {
   return (
     inode.kind === "file" &&
@@ -236,8 +236,8 @@ export function isRefreshable(inode: Inode): boolean {
   );
 }
 
-/** Takes a name away that still leads to `inode`, if nothing would be lost by it; whether it did. */
-function takeAway(
+/** Removes a name if it still refers to `inode` and no data would be lost. Returns true if so. */
+function removeIfClean(
   context: Context,
   at: Place,
   name: string,
@@ -249,9 +249,9 @@ function takeAway(
   const node = inodeOf(context.state, inode)!;
   if (node.childCount > 0 || staysWithout(node, mount, { isReplaced })) return false;
   const link: Link = { parent: directory.id, name };
-  const needsHeir =
+  const needsSuccessor =
     node.kind === "file" && node.nlink > 1 && isContentName(context.state, node, link);
-  if (needsHeir && !promoteCopy(context, node)) return false;
+  if (needsSuccessor && !promoteHardLink(context, node)) return false;
   if (node.kind === "directory") forgetDirectory(context, node, link);
   else forgetFileLink(context, node, link);
   releaseName(context, link);
@@ -262,7 +262,7 @@ function takeAway(
  * Takes a clean file's content from another hard link, because the first has lost its object.
  * Returns false while queued operations on the other names still rely on the first.
  */
-function promoteCopy(context: Context, file: Inode): boolean {
+function promoteHardLink(context: Context, file: Inode): boolean {
   const { state } = context;
   const others = linksOf(state, file.id).slice(1);
   const isArriving = (link: Link) =>
@@ -272,20 +272,21 @@ function promoteCopy(context: Context, file: Inode): boolean {
   const current = currentReplicas(state, file).find(
     ({ link }) => !isContentName(state, file, link),
   );
-  const heir = current?.link ?? others.find((link) => baseOf(state, link).object !== undefined);
-  if (heir === undefined) return true;
-  const object = baseOf(state, heir).object!;
-  makeFirstLink(context, file, heir);
-  if (current === undefined) takeContent(context, file, object);
+  const successor =
+    current?.link ?? others.find((link) => baseOf(state, link).object !== undefined);
+  if (successor === undefined) return true;
+  const object = baseOf(state, successor).object!;
+  makeFirstLink(context, file, successor);
+  if (current === undefined) adoptContent(context, file, object);
   else
     patchInode(context, file.id, { source: { ...file.source!, fingerprint: object.fingerprint } });
   return true;
 }
 
 /**
- * Whether the inode keeps its name although the store does not have it; names in a directory are looked at besides. Where
- * directories are only what their objects' keys have in common, one is gone with its last object: when that was removed
- * through here, nobody meant the directory. `isReplaced`: the store has something else under the name.
+ * Returns whether an inode must stay although the UFS lacks it. The caller checks for children. In
+ * an object store a directory vanishes with its last object; if Weir removed that object, the
+ * directory stays. `isReplaced` means that the UFS has something else under the name.
  */
 export function staysWithout(
   inode: Inode,
@@ -295,17 +296,21 @@ export function staysWithout(
   if (inode.mountPoint || inode.persistence !== "persisted" || inode.lease !== undefined)
     return true;
   if (inode.kind !== "directory") return inode.kind === "file" && inode.form !== "source";
-  return inode.hasLostNames === true && !isReplaced && hasOnlyKeys(mount);
+  return inode.hasLostNames === true && !isReplaced && isObjectStore(mount);
 }
 
-/** Whether what is written to the mount's store has keys, and no directories. */
-function hasOnlyKeys({ uri, layers, writeLayer }: Parameters<typeof staysWithout>[1]): boolean {
+/** Returns whether the mount writes to an object store, which has no real directories. */
+function isObjectStore({ uri, layers, writeLayer }: Parameters<typeof staysWithout>[1]): boolean {
   const written = layers?.find(({ name }) => name === writeLayer)?.uri ?? uri;
   return written.startsWith("s3:");
 }
 
-/** The directory reflects the store as of `startedAtMs`. */
-function takeEnd(context: Context, { id, loaded }: Inode, startedAtMs: number | undefined): void {
+/** Marks the directory as loaded and in sync with the UFS as of `startedAtMs`. */
+function finishListing(
+  context: Context,
+  { id, loaded }: Inode,
+  startedAtMs: number | undefined,
+): void {
   if (!loaded) {
     patchInode(context, id, { loaded: true, syncedAtMs: startedAtMs });
     context.notes.events.push({ kind: "directoryLoaded", directory: id });

@@ -1,34 +1,36 @@
-/** What the leader has to load from stores before it proposes a command. */
+/** Determines the UFS metadata that the leader must load before proposing a command. */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { edgeOf, inodeOf, type Unknown } from "../core/queries.ts";
 
-/** A name that decides a command; `itself`: so do the names in the directory that has it. */
-interface Decisive {
+/** A name that a command depends on. With `itself`, it also depends on that entry's children. */
+interface Dependency {
   readonly parent: InodeId;
   readonly name: string;
   readonly itself: boolean;
 }
 
-function decisiveNames(of: Command): readonly Decisive[] {
-  if (of.kind === "create" || of.kind === "link" || of.kind === "unlink") {
-    return [{ ...of, itself: false }];
+function decisiveNames(command: Command): readonly Dependency[] {
+  if (command.kind === "create" || command.kind === "link" || command.kind === "unlink") {
+    return [{ ...command, itself: false }];
   }
-  if (of.kind === "deleteTree" || of.kind === "unmount") return [{ ...of, itself: false }];
-  if (of.kind === "rmdir" || of.kind === "mount") return [{ ...of, itself: true }];
-  if (of.kind === "recordLineage") return of.outputs.map((each) => ({ ...each, itself: false }));
-  if (of.kind !== "rename") return [];
+  if (command.kind === "deleteTree" || command.kind === "unmount")
+    return [{ ...command, itself: false }];
+  if (command.kind === "rmdir" || command.kind === "mount") return [{ ...command, itself: true }];
+  if (command.kind === "recordLineage")
+    return command.outputs.map((each) => ({ ...each, itself: false }));
+  if (command.kind !== "rename") return [];
   return [
-    { parent: of.sourceParent, name: of.sourceName, itself: false },
-    // What is exchanged keeps its names, few or many.
-    { parent: of.targetParent, name: of.targetName, itself: of.exchange !== true },
+    { parent: command.sourceParent, name: command.sourceName, itself: false },
+    // An exchange does not require an empty target.
+    { parent: command.targetParent, name: command.targetName, itself: command.exchange !== true },
   ];
 }
 
 /**
- * The directories whose names must be loaded before `command` is proposed: otherwise its result is `Stale`, since what
- * the store has there could decide it. `absent`: what the request says of names that stores do not have.
+ * Returns the directories to load before proposing `command`, which would otherwise fail with
+ * `Stale`. `absent` lists names already known not to exist in the UFS.
  */
 export function directoriesToLoad(
   reader: PointReader,
@@ -39,7 +41,7 @@ export function directoriesToLoad(
     absent.some((each) => each.directory === directory && each.name === name);
   if (command.kind === "create") {
     const { parent, name } = command;
-    // What makes the load: nearly always in a directory that is loaded.
+    // Fast path: creates are frequent, and their parent is nearly always loaded.
     return isUnloaded(reader, parent) && !hasName(reader, command) && !isAbsent(parent, name)
       ? [parent]
       : none;
@@ -60,10 +62,10 @@ export function directoriesToLoad(
 
 const none: readonly InodeId[] = [];
 
-/** Names that decide `command` and that their directories may have in the store: one of them may be found alone. */
+/** Returns the unloaded names that `command` depends on, so they can be looked up individually. */
 export function unknownNames(reader: PointReader, command: Command): readonly Unknown[] {
   return decisiveNames(command)
-    .filter((of) => isUnloaded(reader, of.parent) && !hasName(reader, of))
+    .filter((entry) => isUnloaded(reader, entry.parent) && !hasName(reader, entry))
     .map(({ parent, name }) => ({ directory: parent, name }));
 }
 
@@ -72,6 +74,6 @@ function isUnloaded(reader: PointReader, directory: InodeId): boolean {
   return found?.kind === "directory" && !found.loaded;
 }
 
-function hasName(reader: PointReader, of: { parent: InodeId; name: string }): boolean {
-  return edgeOf(reader, of.parent, of.name) !== undefined;
+function hasName(reader: PointReader, entry: { parent: InodeId; name: string }): boolean {
+  return edgeOf(reader, entry.parent, entry.name) !== undefined;
 }

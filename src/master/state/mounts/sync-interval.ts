@@ -1,9 +1,9 @@
 /**
- * How old what is known of a store may get before the store is asked again. An interval of -1 never asks again, 0 asks
- * every time. The nearest one counts: of the policy of the directory or of one above it, of the mount, of the cluster.
+ * The sync interval is the maximum age of cached UFS metadata: -1 never refreshes and 0 always
+ * does. The nearest directory policy or mount option applies, and otherwise the cluster default.
  *
- * Invariant: while no directory and no mount ever had an interval or expired, `syncIntervalsKey` is absent. So reads that are not
- * under any pay with one look at it.
+ * Invariant: `syncIntervalsKey` is absent until an interval is set or a mount is expired, so the
+ * common case needs only one lookup.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -15,19 +15,19 @@ import { type Inode, type Mount, presence } from "../core/model.ts";
 import { ownPolicy } from "../policies/path-policies.ts";
 import { ancestorsOf, inodeOf, mountOf, mountsOf } from "../core/queries.ts";
 
-/** The interval among the options of a mount; undefined when there is none, or none that makes sense. */
+/** Returns the interval from a mount's options, or undefined if it is missing or invalid. */
 export function syncIntervalOfMount(mount: Pick<Mount, "options">): number | undefined {
   const text = mount.options[syncIntervalOption];
   return text !== undefined && /^(-1|\d{1,12})$/.test(text) ? Number(text) : undefined;
 }
 
-/** Where an interval comes from: the directory that has it or whose mount has it; absent: the cluster's own. */
+/** An interval and the directory that sets it. `from` is undefined for the cluster default. */
 export interface SyncInterval {
   readonly intervalMs: number;
   readonly from: InodeId | undefined;
 }
 
-/** The interval of a directory. `clusterMs` is what counts where nothing else is said. */
+/** Returns a directory's effective interval. `clusterMs` is the default. */
 export function syncIntervalOf(
   reader: PointReader,
   directory: InodeId,
@@ -36,8 +36,8 @@ export function syncIntervalOf(
   if (reader.get(syncIntervalsKey) === undefined) return { intervalMs: clusterMs, from: undefined };
   for (const id of ancestorsOf(reader, directory)) {
     const inode = inodeOf(reader, id);
-    const said = inode === undefined ? undefined : ownPolicy(reader, inode)?.syncIntervalMs;
-    if (said !== undefined) return { intervalMs: said, from: id };
+    const configured = inode === undefined ? undefined : ownPolicy(reader, inode)?.syncIntervalMs;
+    if (configured !== undefined) return { intervalMs: configured, from: id };
     if (inode?.mountPoint !== true) continue;
     const mount = mountOf(reader, inode.mountId);
     const intervalMs = mount === undefined ? undefined : syncIntervalOfMount(mount);
@@ -46,7 +46,7 @@ export function syncIntervalOf(
   return { intervalMs: clusterMs, from: undefined };
 }
 
-/** Notes that a mount has an interval of its own. */
+/** Sets `syncIntervalsKey` if the mount has its own interval. */
 export function noteSyncOption(context: Context, mount: Pick<Mount, "options">): void {
   if (syncIntervalOfMount(mount) !== undefined) noteIntervals(context);
 }
@@ -73,7 +73,7 @@ export function freshSinceMs(
   return Math.max(intervalMs < 0 ? -Infinity : nowMs - intervalMs, expiredAtMs + 1);
 }
 
-/** Has every directory listed again at its next access. */
+/** Forces every directory to be listed again on its next access. */
 export function expireUfsMetadata(context: Context): CommandResult {
   for (const { id } of mountsOf(context.state)) {
     patchMount(context, id, { expiredAtMs: context.clusterTimeMs });

@@ -1,4 +1,4 @@
-/** Commands of names and attributes, with the results of POSIX. Whether the caller may do it, master/state/access/permissions.ts says. */
+/** Namespace and attribute commands with POSIX semantics. See also access/permissions.ts. */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
@@ -72,14 +72,14 @@ import { chmodList, putNewRights, rightsOfNew } from "../access/xattrs.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** The result that shows an inode as it is now. */
+/** Returns a successful result with the inode's current status. */
 export function shown(context: Context, id: InodeId, writeId?: WriteId): CommandResult {
   const inode = inodeOf(context.state, id)!;
   const status = writeId === undefined ? statusOf(inode) : leasedStatusOf(context.state, inode);
   return { ok: true, status, writeId };
 }
 
-/** A directory in which names can come and go, and in which the caller may look for one. */
+/** Returns a directory that is mutable, on a writable mount and searchable by the caller. */
 export function needWritableDirectory(context: Context, id: InodeId): Inode {
   const directory = needDirectory(context, id);
   needWritable(context, directory);
@@ -87,13 +87,13 @@ export function needWritableDirectory(context: Context, id: InodeId): Inode {
   return directory;
 }
 
-function needInTree(context: Context, directory: InodeId): void {
+function requireInTree(context: Context, directory: InodeId): void {
   if (context.depths.of(directory) === undefined) {
     refuse("NotFound", `directory ${directory} was removed`);
   }
 }
 
-/** Result: the status; `writeId` of the lease, if it was asked for. */
+/** Creates an inode. Returns its status, and the `writeId` if a lease was requested. */
 export function create(context: Context, command: Of<"create">): CommandResult {
   needValidName(command.name);
   const existing = edgeIfAny(context, command.parent, command.name);
@@ -106,18 +106,18 @@ export function create(context: Context, command: Of<"create">): CommandResult {
   needUnreserved(command.name);
   needWriteIn(context, parent);
   needKnown(context, parent, command.name);
-  needInTree(context, parent.id);
+  requireInTree(context, parent.id);
   const link: Link = { parent: parent.id, name: command.name };
   if (command.fileKind === "directory") needSpaceToMake(context, link);
   if ((command.fileKind === "symlink") !== (command.target !== undefined)) {
-    refuse("InvalidArgument", "a symbolic link has a target, and nothing else has one");
+    refuse("InvalidArgument", "a target is required for a symbolic link and not allowed otherwise");
   }
-  needIds(command);
+  requireIds(command);
   if (command.target === "" || command.target?.includes("\0") === true) {
     refuse("InvalidArgument", "the target is empty or has a zero byte in it");
   }
   if (command.target !== undefined && command.target.length > maxTargetBytes) {
-    const detail = `the target has ${command.target.length} bytes, wanted at most ${maxTargetBytes}`;
+    const detail = `the target has ${command.target.length} bytes, expected at most ${maxTargetBytes}`;
     refuse("NameTooLong", detail);
   }
   needStorableName(
@@ -140,12 +140,12 @@ export function create(context: Context, command: Of<"create">): CommandResult {
     context.usage.tree.defaults > 0 ? defaultsBelow(context.state, parent.id) : noPolicy;
   const rights = rightsOfNew(context, parent, {
     kind,
-    mode: owner === undefined ? command.mode : modeBelow(command, owner),
+    mode: owner === undefined ? command.mode : policyMode(command, owner),
     umask: umask & ~(owner?.mode ?? 0),
   });
   const mode = ownMode(context, { kind, mode: rights.mode, uid: command.uid, gid }, inherits);
   const createdAtMs = kind === "directory" ? context.clusterTimeMs : undefined;
-  let made = makeInode(
+  let created = makeInode(
     context,
     {
       kind,
@@ -159,36 +159,37 @@ export function create(context: Context, command: Of<"create">): CommandResult {
     { writeType: writeTypeOfNew(command, writeType), link, lease, createdAtMs },
   );
   if (rights.access !== undefined || rights.defaults !== undefined) {
-    made = patchKnown(context, made, putNewRights(context, made.id, rights));
+    created = patchKnown(context, created, putNewRights(context, created.id, rights));
   }
-  addEdge(context, made, link);
-  if (lease !== undefined) noteFirstLease(context, made.id, lease);
-  if (lease !== undefined && command.draft === true) made = beginDraft(context, made.id);
+  addEdge(context, created, link);
+  if (lease !== undefined) noteFirstLease(context, created.id, lease);
+  if (lease !== undefined && command.draft === true) created = beginDraft(context, created.id);
   const writeId = lease?.writeId;
-  // A file with a lease is not whole yet: it is persisted when the lease ends.
-  if (made.writeType === "MUST_CACHE" || writeId !== undefined) {
-    const status = writeId === undefined ? statusOf(made) : leasedStatusOf(context.state, made);
+  // A leased file is incomplete. It is persisted when the lease ends.
+  if (created.writeType === "MUST_CACHE" || writeId !== undefined) {
+    const status =
+      writeId === undefined ? statusOf(created) : leasedStatusOf(context.state, created);
     return { ok: true, status, writeId, id: undefined };
   }
-  if (made.kind === "directory" || made.kind === "symlink") queueMake(context, made);
-  else persistByWriteType(context, made.id);
-  return shown(context, made.id);
+  if (created.kind === "directory" || created.kind === "symlink") queueMake(context, created);
+  else persistByWriteType(context, created.id);
+  return shown(context, created.id);
 }
 
 function writeTypeOfNew(
   { writeType, byDefault }: Of<"create">,
-  ofPolicy: WriteType | undefined,
+  fromPolicy: WriteType | undefined,
 ): WriteType {
   const isDefault = byDefault === true;
-  return (isDefault ? (ofPolicy ?? writeType) : (writeType ?? ofPolicy)) ?? "ASYNC_THROUGH";
+  return (isDefault ? (fromPolicy ?? writeType) : (writeType ?? fromPolicy)) ?? "ASYNC_THROUGH";
 }
 
 function isDevice(kind: FileKind): boolean {
   return kind === "charDevice" || kind === "blockDevice";
 }
 
-/** The mode of what a policy gives to somebody: it must not run as him because its maker said so. */
-function modeBelow(
+/** Applies an owner policy to a new mode. A reassigned file loses its setuid and setgid bits. */
+function policyMode(
   { fileKind, mode }: Of<"create">,
   owner: NonNullable<PathPolicy["owner"]>,
 ): number {
@@ -211,19 +212,19 @@ function openExisting(
   return shown(context, id, grantLease(context, id));
 }
 
-/** Result: the status. */
+/** Creates a hard link and returns the inode's status. */
 export function link(context: Context, command: Of<"link">): CommandResult {
   const parent = needWritableDirectory(context, command.parent);
   const child = needInode(context, command.inode);
-  if (child.kind === "directory") refuse("NotPermitted", "directories have one name");
+  if (child.kind === "directory") refuse("NotPermitted", "directories cannot have hard links");
   if (child.nlink === 0) refuse("NotFound", `inode ${child.id} was removed`);
   needFree(context, parent, command.name);
-  needInTree(context, parent.id);
+  requireInTree(context, parent.id);
   if (child.mountId !== parent.mountId) refuse("CrossMount", "the directory is on another mount");
-  needInTree(context, firstLinkOf(context.state, child.id)!.parent);
+  requireInTree(context, firstLinkOf(context.state, child.id)!.parent);
   needLinkable(context, child);
   needWriteIn(context, parent);
-  if (child.nlink >= maxLinks) refuse("TooManyLinks", `the file has ${maxLinks} names`);
+  if (child.nlink >= maxLinks) refuse("TooManyLinks", `the file already has ${maxLinks} links`);
   const name: Link = { parent: parent.id, name: command.name };
   needStorableName(context.state, child, name);
   addLink(context, child, name);
@@ -236,7 +237,7 @@ export function link(context: Context, command: Of<"link">): CommandResult {
   return shown(context, child.id);
 }
 
-/** Result: the status after it; `nlink` 0 says that it was the last name. */
+/** Removes a link and returns the new status. `nlink` is 0 if it was the last link. */
 export function unlink(context: Context, command: Of<"unlink">): CommandResult {
   const parent = needWritableDirectory(context, command.parent);
   const { child: id, kind } = needEdge(context, parent, command.name);
@@ -248,7 +249,7 @@ export function unlink(context: Context, command: Of<"unlink">): CommandResult {
 }
 
 /** Refuses to remove a directory that is a mount point or not known to be empty. */
-function needEmpty(directory: Inode, name: string): void {
+function requireEmpty(directory: Inode, name: string): void {
   if (directory.mountPoint) refuse("Busy", `"${name}" is a mount point`);
   if (directory.childCount > 0) refuse("NotEmpty", `"${name}" is not empty`);
   needLoaded(directory);
@@ -260,30 +261,30 @@ export function rmdir(context: Context, command: Of<"rmdir">): CommandResult {
   const child = inodeOf(context.state, id)!;
   needRemovable(context, parent, child);
   if (kind !== "directory") refuse("NotDirectory", `"${command.name}" is a ${kind}`);
-  needEmpty(child, command.name);
+  requireEmpty(child, command.name);
   dropDirectory(context, child, { parent: parent.id, name: command.name });
   return { ok: true };
 }
 
-/** Takes an empty directory away, from its store too. */
+/** Removes an empty directory and queues its removal from the UFS. */
 export function dropDirectory(context: Context, child: Inode, name: Link): void {
   if (ufsMayHold(child)) queueDelete(context, child, name, "emptyDirectory");
   forgetDirectory(context, child, name);
 }
 
-/** rename(2). Result: the status of what was moved. */
+/** Implements rename(2). Returns the status of the moved inode. */
 export function rename(context: Context, command: Of<"rename">): CommandResult {
   const sourceParent = needWritableDirectory(context, command.sourceParent);
   const targetParent = needWritableDirectory(context, command.targetParent);
   const exchanges = command.exchange === true;
   if (exchanges && command.noReplace) {
-    refuse("InvalidArgument", "an exchange replaces nothing, wanted one or the other");
+    refuse("InvalidArgument", "exchange and noReplace cannot be combined");
   }
   needValidName(command.sourceName);
   needValidName(command.targetName);
   needUnreserved(command.targetName);
-  needInTree(context, sourceParent.id);
-  needInTree(context, targetParent.id);
+  requireInTree(context, sourceParent.id);
+  requireInTree(context, targetParent.id);
   const from: Link = { parent: sourceParent.id, name: command.sourceName };
   const to: Link = { parent: targetParent.id, name: command.targetName };
   let source = inodeOf(context.state, needEdge(context, sourceParent, from.name).child)!;
@@ -312,7 +313,7 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
     return shown(context, source.id);
   }
   needMovable(context, { sourceParent, source, targetParent, target });
-  if (target !== undefined) needReplaceable(source, target, to.name);
+  if (target !== undefined) requireReplaceable(source, target, to.name);
   if (target !== undefined && prepareReplacement(context, source, target)) {
     forgetFileLink(context, target, to);
     moveLink(context, source, { from, to, isShown: true });
@@ -320,14 +321,14 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
   }
   source = inodeOf(context.state, source.id)!;
   if (target?.kind === "directory") dropDirectory(context, target, to);
-  const unwritten = isFirstName(context, source, from)
+  const unwritten = isPrimary(context, source, from)
     ? undefined
     : unwrittenName(context, source, from);
   const isMoved = ufsMayHold(source) && unwritten === undefined;
   const isReplaced =
     isMoved && target !== undefined && linksOf(context.state, target.id).length === 1;
   if (target !== undefined && target.kind !== "directory") {
-    // The store needs no delete where its own rename replaces.
+    // No separate UFS delete is needed if the UFS rename replaces the target.
     if (isReplaced) forgetFileLink(context, target, to);
     else dropFileLink(context, target, to);
   }
@@ -337,7 +338,7 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
   }
   if (unwritten !== undefined) {
     takeOut(context, unwritten);
-    // An earlier version may be there, if it was not the name that the store refused.
+    // The UFS may still have an earlier version under the old name.
     queueDelete(context, source, from, "file");
   }
   moveLink(context, source, { from, to, isShown: true });
@@ -345,25 +346,25 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
   return shown(context, source.id);
 }
 
-function isFirstName(context: Context, inode: Inode, { parent, name }: Link): boolean {
+function isPrimary(context: Context, inode: Inode, { parent, name }: Link): boolean {
   const first = firstLinkOf(context.state, inode.id);
   return first?.parent === parent && first.name === name;
 }
 
-function needReplaceable(source: Inode, target: Inode, name: string): void {
+function requireReplaceable(source: Inode, target: Inode, name: string): void {
   if (target.kind !== "directory") {
     if (source.kind === "directory") refuse("NotDirectory", `"${name}" is a ${target.kind}`);
     return;
   }
   if (target.mountPoint) refuse("Busy", `"${name}" is a mount point`);
   if (source.kind !== "directory") refuse("IsDirectory", `"${name}" is a directory`);
-  needEmpty(target, name);
+  requireEmpty(target, name);
 }
 
-/** The largest user or group: the one above says "leave it as it is" to chown(2). */
+/** Maximum uid or gid. chown(2) treats 2^32 - 1 as "unchanged". */
 const greatestId = 2 ** 32 - 2;
 
-function needIds({
+function requireIds({
   uid,
   gid,
 }: {
@@ -372,22 +373,22 @@ function needIds({
 }): void {
   for (const id of [uid, gid]) {
     if (id === undefined || id <= greatestId) continue;
-    refuse("InvalidArgument", `user or group ${id}, wanted at most ${greatestId}`);
+    refuse("InvalidArgument", `user or group ${id}, expected at most ${greatestId}`);
   }
 }
 
-/** chown(2) that leaves both as they are, for one: it is allowed to everybody, and no time moves by it. */
+/** Detects a no-op such as chown(-1, -1), which needs no permission and updates no timestamps. */
 function changesNothing(command: Of<"setAttributes">): boolean {
   const { mode, uid, gid, atime, mtime, touch } = command;
   return [mode, uid, gid, atime, mtime, touch].every((each) => each === undefined);
 }
 
-/** Result: the status. */
+/** Sets the mode, owner or timestamps and returns the status. */
 export function setAttributes(context: Context, command: Of<"setAttributes">): CommandResult {
   const inode = needInode(context, command.inode);
   needWritable(context, inode);
   const { uid, gid } = command;
-  needIds(command);
+  requireIds(command);
   if (changesNothing(command)) return shown(context, inode.id);
   const { atime, mtime } = timesOf(context, command);
   if (command.touch === true) needWriteOrOwn(context, inode);
@@ -409,22 +410,22 @@ export function setAttributes(context: Context, command: Of<"setAttributes">): C
     mtime: mtime ?? inode.mtime,
     ctime: context.wallTime,
   });
-  const isSetAnew = mayDifferInUfs(context, inode, { mode, uid, gid });
-  const news = {
-    mode: changed.mode === inode.mode && !isSetAnew ? undefined : mode,
-    uid: changed.uid === inode.uid && !isSetAnew ? undefined : uid,
-    gid: changed.gid === inode.gid && !isSetAnew ? undefined : gid,
+  const mustResend = mayDifferInUfs(context, inode, { mode, uid, gid });
+  const updates = {
+    mode: changed.mode === inode.mode && !mustResend ? undefined : mode,
+    uid: changed.uid === inode.uid && !mustResend ? undefined : uid,
+    gid: changed.gid === inode.gid && !mustResend ? undefined : gid,
     mtime: isSameTime(changed.mtime, inode.mtime) ? undefined : changed.mtime,
   };
-  if (Object.values(news).some((each) => each !== undefined)) {
-    queueAttributes(context, changed, news);
+  if (Object.values(updates).some((each) => each !== undefined)) {
+    queueAttributes(context, changed, updates);
   }
   return shown(context, inode.id);
 }
 
 /**
- * Whether the store may have another mode or owner than `given`, though that is known here already: what others set there is not
- * noticed. It gets what is given with what is queued, if that is a write, or the same once more.
+ * Returns whether an unchanged mode or owner must still be written back, since outside changes to
+ * them go unnoticed. A queued upload or an identical queued update makes this unnecessary.
  */
 function mayDifferInUfs(
   { state }: Context,

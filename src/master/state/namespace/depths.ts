@@ -1,33 +1,32 @@
 /**
- * How deep directories lie. What a command costs grows with the directories above, whose totals and policies it meets, and
- * what a store is asked for names a path; so both are bounded, by one number: the *depth* of a directory is the length of
- * its path in bytes, where each name counts 8 or more with its slash.
+ * Directory depth limits. A directory's depth is its path length in bytes, with each component
+ * counting at least 8, slash included. This one number bounds both the length of UFS paths and the
+ * number of ancestors that a command visits for usage totals and policies.
  */
 import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { firstLinkOf } from "../core/queries.ts";
 
-/** Directories are made and mounted up to here: 1,024 levels, or fewer with longer names. */
+/** Depth limit for new directories and mounts: 1,024 levels, or fewer with long names. */
 export const maxDepth = 8192;
-/** A move may take them so far down: whatever was made at one place can be moved to any other. */
+/** Depth limit after a rename. Doubled so that any created tree fits under any other. */
 export const maxMovedDepth = 2 * maxDepth;
 
-const fewestBytes = 8;
+const minComponentBytes = 8;
 
-/** What a name adds to the depth. */
+/** Returns a path component's contribution to the depth. */
 export function depthOfName(name: string): number {
-  return Math.max(fewestBytes, name.length + 1);
+  return Math.max(minComponentBytes, name.length + 1);
 }
 
-const nowhere = -1;
-/** On the way up from a directory every so many are remembered. */
+const unreachable = -1;
+/** A walk to the root caches one ancestor in this many. */
 const stride = 16;
 
 /**
- * The depths that were asked for while an entry is applied: its commands are often about the same directories, or about
- * neighbours.
+ * Caches directory depths while one log entry is applied.
  *
- * Invariant: what is remembered holds for the state as it is. Whoever moves or removes a directory says so.
+ * Invariant: cached depths are current. Code that moves or removes a directory calls `moved`.
  */
 export class Depths {
   readonly #state: PointReader;
@@ -38,53 +37,53 @@ export class Depths {
     this.#state = state;
   }
 
-  /** Undefined: the directory is not reached from the root. */
+  /** Returns the depth, or undefined if the directory is unreachable from the root. */
   of(directory: InodeId): number | undefined {
     const known = this.#known.get(directory) ?? this.#find(directory);
-    return known === nowhere ? undefined : known;
+    return known === unreachable ? undefined : known;
   }
 
   #find(directory: InodeId): number {
-    const way: InodeId[] = [];
+    const path: InodeId[] = [];
     const lengths: number[] = [];
     let at = directory;
     let depth = this.#known.get(at);
     while (depth === undefined) {
       const link = firstLinkOf(this.#state, at);
       if (link === undefined) {
-        depth = at === rootInodeId ? 0 : nowhere;
+        depth = at === rootInodeId ? 0 : unreachable;
         break;
       }
-      way.push(at);
+      path.push(at);
       lengths.push(depthOfName(link.name));
       at = link.parent;
       depth = this.#known.get(at);
     }
-    for (let i = way.length - 1; i >= 0; i--) {
-      if (depth !== nowhere) depth += lengths[i]!;
-      if (i % stride === 0) this.#known.set(way[i]!, depth);
+    for (let i = path.length - 1; i >= 0; i--) {
+      if (depth !== unreachable) depth += lengths[i]!;
+      if (i % stride === 0) this.#known.set(path[i]!, depth);
     }
     return depth;
   }
 
-  /** A directory got another name, or lost it; whether others lie in it. */
+  /** Invalidates the cache after a directory is renamed or removed. */
   moved(directory: InodeId, hasDirectories: boolean): void {
     this.#moves++;
     if (hasDirectories) this.#known.clear();
     else this.#known.delete(directory);
   }
 
-  /** What happened so far, for `undo`. */
+  /** Returns a savepoint for `undo`. */
   mark(): number {
     return this.#moves;
   }
 
-  /** The state is as it was at the mark. */
+  /** Invalidates the cache if a move since the mark was rolled back. */
   undo(mark: number): void {
     if (this.#moves !== mark) this.#known.clear();
   }
 
-  /** Several commands were taken back: ids of directories that they made are given again, to others. */
+  /** Clears the cache after an atomic request is rolled back, as its inode ids will be reused. */
   forgetPlaces(): void {
     this.#known.clear();
   }

@@ -1,4 +1,4 @@
-/** rename(2) with RENAME_EXCHANGE: two names of one mount, of whatever kind, change their inodes at once. */
+/** Implements RENAME_EXCHANGE of rename(2): atomically swaps two entries of one mount. */
 import { longestExchangeName } from "../../../lib/reserved-names.ts";
 import { type Context, refuse } from "../core/context.ts";
 import { needSpaceToMove } from "./heights.ts";
@@ -9,7 +9,7 @@ import { ancestorsOf } from "../core/queries.ts";
 import { needStorableName } from "../writeback/ufs-limits.ts";
 import { queueExchange, queueRename, ufsMayHold } from "../writeback/queue.ts";
 
-/** A name, what it names, and where it is. */
+/** A directory entry with its inode and parent. */
 interface Named {
   readonly directory: Inode;
   readonly inode: Inode;
@@ -17,8 +17,8 @@ interface Named {
 }
 
 /**
- * `first` may be moved to the place of `second`, as `rename` has found: two inodes on one mount, `second` not inside
- * `first`. Here the other half is looked at, and both are moved.
+ * Swaps two entries. `rename` has already checked that they are on one mount and that `second` is
+ * not inside `first`; this function checks the reverse direction.
  */
 export function exchange(context: Context, first: Named, second: Named): void {
   if (second.inode.mountPoint) refuse("Busy", "the target is a mount point");

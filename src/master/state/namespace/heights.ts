@@ -1,11 +1,11 @@
 /**
- * Keeps trees from becoming too deep (depths.ts). A move takes along what lies below, so each directory has a *height*: no
- * directory below it lies deeper than it by more than that.
+ * Enforces the depth limits (depths.ts). A rename moves a whole subtree, so each directory stores a
+ * height: an upper bound on how much deeper its descendants are.
  *
- * Invariants, for all directories that are counted (master/state/quotas/usage-ledger.ts, invariant 2)
- * 1. A directory's height is at least that of each directory in it and what its name adds. It is not lowered by what goes,
- *    until no directory is left in it, or a client asks for that (`lowerHeight`): it may be more than there is, never less.
- * 2. Depth and height of a directory are together no more than `maxMovedDepth`, unless a release before this made it so.
+ * Invariants
+ * 1. A directory's height is at least each subdirectory's height plus the depth of its name. It
+ *    decreases only when the last subdirectory is removed, or through `lowerHeight`.
+ * 2. Depth plus height never exceeds `maxMovedDepth`.
  */
 import { maxLoweredDirectories } from "../../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -16,44 +16,41 @@ import type { Inode, Link } from "../core/model.ts";
 import { needSearch } from "../access/permissions.ts";
 import { firstLinkOf, inodeOf } from "../core/queries.ts";
 
-/** Refuses to make a directory too deep. */
+/** Rejects a new directory that would exceed `maxDepth`. */
 export function needSpaceToMake(context: Context, link: Link): void {
   const depth = depthOfLink(context, link);
-  if (depth > maxDepth) refuse("NameTooLong", validationErrorOf(depth, maxDepth));
+  if (depth > maxDepth) refuse("NameTooLong", tooDeepMessage(depth, maxDepth));
 }
 
-/** Refuses to show a directory of a store that lies too deep. */
+/** Rejects a directory loaded from the UFS that would exceed `maxMovedDepth`. */
 export function needSpaceToShow(context: Context, link: Link): void {
   const depth = depthOfLink(context, link);
   if (depth > maxMovedDepth) {
-    refuse(
-      "NameTooLong",
-      `"${link.name}" of the store: ${validationErrorOf(depth, maxMovedDepth)}`,
-    );
+    refuse("NameTooLong", `UFS directory "${link.name}": ${tooDeepMessage(depth, maxMovedDepth)}`);
   }
 }
 
-/** Refuses to move a directory down so far that it, or one below, is too deep. One that goes no deeper may go. */
+/** Rejects a rename that makes a subtree too deep. One that adds no depth is always allowed. */
 export function needSpaceToMove(context: Context, inode: Inode, from: Link, to: Link): void {
   if (inode.kind !== "directory") return;
   const depth = depthOfLink(context, to);
   const deepest = depth + (inode.height ?? 0);
   if (deepest <= maxMovedDepth || depth <= depthOfLink(context, from)) return;
-  refuse("NameTooLong", `with what is below ${validationErrorOf(deepest, maxMovedDepth)}`);
+  refuse("NameTooLong", `including subdirectories, ${tooDeepMessage(deepest, maxMovedDepth)}`);
 }
 
 function depthOfLink(context: Context, { parent, name }: Link): number {
   return (context.depths.of(parent) ?? 0) + depthOfName(name);
 }
 
-function validationErrorOf(depth: number, max: number): string {
-  return `the path would have ${depth} bytes, wanted at most ${max} (a name counts 8 or more)`;
+function tooDeepMessage(depth: number, max: number): string {
+  return `the path would have ${depth} bytes, expected at most ${max} (a name counts 8 or more)`;
 }
 
-/** Heights are raised as if the deepest directory lay at the next multiple of this: seldom, where trees grow downwards. */
+/** Depth plus height is rounded up to a multiple of this, so that ancestors are rarely updated. */
 const stepBytes = 1024;
 
-/** Tells the directories above of a directory that has a name there now. */
+/** Raises the heights of the ancestors of a newly linked directory. */
 export function raiseAbove(context: Context, child: Inode, link: Link): void {
   if (child.kind !== "directory") return;
   let height = child.height ?? 0;
@@ -64,14 +61,14 @@ export function raiseAbove(context: Context, child: Inode, link: Link): void {
   for (let up: Link | undefined = link; up !== undefined; ) {
     height += depthOfName(up.name);
     const above = inodeOf(context.state, up.parent)!;
-    // Those above know of at least as much then.
+    // By invariant 1, the remaining ancestors are high enough too.
     if ((above.height ?? 0) >= height) return;
     patchUnseen(context, above.id, { height });
     up = firstLinkOf(context.state, above.id);
   }
 }
 
-/** Makes the height of a directory as low as those of the directories in it allow. Their number is known, so none can be left out. */
+/** Recomputes a height from the listed subdirectories. `nlink` proves that the list is complete. */
 export function lowerHeight(
   context: Context,
   { directory, below }: Extract<Command, { kind: "lowerHeight" }>,
@@ -81,11 +78,11 @@ export function lowerHeight(
   if (below.length > maxLoweredDirectories) {
     refuse(
       "InvalidArgument",
-      `${below.length} directories, wanted ${maxLoweredDirectories} at most`,
+      `${below.length} directories, expected ${maxLoweredDirectories} at most`,
     );
   }
   const named = new Set(below);
-  if (named.size !== inode.nlink - 2) refuse("Stale", "other directories are in it");
+  if (named.size !== inode.nlink - 2) refuse("Stale", "its subdirectories have changed");
   let height = 0;
   for (const id of named) {
     const child = inodeOf(context.state, id);

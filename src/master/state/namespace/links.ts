@@ -1,11 +1,12 @@
 /**
- * Names: edges from directories to inodes and the list of names that each inode keeps of itself, with the counts and times
- * of the directories that have them.
+ * Maintains directory entries (edges), each inode's links back to its parents, and the counts and
+ * timestamps of the directories involved.
  *
  * Invariants
- * 1. `edge/<p>/<n>` is i exactly if (p, n) is in the links of i. Directories have one link, the root has none.
- * 2. An only name is in the inode, several are in `parent/<inode>`; never in both.
- * 3. `childCount` of a directory is the number of its edges; its `nlink` is 2 + the number of those to directories.
+ * 1. `edge/<p>/<n>` points to i if and only if i has the link (p, n). A directory has one link; the
+ *    root has none.
+ * 2. A single link is stored in the inode, several in `parent/<inode>`, never both.
+ * 3. A directory's `childCount` counts its edges; its `nlink` is 2 plus its subdirectories.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import { temporaryPrefix } from "../../../lib/reserved-names.ts";
@@ -26,12 +27,11 @@ import { edgeOf, firstLinkOf, inodeOf, linksOf, mountOf } from "../core/queries.
 import { forgetFailed, queueDelete, queueRename, ufsMayHold, takeOut } from "../writeback/queue.ts";
 import { countHardLink, unwrittenName } from "../writeback/hard-links.ts";
 
-/** Most names that one inode may have. */
+/** Maximum number of hard links per inode. */
 export const maxLinks = 1000;
-/** Longest target of a symbolic link: what Linux takes. */
+/** Maximum length of a symbolic link's target, as on Linux. */
 export const maxTargetBytes = 4095;
 
-/** Whether `name` may stand in a directory. */
 export function isValidName(name: string): boolean {
   return (
     name !== "" &&
@@ -43,27 +43,30 @@ export function isValidName(name: string): boolean {
   );
 }
 
-/** Refuses what cannot be a name. */
+/** Fails with `NameTooLong` or `InvalidArgument` for an invalid file name. */
 export function needValidName(name: string): void {
   if (isValidName(name)) return;
   if (name.length > maxNameBytes) {
-    refuse("NameTooLong", `the name has ${name.length} bytes, wanted at most ${maxNameBytes}`);
+    refuse("NameTooLong", `the name has ${name.length} bytes, expected at most ${maxNameBytes}`);
   }
-  refuse("InvalidArgument", `"${name}" is no name, wanted 1 to ${maxNameBytes} bytes without "/"`);
+  refuse(
+    "InvalidArgument",
+    `"${name}" is not a valid name, expected 1 to ${maxNameBytes} bytes without "/"`,
+  );
 }
 
-/** Refuses to give a name that is ours in stores: they would refuse it for good, or take it for one that we gave. */
+/** Rejects names reserved for Weir's temporary UFS objects. */
 export function needUnreserved(name: string): void {
   if (!name.startsWith(temporaryPrefix)) return;
   refuse("InvalidArgument", `names that begin with "${temporaryPrefix}" are reserved`);
 }
 
-/** The edge of a name that a directory may well not have. */
+/** Looks up an entry that probably does not exist, consulting the negative filter first. */
 export function edgeIfAny(context: Context, parent: InodeId, name: string): Edge | undefined {
   return context.newNames.isNew(parent, name) ? undefined : edgeOf(context.state, parent, name);
 }
 
-/** The edge, or `NotFound`; `Stale` where the store may have the name and was not asked yet. */
+/** Returns the entry. Fails with `NotFound`, or `Stale` if the UFS has not been checked yet. */
 export function needEdge(context: Context, parent: Inode, name: string): Edge {
   const found = edgeOf(context.state, parent.id, name);
   if (found !== undefined) return found;
@@ -71,21 +74,21 @@ export function needEdge(context: Context, parent: Inode, name: string): Edge {
   return refuse("NotFound", `"${name}" does not exist`);
 }
 
-/** Refuses with `Stale` while names in the store may be unknown. */
+/** Fails with `Stale` unless the directory has been fully loaded from the UFS. */
 export function needLoaded(directory: Inode): void {
   if (!directory.loaded) {
     refuse("Stale", `the names in directory ${directory.id} are not loaded yet`);
   }
 }
 
-/** Refuses with `Stale` a name that is not there, where the store may have it and was not asked yet. */
+/** Fails with `Stale` if a name missing from the namespace may still exist in the UFS. */
 export function needKnown({ absent }: Context, directory: Inode, name: string): void {
   if (directory.loaded) return;
   if (absent?.some((each) => each.directory === directory.id && each.name === name)) return;
   needLoaded(directory);
 }
 
-/** Refuses a name that is not to be given, exists, or may exist in the store. */
+/** Requires a valid, unreserved name that exists in neither the namespace nor the UFS. */
 export function needFree(context: Context, parent: Inode, name: string): void {
   needValidName(name);
   needUnreserved(name);
@@ -95,7 +98,7 @@ export function needFree(context: Context, parent: Inode, name: string): void {
   needKnown(context, parent, name);
 }
 
-/** Stores the names of an inode, an only one with the inode itself. With `nlink`, that and the time of the change too. */
+/** Stores an inode's links. If `nlink` is given, also updates the link count and ctime. */
 function setLinks(context: Context, id: InodeId, all: Links, nlink?: number): void {
   const now = inodeOf(context.state, id)!;
   const from = firstLinkOf(context.state, id)?.parent;
@@ -122,7 +125,7 @@ function setLinks(context: Context, id: InodeId, all: Links, nlink?: number): vo
   if (from !== first?.parent) context.usage.moved(now, from, first?.parent);
 }
 
-/** Adds or takes one child of a directory. */
+/** Updates a directory's counts and timestamps for one added or removed child. */
 function countChild(context: Context, parent: InodeId, child: Inode, delta: 1 | -1): void {
   const directory = inodeOf(context.state, parent)!;
   const nlink = directory.nlink + (child.kind === "directory" ? delta : 0);
@@ -135,13 +138,13 @@ function countChild(context: Context, parent: InodeId, child: Inode, delta: 1 | 
   });
 }
 
-/** Gives an inode a name that is free. Its `nlink` is the caller's. */
+/** Links an inode under a free name. The caller updates `nlink`. */
 export function addLink(context: Context, child: Inode, link: Link): void {
   setLinks(context, child.id, [...linksOf(context.state, child.id), link]);
   addEdge(context, child, link);
 }
 
-/** Enters the name that an inode was made with into its directory. */
+/** Adds the directory entry for a link that the inode already records. */
 export function addEdge(context: Context, child: Inode, link: Link): void {
   putEdge(context, child, link);
   countChild(context, link.parent, child, 1);
@@ -155,7 +158,7 @@ function putEdge({ state, newNames }: Context, { id, kind }: Inode, { parent, na
   else state.write(edge, key, { child: id, kind });
 }
 
-/** Takes a name from an inode, which has `nlink` names then, where that is given. The store is the caller's. */
+/** Removes a link and sets `nlink` if given. The caller queues any UFS change. */
 export function removeLink(context: Context, child: Inode, link: Link, nlink?: number): void {
   context.state.delete(edgeKey(link.parent, link.name));
   const rest = linksOf(context.state, child.id).filter((each) => !isSameLink(each, link));
@@ -164,7 +167,7 @@ export function removeLink(context: Context, child: Inode, link: Link, nlink?: n
   context.notes.link(link.parent, child.id);
 }
 
-/** Makes one of a file's names the first, whose object is its content. */
+/** Makes `link` the primary link, whose UFS object holds the file's content. */
 export function makeFirstLink(context: Context, { id }: Inode, link: Link): void {
   const rest = linksOf(context.state, id).filter((each) => !isSameLink(each, link));
   setLinks(context, id, [link, ...rest]);
@@ -175,8 +178,8 @@ function isSameLink(a: Link, b: Link): boolean {
 }
 
 /**
- * Moves a name of an inode, which keeps its place among the inode's names; the new name is free. With
- * `isShown`, the inode's status tells of it.
+ * Moves a link to a free name, preserving the link order. With `isShown`, also updates the inode's
+ * ctime and reports its status change.
  */
 export function moveLink(
   context: Context,
@@ -200,7 +203,7 @@ export function moveLink(
   if (from.parent !== to.parent) context.notes.link(to.parent, child.id);
 }
 
-/** Two names change their inodes. Each name of an inode keeps its place among the others. */
+/** Swaps the inodes of two entries, preserving each inode's link order. */
 export function exchangeLinks(
   context: Context,
   first: { readonly inode: Inode; readonly link: Link },
@@ -224,30 +227,30 @@ export function exchangeLinks(
 }
 
 /**
- * Takes a name from a file, and queues what the store has to do: if it was the first of several names, the object moves to
- * the next one, whose content it is; else it is deleted.
+ * Unlinks a file and queues the UFS change. If the primary link of several is removed, its object
+ * is renamed to the next link. Otherwise the object is deleted.
  */
 export function dropFileLink(context: Context, child: Inode, link: Link): void {
   if (ufsMayHold(child)) {
-    const heir = heirOf(context, child, link);
-    if (heir === undefined) queueDelete(context, child, link, "file");
+    const successor = successorOf(context, child, link);
+    if (successor === undefined) queueDelete(context, child, link, "file");
     else {
-      // The object itself comes there: nothing is to be written.
-      const unwritten = unwrittenName(context, child, heir);
+      // The rename supplies the object, so the link's failed upload is no longer needed.
+      const unwritten = unwrittenName(context, child, successor);
       if (unwritten !== undefined) takeOut(context, unwritten);
-      queueRename(context, child, { from: link, to: heir });
+      queueRename(context, child, { from: link, to: successor });
     }
   }
   forgetFileLink(context, child, link);
 }
 
-/** The name that the object at the first of several names moves to when that goes. */
-function heirOf(context: Context, child: Inode, link: Link): Link | undefined {
+/** Returns the link that becomes primary when `link` is removed, if any. */
+function successorOf(context: Context, child: Inode, link: Link): Link | undefined {
   const [first, second] = linksOf(context.state, child.id);
   return first !== undefined && isSameLink(first, link) ? second : undefined;
 }
 
-/** Takes a name from a file, whatever the store has. */
+/** Unlinks a file without changing the UFS. */
 export function forgetFileLink(context: Context, child: Inode, link: Link): void {
   if (child.nlink === 1) {
     forgetFailed(context, child);
@@ -259,15 +262,15 @@ export function forgetFileLink(context: Context, child: Inode, link: Link): void
   retireInode(context, child.id);
 }
 
-/** Recorded jobs read what is left of a file without a name, as long as that is there; not what its store had before. */
+/** Handles an unlinked job input. Jobs can still read its content, but not its older UFS object. */
 function inputRemoved(context: Context, { id, former }: Inode): void {
   if (former !== undefined) patchInode(context, id, { former: undefined });
   context.notes.events.push({ kind: "inputChanged", inode: id });
 }
 
 /**
- * Takes an empty directory away for good, whatever the store has. One with extended attributes is reaped like a file: they
- * are found by a scan, and what is to be scanned must be known before a name is looked up.
+ * Removes an empty directory without changing the UFS. One with extended attributes is reclaimed
+ * later, because deleting them needs a scan, and scans are planned before names are resolved.
  */
 export function forgetDirectory(context: Context, child: Inode, link: Link): void {
   forgetFailed(context, child);

@@ -1,43 +1,42 @@
 /**
- * Which names a directory certainly never had: asked before the state is, it spares most creates a search for what is not
- * there, in the rows of the heap and in those on disk, on every master. Pure.
+ * A negative lookup filter that spares most creates a metastore read for a missing name. Pure.
  *
- * It knows directories from their making on, and for each name that they were given since, a hash of 32 bits. What it does
- * not know it has no opinion on, so it may forget at any time; it decides nothing that the state would decide otherwise.
- * When the names are too many it forgets the directories that have some: who makes a tree first, and fills it then, keeps
- * his pace, up to `maxDirectories` of them.
+ * It tracks directories from their creation and stores a 32-bit hash of every name added to them.
+ * Untracked directories fall back to the metastore, so the filter may be reset at any time without
+ * affecting results. When full, it keeps only the directories that are still empty, which helps
+ * workloads that create a tree first and fill it later.
  *
  * Invariants
- * 1. Every name that a known directory has, or ever had, was entered.
- * 2. It belongs to one state, of which it saw each change since the first directory that it knows; it is begun anew when
- *    the state is replaced. What is taken back stays entered.
+ * 1. Every name that a tracked directory has ever had is in the filter.
+ * 2. The filter sees every change of one state and is reset when that state is replaced. Names that
+ *    were rolled back stay in it.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 
-/** 6 MiB of them lie in 8 MiB. */
+/** 6 MiB of hashes, in 8 MiB of tables. */
 const maxNames = 1.5 * 2 ** 20;
 const tableBits = 6;
-const fewestSlots = 2 ** 6;
+const initialSlots = 2 ** 6;
 const maxDirectories = 2 ** 16;
 
 export class NewNames {
   readonly #seed: number;
   #directories = new Set<InodeId>();
-  /** Those of them that were never given a name. */
+  /** Tracked directories that have never had an entry. */
   readonly #untouched = new Set<InodeId>();
-  /** The directory of the last question, most often that of the next: whether it is known. */
+  /** Caches whether the most recently queried directory is tracked. */
   #last = 0;
   #lastIsKnown = false;
-  /** By the first bits of the hash: each grows by itself, so that nobody waits while a million hashes are moved. */
+  /** Sharded by the top hash bits, to keep each rehash short. */
   #tables = emptyTables();
   #count = 0;
 
-  /** `seed`: any 32 bits, random ones where strangers choose names: nobody can prepare some that fall on one another. */
+  /** `seed` should be 32 random bits, so that untrusted clients cannot craft collisions. */
   constructor(seed = 0) {
     this.#seed = seed;
   }
 
-  /** A directory was made: nothing was ever in it. */
+  /** Starts tracking a newly created directory. */
   begin(directory: InodeId): void {
     if (this.#directories.size >= maxDirectories) {
       this.#untouched.clear();
@@ -48,14 +47,14 @@ export class NewNames {
     this.#last = 0;
   }
 
-  /** Whether the directory certainly never had the name. */
+  /** Returns true only if the directory has definitely never had the name. */
   isNew(directory: InodeId, name: string): boolean {
     if (!this.#knows(directory)) return false;
     const hash = hashOf(directory, name, this.#seed);
     return !this.#tableOf(hash).has(hash);
   }
 
-  /** The directory gets the name now; returns what `isNew` said before. */
+  /** Adds a name and returns the previous result of `isNew`. */
   enter(directory: InodeId, name: string): boolean {
     if (!this.#knows(directory)) return false;
     this.#untouched.delete(directory);
@@ -89,26 +88,26 @@ function emptyTables(): readonly HashTable[] {
   return Array.from({ length: 2 ** tableBits }, () => new HashTable());
 }
 
-/** Hashes, each at the first free place from its own on; 0 is free. */
+/** A linear-probing set of hashes. Zero marks a free slot. */
 class HashTable {
-  #slots = new Uint32Array(fewestSlots);
+  #slots = new Uint32Array(initialSlots);
   #count = 0;
 
   has(hash: number): boolean {
-    return this.#slots[this.#placeOf(hash)] === hash;
+    return this.#slots[this.#slotOf(hash)] === hash;
   }
 
-  /** False: it was there. */
+  /** Returns false if the hash was already present. */
   add(hash: number): boolean {
-    const at = this.#placeOf(hash);
+    const at = this.#slotOf(hash);
     if (this.#slots[at] === hash) return false;
     this.#slots[at] = hash;
     if (++this.#count * 4 > this.#slots.length * 3) this.#grow();
     return true;
   }
 
-  /** Where it is, or would be. */
-  #placeOf(hash: number): number {
+  /** Returns the hash's slot, or the free slot where it belongs. */
+  #slotOf(hash: number): number {
     const slots = this.#slots;
     const mask = slots.length - 1;
     let at = hash & mask;
@@ -121,11 +120,11 @@ class HashTable {
   #grow(): void {
     const before = this.#slots;
     this.#slots = new Uint32Array(before.length * 2);
-    for (const hash of before) if (hash !== 0) this.#slots[this.#placeOf(hash)] = hash;
+    for (const hash of before) if (hash !== 0) this.#slots[this.#slotOf(hash)] = hash;
   }
 }
 
-/** 1 to 2^32 - 1. */
+/** Returns a nonzero 32-bit hash. */
 function hashOf(directory: InodeId, name: string, seed: number): number {
   let hash =
     Math.imul(directory ^ Math.floor(directory / 2 ** 32), 0x9e3779b1) ^ name.length ^ seed;

@@ -1,6 +1,6 @@
 /**
- * Where paths lead, as path_resolution(7) has it. A link whose target begins with a slash leads on from the root of the namespace,
- * wherever that may be mounted. Pure.
+ * Path resolution as in path_resolution(7). Absolute symbolic links resolve from the root of the
+ * Weir namespace, wherever it is mounted. Pure.
  */
 import { rootInodeId } from "../../../lib/ids.ts";
 import type { Caller } from "../../../rpc/protocol/namespace.ts";
@@ -8,17 +8,17 @@ import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
 import { deniedBy, type Found, lookup, type Unknown } from "../core/queries.ts";
 
-/** As on Linux: a path that leads through more is taken for one without an end. */
+/** Maximum number of symbolic links followed in one path, as on Linux. */
 const maxLinks = 40;
 const stickyForAll = 0o1002;
 
 export interface PathOptions {
   readonly caller?: Caller | undefined;
-  /** Whether a link that the path ends in is followed, as it is anyway where a slash comes after it. */
+  /** Whether to follow a final symbolic link. A trailing slash always follows it. */
   readonly follow?: boolean | undefined;
 }
 
-/** Walks an absolute path, as `lookup` its names. `parent` is undefined for `/`. */
+/** Resolves an absolute path. The result's `parent` is undefined for `/`. */
 export function resolvePath(reader: PointReader, path: string, options: PathOptions = {}): Found {
   const steps = pathSteps(reader, path, options);
   for (;;) {
@@ -27,7 +27,7 @@ export function resolvePath(reader: PointReader, path: string, options: PathOpti
   }
 }
 
-/** As `resolvePath`; gives each name before it is looked up, so that it can be brought in line with its store. */
+/** Like `resolvePath`, but yields each name first so that the caller can sync it with the UFS. */
 export function* pathSteps(
   reader: PointReader,
   path: string,
@@ -51,7 +51,7 @@ export function* pathSteps(
   return at;
 }
 
-/** The last one first. */
+/** Returns the path components in reverse order. */
 function namesOf(path: string): string[] {
   return path
     .split("/")
@@ -60,8 +60,8 @@ function namesOf(path: string): string[] {
 }
 
 /**
- * As with Linux's `fs.protected_symlinks`: where anybody may leave a link, those of others lead nobody to what they may not
- * change themselves.
+ * Implements Linux's `fs.protected_symlinks`: in a sticky, world-writable directory, only links
+ * owned by the caller or the directory's owner are followed.
  */
 function mayFollow(caller: Caller | undefined, directory: Inode, link: Inode): boolean {
   if (directory.attributesPending === true) return false;

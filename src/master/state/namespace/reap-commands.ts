@@ -1,6 +1,6 @@
 /**
- * What left the namespace goes for good, in bounded steps. The leader says when (grace, in cluster time); each step looks
- * again whether the thing is still unused.
+ * Reclaims garbage and trash in bounded steps. The leader proposes them after a grace period in
+ * cluster time, and each step checks again that the item is unused.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -41,13 +41,10 @@ import { moveToTrash } from "../tree-ops/removal.ts";
 import { queueForgetAside } from "../writeback/queue.ts";
 import { dropXattrs } from "../access/xattrs.ts";
 
-/** Rows that one `reapGarbage` takes away, roughly; what is left is garbage still. */
+/** Approximate number of rows that one `reapGarbage` deletes. The rest stays queued. */
 const reapedRows = 2000;
 
-/**
- * Keys that are no garbage are passed over, and the last ones when the rows of those before are too many. Retained inodes are garbage
- * anew.
- */
+/** Reclaims garbage up to the row limit. Skips unknown keys and requeues retained inodes. */
 export function reapGarbage(
   context: Context,
   command: Extract<Command, { kind: "reapGarbage" }>,
@@ -79,10 +76,10 @@ export function reapGarbage(
   return { ok: true };
 }
 
-/** Takes an inode away with all that it has; of one that has too much a part of it, and then it is not gone. */
+/** Deletes an inode and its rows. `isGone` is false if more steps are needed. */
 function reapInode(context: Context, inode: Inode): { rows: number; isGone: boolean } {
   if (!isClearedAtOnce(inode) || (inode.cleared?.pending ?? 0) > 0) {
-    // The steps that take the extents away come first; the inode stays garbage.
+    // The inode stays queued until its extents have been deleted incrementally.
     if (inode.extentCount > 0) {
       const compaction = withoutRunning(inode.compaction);
       patchUnseen(context, inode.id, {
@@ -119,7 +116,7 @@ function reapInode(context: Context, inode: Inode): { rows: number; isGone: bool
   return { rows: inode.extentCount + 3 * blockFiles.length, isGone };
 }
 
-/** Recorded jobs read the file: its row stays, so that its own lineage can make it again for them. */
+/** Keeps an empty inode for a job input, so that its lineage can recompute it. */
 function hollowOut(context: Context, { id }: Inode): void {
   patchInode(context, id, {
     ...{ form: "extents", extentCount: 0, source: undefined, aside: undefined, isHollow: true },
@@ -128,15 +125,15 @@ function hollowOut(context: Context, { id }: Inode): void {
   });
 }
 
-/** The block files of an inode that is reclaimed, one more than go at once. */
+/** Returns the scan of a reclaimed inode's block files. The extra row detects overflow. */
 export function blockFilesToReap(inode: InodeId, isWhole: boolean): ScanRange {
   const range = blockFileRange(inode);
   return isWhole ? range : { ...range, limit: clearStepLimit + 1 };
 }
 
 /**
- * Takes names out of a directory in the trash (or out of the trash itself, once they are empty directories): files lose
- * the name, directories with names below move to the trash themselves.
+ * Removes entries from the trash or a directory in it. Files are unlinked, empty directories are
+ * deleted, and other directories move to the top of the trash.
  */
 export function reapTrash(
   context: Context,
@@ -149,7 +146,7 @@ export function reapTrash(
   for (const name of command.names) {
     const link: Link = { parent: directory.id, name };
     const found = edgeOf(context.state, link.parent, name);
-    if (found !== undefined) takeOut(context, inodeOf(context.state, found.child)!, link);
+    if (found !== undefined) removeEntry(context, inodeOf(context.state, found.child)!, link);
     releaseName(context, link);
   }
   return { ok: true };
@@ -162,7 +159,7 @@ function isInTrash(context: Context, directory: InodeId): boolean {
   return false;
 }
 
-function takeOut(context: Context, child: Inode, link: Link): void {
+function removeEntry(context: Context, child: Inode, link: Link): void {
   if (child.kind !== "directory") forgetFileLink(context, child, link);
   else if (child.childCount === 0) forgetDirectory(context, child, link);
   else if (link.parent !== trashInodeId) moveToTrash(context, child, link);

@@ -1,6 +1,6 @@
 /**
- * Times of inodes: what is explicitly set, and when a read moves an access time. All other commands set them as POSIX says
- * at each function; test/master/state/namespace/times.test.ts has the table.
+ * Explicit timestamp changes and access time updates. Other commands set timestamps as POSIX
+ * specifies; see the table in test/master/state/namespace/times.test.ts.
  */
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
@@ -13,15 +13,15 @@ import { inodeOf, mountOf } from "../core/queries.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** Longer than what is written waits for its commit. */
+/** Upper bound on the delay between a write and its commit. */
 const seenMs = 60_000;
 
-/** The earliest time that a file may get by a commit at `wallTime`: that of a write which somebody saw before. */
+/** Returns the earliest time to which a commit at `wallTime` may backdate its writes. */
 export function earliestSeen(wallTime: Timestamp): Timestamp {
   return minus(wallTime, seenMs);
 }
 
-/** The times that a change of attributes asks for; undefined where one stays as it is. */
+/** Returns the timestamps that `setAttributes` requests. Undefined means unchanged. */
 export function timesOf(
   context: Context,
   { atime, mtime, touch }: Of<"setAttributes">,
@@ -30,21 +30,24 @@ export function timesOf(
   return { atime: needTime(atime), mtime: needTime(mtime) };
 }
 
-/** @throws Refusal where it is none */
+/** @throws Refusal if the nanoseconds are out of range */
 export function needTime(time: Timestamp | undefined): Timestamp | undefined {
   if (time !== undefined && time.nsec >= 1_000_000_000) {
-    refuse("InvalidArgument", `${time.nsec} nanoseconds are no part of a second`);
+    refuse(
+      "InvalidArgument",
+      `the timestamp has ${time.nsec} nanoseconds, expected fewer than 1000000000`,
+    );
   }
   return time;
 }
 
 /**
- * Nobody is asked for a right: who has read was allowed to, and all that one can do who was not is to move an access time to
- * the present. Result: `id` is the number of access times that moved.
+ * Updates access times and returns their number in `id`. Needs no permission check: the read was
+ * already checked, and a false report can only advance an access time to the present.
  */
 export function touchAtimes(context: Context, { reads }: Of<"touchAtimes">): CommandResult {
   if (reads.length > maxAtimes) {
-    refuse("InvalidArgument", `${reads.length} reads are told of, wanted at most ${maxAtimes}`);
+    refuse("InvalidArgument", `${reads.length} reads were reported, expected at most ${maxAtimes}`);
   }
   let moved = 0;
   for (const { inode, agoMs } of reads) {

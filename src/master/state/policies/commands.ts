@@ -1,4 +1,4 @@
-/** Commands of policies on paths. */
+/** Commands that set and clear path policies. */
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import {
@@ -19,18 +19,18 @@ import { noteIntervals } from "../mounts/sync-interval.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** What limits or takes from others than the owner of a directory; so does a time to live that deletes. */
+/** Keys that affect other users and so need the superuser, as does a TTL that deletes. */
 const superuserKeys: ReadonlySet<PolicyKey> = new Set(["quota", "owner", "pin", "immutable"]);
 
-/** Most copies that may be asked for, as of holders. */
+/** Maximum number of cache replicas or write replicas that may be requested. */
 export const maxReplicas = 8;
 
-/** Replaces the values of the keys that `policy` has; others stay. Result: the status. */
+/** Merges the given keys into the inode's policy and returns its status. */
 export function setPathPolicy(context: Context, command: Of<"setPathPolicy">): CommandResult {
-  const inode = needNamed(context, command.inode);
+  const inode = requireOwnedInode(context, command.inode);
   const { policy: wanted } = command;
   if (wanted.ttl?.action === "delete") needSuperuser(context);
-  if (wanted.ttl !== undefined) needNoPurge(context, inode);
+  if (wanted.ttl !== undefined) requireTtlOverridable(context, inode);
   if (policyKeys.some((key) => superuserKeys.has(key) && wanted[key] !== undefined)) {
     needSuperuser(context);
   }
@@ -44,16 +44,16 @@ export function setPathPolicy(context: Context, command: Of<"setPathPolicy">): C
   return shown(context, inode.id);
 }
 
-/** Takes the named keys away, or all. Result: the status. */
+/** Removes the given keys, or all keys if none is given. Returns the inode's status. */
 export function clearPathPolicy(context: Context, command: Of<"clearPathPolicy">): CommandResult {
-  const inode = needNamed(context, command.inode);
+  const inode = requireOwnedInode(context, command.inode);
   const before = ownPolicy(context.state, inode);
   if (before === undefined) return shown(context, inode.id);
   const keys = command.keys.length === 0 ? policyKeys : command.keys;
   if (keys.some((key) => superuserKeys.has(key) && before[key] !== undefined)) {
     needSuperuser(context);
   }
-  if (keys.includes("ttl") && before.ttl !== undefined) needNoPurge(context, inode);
+  if (keys.includes("ttl") && before.ttl !== undefined) requireTtlOverridable(context, inode);
   putPolicy(context, inode, {
     ...before,
     ...Object.fromEntries(keys.map((key) => [key, undefined])),
@@ -61,13 +61,13 @@ export function clearPathPolicy(context: Context, command: Of<"clearPathPolicy">
   return shown(context, inode.id);
 }
 
-/** A time to live that deletes holds against who owns what is below, who could outdo it with a nearer one. */
-function needNoPurge(context: Context, inode: Inode): void {
+/** Stops an owner from overriding a deleting TTL that the superuser has set. */
+function requireTtlOverridable(context: Context, inode: Inode): void {
   if (context.caller === undefined) return;
   if (lifetimeIn(context.state, inode.id)?.ttl.action === "delete") needSuperuser(context);
 }
 
-function needNamed(context: Context, id: Inode["id"]): Inode {
+function requireOwnedInode(context: Context, id: Inode["id"]): Inode {
   const inode = needInode(context, id);
   if (inode.nlink === 0) refuse("NotFound", `inode ${inode.id} was removed`);
   needOwner(context, inode);
@@ -86,34 +86,34 @@ function putPolicy(context: Context, inode: Inode, policy: PathPolicy): void {
 }
 
 function validationErrorOf(inode: Inode, policy: PathPolicy): string | undefined {
-  if (bitsOf(policy) === undefined) return "nothing is said, wanted at least one key";
+  if (bitsOf(policy) === undefined) return "the policy is empty, expected at least one key";
   if (inode.kind !== "directory") {
-    if (policy.quota !== undefined) return `a ${inode.kind} has no quota, wanted a directory`;
+    if (policy.quota !== undefined) return `a ${inode.kind} has no quota, expected a directory`;
     if (policy.owner !== undefined)
-      return `nothing is made below a ${inode.kind}, wanted a directory`;
+      return `a ${inode.kind} cannot have an owner policy, expected a directory`;
   }
   const { replication, writeReplicas, syncIntervalMs, owner, ttl, quota } = policy;
   if (quota !== undefined && quota.bytes === undefined && quota.inodes === undefined) {
-    return "the quota limits nothing, wanted bytes or inodes";
+    return "the quota limits nothing, expected bytes or inodes";
   }
   if (replication !== undefined) {
     const { min, max } = replication;
-    if (min > maxReplicas) return `${min} copies are asked for, wanted at most ${maxReplicas}`;
-    if (max === 0) return "at most 0 copies are asked for, wanted at least 1";
+    if (min > maxReplicas) return `${min} replicas requested, expected at most ${maxReplicas}`;
+    if (max === 0) return "the maximum number of replicas is 0, expected at least 1";
     if (max !== undefined && max < min) {
-      return `at most ${max} copies are asked for, and at least ${min}`;
+      return `the maximum of ${max} replicas is below the minimum of ${min}`;
     }
   }
   if (writeReplicas !== undefined && (writeReplicas === 0 || writeReplicas > maxReplicas)) {
-    return `${writeReplicas} holders, wanted 1 to ${maxReplicas}`;
+    return `${writeReplicas} write replicas, expected 1 to ${maxReplicas}`;
   }
-  if (policy.immutable === false) return "immutable is false, wanted true; clear the key instead";
-  if (ttl?.seconds === 0) return "files would end as they are made, wanted a second or more";
+  if (policy.immutable === false) return "immutable is false, expected true; clear the key instead";
+  if (ttl?.seconds === 0) return "the TTL must be at least 1 second";
   if (syncIntervalMs !== undefined && syncIntervalMs < -1) {
-    return `an interval of ${syncIntervalMs} ms, wanted 0 or more, or -1 for never`;
+    return `an interval of ${syncIntervalMs} ms, expected 0 or more, or -1 for never`;
   }
   if ((owner?.mode ?? 0) > 0o7777 || (owner?.umask ?? 0) > 0o777) {
-    return "the mode has bits that no mode has, wanted up to 7777, and 777 for a mask";
+    return "the mode must be at most 7777 and the umask at most 777";
   }
   return undefined;
 }

@@ -1,10 +1,10 @@
 /**
- * Data policies: rules by which files of a union mount go from one of its layers to another, when they are asked for or by
- * themselves. A run is an operation on the tree below the policy's directory (master/state/tree-ops/progress.ts).
+ * Data policies move or copy files between the layers of a union mount, on demand or on a schedule.
+ * Each run is a tree operation on the policy's directory (tree-ops/progress.ts).
  *
  * Invariants
- * 1. `meta/dataPolicies` has the ids of all policies, ascending; their names differ.
- * 2. A policy has at most one run in flight.
+ * 1. `meta/dataPolicies` lists all policy ids in ascending order. Policy names are unique.
+ * 2. A policy has at most one run in progress.
  */
 import type { DataPolicyId, InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -20,31 +20,36 @@ import { beginTreeOp, stopTreeOp } from "../tree-ops/progress.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** Most policies of a cluster. */
 export const maxDataPolicies = 256;
 const longestName = 64;
-/** A policy that runs by itself does so no more often. */
+/** Minimum interval between scheduled runs. */
 export const shortestEveryMs = 60_000;
 
-/** Result: `id` is the policy. */
+/** Creates or replaces a data policy and returns its `id`. */
 export function setDataPolicy(context: Context, command: Of<"setDataPolicy">): CommandResult {
   needSuperuser(context);
   const { name, inode, migration, everyMs } = command;
   if (!/^[A-Za-z0-9._-]+$/.test(name) || name.length > longestName) {
-    const wanted = `1 to ${longestName} letters, digits, dots, lines or underscores`;
-    refuse("InvalidArgument", `"${name.slice(0, longestName)}" is no name, wanted ${wanted}`);
+    const wanted = `1 to ${longestName} letters, digits, dots, hyphens or underscores`;
+    refuse(
+      "InvalidArgument",
+      `"${name.slice(0, longestName)}" is not a valid name, expected ${wanted}`,
+    );
   }
   if (everyMs !== undefined && everyMs < shortestEveryMs) {
-    refuse("InvalidArgument", `every ${everyMs} ms, wanted at least ${shortestEveryMs}`);
+    refuse(
+      "InvalidArgument",
+      `the interval is ${everyMs} ms, expected at least ${shortestEveryMs}`,
+    );
   }
-  if (migration.bytesPerSecond === 0) refuse("InvalidArgument", "0 bytes a second, wanted more");
+  if (migration.bytesPerSecond === 0) refuse("InvalidArgument", "the rate limit must be positive");
   const root = needDirectory(context, inode);
   const validationError = validateMigrationLayers(mountOf(context.state, root.mountId), migration);
   if (validationError !== undefined) refuse("InvalidArgument", validationError);
   const known = policyOfName(context, name);
   const ids = context.state.read(dataPolicyIds, dataPolicyIdsKey) ?? [];
   if (known === undefined && ids.length >= maxDataPolicies) {
-    refuse("Busy", `there are ${ids.length} data policies, wanted fewer`);
+    refuse("Busy", `the limit of ${ids.length} data policies is reached`);
   }
   const id = known?.id ?? (takeId(context, "DataPolicy") as DataPolicyId);
   if (known === undefined) {
@@ -54,7 +59,7 @@ export function setDataPolicy(context: Context, command: Of<"setDataPolicy">): C
     ...{ name, root: root.id, migration, everyMs },
     nextRunAt: everyMs === undefined ? undefined : later(context.wallTime, everyMs),
     running: known?.of.running,
-    // Another rule may be about files that the former one passed over.
+    // The new rule may match files that the old one skipped.
     ...{ copiedUpTo: undefined, madeFrom: undefined },
     runs: known?.of.runs ?? [],
   });
@@ -65,8 +70,8 @@ function put(context: Context, id: DataPolicyId, value: DataPolicy): void {
   context.state.write(dataPolicy, dataPolicyKey(id), value);
 }
 
-function later(of: Timestamp, ms: number): Timestamp {
-  return { sec: of.sec + Math.floor(ms / 1000), nsec: of.nsec };
+function later(time: Timestamp, ms: number): Timestamp {
+  return { sec: time.sec + Math.floor(ms / 1000), nsec: time.nsec };
 }
 
 function policyOfName(
@@ -80,14 +85,14 @@ function policyOfName(
   return undefined;
 }
 
-function needPolicy(context: Context, name: string) {
+function requirePolicy(context: Context, name: string) {
   const known = policyOfName(context, name);
   return known ?? refuse("NotFound", `no data policy is named "${name.slice(0, longestName)}"`);
 }
 
 export function deleteDataPolicy(context: Context, command: Of<"deleteDataPolicy">): CommandResult {
   needSuperuser(context);
-  const { id, of } = needPolicy(context, command.name);
+  const { id, of } = requirePolicy(context, command.name);
   if (of.running !== undefined) stopTreeOp(context, of.running);
   context.state.delete(dataPolicyKey(id));
   const ids = context.state.read(dataPolicyIds, dataPolicyIdsKey)!;
@@ -99,13 +104,13 @@ export function deleteDataPolicy(context: Context, command: Of<"deleteDataPolicy
   return { ok: true, id };
 }
 
-/** Result: `id` is the operation. A policy that runs by itself waits its time again from now on. */
+/** Starts a run and returns its tree operation `id`. A real run restarts the schedule. */
 export function runDataPolicy(context: Context, command: Of<"runDataPolicy">): CommandResult {
   needSuperuser(context);
   const { isTrial, bytesPerSecond } = command;
-  if (bytesPerSecond === 0) refuse("InvalidArgument", "0 bytes a second, wanted more");
-  const { id, of } = needPolicy(context, command.name);
-  if (of.running !== undefined) refuse("Busy", `operation ${of.running} is a run of it`);
+  if (bytesPerSecond === 0) refuse("InvalidArgument", "the rate limit must be positive");
+  const { id, of } = requirePolicy(context, command.name);
+  if (of.running !== undefined) refuse("Busy", `it is already running as operation ${of.running}`);
   const root = inodeOf(context.state, of.root);
   if (root === undefined) refuse("NotFound", "its directory is gone");
   const validationError = validateMigrationLayers(

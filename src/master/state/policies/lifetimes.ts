@@ -1,10 +1,9 @@
 /**
- * What time to live holds somewhere, and since when it counts. Pure: apply decides by it, and the leader looks by it for what to
- * propose.
+ * Determines which TTL applies to an inode and when it starts. Pure: used both by the state machine
+ * and by the leader's expiry scan.
  *
- * Programs that copy and unpack set the mtime of what they make back to what it was elsewhere. So that alone says nothing of how long
- * a file has been here: what nobody can set back does, the time of the last change of its attributes, that at which it was found in
- * a store, and that of the last move of a directory that it came with.
+ * Copy and archive tools backdate the mtime, so it cannot show a file's age on its own. The TTL
+ * starts at the latest of mtime, ctime, discovery in the UFS and the last move of an ancestor.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
@@ -15,16 +14,16 @@ import { ownPolicy, reachesTo, type Ttl } from "./path-policies.ts";
 import { firstLinkOf, inodeOf } from "../core/queries.ts";
 import { isOver } from "./ttl.ts";
 
-/** What is inherited from a directory. */
+/** An effective TTL and its origin. */
 export interface Lifetime {
   readonly ttl: Ttl;
-  /** The inode that says it. */
+  /** The inode whose policy sets the TTL. */
   readonly source: InodeId;
-  /** When the last of the directories up to the one that says it came to where it is; undefined: all were made there. */
+  /** The latest move of any ancestor below `source`. Undefined if none was moved. */
   readonly movedAt: Timestamp | undefined;
 }
 
-/** What holds for names in `directory` that say nothing themselves; undefined: they live for ever. */
+/** Returns the TTL that entries of `directory` inherit, if any. */
 export function lifetimeIn(reader: PointReader, directory: InodeId): Lifetime | undefined {
   const below = inodeOf(reader, directory);
   let movedAt: Timestamp | undefined;
@@ -40,12 +39,12 @@ export function lifetimeIn(reader: PointReader, directory: InodeId): Lifetime | 
   return undefined;
 }
 
-/** What an inode says itself: it takes that along wherever it moves. */
+/** Returns the lifetime for a TTL set on the inode itself. Moves of ancestors do not restart it. */
 export function lifetimeOf({ id }: Pick<Inode, "id">, ttl: Ttl): Lifetime {
   return { ttl, source: id, movedAt: undefined };
 }
 
-/** Whether the time of `of` is over at `now`. */
+/** Returns whether the inode has expired at `now`. */
 export function hasEnded(
   inode: Pick<Inode, "mtime" | "ctime" | "movedAt" | "source">,
   { ttl, movedAt }: Lifetime,
@@ -60,13 +59,14 @@ export function hasEnded(
 }
 
 /**
- * Whether a directory in `above` ends once it is empty. Those stay that somebody may have been given and could not make again: the
- * ones in the directory that says it, and the ones of another owner than what they are in.
+ * Returns whether an expired, empty directory may be removed. Direct children of the TTL's
+ * directory stay, as do those with a different owner than their parent: a user may be unable to
+ * recreate them.
  */
 export function endsWhenEmpty(
   inode: Pick<Inode, "uid">,
-  above: Pick<Inode, "id" | "uid">,
+  parent: Pick<Inode, "id" | "uid">,
   { source }: Lifetime,
 ): boolean {
-  return above.id !== source && inode.uid === above.uid;
+  return parent.id !== source && inode.uid === parent.uid;
 }

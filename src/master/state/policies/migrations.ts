@@ -1,12 +1,12 @@
 /**
- * Which files a run of a data policy moves between the layers of a union mount, and how: as a side effect on the store, that
- * changes nothing of the file but what tells its object from others.
+ * Selects the files that a data policy run migrates between union layers. A migration is a
+ * write-back operation that changes only the file's fingerprint.
  *
  * Invariants
- * 1. Only an object that is exactly the file's present version goes. What is being written, waits to be persisted, or lies in
- *    another layer stays where it is, and is looked at again by the next run.
- * 2. A run that copies passes over what did not change since the last whole run alone: times that a program sets back, an
- *    old file that somebody put into the store, and what an earlier run had to leave are copied all the same.
+ * 1. Only an object that holds the current version is migrated. Files that are being written,
+ *    unpersisted or in another layer are left for the next run.
+ * 2. A copy run skips only files unchanged since the last complete run. It still copies backdated
+ *    files, old files newly added to the UFS, and files that an earlier run deferred.
  */
 import type { TreeOpId } from "../../../lib/ids.ts";
 import type { Timestamp, TreeWork } from "../../../rpc/protocol/namespace.ts";
@@ -21,7 +21,7 @@ import { queueMigration } from "../writeback/queue.ts";
 
 type Migrate = Extract<TreeWork, { kind: "migrate" }>;
 
-/** Has a file go, if it may; its name and age fit, as the leader has seen. */
+/** Queues a file's migration if it is eligible. The leader has already matched its name. */
 export function migrateFile(
   context: Context,
   options: {
@@ -37,12 +37,12 @@ export function migrateFile(
   progress.match(child.id, child.size);
   if (work.isTrial) return;
   if (queueMigration(context, child, { ...work.migration, treeOp })) progress.pendingFiles++;
-  else progress.fail(child.id, "NotFound", "no name leads to it");
+  else progress.fail(child.id, "NotFound", "it has been unlinked");
 }
 
 /**
- * Cluster time of the last move of a directory, or of one above it, if it was not listed since: that brings its files into the
- * write layer, while their fingerprints go on naming the former one.
+ * Returns the cluster time of the last move of the directory or an ancestor, unless listed since. A
+ * move puts files in the write layer, but their fingerprints still name the old layer.
  */
 export function unlistedMoveOf(reader: PointReader, directory: Inode): number | undefined {
   if (directory.persistence !== "persisted") return undefined;
@@ -55,7 +55,7 @@ export function unlistedMoveOf(reader: PointReader, directory: Inode): number | 
   return movedAtMs >= (directory.syncedAtMs ?? 0) ? movedAtMs : undefined;
 }
 
-/** Whether the store has exactly what the file is. */
+/** Returns whether the file is fully persisted and not being written. */
 export function mayMigrate(inode: Inode): boolean {
   const isPersisted = inode.form === "source" && inode.persistence === "persisted";
   return (
@@ -66,30 +66,30 @@ export function mayMigrate(inode: Inode): boolean {
   );
 }
 
-/** Whether a run that copies has to leave to the next one what changed, since it is not whole in the store yet. */
+/** Returns whether a copy run must defer a changed file because it is not yet persisted. */
 export function isLeft(inode: Inode, work: Migrate): boolean {
   if (!work.migration.keep || work.isTrial || inode.kind !== "file") return false;
   const isInTransit = inode.lease !== undefined || inode.persistOp !== undefined;
-  return isInTransit && isSince(inode, work);
+  return isInTransit && changedSinceLastRun(inode, work);
 }
 
-/** Whether the file is new or changed since the last whole run. */
-function isSince(inode: Inode, { after, madeFrom }: Migrate): boolean {
+/** Returns whether the file is new or changed since the last complete run. */
+function changedSinceLastRun(inode: Inode, { after, madeFrom }: Migrate): boolean {
   if (after === undefined || isLater(changedAt(inode), after)) return true;
   return madeFrom !== undefined && inode.id >= madeFrom;
 }
 
-/** The later one of the times of content and attributes: nobody can set both back. */
+/** Returns the later of mtime and ctime. Users cannot backdate both. */
 function changedAt({ mtime, ctime }: Inode): Timestamp {
   return isLater(mtime, ctime) ? mtime : ctime;
 }
 
-/** Whether layer, age and size are those that the run is about. */
+/** Returns whether the file's layer, age and size match the run's criteria. */
 export function fitsMigration(inode: Inode, work: Migrate): boolean {
   const { migration, before } = work;
   if (inode.source === undefined || layerOf(inode.source.fingerprint) !== migration.from)
     return false;
   if (before !== undefined && isLater(inode.mtime, before)) return false;
-  if (!isSince(inode, work)) return false;
+  if (!changedSinceLastRun(inode, work)) return false;
   return inode.size >= (migration.atLeastBytes ?? 0);
 }

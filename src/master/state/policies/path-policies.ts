@@ -1,8 +1,8 @@
 /**
- * Policies on paths as the state has them: an inode knows by its bits which keys it says itself, so a walk up reads the
- * row of a policy only where there is something to be found.
+ * Resolves inherited path policies. Each inode has flags for the keys that it sets, so a walk to
+ * the root reads only the relevant policy rows.
  *
- * Invariant: `policies` of an inode are the keys of `policy/<id>`, and absent exactly if there is no such row.
+ * Invariant: an inode's `policies` flags match `policy/<id>`, and are absent if that row is.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
@@ -21,25 +21,25 @@ import { firstLinkOf, inodeOf, pathOf, statusOf, treeOf } from "../core/queries.
 
 export type Ttl = NonNullable<PathPolicy["ttl"]>;
 
-/** The bit of a key in an inode. */
+/** Returns a policy key's flag in `Inode.policies`. */
 export function bitOf(key: PolicyKey): number {
   return 2 ** policyKeys.indexOf(key);
 }
 
-/** The bits of all keys that a policy has; undefined: it has none. */
+/** Returns the flags of all keys in a policy, or undefined if it is empty. */
 export function bitsOf(policy: PathPolicy): number | undefined {
   let bits = 0;
   for (const key of policyKeys) if (policy[key] !== undefined) bits += bitOf(key);
   return bits === 0 ? undefined : bits;
 }
 
-/** How many policies there are of each kind that somebody looks for: without any, nobody has to look. */
+/** Number of policies of each kind. A zero lets callers skip the ancestor walk. */
 export type PolicyCounts = Pick<
   Tree,
   "quotas" | "defaults" | "transfers" | "pins" | "ttls" | "replications" | "immutables"
 >;
 
-/** What one policy adds to the counts. */
+/** Returns one policy's contribution to the counts. */
 export function countsOf(policy: PathPolicy | undefined): PolicyCounts {
   const one = (...keys: readonly PolicyKey[]) =>
     policy !== undefined && keys.some((key) => policy[key] !== undefined) ? 1 : 0;
@@ -54,15 +54,12 @@ export function countsOf(policy: PathPolicy | undefined): PolicyCounts {
   };
 }
 
-/** What the inode itself says. */
+/** Returns the policy set directly on the inode. */
 export function ownPolicy(reader: PointReader, inode: Inode): PathPolicy | undefined {
   return inode.policies === undefined ? undefined : reader.read(pathPolicy, policyRowKey(inode.id));
 }
 
-/**
- * The nearest values of `keys`, from the inode up by first names, with the inodes that say them. Stops as soon as all are
- * found.
- */
+/** Finds the nearest policy that sets each key, walking from the inode up its primary links. */
 export function nearest<K extends PolicyKey>(
   reader: PointReader,
   from: InodeId,
@@ -96,7 +93,7 @@ export function nearestValue<K extends PolicyKey>(
   return nearest(reader, from, [key]).get(key)?.policy[key];
 }
 
-/** What a directory and those above say of what is made in it. */
+/** Returns the default write type and owner for new entries in a directory. */
 export function defaultsBelow(
   reader: PointReader,
   directory: InodeId,
@@ -108,7 +105,7 @@ export function defaultsBelow(
   };
 }
 
-/** What `stat` shows, for who gets the write lease of a file: with the holders that a policy asks for. */
+/** Returns the status for a lease holder, including the policy's write replica settings. */
 export function leasedStatusOf(reader: PointReader, inode: Inode): FileStatus {
   const status = statusOf(inode);
   if ((treeOf(reader)?.transfers ?? 0) === 0) return status;
@@ -125,19 +122,19 @@ export function leasedStatusOf(reader: PointReader, inode: Inode): FileStatus {
 }
 
 /**
- * Whether a time to live that is said for `at` holds for what is below. One that deletes ends where another store is mounted: who
- * mounts one to have it read would lose what is in it.
+ * Returns whether a TTL on `at` applies to `below`. A deleting TTL stops at mount boundaries, so
+ * that mounting a UFS under it does not destroy that UFS's data.
  */
 export function reachesTo({ action }: Ttl, at: Inode, below: Inode): boolean {
   return action !== "delete" || at.mountId === below.mountId;
 }
 
-/** What holds for an inode; of quotas the nearest one. */
+/** Returns an inode's effective policy and its sources. Includes only the nearest quota. */
 export function effectiveOf(reader: PointReader, id: InodeId): EffectivePolicy {
   const found = nearest(reader, id, policyKeys);
-  const [inode, ending] = [inodeOf(reader, id), found.get("ttl")];
-  const said = ending && inodeOf(reader, ending.inode);
-  if (inode && said && !reachesTo(ending.policy.ttl!, said, inode)) found.delete("ttl");
+  const [inode, ttlSource] = [inodeOf(reader, id), found.get("ttl")];
+  const ttlOwner = ttlSource && inodeOf(reader, ttlSource.inode);
+  if (inode && ttlOwner && !reachesTo(ttlSource.policy.ttl!, ttlOwner, inode)) found.delete("ttl");
   const policy = Object.fromEntries(
     policyKeys.map((key) => [key, found.get(key)?.policy[key]]),
   ) as PathPolicy;

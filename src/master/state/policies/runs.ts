@@ -1,4 +1,4 @@
-/** The history of data policies: what each run came to. */
+/** The run history of data policies. */
 import type { TreeOpId } from "../../../lib/ids.ts";
 import type { Migration, Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { isLater } from "../../../rpc/posix/relatime.ts";
@@ -8,10 +8,10 @@ import { type DataPolicy, dataPolicy, type TreeOp } from "../core/model.ts";
 import { dataPolicyOf } from "../core/queries.ts";
 import { earliestSeen } from "../namespace/times.ts";
 
-/** Runs that a policy remembers. */
+/** Number of runs retained per policy. */
 export const rememberedRuns = 20;
 
-/** An operation on a tree is over; if it was a run of a policy that is still there, that one remembers it. */
+/** Adds a finished tree operation to the history of its data policy, if it has one. */
 export function noteRunEnd(context: Context, id: TreeOpId, treeOp: TreeOp): void {
   const { work } = treeOp;
   if (work.kind !== "migrate") return;
@@ -24,17 +24,17 @@ export function noteRunEnd(context: Context, id: TreeOpId, treeOp: TreeOp): void
     ...{ treeOp: id, isTrial: work.isTrial, startedAt, endedAt: context.wallTime, state },
     ...{ done, failed, failures, scanned, matched, matchedBytes, samples, movedBytes },
   };
-  // What failed is looked at again by the next run, and all when the rule was changed meanwhile.
+  // Only a fully successful run with an unchanged rule advances `copiedUpTo`.
   const isWhole = state === "done" && failed === 0 && !work.isTrial;
-  // What is written from its start on may get a time of before that.
+  // A write committed after the run started may carry a slightly earlier timestamp.
   const begunAt = work.before ?? startedAt;
-  const whole = earliestSeen(begunAt);
+  const watermark = earliestSeen(begunAt);
   const isCopied = isWhole && work.migration.keep && isSameRule(policy, treeOp, work.migration);
   context.state.write(dataPolicy, dataPolicyKey(work.policy), {
     ...policy,
     running: policy.running === id ? undefined : policy.running,
     ...(isCopied && {
-      copiedUpTo: copiedUpTo(whole, treeOp),
+      copiedUpTo: copiedUpTo(watermark, treeOp),
       madeFrom: work.nextMadeFrom,
     }),
     runs: [...policy.runs, run].slice(-rememberedRuns),
@@ -52,9 +52,9 @@ function isSameRule(
   return policy.root === root && keys.every((key) => policy.migration[key] === migration[key]);
 }
 
-/** The next run begins with the first file that this one had to leave. */
-function copiedUpTo(whole: Timestamp, { leftSince }: TreeOp): Timestamp {
-  if (leftSince === undefined || isLater(leftSince, whole)) return whole;
+/** Keeps the watermark before the earliest deferred file, so that the next run includes it. */
+function copiedUpTo(watermark: Timestamp, { leftSince }: TreeOp): Timestamp {
+  if (leftSince === undefined || isLater(leftSince, watermark)) return watermark;
   const { sec, nsec } = leftSince;
   return nsec > 0 ? { sec, nsec: nsec - 1 } : { sec: sec - 1, nsec: 999_999_999 };
 }

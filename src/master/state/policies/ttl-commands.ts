@@ -1,11 +1,11 @@
 /**
- * What ends by its time to live. That counts in wall time (lifetimes.ts says from when), so a clock that is set wrong would end
- * what is still wanted: the state remembers wall time and cluster time together, and where one of them has moved much further
- * than the other nothing is removed until somebody says that the clock is right.
+ * Deletes files whose TTL has expired. TTLs use wall time, so a wrong clock could delete live data.
+ * If wall time and cluster time drift too far apart, deletion stops until an operator accepts the
+ * clock.
  *
  * Invariants
- * 1. Only what the nearest time to live asks to be deleted is removed, and only when its time is over in the wall time of
- *    the entry: the leader's look at it may be old.
+ * 1. An entry is removed only if its nearest TTL deletes and has expired at the log entry's wall
+ *    time. This is checked again here, because the leader's scan may be stale.
  * 2. Nothing is removed while the clock is not trusted.
  */
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -25,11 +25,11 @@ import { isClockTrusted } from "./ttl.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** Files and empty directories whose time is over lose the given names. Result: `id` is how many did. */
+/** Removes the named files and empty directories that have expired. Returns the count in `id`. */
 export function expire(context: Context, command: Of<"expire">): CommandResult {
   const { names } = command;
   if (names.length > maxExpired) {
-    refuse("InvalidArgument", `${names.length} names, wanted at most ${maxExpired}`);
+    refuse("InvalidArgument", `${names.length} names, expected at most ${maxExpired}`);
   }
   const directory = needDirectory(context, command.directory);
   needWritableMount(context, directory);
@@ -37,7 +37,7 @@ export function expire(context: Context, command: Of<"expire">): CommandResult {
     refuse("NotFound", `directory ${directory.id} was removed`);
   }
   if (!isClockTrusted(context.state.read(stateClock, ttlClockKey), context)) {
-    refuse("Unavailable", "the clock moved further than time did, wanted somebody to accept it");
+    refuse("Unavailable", "the wall clock has jumped; an operator must accept the new time");
   }
   const inherited = lifetimeIn(context.state, directory.id);
   let removed = 0;
@@ -59,7 +59,7 @@ export function expire(context: Context, command: Of<"expire">): CommandResult {
   return { ok: true, id: removed };
 }
 
-/** Nobody writes it; a directory is empty, and nobody said anything of it. */
+/** Returns true for a mutable file with no writer, or an empty directory with no policy. */
 function isExpendable(context: Context, inode: Inode): boolean {
   if (isMarkedImmutable(context.state, inode)) return false;
   if (inode.kind !== "directory") {
@@ -72,14 +72,14 @@ function isExpendable(context: Context, inode: Inode): boolean {
 }
 
 /**
- * Takes the present times as the right ones: by the leader as long as they have moved alike, so that small differences do
- * not add up over the years; with `accept` in any case.
+ * Records the current times as trusted. The leader does this periodically, so that small drift does
+ * not accumulate. `accept` forces it after a clock jump.
  */
 export function setTtlClock(context: Context, { accept }: Of<"setTtlClock">): CommandResult {
   if (accept) needSuperuser(context);
   const before = context.state.read(stateClock, ttlClockKey);
   if (before !== undefined && !accept && !isClockTrusted(before, context)) {
-    refuse("Unavailable", "the clock moved further than time did, wanted somebody to accept it");
+    refuse("Unavailable", "the wall clock has jumped; an operator must accept the new time");
   }
   const { clusterTimeMs, wallTime } = context;
   const now: StateClock = { clusterTimeMs, wallTime };

@@ -1,10 +1,9 @@
 /**
- * What an entry charges below directories with a quota, told to them at once: a command has to meet what those before it did,
- * and to carry each charge up through all directories would cost the depth of the tree every time. Their totals are those
- * of the ledger and what waits here.
+ * Tracks pending usage changes for directories with quotas during one log entry. A quota check must
+ * see earlier commands, but updating every ancestor per command would cost the tree's depth.
  *
- * Invariant: what waits here is what waits in the ledger, for each directory with a quota what is charged below it. The ledger
- * carries it up before a directory moves or quotas change, so nobody charges through places of before.
+ * Invariant: each quota directory's pending sum equals the usage ledger's pending charges below it.
+ * The ledger settles before a directory moves or quotas change, so no stale ancestry is used.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { Usage } from "../../../rpc/protocol/namespace.ts";
@@ -26,16 +25,16 @@ export interface LimitedMark {
 }
 
 const quotaBit = bitOf("quota");
-/** On the way up from a directory every so many are remembered. */
+/** A walk to the root caches one ancestor in this many. */
 const stride = 16;
 
 export class LimitedTotals {
   readonly #state: PointReader;
-  /** In order; those from `#carried` on wait. */
+  /** All charges in order. Those from index `#carried` are pending. */
   readonly #charges: Charge[] = [];
   #carried = 0;
   readonly #waiting = new Map<InodeId, Sum>();
-  /** The nearest directory with a quota from a directory up, itself included; undefined: there is none. */
+  /** Caches the nearest directory with a quota at or above each directory. */
   readonly #nearest = new Map<InodeId, InodeId | undefined>();
   #changes = 0;
 
@@ -43,7 +42,7 @@ export class LimitedTotals {
     this.#state = state;
   }
 
-  /** Something is charged to `directory`, and so to all above it. */
+  /** Charges usage to every directory with a quota at or above `directory`. */
   charge(directory: InodeId, usage: Usage, sign: 1 | -1): void {
     for (let at: InodeId | undefined = directory; at !== undefined; ) {
       const limit = this.#limitOf(at);
@@ -55,46 +54,46 @@ export class LimitedTotals {
   }
 
   #limitOf(directory: InodeId): InodeId | undefined {
-    const way: InodeId[] = [];
+    const path: InodeId[] = [];
     let found: InodeId | undefined;
     for (let at: InodeId | undefined = directory; at !== undefined; ) {
       if (this.#nearest.has(at)) {
         found = this.#nearest.get(at);
         break;
       }
-      way.push(at);
+      path.push(at);
       if (((inodeOf(this.#state, at)?.policies ?? 0) & quotaBit) !== 0) {
         found = at;
         break;
       }
       at = firstLinkOf(this.#state, at)?.parent;
     }
-    for (let i = 0; i < way.length; i += stride) this.#nearest.set(way[i]!, found);
+    for (let i = 0; i < path.length; i += stride) this.#nearest.set(path[i]!, found);
     return found;
   }
 
-  /** What waits below a directory with a quota. */
+  /** Returns the pending usage change of a directory with a quota. */
   waitingBelow(limit: InodeId): Usage | undefined {
     return this.#waiting.get(limit);
   }
 
-  /** What was charged below directories with a quota since the mark. */
+  /** Returns the usage change per quota directory since the mark. */
   since({ charges }: LimitedMark): ReadonlyMap<InodeId, Usage> {
-    const checksums = new Map<InodeId, Sum>();
+    const sums = new Map<InodeId, Sum>();
     for (let i = charges; i < this.#charges.length; i++) {
       const { limit, usage, sign } = this.#charges[i]!;
-      accumulate(sumOf(checksums, limit), usage, sign);
+      accumulate(sumOf(sums, limit), usage, sign);
     }
-    return checksums;
+    return sums;
   }
 
-  /** All that waited was added to the totals of the directories. */
+  /** Clears the pending sums after the ledger has added them to the directory totals. */
   carriedUp(): void {
     this.#carried = this.#charges.length;
     this.#waiting.clear();
   }
 
-  /** Quotas come or go, or a directory is about to move. */
+  /** Invalidates the ancestor cache when quotas change or a directory is about to move. */
   changed(): void {
     this.#changes++;
     this.#nearest.clear();
@@ -104,17 +103,17 @@ export class LimitedTotals {
     return { charges: this.#charges.length, carried: this.#carried, changes: this.#changes };
   }
 
-  /** Forgets what was charged since the mark; the state is as it was then. */
+  /** Rolls back the charges made since the mark. */
   undo({ charges, carried, changes }: LimitedMark): void {
-    const isAsItWaited = carried === this.#carried;
-    if (!isAsItWaited) this.#waiting.clear();
-    // What was charged since is taken off, or what waits again is summed up anew.
-    const [from, to, turn] = isAsItWaited
+    const isUnsettled = carried === this.#carried;
+    if (!isUnsettled) this.#waiting.clear();
+    // Subtract the new charges, or rebuild the pending sums if they were settled in between.
+    const [from, to, direction] = isUnsettled
       ? [charges, this.#charges.length, -1]
       : [carried, charges, 1];
     for (let i = from; i < to; i++) {
       const { limit, usage, sign } = this.#charges[i]!;
-      accumulate(sumOf(this.#waiting, limit), usage, (sign * turn) as 1 | -1);
+      accumulate(sumOf(this.#waiting, limit), usage, (sign * direction) as 1 | -1);
     }
     this.#charges.length = charges;
     this.#carried = carried;

@@ -1,7 +1,7 @@
 /**
- * Quotas: what may lie below a directory, nested as directories are. A command is refused that leaves a total above a
- * limit and has raised it; so what was above the limit before may shrink, and move within. What only takes names away is
- * never refused, though a file may come to count in another directory by it: that of its next name.
+ * Nested directory quotas. A command is rejected if it increases a total and leaves it above the
+ * limit, so a tree over quota can still shrink or be rearranged. Unlinking is never rejected, even
+ * if it moves a hard-linked file's charge to another directory.
  */
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import { type Quota, type Usage, wholeUsage } from "../../../rpc/protocol/namespace.ts";
@@ -13,7 +13,7 @@ import { firstLinkOf, inodeOf, pathOf } from "../core/queries.ts";
 import { noUsage } from "./usage.ts";
 import type { LedgerMark } from "./usage-ledger.ts";
 
-/** Commands that may fail for a quota. */
+/** Commands that are subject to quotas. */
 export const limitedCommands: ReadonlySet<Command["kind"]> = new Set([
   "create",
   "link",
@@ -24,7 +24,7 @@ export const limitedCommands: ReadonlySet<Command["kind"]> = new Set([
   "recordLineage",
 ]);
 
-/** Refuses with `QuotaExceeded` what was done since the mark. */
+/** Fails with `QuotaExceeded` if the changes since the mark exceed a quota. */
 export function needQuotas(context: Context, since: LedgerMark): void {
   for (const { directory, quota, total, change } of context.usage.grownSince(since)) {
     const validationError = excess(quota, total, change);
@@ -34,27 +34,27 @@ export function needQuotas(context: Context, since: LedgerMark): void {
   }
 }
 
-function excess(limit: Quota, of: Usage, by: Usage): string | undefined {
-  const [total, change] = [wholeUsage(of), wholeUsage(by)];
+function excess(limit: Quota, usage: Usage, delta: Usage): string | undefined {
+  const [total, change] = [wholeUsage(usage), wholeUsage(delta)];
   if (limit.bytes !== undefined && change.bytes > 0 && total.bytes > limit.bytes) {
     const before = total.bytes - change.bytes;
-    return `${limit.bytes} bytes, ${before} are used, ${change.bytes} more were wanted`;
+    return `${limit.bytes} bytes, ${before} are used, ${change.bytes} more were requested`;
   }
   const inodes = total.files + total.directories;
   const more = change.files + change.directories;
   if (limit.inodes !== undefined && more > 0 && inodes > limit.inodes) {
-    return `${limit.inodes} inodes, ${inodes - more} are used, ${more} more were wanted`;
+    return `${limit.inodes} inodes, ${inodes - more} are used, ${more} more were requested`;
   }
   return undefined;
 }
 
-/** What a quota allows, and what is used of it. */
+/** A quota limit and its current usage. */
 export interface Capacity {
   readonly limit: number;
   readonly used: number;
 }
 
-/** Of the quotas that hold for an inode those that leave the least room, for bytes and for inodes. */
+/** Returns the applicable byte quota and inode quota with the least remaining capacity. */
 export function tightestQuotas(
   reader: PointReader,
   inode: InodeId,

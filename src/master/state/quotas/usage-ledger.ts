@@ -1,15 +1,14 @@
 /**
- * The totals of directories, kept up to date while entries are applied. What an inode weighs is charged to the directory
- * of its first name; at the end of the entry each directory that was charged is walked up from once, and the sums are
- * added to the inodes of all directories above. So a thousand creates in one directory cost one walk.
+ * Maintains directory usage totals. An inode is charged to the parent of its primary link. Charges
+ * are batched and propagated to the ancestors at the end of the log entry, so a thousand creates in
+ * one directory cost one walk.
  *
- * A total is what is written, plus what was carried up in this entry, plus the charges that wait in what lies below the
- * directory *now*. So a directory that moves takes along what waits below it: only what is written and carried is charged
- * to its old and new places. While there are quotas, directories that have one know at once (quota-totals.ts), and nothing
- * waits when a directory moves.
+ * A total is the stored value, plus the charges propagated in this entry, plus the pending charges
+ * in the current subtree. Pending charges move with their directory, so a rename transfers only the
+ * first two parts. If quotas exist, charges are settled before each move (quota-totals.ts).
  *
- * Invariant: after each entry `usage` of every directory is the sum of the weights of all inodes below it, each charged to
- * the directory of its first name. What has no name is charged to nobody.
+ * Invariant: after each entry, a directory's `usage` is the sum of `weightOf` over its subtree,
+ * following primary links. Unlinked inodes are not counted.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { Quota, Usage } from "../../../rpc/protocol/namespace.ts";
@@ -37,7 +36,7 @@ interface Charge {
 
 const noPolicies: Tree = countsOf(undefined);
 
-/** What was added to the total of one directory. */
+/** A change that was propagated to one directory's total. */
 interface Carried {
   readonly directory: InodeId;
   readonly usage: Usage;
@@ -55,17 +54,17 @@ export interface Grown {
   readonly directory: InodeId;
   readonly quota: Quota;
   readonly total: Usage;
-  /** By what the command changed it; parts may be negative. */
+  /** The command's change to the total. Fields may be negative. */
   readonly change: Usage;
 }
 
 export class UsageLedger {
   readonly #state: StateWriter;
   #tree: Tree;
-  /** Of this entry, in order; those from `#settled` on wait. */
+  /** This entry's charges in order. Those from index `#settled` are pending. */
   readonly #charges: Charge[] = [];
   #settled = 0;
-  /** What was carried up, in order, and its sums. */
+  /** Propagated changes in order, for `undo`. `#totals` holds their sums. */
   readonly #carried: Carried[] = [];
   readonly #totals = new Map<InodeId, Sum>();
   readonly #limited: LimitedTotals;
@@ -76,7 +75,7 @@ export class UsageLedger {
     this.#tree = state.read(tree, treeKey) ?? noPolicies;
   }
 
-  /** What is noted so far, for `undo` and `grownSince`. */
+  /** Returns a savepoint for `undo` and `grownSince`. */
   mark(): LedgerMark {
     return {
       charges: this.#charges.length,
@@ -86,7 +85,7 @@ export class UsageLedger {
     };
   }
 
-  /** Forgets what was charged since the mark; the state is as it was then. */
+  /** Rolls back the charges made since the mark. The state must already be rolled back. */
   undo({ charges, settled, carried, limited }: LedgerMark): void {
     for (let i = this.#carried.length - 1; i >= carried; i--) {
       const { directory, usage } = this.#carried[i]!;
@@ -99,19 +98,19 @@ export class UsageLedger {
     this.#tree = this.#state.read(tree, treeKey) ?? noPolicies;
   }
 
-  /** Changes what holds for the tree as a whole. */
+  /** Updates the namespace-wide policy counts. */
   setTree(patch: Partial<Tree>): void {
     this.#tree = { ...this.#tree, ...patch };
     this.#state.write(tree, treeKey, this.#tree);
     this.#settleForQuotas();
   }
 
-  /** A directory is about to get another place. */
+  /** Must be called before a directory changes its parent. */
   moves(): void {
     this.#settleForQuotas();
   }
 
-  /** Several commands were taken back: ids of directories that they made are given again, to others. */
+  /** Clears caches after an atomic request is rolled back, as its inode ids will be reused. */
   forgetPlaces(): void {
     this.#limited.changed();
   }
@@ -130,12 +129,12 @@ export class UsageLedger {
     return this.#tree.quotas > 0;
   }
 
-  /** The inode was made with its first name in `directory`. */
+  /** Charges a new inode to its parent. */
   made(inode: Inode, directory: InodeId): void {
     this.#charge(directory, weightOf(inode), 1);
   }
 
-  /** The inode was `before`, and is `after` now; its first name is the same. */
+  /** Charges the difference between two states of an inode with the same primary link. */
   changed(before: Inode, after: Inode): void {
     const directory = firstLinkOf(this.#state, after.id)?.parent;
     if (directory === undefined) return;
@@ -143,7 +142,7 @@ export class UsageLedger {
     this.#charge(directory, weightOf(after), 1);
   }
 
-  /** The first name of the inode went from one directory to another; undefined: it had none, or has none now. */
+  /** Transfers an inode's usage when its primary link changes parent. Undefined means no parent. */
   moved(inode: Inode, from: InodeId | undefined, to: InodeId | undefined): void {
     const whole: Sum = { ...noUsage };
     accumulate(whole, this.#settledBelow(inode), 1);
@@ -153,13 +152,13 @@ export class UsageLedger {
     if (to !== undefined) this.#charge(to, whole, 1);
   }
 
-  /** The total below a directory as of now. */
+  /** Returns the up-to-date usage of a directory's subtree. */
   totalOf(inode: Inode): Usage {
     this.#settle();
     return this.#settledBelow(inode);
   }
 
-  /** What is written and carried for a directory. */
+  /** Returns a directory's total without the pending charges. */
   #settledBelow(inode: Inode): Usage {
     const written = inode.usage ?? noUsage;
     const carried = this.#totals.get(inode.id);
@@ -171,21 +170,21 @@ export class UsageLedger {
     if (this.hasQuotas) this.#limited.charge(directory, usage, sign);
   }
 
-  /** Carries up all charges that wait. */
+  /** Propagates all pending charges. */
   #settle(): void {
-    const checksums = new Map<InodeId, Sum>();
+    const sums = new Map<InodeId, Sum>();
     for (; this.#settled < this.#charges.length; this.#settled++) {
       const { directory, usage, sign } = this.#charges[this.#settled]!;
-      accumulate(sumOf(checksums, directory), usage, sign);
+      accumulate(sumOf(sums, directory), usage, sign);
     }
-    for (const [directory, sum] of checksums) {
-      if (!isNothing(sum)) this.#carryUp(directory, sum);
+    for (const [directory, sum] of sums) {
+      if (!isNothing(sum)) this.#propagate(directory, sum);
     }
     this.#limited.carriedUp();
   }
 
-  /** Adds to a directory and all above it. One that is gone took along what was charged to it. */
-  #carryUp(directory: InodeId, usage: Usage): void {
+  /** Adds usage to a directory and its ancestors. Charges to a deleted directory are dropped. */
+  #propagate(directory: InodeId, usage: Usage): void {
     if (inodeOf(this.#state, directory) === undefined) return;
     for (let at: InodeId | undefined = directory; at !== undefined; ) {
       accumulate(sumOf(this.#totals, at), usage, 1);
@@ -194,7 +193,7 @@ export class UsageLedger {
     }
   }
 
-  /** The directories with a quota whose totals were changed since the mark; only while there are quotas. */
+  /** Returns the directories with a quota whose totals changed since the mark. */
   grownSince({ limited }: LedgerMark): Grown[] {
     const grown: Grown[] = [];
     for (const [id, change] of this.#limited.since(limited)) {
@@ -209,7 +208,7 @@ export class UsageLedger {
     return grown;
   }
 
-  /** Ends the entry: writes the totals of all directories that it changed. */
+  /** Writes all changed totals at the end of the entry. */
   write(): void {
     if (this.#charges.length === 0) return;
     this.#settle();

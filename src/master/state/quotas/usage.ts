@@ -1,8 +1,8 @@
 /**
- * Sums of inodes: what one inode weighs, and how weights add up. Pure.
+ * Usage arithmetic. Pure.
  *
- * Invariant: `bytes` and `unpersistedBytes` of a sum are 0 … `usageCarryBytes` - 1, whatever it is made of; what is more, or
- * less than nothing, is in the parts above them. So sums of any sizes are exact, and nothing has one form.
+ * Invariant: a sum's `bytes` and `unpersistedBytes` are in [0, `usageCarryBytes`), with a signed
+ * carry in the `…Above` fields. Sums of any size are therefore exact, and zero has one encoding.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import { type Usage, usageCarryBytes } from "../../../rpc/protocol/namespace.ts";
@@ -17,12 +17,12 @@ export const noUsage: Readonly<Sum> = {
   bytesAbove: 0,
   unpersistedBytesAbove: 0,
 };
-/** Most inodes are made like this. */
+/** Shared constant, because most inodes start as empty files. */
 const emptyFile: Usage = { ...noUsage, files: 1 };
 const loadedDirectory: Usage = { ...noUsage, directories: 1 };
 const unloadedDirectory: Usage = { ...noUsage, directories: 1, unloadedDirectories: 1 };
 
-/** What an inode adds to the directories above it, without what lies below it. */
+/** Returns an inode's own usage, excluding its descendants. */
 export function weightOf(inode: Inode): Usage {
   if (inode.kind === "directory") return inode.loaded ? loadedDirectory : unloadedDirectory;
   if (inode.size === 0) return emptyFile;
@@ -35,17 +35,17 @@ export function weightOf(inode: Inode): Usage {
   };
 }
 
-/** A sum that changes; its parts may be negative. */
+/** A mutable usage sum. Fields may be negative. */
 export type Sum = { -readonly [K in keyof Usage]-?: number };
 
-/** The sum of a directory, which begins with nothing. */
-export function sumOf(checksums: Map<InodeId, Sum>, directory: InodeId): Sum {
-  let sum = checksums.get(directory);
-  if (sum === undefined) checksums.set(directory, (sum = { ...noUsage }));
+/** Returns a directory's sum, inserting a zero sum if there is none. */
+export function sumOf(sums: Map<InodeId, Sum>, directory: InodeId): Sum {
+  let sum = sums.get(directory);
+  if (sum === undefined) sums.set(directory, (sum = { ...noUsage }));
   return sum;
 }
 
-/** Adds `usage` to `sum`, or takes it away. */
+/** Adds `usage` to `sum`, or subtracts it if `sign` is -1. */
 export function accumulate(sum: Sum, usage: Usage, sign: 1 | -1): void {
   if (usage === emptyFile) {
     sum.files += sign;
@@ -64,7 +64,7 @@ function accumulateBytes(
   usage: Usage,
   sign: 1 | -1,
 ): void {
-  // Once for each directory above a change: putting the name together would take longer than all the rest.
+  // Hot path: avoid building the property name by concatenation.
   const above = part === "bytes" ? "bytesAbove" : "unpersistedBytesAbove";
   if (usage[part] === 0 && (usage[above] ?? 0) === 0) return;
   const whole = Math.floor(usage[part] / usageCarryBytes);

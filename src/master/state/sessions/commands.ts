@@ -1,6 +1,6 @@
 /**
- * Sessions as commands of the leader. A session lives until `closeSession`: its timeout, in cluster time, only tells the
- * leader when to propose that. So all masters end it at the same place of the log.
+ * Session commands. A session ends only through `closeSession`, so all masters end it at the same
+ * log position. The timeout, in cluster time, determines when the leader proposes that.
  */
 import type { SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -27,10 +27,10 @@ import { isEntryFull } from "../writeback/queue.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** Most leases, holds, files with locks and results that one `closeSession` ends. */
+/** Maximum number of leases, holds, locked files and responses that one `closeSession` clears. */
 export const closeStepLimit = 1000;
 
-/** Result: `id` is the session. */
+/** Opens a session and returns its `id`. */
 export function openSession(context: Context, command: Of<"openSession">): CommandResult {
   const id = context.position as number as SessionId;
   const { clientName, timeoutMs } = command;
@@ -50,7 +50,7 @@ export function putSession(context: Pick<Context, "state">, id: SessionId, value
   context.state.write(session, sessionKey(id), value);
 }
 
-/** Result: `id` is the number of sessions that are open and were extended. */
+/** Extends the given open sessions and returns their number in `id`. */
 export function touchSessions(context: Context, command: Of<"touchSessions">): CommandResult {
   let touched = 0;
   for (const id of command.sessions) {
@@ -66,7 +66,7 @@ export function touchSessions(context: Context, command: Of<"touchSessions">): C
   return { ok: true, id: touched };
 }
 
-/** Result: `id` 1 while more is to do: then the same command is to be proposed again. */
+/** Releases a batch of the session's resources. Returns `id` 1 if it must be proposed again. */
 export function closeSession(context: Context, command: Of<"closeSession">): CommandResult {
   const id = command.session;
   const session = sessionOf(context.state, id);
@@ -98,7 +98,7 @@ export function closeSession(context: Context, command: Of<"closeSession">): Com
     context.state.delete(key);
   });
   if (left === 0) {
-    // Its waits may have changed by what was ended.
+    // Reread the session, because releasing locks may have changed its waits.
     putSession(context, id, { ...sessionOf(context.state, id)!, closing: true });
     return { ok: true, id: 1 };
   }
@@ -107,7 +107,7 @@ export function closeSession(context: Context, command: Of<"closeSession">): Com
   return { ok: true, id: 0 };
 }
 
-/** Result: `id` 1 while more is to do. */
+/** Ends the session's leases, and its drafts except `keptDrafts`. Returns `id` 1 if more remain. */
 export function resumeSession(context: Context, command: Of<"resumeSession">): CommandResult {
   const { state, session } = context;
   const kept = new Set(command.keptDrafts);

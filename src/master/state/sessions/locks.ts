@@ -1,12 +1,13 @@
 /**
- * Locks on files, for the programs of all mounts: `lock/<inode>` has those that are held, and who waits for one. They are in the
- * state like everything else that must not be given away twice: a new leader knows them, and there is nothing to be claimed again.
+ * Cluster-wide file locks. `lock/<inode>` stores the held locks and the waiters. Locks are
+ * replicated, so clients need not reclaim them after a leader change.
  *
  * Invariants
- * 1. `locker/<session>/<inode>` exists exactly if the session has a lock on the inode or waits for one: they end with it.
- * 2. Who waits is held up by a lock that is there, or by `maxHeld` of them. Once he is not, he has his own, by the same
- *    command; who came first goes first.
- * 3. `waits` of a session has each wait of its owners for a range of bytes: so circles are found.
+ * 1. `locker/<session>/<inode>` exists exactly while the session holds or awaits a lock there, so
+ *    that its locks end with it.
+ * 2. Every waiter is blocked by a held lock or by the `maxHeld` limit. The command that unblocks
+ *    waiters also grants their locks, in arrival order.
+ * 3. A session's `waits` lists all its byte-range waits, for deadlock detection.
  */
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/posix/access.ts";
@@ -37,11 +38,11 @@ import { may, sessionOf, statusOf } from "../core/queries.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** Of one file: each lock and each unlock looks at all, and at each of those who wait. */
+/** Limit per file, because every lock and unlock scans all held locks and waiters. */
 export const maxHeld = 1024;
 const maxWaiting = 1024;
 const longestOwner = 64;
-/** A circle through more owners than these is not looked for. */
+/** Maximum number of owners visited by deadlock detection. */
 const maxOwnersAsked = 100;
 
 const none: Locks = { held: [], waiting: [] };
@@ -50,20 +51,20 @@ export function locksOf(reader: PointReader, inode: InodeId): Locks {
   return reader.read(locks, lockKey(inode)) ?? none;
 }
 
-/** Result: the file as it is now; with `id` the lock is not there yet, and that is the wait for it. */
+/** Acquires a lock and returns the status. If `id` is set, the request is queued under that id. */
 export function lock(context: Context, command: Of<"lock">): CommandResult {
   const { inode, family, owner, from, to, isExclusive, process } = command;
   const own = { session: context.session, family, owner, from, to, isExclusive, process };
   const node = needInode(context, inode);
-  needLockable(context, node, own);
+  requireLockable(context, node, own);
   const { held: before, waiting } = locksOf(context.state, inode);
-  // flock(2): who wants his lock to be of the other kind lets it go first, whatever comes of it.
+  // flock(2) releases the existing lock before converting it, even if the conversion fails.
   const held = family === "flock" ? withoutRange(own, before) : before;
   const obstacle = obstacleTo(own, held);
   const status = statusOf(node);
   if (obstacle === undefined) {
     const after = withLock(own, held);
-    if (!isSpaceFor(after, held)) refuse("TooManyLocks", `the file has ${held.length} locks`);
+    if (!fitsLimit(after, held)) refuse("TooManyLocks", `the file has ${held.length} locks`);
     settle(context, inode, { held: after, waiting }, partsWithin(own, before));
     return { ok: true, status };
   }
@@ -74,9 +75,9 @@ export function lock(context: Context, command: Of<"lock">): CommandResult {
     return { ok: false, code: "Locked", detail: `session ${obstacle.session} has a lock on it` };
   }
   if (waiting.length >= maxWaiting) {
-    refuse("TooManyLocks", `${waiting.length} wait for a lock on it`);
+    refuse("TooManyLocks", `${waiting.length} lock requests are already waiting`);
   }
-  if (family === "fcntl" && closesCircle(context.state, own, held)) {
+  if (family === "fcntl" && wouldDeadlock(context.state, own, held)) {
     refuse("Deadlock", `session ${obstacle.session} has a lock on it, and waits for this one`);
   }
   const { position } = context;
@@ -86,12 +87,12 @@ export function lock(context: Context, command: Of<"lock">): CommandResult {
   return { ok: true, id: position, status };
 }
 
-/** Whether a file may have the locks `after` in the place of `before`. */
-function isSpaceFor(after: readonly FileLock[], before: readonly FileLock[]): boolean {
+/** Returns whether replacing `before` with `after` respects the per-file lock limit. */
+function fitsLimit(after: readonly FileLock[], before: readonly FileLock[]): boolean {
   return after.length <= Math.max(maxHeld, before.length);
 }
 
-function needLockable(
+function requireLockable(
   context: Context,
   inode: Inode,
   { owner, from, to }: Pick<FileLock, "owner" | "from" | "to">,
@@ -99,9 +100,12 @@ function needLockable(
   needFile(inode);
   if (context.session === 0) refuse("InvalidArgument", "a lock needs a session");
   if (owner.length > longestOwner) {
-    refuse("InvalidArgument", `an owner of ${owner.length} bytes, wanted ${longestOwner} at most`);
+    refuse(
+      "InvalidArgument",
+      `an owner of ${owner.length} bytes, expected ${longestOwner} at most`,
+    );
   }
-  if (from >= to) refuse("InvalidArgument", `bytes ${from} to ${to}, wanted one at least`);
+  if (from >= to) refuse("InvalidArgument", `the range from ${from} to ${to} is empty`);
   const { caller, state } = context;
   const mayOpen =
     caller === undefined ||
@@ -112,22 +116,22 @@ function needLockable(
 }
 
 /**
- * Whether someone in the way of `wanted` waits for its owner, be it by way of others. As in the kernel an owner counts as waiting
- * if one thread of it does. Each owner is asked once, the nearest first, and each lock is met once.
+ * Searches the wait-for graph breadth-first for a cycle through the owner of `wanted`. As in Linux,
+ * an owner counts as waiting if any of its threads is.
  */
-function closesCircle(state: PointReader, wanted: FileLock, held: readonly FileLock[]): boolean {
+function wouldDeadlock(state: PointReader, wanted: FileLock, held: readonly FileLock[]): boolean {
   const owners = new Map<string, FileLock>();
-  const met = new Set<FileLock>();
+  const visited = new Set<FileLock>();
   const files = new Map<InodeId, WaitsOfFile>();
   const sessions = new Map<SessionId, ReadonlyMap<string, ReadonlySet<InodeId>>>();
-  const meet = (each: FileLock) => {
-    met.add(each);
+  const visit = (each: FileLock) => {
+    visited.add(each);
     const name = nameOfOwner(each);
     if (!owners.has(name)) owners.set(name, each);
   };
-  for (const each of held) if (isInWay(each, wanted)) meet(each);
+  for (const each of held) if (isInWay(each, wanted)) visit(each);
   let asked = 0;
-  // Who is met on the way is asked as well.
+  // The loop also visits owners that are added during iteration.
   for (const [name, { session, owner }] of owners) {
     if (asked++ === maxOwnersAsked) break;
     const waits = sessions.get(session) ?? waitsOfSession(state, session);
@@ -137,16 +141,16 @@ function closesCircle(state: PointReader, wanted: FileLock, held: readonly FileL
       files.set(inode, there);
       const awaited = there.byOwner.get(name) ?? [];
       for (const each of there.held) {
-        if (met.has(each) || !awaited.some((own) => isInWay(each, own))) continue;
+        if (visited.has(each) || !awaited.some((own) => isInWay(each, own))) continue;
         if (isSameOwner(each, wanted)) return true;
-        meet(each);
+        visit(each);
       }
     }
   }
   return false;
 }
 
-/** The files in which the owners of a session wait. */
+/** Returns the files that each lock owner of a session is waiting for. */
 function waitsOfSession(
   state: PointReader,
   session: SessionId,
@@ -181,8 +185,8 @@ function byOwner(locks: readonly FileLock[]): Map<string, readonly FileLock[]> {
 }
 
 /**
- * Takes a range from its owner, if he has it. With the whole file he waits for nothing in it any more. `TooManyLocks`: what he
- * keeps on both sides would be one lock too many.
+ * Unlocks a range. Unlocking the whole file also cancels the owner's waits on it. Fails with
+ * `TooManyLocks` if splitting a lock would exceed the limit.
  */
 export function unlock(context: Context, command: Of<"unlock">): CommandResult {
   const { inode, family, owner, from, to } = command;
@@ -190,26 +194,26 @@ export function unlock(context: Context, command: Of<"unlock">): CommandResult {
   const { held, waiting } = locksOf(context.state, inode);
   const isOver = isWhole(command) ? waiting.filter((each) => isSameOwner(each.lock, own)) : [];
   const left = withoutRange(own, held);
-  if (!isSpaceFor(left, held)) refuse("TooManyLocks", `the file has ${held.length} locks`);
+  if (!fitsLimit(left, held)) refuse("TooManyLocks", `the file has ${held.length} locks`);
   for (const { position } of isOver) context.notes.changes.endedWaits.push(position);
   const after = { held: left, waiting: waiting.filter((each) => !isOver.includes(each)) };
   settle(context, inode, after, partsWithin(own, held));
   return { ok: true };
 }
 
-/** Result: `id` 1 where the wait was over before: then the lock is there. */
+/** Cancels a wait. Returns `id` 1 if the wait had already ended with the lock granted. */
 export function endLockWait(context: Context, command: Of<"endLockWait">): CommandResult {
   const { inode, wait } = command;
   const { held, waiting } = locksOf(context.state, inode);
   const left = waiting.filter(
-    ({ position, lock: of }) => position !== wait || of.session !== context.session,
+    ({ position, lock: awaited }) => position !== wait || awaited.session !== context.session,
   );
   if (left.length === waiting.length) return { ok: true, id: 1 };
   put(context, inode, { held, waiting: left });
   return { ok: true, id: 0 };
 }
 
-/** Takes all from a session that it has on an inode. */
+/** Removes all of a session's locks and waits on an inode. */
 export function endLocksOf(context: Context, session: SessionId, inode: InodeId): void {
   const { held, waiting } = locksOf(context.state, inode);
   const after = {
@@ -220,7 +224,7 @@ export function endLocksOf(context: Context, session: SessionId, inode: InodeId)
   settle(context, inode, after, freed);
 }
 
-/** The inode goes for good. Who waits is told, and finds that out. */
+/** Drops the locks of a deleted inode and wakes its waiters. */
 export function forgetLocks(context: Context, inode: InodeId): void {
   for (const { position } of locksOf(context.state, inode).waiting) {
     context.notes.changes.endedWaits.push(position);
@@ -229,21 +233,21 @@ export function forgetLocks(context: Context, inode: InodeId): void {
 }
 
 /**
- * Puts what is left, or new, after all who wait have what nobody holds. `freed`: locks that went, or became less. Who waits for
- * nothing of that is held up as before, and costs one look.
+ * Grants locks to unblocked waiters and stores the result. `freed` lists the released or downgraded
+ * locks; only waiters that conflicted with them need a full check.
  */
 function settle(context: Context, inode: InodeId, wanted: Locks, freed: readonly FileLock[]): void {
   const held = new HeldLocks(wanted.held);
   const free = [...freed];
   let { waiting } = wanted;
-  // Some may have waited for nothing but room.
+  // Some waiters may have been blocked only by the lock limit.
   let isFull = isNearlyFull(locksOf(context.state, inode).held.length);
-  // Who gets a shared lock in the place of his exclusive one may make room for others before him.
+  // Repeat, because granting a downgrade to a shared lock may unblock earlier waiters.
   for (let [from, end] = [0, -1]; end !== free.length; ) {
     [from, end] = [Math.max(end, 0), free.length];
     isFull ||= isNearlyFull(held.size);
     waiting = waiting.filter(({ position, lock: own }) => {
-      if (!isFull && !isAnyFor(own, free, from)) return true;
+      if (!isFull && !conflictsWithFreed(own, free, from)) return true;
       const had = held.isHeldUp(own) ? undefined : held.add(own);
       if (had === undefined) return true;
       free.push(...had);
@@ -254,18 +258,18 @@ function settle(context: Context, inode: InodeId, wanted: Locks, freed: readonly
   put(context, inode, { held: held.all, waiting });
 }
 
-/** Whether some may find no room: a lock in the middle of another one of its owner takes two places. */
+/** Returns whether a grant could exceed the limit. Splitting an existing lock adds two entries. */
 function isNearlyFull(held: number): boolean {
   return held >= maxHeld - 1;
 }
 
-/** Whether any of the locks from a place on was in the way of `own`. */
-function isAnyFor(own: FileLock, freed: readonly FileLock[], from: number): boolean {
+/** Returns whether any freed lock from index `from` conflicted with `own`. */
+function conflictsWithFreed(own: FileLock, freed: readonly FileLock[], from: number): boolean {
   for (let i = from; i < freed.length; i++) if (isInWay(freed[i]!, own)) return true;
   return false;
 }
 
-/** The locks on a file while many are handed over. */
+/** A file's held locks, indexed for granting many waiters at once. */
 class HeldLocks {
   readonly #all: Set<FileLock>;
   readonly #exclusive: Set<FileLock>;
@@ -285,7 +289,7 @@ class HeldLocks {
     return [...this.#all];
   }
 
-  /** Whether any lock is in the way of `lock`. */
+  /** Returns whether any held lock conflicts with `lock`. */
   isHeldUp(lock: FileLock): boolean {
     for (const each of lock.isExclusive ? this.#all : this.#exclusive) {
       if (isInWay(each, lock)) return true;
@@ -293,7 +297,7 @@ class HeldLocks {
     return false;
   }
 
-  /** What its owner had in its place; undefined: there was no room for it. */
+  /** Adds a lock. Returns the owner's replaced locks, or undefined if the limit is reached. */
   add(lock: FileLock): readonly FileLock[] | undefined {
     const name = nameOfOwner(lock);
     const own = this.#byOwner.get(name) ?? [];
@@ -334,7 +338,7 @@ function sessionsIn({ held, waiting }: Locks): ReadonlySet<SessionId> {
   return new Set([...held, ...waiting.map((each) => each.lock)].map(({ session }) => session));
 }
 
-/** Enters into the sessions which waits for ranges of bytes began and ended. */
+/** Updates the sessions' `waits` for byte-range waits that began or ended. */
 function noteWaits({ state }: Context, inode: InodeId, before: Locks, after: Locks): void {
   const ended = waitsBeside(after, before);
   const begun = waitsBeside(before, after);
@@ -353,15 +357,15 @@ function noteWaits({ state }: Context, inode: InodeId, before: Locks, after: Loc
   }
 }
 
-/** The owners who wait for ranges of bytes in `one` and not in `other`, by their sessions. */
+/** Returns, per session, the owners with byte-range waits in `one` but not in `other`. */
 function waitsBeside(other: Locks, one: Locks): ReadonlyMap<SessionId, readonly string[]> {
   const known = new Set(other.waiting.map(({ position }) => position));
   const owners = new Map<SessionId, string[]>();
-  for (const { position, lock: of } of one.waiting) {
-    if (of.family !== "fcntl" || known.has(position)) continue;
-    const there = owners.get(of.session);
-    if (there === undefined) owners.set(of.session, [of.owner]);
-    else there.push(of.owner);
+  for (const { position, lock: awaited } of one.waiting) {
+    if (awaited.family !== "fcntl" || known.has(position)) continue;
+    const there = owners.get(awaited.session);
+    if (there === undefined) owners.set(awaited.session, [awaited.owner]);
+    else there.push(awaited.owner);
   }
   return owners;
 }

@@ -1,11 +1,11 @@
 /**
- * Exactly once: which requests of a session were executed, and what they answered.
+ * Exactly-once execution: caches each session's responses by request sequence number.
  *
  * Invariants
- * 1. The results of a session are those of executed sequences in [prunedBelow, prunedBelow + window), and of a few below
- *    that share a row with them. The shared row names every one of them: without results where they have their own row.
- * 2. A sequence below `prunedBelow` is never executed again: it is refused.
- * 3. No sequence from `executedBelow` on has results.
+ * 1. Responses are stored for executed sequences in [prunedBelow, prunedBelow + window), and for
+ *    older ones in the same row. A large response has an empty entry there and its own row.
+ * 2. A sequence below `prunedBelow` is rejected and never executed again.
+ * 3. No sequence at or above `executedBelow` has a response.
  */
 import type { Position, SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -15,21 +15,21 @@ import { answersKey, isFirstOfRow, nextAnswersRow, resultKey, sessionKey } from 
 import { type Session, session, storedAnswers, storedResults } from "../core/model.ts";
 import { sessionOf } from "../core/queries.ts";
 
-/** Sequences that a session may have beyond the oldest unacknowledged one. */
+/** Maximum distance of a sequence number from the oldest unacknowledged one. */
 export const sequenceWindow = 4096;
 
-/** No sequence may be this or more: so everything that is counted from one stays an integer that can be stored. */
+/** Exclusive limit on sequence numbers, which keeps arithmetic on them within safe integers. */
 export const sequenceEnd = 2 ** 53 - 8192;
 
-/** An answer to so many commands shares a row with others; a longer one has a row of its own. */
+/** A response with more results than this gets its own row. */
 const maxSharedResults = 8;
 
-/** When a session that was heard of at a cluster time may be closed. */
+/** Returns the expiry time of a session that was last active at `clusterTimeMs`. */
 export function expiryOf(clusterTimeMs: number, timeoutMs: number): number {
   return Math.min(clusterTimeMs + timeoutMs, Number.MAX_SAFE_INTEGER);
 }
 
-/** What is to be done with a request. */
+/** Whether to execute a request, replay its response or reject it. */
 export type Admission =
   | { readonly kind: "execute" }
   | {
@@ -45,32 +45,32 @@ function refusal(code: Extract<CommandResult, { ok: false }>["code"], detail: st
 
 const execute: Admission = { kind: "execute" };
 
-/** Decides about a request; prunes what its client has the answers of. */
+/** Decides how to handle a request, and prunes the responses that its client has acknowledged. */
 export function admit(state: StateWriter, request: Request, clusterTimeMs: number): Admission {
   if (request.session === 0) return execute;
   const found = sessionOf(state, request.session);
   if (found === undefined || found.closing) {
-    return refusal("SessionExpired", `session ${request.session} is over`);
+    return refusal("SessionExpired", `session ${request.session} has ended`);
   }
   if (request.sequence < found.prunedBelow) {
     return refusal(
       "SequenceForgotten",
-      `the answer to sequence ${request.sequence} was acknowledged`,
+      `the response to sequence ${request.sequence} was acknowledged`,
     );
   }
   if (request.sequence >= sequenceEnd) {
     return refusal(
       "InvalidArgument",
-      `sequence ${request.sequence}, wanted one below ${sequenceEnd}`,
+      `sequence ${request.sequence}, expected one below ${sequenceEnd}`,
     );
   }
-  // Most requests come in the order of their sequences: then there is nothing to look for.
+  // Most requests arrive in order and need no duplicate lookup.
   const isFirst = request.sequence >= found.executedBelow;
-  const known = isFirst ? undefined : answerOf(state, request);
+  const known = isFirst ? undefined : responseOf(state, request);
   if (known !== undefined) {
     return { kind: "replay", position: known.position as Position, results: known.results };
   }
-  // The own sequence is not acknowledged, whatever the client says.
+  // A request cannot acknowledge its own response.
   const prunedBelow = Math.max(
     found.prunedBelow,
     Math.min(request.acknowledgedBelow, request.sequence),
@@ -95,29 +95,29 @@ export function admit(state: StateWriter, request: Request, clusterTimeMs: numbe
   return execute;
 }
 
-/** Whether `admit` will not execute a request, whatever it asks for: it was executed before, or its session refuses it. */
+/** Returns whether `admit` will replay or reject the request regardless of its commands. */
 export function isDecided(state: PointReader, request: Request): boolean {
   if (request.session === 0) return false;
   const found = sessionOf(state, request.session);
   if (found === undefined || found.closing || request.sequence < found.prunedBelow) return true;
   if (request.sequence >= found.executedBelow) return false;
-  return answerOf(state, request) !== undefined;
+  return responseOf(state, request) !== undefined;
 }
 
-interface Answer {
+interface CachedResponse {
   readonly position: number;
   readonly results: readonly CommandResult[];
 }
 
-function answerOf(state: PointReader, request: Request): Answer | undefined {
-  const answers = state.read(storedAnswers, answersKey(request.session, request.sequence));
-  const answer = answers?.find(({ sequence }) => sequence === request.sequence);
-  if (answer === undefined) return undefined;
-  if (answer.results.length > 0) return answer;
-  return state.read(storedResults, resultKey(request.session, request.sequence)) ?? answer;
+function responseOf(state: PointReader, request: Request): CachedResponse | undefined {
+  const responses = state.read(storedAnswers, answersKey(request.session, request.sequence));
+  const response = responses?.find(({ sequence }) => sequence === request.sequence);
+  if (response === undefined) return undefined;
+  if (response.results.length > 0) return response;
+  return state.read(storedResults, resultKey(request.session, request.sequence)) ?? response;
 }
 
-/** Forgets rows of answers that are wholly below `prunedBelow`; in others they are out of reach. */
+/** Deletes the response rows that lie entirely below `prunedBelow`. */
 function prune(state: StateWriter, session: Session, id: SessionId, prunedBelow: number): void {
   const end = Math.min(prunedBelow, nextAnswersRow(session.prunedBelow + sequenceWindow - 1));
   for (let first = session.prunedBelow; nextAnswersRow(first) <= end; ) {
@@ -130,7 +130,7 @@ function prune(state: StateWriter, session: Session, id: SessionId, prunedBelow:
   }
 }
 
-/** Keeps the answer to an executed request. */
+/** Caches the response to an executed request. */
 export function remember(
   state: StateWriter,
   request: Request,
@@ -141,14 +141,14 @@ export function remember(
 ): void {
   const { session: id, sequence } = request;
   if (id === 0) return;
-  // Of the highest sequence so far nothing is there (invariant 3): it is not looked for, which may mean to wait for a disk.
+  // The highest sequence has no stored response (invariant 3), so skip a possible disk read.
   const isHighest = sessionOf(state, id)?.executedBelow === sequence + 1;
   const isShared = results.length <= maxSharedResults;
   if (!isShared) {
     const key = resultKey(id, sequence);
-    const answer = { position, results };
-    if (isHighest) state.add(storedResults, key, answer);
-    else state.write(storedResults, key, answer);
+    const response = { position, results };
+    if (isHighest) state.add(storedResults, key, response);
+    else state.write(storedResults, key, response);
   }
   const key = answersKey(id, sequence);
   const own = { sequence, position, results: isShared ? results : [] };

@@ -1,15 +1,15 @@
 /**
- * Commands of operations on whole trees: an attribute change of everything below a directory, a run of a data policy, a job on
- * the bytes of files, or a removal (removal.ts). They go in bounded steps that the leader proposes and whose progress is in the state, so that the
- * next leader goes on where this one ended.
+ * Commands for tree operations: recursive attribute changes, data policy runs, data jobs and
+ * removals (removal.ts). The leader proposes bounded steps. Progress is replicated, so a new leader
+ * can continue.
  *
  * Invariants
- * 1. A step does something only where its directory stands at the step's `after`: one that comes twice, or from a leader
- *    of before, changes nothing.
- * 2. Each inode is changed as if the caller of the operation had asked for it then: by the rules of `setAttributes`, which
- *    may refuse it. What lies below is met where that caller may look into its directory.
+ * 1. A step applies only if its directory's cursor equals `after`, so duplicate or stale steps have
+ *    no effect.
+ * 2. Each inode is changed with the original caller's permissions, by the rules of `setAttributes`.
+ *    Only directories that the caller may list are entered.
  *
- * As with a walk by a program, what is moved into or out of the tree meanwhile may be met or missed.
+ * As with any tree walk, entries that are moved concurrently may be visited or missed.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import { isOwner, permission } from "../../../rpc/posix/access.ts";
@@ -31,12 +31,12 @@ import { maxWritebackOps } from "../writeback/queue.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** Result: the status of the inode; `id` is the operation. */
+/** Starts a recursive attribute change. Returns the root's status and the operation `id`. */
 export function startTreeOp(context: Context, command: Of<"startTreeOp">): CommandResult {
   const { change } = command;
   const root = needInode(context, command.inode);
   if (change.mode === undefined && change.uid === undefined && change.gid === undefined) {
-    refuse("InvalidArgument", "nothing is to be changed");
+    refuse("InvalidArgument", "no mode, owner or group was given");
   }
   const validationError = change.mode && validateModeChange(change.mode);
   if (validationError !== undefined) refuse("InvalidArgument", validationError);
@@ -50,30 +50,33 @@ export function startTreeOp(context: Context, command: Of<"startTreeOp">): Comma
   return { ...shown(context, root.id), id } as CommandResult;
 }
 
-/** Result: `id` is the operation. */
+/** Starts a data job on a file or tree and returns the operation `id`. */
 export function startDataJob(context: Context, command: Of<"startDataJob">): CommandResult {
   const { job } = command;
   const root = needInode(context, command.inode);
   if (root.kind !== "directory" && root.kind !== "file") {
-    refuse("InvalidArgument", `it is a ${root.kind}, wanted a file or a directory`);
+    refuse("InvalidArgument", `it is a ${root.kind}, expected a file or a directory`);
   }
-  if (job.bytesPerSecond === 0) refuse("InvalidArgument", "0 bytes a second, wanted more");
-  if (job.what === "replicate") needWorkersFor(context, job.replicas ?? 0);
+  if (job.bytesPerSecond === 0) refuse("InvalidArgument", "the rate limit must be positive");
+  if (job.what === "replicate") requireWorkersFor(context, job.replicas ?? 0);
   if (root.kind === "directory" && !mayEnter(context, root)) {
-    refuse("PermissionDenied", "who asks may not look into the directory");
+    refuse("PermissionDenied", "the caller may not list the directory");
   }
-  // A file stands for itself, as if it were the one name in a directory.
+  // A single file is handled like a directory with one entry.
   const id = beginTreeOp(context, { root: root.id, isTree: true, work: { kind: "data", job } });
   return { ok: true, id };
 }
 
-function needWorkersFor({ state }: Context, replicas: number): void {
+function requireWorkersFor({ state }: Context, replicas: number): void {
   if (replicas === 0 || replicas > maxReplicas) {
-    refuse("InvalidArgument", `${replicas} copies are asked for, wanted 1 to ${maxReplicas}`);
+    refuse("InvalidArgument", `${replicas} replicas requested, expected 1 to ${maxReplicas}`);
   }
-  const staying = workersOf(state).filter(({ id }) => isStaying(state, id)).length;
-  if (replicas <= staying) return;
-  refuse("Unavailable", `${replicas} copies are asked for, and ${staying} workers could have one`);
+  const available = workersOf(state).filter(({ id }) => isStaying(state, id)).length;
+  if (replicas <= available) return;
+  refuse(
+    "Unavailable",
+    `${replicas} replicas requested, but only ${available} workers are available`,
+  );
 }
 
 export function cancelTreeOp(context: Context, command: Of<"cancelTreeOp">): CommandResult {
@@ -88,36 +91,44 @@ export function cancelTreeOp(context: Context, command: Of<"cancelTreeOp">): Com
   return { ok: true, id };
 }
 
-/** Result: `id` is the number of directories that are left. */
+/** Applies one step. Returns the number of unfinished directories in `id`. */
 export function stepTreeOp(context: Context, command: Of<"stepTreeOp">): CommandResult {
   const { treeOp: id, directory, after, names, upTo, scanned, last } = command;
   if (Math.max(names.length, scanned) > maxTreeStep) {
-    refuse("InvalidArgument", `${names.length} of ${scanned} names, wanted at most ${maxTreeStep}`);
+    refuse(
+      "InvalidArgument",
+      `${names.length} of ${scanned} names, expected at most ${maxTreeStep}`,
+    );
   }
   const treeOp = treeOpOf(context.state, id);
   if (treeOp === undefined) refuse("NotFound", `no operation ${id} is known`);
   const { work } = treeOp;
   if (work.kind === "remove") return stepRemoval(context, command, treeOp, work);
   const key = treeDirectoryKey(id, directory);
-  const stands = context.state.read(treeDirectory, key);
+  const cursor = context.state.read(treeDirectory, key);
   const isOfData = work.kind === "data" && command.error === undefined;
   const isOfFiles = isOfData && command.files !== undefined;
-  const isOver = treeOp.state === "running" && stands?.isOfFiles === true && isOfData && !isOfFiles;
+  const isOver = treeOp.state === "running" && cursor?.isOfFiles === true && isOfData && !isOfFiles;
   const { ahead } = command.files ?? {};
-  const isAhead = ahead !== undefined && ahead.was !== (stands?.aheadBytes ?? 0);
-  if (stands === undefined || stands.after !== after || isOver || isAhead) {
-    refuse("Stale", `operation ${id} does not stand there in directory ${directory}`);
+  const isAhead = ahead !== undefined && ahead.was !== (cursor?.aheadBytes ?? 0);
+  if (cursor === undefined || cursor.after !== after || isOver || isAhead) {
+    refuse(
+      "Stale",
+      `the step does not match the cursor of operation ${id} in directory ${directory}`,
+    );
   }
   const progress = new TreeProgress(context, id, treeOp);
-  const taken =
-    treeOp.state === "running" ? take(context, command, { ...treeOp, work }, progress) : "isGone";
-  if (taken === "all" && last && isOfData && !isOfFiles) {
+  const outcome =
+    treeOp.state === "running"
+      ? applyStep(context, command, { ...treeOp, work }, progress)
+      : "isGone";
+  if (outcome === "all" && last && isOfData && !isOfFiles) {
     context.state.write(treeDirectory, key, { after: undefined, isOfFiles: true });
-  } else if (taken === "isGone" || (taken === "all" && last)) {
+  } else if (outcome === "isGone" || (outcome === "all" && last)) {
     context.state.delete(key);
     progress.openDirectories--;
   } else {
-    const reached = taken === "all" ? upTo : taken.upTo;
+    const reached = outcome === "all" ? upTo : outcome.upTo;
     if (reached !== undefined || ahead !== undefined) {
       const phase = isOfFiles ? { isOfFiles, aheadBytes: ahead?.is || undefined } : undefined;
       context.state.write(treeDirectory, key, { after: reached ?? after, ...phase });
@@ -127,16 +138,16 @@ export function stepTreeOp(context: Context, command: Of<"stepTreeOp">): Command
   return { ok: true, id: progress.openDirectories };
 }
 
-/** How far a step came: its directory is not there for further ones, or it queued very much and ends before its time. */
-type Taken = "all" | "isGone" | { readonly upTo: string };
+/** A step's outcome: all names done, the directory abandoned, or an early stop after `upTo`. */
+type StepOutcome = "all" | "isGone" | { readonly upTo: string };
 
-/** Does a step's names. */
-function take(
+/** Processes the directory entries of one step. */
+function applyStep(
   context: Context,
   { treeOp, directory, names, scanned, error, files }: Of<"stepTreeOp">,
   { work, caller }: TreeOp & { readonly work: Exclude<TreeWork, { kind: "remove" }> },
   progress: TreeProgress,
-): Taken {
+): StepOutcome {
   const found = inodeOf(context.state, directory);
   if (found === undefined) return "isGone";
   if (error !== undefined) {
@@ -145,7 +156,7 @@ function take(
   }
   const asCaller = { ...context, caller };
   for (const [i, name] of names.entries()) {
-    // A change is queued for each name of a file, and there may be a thousand.
+    // Stop early if needed: each file can queue an operation for up to a thousand hard links.
     if (i > 0 && work.kind === "change" && context.notes.events.length >= maxWritebackOps / 2) {
       progress.scanned += i;
       return { upTo: names[i - 1]! };
@@ -156,7 +167,7 @@ function take(
     if (work.kind === "data") {
       if (child.kind !== "directory") continue;
       if (mayEnter(asCaller, child)) progress.open(child.id);
-      else progress.fail(child.id, "PermissionDenied", "who asked may not look into it");
+      else progress.fail(child.id, "PermissionDenied", "the caller may not list it");
       continue;
     }
     if (work.kind === "migrate") {
@@ -164,7 +175,7 @@ function take(
       else if (child.mountId === found.mountId) progress.open(child.id);
       continue;
     }
-    // Before it is changed: it may be the change that keeps its caller from looking into it.
+    // Check access first, because the change itself may revoke it.
     if (child.kind === "directory" && mayEnter(asCaller, child)) progress.open(child.id);
     const isDone = attempt(progress, child.id, () => changeOne(asCaller, child, work.change));
     if (isDone) progress.done++;
@@ -174,13 +185,13 @@ function take(
   return "all";
 }
 
-/** Its owner could let himself in; what nobody of them changes is told as the failure of the directory itself. */
+/** Returns whether the caller can list the directory, or owns it and so could grant that access. */
 function mayEnter({ state, caller }: Context, directory: Inode): boolean {
-  const looks = permission.read | permission.execute;
-  return isOwner(caller, directory) || may(state, caller, directory, looks);
+  const listBits = permission.read | permission.execute;
+  return isOwner(caller, directory) || may(state, caller, directory, listBits);
 }
 
-/** Whether `act` was not refused. It must not have written anything when it refuses. */
+/** Runs `act` and records a rejection as a failure. `act` must not write before it rejects. */
 function attempt(progress: TreeProgress, inode: InodeId, act: () => void): boolean {
   try {
     act();
@@ -192,14 +203,14 @@ function attempt(progress: TreeProgress, inode: InodeId, act: () => void): boole
   }
 }
 
-/** As `setAttributes` does it, by which it may be refused; symbolic links have no mode. */
+/** Applies the change to one inode through `setAttributes`. Symbolic links keep their mode. */
 function changeOne(context: Context, inode: Inode, change: TreeChange): void {
   const { uid, gid } = change;
   const mode =
     change.mode === undefined || inode.kind === "symlink"
       ? undefined
       : changedMode(change.mode, inode.mode, inode.kind === "directory");
-  // A symbolic link that is to get a mode alone: nothing is asked of it, be it whose it may.
+  // A mode-only change skips a symbolic link, regardless of its owner.
   if (mode === undefined && uid === undefined && gid === undefined) return;
   const isSame =
     (mode ?? inode.mode) === inode.mode &&

@@ -1,4 +1,4 @@
-/** Operations on trees as clients see them, with how long the rest will take. Pure. */
+/** Describes tree operations for clients, with an estimate of the remaining time. Pure. */
 import type { TreeOpId } from "../../../lib/ids.ts";
 import { type TreeOpInfo, wholeUsage } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -7,13 +7,13 @@ import { clockOf, inodeUsageOf, pathOf } from "../core/queries.ts";
 
 export function treeOpInfoOf(reader: PointReader, id: TreeOpId, treeOp: TreeOp): TreeOpInfo {
   const { root, ...shown } = treeOp;
-  return { id, path: pathOf(reader, root), ...shown, ...outlookOf(reader, treeOp) };
+  return { id, path: pathOf(reader, root), ...shown, ...estimateOf(reader, treeOp) };
 }
 
-type Outlook = Pick<TreeOpInfo, "leftMs" | "totalBytes">;
+type Estimate = Pick<TreeOpInfo, "leftMs" | "totalBytes">;
 
-/** What is still to come if it goes on as it did. */
-function outlookOf(reader: PointReader, treeOp: TreeOp): Outlook {
+/** Extrapolates the remaining time from the progress so far. */
+function estimateOf(reader: PointReader, treeOp: TreeOp): Estimate {
   const { work, state, startedAt } = treeOp;
   if (work.kind === "change" || state !== "running") return {};
   const { part, totalBytes } = (work.kind === "data" ? partOfJob : partOfMigration)(reader, treeOp);
@@ -22,14 +22,14 @@ function outlookOf(reader: PointReader, treeOp: TreeOp): Outlook {
   return { totalBytes, leftMs: Math.max(0, Math.round(tookMs / part - tookMs)) };
 }
 
-interface Way {
-  /** That is behind it, at most 1; 0: not known. */
+interface Completion {
+  /** Completed fraction from 0 to 1. Zero also means unknown. */
   readonly part: number;
   readonly totalBytes?: number;
 }
 
-/** By the bytes that were looked at, or by names where only some files count. */
-function partOfJob(reader: PointReader, { root, work, matchedBytes, scanned }: TreeOp): Way {
+/** Estimates a data job's progress by bytes, or by entries if it affects only some files. */
+function partOfJob(reader: PointReader, { root, work, matchedBytes, scanned }: TreeOp): Completion {
   const below = inodeUsageOf(reader, root);
   if (work.kind !== "data" || below?.complete !== true) return { part: 0 };
   const { what, pattern } = work.job;
@@ -39,8 +39,8 @@ function partOfJob(reader: PointReader, { root, work, matchedBytes, scanned }: T
   return { ...partOf(matchedBytes, totalBytes), totalBytes };
 }
 
-/** By the bytes that went of those that were found, and by the names that were looked at as long as there are others. */
-function partOfMigration(reader: PointReader, treeOp: TreeOp): Way {
+/** Estimates a migration's progress as the fraction of bytes moved times the fraction scanned. */
+function partOfMigration(reader: PointReader, treeOp: TreeOp): Completion {
   const { root, openDirectories, scanned, matchedBytes, movedBytes = 0 } = treeOp;
   const { part } = partOf(movedBytes, matchedBytes);
   if (openDirectories === 0) return { part, totalBytes: matchedBytes };
@@ -50,6 +50,6 @@ function partOfMigration(reader: PointReader, treeOp: TreeOp): Way {
   return { part: part * partOf(scanned, files + directories).part };
 }
 
-function partOf(passed: number, all: number): Way {
+function partOf(passed: number, all: number): Completion {
   return { part: all === 0 ? 0 : Math.min(1, passed / all) };
 }

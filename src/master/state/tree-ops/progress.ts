@@ -1,11 +1,11 @@
 /**
- * Operations on whole trees as they go on in the state: where each stands, what it has done, and its end.
+ * Tracks the lifecycle and progress of tree operations.
  *
  * Invariants
- * 1. `openDirectories` is the number of `treedir/<op>/…` keys, `pendingFiles` that of queued side effects that tell of the
- *    operation. An operation is `running` only while one of them is not 0.
- * 2. `meta/treeOps` has the ids of all operations that are remembered, ascending.
- * 3. The end of a run is told to its data policy once.
+ * 1. `openDirectories` counts the `treedir/<op>/…` keys, and `pendingFiles` the operation's queued
+ *    write-back operations. An operation is `running` only while one of them is nonzero.
+ * 2. `meta/treeOps` lists the ids of all retained operations in ascending order.
+ * 3. The end of a run is reported to its data policy once.
  */
 import type { InodeId, TreeOpId } from "../../../lib/ids.ts";
 import { type FilesDone, maxFailures } from "../../../rpc/protocol/leader-commands.ts";
@@ -17,20 +17,19 @@ import { type TreeOp, treeDirectory, treeOp, treeOpIds } from "../core/model.ts"
 import { noteRunEnd } from "../policies/runs.ts";
 import { inodeOf, pathOf, treeOpOf } from "../core/queries.ts";
 
-/** Operations that are remembered when they have ended; the oldest are forgotten first. */
+/** Number of finished operations retained. The oldest are deleted first. */
 export const rememberedTreeOps = 100;
-/** Most operations in flight at once. */
 export const maxRunningTreeOps = 32;
-/** Failures and samples of which more is kept than their number. */
+/** Maximum number of failures, and of sample paths, stored in full. */
 const shownPaths = 8;
 const longestDetail = 200;
 
-/** Makes an operation that begins with `root`, if it is a directory, and is over otherwise. */
+/** Creates an operation that starts at `root`. Unless `isTree` is set, it is done at once. */
 export function beginTreeOp(
   context: Context,
   options: { readonly root: InodeId; readonly isTree: boolean; readonly work: TreeWork },
 ): TreeOpId {
-  makeSpace(context);
+  reserveSlot(context);
   const id = takeId(context, "TreeOp") as TreeOpId;
   context.state.write(treeOpIds, treeOpIdsKey, [...idsOf(context), id]);
   putTreeOp(context, id, {
@@ -58,19 +57,19 @@ function idsOf({ state }: Context): readonly TreeOpId[] {
   return state.read(treeOpIds, treeOpIdsKey) ?? [];
 }
 
-/** Whether a removal may begin: they leave room for others, since clients can do without. */
+/** Returns whether a removal may start. Removals get half the slots, as clients have a fallback. */
 export function hasSpaceForTreeOp(context: Context): boolean {
   const inFlight = idsOf(context).filter((id) => !isOver(treeOpOf(context.state, id)!));
   return inFlight.length < maxRunningTreeOps / 2;
 }
 
-/** Forgets the oldest operations that have ended, and refuses another one while too many are in flight. */
-function makeSpace(context: Context): void {
+/** Prunes the oldest finished operations. Fails with `Busy` if too many are running. */
+function reserveSlot(context: Context): void {
   const ids = idsOf(context);
   const over = ids.filter((id) => isOver(treeOpOf(context.state, id)!));
   const inFlight = ids.length - over.length;
   if (inFlight >= maxRunningTreeOps) {
-    refuse("Busy", `${inFlight} operations on trees are in flight, wanted fewer`);
+    refuse("Busy", `${inFlight} tree operations are already running; retry later`);
   }
   const forgotten = over.slice(0, Math.max(0, over.length + 1 - rememberedTreeOps));
   if (forgotten.length === 0) return;
@@ -87,7 +86,7 @@ function openDirectory(context: Context, id: TreeOpId, directory: InodeId): void
   context.state.write(treeDirectory, treeDirectoryKey(id, directory), { after: undefined });
 }
 
-/** What it has not done yet stays as it is; directories that are open are forgotten by the leader's next steps. */
+/** Cancels an operation. The leader's next steps delete its remaining directory rows. */
 export function stopTreeOp(context: Context, id: TreeOpId): void {
   const treeOp = treeOpOf(context.state, id);
   if (treeOp?.state !== "running") return;
@@ -95,7 +94,7 @@ export function stopTreeOp(context: Context, id: TreeOpId): void {
   context.notes.events.push({ kind: "treeOpCancelled", treeOp: id });
 }
 
-/** A file that was on its way between stores is there, or stays where it was; `superseded`: it is another one by now. */
+/** Records the outcome of a file migration. `superseded` means that the file changed first. */
 export function fileArrived(
   context: Context,
   id: TreeOpId,
@@ -114,12 +113,12 @@ export function fileArrived(
   progress.put();
 }
 
-/** Of bytes: files may claim more than a number can say. */
-function sumOf(a: number, b: number): number {
+/** Adds with saturation, because sparse file sizes can sum past the safe integer range. */
+function saturatingAdd(a: number, b: number): number {
   return Math.min(a + b, Number.MAX_SAFE_INTEGER);
 }
 
-/** An operation while one command goes on with it. */
+/** Accumulates one command's updates to a tree operation. */
 export class TreeProgress {
   readonly #context: Context;
   readonly #id: TreeOpId;
@@ -153,47 +152,46 @@ export class TreeProgress {
     this.pendingFiles = before.pendingFiles;
   }
 
-  /** A directory is to be done, too. */
+  /** Queues a directory for processing. */
   open(directory: InodeId): void {
     if (this.#context.state.get(treeDirectoryKey(this.#id, directory)) !== undefined) return;
     openDirectory(this.#context, this.#id, directory);
     this.openDirectories++;
   }
 
-  /** A file is one of those that are to go. */
+  /** Counts a file that was selected for migration. */
   match(inode: InodeId, sizeBytes: number): void {
     this.#matched++;
-    this.#matchedBytes = sumOf(this.#matchedBytes, sizeBytes);
+    this.#matchedBytes = saturatingAdd(this.#matchedBytes, sizeBytes);
     if (this.#samples.length < shownPaths) {
       this.#samples.push(pathOf(this.#context.state, inode) ?? "");
     }
   }
 
-  /** A file has come to another layer. */
+  /** Counts a completed migration. */
   arrive(sizeBytes: number): void {
     this.done++;
-    this.#movedBytes = sumOf(this.#movedBytes ?? 0, sizeBytes);
+    this.#movedBytes = saturatingAdd(this.#movedBytes ?? 0, sizeBytes);
   }
 
-  /** What became of files of a data job. */
+  /** Adds the results of a batch of files in a data job. */
   tell(files: FilesDone): void {
     const { matched, matchedBytes, done, movedBytes, failed, failures } = files;
     this.#matched += matched;
-    this.#matchedBytes = sumOf(this.#matchedBytes, matchedBytes);
-    this.#movedBytes = sumOf(this.#movedBytes ?? 0, movedBytes);
+    this.#matchedBytes = saturatingAdd(this.#matchedBytes, matchedBytes);
+    this.#movedBytes = saturatingAdd(this.#movedBytes ?? 0, movedBytes);
     this.done += done;
-    const told = failures.slice(0, maxFailures);
-    for (const { inode, code, detail } of told) this.fail(inode, code, detail);
-    this.#failed += Math.max(0, failed - told.length);
+    const reported = failures.slice(0, maxFailures);
+    for (const { inode, code, detail } of reported) this.fail(inode, code, detail);
+    this.#failed += Math.max(0, failed - reported.length);
   }
 
-  /** A file that changed then is for the next run. */
+  /** Records the change time of a file deferred to the next run. */
   leave(changed: Timestamp): void {
     const first = this.#leftSince;
     if (first === undefined || isLater(first, changed)) this.#leftSince = changed;
   }
 
-  /** Something could not be done. */
   fail(inode: InodeId, code: string, detail: string): void {
     this.#failed++;
     if (this.#failures.length >= shownPaths) return;
@@ -205,13 +203,13 @@ export class TreeProgress {
     return this.#failed > 0;
   }
 
-  /** All is to be tried once more. */
+  /** Clears the failures before another pass. */
   forgetFailures(): void {
     this.#failed = 0;
     this.#failures = [];
   }
 
-  /** Writes it down, and says so where that was the end. */
+  /** Stores the progress, and reports completion to the data policy if there is one. */
   put(): void {
     const before = this.#before;
     const left = this.openDirectories + this.pendingFiles;

@@ -1,12 +1,12 @@
 /**
- * Removal of a directory and everything below it. Normally a tree operation unlinks the names one
- * by one, so that only objects known to Weir are deleted from the UFS. A tree that exists only in
- * the cache goes to the trash in one command, if permissions and hard links allow that.
+ * Recursive removal. Normally a tree operation unlinks entries one by one, so that only objects
+ * known to Weir are deleted from the UFS. A tree that exists only in the cache goes to the trash in
+ * one command, if permissions and hard links allow that.
  *
  * Invariants
- * 1. What is taken out is what the caller of the operation could take out by himself, by the rules for each of the directories:
- *    to read, write and search it, and the sticky bit. What he may not stays, with all directories above it.
- * 2. A step takes nothing out of directories that are not below the root of its operation any more.
+ * 1. An entry is removed only if the caller could remove it directly, given the directory's
+ *    permissions and sticky bit. Other entries stay, along with their ancestors.
+ * 2. A step removes nothing from a directory that has been moved out of the tree.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import { isKeptBySticky, permission } from "../../../rpc/posix/access.ts";
@@ -27,7 +27,7 @@ import { ufsMayHold } from "../writeback/queue.ts";
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 type Removal = Extract<TreeWork, { kind: "remove" }>;
 
-/** Result: `id` is the operation that goes on with it; absent: it is gone. */
+/** Removes a tree. Returns the `id` of a tree operation if the removal continues in steps. */
 export function deleteTree(context: Context, command: Of<"deleteTree">): CommandResult {
   const parent = needWritableDirectory(context, command.parent);
   const name: Link = { parent: parent.id, name: command.name };
@@ -37,7 +37,7 @@ export function deleteTree(context: Context, command: Of<"deleteTree">): Command
     dropFileLink(context, child, name);
     return { ok: true };
   }
-  needNoMountBelow(context, child);
+  requireNoMountBelow(context, child);
   const obstacle = obstacleOf(context, child);
   if (obstacle === undefined) {
     if (child.childCount === 0) dropDirectory(context, child, name);
@@ -50,7 +50,7 @@ export function deleteTree(context: Context, command: Of<"deleteTree">): Command
   return { ok: true, id: beginTreeOp(context, { root: child.id, isTree: true, work }) };
 }
 
-function needNoMountBelow({ state }: Context, directory: Inode): void {
+function requireNoMountBelow({ state }: Context, directory: Inode): void {
   for (const mount of mountsOf(state)) {
     for (const ancestor of ancestorsOf(state, mount.root)) {
       if (ancestor === directory.id) refuse("Busy", `"${mount.uri}" is mounted there`);
@@ -58,12 +58,12 @@ function needNoMountBelow({ state }: Context, directory: Inode): void {
   }
 }
 
-/** Why the directory cannot go with all that is in it. */
+/** Returns why the directory cannot be removed in one command, or undefined if it can. */
 function obstacleOf(context: Context, directory: Inode): string | undefined {
   if (directory.childCount === 0 && directory.loaded) return undefined;
   if (hasImmutablePaths(context.state)) return "it may contain an immutable path";
-  if (context.caller !== undefined && !mayTakeAll(context, directory)) {
-    return "all but the superuser remove the names in it first";
+  if (context.caller !== undefined && !mayRemoveAll(context, directory)) {
+    return "its entries need individual permission checks";
   }
   if (ufsMayHold(directory)) return "names in the UFS are removed one by one";
   if ((mountOf(context.state, directory.mountId)?.hardLinks ?? 0) > 0) {
@@ -72,12 +72,12 @@ function obstacleOf(context: Context, directory: Inode): string | undefined {
   return undefined;
 }
 
-/** Whether it has names of files alone, and the caller may take out all of them, whosever they are. */
-function mayTakeAll(context: Context, directory: Inode): boolean {
+/** Returns whether the directory has only files, which the caller may remove whoever owns them. */
+function mayRemoveAll(context: Context, directory: Inode): boolean {
   const { state, caller } = context;
   if (!directory.loaded || directory.nlink > 2) return false;
-  const everybodys = { uid: Number.NaN };
-  if (isKeptBySticky(caller, directory, everybodys)) return false;
+  const anyOwner = { uid: Number.NaN };
+  if (isKeptBySticky(caller, directory, anyOwner)) return false;
   return may(state, caller, directory, permission.read | permission.write | permission.execute);
 }
 
@@ -88,7 +88,7 @@ export function moveToTrash(context: Context, child: Inode, name: Link): void {
   context.notes.events.push({ kind: "trashAdded" });
 }
 
-/** A step of a removal that is in flight; see `stepTreeOp`. */
+/** Applies one step of a removal. See `stepTreeOp`. */
 export function stepRemoval(
   context: Context,
   command: Of<"stepTreeOp">,
@@ -97,7 +97,7 @@ export function stepRemoval(
 ): CommandResult {
   const { treeOp: id, directory, names, error, last } = command;
   const key = treeDirectoryKey(id, treeOp.root);
-  if (context.state.get(key) === undefined) refuse("Stale", `operation ${id} is over`);
+  if (context.state.get(key) === undefined) refuse("Stale", `operation ${id} has ended`);
   const isRunning = treeOp.state === "running";
   const progress = new TreeProgress(context, id, treeOp);
   if (names.length === 0 && error === undefined) progress.forgetFailures();
@@ -111,13 +111,13 @@ export function stepRemoval(
       const child = edgeOf(context.state, directory, name)?.child;
       if (child === undefined || (isOfRoot && child !== treeOp.root)) continue;
       const isTold = last && (isOfRoot || mayEmpty(asCaller, found));
-      takeOut(asCaller, { directory: found, name, child, last, isTold }, progress);
+      removeEntry(asCaller, { directory: found, name, child, last, isTold }, progress);
     }
   }
   const isGone = edgeOf(context.state, work.parent, work.name)?.child !== treeOp.root;
   const isOver = !isRunning || isGone || (isOfRoot && last);
   if (isOver && isRunning && !isGone && !progress.hasFailures) {
-    progress.fail(treeOp.root, "NotEmpty", "names came to it while others were removed");
+    progress.fail(treeOp.root, "NotEmpty", "new entries were created during the removal");
   }
   if (isOver) {
     context.state.delete(key);
@@ -136,28 +136,28 @@ interface Named {
   readonly directory: Inode;
   readonly name: string;
   readonly child: InodeId;
-  /** It is not tried again. */
+  /** This is the final attempt. */
   readonly last: boolean;
-  /** If it stays, that is told; else the directory itself is told of. */
+  /** Whether to report a failure for this entry. Otherwise only its parent is reported. */
   readonly isTold: boolean;
 }
 
-/** Takes out what can go now: of directories that have others in them these are first. */
-function takeOut(context: Context, of: Named, progress: TreeProgress): void {
-  const { directory, name, last, isTold } = of;
-  const child = inodeOf(context.state, of.child)!;
+/** Removes an entry if possible. Skips directories that must be emptied first. */
+function removeEntry(context: Context, entry: Named, progress: TreeProgress): void {
+  const { directory, name, last, isTold } = entry;
+  const child = inodeOf(context.state, entry.child)!;
   const isFull = child.kind === "directory" && (child.childCount > 0 || !child.loaded);
   const link: Link = { parent: directory.id, name };
   try {
     if (child.mountPoint) refuse("Busy", "it is a mount point");
     if (isFull && obstacleOf(context, child) !== undefined) {
-      if (last) needOpen(context, child);
+      if (last) requireMayEmpty(context, child);
       return;
     }
     needWritable(context, directory);
     needSearch(context, directory);
     needRemovable(context, directory, child);
-    if (isFull && child.nlink > 2) needNoMountBelow(context, child);
+    if (isFull && child.nlink > 2) requireNoMountBelow(context, child);
   } catch (thrown) {
     if (!(thrown instanceof Refusal)) throw thrown;
     if (isTold) progress.fail(child.id, thrown.code, thrown.detail);
@@ -169,13 +169,13 @@ function takeOut(context: Context, of: Named, progress: TreeProgress): void {
   progress.done += 1 + (isFull ? child.childCount : 0);
 }
 
-/** Refuses a directory that was left alone since the caller may not take names out of it; else these names were told. */
-function needOpen(context: Context, directory: Inode): void {
+/** Fails if the caller may not empty the directory. Otherwise its entries report the failures. */
+function requireMayEmpty(context: Context, directory: Inode): void {
   if (mayEmpty(context, directory)) return;
-  refuse("PermissionDenied", "it is not empty, and who asked may not take names out of it");
+  refuse("PermissionDenied", "it is not empty, and the caller may not remove its entries");
 }
 
-/** Whether the caller may take names out of the directory, as far as they are not kept by its sticky bit. */
+/** Returns whether the caller may remove entries from the directory, ignoring the sticky bit. */
 function mayEmpty({ state, caller }: Context, directory: Inode): boolean {
   const all = permission.read | permission.write | permission.execute;
   return may(state, caller, directory, all);

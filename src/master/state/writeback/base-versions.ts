@@ -79,7 +79,7 @@ export function releaseName(context: Context, link: Link): void {
   if (context.state.get(tombstoneKey(parent, name)) !== undefined) return;
   dropBase(context, link);
   const key = conflictKey(parent, name);
-  // That record explains why the name disappears.
+  // Keep a `notLinked` record, because it explains why the name disappeared.
   const kind = context.state.read(conflict, key)?.kind;
   if (kind !== undefined && kind !== "notLinked") context.state.delete(key);
 }

@@ -1,12 +1,12 @@
 /**
- * How side effects on stores end: done, superseded, given up for now, and then retried or discarded.
+ * Completion of write-back operations: done, superseded, or failed and later retried or discarded.
  *
  * Invariants
- * 1. What is given up stays in the state, and with it its tombstone: nothing that was deleted comes back because a store refused
- *    to delete it.
- * 2. A file whose persist was given up is `none`: its bytes stay with their holders.
- * 3. Only the end of the latest persist of an inode says what its `persistence` is.
- * 4. The version that a file is known to have in the store never goes back.
+ * 1. A failed operation stays queued with its tombstone, so a deleted file does not reappear when
+ *    the UFS refuses the delete.
+ * 2. A file whose persist failed has persistence `none`, and its holders retain the data.
+ * 3. Only an inode's latest persist determines its `persistence`.
+ * 4. A file's persisted version never decreases.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -44,13 +44,13 @@ import { isOfFurtherName, needOtherName } from "./hard-links.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-function needOp(context: Context, { op: id }: { readonly op: WritebackOp["id"] }): WritebackOp {
+function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"] }): WritebackOp {
   return writebackOpOf(context.state, id) ?? refuse("NotFound", `no operation ${id} is queued`);
 }
 
-/** A queued operation was executed, is forgotten (`error`), or was superseded (a persist without a fingerprint). */
+/** Ends an operation as executed, abandoned (`error`) or superseded (persist, no fingerprint). */
 export function ufsDone(context: Context, done: Of<"ufsDone">): CommandResult {
-  const op = needOp(context, done);
+  const op = requireOp(context, done);
   finish(context, op, done);
   ufsChanged(context, [op]);
   return { ok: true };
@@ -60,7 +60,7 @@ function finish(context: Context, op: WritebackOp, done: Omit<Of<"ufsDone">, "ki
   const { object, target } = baseOf(context.state, sourceNameOf(op));
   if (done.error === undefined) advanceBase(context, op, done);
   takeOut(context, op);
-  // A failed overwrite may have given the name up meanwhile.
+  // A failed overwrite may have released the name in the meantime.
   if (op.action.kind === "persist" || op.action.kind === "rename")
     releaseName(context, targetNameOf(op));
   settle(context, op, { ...done, actedOn: done.stored && object?.fingerprint });
@@ -81,7 +81,7 @@ export function filesRemoved(context: Context, { files }: Of<"filesRemoved">): C
   return { ok: true };
 }
 
-/** A listing from before these ended does not tell what the store has in their directories. */
+/** Invalidates earlier UFS listings of the directories that these operations changed. */
 function ufsChanged(context: Context, ended: readonly WritebackOp[]): void {
   const names = ended.flatMap((op) => [sourceNameOf(op), targetNameOf(op)]);
   context.notes.events.push({ kind: "ufsChanged", names });
@@ -94,9 +94,9 @@ function ufsChanged(context: Context, ended: readonly WritebackOp[]): void {
   }
 }
 
-/** The store refuses an operation for what it is. It stays, and is told of; what depends on it goes on as it may. */
+/** Marks an operation as permanently failed. It stays queued until it is retried or discarded. */
 export function ufsFailed(context: Context, failed: Of<"ufsFailed">): CommandResult {
-  const op = needOp(context, failed);
+  const op = requireOp(context, failed);
   const { error, attempts, code } = failed;
   putFailed(context, op, { error, attempts, sinceMs: context.clusterTimeMs, code });
   attributesEnded(context, op);
@@ -110,27 +110,27 @@ function putFailed(context: Context, op: WritebackOp, failed: WritebackOp["faile
   context.notes.events.push({ kind: "writebackOpChanged", mount: op.mountId, op: op.id });
 }
 
-/** The inode that waits for this operation to be persisted. */
+/** Returns the inode whose latest persist is this operation, if any. */
 function persistedBy(context: Context, { id, action }: WritebackOp): InodeId | undefined {
   if (action.kind === "delete") return undefined;
   return inodeOf(context.state, action.inode)?.persistOp === id ? action.inode : undefined;
 }
 
-function needFailed(
+function requireFailed(
   context: Context,
   command: Of<"retryWriteback"> | Of<"discardWriteback">,
 ): WritebackOp {
   if (context.caller !== undefined) {
-    refuse("NotPermitted", "only the superuser decides on changes of stores");
+    refuse("NotPermitted", "only the superuser may retry or discard write-back operations");
   }
-  const op = needOp(context, command);
-  if (op.failed === undefined) refuse("InvalidArgument", `operation ${op.id} was not given up`);
+  const op = requireOp(context, command);
+  if (op.failed === undefined) refuse("InvalidArgument", `operation ${op.id} has not failed`);
   return op;
 }
 
-/** What makes something in the store is queued anew, as things are now; what removes or moves is tried as it was. */
+/** Retries a failed delete or rename unchanged. Requeues other kinds from the current state. */
 export function retryWriteback(context: Context, command: Of<"retryWriteback">): CommandResult {
-  const op = needFailed(context, command);
+  const op = requireFailed(context, command);
   const { action } = op;
   if (action.kind === "delete" || action.kind === "rename") {
     putFailed(context, op, undefined);
@@ -156,10 +156,10 @@ export function retryWriteback(context: Context, command: Of<"retryWriteback">):
       else if (isOfFurtherName(op)) writeAgain(context, inode, isAt(action.path));
       break;
     case "migrate":
-      // It is never given up for good: the run of its policy counts it as failed.
+      // Migrations are not retried here. Their policy run counts them as failed.
       break;
     case "setAttributes": {
-      // Later changes of the same may have reached the store already.
+      // Use the current values, because later changes may already have reached the UFS.
       const now = <K extends "mode" | "uid" | "gid" | "mtime">(field: K) =>
         action[field] === undefined ? undefined : inode[field];
       const attributes = { mode: now("mode"), uid: now("uid"), gid: now("gid") };
@@ -170,25 +170,22 @@ export function retryWriteback(context: Context, command: Of<"retryWriteback">):
   return { ok: true };
 }
 
-/**
- * Has a name of a file written that fits, and that was a further one; where none does, it has another name by now, and all
- * further ones are.
- */
+/** Requeues the write of the matching hard link, or of all hard links if it has been renamed. */
 function writeAgain(context: Context, inode: Inode, fits: (link: Link) => boolean): void {
   const links = linksOf(context.state, inode.id);
   const fitting = links.filter(fits);
-  // The name may have become the first. A file gets its object there as that happens; a symbolic link does not.
+  // The link may have become primary. That gives a file its object, but not a symbolic link.
   const all = inode.kind === "symlink" ? links : links.slice(1);
   for (const link of fitting.length > 0 ? fitting : all) writeFurtherName(context, inode, link);
 }
 
 /**
- * Forgets a failed operation; the UFS keeps what it has. A rename cannot be forgotten, because the
- * namespace and later operations rely on it. Only its target name is given up: it runs again, and a
- * name that is still refused is replaced as in a conflict.
+ * Discards a failed operation and leaves the UFS unchanged. A rename cannot be dropped, because the
+ * namespace and later operations rely on it. It runs again instead, and gets a substitute target
+ * name if the UFS still refuses the original.
  */
 export function discardWriteback(context: Context, command: Of<"discardWriteback">): CommandResult {
-  const op = needFailed(context, command);
+  const op = requireFailed(context, command);
   const { action, failed } = op;
   needOtherName(context, op);
   if (action.kind !== "rename") forgetOp(context, op);
@@ -203,13 +200,13 @@ export function discardWriteback(context: Context, command: Of<"discardWriteback
   return { ok: true };
 }
 
-/** Ends an operation that the store will not see. */
+/** Removes an operation without executing it. */
 export function forgetOp(context: Context, op: WritebackOp): void {
   takeOut(context, op);
-  settle(context, op, { fingerprint: undefined, error: op.failed?.error ?? "it was given up" });
+  settle(context, op, { fingerprint: undefined, error: op.failed?.error ?? "it was discarded" });
 }
 
-interface End {
+interface Outcome {
   /** The fingerprint of the base version that the worker verified. */
   readonly actedOn?: string | undefined;
   readonly fingerprint: string | undefined;
@@ -218,8 +215,8 @@ interface End {
   readonly written?: { readonly version: number; readonly size: number } | undefined;
 }
 
-/** What the end of an operation means for its inode. */
-function settle(context: Context, op: WritebackOp, done: End): void {
+/** Updates the inode of an operation that has ended. */
+function settle(context: Context, op: WritebackOp, done: Outcome): void {
   const { action } = op;
   if (action.kind === "migrate") {
     fileMigrated(context, action, done);
@@ -241,7 +238,7 @@ function settle(context: Context, op: WritebackOp, done: End): void {
       const { written = action } = done;
       if (!isWritten) keepRenameTargets(context, op, inode);
       if (!isWritten || !action.primary) break;
-      if (isKept(context, inode)) markPersisted(context, inode, written, fingerprint);
+      if (hasUfsPath(context, inode)) markPersisted(context, inode, written, fingerprint);
       else moveSource(context, inode, written.size, fingerprint);
       break;
     }
@@ -253,13 +250,13 @@ function settle(context: Context, op: WritebackOp, done: End): void {
       break;
     case "rename":
     case "setAttributes":
-      if (isWritten && isStillIts(context, op, inode.oldObject?.fingerprint, done)) {
+      if (isWritten && isSameObject(context, op, inode.oldObject?.fingerprint, done)) {
         noteOldFingerprint(context, inode, fingerprint);
       }
-      // Who asks for the former content would not recognise it.
+      // The fingerprint of the former content may no longer match.
       if (inode.former !== undefined) patchInode(context, inode.id, { former: undefined });
-      // The object is the same, but what tells it from others may have changed with its name or times.
-      if (!isStillIts(context, op, inode.source?.fingerprint, done)) return;
+      // A rename or a timestamp change can give the same object a new fingerprint.
+      if (!isSameObject(context, op, inode.source?.fingerprint, done)) return;
       if (isWritten && inode.source !== undefined) {
         patchUnseen(context, inode.id, { source: { ...inode.source, fingerprint } });
       }
@@ -275,23 +272,23 @@ function settle(context: Context, op: WritebackOp, done: End): void {
   if (done.error === undefined) persistByWriteType(context, inode.id);
 }
 
-/** Whether the object under the file's first name stays in the store: not where that was removed. */
-function isKept(context: Context, inode: Inode): boolean {
+/** Returns whether the file still has a UFS path. */
+function hasUfsPath(context: Context, inode: Inode): boolean {
   return ufsPathOf(context.state, inode) !== undefined;
 }
 
 /**
- * Whether what a move or a change of attributes met is the object that was known before, and no other one that somebody put
- * there: then the change of status alone, the last part of a local file's fingerprint, is its own doing, or the mtime too.
+ * Returns whether a rename or attribute update acted on the known object rather than an outside
+ * replacement. The operation itself may change a local fingerprint's ctime and mtime.
  */
-function isStillIts(
+function isSameObject(
   context: Context,
   { action, mountId }: WritebackOp,
   before: string | undefined,
-  { fingerprint: after, actedOn }: End,
+  { fingerprint: after, actedOn }: Outcome,
 ): boolean {
   if (before === undefined || after === undefined) return false;
-  // A union tells of a file that it moved only if it is that one: it may lie in another layer now.
+  // A union verifies the object before renaming it, and may move it to another layer.
   if (action.kind === "rename" && mountOf(context.state, mountId)?.layers !== undefined)
     return true;
   const hasNewTime = action.kind === "setAttributes" && action.mtime !== undefined;
@@ -305,11 +302,11 @@ function isStillIts(
   return mayBeSameObject(before, after, { hasNewTime });
 }
 
-/** The object is in another layer, where it is told from others by another fingerprint; or stays where it was. */
+/** Records the outcome of a migration, and the object's new fingerprint if it moved. */
 function fileMigrated(
   context: Context,
   action: Extract<WritebackOp["action"], { kind: "migrate" }>,
-  { fingerprint, error }: End,
+  { fingerprint, error }: Outcome,
 ): void {
   const inode = inodeOf(context.state, action.inode);
   const isItsObject = inode?.source !== undefined && inode.persistedVersion === action.version;
@@ -320,12 +317,12 @@ function fileMigrated(
   fileArrived(context, action.treeOp, { inode: action.inode, end, error });
 }
 
-/** The object of an inode without a name went, or lies aside: then it goes when the inode does. */
-function objectRemoved(context: Context, op: WritebackOp, inode: InodeId, done: End): void {
+/** Records that an unlinked inode's object was deleted, or set aside until the inode is reaped. */
+function objectRemoved(context: Context, op: WritebackOp, inode: InodeId, done: Outcome): void {
   const node = inodeOf(context.state, inode);
   const aside = done.aside === true ? true : undefined;
   if (node === undefined) {
-    // Also where nothing is told: an attempt whose answer was lost may have put it aside before the inode was reaped.
+    // Clean up regardless: an attempt whose response was lost may have set the object aside.
     if (done.error === undefined) queueForgetAside(context, op.mountId, inode);
     return;
   }

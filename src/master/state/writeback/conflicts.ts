@@ -104,7 +104,7 @@ export class NameTracker {
   }
 }
 
-/** Resolves what a worker found in the way of an operation. `Stale`: it is resolved already. */
+/** Resolves a conflict that a worker reported. Fails with `Stale` if it is already resolved. */
 export function ufsConflict(context: Context, command: Of<"ufsConflict">): CommandResult {
   const op = writebackOpOf(context.state, command.op);
   const { reason, path } = command.obstacle;

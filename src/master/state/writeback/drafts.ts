@@ -47,7 +47,7 @@ export function noteCommit(context: Context, id: InodeId, release: boolean): voi
   }
 }
 
-/** Result: the status. A draft of another session, or a later one, is left alone. */
+/** Ends a draft and returns the status. Ignores a newer draft or one of another session. */
 export function endDraft(context: Context, { inode, version, outcome }: EndDraft): CommandResult {
   const { draft } = needInode(context, inode);
   if (draft?.session === context.session && draft.version <= version) {

@@ -1,13 +1,13 @@
 /**
- * Write-back of hard links. A UFS has no links, so each name of a file has its own object.
+ * Write-back of hard links. A UFS has no links, so each link of a file has its own object.
  *
  * Invariants
- * 1. The object under the first name is the file's content. The others are copies, which Weir
- *    reads only if that object is changed or deleted from outside.
- * 2. When the first name is removed, its object is renamed onto the second (`dropFileLink`). So
- *    the content survives whether or not a copy was ever written.
- * 3. No name escapes rule 2: while a mount has hard links, its trees are removed name by name.
- * 4. A name that is changed from outside becomes a separate file. The others keep their content.
+ * 1. The primary link's object is the file's content. The others are copies, which Weir reads only
+ *    if that object is changed or deleted from outside.
+ * 2. When the primary link is removed, its object is renamed onto the next link (`dropFileLink`),
+ *    so the content survives even if no copy was written.
+ * 3. While a mount has hard links, its trees are removed entry by entry, so rule 2 always applies.
+ * 4. A link that is changed from outside becomes a separate file. The others keep their content.
  */
 import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
 import type { ObjectVersion } from "../../../rpc/protocol/conflicts.ts";
@@ -20,7 +20,7 @@ import { arrivalKey, writebackOpKey } from "../core/keys.ts";
 import { type Inode, type Link, storedId, type WritebackOp, writebackOp } from "../core/model.ts";
 import { edgeOf, inodeOf, linksOf, mountOf } from "../core/queries.ts";
 
-/** Counts a further name that was added or removed. The mount may be gone already. */
+/** Updates a mount's hard link count, unless the mount no longer exists. */
 export function countHardLink(context: Context, mountId: MountId, delta: 1 | -1): void {
   const mount = mountOf(context.state, mountId);
   if (mount !== undefined) patchMount(context, mountId, { hardLinks: mount.hardLinks + delta });
@@ -57,12 +57,12 @@ export function hasDiverged(
   return entry.size !== object.size || ![object.mtime, file.mtime].some(isListedTime);
 }
 
-/** Whether the operation writes a copy of a file or symbolic link under a further name. */
+/** Returns whether the operation writes the UFS object of a non-primary hard link. */
 export function isOfFurtherName({ action, arrival }: WritebackOp): boolean {
   return (action.kind === "persist" || action.kind === "symlink") && arrival !== undefined;
 }
 
-/** Returns the failed write of a further name, if it is the latest operation on that name. */
+/** Returns the failed write of a hard link, if it is the latest operation on that name. */
 export function unwrittenName(
   { state }: Context,
   inode: Inode,
@@ -86,6 +86,6 @@ export function needOtherName(context: Context, { id, action, arrival }: Writeba
   if (inode === undefined || inode.nlink === 0 || inode.persistedVersion !== inode.version) return;
   if (edgeOf(context.state, parent, name)?.child !== inode.id) return;
   if (unwrittenName(context, inode, { parent, name })?.id !== id) return;
-  const detail = `the store has the file under another name only, wanted "${name}" moved or removed`;
+  const detail = `the UFS has the file under another name only; rename or remove "${name}" first`;
   refuse("InvalidArgument", detail);
 }

@@ -55,26 +55,26 @@ export function keepRenameTargets(context: Context, upload: WritebackOp, file: I
 }
 
 /**
- * Returns a file's names to the content in the UFS. A queued upload of an earlier version may
- * still change that content, so the restore waits until the upload has ended or is dropped.
+ * Reverts a file to its content in the UFS. A queued upload of an earlier version may still change
+ * that content, so the restore waits until the upload has ended or is dropped.
  */
 export function restoreFromUfs(
   context: Context,
   id: Inode["id"],
-  how: NonNullable<Inode["pendingRestore"]>,
+  options: NonNullable<Inode["pendingRestore"]>,
 ): void {
   const file = patchInode(context, id, { pendingRestore: undefined });
   if (ufsPathOf(context.state, file) === undefined) return;
   const upload = file.persistOp && writebackOpOf(context.state, file.persistOp);
   if (upload !== undefined) {
-    patchInode(context, id, { pendingRestore: how });
+    patchInode(context, id, { pendingRestore: options });
     context.notes.events.push({ kind: "restoreWaits", mount: file.mountId, op: upload.id });
     return;
   }
   const now = patchInode(context, id, { oldObject: objectToRestore(context, file) });
   // The UFS never had the file, so it keeps its name and content, like any interrupted new file.
   if (now.oldObject === undefined) return;
-  const keepsBytes = (how.keepsBytes && now.size > 0) || now.lease !== undefined;
+  const keepsBytes = (options.keepsBytes && now.size > 0) || now.lease !== undefined;
   if (keepsBytes) restoreBesidePartial(context, now);
   else restoreInPlace(context, now);
 }
@@ -151,7 +151,7 @@ function partialName({ state, index }: Context, parent: Link["parent"], path: st
   }
 }
 
-/** A hard link that was made during the overwrite has no object yet. */
+/** Queues writes for hard links created during the overwrite, which have no UFS object yet. */
 function writeMissingLinks(context: Context, id: Inode["id"]): void {
   for (const link of linksOf(context.state, id).slice(1)) {
     if (baseOf(context.state, link).object !== undefined) continue;

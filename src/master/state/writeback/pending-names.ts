@@ -1,10 +1,10 @@
 /**
- * Names that queued side effects take out of a store (tombstones) or bring into it (arrivals): loading leaves them alone until
- * the store is as the namespace says.
+ * Tracks names that queued write-back will remove from the UFS (tombstones) or add to it
+ * (arrivals). Metadata loading skips these names until the UFS has caught up.
  *
- * Invariant: `tombstone/<directory>/<name>` and `arrival/<directory>/<name>` exist exactly as long as an operation with that
- * name is queued, and have the latest one. Where there are several they are a chain, so that whichever ends first, be it
- * discarded, the name stays for the others, and that costs the same however many there are.
+ * Invariant: `tombstone/<directory>/<name>` and `arrival/<directory>/<name>` exist exactly while an
+ * operation on the name is queued, and point to the latest one. Operations on the same name form a
+ * doubly linked list, so any of them can be removed in constant time.
  */
 import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
 import type { Context } from "../core/context.ts";
@@ -18,12 +18,12 @@ const roles = {
 type Role = keyof typeof roles;
 const roleNames = Object.keys(roles) as readonly Role[];
 
-/** Notes the names of an operation that is about to be queued; returns it as it is to be written. */
+/** Registers a new operation's tombstone and arrival. Returns the record to store. */
 export function enterNames(context: Context, op: WritebackOp): WritebackOp {
   return enterName(context, enterName(context, op, "tombstone"), "arrival");
 }
 
-/** As `enterNames`, for one of its names. */
+/** Like `enterNames`, for only the tombstone or the arrival. */
 export function enterName(context: Context, op: WritebackOp, role: Role): WritebackOp {
   const named = op[role];
   if (named === undefined) return op;
@@ -36,12 +36,12 @@ export function enterName(context: Context, op: WritebackOp, role: Role): Writeb
   return { ...op, [chain]: { before, after: undefined } };
 }
 
-/** Takes the names of an operation away that is queued no more, unless another one has them. */
+/** Unregisters a dequeued operation's tombstone and arrival. Rows shared with others remain. */
 export function leaveNames(context: Context, op: WritebackOp): void {
   for (const role of roleNames) leaveName(context, op, role);
 }
 
-/** As `leaveNames`, of one of its names. */
+/** Like `leaveNames`, for only the tombstone or the arrival. */
 export function leaveName(context: Context, op: WritebackOp, role: Role): void {
   const named = op[role];
   if (named === undefined) return;
@@ -55,7 +55,7 @@ export function leaveName(context: Context, op: WritebackOp, role: Role): void {
   else context.state.write(storedId, key, before);
 }
 
-/** Tells an operation of another neighbour in the chain of a name. */
+/** Updates an operation's neighbour in a name's linked list. */
 function relink(
   context: Context,
   mount: MountId,

@@ -1,19 +1,17 @@
 /**
- * Side effects on stores, queued in the state and executed by workers. Each is recorded with the path that it is about as
- * of the command that queued it; those of one mount that touch the same path are executed in the order of their ids.
+ * The replicated write-back queue, which workers execute. Operations record their paths at the time
+ * of queuing. Those that touch the same path of a mount run in id order. See completion.ts for how
+ * they end.
  *
  * Invariants
- * 1. What a store may hold under a name is gone from the namespace only together with a queued operation that takes it
- *    out of the store, and a tombstone that keeps loading from bringing it back until then.
- * 2. A persist marks its inode with its id; only the latest counts (`isSuperseded`).
- * 3. A mount counts its queued operations, those given up included.
- * 4. A name that the store does not have yet for an inode that it has elsewhere (a rename, a further link), or has in the
- *    layer that the object is about to leave, has an arrival until the operation is done: what the store shows under it
- *    meanwhile does not tell how the inode is.
- * 5. An inode that lost its last name, and whose bytes may lie in the store alone, knows the operation that takes its
- *    object away (`removeOp`), or that the object lies aside (`aside`). It is removed from there when the inode is reaped.
- *
- * How operations end is in completion.ts.
+ * 1. Removing a name that the UFS may hold also queues its UFS removal and adds a tombstone, which
+ *    stops metadata loading from bringing the name back.
+ * 2. A persist stores its id in the inode. Only the latest one counts (`isSuperseded`).
+ * 3. A mount's `pendingOps` counts its queued operations, including failed ones.
+ * 4. The target of a queued rename, hard link or migration has an arrival row. Until the operation
+ *    ends, UFS listings of that name do not describe the inode.
+ * 5. An unlinked inode whose data may be only in the UFS records the operation that removes its
+ *    object (`removeOp`), or that the object is set aside (`aside`) until the inode is reaped.
  */
 import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { exchangePath, unlinkedPath } from "../../../lib/reserved-names.ts";
@@ -48,7 +46,7 @@ import {
   ufsPathOfLink,
 } from "../core/queries.ts";
 
-/** Whether the store may hold something under the inode's name: it does, did, or will when its queue is executed. */
+/** Returns whether the UFS has, had or is queued to get an object under the inode's name. */
 export function ufsMayHold(inode: Inode): boolean {
   if (inode.oldObject !== undefined || inode.draft?.kind === "overwrite") return true;
   if (inode.hasFurtherObjects === true) return true;
@@ -57,7 +55,7 @@ export function ufsMayHold(inode: Inode): boolean {
   );
 }
 
-/** Whether side effects on the mount make sense at all. */
+/** Returns whether the mount exists and is writable. */
 export function isWritable(context: Context, mountId: MountId): boolean {
   const mount = mountOf(context.state, mountId);
   return mount !== undefined && !mount.readOnly;
@@ -90,26 +88,26 @@ export function queue(context: Context, wanted: Queued): WritebackOpId {
   addToMoveIndex(context, op);
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
   patchMount(context, mountId, { pendingOps });
-  // Listings above go on meanwhile, and a bucket may show no such directory any more before the end is told.
+  // Set this now: a concurrent bucket listing may miss the emptied directory before `ufsDone`.
   const left = leftBy(op);
   if (left !== undefined) patchUnseen(context, left, { hasLostNames: true });
   context.notes.events.push({ kind: "writebackOpQueued", mount: mountId, op: id });
   return id;
 }
 
-/** The directory that has a name less in the store: by a removal, or by a move into another one. */
+/** Returns the directory that loses a UFS entry through this delete or rename, if any. */
 export function leftBy({
   action: { kind },
   tombstone,
   directories,
 }: WritebackOp): InodeId | undefined {
-  const isLess = kind === "delete" || (kind === "rename" && directories.length > 1);
-  return isLess ? tombstone?.directory : undefined;
+  const losesEntry = kind === "delete" || (kind === "rename" && directories.length > 1);
+  return losesEntry ? tombstone?.directory : undefined;
 }
 
 /**
- * Queues the removal of what the store has at `link` (path as of now). `file`: exactly its object. `emptyDirectory`: the
- * directory, unless the store has something in it that is not known here.
+ * Queues the removal of the UFS entry at `link`. A directory stays in the UFS if it contains
+ * objects unknown to Weir.
  */
 export function queueDelete(
   context: Context,
@@ -136,7 +134,7 @@ function isOnlyName(context: Context, inode: Inode, { parent, name }: Link): boo
   return second === undefined && first?.parent === parent && first.name === name;
 }
 
-/** Queues the removal of the object that lies aside for an inode that is gone. */
+/** Queues the removal of a deleted inode's set-aside object. */
 export function queueForgetAside(context: Context, mountId: MountId, inode: InodeId): void {
   if (!isWritable(context, mountId)) return;
   queue(context, {
@@ -146,10 +144,7 @@ export function queueForgetAside(context: Context, mountId: MountId, inode: Inod
   });
 }
 
-/**
- * Queues the move of what the store has at `from` to `to` (paths as of now). `replaces`: the file whose only name `to`
- * was, and whose object goes with this.
- */
+/** Queues a UFS rename. `replaces` is the overwritten file, if `to` was its only link. */
 export function queueRename(
   context: Context,
   inode: Inode,
@@ -194,16 +189,16 @@ function kindOfMove({ kind }: Inode): "file" | "directory" {
   return kind === "directory" ? "directory" : "file";
 }
 
-/** What has a name, and which. */
+/** An inode and one of its links. */
 interface Named {
   readonly inode: Inode;
   readonly link: Link;
 }
 
 /**
- * Queues that what the store has at two names changes places (paths as of now), the first of them by way of a name of
- * ours. Whatever ends between two of the moves, each object lies under one of the three names, and the rest of the queue
- * brings it on. Both names have arrivals until the store has under them what the namespace shows there.
+ * Queues an exchange as three renames through a temporary name. After a crash, each object is under
+ * one of the three names and the remaining renames finish the job. Both names have arrival rows
+ * until the UFS matches the namespace.
  */
 export function queueExchange(context: Context, first: Named, second: Named): void {
   const path = ufsPathOfLink(context.state, first.link);
@@ -228,14 +223,14 @@ export function queueExchange(context: Context, first: Named, second: Named): vo
   move(first, between, other, { arrival: second.link });
 }
 
-/** Queues directories that the store does not have yet, top first, since it will hold something below. */
+/** Queues the creation of a directory and its ancestors, top down, if the UFS lacks them. */
 function ensureParents(context: Context, directory: InodeId): void {
   const inode = inodeOf(context.state, directory)!;
   if (inode.mountPoint || ufsMayHold(inode)) return;
   queueMake(context, inode);
 }
 
-/** Queues the making of a directory or a symbolic link that the store does not have. */
+/** Queues the creation of a directory or symbolic link in the UFS. */
 export function queueMake(context: Context, node: Inode): void {
   const link = firstLinkOf(context.state, node.id);
   if (link === undefined || !isWritable(context, node.mountId)) return;
@@ -251,35 +246,35 @@ export function queueMake(context: Context, node: Inode): void {
   patchInode(context, node.id, { persistence: "pending", persistOp: op });
 }
 
-/** Of one entry: so many are queued in some ten milliseconds. */
+/** Maximum number of operations queued by one log entry, to bound its apply time. */
 export const maxWritebackOps = 10_000;
 
-/** A file may have a thousand names, and an entry a thousand commands: who asks for that waits for the next entry. */
-function needSpace(context: Context, names: number): void {
+/** Fails with `Busy` if a file's hard links would exceed the log entry's operation budget. */
+function requireEntryBudget(context: Context, names: number): void {
   if (names < 2 || context.session === 0) return;
   if (context.notes.events.length + names <= maxWritebackOps) return;
-  refuse("Busy", "too many changes of stores are asked for at once");
+  refuse("Busy", "too many write-back operations were requested at once; try again");
 }
 
 /**
- * Whether the leader is to end further leases with a later entry: each may queue a persist for a thousand names, and nobody is there
- * whom `needSpace` could refuse. Half of the room stays for clients.
+ * Returns whether the leader should defer ending more leases to a later entry. Each can queue a
+ * thousand persists and cannot be rejected. Half of the budget is reserved for clients.
  */
 export function isEntryFull(context: Context): boolean {
   return context.notes.events.length >= maxWritebackOps / 2;
 }
 
-/** Queues the write of the file's present version under all its names. */
+/** Queues an upload of the file's current version for each of its links. */
 export function queuePersist(context: Context, inode: Inode): void {
   if (inode.pendingRestore !== undefined) return;
   const names = linksOf(context.state, inode.id);
-  needSpace(context, names.length);
+  requireEntryBudget(context, names.length);
   forgetFailed(context, inode);
   if (names.length === 0 || !isWritable(context, inode.mountId)) return;
   for (const [i, link] of names.entries()) persistLink(context, inode, link, i === 0);
 }
 
-/** Queues the write of the file's present version under one name. */
+/** Queues an upload of the file's current version for one link. */
 function persistLink(context: Context, node: Inode, link: Link, primary: boolean): void {
   if (isUnfinished(node)) return;
   const path = ufsPathOfLink(context.state, link);
@@ -297,7 +292,7 @@ function persistLink(context: Context, node: Inode, link: Link, primary: boolean
   else patchUnseen(context, node.id, { hasFurtherObjects: true });
 }
 
-/** Queues what brings a further name into the store, of an inode that this has under another one. */
+/** Queues the UFS write for a non-primary hard link. */
 export function writeFurtherName(context: Context, inode: Inode, link: Link): void {
   if (inode.kind === "file") {
     persistLink(context, inode, link, false);
@@ -310,14 +305,14 @@ export function writeFurtherName(context: Context, inode: Inode, link: Link): vo
   queue(context, { mountId: inode.mountId, action, directories: [link.parent], arrival: link });
 }
 
-/** Takes out the operation of an inode that was given up, and has become superseded with another one or with the inode. */
+/** Drops the inode's failed persist, when a new persist or an unlink supersedes it. */
 export function forgetFailed(context: Context, { mountId, persistOp }: Inode): void {
   if (persistOp === undefined) return;
   const op = context.state.read(writebackOp, writebackOpKey(mountId, persistOp));
   if (op?.failed !== undefined) takeOut(context, op);
 }
 
-/** Takes an operation out of the queue, with its tombstone and its arrival. */
+/** Removes an operation from the queue, along with its tombstone and arrival. */
 export function takeOut(context: Context, op: WritebackOp): void {
   context.state.delete(writebackOpKey(op.mountId, op.id));
   removeFromMoveIndex(context, op);
@@ -329,7 +324,7 @@ export function takeOut(context: Context, op: WritebackOp): void {
   context.notes.events.push({ kind: "writebackOpDone", mount: op.mountId, op: op.id });
 }
 
-/** Whether the store has the file's present version, or will have it when its queue is executed. */
+/** Returns whether the file's current version is in the UFS or queued for upload. */
 function isPersistedOrQueued(context: Context, inode: Inode): boolean {
   if (inode.persistedVersion === inode.version) return true;
   if (inode.persistOp === undefined) return false;
@@ -338,20 +333,18 @@ function isPersistedOrQueued(context: Context, inode: Inode): boolean {
   return op.action.version === inode.version;
 }
 
-/** Queues the persist that the write type asks for, if the store does not have or get the present version. */
+/** Queues an upload if needed, unless the file is `MUST_CACHE` or a draft. */
 export function persistByWriteType(context: Context, id: InodeId): void {
   const inode = inodeOf(context.state, id)!;
   if (inode.writeType !== "MUST_CACHE" && inode.draft === undefined) persistFile(context, inode);
 }
 
-/** Queues the write of a file's present version, if the store does not have or get it. */
+/** Queues an upload unless the current version is already persisted or queued. */
 export function persistFile(context: Context, inode: Inode): void {
   if (inode.kind === "file" && !isPersistedOrQueued(context, inode)) queuePersist(context, inode);
 }
 
-/**
- * Queues attributes for what the store holds or will hold under the inode's names: each has an object of its own.
- */
+/** Queues an attribute update for the UFS object of each of the inode's links. */
 export function queueAttributes(
   context: Context,
   inode: Inode,
@@ -362,7 +355,7 @@ export function queueAttributes(
 ): void {
   if (!ufsMayHold(inode) || !isWritable(context, inode.mountId)) return;
   const [first, ...others] = linksOf(context.state, inode.id);
-  needSpace(context, others.length + 1);
+  requireEntryBudget(context, others.length + 1);
   const owner = ownerFor(inode, attributes.mode);
   const paths = [[ufsPathOf(context.state, inode), first] as const];
   for (const link of others) {
@@ -381,8 +374,8 @@ export function queueAttributes(
 }
 
 /**
- * Whose rights a mode gives to who runs the file: a store sets setuid and setgid only for the owner that is said with them. As of
- * the command, since by the time of the execution the file may be somebody else's.
+ * Returns the owner to send with a setuid or setgid mode. The UFS sets these bits only for that
+ * owner. It is captured now, because the file may change owner before the operation runs.
  */
 function ownerFor({ kind, uid, gid }: Inode, mode = 0): { uid?: number; gid?: number } {
   if (kind !== "file") return {};
@@ -392,29 +385,32 @@ function ownerFor({ kind, uid, gid }: Inode, mode = 0): { uid?: number; gid?: nu
   };
 }
 
-/** From here on the store's object looks otherwise only if it is another one. */
+/** Clears `attributesOp`. From now on, a changed fingerprint means an outside change. */
 export function attributesEnded(context: Context, { id, action }: WritebackOp): void {
   if (action.kind !== "setAttributes") return;
   if (inodeOf(context.state, action.inode)?.attributesOp !== id) return;
   patchUnseen(context, action.inode, { attributesOp: undefined });
 }
 
-/** Queues the way of a file's object to another layer of its union. False: no name leads to it, or its mount is read-only. */
+/** Queues a migration to another layer. Returns false if the file is unlinked or read-only. */
 export function queueMigration(
   context: Context,
   node: Inode,
-  way: Pick<Extract<WritebackOpAction, { kind: "migrate" }>, "from" | "to" | "keep" | "treeOp">,
+  migration: Pick<
+    Extract<WritebackOpAction, { kind: "migrate" }>,
+    "from" | "to" | "keep" | "treeOp"
+  >,
 ): boolean {
   const link = firstLinkOf(context.state, node.id);
   const path = ufsPathOf(context.state, node);
   if (link === undefined || path === undefined || !isWritable(context, node.mountId)) return false;
-  const { from, to, keep, treeOp } = way;
+  const { from, to, keep, treeOp } = migration;
   const { id: inode, version } = node;
   queue(context, {
     mountId: node.mountId,
     action: { kind: "migrate", path, inode, version, from, to, keep, treeOp },
     directories: [link.parent],
-    // What a listing shows meanwhile is the same content, though its object looks otherwise.
+    // Ignore listings meanwhile: the fingerprint changes although the content does not.
     arrival: link,
   });
   return true;

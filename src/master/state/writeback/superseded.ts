@@ -1,11 +1,11 @@
-/** Which queued writes to stores are still worth doing when their turn comes, and with which version of their file. */
+/** Decides whether a queued upload is still needed, and which file version it should write. */
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, treeOpOf } from "../core/queries.ts";
 
 /**
- * Whether a persist is to write the version that it finds, and not the one that it was queued for. A file that is being written
- * would else have moved on each time. Not one with several names: all of them are to get the same.
+ * Returns whether a persist should upload the current version instead of the queued one, so that a
+ * continuously written file still gets persisted. Hard links must all get the same version.
  */
 export function takesLaterVersion(reader: PointReader, op: WritebackOp): boolean {
   const { action } = op;
@@ -31,8 +31,8 @@ function updatesReplacement({ precedesReplacement, failed }: WritebackOp, file: 
 }
 
 /**
- * True when executing a persist would be wasted or wrong: its file is gone, was queued again, or no longer has the
- * name. The leader then proposes `ufsDone` without a fingerprint at once.
+ * True when executing a persist would be wasted or wrong: its file is gone, was queued again, or no
+ * longer has the name. The leader then proposes `ufsDone` without a fingerprint at once.
  */
 export function isSuperseded(reader: PointReader, op: WritebackOp): boolean {
   const { action } = op;

@@ -1,7 +1,7 @@
 /**
- * Refuses at the call what a mount's UFS could never store, since write-back would fail only after
- * the caller was told of success. A local directory takes every path that the namespace takes.
- * Only new names and growth are checked: whatever the UFS holds can be shortened and removed.
+ * Rejects names and sizes that the UFS cannot store, since write-back would fail only after the
+ * call had succeeded. A local UFS accepts every valid path. Only new names and growth are checked,
+ * so existing objects can always be truncated or removed.
  */
 import { escapePrefix, isEscaped } from "../../../lib/escaped-names.ts";
 import type { MountId } from "../../../lib/ids.ts";
@@ -24,7 +24,9 @@ export function keyBytesOfName(name: string): number {
   return Buffer.byteLength(partOf(name));
 }
 
-/** Returns the length of the longest key prefix, with its slash; undefined if no bucket is written. */
+/**
+ * Returns the length of the longest key prefix, with its slash; undefined if no bucket is written.
+ */
 function prefixBytesOf(reader: PointReader, mountId: MountId): number | undefined {
   const mount = mountOf(reader, mountId);
   if (mount === undefined) return undefined;
@@ -45,7 +47,7 @@ export function keyBytesOf(reader: PointReader, mountId: MountId, link: Link): n
   return names?.reduce((sum, name) => sum + 1 + keyBytesOfName(name), prefixBytes - 1);
 }
 
-/** Returns the bytes needed beyond an entry's key: a directory's slash, a union's marks beside it. */
+/** Returns the extra key bytes needed for a directory's slash or a union's whiteout. */
 export function extraKeyBytes(name: string, kind: FileKind, isUnion: boolean): number {
   return Math.max(kind === "directory" ? 1 : 0, isUnion ? markNameBytes - keyBytesOfName(name) : 0);
 }
@@ -67,7 +69,7 @@ export function needStorableName(
   }
   const bytes = keyBytes + extraKeyBytes(link.name, kind, isUnion);
   if (bytes > maxKeyBytes) {
-    refuse("NameTooLong", `it needs an S3 key of ${bytes} bytes, wanted at most ${maxKeyBytes}`);
+    refuse("NameTooLong", `it needs an S3 key of ${bytes} bytes, expected at most ${maxKeyBytes}`);
   }
   if (target !== undefined && encodeTarget(target).length > maxTargetBytes) {
     refuse("NameTooLong", `S3 stores link targets of at most ${maxTargetBytes} bytes, URL-encoded`);
@@ -78,5 +80,5 @@ export function needStorableName(
 export function needStorableSize(reader: PointReader, file: Inode, size: number): void {
   if (size <= Math.max(file.size, maxObjectBytes)) return;
   if (prefixBytesOf(reader, file.mountId) === undefined) return;
-  refuse("FileTooLarge", `it would have ${size} bytes, wanted at most 5 TiB in a bucket`);
+  refuse("FileTooLarge", `it would have ${size} bytes, expected at most 5 TiB in a bucket`);
 }

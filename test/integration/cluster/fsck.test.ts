@@ -83,7 +83,7 @@ describe("weir fsck", function () {
       /^Cannot check ".*" from "master-1": give a source or --from, not both/,
     );
     const neither = await weir(cluster.configPath, "fsck", directory);
-    assert.match(neither.stderr, /^Cannot check ".*": it holds no "state", wanted a backup/);
+    assert.match(neither.stderr, /^Cannot check ".*": it holds no "state", expected a backup/);
     const missing = await weir(cluster.configPath, "fsck", join(directory, "missing"));
     assert.match(missing.stderr, /^Cannot check ".*missing": /);
   });
@@ -110,7 +110,7 @@ describe("weir fsck", function () {
     assert.equal(status, 65);
     const named = new RegExp(`^names: inode ${file} \\(/data/f7\\) has the name "stray"`, "m");
     assert.match(stdout, named);
-    assert.match(stdout, /^links: directory \d+ \(\/data\) says \d+ names, expected \d+\. Hint: /m);
+    assert.match(stdout, /^links: directory \d+ \(\/data\) records \d+ entries, expected \d+\. Hint: /m);
     assert.match(stdout, /^2 findings: 1 links, 1 names; /m);
   });
 

@@ -66,7 +66,7 @@ describe("metadata of a cluster [needs: fuse]", function () {
     await fs("setfattr", "--remove", "user.größe", "/kept");
     assert.match(await fs("getfattr", "--name", "user.größe", "/kept"), /no such attribute/);
     assert.match(await fs("setfattr", "/kept"), /expected either --name or --remove/);
-    assert.match(await fs("setfattr", "--name", "nowhere.a", "/kept"), /in no namespace/);
+    assert.match(await fs("setfattr", "--name", "nowhere.a", "/kept"), /in an unknown namespace/);
   });
 
   it("gives to the SDK what it set", async () => {

@@ -143,8 +143,8 @@ describe("Data policies on a union mount", function () {
       assert.match(stderr, wanted);
     };
     const way = ["--from", "hot", "--to", "cold"];
-    await refused(/"warm" is no layer of it/, "set", "x", "/u", "--from", "warm", "--to", "cold");
-    await refused(/wanted a mount with layers/, "set", "x", "/", ...way);
+    await refused(/the mount has no layer "warm"/, "set", "x", "/u", "--from", "warm", "--to", "cold");
+    await refused(/expected a mount with layers/, "set", "x", "/", ...way);
     await refused(/expected a duration such as/, "set", "x", "/u", ...way, "--older-than", "soon");
     await refused(/a "\[" has no "\]"/, "set", "x", "/u", ...way, "--pattern", "[a");
     await refused(/no data policy is named "nobody"/, "run", "nobody");

@@ -50,7 +50,7 @@ describe("Mounting a store", function () {
         assert.match(thrown.message, message);
         return true;
       });
-    await refused("ftp://x", "InvalidArgument", /^Cannot mount "ftp:.* wanted file:/);
+    await refused("ftp://x", "InvalidArgument", /^Cannot mount "ftp:.* expected file:/);
     await refused("file:///no/such", "NotFound", /there is nothing at "\/no\/such"/);
     await refused("s3://bucket/x", "Unavailable", /s3:\/\/bucket\/x.*ECONNREFUSED/, {
       endpoint: `http://127.0.0.1:${port}`,

@@ -156,7 +156,7 @@ describe("Mounts of several stores [needs: s3]", function () {
     ];
     await assert.rejects(
       client.mounts.addUnion("/u", { layers: layers.slice(1), writeLayer: "old" }),
-      /"old" is to be written and is read-only/,
+      /the write layer "old" is read-only/,
     );
     const missing = [...layers, { name: "gone", uri: "file:///no/such" }];
     await assert.rejects(
@@ -210,7 +210,7 @@ describe("Mounts of several stores [needs: s3]", function () {
     assert.notEqual(refused.status, 0);
     assert.match(
       refused.stderr,
-      /6 bytes of files below "\/three" are in no store.*fs persist \/three/,
+      /6 bytes of files below "\/three" are not persisted.*fs persist \/three/,
     );
     await rm(join(directory, "three"), { recursive: true });
     await client.writeFile("/three/b", [Buffer.from("never there")], {
@@ -231,7 +231,7 @@ describe("Mounts of several stores [needs: s3]", function () {
     await client.mounts.add("/m", uri);
     await assert.rejects(
       client.mounts.add("/n", `${uri}/`),
-      /mounted at "\/m": .*wanted both read-only/,
+      /mounted at "\/m": .*make both read-only/,
     );
     await client.mounts.add("/n", `${uri}/`, { overlap: true });
     await client.mounts.remove("/n");

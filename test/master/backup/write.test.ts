@@ -49,7 +49,7 @@ describe("Writing a backup", () => {
     for (const changes of [{ stateHash: "0123456789abcdef" }, { rows: 3 }, { chunks: 2 }]) {
       await assert.rejects(writeBackup(path, itemsOf(rows, changes)), {
         code: "Corrupt",
-        message: /its (hash|rows|chunks) are .*, wanted .*--from NAME/,
+        message: /the computed "(hash|rows|chunks)" is .*, expected .*--from NAME/,
       });
       assert.deepEqual(await readdir(base), []);
     }

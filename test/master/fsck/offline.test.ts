@@ -42,7 +42,7 @@ describe("A check of a data directory", () => {
       await inLevel(dataDir, (level) => level.put(key, older));
       const { found, findings } = await check();
       assert.equal(found, 1);
-      assert.match(findings[0]!.is, /not those which were written/);
+      assert.match(findings[0]!.is, /missing or altered rows/);
       assert.match(findings[0]!.hint, /weir cluster replace/);
     }));
 });

@@ -347,7 +347,7 @@ describe("the link between an output and its lineage", () => {
     const epoch = start(machine, lineage, workers[0]);
     machine.done(attemptCommit(machine, { lineage, epoch, worker: workers[0] }));
     const said = machine.refused("NotEmpty", { kind: "deleteLineage", lineage });
-    assert.match(said, /"\/x" is in no store, and nothing else could make it again/);
+    assert.match(said, /"\/x" is not persisted, and only this job can recompute it/);
     machine.done({ kind: "persist", inode: machine.at("/x").id });
     machine.settle();
     machine.done({ kind: "deleteLineage", lineage });
@@ -464,7 +464,7 @@ describe("a lineage that is invalidated", () => {
     const said = machine.refused("InvalidArgument", {
       ...{ kind: "invalidateLineage", lineage, inputs, outputs },
     });
-    assert.match(said, /"\/y" is made by a later job/);
+    assert.match(said, /"\/y" is produced by a later job/);
   });
 });
 

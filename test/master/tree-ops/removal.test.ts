@@ -155,7 +155,7 @@ describe("a tree that a user removes", () => {
       {
         path: "/d/kept",
         code: "PermissionDenied",
-        detail: "it is not empty, and who asked may not take names out of it",
+        detail: "it is not empty, and the caller may not remove its entries",
       },
     ]);
     assert.ok(proposed.length < 20, String(proposed.length));

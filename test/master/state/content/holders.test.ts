@@ -119,7 +119,7 @@ describe("workers that become holders", () => {
     write("/one-lost", [b, c])();
     assert.throws(write("/all-lost", [b]), /Stale.*is lost/s);
     machine.done({ kind: "drainWorker", worker: a, end: false });
-    assert.throws(write("/drained", [a, c]), /Stale.*is to keep nothing new/s);
+    assert.throws(write("/drained", [a, c]), /Stale.*no longer accepts new data/s);
   });
 
   it("are none once they were forgotten, and others when they come back", () => {
@@ -131,7 +131,7 @@ describe("workers that become holders", () => {
     machine.refused("NotFound", { kind: "workerLost", worker: a });
     assert.throws(
       () => machine.write("/y", size, { holders: [a, b], session }),
-      /to keep nothing new/,
+      /no longer accepts new data/,
     );
     const again = machine.worker("a");
     assert.notEqual(again, a);

@@ -73,11 +73,11 @@ describe("the mount table", () => {
       ["NotEmpty", mountCommand("full", "file:///a"), /not empty/],
       ["NotDirectory", { ...mountCommand("m", "file:///a"), parent: inside }, /is a file/],
       ["NotFound", { ...mountCommand("m", "file:///a"), parent: 99 as InodeId }, /no inode 99/],
-      ["InvalidArgument", mountCommand("a/b", "file:///a"), /is no name/],
-      ["InvalidArgument", mountCommand("m", "nonsense"), /no address of a store, wanted file:/],
-      ["InvalidArgument", mountCommand("m", "ftp://host/a"), /no store is known.*"ftp"/],
+      ["InvalidArgument", mountCommand("a/b", "file:///a"), /is not a valid name/],
+      ["InvalidArgument", mountCommand("m", "nonsense"), /not a UFS address, expected file:/],
+      ["InvalidArgument", mountCommand("m", "ftp://host/a"), /scheme "ftp" is not supported/],
       ["InvalidArgument", mountCommand("m", "file://host/a"), /relative or names a host/],
-      ["InvalidArgument", mountCommand("m", "s3://key:secret@b"), /credentials in it/],
+      ["InvalidArgument", mountCommand("m", "s3://key:secret@b"), /contains credentials/],
     ];
     for (const [code, command, message] of tried) {
       assert.match(machine.refused(code, command), message);
@@ -238,17 +238,17 @@ describe("the mount table", () => {
 
     it("is refused with what is wrong with a layer", () => {
       const tried: [MountLayer[], Partial<Of<"mount">>, RegExp][] = [
-        [[hot], {}, /1 layers, wanted 2 to 16/],
-        [[hot, layer("Cold", "s3://b")], {}, /"Cold" is no name of a layer/],
+        [[hot], {}, /1 layers, expected 2 to 16/],
+        [[hot, layer("Cold", "s3://b")], {}, /"Cold" is not a valid layer name/],
         [[hot, layer("hot", "s3://b")], {}, /two layers "hot"/],
-        [[hot, layer("cold", "ftp://b")], {}, /of layer "cold": no store is known/],
+        [[hot, layer("cold", "ftp://b")], {}, /layer "cold": the scheme "ftp" is not supported/],
         [
           [hot, cold],
           { writeLayer: "warm" },
-          /no layer "warm" to write to, wanted one of hot, cold/,
+          /no layer "warm" to write to, expected one of hot, cold/,
         ],
-        [[{ ...hot, readOnly: true }, cold], {}, /"hot" is to be written and is read-only/],
-        [[hot, cold], { options: { a: "b" } }, /options belong to its layers/],
+        [[{ ...hot, readOnly: true }, cold], {}, /the write layer "hot" is read-only/],
+        [[hot, cold], { options: { a: "b" } }, /must be set per layer/],
       ];
       for (const [layers, overrides, message] of tried) {
         assert.match(machine.refused("InvalidArgument", unionOf(layers, overrides)), message);
@@ -258,11 +258,11 @@ describe("the mount table", () => {
 
     it("has no store that overlaps with another layer or mount", () => {
       mount("m", "s3://b/p");
-      assert.match(machine.refused("Busy", unionOf([hot, cold])), /"s3:\/\/b" has in it/);
+      assert.match(machine.refused("Busy", unionOf([hot, cold])), /"s3:\/\/b" contains/);
       const inside = layer("cold", "file:///hot/below");
       assert.match(
         machine.refused("Busy", unionOf([hot, inside])),
-        /^"file:\/\/\/hot" has in it "file:\/\/\/hot\/below", another layer: .* or --overlap$/,
+        /^"file:\/\/\/hot" contains "file:\/\/\/hot\/below", another layer: .* or --overlap$/,
       );
       assert.match(
         machine.refused("Busy", mountCommand("n", "s3://b/p")),
@@ -291,7 +291,7 @@ describe("the mount table", () => {
       const refusedWith = (wanted: ReturnType<typeof change>[]) =>
         machine.refused("InvalidArgument", update(id, { layers: wanted }));
       assert.match(refusedWith([change("cold"), change("archive")]), /no layer "hot" to write to/);
-      assert.match(refusedWith([change("hot"), change("new")]), /of layer "new": it is no address/);
+      assert.match(refusedWith([change("hot"), change("new")]), /layer "new": it is not a UFS address/);
       mount("m", "file:///taken");
       const taken = change("taken", { uri: "file:///taken" });
       machine.refused("Busy", update(id, { layers: [change("hot"), change("cold"), taken] }));
@@ -321,7 +321,7 @@ describe("the mount table", () => {
   it("refuses read-only while changes wait for the store, and takes it when they are there", () => {
     const id = mount("m", "file:///a");
     queueOne("/m");
-    assert.match(machine.refused("Busy", update(id, { readOnly: true })), /not in the store yet/);
+    assert.match(machine.refused("Busy", update(id, { readOnly: true })), /not in the UFS yet/);
     machine.done(update(id, { set: { any: "thing" } }));
     assert.ok(machine.pending().length > 0, "what waits goes on waiting");
     machine.settle();
@@ -389,7 +389,7 @@ describe("the mount table", () => {
       cacheOnly("/m/d/f");
       assert.match(
         machine.refused("Busy", away),
-        /7 bytes of files below "\/m" are in no store, wanted none \(fs persist \/m\), .*--force/,
+        /7 bytes of files below "\/m" are not persisted; persist them \(fs persist \/m\), .*--force/,
       );
       machine.done({ kind: "unlink", parent: machine.at("/m/d").id, name: "f", held: false });
       machine.done(away);
@@ -421,7 +421,7 @@ describe("the mount table", () => {
       queueOne("/m");
       queueOne("/other");
       cacheOnly("/m/d/only-here");
-      assert.match(machine.refused("Busy", away), /changes are not in the store yet.*--force/);
+      assert.match(machine.refused("Busy", away), /changes are not in the UFS yet.*--force/);
       const [first, ...rest] = queued(id);
       assert(rest.length > 0);
       const part = machine.done({ ...away, force: [first!, first!, ...queued(other)] });

@@ -64,7 +64,7 @@ describe("the depth of a tree", function () {
       const lowest = chain(machine, rootInodeId, levels, name).at(-1)!;
       assert.match(
         machine.refused("NameTooLong", directory(lowest, "d")),
-        /8200 bytes, wanted at most 8192/,
+        /8200 bytes, expected at most 8192/,
       );
       machine.done(createCommand(lowest, long));
     }
@@ -96,7 +96,7 @@ describe("the depth of a tree", function () {
     const down = move([rootInodeId, other], [one!, other]);
     assert.match(
       machine.refused("NameTooLong", down),
-      /with what is below .* 16640 bytes, wanted at most 16384/,
+      /including subdirectories, .* 16640 bytes, expected at most 16384/,
     );
     // What goes no deeper goes.
     machine.done(move([rootInodeId, other], [rootInodeId, `${other.slice(1)}o`]));

@@ -247,15 +247,15 @@ describe("data policies", () => {
     const machine = union();
     const inode = machine.at("/u").id;
     const refusals: readonly [Partial<Extract<Command, { kind: "setDataPolicy" }>>, RegExp][] = [
-      [{ name: "a b" }, /"a b" is no name, wanted 1 to 64/],
-      [{ name: "" }, /is no name/],
-      [{ everyMs: 59_999 }, /wanted at least 60000/],
-      [{ inode: rootInodeId }, /wanted a mount with layers/],
+      [{ name: "a b" }, /"a b" is not a valid name, expected 1 to 64/],
+      [{ name: "" }, /is not a valid name/],
+      [{ everyMs: 59_999 }, /expected at least 60000/],
+      [{ inode: rootInodeId }, /expected a mount with layers/],
       [
         { migration: migrationOf({ from: "warm" }) },
-        /"warm" is no layer of it, wanted one of hot, c/,
+        /the mount has no layer "warm", expected one of hot, c/,
       ],
-      [{ migration: migrationOf({ to: "hot" }) }, /"hot" is both layers/],
+      [{ migration: migrationOf({ to: "hot" }) }, /"hot" is both the source and the target layer/],
       [{ migration: migrationOf({ to: "frozen" }) }, /"frozen" is read-only/],
       [{ migration: migrationOf({ from: "frozen" }) }, /"frozen" is read-only/],
     ];

@@ -276,10 +276,10 @@ describe("a quota", () => {
     limit(machine, "/a", { bytes: 100, inodes: 2 });
     machine.done({ kind: "truncate", inode, size: 100 });
     const detail = machine.refused("QuotaExceeded", { kind: "truncate", inode, size: 101 });
-    assert.equal(detail, 'the quota of "/a" is 100 bytes, 100 are used, 1 more were wanted');
+    assert.equal(detail, 'the quota of "/a" is 100 bytes, 100 are used, 1 more were requested');
     machine.create("/a/y");
     const more = machine.refused("QuotaExceeded", createCommand(machine.at("/a").id, "z"));
-    assert.equal(more, 'the quota of "/a" is 2 inodes, 2 are used, 1 more were wanted');
+    assert.equal(more, 'the quota of "/a" is 2 inodes, 2 are used, 1 more were requested');
   });
 
   it("refuses what leads beyond any number", () => {

@@ -836,9 +836,9 @@ describe("mounts", () => {
     const machine = Machine.make();
     const refused = (uri: string, why: RegExp) =>
       assert.match(machine.refused("InvalidArgument", { ...mountCommand, uri }), why);
-    refused("ftp://x", /scheme "ftp", wanted file:\/\/\/DIRECTORY, s3:\/\/BUCKET\/PREFIX/);
-    refused("/data", /no address of a store, wanted file/);
-    refused("file://data/x", /relative or names a host, wanted file:\/\/\/DIRECTORY/);
+    refused("ftp://x", /scheme "ftp" is not supported, expected file:\/\/\/DIRECTORY, s3:\/\/BUCKET\/PREFIX/);
+    refused("/data", /not a UFS address, expected file/);
+    refused("file://data/x", /relative or names a host, expected file:\/\/\/DIRECTORY/);
     refused("file://", /names no directory/);
     refused("s3:///x", /names no bucket/);
     refused("s3://key:secret@bucket/x", /^(?!.*secret@).*credentials/);

@@ -1,40 +1,40 @@
 /**
- * What is done on a mount: counted by operation, and told line by line to who reads the access log.
+ * Per-operation counters and the access log of a mount.
  *
  * Invariants
- * 1. No line is made while nobody reads.
- * 2. What waits for a slow reader is bounded: further lines are lost, and he is told how many.
+ * 1. Log lines are only formatted while the log has a reader.
+ * 2. A slow reader's queue is bounded. Further lines are dropped, and their count is logged.
  */
 import { getSystemErrorName } from "node:util";
 import type { Clock } from "../lib/clock.ts";
 
-/** What of an operation is told beside its name, result and time. */
+/** Access log fields in addition to the operation's name, result and duration. */
 export interface Told {
   readonly uid?: number;
-  /** Of the thread. */
+  /** Id of the calling thread. */
   readonly pid?: number;
   readonly inode?: number;
-  /** In the directory that the inode is. */
+  /** Entry name in the directory `inode`. */
   readonly name?: string | undefined;
   readonly offset?: number | undefined;
 }
 
-interface Kind {
+interface Counters {
   count: number;
   errors: number;
   totalMs: number;
   longestMs: number;
 }
 
-/** Lines that wait for one reader. */
+/** Maximum size of one reader's queue. */
 const waitingLimitBytes = 1024 * 1024;
 
 export class Activity {
-  /** Files that the kernel was given to read by itself: of these reads nothing is known here. */
+  /** Number of passthrough opens. Their reads bypass this process and are not counted. */
   passedFiles = 0;
   readonly #clock: Clock;
   readonly #sinceMs: number;
-  readonly #kinds = new Map<string, Kind>();
+  readonly #kinds = new Map<string, Counters>();
   readonly #bytes = { read: 0, write: 0 };
   readonly #readers = new Set<AccessLog>();
 
@@ -47,11 +47,11 @@ export class Activity {
     return this.#clock.monotonicMs();
   }
 
-  /** An operation is over. `errno`: 0 or a negative one; `size`: the bytes that it read or wrote. */
+  /** Records a finished operation. `errno` is 0 or negative; `size` is the bytes transferred. */
   done(
     operation: string,
     { startedMs, errno, size }: { startedMs: number; errno: number; size: number },
-    tell: () => Told,
+    details: () => Told,
   ): void {
     const ms = this.nowMs() - startedMs;
     const kind = this.#kinds.get(operation) ?? this.#enter(operation);
@@ -63,14 +63,14 @@ export class Activity {
     if (this.#readers.size === 0) return;
     const line = {
       time: new Date(this.#clock.wallMs()).toISOString(),
-      ...{ operation, ...tell(), size },
+      ...{ operation, ...details(), size },
       ...{ result: errno === 0 ? "ok" : getSystemErrorName(errno), ms: rounded(ms) },
     };
     const text = Buffer.from(`${JSON.stringify(line)}\n`);
     for (const reader of this.#readers) reader.take(text);
   }
 
-  /** The counters as JSON lines: one of the mount with `more`, and one for each operation. */
+  /** Returns JSON lines: mount totals merged with `more`, then one line per operation. */
   stats(more: Readonly<Record<string, unknown>>): string {
     const mount = {
       since: new Date(this.#sinceMs).toISOString(),
@@ -85,33 +85,32 @@ export class Activity {
     return [mount, ...operations].map((line) => `${JSON.stringify(line)}\n`).join("");
   }
 
-  /** A log of what is done from now on. */
+  /** Opens a log of all subsequent operations. */
   openLog(): AccessLog {
     const log = new AccessLog(() => this.#readers.delete(log));
     this.#readers.add(log);
     return log;
   }
 
-  /** Whoever reads a log has come to its end. */
+  /** Signals end of file to all log readers. */
   close(): void {
     for (const reader of this.#readers) reader.close();
   }
 
-  #enter(operation: string): Kind {
+  #enter(operation: string): Counters {
     const kind = { count: 0, errors: 0, totalMs: 0, longestMs: 0 };
     this.#kinds.set(operation, kind);
     return kind;
   }
 }
 
-/** The lines that one reader has not read yet. */
+/** One reader's queue of unread log lines. */
 export class AccessLog {
   readonly #onClose: () => void;
   #waiting: Buffer[] = [];
   #waitingBytes = 0;
   #lost = 0;
   #isClosed = false;
-  /** Those who wait for a line. */
   #wake: (() => void)[] = [];
 
   constructor(onClose: () => void) {
@@ -131,7 +130,7 @@ export class AccessLog {
     this.#put(line);
   }
 
-  /** Fills `target` with what there is, and waits where there is nothing; 0: the log has ended. */
+  /** Waits for log data and copies it to `target`. Returns the byte count, or 0 at the end. */
   async read(target: Uint8Array): Promise<number> {
     while (this.#waitingBytes === 0 && !this.#isClosed) {
       await new Promise<void>((resolve) => this.#wake.push(resolve));

@@ -1,4 +1,4 @@
-/** Attributes of inodes as stat(2) has them: types and devices in the numbers of the kernel, times in milliseconds for libfuse 2. Pure. */
+/** Converts inode attributes to the stat(2) representation. Pure. */
 import type { FileKind, FileStatus, Timestamp } from "../rpc/protocol/namespace.ts";
 
 /** stat(2), with times in milliseconds since 1970. */
@@ -8,7 +8,7 @@ export interface Attributes {
   readonly nlink: number;
   readonly uid: number;
   readonly gid: number;
-  /** Of a device, as the kernel writes it. */
+  /** Device number in the kernel's encoding. */
   readonly rdev: number;
   readonly size: number;
   /** In units of 512 bytes. */
@@ -28,15 +28,15 @@ const typeBits: Readonly<Record<FileKind, number>> = {
   charDevice: 0o020000,
   blockDevice: 0o060000,
 };
-/** What mknod(2) makes. */
+/** File types that mknod(2) can create. */
 const nodeKinds = ["file", "fifo", "socket", "charDevice", "blockDevice"] as const;
 const typeMask = 0o170000;
 const diskBlockBytes = 4096;
 /** Shorter link targets are stored in the inode. */
 const inlineTargetBytes = 60;
-/** With a name of typical length. */
+/** Assumes a name of typical length. */
 const directoryEntryBytes = 24;
-/** What programs should read and write at once: the largest request of libfuse 2. */
+/** Preferred I/O size (`st_blksize`): the largest request of libfuse 2. */
 export const preferredBytes = 128 * 1024;
 
 export function attributesOf(status: FileStatus): Attributes {
@@ -74,13 +74,13 @@ export function modeOf({ kind, mode }: Pick<FileStatus, "kind" | "mode">): numbe
   return typeBits[kind] | mode;
 }
 
-/** What mknod(2) is to make by this mode; undefined where it makes none. */
+/** Returns the file type in a mknod(2) mode, or undefined if mknod cannot create it. */
 export function nodeKindOf(mode: number): (typeof nodeKinds)[number] | undefined {
   const type = mode & typeMask;
   return type === 0 ? "file" : nodeKinds.find((each) => typeBits[each] === type);
 }
 
-/** A device (major · 2^32 + minor) as the kernel writes it in 32 bits. */
+/** Converts a device (major · 2^32 + minor) to the kernel's 32-bit encoding. */
 export function deviceNumber({ rdev = 0 }: Pick<FileStatus, "rdev">): number {
   const major = Math.floor(rdev / 2 ** 32);
   const minor = rdev % 2 ** 32;
@@ -95,6 +95,6 @@ export function deviceOf(kernel: number): number {
 }
 
 function milliseconds({ sec, nsec }: Timestamp): number {
-  // The transport has unsigned numbers; earlier times show as 1970.
+  // The transport uses unsigned numbers, so earlier times are clamped to 1970.
   return Math.max(0, sec * 1000 + Math.floor(nsec / 1_000_000));
 }

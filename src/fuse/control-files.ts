@@ -1,8 +1,8 @@
 /**
- * What a mount tells of itself, as files in its root: `.weir/stats` and `.weir/accesslog`. They are found by their names alone, no list
- * of the root has them, and nobody changes them.
+ * The read-only control files `.weir/stats` and `.weir/accesslog` in the root of a mount. They can
+ * be looked up by name but do not appear in listings of the root.
  *
- * Invariant: what the namespace has by the name `.weir` comes first. Then these files are not there.
+ * Invariant: a real entry named `.weir` takes precedence and hides the control files.
  */
 import type {
   DirectoryEntry,
@@ -18,25 +18,25 @@ import type { Activity } from "./activity.ts";
 import { DerivedFiles } from "./derived-files.ts";
 
 const directoryName = ".weir";
-/** The last numbers that there are: no inode of a namespace comes so far. */
+/** Control files use the highest inode numbers, which the namespace never reaches. */
 const directoryInode = (Number.MAX_SAFE_INTEGER - 2) as InodeId;
 const inodes = {
   stats: (Number.MAX_SAFE_INTEGER - 1) as InodeId,
   accesslog: Number.MAX_SAFE_INTEGER as InodeId,
 };
-/** More than there ever is to read: libfuse 2 has the kernel believe the size until it meets the end. */
+/** An overestimate, because with libfuse 2 the kernel never reads beyond the reported size. */
 const statsBytes = 64 * 1024;
 
-/** Whether it is one of these files, whose bytes no cache is to keep. */
+/** Returns whether the inode is a control file. Their content must not be cached. */
 export function isOwnFile(inode: InodeId): boolean {
   return inode >= directoryInode;
 }
 
 export interface OwnFilesOptions {
   readonly activity: Activity;
-  /** Whether files can be read that have no end: the kernel must pass on each read. */
+  /** Enables the access log. Requires a transport where every read bypasses the page cache. */
   readonly hasLog: boolean;
-  /** What the mount has to say beside the counters of its activity. */
+  /** Returns additional fields for `.weir/stats`. */
   readonly more: () => Readonly<Record<string, unknown>>;
 }
 
@@ -58,7 +58,7 @@ export class OwnFiles extends DerivedFiles {
       if (inode !== undefined && this.#has(inode)) return statusOf(inode);
       throw new WeirError(
         "NotFound",
-        `Cannot find "${name}" in "${directoryName}": it is not there`,
+        `Cannot find "${name}" in "${directoryName}": it does not exist`,
       );
     }
     if (parent !== rootInodeId || name !== directoryName) return this.below.lookup(parent, name);
@@ -93,18 +93,18 @@ export class OwnFiles extends DerivedFiles {
 
   override async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
     if (!isOwnFile(inode)) return this.below.open(inode, options);
-    if (options.write || options.truncate === true) throw unchangeable();
+    if (options.write || options.truncate === true) throw readOnlyError();
     const { activity, more } = this.#options;
     if (inode === inodes.accesslog) {
       const log = activity.openLog();
-      return new OwnFile(
+      return new ControlFileHandle(
         inode,
         (target) => log.read(target),
         () => log.close(),
       );
     }
     const text = Buffer.from(activity.stats(more()));
-    return new OwnFile(inode, async (target, offset) => {
+    return new ControlFileHandle(inode, async (target, offset) => {
       const part = text.subarray(offset, offset + target.length);
       target.set(part);
       return part.length;
@@ -124,9 +124,9 @@ export class OwnFiles extends DerivedFiles {
     return this.below.statFs(isOwnFile(inode) ? rootInodeId : inode);
   }
 
-  /** What comes here would change something, or lock it. */
+  /** Rejects control files: all operations not overridden above modify or lock the inode. */
   protected override inward(inode: InodeId): InodeId {
-    if (isOwnFile(inode)) throw unchangeable();
+    if (isOwnFile(inode)) throw readOnlyError();
     return inode;
   }
 
@@ -135,10 +135,10 @@ export class OwnFiles extends DerivedFiles {
   }
 }
 
-function unchangeable(): WeirError {
+function readOnlyError(): WeirError {
   return new WeirError(
     "ReadOnly",
-    `Cannot change "${directoryName}": it is what the mount tells of itself`,
+    `Cannot change "${directoryName}": the mount's control files are read-only`,
   );
 }
 
@@ -149,7 +149,7 @@ function statusOf(inode: InodeId): FileStatus {
     inode,
     parent: isDirectory ? rootInodeId : undefined,
     kind: isDirectory ? "directory" : "file",
-    // Names and users of what others do are for who runs the mount.
+    // The log reveals other users' file names, so only the mount's owner may read it.
     mode: isDirectory ? 0o555 : inode === inodes.accesslog ? 0o400 : 0o444,
     uid: process.getuid?.() ?? 0,
     gid: process.getgid?.() ?? 0,
@@ -160,8 +160,7 @@ function statusOf(inode: InodeId): FileStatus {
   };
 }
 
-/** One that is open. */
-class OwnFile implements FileHandle {
+class ControlFileHandle implements FileHandle {
   readonly status: FileStatus;
   readonly readInto: FileHandle["readInto"];
   readonly #onClose: () => void;
@@ -190,19 +189,19 @@ class OwnFile implements FileHandle {
   }
 
   async write(): Promise<void> {
-    throw unchangeable();
+    throw readOnlyError();
   }
 
   async truncate(): Promise<void> {
-    throw unchangeable();
+    throw readOnlyError();
   }
 
   async extend(): Promise<void> {
-    throw unchangeable();
+    throw readOnlyError();
   }
 
   async punch(): Promise<void> {
-    throw unchangeable();
+    throw readOnlyError();
   }
 
   async localFile(): Promise<undefined> {
@@ -210,7 +209,7 @@ class OwnFile implements FileHandle {
   }
 
   async prepareRead(): Promise<void> {
-    // Its bytes are in this process.
+    // The content is already in memory.
   }
 
   async seek(): Promise<undefined> {

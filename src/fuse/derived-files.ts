@@ -1,6 +1,6 @@
 /**
- * A file system that stands on another one and shows it a little differently: the base of those that say no more than what is
- * different. All inodes go down through `inward`, and what is said of them comes up through `outward`.
+ * Base class for file system decorators. It forwards every call, mapping inode arguments through
+ * `inward` and returned attributes through `outward`.
  */
 import type {
   AttributeChanges,
@@ -33,17 +33,17 @@ export abstract class DerivedFiles implements FileSystem {
     return this.below.readBytes;
   }
 
-  /** The inode as it is known below. */
+  /** Maps an inode id to the id in the wrapped file system. */
   protected inward(inode: InodeId): InodeId {
     return inode;
   }
 
-  /** What is shown of an inode. */
+  /** Maps attributes returned by the wrapped file system. */
   protected outward(status: FileStatus): FileStatus {
     return status;
   }
 
-  /** To whom something new belongs. */
+  /** Chooses the owner of a new inode. */
   protected owned<T extends { readonly uid: number; readonly gid: number }>(options: T): T {
     return options;
   }

@@ -1,8 +1,8 @@
-/** Failures of operations on a mount: what programs get, and what is worth a line in the log. */
+/** Maps failed operations to errno values and logs the unexpected ones. */
 import { type ErrorCode, errnoOf, toWeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 
-/** Everyday answers of a file system. */
+/** Routine file system errors, which are not logged. */
 const expected: ReadonlySet<ErrorCode> = new Set([
   "NotFound",
   "AlreadyExists",
@@ -21,7 +21,7 @@ const expected: ReadonlySet<ErrorCode> = new Set([
   "Deadlock",
 ]);
 
-/** The negative errno of a failure; `operation` is what failed, as in "cannot read". */
+/** Returns the negative errno for an error. `operation` is a verb such as "read". */
 export function errnoFor(thrown: unknown, operation: string, logger: Logger): number {
   const error = toWeirError(thrown, `Cannot ${operation}`);
   if (!expected.has(error.code)) {

@@ -1,28 +1,29 @@
 /**
- * Files that lose a name while a program has them open, as libfuse 2 has it: it does not remove the name, it renames the file to a
- * hidden one, asks for that, and removes it when the file is closed. Others would see these names, and had to clean up after a mount
- * that was killed. So the name is removed at once, and what is hidden is known here alone.
+ * Files that are unlinked while open under libfuse 2. libfuse renames such a file to
+ * `.fuse_hidden…` and unlinks it on close. Other clients would see those names, and a killed mount
+ * would leak them. So Weir unlinks the file at once and keeps the hidden name only in memory.
  *
  * Invariants
- * 1. What somebody else calls so is a file like any other. libfuse counts its names up, and has the file open.
- * 2. A directory stays as long as a file is hidden in it: without it libfuse has no path for that file, and the binding ends the
- *    process when it is given none.
- * 3. libfuse removes a hidden name with the last handle that it knows of, and goes on using it for opens that were in flight: it is
- *    known until these are closed, too.
+ * 1. A user's file with such a name is an ordinary file. A rename by libfuse is recognized by its
+ *    increasing counter and by the file being open.
+ * 2. A directory with a hidden file cannot be removed. libfuse would have no path for the file,
+ *    which crashes the binding.
+ * 3. A hidden name stays valid until all handles opened through it are closed, because libfuse
+ *    still uses it for opens that were in flight when it unlinked the name.
  */
 import { WeirError } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { Place } from "./operations.ts";
 
-/** The number of a node, and how many names there were. */
+/** Matches libfuse's node id followed by its counter of hidden names. */
 const pattern = /^\.fuse_hidden[0-9a-f]{8}([0-9a-f]{8})$/;
-/** Names that are on their way at a time come in any order. */
+/** Tolerance for the counter, because concurrent renames arrive in any order. */
 const maxAtOnce = 64;
 
 interface Hidden {
   readonly inode: InodeId;
   readonly directory: InodeId;
-  /** libfuse until it removes the name, and each who opens the file by it. */
+  /** Reference count: one for libfuse until it unlinks the name, and one per handle. */
   users: number;
 }
 
@@ -32,7 +33,7 @@ export class HiddenFiles {
   readonly #names = new Map<number, string>();
   #count = 0;
 
-  /** Whether a file is to be hidden by its new name. */
+  /** Returns whether a rename to `name` comes from libfuse hiding a file. */
   isHiding(name: string): boolean {
     const count = Number.parseInt(pattern.exec(name)?.[1] ?? "", 16);
     return Math.abs(count - this.#count) <= maxAtOnce && !this.#files.has(name);
@@ -51,14 +52,14 @@ export class HiddenFiles {
     return name === undefined ? undefined : this.#files.get(name)?.inode;
   }
 
-  /** @throws WeirError `NotEmpty` when something is hidden in a directory that is to be taken away */
+  /** @throws WeirError `NotEmpty` if the directory contains a hidden file */
   needNoneIn(directory: InodeId): void {
     if ([...this.#files.values()].every((each) => each.directory !== directory)) return;
-    const why = "a file that was in it is still open";
-    throw new WeirError("NotEmpty", `Cannot remove inode ${String(directory)}: ${why}`);
+    const reason = "a file that was in it is still open";
+    throw new WeirError("NotEmpty", `Cannot remove inode ${String(directory)}: ${reason}`);
   }
 
-  /** Opens a file by its last name, hidden or not; answers the handle. */
+  /** Runs `open` and returns its handle, which holds a reference to `name` if that is hidden. */
   async open(name: string, open: () => Promise<number>): Promise<number> {
     const file = this.#files.get(name);
     if (file === undefined) return open();
@@ -79,7 +80,7 @@ export class HiddenFiles {
     if (name !== undefined) this.forget(name);
   }
 
-  /** One of its users is done with a name. Answers whether it is a hidden one. */
+  /** Drops one reference to a name. Returns whether the name was hidden. */
   forget(name: string): boolean {
     const file = this.#files.get(name);
     if (file !== undefined && --file.users === 0) this.#files.delete(name);

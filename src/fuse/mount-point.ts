@@ -1,6 +1,6 @@
 /**
- * The place where the file system is to appear: what must be there before, cleaning up what a killed run left, and
- * unmounting. Everything that could wait for a mount runs in child processes with a time limit.
+ * Prepares, cleans up and unmounts mount points. Calls that could hang on a mount run in child
+ * processes with a timeout.
  */
 import { constants } from "node:fs";
 import { access, mkdir, readdir, realpath, stat } from "node:fs/promises";
@@ -14,8 +14,8 @@ import { runMountTool } from "../lib/os/mount-tool.ts";
 const device = "/dev/fuse";
 
 /**
- * Checks what FUSE needs of the machine.
- * @throws WeirError `NotSupported` or `PermissionDenied` with the cure
+ * Checks that /dev/fuse is accessible.
+ * @throws WeirError `NotSupported` or `PermissionDenied`, with a hint
  */
 export async function checkMachine(): Promise<void> {
   try {
@@ -30,13 +30,13 @@ export async function checkMachine(): Promise<void> {
     }
     throw new WeirError(
       "PermissionDenied",
-      `Cannot mount: no permission on "${device}"; run \`chmod 0666 ${device}\` as root, and for good a udev rule: KERNEL=="fuse", MODE="0666"`,
+      `Cannot mount: no permission on "${device}"; run \`chmod 0666 ${device}\` as root, and make it permanent with a udev rule: KERNEL=="fuse", MODE="0666"`,
       { cause },
     );
   }
 }
 
-/** Checks that libfuse can mount. @throws WeirError `NotSupported` with the cure */
+/** Checks that libfuse can mount. @throws WeirError `NotSupported`, with a hint */
 export async function checkFusermount(): Promise<void> {
   if ((await fusermount(["--version"])) !== undefined) return;
   throw new WeirError(
@@ -46,10 +46,10 @@ export async function checkFusermount(): Promise<void> {
 }
 
 /**
- * Makes `directory` ready to be mounted on: created when missing, and checked. `ifDead` decides about
- * the mount of a killed process: leave it there to be mounted over, remove it, or refuse. Removing
- * it exposes the local directory to running programs until the new mount is there.
- * @throws WeirError `NotEmpty`, `NotDirectory`, or `Busy` when something that lives is mounted there
+ * Makes `directory` ready to be mounted on: created when missing, and checked. `ifDead` decides
+ * about the mount of a killed process: leave it there to be mounted over, remove it, or refuse.
+ * Removing it exposes the local directory to running programs until the new mount is there.
+ * @throws WeirError `NotEmpty`, `NotDirectory`, or `Busy` if a live file system is mounted there
  */
 export async function prepareMountPoint(
   directory: string,
@@ -73,10 +73,7 @@ export async function prepareMountPoint(
         `Cannot mount at "${directory}": a dead mount is there; stop the programs that write to it, then run \`weir fuse umount ${directory}\``,
       );
     }
-    logger.warn(
-      { directory, type: mounted.type },
-      "cleaning up the mount of a process that is gone",
-    );
+    logger.warn({ directory, type: mounted.type }, "removing a dead mount");
     await unmount(directory, { lazy: true });
   }
   try {
@@ -103,13 +100,13 @@ export async function removeDeadMounts(directory: string): Promise<void> {
   }
 }
 
-/** What is mounted at a directory, the topmost if there are several; read from the kernel's table, never by touching it. */
+/** Returns the topmost mount at a directory. Reads the mount table and never the mount itself. */
 export async function mountedAt(directory: string): Promise<Mounted | undefined> {
   return mountAt(await resolved(directory));
 }
 
 /**
- * Unmounts. `lazy` takes it out of the tree also when it is in use or its server is gone.
+ * Unmounts a directory. `lazy` detaches it even if it is in use or its server has died.
  * @throws WeirError `Busy`
  */
 export async function unmount(directory: string, { lazy }: { lazy: boolean }): Promise<void> {
@@ -123,7 +120,7 @@ export async function unmount(directory: string, { lazy }: { lazy: boolean }): P
   );
 }
 
-/** The parents of a mount may be looked at, the mount itself may not. */
+/** Resolves symlinks in the parent path only, because accessing the mount could hang. */
 async function resolved(directory: string): Promise<string> {
   try {
     return join(await realpath(dirname(directory)), basename(directory));
@@ -139,6 +136,6 @@ async function fusermount(args: string[]): Promise<number | undefined> {
 function notDirectory(directory: string): WeirError {
   return new WeirError(
     "NotDirectory",
-    `Cannot mount at "${directory}": it is no directory, wanted an empty one`,
+    `Cannot mount at "${directory}": it is not a directory; choose an empty directory`,
   );
 }

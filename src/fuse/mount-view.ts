@@ -1,10 +1,9 @@
 /**
- * What a mount shows of the namespace, and in whose name it asks, where its options say so: a directory as its root, and
- * users that count as others.
+ * Implements the mount options that select a subdirectory as the root and remap users.
  *
  * Invariants
- * 1. The inode of the directory is shown as that of the root, and no request reaches the root above it.
- * 2. Who counts as another asks as that one, makes what is that one's, and gets no more than that one would.
+ * 1. The subdirectory appears as the root inode, and no request can reach above it.
+ * 2. A remapped caller has only the mapped user's permissions, and that user owns its new files.
  */
 import type { AttributeChanges, FileHandle, FileSystem } from "../client/file-system.ts";
 import { processCaller } from "../client/caller.ts";
@@ -17,19 +16,19 @@ import { DerivedFiles } from "./derived-files.ts";
 import { SavedState } from "./saved-state.ts";
 
 export interface View {
-  /** The inode below of the mount's root. */
+  /** The namespace inode that serves as the mount's root. */
   readonly root: InodeId;
-  /** To whom all belongs there, and as whom all ask; undefined: each as himself. */
+  /** If set, all files appear to belong to this user, and all calls run as this user. */
   readonly uid: number | undefined;
   readonly gid: number | undefined;
-  /** As whom root asks. */
+  /** The identity that root is squashed to. */
   readonly rootAs: Pick<Caller, "uid" | "gid"> | undefined;
 }
 
 /**
- * The file system as the mount's configuration has it shown: `files` itself where that asks for nothing.
- * `self`: who mounts. @throws WeirError `NotFound`, `NotDirectory` for the directory that is to be its root, `NotPermitted` for users
- * that others than root cannot speak for
+ * Wraps `files` according to the mount options, if any apply. `self` is the mounting user.
+ * @throws WeirError `NotFound` or `NotDirectory` for a bad subdirectory, `NotPermitted` if a
+ *   non-root user specifies a foreign uid or gid
  */
 export async function viewOf(
   files: FileSystem,
@@ -38,7 +37,7 @@ export async function viewOf(
   state = new SavedState(),
 ): Promise<FileSystem> {
   const { uid, gid, subdirectory, rootSquash } = fuse;
-  needOwn(self, { uid, gid });
+  requireOwnIds(self, { uid, gid });
   // The directory may have been renamed since an earlier serving process mounted it.
   const saved = state.value<InodeId>("root");
   const root =
@@ -50,14 +49,14 @@ export async function viewOf(
   return new MountView(files, { root, uid, gid, rootAs });
 }
 
-function needOwn(self: Caller, { uid, gid }: Pick<View, "uid" | "gid">): void {
+function requireOwnIds(self: Caller, { uid, gid }: Pick<View, "uid" | "gid">): void {
   if (self.uid === 0) return;
   if (uid !== undefined && uid !== self.uid) throw notPermitted(`uid=${String(uid)}`);
   if (gid !== undefined && !isMember(self, gid)) throw notPermitted(`gid=${String(gid)}`);
 }
 
 function notPermitted(option: string): WeirError {
-  const text = `Cannot mount with ${option}: that takes root, others can name themselves and their groups`;
+  const text = `Cannot mount with ${option}: only root can specify another user or group`;
   return new WeirError("NotPermitted", text);
 }
 
@@ -72,7 +71,7 @@ async function rootOf(files: FileSystem, path: string): Promise<InodeId> {
   } catch (error) {
     const { code } = toWeirError(error, "");
     if (code !== "NotFound") throw error;
-    const text = `Cannot mount the directory "${path}": there is none; make it with \`weir fs mkdir ${path}\``;
+    const text = `Cannot mount the directory "${path}": it does not exist; create it with \`weir fs mkdir ${path}\``;
     throw new WeirError(code, text, { cause: error });
   }
   if (status.kind === "directory") return status.inode;
@@ -81,7 +80,7 @@ async function rootOf(files: FileSystem, path: string): Promise<InodeId> {
 
 export class MountView extends DerivedFiles {
   readonly #view: View;
-  /** To whom belongs what is made; undefined: to whom it is said. */
+  /** If set, overrides the owner of new inodes. */
   readonly #owner: Pick<Caller, "uid" | "gid"> | undefined;
 
   constructor(below: FileSystem, view: View, owner?: Pick<Caller, "uid" | "gid">) {
@@ -91,9 +90,9 @@ export class MountView extends DerivedFiles {
   }
 
   as(caller: Caller | undefined): MountView {
-    const asked = caller && this.#asked(caller);
-    const owner = asked === caller ? undefined : asked;
-    return new MountView(this.below.as(asked), this.#view, owner);
+    const mapped = caller && this.#mapCaller(caller);
+    const owner = mapped === caller ? undefined : mapped;
+    return new MountView(this.below.as(mapped), this.#view, owner);
   }
 
   override async walk(names: readonly string[]): Promise<FileStatus> {
@@ -103,7 +102,7 @@ export class MountView extends DerivedFiles {
   }
 
   override async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
-    // To leave a file to whom it is shown to belong changes nothing.
+    // A chown to the displayed owner is a no-op.
     const { uid, gid } = this.#view;
     const left = {
       ...changes,
@@ -166,11 +165,11 @@ export class MountView extends DerivedFiles {
     };
   }
 
-  #asked(caller: Caller): Caller {
+  #mapCaller(caller: Caller): Caller {
     const { uid, gid, rootAs } = this.#view;
     const by = caller.uid === 0 && rootAs !== undefined ? { ...rootAs, groups: [] } : caller;
     if ((uid ?? gid) === undefined) return by;
-    // The further groups are those of who is somebody else now.
+    // A remapped user loses the original user's supplementary groups.
     const groups = uid === undefined ? by.groups : [];
     return { uid: uid ?? by.uid, gid: gid ?? by.gid, groups };
   }

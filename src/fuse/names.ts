@@ -1,18 +1,18 @@
 /**
- * Names at the edge to fuse-native, which passes text: bytes that are no UTF-8 travel as characters U+F780 … U+F7FF, one
- * per byte, so that every name of the namespace has one text and every such text one name. Pure.
+ * Converts between byte names and the strings of fuse-native. Each byte that is not valid UTF-8 is
+ * escaped as one character in U+F780 … U+F7FF, so the mapping is reversible. Pure.
  *
- * The way in is lossy: the binding replaces bytes of the kernel that are no UTF-8 by U+FFFD before we see them.
+ * Input from the kernel is lossy: the binding has already replaced invalid bytes with U+FFFD.
  */
 import { WeirError } from "../lib/errors.ts";
 
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const escaped = /[\uF780-\uF7FF]/;
-/** Characters of names that would be misread on the way in. */
+/** Characters that must be escaped because `nameOf` would misread them. */
 const ambiguous = /[\uF780-\uF7FF\uFFFD]/;
 const escapeBase = 0xf700;
 
-/** The text of a name, which is a latin1 string of bytes. */
+/** Converts a name (a latin1 string of bytes) to a string for the binding. */
 export function textOf(name: string): string {
   if (isAscii(name)) return name;
   const bytes = Buffer.from(name, "latin1");
@@ -33,15 +33,15 @@ export function textOf(name: string): string {
 }
 
 /**
- * The name of a text.
- * @throws WeirError `InvalidArgument` for one whose bytes were lost on the way
+ * Converts a string from the binding to a name.
+ * @throws WeirError `InvalidArgument` if the binding replaced invalid bytes
  */
 export function nameOf(text: string): string {
   if (isAscii(text)) return text;
   if (text.includes("\uFFFD")) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot use the name "${text}": it is no UTF-8, which this mount cannot take in`,
+      `Cannot use the name "${text}": this mount accepts only valid UTF-8`,
     );
   }
   if (!escaped.test(text)) return Buffer.from(text, "utf8").toString("latin1");
@@ -69,7 +69,7 @@ function decode(bytes: Uint8Array): string | undefined {
   }
 }
 
-/** The character that starts at byte `at`, unless it is none, or one of those that stand for a byte. */
+/** Decodes the character at byte `at`. Returns undefined if it is invalid or ambiguous. */
 function characterAt(bytes: Buffer, at: number): { text: string; length: number } | undefined {
   const first = bytes[at]!;
   const length = first < 0x80 ? 1 : first < 0xe0 ? 2 : first < 0xf0 ? 3 : 4;

@@ -1,13 +1,13 @@
 /**
- * The transport over fuse-native (libfuse 2): translates its callbacks, which speak of paths, to the operations.
+ * The fuse-native (libfuse 2) transport. Maps its path-based callbacks to `PosixOperations`.
  *
- * What the binding cannot do, and what follows: times have milliseconds; `create` does not say how the file was opened,
- * so it is always exclusive (a lock file must not be shared by two mounts); who calls is not known. And libfuse 2 drops a
- * change of only one of the two times before it comes here: `tar -x` and `touch -m` leave the time of the write.
+ * Limitations: times have millisecond precision, and the caller is unknown. `create` gets no open
+ * flags, so it is always exclusive, which keeps lock files safe. libfuse 2 ignores a change of only
+ * atime or mtime, as made by `tar -x` and `touch -m`.
  *
  * Invariants
- * 1. Every callback is answered exactly once, and only when nobody writes to its buffer any more.
- * 2. This process never touches the mount: it would wait for itself.
+ * 1. Every callback gets exactly one reply, after all writes to its buffer have finished.
+ * 2. This process never accesses the mount, because that would deadlock.
  */
 import { readdirSync, readlinkSync } from "node:fs";
 import { createRequire } from "node:module";
@@ -23,20 +23,20 @@ import { type Attributes, attributesOf } from "./attributes.ts";
 import type { Place, PosixOperations } from "./operations.ts";
 import { ReadOrder } from "./read-order.ts";
 
-/** A callback of fuse-native: the first argument is a negative errno, or what the operation answers. */
+/** A fuse-native callback. The first argument is a negative errno or the result. */
 type Reply = (result: number, ...values: unknown[]) => void;
 type Handler = (...values: never[]) => void;
 
-/** Answers the kernel: a negative errno or the number of bytes, and the buffer that the binding lent. */
+/** Replies with a negative errno or a byte count, and returns the binding's buffer. */
 type Signal = (result: number, buffer: ArrayBufferLike) => void;
 
 interface Fuse {
   readonly ops: Readonly<Record<string, Handler>>;
-  _op_getxattr: (signal: Signal, path: string, name: string, space: Buffer) => void;
-  _op_listxattr: (signal: Signal, path: string, space: Buffer) => void;
+  _op_getxattr: (signal: Signal, path: string, name: string, target: Buffer) => void;
+  _op_listxattr: (signal: Signal, path: string, target: Buffer) => void;
   _op_fgetattr: (signal: Signal, path: string, handle: number) => void;
   mount(callback: (error: Error | null) => void): void;
-  /** What the native half calls, by its number of the operation. */
+  /** Entry points for the native code, indexed by operation number. */
   readonly _handlers: (
     | ((native: Buffer, operation: number, ...values: unknown[]) => void)
     | undefined
@@ -59,10 +59,7 @@ export interface NativeMountOptions {
   readonly kernelCacheMs: number;
 }
 
-/**
- * Loads the binding.
- * @throws WeirError `NotSupported` with the cure when it is not installed or its library is missing
- */
+/** @throws WeirError `NotSupported`, with a hint, if the binding or libfuse is missing */
 function loadFuse(): FuseClass {
   try {
     return createRequire(import.meta.url)("fuse-native") as FuseClass;
@@ -76,7 +73,7 @@ function loadFuse(): FuseClass {
   }
 }
 
-/** Mounts; resolves when the kernel has the file system. */
+/** Mounts through libfuse, and resolves once the file system is mounted. */
 export async function mountNative(
   operations: PosixOperations,
   options: NativeMountOptions,
@@ -87,14 +84,14 @@ export async function mountNative(
     options.mountPoint,
     counted(handlersOf(operations, logger), activity),
     {
-      // The operations have deadlines of their own; a reply by a timer would free a buffer that is being filled.
+      // Operations have their own deadlines. A timeout here would free a buffer still in use.
       timeout: false,
       defaultPermissions: true,
       autoCache: true,
       allowOther: options.allowOther,
-      // The binding joins its options by commas.
+      // The binding separates options with commas.
       fsname: options.source.replaceAll(",", ";"),
-      // The binding has no place for other options of libfuse, but joins all into one string.
+      // The binding accepts no other libfuse options, so they are appended to this one.
       subtype: ["weir", ...libfuseOptions(options)].join(","),
     },
   );
@@ -112,14 +109,14 @@ export async function mountNative(
   });
 }
 
-/** Whether libfuse has the device open, by which the kernel speaks to it: it closes that when nothing is mounted any more. */
+/** Returns whether libfuse still has /dev/fuse open. It closes the device after an unmount. */
 export function isConnected(): boolean {
   const open = "/proc/self/fd";
   return readdirSync(open).some((name) => {
     try {
       return readlinkSync(`${open}/${name}`) === "/dev/fuse";
     } catch {
-      // Closed meanwhile, as the one by which the names are read.
+      // Closed since the listing, like the descriptor used for the listing itself.
       return false;
     }
   });
@@ -131,11 +128,11 @@ function libfuseOptions({ kernelCacheMs, readOnly, noExec }: NativeMountOptions)
     "big_writes",
     "max_write=131072",
     "max_readahead=1048576",
-    // libfuse ends threads beyond ten that wait, and the binding never forgets one: more at a time would be new ones all the time.
+    // libfuse ends idle threads beyond ten, and the binding leaks memory for each new thread.
     "max_background=10",
     "atomic_o_trunc",
     "use_ino",
-    // An open does not tell the kernel how long a file is by now: it would end a read at the length that it remembers.
+    // An open does not refresh the file size, so a cached size would cut reads short.
     "attr_timeout=0",
     `entry_timeout=${String(kernelCacheMs / 1000)}`,
     "negative_timeout=0",
@@ -145,15 +142,15 @@ function libfuseOptions({ kernelCacheMs, readOnly, noExec }: NativeMountOptions)
 }
 
 function handlersOf(operations: PosixOperations, logger: Logger): Record<string, Handler> {
-  /** Runs an operation and answers; `answer` makes the callback's arguments of what it resolved with. */
+  /** Runs an operation and replies. `toArguments` converts the result for the callback. */
   const run = <T>(
     operation: string,
     reply: Reply,
     call: () => Promise<T>,
-    answer: (value: T) => [number, ...unknown[]] = () => [0],
+    toArguments: (value: T) => [number, ...unknown[]] = () => [0],
   ) => {
     call().then(
-      (value) => reply(...answer(value)),
+      (value) => reply(...toArguments(value)),
       (thrown: unknown) => reply(errnoFor(thrown, operation, logger)),
     );
   };
@@ -168,7 +165,7 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
     const names = namesOf(path);
     const name = names.pop();
     if (name === undefined) {
-      throw new WeirError("InvalidArgument", `Cannot do that to "${path}": it is the root`);
+      throw new WeirError("InvalidArgument", `Cannot change "${path}": it is the root`);
     }
     return { parent: (await operations.walk(names)).inode, name };
   };
@@ -182,7 +179,7 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
         (attributes) => [0, attributes],
       );
     },
-    // Before a read behind what the kernel takes for the end: the path may be another file's by now.
+    // Called before a read past the cached size. The path may now name another file.
     fgetattr: (_path: string, handle: number, reply: Reply) => {
       run(
         "stat",
@@ -255,7 +252,7 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
               operations.read(handle, buffer.subarray(0, length), offset),
             );
           } finally {
-            // With the answer libfuse frees the memory.
+            // libfuse frees the buffer on reply.
             await untilFree(buffer);
           }
         },
@@ -283,7 +280,7 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
     flush: (_path: string, handle: number, reply: Reply) => {
       run("flush", reply, async () => operations.flush(handle));
     },
-    // The order is that of the binding's code; its documentation has it the other way round.
+    // The binding's documentation has these arguments in the wrong order.
     fsync: (_path: string, _dataOnly: number, handle: number, reply: Reply) => {
       run("sync", reply, async () => operations.sync(handle));
     },
@@ -298,10 +295,10 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
       run("truncate", reply, async () => operations.truncateOpen(handle, size));
     },
     mkdir: (path: string, mode: number, reply: Reply) => {
-      run("make a directory", reply, async () => operations.mkdir(await placeAt(path), mode));
+      run("create a directory", reply, async () => operations.mkdir(await placeAt(path), mode));
     },
     mknod: (path: string, mode: number, device: number, reply: Reply) => {
-      run("make a node", reply, async () =>
+      run("create a node", reply, async () =>
         operations.makeNode(await placeAt(path), { mode, device }),
       );
     },
@@ -313,10 +310,10 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
       flags: number,
       reply: Reply,
     ) => {
-      // The bytes are the kernel's again once this is answered.
-      const kept = Uint8Array.from(value);
+      // The buffer is only valid until the reply.
+      const copy = Uint8Array.from(value);
       run("set an attribute", reply, async () =>
-        operations.setXattr((await statusAt(path)).inode, nameOf(name), kept, flags),
+        operations.setXattr((await statusAt(path)).inode, nameOf(name), copy, flags),
       );
     },
     getxattr: (path: string, name: string, _position: number, reply: Reply) => {
@@ -426,7 +423,7 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
   };
 }
 
-/** Has each operation counted when it is answered. */
+/** Wraps the handlers so that each reply is recorded in `activity`. */
 function counted(handlers: Record<string, Handler>, activity: Activity): Record<string, Handler> {
   const countedOne = ([name, handler]: [string, Handler]) => {
     const call = handler as (...values: unknown[]) => void;
@@ -444,7 +441,7 @@ function counted(handlers: Record<string, Handler>, activity: Activity): Record<
   return Object.fromEntries(Object.entries(handlers).map(countedOne));
 }
 
-/** What is at a place, if anything is. */
+/** Converts `NotFound` from a lookup to undefined. */
 function found(looking: Promise<FileStatus>): Promise<FileStatus | undefined> {
   return looking.catch((error: unknown) => {
     if (hasCode(error, "NotFound")) return undefined;
@@ -459,13 +456,13 @@ function namesOf(path: string): string[] {
     .map(nameOf);
 }
 
-/** The binding's number of utimens, and where its thread-local record has the two times (LP64). */
+/** The binding's opcode for utimens, and the time offsets in its thread-local record (LP64). */
 const utimensOperation = 12;
 const recordOffsets = { atime: 104, mtime: 112 };
 
 /**
- * fuse-native 2.2.6 hands over the access time twice. The record that it passes as the first argument holds both; it is
- * read from there, if the access time is found where it should be.
+ * Works around fuse-native 2.2.6 passing atime twice. Reads mtime from the native record, after
+ * checking the layout by comparing atime.
  */
 function repairUtimens(fuse: Fuse): void {
   const original = fuse._handlers[utimensOperation];
@@ -496,7 +493,7 @@ function repairUtimens(fuse: Fuse): void {
   };
 }
 
-/** fuse-native 2.2.6 calls `getattr` in the place of `fgetattr`, without the handle. It is given one that knows it. */
+/** Works around fuse-native 2.2.6 calling `getattr`, without the handle, for `fgetattr`. */
 function repairFgetattr(fuse: Fuse): void {
   const original = fuse._op_fgetattr;
   const fgetattr = fuse.ops.fgetattr as (path: string, handle: number, reply: Reply) => void;
@@ -507,27 +504,27 @@ function repairFgetattr(fuse: Fuse): void {
 }
 
 /**
- * fuse-native 2.2.6 copies as much of an attribute as there is room for and says that it was all, upon which libfuse reads
- * beyond the buffer; and it writes names as text. Both answers are bytes here, and ERANGE where there is no room for them;
- * no room at all asks for their number.
+ * Replaces the xattr handlers of fuse-native 2.2.6, which make libfuse read past a short buffer and
+ * encode names as text. These return bytes, ERANGE for a short buffer, and the required size for an
+ * empty one.
  */
 function repairXattrs(fuse: Fuse): void {
-  const answer = (signal: Signal, space: Buffer) => (result: number, value?: Uint8Array) => {
-    if (value === undefined) signal(result, space.buffer);
-    else if (space.length === 0) signal(value.length, space.buffer);
-    else if (value.length > space.length) signal(notEnoughSpace, space.buffer);
+  const respond = (signal: Signal, target: Buffer) => (result: number, value?: Uint8Array) => {
+    if (value === undefined) signal(result, target.buffer);
+    else if (target.length === 0) signal(value.length, target.buffer);
+    else if (value.length > target.length) signal(notEnoughSpace, target.buffer);
     else {
-      space.set(value);
-      signal(value.length, space.buffer);
+      target.set(value);
+      signal(value.length, target.buffer);
     }
   };
-  fuse._op_getxattr = (signal, path, name, space) => {
+  fuse._op_getxattr = (signal, path, name, target) => {
     const getxattr = fuse.ops["getxattr"] as (...values: unknown[]) => void;
-    getxattr(path, name, 0, answer(signal, space));
+    getxattr(path, name, 0, respond(signal, target));
   };
-  fuse._op_listxattr = (signal, path, space) => {
+  fuse._op_listxattr = (signal, path, target) => {
     const listxattr = fuse.ops["listxattr"] as (...values: unknown[]) => void;
-    listxattr(path, answer(signal, space));
+    listxattr(path, respond(signal, target));
   };
 }
 

@@ -1,11 +1,11 @@
 /**
- * The POSIX operations, once, in terms of inodes, names and handles: what a transport translates requests of the kernel
- * to. Failures are WeirErrors; the transport maps them to errno.
+ * POSIX operations on inodes, names and handles, shared by both transports. They throw `WeirError`,
+ * which the transport maps to an errno.
  *
  * Invariants
- * 1. All is asked for in the name of one caller, to whom new inodes belong: of this process, where the transport does not
- *    know who calls. One that does asks `as` that one.
- * 2. A handle number is valid from `open` or `create` to `release`, and is not 0.
+ * 1. An instance acts for one caller, who owns the inodes it creates. The default is this process;
+ *    `as` selects another caller.
+ * 2. A handle number is valid from `open` or `create` to `release`, and is never 0.
  */
 import type {
   AttributeChanges,
@@ -43,15 +43,15 @@ const xattrFlags = { create: 1, replace: 2 };
 /** fallocate(2): FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE. */
 const keepsSize = 1;
 const emptiesRange = 2 | 16;
-/** Most bytes of one copy_file_range(2), which may copy fewer than it was asked for, and of its steps. */
+/** Limits per copy_file_range(2) call, which may copy less than requested, and per step. */
 const copyBytes = 16 * 1024 * 1024;
 const copyStepBytes = 1024 * 1024;
-/** Names that appear and vanish while somebody opens them are tried so often. */
+/** Attempts to open a name that other clients keep creating and removing. */
 const maxAttempts = 10;
-/** chown(2): leave as it is. */
+/** The id -1, which tells chown(2) to keep the current value. */
 const unchangedId = 0xffff_ffff;
 
-/** Files that are open through a mount, whoever opened them. */
+/** The handle table of a mount, shared by all callers. */
 interface OpenHandles {
   readonly handles: Map<number, FileHandle>;
   /** Inherited handles whose file could not be reopened. */
@@ -60,14 +60,14 @@ interface OpenHandles {
 }
 
 export class PosixOperations {
-  /** Undefined: this process. */
+  /** Undefined when acting as this process. */
   readonly caller: Caller | undefined;
   readonly #fileSystem: FileSystem;
   readonly #readOnly: boolean;
   readonly #owner: { readonly uid: number; readonly gid: number };
   readonly #open: OpenHandles;
 
-  /** `open`: the handles of another one, to whom this one's are known as well. */
+  /** Pass `open` to share another instance's handle table. */
   constructor(
     fileSystem: FileSystem,
     options: { readOnly: boolean; owner: { uid: number; gid: number }; caller?: Caller },
@@ -81,18 +81,17 @@ export class PosixOperations {
     this.caller = options.caller;
   }
 
-  /** The operations of another caller on the same mount: for transports that know who calls. */
+  /** Returns the same mount's operations with another caller's credentials. */
   as(caller: Caller): PosixOperations {
     const options = { readOnly: this.#readOnly, owner: caller, caller };
     return new PosixOperations(this.#fileSystem.as(caller), options, this.#open);
   }
 
-  /** Files that are open through this mount. */
   get openHandles(): number {
     return this.#open.handles.size;
   }
 
-  /** The inode at the end of a walk from the root. @throws WeirError `NotFound`, `NotDirectory` */
+  /** Resolves path components from the root. @throws WeirError `NotFound`, `NotDirectory` */
   walk(names: readonly string[]): Promise<FileStatus> {
     return this.#fileSystem.walk(names);
   }
@@ -106,7 +105,7 @@ export class PosixOperations {
     return this.#fileSystem.getStatus(inode);
   }
 
-  /** The names of a directory in byte order, those behind `after` if that is given. */
+  /** Lists a directory in byte order, optionally starting after the name `after`. */
   entries(directory: InodeId, after?: string): AsyncIterable<DirectoryEntry> {
     return this.#fileSystem.list(directory, after);
   }
@@ -127,7 +126,7 @@ export class PosixOperations {
     if (write || truncate) this.#refuseReadOnly("open a file for writing");
     return this.#enter(
       await this.#fileSystem.open(inode, {
-        // Reading what one writes is refused by the kernel where it must be.
+        // The kernel itself rejects reads on write-only descriptors.
         ...{ read: true, followsCuts: true },
         write,
         append: (flags & flagBits.append) !== 0,
@@ -168,13 +167,13 @@ export class PosixOperations {
   }
 
   /**
-   * Opens what a walk from the root leads to. Names are cached, but an open asks the masters: where the file that it finds has lost
-   * its name, another client may have put a new one in its place.
+   * Opens a path. Lookups are cached, so this retries if the masters report that the file was
+   * unlinked: another client may have replaced it.
    */
   async openAt(names: readonly string[], flags: number): Promise<number> {
     for (let attempt = 1; ; attempt++) {
       const { inode } = await this.walk(names);
-      // By then it had the name within this very open(2), which is all that a local disk promises.
+      // The file had the name during this call, which is all that a local disk guarantees.
       if (attempt === maxAttempts) return this.open(inode, flags);
       try {
         return await this.open(inode, flags, { named: true });
@@ -184,7 +183,7 @@ export class PosixOperations {
     }
   }
 
-  /** Makes a file that was not there and opens it to read and write. */
+  /** Creates a file exclusively and opens it for reading and writing. */
   async create({ parent, name }: Place, mode: number): Promise<number> {
     this.#refuseReadOnly(`create "${name}"`);
     const handle = await this.#fileSystem.create(parent, name, {
@@ -195,7 +194,7 @@ export class PosixOperations {
     return this.#enter(handle);
   }
 
-  /** open(2) with O_CREAT of a name that was not there when the kernel looked: others may have made it since. */
+  /** Implements O_CREAT. Another client may have created the name since the kernel's lookup. */
   async createOrOpen(
     { parent, name }: Place,
     { mode, umask, flags }: { mode: number; umask: number; flags: number },
@@ -216,7 +215,7 @@ export class PosixOperations {
       try {
         const { inode, kind } = await this.#fileSystem.lookup(parent, name);
         if (kind === "file") return await this.open(inode, flags);
-        // The kernel is to look again: a link is to be followed, a directory refused.
+        // ESTALE makes the kernel look again, to follow a symlink or reject a directory.
         throw new WeirError("Stale", `Cannot open "${name}": it has become a ${kind}`);
       } catch (error) {
         if (!hasCode(error, "NotFound")) throw error;
@@ -224,22 +223,22 @@ export class PosixOperations {
     }
   }
 
-  /** The file of a handle, as it reads and writes it. */
+  /** Returns the file's status as seen through a handle. */
   opened(handle: number): FileStatus {
     return this.#handle(handle).status;
   }
 
-  /** How long that is. */
+  /** Returns the file's size as seen through a handle. */
   sizeOf(handle: number): number {
     return this.#handle(handle).size;
   }
 
-  /** Whether anybody has an inode open through this mount. */
+  /** Returns whether the inode is open on this mount. */
   isOpen(inode: InodeId): boolean {
     return this.#openedBy(inode) !== undefined;
   }
 
-  /** Of a file that somebody has open: it may have no name any more, and the masters may not show it. @throws WeirError `NotFound` */
+  /** Returns the status of an open, possibly unlinked file. @throws WeirError `NotFound` */
   async statusOfOpen(inode: InodeId): Promise<FileStatus> {
     try {
       return await this.#fileSystem.getStatus(inode);
@@ -250,22 +249,22 @@ export class PosixOperations {
     }
   }
 
-  /** The file of a handle as one of this machine; undefined where there is none. */
+  /** Returns the local block file that holds the whole content, if there is one. */
   localFile(handle: number): Promise<LocalFile | undefined> {
     return this.#handle(handle).localFile();
   }
 
-  /** Has the first bytes of a file at hand where they lie on this machine. */
+  /** Prepares short-circuit access to the start of the file, if it is stored locally. */
   prepareRead(handle: number): Promise<void> {
     return this.#handle(handle).prepareRead();
   }
 
-  /** Whether nobody but this mount made a version of the file behind `from`, up to `to`. */
+  /** Returns whether this mount wrote all versions of the file in (from, to]. */
   isOwn(inode: InodeId, from: number, to: number): boolean {
     return this.#fileSystem.isOwn(inode, from, to);
   }
 
-  /** Fills `target`; answers the number of bytes, fewer only at the end of the file. */
+  /** Fills `target` and returns the byte count, which is short only at the end of the file. */
   read(handle: number, target: Uint8Array, offset: number): Promise<number> {
     return this.#handle(handle).readInto(target, offset);
   }
@@ -275,7 +274,7 @@ export class PosixOperations {
     return this.#open.handles.get(handle)?.readInPlace(range, take) === true;
   }
 
-  /** `offset` undefined: at the end of the file. */
+  /** Appends if `offset` is undefined. */
   write(handle: number, data: Uint8Array, offset: number | undefined, loan?: Loan): Promise<void> {
     return this.#handle(handle).write(offset, data, loan);
   }
@@ -305,8 +304,8 @@ export class PosixOperations {
   }
 
   /**
-   * fcntl(2) and flock(2), for the programs of all mounts: who has the file open may lock it, so no caller is asked about. Answers
-   * the file as it is under the lock.
+   * Acquires a cluster-wide fcntl(2) or flock(2) lock and returns the file's status under it.
+   * Having the file open is the only permission needed.
    */
   lock(
     inode: InodeId,
@@ -328,12 +327,12 @@ export class PosixOperations {
     return this.#fileSystem.testLock(inode, wanted);
   }
 
-  /** lseek(2) for data and holes; undefined where there are none. */
+  /** Implements SEEK_DATA and SEEK_HOLE. Returns undefined if there is no match. */
   seek(handle: number, offset: number, wanted: "data" | "hole"): Promise<number | undefined> {
     return this.#handle(handle).seek(offset, wanted);
   }
 
-  /** fallocate(2): makes the file as long as it must be, and holes in it. Room for it is not set aside. */
+  /** Implements fallocate(2) by extending the file or punching holes. Reserves no space. */
   async allocate(
     handle: number,
     { offset, length, mode }: { offset: number; length: number; mode: number },
@@ -347,7 +346,7 @@ export class PosixOperations {
     if ((mode & keepsSize) === 0) await open.extend(end);
   }
 
-  /** copy_file_range(2) without the bytes going through the kernel; answers how many were copied. */
+  /** Implements copy_file_range(2) in this process. Returns the number of bytes copied. */
   async copyRange(
     from: { handle: number; offset: number },
     to: { handle: number; offset: number },
@@ -358,7 +357,7 @@ export class PosixOperations {
     const wanted = Math.min(length, copyBytes);
     let done = 0;
     while (done < wanted) {
-      const step = Math.min(copyStepBytes, wanted - done);
+      const step = Math.min(copyStepBytes, expected - done);
       const bytes = await source.read(from.offset + done, step);
       if (bytes.length === 0) break;
       await target.write(to.offset + done, bytes);
@@ -373,7 +372,7 @@ export class PosixOperations {
     return this.#fileSystem.mkdir(parent, name, ownership);
   }
 
-  /** mknod(2); `device` as the kernel writes it, of no meaning but for devices. */
+  /** Implements mknod(2). `device` is in the kernel's encoding and applies only to devices. */
   async makeNode(
     { parent, name }: Place,
     { mode, umask, device }: { mode: number; umask?: number | undefined; device: number },
@@ -383,7 +382,7 @@ export class PosixOperations {
     if (kind === undefined) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot create "${name}": wanted a file, fifo, socket or device`,
+        `Cannot create "${name}": expected a file, fifo, socket or device`,
       );
     }
     const ownership = { mode: mode & permissionMask, umask, ...this.#owner };
@@ -394,13 +393,13 @@ export class PosixOperations {
   /** setxattr(2), `flags` with XATTR_CREATE and XATTR_REPLACE. */
   async setXattr(inode: InodeId, name: string, value: Uint8Array, flags: number): Promise<void> {
     this.#refuseReadOnly(`set attribute "${name}"`);
-    const how =
+    const mode =
       (flags & xattrFlags.create) !== 0
         ? "create"
         : (flags & xattrFlags.replace) !== 0
           ? "replace"
           : "set";
-    await this.#fileSystem.setXattr(inode, name, value, how);
+    await this.#fileSystem.setXattr(inode, name, value, mode);
   }
 
   getXattr(inode: InodeId, name: string): Promise<Uint8Array> {
@@ -493,13 +492,13 @@ export class PosixOperations {
     blockBytes: number;
     blocks: number;
     freeBlocks: number;
-    /** Those that there may be. */
+    /** Total of used and free inodes. */
     inodes: number;
     freeInodes: number;
   }> {
     const space = await this.#fileSystem.statFs(inode);
     const { capacityBytes, usedBytes } = space;
-    // The binding has 32 bits for the numbers of blocks.
+    // The binding stores block counts in 32 bits.
     let blockBytes = 4096;
     while (capacityBytes / blockBytes >= 2 ** 32) blockBytes *= 2;
     const blocks = Math.floor(capacityBytes / blockBytes);
@@ -509,7 +508,7 @@ export class PosixOperations {
     return { blockBytes, blocks, freeBlocks, inodes: used + freeInodes, freeInodes };
   }
 
-  /** Closes what the kernel left open, without completing overwrites; answers the failures. */
+  /** Closes all remaining handles without completing overwrites. Returns the errors. */
   async releaseAll(): Promise<unknown[]> {
     const handles = [...this.#open.handles.values()];
     this.#open.handles.clear();

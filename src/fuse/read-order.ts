@@ -1,12 +1,12 @@
 /**
- * Reads of the kernel's pages come behind the writes to them.
+ * Orders page reads after overlapping writes.
  *
- * The kernel copies what a program writes into a page that it has, unlocks the page, and then sends the write. Where the page is
- * dropped just then, by somebody's open, the kernel reads it anew, and keeps what it is answered for good: were that the bytes from
- * before the write, an appended line would be zeros to all who read it here. (fs/fuse/file.c, `fuse_fill_write_pages`)
+ * The kernel copies written data into a cached page, unlocks it, and then sends WRITE. If an open
+ * drops the page at that moment, the kernel rereads it and caches the result. Returning the old
+ * data would make an appended line read as zeros (`fuse_fill_write_pages` in fs/fuse/file.c).
  *
- * Invariant: a read is answered with the bytes of all writes to its range that came before that answer, unless more than
- * `maxRepeats` overtook it. By the kernel's pages one at most can: the next one waits for the page that is being read.
+ * Invariant: a read reflects all overlapping writes that arrived before its reply, unless more than
+ * `maxRepeats` overtook it. At most one cached write can, as the next waits for the page.
  */
 import type { InodeId } from "../lib/ids.ts";
 
@@ -14,7 +14,7 @@ const maxRepeats = 3;
 
 /** Bytes [from, to) of a file. */
 export interface FileRange {
-  /** By which the kernel knows it, and keeps its pages: through libfuse 2 by its path. */
+  /** Identifies the file in the page cache: its inode, or its path under libfuse 2. */
   readonly file: InodeId | string;
   readonly from: number;
   readonly to: number;
@@ -26,11 +26,11 @@ interface Read {
 }
 
 export class ReadOrder {
-  /** Under way, of all files: as many as programs wait for. */
+  /** Writes in flight on all files. Bounded by the number of blocked callers. */
   readonly #writes = new Map<Promise<unknown>, FileRange>();
   readonly #reads = new Set<Read>();
 
-  /** To be called as soon as the write has come. */
+  /** Runs a write. Must be called as soon as the request arrives. */
   async write<T>(range: FileRange, work: () => Promise<T>): Promise<T> {
     for (const read of this.#reads) read.isOvertaken ||= overlap(read.range, range);
     const writing = work();
@@ -42,7 +42,7 @@ export class ReadOrder {
     }
   }
 
-  /** `work` may be done again; the last time counts. */
+  /** Runs a read, and repeats `work` if an overlapping write arrives in the meantime. */
   async read<T>(range: FileRange, work: () => Promise<T>): Promise<T> {
     const read: Read = { range, isOvertaken: false };
     this.#reads.add(read);
@@ -50,7 +50,7 @@ export class ReadOrder {
       for (let repeats = 0; ; repeats++) {
         read.isOvertaken = false;
         const earlier = this.#writesTo(range);
-        // What comes of them is their writers' to hear.
+        // Write errors are reported to the writers.
         if (earlier.length > 0) await Promise.allSettled(earlier);
         const result = await work();
         if (!(read.isOvertaken as boolean) || repeats === maxRepeats) return result;
@@ -60,7 +60,7 @@ export class ReadOrder {
     }
   }
 
-  /** Whether a read has to wait. One that does not, and is answered in the same turn, need not come by `read`. */
+  /** Returns whether an overlapping write is in flight. If not, a synchronous read is safe. */
   isWritten(range: FileRange): boolean {
     return this.#writesTo(range).length > 0;
   }

@@ -54,14 +54,14 @@ async function main(): Promise<void> {
     name,
     onSession: (ticket) => onSession(ticket),
   });
-  // Nobody is to find an empty mount: the cluster must answer first.
+  // Mount only after the cluster has responded.
   await client.stat("/");
 
   const { hasDevice, entries, backlog } = await awaitTurn();
   const state = new SavedState(entries, saveLine);
   const savedSession = state.value<SessionTicket & { clientName: string }>("session");
   const { inherited } = savedSession;
-  const note = new SessionNote(config.fuse.mountPoint);
+  const sessionFile = new SessionNote(config.fuse.mountPoint);
   let connection: RunningMount["connection"] = undefined;
   onSession = (ticket) => {
     // Handles that lost locks with the last session must be saved as failed before it is forgotten.
@@ -70,15 +70,15 @@ async function main(): Promise<void> {
     const clientName = session === inherited?.session ? inherited.clientName : name;
     savedSession.set({ ...ticket, clientName });
     try {
-      note.write({ session, clientName });
+      sessionFile.write({ session, clientName });
     } catch (error) {
       logger.warn(
         { error: String(error) },
-        "the next mount here waits for locks if this one is killed",
+        "cannot write the session file: if this mount is killed, its locks remain until they expire",
       );
     }
   };
-  const former = note.former();
+  const former = sessionFile.former();
   if (inherited !== undefined) {
     await client.resumeSession(inherited, intactDrafts(state, backlog.failedHandles));
   } else if (former !== undefined) {
@@ -103,7 +103,7 @@ async function main(): Promise<void> {
     await ending;
     ending = mounted.stop();
     await ending.finally(() => client.close());
-    note.remove();
+    sessionFile.remove();
   };
   // Open files are published first, which may take as long as any write.
   const limitMs = config.client.operationTimeoutMs + 5000;
@@ -118,21 +118,23 @@ async function main(): Promise<void> {
   process.on("uncaughtException", endBadly);
   process.on("unhandledRejection", endBadly);
   void mounted.gone.then(() => {
-    logger.info({ mountPoint: mounted.mountPoint }, "unmounted by somebody else");
+    logger.info({ mountPoint: mounted.mountPoint }, "unmounted externally");
     end(0);
   });
   const { mountPoint, transport, device } = mounted;
   if (device !== undefined) {
     const presence = { cluster: config.clusterName, transport, since: new Date().toISOString() };
     await announceMount(device, presence).catch((error: unknown) => {
-      logger.warn({ error: String(error) }, "`weir fuse list` does not know this mount");
+      logger.warn({ error: String(error) }, "`weir fuse list` will not show this mount");
     });
   }
   const serving = { mountPoint, transport, device, pid: process.pid };
   await tellSupervisor({ kind: "serving", serving });
 }
 
-/** Publishes all writes and exits, leaving the handles and the session open. Returns if it cannot. */
+/**
+ * Publishes all writes and exits, leaving the handles and the session open. Returns if it cannot.
+ */
 async function handOver({ connection }: RunningMount, client: WeirClient): Promise<void> {
   let requests: string[];
   try {

@@ -1,6 +1,6 @@
 /**
- * One mount, from its checks to its end: that comes when the kernel ends the connection. Until then the file system may be mounted
- * elsewhere, too (`mount --bind`, volumes of block files), whatever becomes of the place where it was mounted first.
+ * The lifecycle of one mount. It lasts until the kernel closes the connection, because bind mounts
+ * and container volumes can outlive the original mount point.
  */
 import { spawn } from "node:child_process";
 import { closeSync } from "node:fs";
@@ -33,10 +33,10 @@ import { PosixOperations } from "./operations.ts";
 import { OwnFiles } from "./control-files.ts";
 import { SavedState } from "./saved-state.ts";
 
-/** How long the end of a mount waits for the kernel to let open files go. */
+/** How long a stopping mount waits for the kernel to release open files. */
 const drainMs = 2000;
 const watchEveryMs = 1000;
-/** Read-ahead of the kernel for the mount: some requests, which are of 1 MiB with the one and 128 KiB with the other. */
+/** Kernel read-ahead: several requests of 1 MiB (kernel transport) or 128 KiB (native). */
 const readAheadKiB = { kernel: 4096, native: 1024 } as const;
 
 type Transport = "kernel" | "native";
@@ -53,16 +53,16 @@ export interface RunningMount {
   readonly transport: Transport;
   /** `major:minor` in the kernel's table; undefined where it was unmounted at once. */
   readonly device: string | undefined;
-  /** Settles when somebody else unmounted it, wherever it was mounted. */
+  /** Resolves when another process has unmounted the file system everywhere. */
   readonly gone: Promise<void>;
-  /** Unmounts, lazily when it is in use, and closes what is open. */
+  /** Unmounts, lazily if the mount is busy, and closes all open files. */
   stop(): Promise<void>;
 }
 
 /**
  * Mounts `fileSystem` at `config.fuse.mountPoint`.
- * @throws WeirError one line with the hint: no /dev/fuse, no permission on it, fusermount or libfuse missing, mount point
- *   in use or not empty
+ * @throws WeirError with a hint if /dev/fuse, fusermount or libfuse is unavailable, or if the mount
+ *   point is in use or not empty
  */
 export async function startFuse(
   configured: Config,
@@ -106,7 +106,7 @@ export async function startFuse(
   const device = (connection ?? (await mountedAt(mountPoint)))?.device;
   if (device !== undefined) await widenReadAhead(device, readAheadKiB[transport], logger);
 
-  // libfuse tells nobody that it has ended.
+  // libfuse does not report an unmount, so poll for it.
   const watch = setInterval(() => {
     if (transport === "native" && !isConnected()) onLost();
   }, watchEveryMs);
@@ -127,7 +127,7 @@ export async function startFuse(
       if (device !== undefined && (await mountedAt(mountPoint))?.device === device) {
         await unmount(mountPoint, { lazy: false }).catch(async (error: unknown) => {
           if (!hasCode(error, "Busy")) throw error;
-          logger.warn({ mountPoint }, "the mount is in use, it is taken away from its users");
+          logger.warn({ mountPoint }, "the mount is in use; unmounting lazily");
           await writeDirtyPages(mountPoint, config.client.operationTimeoutMs / 2);
           await unmount(mountPoint, { lazy: true });
         });
@@ -149,7 +149,7 @@ export async function startFuse(
   };
 }
 
-/** Has the kernel send the dirty pages of files that programs still have mapped (syncfs(2)). */
+/** Flushes the dirty pages of files that programs still have mapped (syncfs(2)). */
 function writeDirtyPages(mountPoint: string, timeoutMs: number): Promise<unknown> {
   return new Promise((resolve) => {
     const child = spawn("sync", ["--file-system", mountPoint], { stdio: "ignore" });
@@ -158,7 +158,7 @@ function writeDirtyPages(mountPoint: string, timeoutMs: number): Promise<unknown
   });
 }
 
-/** Mounts by the transport that the configuration names, or by the first that can be used here. */
+/** Mounts with the configured transport. `auto` tries the kernel transport, then libfuse. */
 async function mount(
   config: Config,
   {
@@ -176,41 +176,41 @@ async function mount(
   },
 ): Promise<{ transport: Transport; operations: PosixOperations; connection?: KernelConnection }> {
   const { transport: wanted, ...options } = config.fuse;
-  let why = wanted === "native" ? "the configuration says so" : whyNoKernel();
-  if (why === undefined) {
+  let reason = wanted === "native" ? "selected by fuse.transport" : whyNoKernel();
+  if (reason === undefined) {
     try {
       const operations = operationsBy("kernel");
       const connection = await mountKernel(operations, {
         ...{ ...options, ...start, activity, clock: systemClock, logger },
         onGone: onLost,
       });
-      logger.info({ transport: "kernel" }, "mounted, speaking to the kernel directly");
+      logger.info({ transport: "kernel" }, "mounted through the kernel transport");
       return { transport: "kernel", operations, connection };
     } catch (error) {
       if (wanted === "kernel") throw error;
-      why = toWeirError(error, "Cannot mount").message;
+      reason = toWeirError(error, "Cannot mount").message;
     }
   } else if (wanted === "kernel") {
     throw new WeirError(
       "NotSupported",
-      `Cannot mount with fuse.transport "kernel": ${why}; choose "auto" or "native"`,
+      `Cannot mount with fuse.transport "kernel": ${reason}; choose "auto" or "native"`,
     );
   } else if (start.descriptor !== undefined) closeSync(start.descriptor);
   await checkFusermount();
   const ifDead = start.keepsDeadMount === true ? "refuse" : "remove";
   await prepareMountPoint(options.mountPoint, logger, ifDead);
-  // Who asks is not known there: it is this process, or whom that counts as.
+  // The binding does not identify callers, so all calls run as this process's user.
   const operations = operationsBy("native");
   await mountNative(operations.as(processCaller()), options, { activity, logger });
-  logger.info({ transport: "native", why }, "mounted through libfuse");
+  logger.info({ transport: "native", why: reason }, "mounted through libfuse");
   return { transport: "native", operations };
 }
 
-/** As root the kernel's read-ahead of the mount can be set; else its default stays. */
+/** Raises the kernel's read-ahead for the mount. Does nothing unless run as root. */
 async function widenReadAhead(device: string, kib: number, logger: Logger): Promise<void> {
   if (process.getuid?.() !== 0) return;
   const setting = `/sys/class/bdi/${device}/read_ahead_kb`;
   await writeFile(setting, String(kib)).catch((error: unknown) => {
-    logger.debug({ setting, error: String(error) }, "the kernel's read-ahead stays as it is");
+    logger.debug({ setting, error: String(error) }, "cannot raise the kernel's read-ahead");
   });
 }

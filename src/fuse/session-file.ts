@@ -1,9 +1,9 @@
 /**
- * The session of a mount, noted on this machine. It outlives a process that is killed, and with it the locks of programs that are gone:
- * others would wait for them until it expires, and sqlite takes their owners for alive and loses what they had committed. So who
- * mounts at the same place ends the session of before, and nobody sees the new mount earlier.
+ * Records a mount's session in a local file. If the mount is killed, its locks last until the
+ * session expires. That blocks other programs, and SQLite can lose commits by assuming that the
+ * holders are alive. The next mount at the same path therefore ends the old session first.
  *
- * Invariant: a session is ended only for a process that ran here, since this boot and among the processes that are seen here.
+ * Invariant: a session is ended only if its process ran in this boot and PID namespace.
  */
 import { createHash } from "node:crypto";
 import {
@@ -20,41 +20,41 @@ import { join } from "node:path";
 import type { SessionId } from "../lib/ids.ts";
 import { identify, isAlive, type ProcessIdentity } from "../lib/os/process-identity.ts";
 
-/** A session, and the name that its client gave it: another cluster may have one of the same number. */
+/** A session with its client's name, since another cluster may use the same session id. */
 export interface NamedSession {
   readonly session: SessionId;
   readonly clientName: string;
 }
 
-interface Note extends NamedSession, ProcessIdentity {
+interface SessionRecord extends NamedSession, ProcessIdentity {
   readonly processes: string;
 }
 
-/** No session outlives its process for so long: what is older says nothing. */
-const uselessMs = 24 * 60 * 60 * 1000;
+/** Age at which a dead process's file is removed. Its session has long expired by then. */
+const expiryMs = 24 * 60 * 60 * 1000;
 
 export class SessionNote {
   readonly #directory: string;
   readonly #file: string;
 
-  constructor(mountPoint: string, directory = directoryOfNotes()) {
+  constructor(mountPoint: string, directory = defaultDirectory()) {
     this.#directory = directory;
-    // Of any length, and no two places alike.
+    // Hashing gives a short, unique file name for any path.
     const place = createHash("sha256").update(mountPoint).digest("hex");
     this.#file = join(directory, `${place.slice(0, 32)}.session`);
   }
 
-  /** That of a mount whose process is gone, if it ended without a word. */
+  /** Returns the session of a previous mount that died without cleaning up. */
   former(): NamedSession | undefined {
     return orphanAt(this.#file);
   }
 
-  /** In the place of the one of before. @throws Error where nothing can be written */
-  write(of: NamedSession): void {
-    const note = { ...of, ...identify(process.pid), processes: seenProcesses() };
+  /** Replaces the recorded session. @throws Error if the file cannot be written */
+  write(session: NamedSession): void {
+    const record = { ...session, ...identify(process.pid), processes: pidNamespace() };
     mkdirSync(this.#directory, { recursive: true, mode: 0o700 });
-    for (const name of readdirSync(this.#directory)) removeUseless(join(this.#directory, name));
-    writeFileSync(this.#file, JSON.stringify(note), { mode: 0o600 });
+    for (const name of readdirSync(this.#directory)) removeExpired(join(this.#directory, name));
+    writeFileSync(this.#file, JSON.stringify(record), { mode: 0o600 });
   }
 
   remove(): void {
@@ -62,32 +62,32 @@ export class SessionNote {
   }
 }
 
-/** What is noted of a process that ran here and is gone. */
-function orphanAt(path: string): Note | undefined {
+/** Returns a file's record if its process ran on this system and has died. */
+function orphanAt(path: string): SessionRecord | undefined {
   try {
-    const note = JSON.parse(readFileSync(path, "utf8")) as Note;
+    const record = JSON.parse(readFileSync(path, "utf8")) as SessionRecord;
     const own = identify(process.pid);
-    const wasHere = note.bootId === own?.bootId && note.processes === seenProcesses();
-    return wasHere && !isAlive(note) ? note : undefined;
+    const wasHere = record.bootId === own?.bootId && record.processes === pidNamespace();
+    return wasHere && !isAlive(record) ? record : undefined;
   } catch {
     return undefined;
   }
 }
 
-function removeUseless(path: string): void {
+function removeExpired(path: string): void {
   const writtenMs = statSync(path, { throwIfNoEntry: false })?.mtimeMs ?? Date.now();
-  if (Date.now() - writtenMs > uselessMs && orphanAt(path) !== undefined) {
+  if (Date.now() - writtenMs > expiryMs && orphanAt(path) !== undefined) {
     rmSync(path, { force: true });
   }
 }
 
-/** The namespace in which pids mean what they mean here. */
-function seenProcesses(): string {
+/** Returns the id of this process's PID namespace. */
+function pidNamespace(): string {
   return readlinkSync("/proc/self/ns/pid");
 }
 
-/** Nobody else may write there. */
-function directoryOfNotes(): string {
+/** Returns a directory that only the current user can write to. */
+function defaultDirectory(): string {
   if (process.geteuid?.() === 0) return "/run/weir";
   const own = process.env["XDG_RUNTIME_DIR"] ?? join(homedir(), ".local/state");
   return join(own, "weir");

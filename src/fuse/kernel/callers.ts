@@ -1,7 +1,8 @@
 /**
- * In whose name requests are served. The kernel says user, group and thread; further groups stand in /proc.
+ * Resolves the caller of a request. The kernel supplies the uid, gid and thread id; supplementary
+ * groups come from /proc.
  *
- * Invariant: what a thread's groups were is believed for `groupsMs`, and only as long as it has the same user and group.
+ * Invariant: a thread's groups are cached for `groupsMs`, and only for the same uid and gid.
  */
 import { readFileSync } from "node:fs";
 import type { Clock } from "../../lib/clock.ts";
@@ -24,7 +25,7 @@ export class Callers {
     this.#clock = clock;
   }
 
-  /** The operations in the name of who sent the request. */
+  /** Returns operations that run with the credentials of the request's sender. */
   operationsOf({ uid, gid, pid }: Header): PosixOperations {
     const nowMs = this.#clock.monotonicMs();
     const thread = `${pid} ${uid} ${gid}`;
@@ -42,7 +43,7 @@ export class Callers {
   }
 }
 
-/** proc(5): the line `Groups:` of a thread; none of one that cannot be seen from here. */
+/** Returns a thread's supplementary groups (proc(5)), or none if the thread is not visible. */
 function groupsOf(pid: number): number[] {
   const line = statusOf(pid)?.match(/^Groups:(.*)$/m)?.[1] ?? "";
   return line
@@ -51,16 +52,13 @@ function groupsOf(pid: number): number[] {
     .map(Number);
 }
 
-/**
- * Whether a thread is being killed: it waits for nothing any more but the answer to its request. Of one that cannot be seen from
- * here it is not known, and a signal alone is no reason to give up.
- */
+/** Returns whether a thread has a fatal signal pending; false if the thread is not visible. */
 export function isDying(pid: number): boolean {
   const pending = statusOf(pid)?.match(/^SigPnd:\s*([0-9a-f]+)$/m)?.[1];
   return pending !== undefined && (BigInt(`0x${pending}`) & killBit) !== 0n;
 }
 
-/** SIGKILL among pending signals: fatal ones of any kind end in it for each thread. */
+/** SIGKILL in the pending mask. The kernel sets it on every thread for any fatal signal. */
 const killBit = 1n << 8n;
 
 function statusOf(pid: number): string | undefined {

@@ -1,14 +1,13 @@
 /**
- * The connection with the kernel through /dev/fuse: requests come one at a time, answers go back.
+ * Reads requests from /dev/fuse and writes replies to it.
  *
- * The descriptor does not block, and the event loop waits for it as for a socket. No thread ever stands in a call that only the
- * kernel's next request, or our next answer, would end: so a process that ends, by whatever way, exits at once. Then the
- * supervisor replaces it, or the kernel ends the connection and fails all calls. That is also why no notices are sent
- * that invalidate names or pages (FUSE_NOTIFY_INVAL_…): they wait in the kernel for requests that are in flight, out of the
- * reach of SIGKILL, and hold the device open meanwhile. A process that was killed just then would leave all programs on the
- * mount hanging for ever.
+ * The descriptor is non-blocking and polled by the event loop. No thread ever blocks on the device,
+ * so the process can always exit at once. The supervisor then replaces it, or the kernel fails all
+ * calls. For the same reason FUSE_NOTIFY_INVAL_… is never sent: it waits uninterruptibly for
+ * requests in flight while holding the device open. Killing the process at that moment would hang
+ * every program on the mount forever.
  *
- * Invariant: nothing is written once the descriptor is closed. Its number may be another file's by then.
+ * Invariant: nothing is written after the descriptor is closed, since its number may be reused.
  */
 import { closeSync, constants, openSync, writeSync } from "node:fs";
 import { Socket } from "node:net";
@@ -17,10 +16,10 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Buffers } from "./buffers.ts";
 import type { Splicer } from "./splicer.ts";
 
-/** Most bytes that one request or answer carries. */
+/** Maximum payload of one request or reply. */
 export const maxBytes = 1024 * 1024;
 
-/** libuv's stream on a descriptor, which Node itself makes for pipes and sockets alone. */
+/** A libuv stream on a descriptor. Node's public API only offers it for pipes and sockets. */
 interface StreamHandle {
   /** 0, or a negative errno. */
   open(descriptor: number): number;
@@ -32,14 +31,14 @@ interface StreamBinding {
 }
 
 export interface DeviceListener {
-  /** A request. When this returns `message` is written over, unless it was kept by `keep`. */
+  /** Handles a request. `message` is overwritten after the call unless `keep` was called. */
   onRequest(message: Buffer): void;
-  /** The kernel has ended the connection: nothing is mounted any more. */
+  /** Called when the kernel has closed the connection, as after an unmount. */
   onGone(): void;
 }
 
 export class Device {
-  /** To be inherited by mount(8), which gives it to the kernel. */
+  /** Inherited by mount(8), which passes it to the kernel. */
   readonly descriptor: number;
   readonly #buffers: Buffers;
   readonly #splicer: Splicer | undefined;
@@ -47,7 +46,7 @@ export class Device {
   #message: Buffer;
   #isOpen = true;
 
-  /** @throws WeirError `NotFound`, `PermissionDenied`, and others that opening the device ends in */
+  /** @throws WeirError `NotFound`, `PermissionDenied`, or another error from open(2) */
   constructor(buffers: Buffers, splicer: Splicer | undefined, inherited?: number) {
     this.#buffers = buffers;
     this.#splicer = splicer;
@@ -59,13 +58,13 @@ export class Device {
     }
   }
 
-  /** What the kernel is to ask for at most: two answers from a file cost less than one that is too long for that. */
+  /** Returns `max_read`. Two spliced replies are cheaper than one that is too large to splice. */
   maxReadBytes(): number {
     const fromFiles = this.#splicer?.prepare() ?? 0;
     return fromFiles < maxBytes && fromFiles >= maxBytes / 2 ? maxBytes / 2 : maxBytes;
   }
 
-  /** Begins to take requests: once, when it is mounted. @throws WeirError `NotSupported` */
+  /** Starts reading requests. Call once, after mounting. @throws WeirError `NotSupported` */
   listen(listener: DeviceListener): void {
     const handle = openStream(this.descriptor);
     const onClosing = () => {
@@ -79,7 +78,7 @@ export class Device {
       },
     });
     this.#stream = stream;
-    // ENODEV after an unmount, ECONNABORTED when somebody aborted the connection: it is over.
+    // ENODEV (unmounted) and ECONNABORTED (aborted) are both followed by "close".
     stream.on("error", () => undefined);
     stream.on("close", () => {
       listener.onGone();
@@ -95,7 +94,7 @@ export class Device {
     this.#stream?.resume();
   }
 
-  /** Keeps the bytes of the request that is being handled, until the function is called that it answers. */
+  /** Retains the current request's buffer. Returns a function that releases it. */
   keep(): () => void {
     const message = this.#message;
     this.#message = this.#buffers.take(maxBytes);
@@ -105,8 +104,8 @@ export class Device {
   }
 
   /**
-   * Sends the first `length` bytes of an answer; false when nobody waits for it any more.
-   * @throws WeirError `InvalidArgument` for one that the kernel does not understand
+   * Sends the first `length` bytes of a reply. Returns false if the request is no longer pending.
+   * @throws WeirError `InvalidArgument` if the kernel rejects the reply
    */
   send(reply: Buffer, length = reply.length): boolean {
     if (!this.#isOpen) return false;
@@ -115,16 +114,16 @@ export class Device {
       return true;
     } catch (thrown) {
       if ((thrown as NodeJS.ErrnoException).code !== "EINVAL") return false;
-      throw toWeirError(thrown, "Cannot answer the kernel");
+      throw toWeirError(thrown, "Cannot reply to the kernel");
     }
   }
 
-  /** Sends an answer whose content lies in a file. False: it is still to be sent, in the other way. */
+  /** Splices a reply from a file. If this returns false, the caller must fall back to `send`. */
   sendFrom(header: Buffer, content: FileBytes): boolean {
     return this.#isOpen && this.#splicer?.send(this.descriptor, header, content) === true;
   }
 
-  /** Ends the connection: who waits for an answer gets an error. */
+  /** Closes the connection, which fails all pending requests. */
   close(): void {
     this.#splicer?.close();
     if (this.#stream !== undefined) this.#stream.destroy();
@@ -135,7 +134,7 @@ export class Device {
   }
 }
 
-/** To Node a socket; it reads one request at a time into the buffer that it is given. */
+/** Wraps the device as a socket that reads one request at a time into a supplied buffer. */
 class DeviceStream extends Socket {
   readonly #onClosing: () => void;
 
@@ -144,7 +143,7 @@ class DeviceStream extends Socket {
     onClosing: () => void,
     onread: { buffer: () => Buffer; callback: (length: number) => boolean },
   ) {
-    // `handle` is what Node's own modules pass; the types do not know it.
+    // `handle` is an internal Node option that the type declarations omit.
     const options = { handle, onread, readable: true, writable: false, allowHalfOpen: true };
     super(options);
     this.#onClosing = onClosing;
@@ -156,13 +155,13 @@ class DeviceStream extends Socket {
   }
 }
 
-/** Whether this version of Node can wait for the device. @throws WeirError `NotSupported` when it cannot */
+/** Returns Node's internal pipe binding. @throws WeirError `NotSupported` if it is missing */
 export function streamBinding(): StreamBinding {
   try {
     const node = process as unknown as { binding(name: string): StreamBinding };
     return node.binding("pipe_wrap");
   } catch (cause) {
-    const text = `Cannot wait for "/dev/fuse": Node ${process.version} has no stream for it`;
+    const text = `Cannot poll "/dev/fuse": Node ${process.version} does not expose pipe_wrap`;
     throw new WeirError("NotSupported", text, { cause });
   }
 }
@@ -172,5 +171,5 @@ function openStream(descriptor: number): StreamHandle {
   const handle = new Pipe(types.SOCKET);
   const status = handle.open(descriptor);
   if (status === 0) return handle;
-  throw new WeirError("NotSupported", `Cannot wait for "/dev/fuse": errno ${String(-status)}`);
+  throw new WeirError("NotSupported", `Cannot poll "/dev/fuse": errno ${String(-status)}`);
 }

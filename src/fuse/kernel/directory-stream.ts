@@ -1,15 +1,15 @@
 /**
- * One reading of a directory (opendir to closedir), page by page.
+ * The paged listing behind one directory handle (opendir to closedir).
  *
  * Invariants
- * 1. A position is a count of names that came before. Reading goes on behind the last name that was given, so names that
- *    come and go meanwhile make it neither skip nor repeat others.
- * 2. An entry that is given once more is dated: the program has run meanwhile.
- * 3. What is held is bounded, whatever the directory has: the names around the position, and one of each `markEvery`.
+ * 1. A position is the number of preceding names. Listing resumes after the last name returned, so
+ *    concurrent changes never cause other names to be skipped or repeated.
+ * 2. An entry that is returned again is marked `isDated`: its attributes may have changed.
+ * 3. Only a window around the position and every `markEvery`-th name are held in memory.
  */
 import type { DirectoryEntry } from "../../client/file-system.ts";
 
-/** Entries that are kept for the kernel to come back to: more than one answer has. */
+/** Entries retained in case the kernel rereads them. Exceeds the size of one reply. */
 const keptEntries = 10_000;
 const markEvery = 1000;
 
@@ -31,7 +31,7 @@ export class DirectoryStream {
   #before: string | undefined;
   #inherited: Cursor | undefined;
 
-  /** `list`: the names behind the given one. `inherited`: the previous process's last reply. */
+  /** `list` yields names after a given one. `inherited` is the previous process's last reply. */
   constructor(list: (after?: string) => AsyncIterable<DirectoryEntry>, inherited?: Cursor) {
     this.#list = list;
     this.#inherited = inherited;
@@ -44,7 +44,7 @@ export class DirectoryStream {
     return { from: from - 1, names: start > 0 ? names : [this.#before ?? "", ...names] };
   }
 
-  /** The entry at a position; undefined at the end. Calls are not to overlap. Position 0 begins anew. */
+  /** Returns an entry, or undefined at the end. Position 0 rewinds. Calls must not overlap. */
   async at(position: number): Promise<DirectoryEntry | undefined> {
     // Counting from the start would skip names if earlier ones were removed, as `rm -r` does.
     const before = this.#inherited?.names[position - 1 - this.#inherited.from];
@@ -75,14 +75,14 @@ export class DirectoryStream {
       const next = await this.#source.next();
       if (next.done !== true) return next.value;
     } catch (error) {
-      // Whoever tries again goes on behind the last name.
+      // A retry resumes after the last name.
       this.#source = undefined;
       throw error;
     }
     return undefined;
   }
 
-  /** Reads again from the last mark before the position. */
+  /** Restarts the listing at the last mark before the position. */
   #goTo(position: number): void {
     const nearest = Math.min(Math.floor(position / markEvery), this.#marks.length);
     this.#before = this.#marks[nearest - 1];

@@ -1,22 +1,22 @@
 /**
- * Requests that are in flight, and interrupts. A program that gets a signal while it waits is no reason to give up: on a local
- * disk it would go on waiting. One that is being killed is: it cannot end before it has its answer. And who waits for a lock gives up
- * at any signal.
+ * Tracks requests in flight and handles interrupts. As on a local disk, a signal does not abort a
+ * request. The exceptions are lock waits, and fatal signals, because a killed thread cannot exit
+ * before it gets a reply.
  *
- * Invariant: each request is answered once, by who got true from `settle`.
+ * Invariant: each request gets one reply, from the caller for which `settle` returned true.
  */
 import type { Clock } from "../../lib/clock.ts";
 
-const lookEveryMs = 100;
+const pollIntervalMs = 100;
 
 export class Unanswered {
   readonly #clock: Clock;
   readonly #isDying: (pid: number) => boolean;
   readonly #onKilled: (unique: number) => void;
-  /** Request → the thread that waits, and what ends the waiting of one that waits for others. */
+  /** Request id → calling thread, and a callback that cancels an interruptible wait. */
   readonly #waiting = new Map<number, { pid: number; interrupt: (() => void) | undefined }>();
 
-  /** `onKilled`: a request whose thread is being killed; it is for that one to answer. */
+  /** `onKilled` must reply to a request whose thread is being killed. */
   constructor(options: {
     clock: Clock;
     isDying: (pid: number) => boolean;
@@ -35,17 +35,17 @@ export class Unanswered {
     return [...this.#waiting.keys()];
   }
 
-  /** `interrupt`: the request gives up at any signal; it is answered all the same. */
+  /** Tracks a request. Any signal calls `interrupt`; the request still needs a reply. */
   add(unique: number, pid: number, interrupt?: () => void): void {
     this.#waiting.set(unique, { pid, interrupt });
   }
 
-  /** Whether the request is still to be answered: then it is the caller's to do, and nobody else's. */
+  /** Claims the right to reply to a request. Returns false if it was already claimed. */
   settle(unique: number): boolean {
     return this.#waiting.delete(unique);
   }
 
-  /** Its thread got a signal. The kernel says so once, and deadly ones may follow. */
+  /** Handles FUSE_INTERRUPT. The kernel sends it only once, so this polls for fatal signals. */
   interrupt(unique: number): void {
     const waiting = this.#waiting.get(unique);
     if (waiting === undefined) return;
@@ -55,6 +55,6 @@ export class Unanswered {
       this.#onKilled(unique);
       return;
     }
-    this.#clock.after(lookEveryMs, () => this.interrupt(unique));
+    this.#clock.after(pollIntervalMs, () => this.interrupt(unique));
   }
 }

@@ -1,14 +1,14 @@
-/** System calls that Node has not, made through the C library. */
+/** Calls the C library for system calls that Node lacks. */
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 
 export interface CLibrary {
-  /** The function that is declared so in C. Each argument in the place of `...` comes behind the name of its type. */
+  /** Binds a C declaration. Each variadic argument must be preceded by its type name. */
   declare(declaration: string): (...args: unknown[]) => number;
-  /** Of the last call. */
+  /** Returns the errno of the last call. */
   errno(): number;
 }
 
-/** @throws WeirError `NotSupported` on machines for which there is no binary, and where optional packages were left out */
+/** @throws WeirError `NotSupported` if the optional koffi package or its binary is missing */
 export async function loadCLibrary(): Promise<CLibrary> {
   try {
     const { default: koffi } = await import("koffi");

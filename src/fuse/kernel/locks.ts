@@ -1,9 +1,10 @@
 /**
- * Locks as the kernel asks for them: flock(2) on behalf of an open file, fcntl(2) on behalf of a process, or of an open file where
- * it says F_OFD_…. An owner is 8 bytes that mean something to the kernel alone.
+ * Serves the kernel's lock requests. flock(2) and F_OFD_… locks belong to an open file, other
+ * fcntl(2) locks to a process. An owner is an opaque 8-byte value.
  *
- * Invariant: a lock ends when its owner closes the file by any descriptor, and at the latest with the open file that it was taken
- * by: the kernel tells only the release of an open file that has F_OFD_… locks, or that is closed without a flush.
+ * Invariant: a lock is released when its owner closes any descriptor of the file, and at the latest
+ * with the handle that acquired it. For F_OFD_… locks, and for handles closed without FLUSH,
+ * RELEASE is the only notification.
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -18,14 +19,14 @@ import type { Answer } from "./service.ts";
 export class KernelLocks {
   readonly #operations: PosixOperations;
   readonly #onLocked: (handle: number, status: FileStatus) => Promise<void>;
-  /** Inode → open file → owners that took locks on bytes by it, and have not closed since. */
+  /** Inode → handle → owners that took byte-range locks through it and have not closed it. */
   readonly #owners = new Map<InodeId, Map<number, Set<string>>>();
   /** Owners that have closed the file and whose locks are still being released. */
   readonly #closing = new Set<{ node: InodeId; owner: string; handles: number[] }>();
-  /** Both of these, so that a successor process releases the locks if this one cannot. */
+  /** Saves `#owners` and `#closing`, so that a successor process can release the locks. */
   readonly #saved: SavedTable<Pick<LockBody, "handle" | "owner">[], InodeId>;
 
-  /** `onLocked`: the file as whoever has the lock is to see it; he has it once that is done. */
+  /** `onLocked` gets the status that the holder must see, and completes before the grant. */
   constructor(
     operations: PosixOperations,
     onLocked: (handle: number, status: FileStatus) => Promise<void>,
@@ -39,42 +40,42 @@ export class KernelLocks {
     }
   }
 
-  /** Whether programs of this mount may have locks on bytes of the file. */
+  /** Returns whether programs on this mount may hold byte-range locks on the file. */
   areOn(node: InodeId): boolean {
     return this.#owners.has(node);
   }
 
   /** F_GETLK. */
   async test(node: InodeId, body: LockBody): Promise<Answer> {
-    return { reply: lockReply(await this.#operations.testLock(node, wantedBy(body))) };
+    return { reply: lockReply(await this.#operations.testLock(node, lockRequestOf(body))) };
   }
 
   async set(node: InodeId, body: LockBody, signal: AbortSignal | undefined): Promise<Answer> {
-    const wanted = wantedBy(body);
+    const request = lockRequestOf(body);
     if (body.type === "unlock") {
-      await this.#operations.unlock(node, wanted);
+      await this.#operations.unlock(node, request);
       return { reply: emptyReply };
     }
-    if (wanted.family === "fcntl") this.#enter(node, body);
+    if (request.family === "fcntl") this.#enter(node, body);
     const { waits } = body;
     const follow = (status: FileStatus) => this.#onLocked(body.handle, status);
-    await this.#operations.lock(node, wanted, { waits, signal, follow });
-    // Another thread may have closed the file while this one waited: its owner was forgotten then.
-    if (wanted.family === "fcntl") this.#enter(node, body);
-    const giveBack = () => this.#operations.unlock(node, wanted).catch(() => undefined);
+    await this.#operations.lock(node, request, { waits, signal, follow });
+    // Register again: another thread's close may have removed the owner during the wait.
+    if (request.family === "fcntl") this.#enter(node, body);
+    const giveBack = () => this.#operations.unlock(node, request).catch(() => undefined);
     return { reply: emptyReply, onLost: () => void giveBack() };
   }
 
-  /** An owner has closed a descriptor of the file. */
+  /** Releases an owner's byte-range locks when it closes a descriptor of the file. */
   async closed(node: InodeId, owner: string): Promise<void> {
-    const there = this.#owners.get(node);
-    if (there === undefined) return;
+    const byHandle = this.#owners.get(node);
+    if (byHandle === undefined) return;
     const handles: number[] = [];
-    for (const [handle, owners] of there) {
+    for (const [handle, owners] of byHandle) {
       if (owners.delete(owner)) handles.push(handle);
-      if (owners.size === 0) there.delete(handle);
+      if (owners.size === 0) byHandle.delete(handle);
     }
-    if (there.size === 0) this.#owners.delete(node);
+    if (byHandle.size === 0) this.#owners.delete(node);
     if (handles.length === 0) return;
     const closing = { node, owner, handles };
     this.#closing.add(closing);
@@ -86,7 +87,7 @@ export class KernelLocks {
     }
   }
 
-  /** An open file is gone; `flockOwner`: it had a lock by flock(2). */
+  /** Releases a closed handle's locks. `flockOwner` is set if it held a flock(2) lock. */
   async released(node: InodeId, handle: number, flockOwner: string | undefined): Promise<void> {
     const owners = this.#owners.get(node)?.get(handle) ?? [];
     for (const owner of [...owners]) await this.closed(node, owner);
@@ -100,10 +101,10 @@ export class KernelLocks {
   }
 
   #add(node: InodeId, { handle, owner }: Pick<LockBody, "handle" | "owner">): void {
-    let there = this.#owners.get(node);
-    if (there === undefined) this.#owners.set(node, (there = new Map<number, Set<string>>()));
-    const owners = there.get(handle);
-    if (owners === undefined) there.set(handle, new Set([owner]));
+    let byHandle = this.#owners.get(node);
+    if (byHandle === undefined) this.#owners.set(node, (byHandle = new Map<number, Set<string>>()));
+    const owners = byHandle.get(handle);
+    if (owners === undefined) byHandle.set(handle, new Set([owner]));
     else owners.add(owner);
   }
 
@@ -123,12 +124,15 @@ function allOf(family: LockRange["family"], owner: string): LockRange {
   return { family, owner, from: 0, to: endless };
 }
 
-/** @throws WeirError `InvalidArgument` for bytes that no file has */
-function wantedBy({ family, owner, start, end, type, process }: LockBody): LockWanted {
+/** @throws WeirError `InvalidArgument` if the range starts beyond the maximum offset */
+function lockRequestOf({ family, owner, start, end, type, process }: LockBody): LockWanted {
   if (start >= endless - 1) {
-    throw new WeirError("InvalidArgument", `Cannot lock from byte ${String(start)}: it is too far`);
+    throw new WeirError(
+      "InvalidArgument",
+      `Cannot lock from byte ${String(start)}: the offset is too large`,
+    );
   }
-  // The kernel names the last byte; the last of all is the end of any file.
+  // The kernel's end is inclusive, and its maximum value means end of file.
   const to = end >= endless - 1 ? endless : end + 1;
   return { family, owner, from: start, to, isExclusive: type === "write", process };
 }

@@ -1,4 +1,4 @@
-/** The kernel transport: mounts by mount(8), to which it hands /dev/fuse, and serves the kernel's requests itself. */
+/** The kernel transport: passes /dev/fuse to mount(8) and serves the FUSE protocol directly. */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import type { Clock } from "../../lib/clock.ts";
@@ -22,7 +22,7 @@ const mountTimeoutMs = 10_000;
 /** How soon a handle counts as clean after its writes were published in the background. */
 const saveEveryMs = 500;
 
-/** What a serving process gets from its supervisor. */
+/** State that a serving process receives from its supervisor. */
 export interface Supervision {
   /** Descriptor of /dev/fuse; undefined: this process opens its own. */
   readonly descriptor: number | undefined;
@@ -57,21 +57,21 @@ export interface KernelMountOptions extends Supervision {
   /** Lifetime of attributes and names in the kernel, in milliseconds. */
   readonly kernelCacheMs: number;
   readonly rootSquash: boolean;
-  /** `cluster`: they hold for the programs of all mounts. */
+  /** With `cluster`, locks apply across all mounts. */
   readonly locks: "cluster" | "mount";
-  /** Which local files the kernel reads by itself; `auto`: immutable ones. */
+  /** Selects the local files that use passthrough. `auto` means immutable files. */
   readonly passthrough: "auto" | "always" | "off";
   readonly activity: Activity;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** The kernel has ended the connection, whether or not it is mounted yet. */
+  /** Called when the kernel closes the connection. The mount may still be listed. */
   readonly onGone: () => void;
 }
 
-/** Why this transport cannot be used here; undefined when it can. */
+/** Returns the reason why this transport is unavailable, or undefined if it is usable. */
 export function whyNoKernel(): string | undefined {
-  if (process.platform !== "linux") return "it is for Linux";
-  if (process.geteuid?.() !== 0) return "it takes root to mount so";
+  if (process.platform !== "linux") return "it requires Linux";
+  if (process.geteuid?.() !== 0) return "it requires root";
   try {
     streamBinding();
     return undefined;
@@ -81,9 +81,8 @@ export function whyNoKernel(): string | undefined {
 }
 
 /**
- * Mounts; resolves when the kernel and this process have agreed on how they speak. If the saved state
- * has a connection, takes that over instead.
- * @throws WeirError `NotSupported`, `Unavailable`, and others that opening the device ends in
+ * Mounts and resolves after FUSE_INIT, or takes over the connection in the saved state.
+ * @throws WeirError `NotSupported`, `Unavailable`, or an error from opening the device
  */
 export async function mountKernel(
   operations: PosixOperations,
@@ -102,7 +101,7 @@ export async function mountKernel(
     device.close();
     throw error;
   }
-  // The kernel lets root pass every directory: whoever he counts as is judged when a name is asked for.
+  // The kernel lets root search any directory, so root squash must check every lookup here.
   const nameMs = options.rootSquash ? 0 : kernelCacheMs;
   const lifetimes = { nameMs, attributesMs: kernelCacheMs };
   const deviceNumber = (inherited ?? (await mountedAt(mountPoint)))?.device;
@@ -116,7 +115,8 @@ export async function mountKernel(
   const parts = { operations, buffers, clock, lifetimes, dropper, passing, onPassed, state };
   const service = new Service(parts);
   let onReady: KernelServerOptions["onReady"] = () => undefined;
-  let onGone = () => onReady(new WeirError("Unavailable", `Cannot mount: it was ended`));
+  let onGone = () =>
+    onReady(new WeirError("Unavailable", "Cannot mount: the kernel closed the connection"));
   const server = new KernelServer({
     ...{ device, service, activity, clock, logger, state, areLocksShared },
     isPassing: passing !== undefined,
@@ -130,7 +130,7 @@ export async function mountKernel(
         device.listen(server);
       });
       const { isPassing: passthrough, allowsDirect } = agreed!;
-      logger.info({ passthrough }, "the kernel and the mount have agreed on how they speak");
+      logger.info({ passthrough }, "negotiated the FUSE protocol");
       saved.set({ device: deviceNumber, areLocksShared, allowsDirect });
     } catch (error) {
       device.close();
@@ -144,7 +144,7 @@ export async function mountKernel(
     device.listen(server);
     logger.info({ openFiles: operations.openHandles }, "took over the mount");
   }
-  // Not before: after a failed start another transport may serve.
+  // Set only now, because after a failed start the caller may try another transport.
   onGone = options.onGone;
   const save = () => service.saved.refreshAll();
   const saving = setInterval(save, saveEveryMs).unref();
@@ -164,8 +164,8 @@ async function cLibrary(logger: Logger): Promise<CLibrary | undefined> {
   try {
     return await loadCLibrary();
   } catch (error) {
-    const { message: why } = toWeirError(error, "");
-    logger.info({ why }, "the kernel does not read local files by itself, and answers are copied");
+    const { message: reason } = toWeirError(error, "");
+    logger.info({ why: reason }, "passthrough and splice are unavailable");
     return undefined;
   }
 }
@@ -173,7 +173,7 @@ async function cLibrary(logger: Logger): Promise<CLibrary | undefined> {
 async function mount(device: Device, options: KernelMountOptions): Promise<void> {
   const { mountPoint, allowOther, readOnly, noExec, source } = options;
   const settings = [
-    // As the child sees it.
+    // The descriptor number in the child process.
     "fd=3",
     "rootmode=40000",
     "user_id=0",
@@ -193,9 +193,9 @@ async function mount(device: Device, options: KernelMountOptions): Promise<void>
     timeout: mountTimeoutMs,
     killSignal: "SIGKILL",
   });
-  let complaint = "";
+  let stderr = "";
   child.stderr!.on("data", (chunk: Buffer) => {
-    complaint += chunk.toString();
+    stderr += chunk.toString();
   });
   const operation = `Cannot mount at "${mountPoint}"`;
   let status: unknown;
@@ -204,5 +204,5 @@ async function mount(device: Device, options: KernelMountOptions): Promise<void>
   } catch (cause) {
     throw toWeirError(cause, `${operation} with mount(8)`);
   }
-  if (status !== 0) throw new WeirError("Unavailable", `${operation}: ${complaint.trim()}`);
+  if (status !== 0) throw new WeirError("Unavailable", `${operation}: ${stderr.trim()}`);
 }

@@ -1,6 +1,6 @@
 /**
- * Node ids: by which the kernel names what it has looked up. They are the ids of inodes, which are used once, so what it looks up and
- * forgets needs no table. The bits above say by which of its nodes an inode goes: nearly always the first.
+ * Encodes FUSE node ids. The low bits are the inode id, which is never reused, so LOOKUP and FORGET
+ * need no table. The high bits are a generation, usually 0 (see passthrough.ts).
  */
 import type { InodeId } from "../../lib/ids.ts";
 
@@ -9,7 +9,7 @@ export interface Node {
   readonly generation: number;
 }
 
-/** Bits of an inode in the upper half of a node id: with the lower half 53, all that a number holds. */
+/** Inode bits in the upper half of a node id. With the lower 32, they fill a safe integer. */
 const inodeBits = 21;
 export const generations = 2 ** (32 - inodeBits);
 

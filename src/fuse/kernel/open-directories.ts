@@ -1,6 +1,6 @@
 /**
- * The directories that programs have open. One that is removed meanwhile is gone at the masters at once, and fstat(2) is still to
- * tell of it: so what was last shown of each is kept.
+ * Open directory handles. The masters forget a removed directory at once, but fstat(2) must still
+ * work on it, so the last attributes of each open directory are retained.
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -9,7 +9,7 @@ import type { PosixOperations } from "../operations.ts";
 import type { SavedState, SavedTable } from "../saved-state.ts";
 import { type Cursor, DirectoryStream } from "./directory-stream.ts";
 
-/** What the handles of a directory share. */
+/** State shared by all handles of a directory. */
 interface Opened {
   readonly inode: InodeId;
   status?: FileStatus;
@@ -73,13 +73,13 @@ export class OpenDirectories {
     throw new WeirError("InvalidArgument", text);
   }
 
-  /** The kernel is told this of an inode, open or not. */
+  /** Records attributes sent to the kernel, if the inode is an open directory. */
   note(status: FileStatus): void {
     const opened = this.#byInode.get(status.inode);
     if (opened !== undefined) opened.status = status;
   }
 
-  /** What it was told last; undefined where nobody has the directory open. */
+  /** Returns the last recorded attributes, or undefined if the directory is not open. */
   lastOf(inode: InodeId): FileStatus | undefined {
     return this.#byInode.get(inode)?.status;
   }

@@ -1,13 +1,14 @@
 /**
- * Opens that the kernel tries again. Answered ESTALE, it looks the name up anew and opens what it finds, in the same thread and once:
- * a second ESTALE goes to the program. So what a thread has found for its second try is kept fit to be opened until it is.
+ * Tracks opens that the kernel retries. After ESTALE, the kernel repeats the lookup and open once,
+ * in the same thread; a second ESTALE reaches the program. The file found by that lookup must
+ * therefore remain openable until the retry arrives.
  *
  * Source: do_filp_open in fs/namei.c of Linux.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 
-/** For so long an open is waited for, in milliseconds. None comes where the kernel refuses it by itself, or the program is killed. */
+/** Timeout for a retry. None arrives if the kernel denies the open or the program is killed. */
 const awaitedMs = 30_000;
 
 interface Try {
@@ -17,21 +18,21 @@ interface Try {
 
 export class SecondTries {
   readonly #clock: Clock;
-  /** By thread, the oldest first. */
+  /** Keyed by thread id, oldest first. */
   readonly #tries = new Map<number, Try>();
 
   constructor(clock: Clock) {
     this.#clock = clock;
   }
 
-  /** An open of a thread is answered ESTALE. */
+  /** Records that a thread's open failed with ESTALE. */
   begin(thread: number): void {
     this.#forgetOld();
     this.#tries.delete(thread);
     this.#tries.set(thread, { sinceMs: this.#clock.monotonicMs() });
   }
 
-  /** A thread has looked a file up; answers whether that is for a second try. */
+  /** Records a lookup result. Returns whether the lookup is part of a retry. */
   found(thread: number, inode: InodeId): boolean {
     this.#forgetOld();
     const known = this.#tries.get(thread);
@@ -39,20 +40,20 @@ export class SecondTries {
     return known !== undefined;
   }
 
-  /** Whether it is a second try when a thread opens this file now. */
+  /** Returns whether the thread's open of this file is a retry. */
   isOf(thread: number, inode: InodeId): boolean {
     this.#forgetOld();
     return this.#tries.get(thread)?.found === inode;
   }
 
-  /** Whether another thread is about to open a file for its second try. */
+  /** Returns whether another thread is about to retry opening the file. */
   isAwaited(inode: InodeId, { by }: { readonly by: number }): boolean {
     for (const [thread, { found }] of this.#tries)
       if (found === inode && thread !== by) return true;
     return false;
   }
 
-  /** The thread has opened a file, or will not. */
+  /** Forgets a retry that has succeeded or failed. */
   end(thread: number): void {
     this.#tries.delete(thread);
   }

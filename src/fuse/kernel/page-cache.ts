@@ -1,53 +1,55 @@
 /**
- * What the kernel may keep of the bytes of files. Its page cache is one for each inode, whoever has it open, and versions of a
- * file are not to mix in it.
+ * Decides how each open uses the kernel's page cache. All handles of an inode share its pages, and
+ * different versions of a file must not mix there.
  *
  * Invariants
- * 1. The pages of an inode are of one version, `cached`, or follow from it by what this mount wrote: who opens a later one that
- *    others made begins without them. So what was closed elsewhere is seen by who opens the file here.
- * 2. Who opens another version than that which somebody still reads here goes past the cache.
- * 3. Who alone fills an empty file, and cannot read it, goes past the cache too: to put each byte there first is a third of what
- *    a large write costs. So does whoever opens a file while somebody writes it so.
- * 4. An open by invariant 2 leaves the pages alone that somebody writes to, and the first one behind a filler drops none: see
- *    read-order.ts for what a drop does to a write.
+ * 1. An inode's pages hold one version (`#cached`) plus this mount's writes. Opening a later
+ *    version from another client drops them, which gives close-to-open consistency.
+ * 2. An open uses direct I/O while another handle still reads a different version.
+ * 3. The sole, write-only handle of an empty file uses direct I/O to save a copy. So does any open
+ *    while such a handle exists.
+ * 4. An open under invariant 2 keeps pages that are being written, and the first open after a
+ *    writer under invariant 3 drops none. See read-order.ts for how a drop races with a write.
  */
 import { dropOldest } from "../../lib/collections/drop-oldest.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { openFlag } from "./protocol/structures.ts";
 
-/** Files whose pages are remembered; those of others are dropped when they are opened. */
+/** Maximum number of tracked files. Opening an untracked file drops its pages. */
 const maxFiles = 100_000;
 
 interface OpenFile {
   readonly inode: InodeId;
-  /** The version that it reads now; undefined where it only writes. */
+  /** Returns the version that the handle reads, or undefined if it is write-only. */
   readonly version: () => number | undefined;
-  /** How, if at all: by the kernel's pages, `beside` them by invariant 2, or `past` them by invariant 3. */
+  /** Write mode: page cache, or direct I/O under invariant 2 (`beside`) or 3 (`past`). */
   readonly writes: "cached" | "beside" | "past" | undefined;
-  /** It fills the file past the pages, and nobody else has opened that since. */
+  /** The handle writes under invariant 3, and the file has not been opened again since. */
   isAlone: boolean;
 }
 
-/** What is done through a handle. */
+/** The access mode of a handle. */
 export interface Use {
-  /** The version that it reads, at any time; absent where it only writes. */
+  /** Returns the version that the handle reads. Absent if it is write-only. */
   readonly reads?: (() => number) | undefined;
   readonly writes?: boolean;
 }
 
 export class PageCache {
   readonly #cached = new Map<InodeId, number>();
-  /** Files that were filled past the pages and not opened since: nothing need be dropped, which might come as late as an append. */
+  /**
+   * Files written under invariant 3 and not reopened. A needless drop could race with an append.
+   */
   readonly #pageless = new Map<InodeId, true>();
   readonly #files = new Map<number, OpenFile>();
   /** Inode → its handles. */
   readonly #open = new Map<InodeId, Set<number>>();
   readonly #isOwn: (inode: InodeId, from: number, to: number) => boolean;
-  /** Whether invariant 3 applies: before Linux 6.6 nobody could map what was opened so, and such writes left the pages as they were. */
+  /** Enables invariant 3. Before Linux 6.6, direct I/O prevents mmap and leaves stale pages. */
   mayWritePast = false;
 
-  /** `isOwn`: whether this mount alone made the versions of a file behind `from`, up to `to`. */
+  /** `isOwn` returns whether this mount wrote all versions in (from, to]. */
   constructor(isOwn: (inode: InodeId, from: number, to: number) => boolean) {
     this.#isOwn = isOwn;
   }
@@ -57,13 +59,13 @@ export class PageCache {
     return this.#open.has(inode);
   }
 
-  /** Whether the kernel may keep its pages for who opens this version. */
+  /** Returns whether the cached pages are valid for this version. */
   has({ inode, version }: FileStatus): boolean {
     const cached = this.#cached.get(inode);
     return cached !== undefined && this.#isOwn(inode, cached, version);
   }
 
-  /** The flags for a file that was opened. */
+  /** Registers a handle and returns its FOPEN_… flags. */
   open(handle: number, status: FileStatus, { reads, writes = false }: Use = {}): number {
     const { inode, version, size } = status;
     const others = [...(this.#open.get(inode) ?? [])].map((each) => this.#files.get(each)!);
@@ -82,8 +84,8 @@ export class PageCache {
       this.forget(inode);
       return openFlag.directIo;
     }
-    // The kernel drops the pages even for such an open. That is good for sendfile(2), which reads by them in any case, but must not
-    // come in the middle of a write to them (read-order.ts).
+    // The kernel drops pages even for a direct open. That helps sendfile(2), which always uses the
+    // page cache, but must not happen during a cached write (read-order.ts).
     const isWritten = others.some((each) => each.writes === "cached");
     if (isBeside) return openFlag.directIo | (isWritten ? openFlag.keepCache : 0);
     const isKept = isPageless || this.has(status);
@@ -100,26 +102,23 @@ export class PageCache {
     this.#enter(handle, { inode, version: () => use.reads?.(), writes, isAlone: false });
   }
 
-  /**
-   * Whoever has the file open reads this version from now on: makes the kernel forget what it has of earlier ones, unless it
-   * follows from them by what this mount wrote.
-   */
+  /** Switches open handles to this version, dropping the pages unless they are still valid. */
   async renew(status: FileStatus, drop: () => Promise<void>): Promise<void> {
     const { inode, version } = status;
     if (!this.has(status)) {
-      // Who opens it meanwhile begins without them, too.
+      // A concurrent open must drop the pages too.
       this.#cached.delete(inode);
       await drop();
     }
     this.#cached.set(inode, version);
   }
 
-  /** The kernel may have pages of what was written and lost: no version has them. */
+  /** Marks the pages as invalid, for example after a failed write. The next open drops them. */
   forget(inode: InodeId): void {
     this.#cached.delete(inode);
   }
 
-  /** Answers whether others may have mapped pages while it wrote past them: of these some kernels keep what was there before. */
+  /** Unregisters a handle. Returns whether its direct writes may have left stale mapped pages. */
   close(handle: number): boolean {
     const file = this.#files.get(handle);
     if (file === undefined) return false;

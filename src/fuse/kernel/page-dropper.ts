@@ -1,11 +1,9 @@
 /**
- * Has the kernel forget the pages of a file that programs have open: who gets a lock reads what others wrote before, and not what
- * he himself read earlier.
+ * Invalidates the page cache of an open file, so that a new lock holder sees earlier writes.
  *
- * The kernel drops them when somebody opens the file and the answer does not say that they may stay. So a shell beside this
- * process opens it, by a name that is there for that shell alone. The straight way would be a notice (FUSE_NOTIFY_INVAL_INODE),
- * of which device.ts says why there are none: this shell does not have the device, so when this process dies, the connection ends,
- * and the shell with it.
+ * The kernel drops a file's pages on any open without FOPEN_KEEP_CACHE. A child shell therefore
+ * opens the file, under a name that only it can see. FUSE_NOTIFY_INVAL_INODE could hang the mount
+ * (see device.ts). The shell does not hold the device, so it exits when this process dies.
  */
 import { type ChildProcess, spawn } from "node:child_process";
 import { join } from "node:path";
@@ -19,29 +17,29 @@ const script = 'while read -r path; do if true <"$path"; then echo 1; else echo 
 export class PageDropper {
   readonly #device: string | undefined;
   #shell: ChildProcess | undefined;
-  /** Those who wait for a line each, in order. */
+  /** Callbacks waiting for one output line each, in order. */
   #waiting: ((isDone: boolean) => void)[] = [];
 
-  /** `device`: of the mount, as the kernel's table has it. */
+  /** `device` is the mount's `major:minor` in the kernel's mount table. */
   constructor(device: string | undefined) {
     this.#device = device;
   }
 
-  /** The file that a name stands for, where the shell asks. */
+  /** Resolves one of the shell's special names. Returns undefined for any other lookup. */
   inodeAt(pid: number, name: string): InodeId | undefined {
     const isAsking = pid === this.#shell?.pid && name.startsWith(prefix);
     return isAsking ? (Number(name.slice(prefix.length)) as InodeId) : undefined;
   }
 
-  /** Whether a thread is that of the shell, which opens files and does nothing with them. */
+  /** Returns whether the thread is the shell, which opens files but never reads them. */
   isAsking(pid: number): boolean {
     return pid === this.#shell?.pid;
   }
 
-  /** @throws WeirError `Unavailable` where that did not work */
+  /** @throws WeirError `Unavailable` if the shell cannot open the file */
   async drop(inode: InodeId): Promise<void> {
     const shell = (this.#shell ??= this.#start());
-    // Not always where it was mounted first: it may be unmounted there, and a directory of it mounted elsewhere.
+    // The original mount point may be gone while a bind mount remains.
     const mounted = mountTable().find(({ device }) => device === this.#device);
     const path = join(mounted?.mountPoint ?? "/", `${prefix}${String(inode)}`);
     const isDone = await new Promise<boolean>((resolve) => {
@@ -49,7 +47,7 @@ export class PageDropper {
       shell.stdin!.write(`${path}\n`);
     });
     if (isDone) return;
-    const text = `Cannot read inode ${String(inode)} anew: the kernel keeps what it has of it`;
+    const text = `Cannot refresh inode ${String(inode)}: page cache invalidation failed`;
     throw new WeirError("Unavailable", text);
   }
 

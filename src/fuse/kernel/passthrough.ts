@@ -1,14 +1,14 @@
 /**
- * Files that the kernel reads by itself, from the file of a tier that has all of their bytes: at the speed of that file, and no
- * request comes here.
+ * FUSE passthrough: the kernel reads a file directly from a local block file that holds all of its
+ * content, without sending requests.
  *
- * The kernel has one way for all who have a node open, its page cache or one such file, and refuses whoever is answered with another.
- * So a node stands for an inode in one of these ways: where somebody wants it in another, or in a later version, the inode goes by a
- * new node from then on. The kernel is told to look the name up again, and who reads the former node goes on undisturbed.
+ * The kernel requires all handles of a node to use the same mode: the page cache or one backing
+ * file. When an open needs another mode or a later version, the inode gets a new node id
+ * (generation), and ESTALE makes the kernel repeat the lookup. Existing readers keep the old node.
  *
  * Invariants
- * 1. All who have a node open are answered in the same way.
- * 2. Only a file that nobody can write to is given to the kernel, under a lease that keeps it where it is: who has that adds nothing.
+ * 1. All handles of a node use the same mode.
+ * 2. A backing file has no writers and is held in place by a lease.
  */
 import type { LocalFile } from "../../client/file-system.ts";
 import type { Clock } from "../../lib/clock.ts";
@@ -21,15 +21,15 @@ import { SavedState, type SavedTable } from "../saved-state.ts";
 import type { BackingCalls } from "./backing-calls.ts";
 import { generations, type Node } from "./nodes.ts";
 
-/** Of a smaller file the kernel's pages are as good, and cost less to set up. */
+/** For smaller files, the page cache is as fast and cheaper to set up. */
 const minBytes = 256 * 1024;
-/** For how long nobody reads a file so for whom the kernel was told to look again: he is to find the new node in the usual way. */
-const turningMs = 1000;
-/** Inodes whose generation, or locks, are remembered. */
+/** Passthrough pauses this long after a generation change, so that the retried open succeeds. */
+const settleMs = 1000;
+/** Maximum number of inodes whose generation or lock use is remembered. */
 const maxInodes = 100_000;
 
-/** By which of its nodes an inode goes, and since when. */
-interface Turn {
+/** An inode's current generation and the time when it began. */
+interface Generation {
   readonly generation: number;
   readonly atMs: number;
 }
@@ -48,19 +48,19 @@ export interface PassthroughOptions {
   /** Descriptor of /dev/fuse. */
   readonly device: number;
   readonly clock: Clock;
-  /** For how long a name may lead to a former node. */
+  /** How long the kernel's name cache may still refer to an old node. */
   readonly nameMs: number;
   readonly logger: Logger;
-  /** An inode goes by a new node, of which the kernel has no pages. */
+  /** Called when an inode gets a new node, which has no cached pages. */
   readonly onNewNode: (inode: InodeId) => void;
 }
 
 export class Passthrough {
   readonly #options: PassthroughOptions;
-  readonly #turns = new Map<InodeId, Turn>();
+  readonly #current = new Map<InodeId, Generation>();
   readonly #backings = new Map<string, Backing>();
   readonly #byHandle = new Map<number, Backing>();
-  /** Programs lock these, and want to read what others wrote to them since they opened them. */
+  /** Files that programs lock. They avoid passthrough, since lock holders must see new writes. */
   readonly #locked = new Map<InodeId, true>();
   readonly #generations: SavedTable<number, InodeId>;
   #isRefused = false;
@@ -69,7 +69,7 @@ export class Passthrough {
     this.#options = options;
     this.#generations = state.table("generations");
     for (const [inode, generation] of this.#generations.inherited) {
-      this.#turns.set(inode, { generation, atMs: options.clock.monotonicMs() });
+      this.#current.set(inode, { generation, atMs: options.clock.monotonicMs() });
     }
   }
 
@@ -89,22 +89,21 @@ export class Passthrough {
     return this.#byHandle.get(handle)?.id;
   }
 
-  /** By which of its nodes an inode goes now. */
   generationOf(inode: InodeId): number {
-    return this.#turns.get(inode)?.generation ?? 0;
+    return this.#current.get(inode)?.generation ?? 0;
   }
 
-  /** Whether it is worth looking for the local file of one that is opened to be read. */
+  /** Returns whether a file opened for reading is a candidate for passthrough. */
   suits({ inode, size, isImmutable }: FileStatus): boolean {
     if (isImmutable !== true && !this.#options.includesMutable) return false;
-    const isSettled = !this.#isLate(inode, turningMs);
+    const isSettled = !this.#changedWithin(inode, settleMs);
     return !this.#isRefused && size >= minBytes && !this.#locked.has(inode) && isSettled;
   }
 
   /**
-   * The backing id for a file that is being opened; `cached`: it is opened in the usual way; `direct`: past the kernel's pages. It is
-   * decided here at once, so whoever asks must answer the kernel accordingly without waiting for anything else.
-   * @throws WeirError `Stale` when the kernel is to look the name up again
+   * Chooses the mode of a new handle: a backing id, `cached` or `direct` I/O. The caller must send
+   * the matching reply without awaiting anything else.
+   * @throws WeirError `Stale` to make the kernel repeat the lookup
    */
   enter(
     handle: number,
@@ -112,31 +111,31 @@ export class Passthrough {
       readonly node: Node;
       readonly version: number;
       readonly isReader: boolean;
-      /** Somebody has the node open in the usual way, or is about to open it in any. */
+      /** The node is open through the page cache, or another thread is about to open it. */
       readonly isCached: boolean;
       readonly local: LocalFile | undefined;
     },
   ): number | "cached" | "direct" {
     const { node, version, isReader, isCached, local } = options;
     const key = keyOf(node);
-    const standing = this.#backings.get(key);
+    const existing = this.#backings.get(key);
     const isFormer = node.generation !== this.generationOf(node.inode);
-    if (standing !== undefined || isFormer) local?.release();
+    if (existing !== undefined || isFormer) local?.release();
     if (isFormer) {
-      // A name may lead there yet, or a link of /proc, which leads to no other: that is who has the file open already.
-      if (this.#isLate(node.inode, this.#options.nameMs)) throw stale(node.inode);
-      if (standing === undefined) return "direct";
+      // An old node is reached through a cached name, or a /proc link that a retry cannot update.
+      if (this.#changedWithin(node.inode, this.#options.nameMs)) throw stale(node.inode);
+      if (existing === undefined) return "direct";
       if (!isReader) throw stale(node.inode);
-      return this.#join(standing, handle);
+      return this.#join(existing, handle);
     }
-    if (standing !== undefined) {
-      if (isReader && standing.local.version === version) return this.#join(standing, handle);
-      this.#turn(node);
+    if (existing !== undefined) {
+      if (isReader && existing.local.version === version) return this.#join(existing, handle);
+      this.#nextGeneration(node);
       throw stale(node.inode);
     }
     if (local === undefined) return "cached";
     const isFit = isReader && !isCached && local.version === version;
-    const id = isFit ? this.#give(local) : undefined;
+    const id = isFit ? this.#register(local) : undefined;
     if (id === undefined) {
       local.release();
       return "cached";
@@ -146,15 +145,16 @@ export class Passthrough {
     return this.#join(backing, handle);
   }
 
-  /** Before the kernel is told by which node an inode goes: that is one which nobody reads so, and can be opened in any way. */
+  /** Starts a new generation if the current node uses passthrough, so that any open succeeds. */
   makeWay(inode: InodeId): void {
     const node = { inode, generation: this.generationOf(inode) };
-    if (this.#backings.has(keyOf(node))) this.#turn(node);
+    if (this.#backings.has(keyOf(node))) this.#nextGeneration(node);
   }
 
   /**
-   * Somebody who may have opened the file so has got a lock on it.
-   * @throws WeirError `Stale` where others wrote to it since he opened it: what he would read is not what they wrote
+   * Records that a lock was granted through a handle.
+   * @throws WeirError `Stale` if the handle uses passthrough and the file has changed since the
+   *   open
    */
   onLocked(handle: number, { inode, version }: FileStatus): void {
     this.#locked.set(inode, true);
@@ -165,12 +165,12 @@ export class Passthrough {
     throw new WeirError("Stale", text);
   }
 
-  /** Whether the kernel reads a file by itself that was opened so. */
+  /** Returns whether the handle uses passthrough. */
   has(handle: number): boolean {
     return this.#byHandle.has(handle);
   }
 
-  /** Whether anybody has the inode open so. */
+  /** Returns whether any handle of the inode uses passthrough. */
   isOpen(inode: InodeId): boolean {
     for (const { node } of this.#backings.values()) if (node.inode === inode) return true;
     return false;
@@ -193,42 +193,41 @@ export class Passthrough {
     return backing.id;
   }
 
-  #give({ descriptor }: LocalFile): number | undefined {
+  #register({ descriptor }: LocalFile): number | undefined {
     const { calls, device, logger } = this.#options;
     if (calls.mayBeWritten(descriptor)) return undefined;
     try {
       return calls.open(device, descriptor);
     } catch (error) {
       const { message } = toWeirError(error, "");
-      logger.warn({ error: message }, "the kernel does not read local files by itself");
+      logger.warn({ error: message }, "passthrough failed and is now disabled");
       this.#isRefused = true;
       return undefined;
     }
   }
 
-  /** The inode goes by another node from now on. */
-  #turn({ inode, generation }: Node): void {
+  #nextGeneration({ inode, generation }: Node): void {
     const atMs = this.#options.clock.monotonicMs();
-    this.#turns.delete(inode);
-    this.#turns.set(inode, { generation: (generation + 1) % generations, atMs });
+    this.#current.delete(inode);
+    this.#current.set(inode, { generation: (generation + 1) % generations, atMs });
     this.#generations.set(inode, this.generationOf(inode));
-    dropOldest(this.#turns, maxInodes, (each) => {
+    dropOldest(this.#current, maxInodes, (each) => {
       this.#generations.delete(each);
       this.#options.onNewNode(each);
     });
     this.#options.onNewNode(inode);
   }
 
-  /** Whether the inode got its present node within the last `ms`. */
-  #isLate(inode: InodeId, ms: number): boolean {
-    const turn = this.#turns.get(inode);
-    return turn !== undefined && this.#options.clock.monotonicMs() - turn.atMs < ms;
+  /** Returns whether the inode's generation changed within the last `ms`. */
+  #changedWithin(inode: InodeId, ms: number): boolean {
+    const current = this.#current.get(inode);
+    return current !== undefined && this.#options.clock.monotonicMs() - current.atMs < ms;
   }
 }
 
-/** Has the kernel look the name up again. */
+/** Returns the error that makes the kernel repeat the lookup. */
 function stale(inode: InodeId): WeirError {
-  const text = `Cannot open inode ${String(inode)} by its former node: it has another one now`;
+  const text = `Cannot open inode ${String(inode)}: its FUSE node id has changed`;
   return new WeirError("Stale", text);
 }
 

@@ -1,7 +1,8 @@
 /**
- * Nobody runs with the rights of one user what another one wrote: a write takes setuid, setgid and capabilities from a file.
+ * Clears setuid, setgid and file capabilities on write, so that one user's code never runs with
+ * another user's privileges.
  *
- * Invariant: the writes of a handle go on in the order in which they came, whichever has to wait for the masters here.
+ * Invariant: writes on a handle proceed in arrival order, even if some wait for the masters here.
  */
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -12,24 +13,24 @@ import type { PosixOperations } from "../operations.ts";
 export const capabilities = "security.capability";
 
 interface Writer {
-  /** What was done before its last write. */
+  /** The check for the previous write, which the next write waits for. */
   turn: Promise<unknown>;
-  /** How often capabilities had been set when the file was last found without any. To look takes a round of the masters. */
+  /** Value of `#sets` when the file last had no capabilities. Saves a round trip per write. */
   cleanAt: number | undefined;
 }
 
 export class Privileges {
   readonly #own: PosixOperations;
   readonly #writers = new Map<number, Writer>();
-  /** How often capabilities were set through this mount, of any file. */
+  /** Number of times that capabilities were set on any file through this mount. */
   #sets = 0;
 
-  /** `own`: in the name of the mount. */
+  /** `own` runs with the mount's own credentials. */
   constructor(own: PosixOperations) {
     this.#own = own;
   }
 
-  /** Answers whether there may have been anything to drop. */
+  /** Clears a file's privileges. Returns whether its attributes may have changed. */
   async drop(inode: InodeId): Promise<boolean> {
     const status = await this.#own.getStatus(inode);
     const hadSetId = await this.#dropSetId(status);
@@ -38,8 +39,8 @@ export class Privileges {
   }
 
   /**
-   * `killsSetId`: by others than the superuser, whose writes take capabilities alone. Past its pages the kernel says so of each such
-   * write, whatever the mode of the file.
+   * Clears capabilities, and also setuid and setgid if `killsSetId` is set. The kernel sets that
+   * flag on every direct write by an unprivileged user, regardless of the file's mode.
    */
   beforeWrite(handle: number, killsSetId: boolean): Promise<void> {
     const writer = this.#writers.get(handle) ?? { turn: Promise.resolve(), cleanAt: undefined };
@@ -57,7 +58,7 @@ export class Privileges {
     return dropped;
   }
 
-  /** An extended attribute was set through this mount. */
+  /** Records that an extended attribute was set through this mount. */
   onSet(name: string): void {
     if (name === capabilities) this.#sets++;
   }
@@ -75,7 +76,7 @@ export class Privileges {
   async #dropCapabilities({ inode, hasXattrs }: FileStatus): Promise<void> {
     if (hasXattrs !== true) return;
     try {
-      // Reading it first spares the masters a change where there is none.
+      // Reading first avoids a journal write if the attribute is absent.
       await this.#own.getXattr(inode, capabilities);
       await this.#own.removeXattr(inode, capabilities);
     } catch (error) {

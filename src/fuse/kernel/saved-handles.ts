@@ -85,7 +85,7 @@ export class SavedHandles {
     const refresh = () => this.#refresh(handle);
     if (body.kind === "write" && !body.isSynchronous) return this.#writing(handle, serve);
     if (kind === "write" || kind === "fallocate" || kind === "setattr") {
-      // Not before the reply: after a crash in between, a clean handle would append a second time.
+      // Mark it clean only after the reply. Otherwise a crash in between would repeat an append.
       return this.#writing(handle, serve).finally(() => setImmediate(refresh));
     }
     if (kind === "flush" || kind === "fsync") return serve().finally(refresh);

@@ -1,9 +1,7 @@
 /**
- * Takes the requests of the kernel for one mount, and answers them.
+ * Dispatches the FUSE requests of one mount and sends the replies.
  *
- * Node ids are the ids of inodes, which are used once: what the kernel looks up and forgets needs no table.
- *
- * Invariant: each request is answered once, whatever becomes of it, but for those to which there is no answer.
+ * Invariant: every request that expects a reply gets exactly one, whatever its outcome.
  */
 import type { Loan } from "../../client/file-system.ts";
 import { type Clock, sleep } from "../../lib/clock.ts";
@@ -29,9 +27,9 @@ import type { Answer, Served, Service } from "./service.ts";
 import { initFlag2, outHeader, protocol } from "./protocol/structures.ts";
 import { Unanswered } from "./in-flight.ts";
 
-/** ENOSYS: the kernel does without, and does not ask again. */
+/** ENOSYS. The kernel falls back and does not send the opcode again. */
 const notServed = -38;
-/** EINTR: for a program that a signal takes out of its wait for a lock, or kills, and for no other. */
+/** EINTR. Used only for interrupted lock waits and killed callers. */
 const interrupted = -4;
 /** Longest wait for requests in flight before a handover is called off. */
 const drainTimeoutMs = 30_000;
@@ -52,9 +50,9 @@ export interface KernelServerOptions {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly areLocksShared: boolean;
-  /** The kernel is to read local files by itself. */
+  /** Whether to request passthrough. */
   readonly isPassing: boolean;
-  /** The kernel and this server have agreed on how they speak, or cannot: then it is an error. */
+  /** Called with the result of FUSE_INIT, or with an error if negotiation failed. */
   readonly onReady: (
     error?: WeirError,
     agreed?: { readonly isPassing: boolean; readonly allowsDirect: boolean },
@@ -159,7 +157,7 @@ export class KernelServer implements DeviceListener {
     this.#options.onGone();
   }
 
-  /** At once where the bytes are in the memory of this machine, else as any request. */
+  /** Splices the reply synchronously if the data is in local memory; otherwise serves normally. */
   #read(header: Header, body: ReadBody): void {
     const { device, service, activity } = this.#options;
     const { size } = body;
@@ -167,31 +165,34 @@ export class KernelServer implements DeviceListener {
     const isSent = service.readInPlace(header.node, body, (bytes) =>
       device.sendFrom(headerFor(header.unique, size), bytes),
     );
-    if (isSent) activity.done("read", { startedMs, errno: 0, size }, () => toldOf(header, body));
+    if (isSent)
+      activity.done("read", { startedMs, errno: 0, size }, () => accessDetailsOf(header, body));
     else void this.#serve(header, body);
   }
 
-  async #serve(header: Header, asked: Served, copy?: string): Promise<void> {
+  async #serve(header: Header, received: Served, copy?: string): Promise<void> {
     const { device, service, activity, logger } = this.#options;
     const { unique, pid } = header;
     const startedMs = activity.nowMs();
     const ended = (errno: number, size = 0) => {
       if (isOwnFile(header.node)) return;
-      activity.done(body.kind, { startedMs, errno, size }, () => toldOf(header, body));
+      activity.done(body.kind, { startedMs, errno, size }, () => accessDetailsOf(header, body));
     };
-    // The bytes to be written are those of the message.
-    const message = asked.kind === "write" ? new KeptMessage(device.keep()) : undefined;
+    // A write's data is a view of the message buffer, which must be retained.
+    const message = received.kind === "write" ? new RetainedMessage(device.keep()) : undefined;
     const body =
-      asked.kind === "write" && message !== undefined ? { ...asked, loan: message } : asked;
+      received.kind === "write" && message !== undefined
+        ? { ...received, loan: message }
+        : received;
     const waiting = body.kind === "setlk" && body.waits ? new AbortController() : undefined;
     this.#unanswered.add(unique, pid, waiting && (() => waiting.abort()));
     const request: InFlight = { copy, kind: body.kind, waiting, isInterrupted: false };
     this.#inFlight.set(unique, request);
-    let answer: Answer;
+    let response: Answer;
     try {
-      answer = await service.serve(header, body, waiting?.signal);
+      response = await service.serve(header, body, waiting?.signal);
     } catch (error) {
-      // Somebody may still have the message in hand: it is not given back.
+      // The message buffer may still be in use, so it is not returned to the pool.
       const isInterrupted = waiting?.signal.aborted === true && hasCode(error, "Cancelled");
       const isAwaited = this.#unanswered.settle(unique);
       if (isInterrupted && isAwaited && !request.isInterrupted) {
@@ -207,11 +208,11 @@ export class KernelServer implements DeviceListener {
     } finally {
       this.#inFlight.delete(unique);
     }
-    ended(answer.errno ?? 0, sizeOf(body, answer));
+    ended(response.errno ?? 0, sizeOf(body, response));
     message?.release();
-    const isSent = this.#unanswered.settle(unique) && this.#send(unique, answer);
-    if (!isSent) answer.onLost?.();
-    answer.onDone?.();
+    const isSent = this.#unanswered.settle(unique) && this.#send(unique, response);
+    if (!isSent) response.onLost?.();
+    response.onDone?.();
   }
 
   #init(unique: number, offered: Extract<Body, { kind: "init" }>): void {
@@ -219,7 +220,7 @@ export class KernelServer implements DeviceListener {
     const agreed = negotiate(offered, { maxBytes, areLocksShared, isPassing });
     if (agreed === undefined) {
       const { major, minor } = offered;
-      const text = `Cannot serve the kernel: it speaks version ${major}.${minor} of the FUSE protocol, wanted ${protocol.major}.${protocol.minMinor} or later`;
+      const text = `Cannot serve the kernel: it speaks version ${major}.${minor} of the FUSE protocol, expected ${protocol.major}.${protocol.minMinor} or later`;
       this.#send(unique, { reply: emptyReply, errno: errnoOf.ProtocolError });
       onReady(new WeirError("NotSupported", text));
       return;
@@ -230,7 +231,7 @@ export class KernelServer implements DeviceListener {
     onReady(undefined, { isPassing: (agreed.flags2 & initFlag2.passthrough) !== 0, allowsDirect });
   }
 
-  /** Answers whether somebody got it. */
+  /** Returns whether the reply was delivered. */
   #send(unique: number, { reply, errno = 0 }: Answer): boolean {
     const { device, logger } = this.#options;
     seal(reply, unique, errno);
@@ -238,8 +239,8 @@ export class KernelServer implements DeviceListener {
       return device.send(reply);
     } catch (error) {
       if (!hasCode(error, "InvalidArgument")) throw error;
-      // The caller must not wait for ever because of a mistake in here.
-      logger.error({ error: error.message }, "the kernel does not understand an answer");
+      // An encoding bug must not leave the caller hanging.
+      logger.error({ error: error.message }, "the kernel rejected a reply");
       seal(emptyReply, unique, errnoOf.Internal);
       device.send(emptyReply);
       return false;
@@ -247,8 +248,8 @@ export class KernelServer implements DeviceListener {
   }
 }
 
-/** Used again when it is answered, and nobody has taken it on loan. */
-class KeptMessage implements Loan {
+/** A request buffer that returns to the pool after the request, unless a writer borrowed it. */
+class RetainedMessage implements Loan {
   readonly #giveBack: () => void;
   #isTaken = false;
 
@@ -266,13 +267,13 @@ class KeptMessage implements Loan {
   }
 }
 
-/** Bytes that were read or written. */
+/** Returns the number of bytes read or written. */
 function sizeOf(body: Served, { reply }: Answer): number {
   if (body.kind === "write") return body.data.length;
   return body.kind === "read" ? reply.length - outHeader.bytes : 0;
 }
 
-function toldOf({ uid, pid, node }: Header, body: Served): Told {
+function accessDetailsOf({ uid, pid, node }: Header, body: Served): Told {
   const name = "name" in body ? Buffer.from(body.name, "latin1").toString() : undefined;
   const offset = "offset" in body ? body.offset : undefined;
   return { uid, pid, inode: node, name, offset };

@@ -1,8 +1,8 @@
 /**
- * What each request of the kernel does: the operations in the name of who asks, and the answer. Attributes, open files and
- * what the kernel wants to know by itself need no name.
+ * Executes FUSE requests with the caller's credentials and builds the replies. Attribute reads,
+ * calls on open handles and the kernel's own queries use the mount's credentials.
  *
- * Invariant: what an answer opened is closed again when the answer finds nobody.
+ * Invariant: a handle is closed again if the reply that opened it cannot be delivered.
  */
 import type { AttributeChanges, BytesTaker } from "../../client/file-system.ts";
 import type { Clock } from "../../lib/clock.ts";
@@ -49,7 +49,7 @@ import { type SavedHandle, SavedHandles } from "./saved-handles.ts";
 import { SecondTries } from "./open-retries.ts";
 import { appends, openFlag, outHeader, syncsData } from "./protocol/structures.ts";
 
-/** open(2). */
+/** Flags of open(2). */
 const accessMode = 0o3;
 const writeOnly = 1;
 const truncates = 0o1000;
@@ -59,18 +59,18 @@ const accessLists = "system.posix_acl_";
 const notEnoughSpace = -34;
 const notInFile = -6;
 
-/** An answer to be sealed and sent. */
+/** A reply whose header is not yet filled in. */
 export interface Answer {
   readonly reply: Buffer;
-  /** A negative errno for which operations have no code. */
+  /** A negative errno, for failures that are not thrown as a `WeirError`. */
   readonly errno?: number;
-  /** Nobody got it. */
+  /** Called if the reply could not be delivered. */
   readonly onLost?: () => void;
-  /** It was sent, or nobody wants it: its bytes are free again. */
+  /** Called once the reply buffer can be reused, whether or not it was delivered. */
   readonly onDone?: () => void;
 }
 
-/** Requests that do something with the file system. */
+/** Requests that operate on the file system. */
 export type Served = Exclude<
   Body,
   { kind: "forget" | "interrupt" | "init" | "destroy" | "unknown" }
@@ -80,9 +80,9 @@ type BodyOf<K extends Body["kind"]> = Extract<Body, { kind: K }>;
 
 const done: Answer = { reply: emptyReply };
 
-/** The handle of a file that was opened for the kernel to forget its pages: of no operation. */
-const forgetting = 0;
-const unkept: Lifetimes = { nameMs: 0, attributesMs: 0 };
+/** Dummy handle for opens by the `PageDropper`. */
+const dropperHandle = 0;
+const uncached: Lifetimes = { nameMs: 0, attributesMs: 0 };
 
 export interface ServiceOptions {
   readonly state?: SavedState;
@@ -91,9 +91,9 @@ export interface ServiceOptions {
   readonly clock: Clock;
   readonly lifetimes: Lifetimes;
   readonly dropper: PageDropper;
-  /** The kernel was given a file to read by itself. */
+  /** Called for each passthrough open. */
   readonly onPassed: () => void;
-  /** Undefined where the kernel reads no local files by itself. */
+  /** Undefined if passthrough is disabled. */
   readonly passing?:
     | Pick<PassthroughOptions, "calls" | "includesMutable" | "device" | "logger">
     | undefined;
@@ -108,16 +108,16 @@ export class Service {
   readonly #callers: Callers;
   readonly #pages: PageCache;
   readonly #order = new ReadOrder();
-  /** Files whose pages the kernel is just forgetting, and whether it has to once more. */
-  readonly #misplaced = new Map<InodeId, boolean>();
+  /** Files whose pages are being dropped → whether another drop must follow. */
+  readonly #dropping = new Map<InodeId, boolean>();
   readonly #dropper: PageDropper;
   readonly #onPassed: () => void;
   readonly #locks: KernelLocks;
   readonly #passthrough: Passthrough | undefined;
-  readonly #secondTries: SecondTries;
+  readonly #openRetries: SecondTries;
   readonly #directories: OpenDirectories;
   readonly #privileges: Privileges;
-  /** Handles that go past the kernel's pages. */
+  /** Handles that use direct I/O. */
   readonly #direct = new Set<number>();
   /** Handles that were opened with O_SYNC or O_DSYNC. */
   readonly #synchronous = new Set<number>();
@@ -131,7 +131,7 @@ export class Service {
     this.#onPassed = onPassed;
     this.#buffers = buffers;
     this.#clock = clock;
-    this.#secondTries = new SecondTries(clock);
+    this.#openRetries = new SecondTries(clock);
     this.#privileges = new Privileges(operations);
     this.#callers = new Callers(operations, clock);
     this.#pages = new PageCache((inode, from, to) => operations.isOwn(inode, from, to));
@@ -176,12 +176,12 @@ export class Service {
     return !saved.state.isDirty && this.#own.opened(handle).version === version;
   }
 
-  /** The kernel can map files that are read and written past its pages. */
+  /** Records that the kernel supports mmap of direct I/O handles. */
   allowDirectFiles(): void {
     this.#pages.mayWritePast = true;
   }
 
-  /** `signal`: ends the wait for a lock. @throws WeirError as the operations do */
+  /** `signal` cancels a lock wait. @throws WeirError from the underlying operation */
   serve(header: Header, body: Served, signal?: AbortSignal): Promise<Answer> {
     return this.saved.during(body, () => this.#serve(header, body, signal));
   }
@@ -200,13 +200,13 @@ export class Service {
       case "lookup":
         return this.#lookup(header, body.name);
       case "open":
-        return this.#tried(header, this.#open(header, body));
+        return this.#trackRetry(header, this.#open(header, body));
       case "create":
-        return this.#tried(header, this.#create(header, body));
+        return this.#trackRetry(header, this.#create(header, body));
       case "flush":
         return this.#published(node, this.#flush(header, body));
       case "release":
-        if (body.handle === forgetting) return done;
+        if (body.handle === dropperHandle) return done;
         if (this.#pages.close(body.handle)) this.#dropPages(node);
         this.#passthrough?.closed(body.handle);
         this.#privileges.closed(body.handle);
@@ -231,36 +231,36 @@ export class Service {
         return done;
       case "fsyncdir":
       case "access":
-        // Names are durable when they are answered, and the kernel has judged by the modes and lists.
+        // Namespace changes are already durable, and the kernel has checked modes and ACLs.
         return done;
       case "mkdir": {
         const place = { parent: node, name: body.name };
-        return this.#entry(await this.#by(header).mkdir(place, body.mode, body.umask));
+        return this.#entry(await this.#asCaller(header).mkdir(place, body.mode, body.umask));
       }
       case "mknod":
         return this.#entry(
-          await this.#by(header).makeNode({ parent: node, name: body.name }, body),
+          await this.#asCaller(header).makeNode({ parent: node, name: body.name }, body),
         );
       case "symlink": {
         const place = { parent: node, name: body.name };
-        return this.#entry(await this.#by(header).symlink(place, body.target));
+        return this.#entry(await this.#asCaller(header).symlink(place, body.target));
       }
       case "link": {
         const place = { parent: node, name: body.name };
-        return this.#entry(await this.#by(header).link(body.inode, place));
+        return this.#entry(await this.#asCaller(header).link(body.inode, place));
       }
       case "readlink": {
         const target = this.#own.readlink(await this.#own.getStatus(node));
         return { reply: bytesReply(Buffer.from(target, "latin1")) };
       }
       case "unlink":
-        await this.#by(header).unlink({ parent: node, name: body.name });
+        await this.#asCaller(header).unlink({ parent: node, name: body.name });
         return done;
       case "rmdir":
-        await this.#by(header).rmdir({ parent: node, name: body.name });
+        await this.#asCaller(header).rmdir({ parent: node, name: body.name });
         return done;
       case "rename":
-        await this.#by(header).rename(
+        await this.#asCaller(header).rename(
           { parent: node, name: body.name },
           { parent: body.newParent, name: body.newName },
           body.flags,
@@ -269,17 +269,17 @@ export class Service {
       case "statfs":
         return { reply: statfsReply(await this.#own.statFs(node)) };
       case "setxattr":
-        await this.#by(header).setXattr(node, body.name, body.value, body.flags);
+        await this.#asCaller(header).setXattr(node, body.name, body.value, body.flags);
         this.#privileges.onSet(body.name);
         return done;
       case "getxattr":
         return this.#getXattr(header, body);
       case "listxattr": {
-        const names = await this.#by(header).listXattrs(node);
+        const names = await this.#asCaller(header).listXattrs(node);
         return sized(Buffer.from(names.map((name) => `${name}\0`).join(""), "latin1"), body.size);
       }
       case "removexattr":
-        await this.#by(header).removeXattr(node, body.name);
+        await this.#asCaller(header).removeXattr(node, body.name);
         return done;
       case "fallocate":
         await this.#own.allocate(body.handle, body);
@@ -328,7 +328,7 @@ export class Service {
   }
 
   async #read(node: InodeId, { handle, offset, size }: ReadBody): Promise<Answer> {
-    // Where this fails somebody may still write to the buffer: then it is not used again.
+    // A failed read may still write to the buffer, so it is only reused after success.
     const buffer = this.#buffers.take(size);
     const target = buffer.subarray(outHeader.bytes, outHeader.bytes + size);
     const read = () => this.#own.read(handle, target, offset);
@@ -345,16 +345,16 @@ export class Service {
     const { handle, offset, isAppended, data, killsSetId, loan } = body;
     await this.#privileges.beforeWrite(handle, killsSetId);
     await this.#own.write(handle, data, isAppended ? undefined : offset, loan);
-    // Behind a write by its pages the kernel asks for that itself.
+    // After a write through the page cache, the kernel sends FSYNC itself.
     if (body.isSynchronous && this.#direct.has(handle)) await this.#own.sync(handle);
     const reply = sizeReply(data.length);
     const isWhereKernelHasIt = !isAppended || this.#own.sizeOf(handle) === offset + data.length;
-    // Others had appended before: the kernel has the bytes that were written now in the place of theirs, for whoever reads or maps
-    // that page. It holds the page until the write is answered.
+    // If another client appended first, the kernel has cached this data at the wrong offset. The
+    // page is locked until the reply, so it is dropped afterwards.
     return isWhereKernelHasIt ? { reply } : { reply, onDone: () => this.#dropPages(node) };
   }
 
-  /** Of a copy the kernel says neither whether it is by somebody who may leave privileges, nor whether it is to be synced. */
+  /** COPY_FILE_RANGE has no flags for clearing setuid or for syncing, so both are inferred. */
   async #copy(header: Header, body: BodyOf<"copyFileRange">): Promise<Answer> {
     await this.#privileges.beforeWrite(body.to.handle, header.uid !== 0);
     const count = await this.#own.copyRange(body.from, body.to, body.length);
@@ -362,17 +362,17 @@ export class Service {
     return { reply: sizeReply(count) };
   }
 
-  /** Has the kernel forget what it has of a file that is open, soon. */
+  /** Invalidates the cached pages of an open file in the background. */
   #dropPages(node: InodeId): void {
     this.#pages.forget(node);
-    const isInFlight = this.#misplaced.has(node);
-    this.#misplaced.set(node, isInFlight);
+    const isInFlight = this.#dropping.has(node);
+    this.#dropping.set(node, isInFlight);
     if (isInFlight) return;
-    // Where that fails, the next who opens the file makes it forget them.
+    // If this fails, the next open drops the pages.
     const dropped = this.#dropper.drop(node).catch(() => undefined);
     void dropped.then(() => {
-      const isMore = this.#misplaced.get(node) === true;
-      this.#misplaced.delete(node);
+      const isMore = this.#dropping.get(node) === true;
+      this.#dropping.delete(node);
       if (isMore) this.#dropPages(node);
     });
   }
@@ -382,35 +382,35 @@ export class Service {
     const inode = this.#dropper.inodeAt(pid, name);
     if (inode !== undefined) {
       const { generationOf } = this.#lifetimes;
-      return { reply: entryReply(await this.#own.getStatus(inode), { ...unkept, generationOf }) };
+      return { reply: entryReply(await this.#own.getStatus(inode), { ...uncached, generationOf }) };
     }
     try {
-      const status = await this.#by(header).lookup({ parent: node, name });
-      const isForSecondTry = status.kind === "file" && this.#secondTries.found(pid, status.inode);
+      const status = await this.#asCaller(header).lookup({ parent: node, name });
+      const isForSecondTry = status.kind === "file" && this.#openRetries.found(pid, status.inode);
       if (isForSecondTry) this.#passthrough?.makeWay(status.inode);
       return this.#entry(status);
     } catch (error) {
-      this.#secondTries.end(pid);
+      this.#openRetries.end(pid);
       throw error;
     }
   }
 
-  /** Notes whether the kernel will try an open again. */
-  async #tried({ pid }: Header, opening: Promise<Answer>): Promise<Answer> {
+  /** Records whether the kernel will retry an open. */
+  async #trackRetry({ pid }: Header, opening: Promise<Answer>): Promise<Answer> {
     try {
-      const answer = await opening;
-      this.#secondTries.end(pid);
-      return answer;
+      const response = await opening;
+      this.#openRetries.end(pid);
+      return response;
     } catch (error) {
-      if (hasCode(error, "Stale")) this.#secondTries.begin(pid);
-      else this.#secondTries.end(pid);
+      if (hasCode(error, "Stale")) this.#openRetries.begin(pid);
+      else this.#openRetries.end(pid);
       throw error;
     }
   }
 
   async #open(header: Header, { flags, killsSetId }: OpenBody): Promise<Answer> {
     if (this.#dropper.isAsking(header.pid)) {
-      return { reply: openReply(forgetting, openFlag.directIo | openFlag.noFlush) };
+      return { reply: openReply(dropperHandle, openFlag.directIo | openFlag.noFlush) };
     }
     const handle = await this.#openNamed(header, flags);
     let reply: Buffer;
@@ -430,19 +430,19 @@ export class Service {
     };
   }
 
-  /** Has the kernel read a file by itself, or in the usual way. All who have a node open are answered alike, so it is decided at once. */
+  /** Chooses passthrough, page cache or direct I/O for a new handle, and builds the reply. */
   async #opened({ node, generation, pid }: Header, handle: number, flags: number): Promise<Buffer> {
     if (isOwnFile(node)) return openReply(handle, openFlag.directIo | openFlag.noFlush);
     const isReader = (flags & (accessMode | truncates)) === 0;
     const passthrough = this.#passthrough;
     const isWanted = isReader && !this.#pages.isOpen(node);
     const isFit = isWanted && passthrough?.suits(this.#own.opened(handle)) === true;
-    // Without it the file is opened all the same.
+    // On failure, open the file without passthrough.
     const local = isFit ? await this.#own.localFile(handle).catch(() => undefined) : undefined;
     if (isWanted && !isFit && !this.#pages.has(this.#own.opened(handle))) {
       await this.#own.prepareRead(handle);
     }
-    const isCached = this.#pages.isOpen(node) || this.#secondTries.isAwaited(node, { by: pid });
+    const isCached = this.#pages.isOpen(node) || this.#openRetries.isAwaited(node, { by: pid });
     const backing =
       passthrough?.enter(handle, {
         ...{ node: { inode: node, generation }, version: this.#own.opened(handle).version },
@@ -451,7 +451,7 @@ export class Service {
     if (typeof backing !== "number") {
       const open = this.#openFlags(handle, flags);
       if (backing === "cached") return openReply(handle, open);
-      // What the kernel has of the present node is no newer for that.
+      // Opening an old node does not refresh the current node's pages.
       this.#pages.forget(node);
       this.#direct.add(handle);
       return openReply(handle, open | openFlag.directIo);
@@ -461,29 +461,31 @@ export class Service {
   }
 
   /**
-   * The kernel goes by names that it has looked up before. Where the file behind one is gone since, or has no name any more but
-   * is kept for others who read it, it is to look again: another client may have put a new one in its place.
+   * Opens a node that the kernel may have found through a cached name. If the file has been
+   * unlinked, ESTALE forces a new lookup, because another client may have replaced it.
    */
   async #openNamed(header: Header, flags: number): Promise<number> {
     const { node, pid } = header;
-    // A program may open again what it has open, name or not.
+    // An open file may be reopened even after it was unlinked.
     const isOpen = this.#pages.isOpen(node) || this.#passthrough?.isOpen(node) === true;
-    // It had the name within this very open(2), which is all that a local disk promises.
-    const wasNamed = this.#secondTries.isOf(pid, node);
+    // The file had the name during this open(2) call, which is all that a local disk guarantees.
+    const wasNamed = this.#openRetries.isOf(pid, node);
     try {
-      // Each write says whether it appends: fcntl(2) may change that, and a memory map writes by the same file.
-      return await this.#by(header).open(node, flags & ~appends, { named: !isOpen && !wasNamed });
+      // O_APPEND is decided per write: fcntl(2) can change it, and mmap writes share the handle.
+      return await this.#asCaller(header).open(node, flags & ~appends, {
+        named: !isOpen && !wasNamed,
+      });
     } catch (error) {
       if (!hasCode(error, "NotFound")) throw error;
     }
-    throw new WeirError("Stale", `Cannot open inode ${String(node)}: its name is another's now`);
+    throw new WeirError("Stale", `Cannot open inode ${String(node)}: it was removed or replaced`);
   }
 
   async #create(header: Header, body: CreateBody): Promise<Answer> {
     const place = { parent: header.node, name: body.name };
     const flags = body.flags & ~appends;
-    const handle = await this.#by(header).createOrOpen(place, { ...body, flags });
-    // Others may have made it, and somebody here may read it already.
+    const handle = await this.#asCaller(header).createOrOpen(place, { ...body, flags });
+    // The file may already exist and have a passthrough reader.
     this.#passthrough?.makeWay(this.#own.opened(handle).inode);
     const opened = { handle, flags: this.#openFlags(handle, body.flags) };
     this.#save(header, handle, body.flags);
@@ -502,7 +504,7 @@ export class Service {
     const { inode, version } = this.#own.opened(handle);
     this.saved.opened(handle, {
       ...{ request, flags, version, node: { inode, generation: header.generation } },
-      caller: this.#by(header).caller,
+      caller: this.#asCaller(header).caller,
       isDirect: this.#direct.has(handle),
       backing: this.#passthrough?.backingOf(handle),
     });
@@ -524,14 +526,14 @@ export class Service {
     return cache | this.#flushFlag(handle, flags);
   }
 
-  /** Whether the kernel need not tell that a descriptor was closed. Locks on bytes end with it. */
+  /** Returns FOPEN_NOFLUSH unless a close must publish writes or release byte-range locks. */
   #flushFlag(handle: number, flags: number): number {
     const writes = (flags & accessMode) !== 0;
-    const tellsNothing = !writes && !this.#locks.areOn(this.#own.opened(handle).inode);
-    return tellsNothing ? openFlag.noFlush : 0;
+    const skipsFlush = !writes && !this.#locks.areOn(this.#own.opened(handle).inode);
+    return skipsFlush ? openFlag.noFlush : 0;
   }
 
-  /** Closes a file that was opened for somebody who is gone. */
+  /** Closes a handle that the kernel never received. */
   #abandon(handle: number): void {
     this.#pages.close(handle);
     this.#direct.delete(handle);
@@ -544,7 +546,7 @@ export class Service {
   async #setAttributes(header: Header, body: SetattrBody): Promise<Answer> {
     const { node } = header;
     const { handle, size } = body;
-    const by = this.#by(header);
+    const by = this.#asCaller(header);
     let status: FileStatus | undefined;
     if (size !== undefined) {
       if (handle === undefined) status = await by.truncate(node, size);
@@ -559,7 +561,7 @@ export class Service {
   }
 
   #changesOf({ mode, uid, gid, atime, mtime }: SetattrBody): AttributeChanges {
-    // Whoever may write a file may do that; other times are its owner's to set.
+    // Setting both times to now needs only write permission. Other values need ownership.
     if (atime === "now" && mtime === "now") return { mode, uid, gid, touch: true };
     const wallMs = Math.floor(this.#clock.wallMs());
     const now = { sec: Math.floor(wallMs / 1000), nsec: (wallMs % 1000) * 1_000_000 };
@@ -571,9 +573,9 @@ export class Service {
   }
 
   async #getXattr(header: Header, { name, size }: GetxattrBody): Promise<Answer> {
-    // The kernel asks before the first write to a file, and to judge others by the lists: nearly always in vain.
+    // The kernel queries these for writes and permission checks, and they rarely exist.
     const isForKernel = name === capabilities || name.startsWith(accessLists);
-    if (!isForKernel) return sized(await this.#by(header).getXattr(header.node, name), size);
+    if (!isForKernel) return sized(await this.#asCaller(header).getXattr(header.node, name), size);
     const { hasXattrs, hasAcl } = await this.#own.getStatus(header.node);
     if (hasXattrs !== true && hasAcl !== true) return { ...done, errno: errnoOf.NoData };
     return sized(await this.#own.getXattr(header.node, name), size);
@@ -581,11 +583,11 @@ export class Service {
 
   async #openDirectory(header: Header): Promise<Answer> {
     const status = await this.#own.getStatus(header.node).catch((error: unknown) => {
-      // Of one that is gone already, reading it tells.
+      // If the directory is already removed, READDIR reports that.
       if (hasCode(error, "NotFound")) return undefined;
       throw error;
     });
-    const handle = this.#directories.open(header.node, this.#by(header), status);
+    const handle = this.#directories.open(header.node, this.#asCaller(header), status);
     return {
       reply: openReply(handle, 0),
       onLost: () => {
@@ -598,7 +600,7 @@ export class Service {
     const stream = this.#directories.streamOf(handle);
     const reply = new DirectoryReply(size, kind === "readdirplus" ? this.#lifetimes : undefined);
     const own = { inode: node, kind: "directory" } as const;
-    // Positions are counted from the two that every directory has.
+    // Positions 0 and 1 are "." and "..".
     let position = offset;
     if (position === 0 && reply.add(".", own, 1)) position++;
     if (position === 1) {
@@ -608,7 +610,7 @@ export class Service {
     while (position >= 2) {
       const entry = await stream.at(position - 2);
       if (entry === undefined) break;
-      // The kernel would take it for the latest word, and undo what the program has done since.
+      // Stale attributes would overwrite newer ones in the kernel's cache.
       const attributes = entry.isDated === true ? undefined : entry.status;
       if (!reply.add(entry.name, entry.status, position + 1, attributes)) break;
       position++;
@@ -617,7 +619,7 @@ export class Service {
     return { reply: reply.bytes };
   }
 
-  /** Of an inode, or of an open file or directory that has no name any more and that the masters do not show. */
+  /** Returns an inode's attributes, or the last known ones if it was removed while open. */
   async #statusOf(node: InodeId, handle: number | undefined): Promise<FileStatus> {
     try {
       return await this.#own.getStatus(node);
@@ -639,12 +641,12 @@ export class Service {
     return { reply: entryReply(status, this.#lifetimes) };
   }
 
-  #by(header: Header): PosixOperations {
+  #asCaller(header: Header): PosixOperations {
     return this.#callers.operationsOf(header);
   }
 }
 
-/** Bytes for a caller who has room for `size`, or with 0 asks how many there are. */
+/** Builds an xattr reply for a buffer of `size` bytes. A size of 0 asks for the length. */
 function sized(bytes: Uint8Array, size: number): Answer {
   if (size === 0) return { reply: sizeReply(bytes.length) };
   if (bytes.length > size) return { ...done, errno: notEnoughSpace };

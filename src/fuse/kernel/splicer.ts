@@ -1,8 +1,8 @@
 /**
- * Answers whose bytes go from a file to /dev/fuse without coming into this process: a pipe takes the header and references to the
- * file's pages, and the kernel copies from these, once. (splice(2); fs/fuse/dev.c, `fuse_dev_splice_write`)
+ * Splices replies from a file to /dev/fuse through a pipe, so the data is copied only once, by the
+ * kernel. See splice(2) and `fuse_dev_splice_write` in fs/fuse/dev.c.
  *
- * Invariant: between two answers the pipe is empty. One in which a failure may have left something is not used again.
+ * Invariant: the pipe is empty between replies. After a failure it is discarded.
  */
 import { closeSync, constants } from "node:fs";
 import type { FileBytes } from "../../client/file-system.ts";
@@ -12,12 +12,12 @@ import type { CLibrary } from "./libc.ts";
 /** O_CLOEXEC, F_SETPIPE_SZ. */
 const closesOnExec = 0o2000000;
 const setPipeBytes = 1031;
-/** The first is for an answer of 1 MiB, and takes CAP_SYS_RESOURCE, which root may lack in a block file. */
+/** The first size fits a 1 MiB reply but needs CAP_SYS_RESOURCE, which containers may lack. */
 const pipeSizes = [2 * 1024 * 1024, 1024 * 1024];
-/** A pipe counts pages, of 64 KiB at most: the header has one, and the bytes may begin in the middle of another. */
+/** Pipe capacity counts pages (up to 64 KiB). The header and an unaligned start cost one each. */
 const spareBytes = 2 * 64 * 1024;
 
-/** So many failures in a row are not of single answers: a sandbox may forbid the calls. */
+/** Consecutive failures after which splicing is disabled. A sandbox may forbid the calls. */
 const maxFailures = 1000;
 
 interface Pipe {
@@ -44,7 +44,7 @@ export class Splicer {
     };
   }
 
-  /** Makes the pipe if there is none; answers how many bytes it can send behind a header, 0 where it gets no pipe. */
+  /** Creates the pipe if needed. Returns its maximum payload in bytes, or 0 without a pipe. */
   prepare(): number {
     if (this.#failures >= maxFailures) return 0;
     this.#pipe ??= this.#open();
@@ -52,7 +52,7 @@ export class Splicer {
     return this.#pipe?.spaceBytes ?? 0;
   }
 
-  /** Writes `header` and the bytes to `device` in one; false where that was not done, for whatever reason. Waits for nothing. */
+  /** Writes `header` and the data as one message, without blocking. Returns false on failure. */
   send(device: number, header: Buffer, { descriptor, position, length }: FileBytes): boolean {
     if (length > this.prepare() || this.#pipe === undefined) return false;
     const pipe = this.#pipe;
@@ -67,7 +67,7 @@ export class Splicer {
     return isSent;
   }
 
-  /** Who sends again gets another pipe. */
+  /** Closes the pipe. The next `send` creates a new one. */
   close(): void {
     if (this.#pipe === undefined) return;
     closeSync(this.#pipe.from);
@@ -78,7 +78,7 @@ export class Splicer {
   #fail(): void {
     this.close();
     if (++this.#failures < maxFailures) return;
-    this.#logger.warn({}, "answers cannot be spliced to the kernel: they are copied from now on");
+    this.#logger.warn({}, "splice keeps failing: replies are copied from now on");
   }
 
   #open(): Pipe | undefined {

@@ -33,12 +33,12 @@ export class HeldDevice {
     }
   }
 
-  /** Queues the requests again that a dead process had read. False: the kernel is too old. */
+  /** Requeues the requests that a dead process had read. Returns false on older kernels. */
   resendUnanswered(): boolean {
     return this.#send(0, notifyResend);
   }
 
-  /** Fails those requests with EIO instead. The kernel ignores ids that await no reply. */
+  /** Fails a dead process's requests with EIO. The kernel ignores ids that await no reply. */
   failUnanswered(state: SavedState): void {
     for (const unique of possiblyUnanswered(state)) this.#send(unique, errnoOf.Unavailable);
   }

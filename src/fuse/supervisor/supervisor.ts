@@ -30,7 +30,7 @@ import {
 
 /** Pause after a successor failed to start. Calls fail with EIO until one succeeds. */
 const retryDelayMs = 1000;
-/** So many failures in a short time suggest a request that crashes each process it is resent to. */
+/** This failure rate suggests a request that crashes every process it is resent to. */
 const crashLoop = { count: 3, withinMs: 30_000 };
 const refuseEveryMs = 10;
 const watchEveryMs = 200;
@@ -71,7 +71,7 @@ export class Supervisor {
     this.#startSuccessor();
   }
 
-  /** Has the serving process unmount, and exits with its status. */
+  /** Asks the serving process to unmount, and exits with its status. */
   stop(): void {
     if (this.#isStopping) return;
     this.#beginStopping();
@@ -184,7 +184,7 @@ export class Supervisor {
       this.#backlog.requests = [];
     }
     if (this.#successor?.phase === "prepared") this.#activate(this.#successor);
-    // That a process was killed says nothing about the next one's chances.
+    // SIGKILL comes from outside, so it does not count towards a crash loop.
     else if (phase === "handedOver" || reason === "SIGKILL") this.#startSuccessor();
     else if (phase === "serving" && this.#countFailure() < crashLoop.count) this.#startSuccessor();
     else {

@@ -1,44 +1,44 @@
-/** What the kernel and this transport agree on before the first request (FUSE_INIT). Pure. */
+/** Negotiates the protocol version and features (FUSE_INIT). Pure. */
 import type { InitAnswer } from "./replies.ts";
 import { initFlag, initFlag2, protocol } from "./structures.ts";
 
-/** What is asked for, where the kernel has it. */
+/** Features to enable if the kernel offers them. */
 const wanted =
   initFlag.asyncRead |
   initFlag.atomicTruncate |
   initFlag.bigWrites |
-  // The umask does not count below a directory with a default access control list.
+  // The umask does not apply in a directory with a default ACL.
   initFlag.dontMask |
   initFlag.readdirplus |
   initFlag.readdirplusAuto |
   initFlag.asyncDirect |
   initFlag.parallelDirectories |
-  // The kernel judges by the lists as the masters do.
+  // The kernel enforces ACLs as the masters do.
   initFlag.posixAcl |
   initFlag.abortError |
   initFlag.maxPages |
   // The target of a link never changes.
   initFlag.cacheSymlinks |
-  // Without it the kernel asks for an attribute before every write.
+  // Without this flag, the kernel sends GETXATTR before every write.
   initFlag.handleKillPrivileges |
   initFlag.initExtended;
 
 /*
- * Not asked for: FUSE_WRITEBACK_CACHE, which hides what others append; FUSE_AUTO_INVAL_DATA, which drops the pages of a file
- * after each write of our own; FUSE_EXPORT_SUPPORT, as directories do not know their parents here.
+ * Deliberately off: FUSE_WRITEBACK_CACHE hides other clients' appends, FUSE_AUTO_INVAL_DATA drops
+ * pages after our own writes, and FUSE_EXPORT_SUPPORT needs lookups of "..".
  */
 
-/** Without them the kernel keeps locks among the programs of the mount. */
+/** Without these flags, the kernel handles locks locally. */
 const locks = initFlag.posixLocks | initFlag.flockLocks;
 
-/** Requests that the kernel may have in flight by itself, such as read-ahead, and where it holds back. */
+/** Limit and congestion threshold for background requests such as read-ahead. */
 const maxBackground = 64;
 const congestion = 48;
 const pageBytes = 4096;
 
 /**
- * The answer to INIT; `areLocksShared`: with the programs of other mounts; `isPassing`: the kernel is to read local files by itself.
- * Undefined when the kernel speaks a protocol that is too old.
+ * Returns the INIT response, or undefined if the kernel's protocol is too old. `areLocksShared`
+ * enables cluster-wide locks, and `isPassing` enables passthrough.
  */
 export function negotiate(
   offered: {

@@ -1,6 +1,6 @@
 /**
- * Answers to the kernel as bytes. Pure. Each begins with room for its header, which `seal` fills in: what is read
- * from a file can so be read into its place.
+ * Encodes FUSE replies. Pure. Each reply reserves space for a header that `seal` fills in, so file
+ * data can be read directly into place.
  */
 import { endless, type FileLock } from "../../../rpc/posix/locks.ts";
 import type { InodeId } from "../../../lib/ids.ts";
@@ -9,11 +9,11 @@ import { blocksOf, deviceNumber, modeOf, preferredBytes } from "../../attributes
 import { writeNode } from "../nodes.ts";
 import { attributes, type LockType, lockTypes, outHeader, output } from "./structures.ts";
 
-/** For how long the kernel may believe what it was told, in milliseconds. */
+/** TTLs of the kernel's name and attribute caches. */
 export interface Lifetimes {
   readonly nameMs: number;
   readonly attributesMs: number;
-  /** By which of its nodes an inode goes; by the first, where this is left out. */
+  /** Returns an inode's node generation. Default: 0. */
   readonly generationOf?: ((inode: InodeId) => number) | undefined;
 }
 
@@ -25,10 +25,10 @@ export interface Capacity {
   readonly freeInodes: number;
 }
 
-/** Most bytes of a name. */
+/** Maximum name length in bytes. */
 const longestName = 255;
 
-/** Fills in the header of an answer; `errno`, a negative one, is its result, and 0 says that it went well. */
+/** Fills in a reply's header. `errno` is negative, or 0 for success. */
 export function seal(reply: Buffer, unique: number, errno = 0): void {
   reply.writeUInt32LE(reply.length, outHeader.length);
   reply.writeInt32LE(errno, outHeader.error);
@@ -37,7 +37,7 @@ export function seal(reply: Buffer, unique: number, errno = 0): void {
   if (unique < 0) reply[outHeader.unique + 7] = 0x80;
 }
 
-/** The header of an answer with so many bytes, which are sent behind it. Good until the next one is made. */
+/** Returns the header for a payload of `length` bytes. The next call overwrites it. */
 export function headerFor(unique: number, length: number): Buffer {
   seal(header, unique);
   header.writeUInt32LE(outHeader.bytes + length, outHeader.length);
@@ -46,24 +46,22 @@ export function headerFor(unique: number, length: number): Buffer {
 
 const header = Buffer.alloc(outHeader.bytes);
 
-/** The answer that has a result and nothing else. */
+/** A reply without payload. */
 export const emptyReply = Buffer.alloc(outHeader.bytes);
 
-/** An answer whose content is `bytes`. */
 export function bytesReply(bytes: Uint8Array): Buffer {
-  const reply = space(bytes.length);
+  const reply = allocateReply(bytes.length);
   reply.set(bytes, outHeader.bytes);
   return reply;
 }
 
-/** Of files none: who opens one reads as far as the kernel believes that it goes, and an open does not tell it. */
+/** File attributes are not cached: OPEN cannot update the size, and a stale one cuts off reads. */
 function attributesMsOf({ kind }: FileStatus, { attributesMs }: Lifetimes): number {
   return kind === "file" ? 0 : attributesMs;
 }
 
-/** The attributes of an inode. */
 export function attrReply(status: FileStatus, lifetimes: Lifetimes): Buffer {
-  const reply = space(output.attr.bytes);
+  const reply = allocateReply(output.attr.bytes);
   writeLifetime(
     reply,
     outHeader.bytes + output.attr.valid,
@@ -74,56 +72,55 @@ export function attrReply(status: FileStatus, lifetimes: Lifetimes): Buffer {
   return reply;
 }
 
-/** What a name leads to. */
+/** Encodes the result of a lookup. */
 export function entryReply(status: FileStatus, lifetimes: Lifetimes): Buffer {
-  const reply = space(output.entry.bytes);
+  const reply = allocateReply(output.entry.bytes);
   writeEntry(reply, outHeader.bytes, status, lifetimes);
   return reply;
 }
 
-/** `backing`: the id of the file that the kernel is to read, with `openFlag.passthrough`. */
+/** `backing` is the id of the backing file when `openFlag.passthrough` is set. */
 export function openReply(handle: number, flags: number, backing = 0): Buffer {
-  const reply = space(output.open.bytes);
+  const reply = allocateReply(output.open.bytes);
   writeOpen(reply, outHeader.bytes, handle, flags);
   reply.writeInt32LE(backing, outHeader.bytes + output.open.backing);
   return reply;
 }
 
-/** A file that was made and opened at once. */
 export function createReply(
   status: FileStatus,
   lifetimes: Lifetimes,
   opened: { readonly handle: number; readonly flags: number },
 ): Buffer {
-  const reply = space(output.entry.bytes + output.open.bytes);
+  const reply = allocateReply(output.entry.bytes + output.open.bytes);
   writeEntry(reply, outHeader.bytes, status, lifetimes);
   writeOpen(reply, outHeader.bytes + output.entry.bytes, opened.handle, opened.flags);
   return reply;
 }
 
-/** Where something was found in a file. */
+/** Encodes the result of LSEEK. */
 export function offsetReply(offset: number): Buffer {
-  const reply = space(output.lseek.bytes);
+  const reply = allocateReply(output.lseek.bytes);
   writeU64(reply, outHeader.bytes + output.lseek.offset, offset);
   return reply;
 }
 
-/** How many bytes were written, or how many an extended attribute has. */
+/** Encodes the number of bytes written, or the size of an extended attribute. */
 export function sizeReply(size: number): Buffer {
-  const reply = space(output.write.bytes);
+  const reply = allocateReply(output.write.bytes);
   reply.writeUInt32LE(size, outHeader.bytes + output.write.size);
   return reply;
 }
 
-/** A lock that is in the way of another, or that there is none. */
+/** Encodes the result of GETLK: the conflicting lock, if any. */
 export function lockReply(lock: FileLock | undefined): Buffer {
-  const reply = space(output.lock.bytes);
+  const reply = allocateReply(output.lock.bytes);
   const at = (offset: number) => outHeader.bytes + offset;
   const type: LockType = lock === undefined ? "unlock" : lock.isExclusive ? "write" : "read";
   reply.writeUInt32LE(lockTypes.indexOf(type), at(output.lock.type));
   if (lock === undefined) return reply;
   writeU64(reply, at(output.lock.start), lock.from);
-  // The kernel's last byte of all, 2^63 - 1, is no number here.
+  // The kernel's maximum offset, 2^63 - 1, is not a safe integer.
   if (lock.to === endless) reply.writeBigInt64LE(2n ** 63n - 1n, at(output.lock.end));
   else writeU64(reply, at(output.lock.end), lock.to - 1);
   reply.writeUInt32LE(lock.process, at(output.lock.process));
@@ -137,7 +134,7 @@ export function statfsReply({
   inodes,
   freeInodes,
 }: Capacity): Buffer {
-  const reply = space(output.statfs.bytes);
+  const reply = allocateReply(output.statfs.bytes);
   const at = (offset: number) => outHeader.bytes + offset;
   writeU64(reply, at(output.statfs.blocks), blocks);
   writeU64(reply, at(output.statfs.freeBlocks), freeBlocks);
@@ -150,15 +147,15 @@ export function statfsReply({
   return reply;
 }
 
-/** The entries of a directory that fit into one answer, as readdir wants them, or with attributes as readdirplus does. */
+/** Builds one READDIR or READDIRPLUS reply. */
 export class DirectoryReply {
   readonly #reply: Buffer;
   readonly #lifetimes: Lifetimes | undefined;
   #length: number = outHeader.bytes;
 
-  /** `lifetimes`: of the attributes, where they are wanted. */
+  /** Passing `lifetimes` selects READDIRPLUS, which includes attributes. */
   constructor(size: number, lifetimes: Lifetimes | undefined) {
-    this.#reply = space(size);
+    this.#reply = allocateReply(size);
     this.#lifetimes = lifetimes;
   }
 
@@ -167,8 +164,8 @@ export class DirectoryReply {
   }
 
   /**
-   * Adds an entry, unless there is no room for it. `next` is where reading goes on behind it. Without `status` the kernel learns
-   * nothing of the name but that it is listed.
+   * Adds an entry, or returns false if it does not fit. `next` is the position of the following
+   * entry. Without `status`, the kernel lists the name but does not cache it.
    */
   add(
     name: string,
@@ -202,29 +199,29 @@ export interface InitAnswer {
   readonly congestion: number;
   readonly maxWrite: number;
   readonly maxPages: number;
-  /** How many file systems may lie over each other, where the kernel is to read files of others for this one. */
+  /** Maximum file system stacking depth for passthrough. */
   readonly stackDepth: number;
 }
 
-export function initReply(major: number, answer: InitAnswer): Buffer {
-  const reply = space(output.init.bytes);
+export function initReply(major: number, response: InitAnswer): Buffer {
+  const reply = allocateReply(output.init.bytes);
   const at = (offset: number) => outHeader.bytes + offset;
   reply.writeUInt32LE(major, at(output.init.major));
-  reply.writeUInt32LE(answer.minor, at(output.init.minor));
-  reply.writeUInt32LE(answer.maxReadahead, at(output.init.maxReadahead));
-  reply.writeUInt32LE(answer.flags >>> 0, at(output.init.flags));
-  reply.writeUInt16LE(answer.maxBackground, at(output.init.maxBackground));
-  reply.writeUInt16LE(answer.congestion, at(output.init.congestion));
-  reply.writeUInt32LE(answer.maxWrite, at(output.init.maxWrite));
+  reply.writeUInt32LE(response.minor, at(output.init.minor));
+  reply.writeUInt32LE(response.maxReadahead, at(output.init.maxReadahead));
+  reply.writeUInt32LE(response.flags >>> 0, at(output.init.flags));
+  reply.writeUInt16LE(response.maxBackground, at(output.init.maxBackground));
+  reply.writeUInt16LE(response.congestion, at(output.init.congestion));
+  reply.writeUInt32LE(response.maxWrite, at(output.init.maxWrite));
   reply.writeUInt32LE(1, at(output.init.timeGranularityNs));
-  reply.writeUInt16LE(answer.maxPages, at(output.init.maxPages));
-  reply.writeUInt32LE(answer.flags2 >>> 0, at(output.init.flags2));
-  reply.writeUInt32LE(answer.stackDepth, at(output.init.stackDepth));
+  reply.writeUInt16LE(response.maxPages, at(output.init.maxPages));
+  reply.writeUInt32LE(response.flags2 >>> 0, at(output.init.flags2));
+  reply.writeUInt32LE(response.stackDepth, at(output.init.stackDepth));
   return reply;
 }
 
-/** A message of the header and `size` bytes, which are 0. */
-function space(size: number): Buffer {
+/** Allocates a zero-filled reply with `size` bytes of payload. */
+function allocateReply(size: number): Buffer {
   return Buffer.alloc(outHeader.bytes + size);
 }
 

@@ -1,6 +1,6 @@
 /**
- * Requests of the kernel as values. Pure. Names are latin1 strings, one character per byte. The bytes of `write` are a view
- * of the message, all else is copied.
+ * Decodes FUSE requests. Pure. Names are latin1 strings, one character per byte. The data of a
+ * write is a view of the message; everything else is copied.
  */
 import type { Loan } from "../../../client/file-system.ts";
 import { WeirError } from "../../../lib/errors.ts";
@@ -25,23 +25,23 @@ import {
   writeKillsSetId,
 } from "./structures.ts";
 
-/** Who asks, by which number, about which inode. */
+/** The id, target inode and caller of a request. */
 export interface Header {
-  /** Negated if the kernel has resent the request: a number has no room for its flag, bit 63. */
+  /** Request id, negated if the kernel resent it, since a number cannot hold flag bit 63. */
   readonly unique: number;
   readonly opcode: number;
   readonly node: InodeId;
-  /** By which of its nodes the inode goes there. */
+  /** Generation part of the node id. */
   readonly generation: number;
   readonly uid: number;
   readonly gid: number;
-  /** Of the thread; 0: one that this process cannot see. */
+  /** Id of the calling thread, or 0 if it is outside our PID namespace. */
   readonly pid: number;
 }
 
 export interface SetattrBody {
   readonly kind: "setattr";
-  /** The open file by which it was asked. */
+  /** Set if the call was made on an open file. */
   readonly handle: number | undefined;
   readonly size: number | undefined;
   /** Permission bits: 0 … 0o7777. */
@@ -50,11 +50,11 @@ export interface SetattrBody {
   readonly gid: number | undefined;
   readonly atime: Timestamp | "now" | undefined;
   readonly mtime: Timestamp | "now" | undefined;
-  /** Setuid and setgid are to go first. */
+  /** Whether to clear setuid and setgid. */
   readonly killsSetId: boolean;
 }
 
-/** `offset`: bytes of a file, or how many names of a directory came before. */
+/** `offset` counts bytes in a file and entries in a directory. */
 export interface ReadBody {
   readonly kind: "read" | "readdir" | "readdirplus";
   readonly handle: number;
@@ -66,13 +66,13 @@ export interface WriteBody {
   readonly kind: "write";
   readonly handle: number;
   readonly offset: number;
-  /** It belongs to the end of the file, wherever that is by now; `offset` is where the kernel believes that to be. */
+  /** Write at the current end of the file. `offset` is the kernel's possibly stale file size. */
   readonly isAppended: boolean;
-  /** It is to be on disk before the call returns. */
+  /** The data must be durable before the call returns. */
   readonly isSynchronous: boolean;
   readonly data: Buffer;
   readonly killsSetId: boolean;
-  /** Of the message. */
+  /** Lets the writer retain the message buffer instead of copying `data`. */
   readonly loan?: Loan;
 }
 
@@ -90,19 +90,19 @@ export interface CreateBody {
   readonly umask: number;
 }
 
-/** With a size of 0 it asks for how much room the value takes. */
+/** A `size` of 0 asks for the length of the value. */
 export interface GetxattrBody {
   readonly kind: "getxattr";
   readonly name: string;
   readonly size: number;
 }
 
-/** Bytes `start` to `end`, that one too. */
+/** The byte range from `start` to `end` is inclusive. */
 export interface LockBody {
   readonly kind: "getlk" | "setlk";
   readonly handle: number;
   readonly family: "flock" | "fcntl";
-  /** 8 characters. */
+  /** Opaque id of 8 latin1 characters. */
   readonly owner: string;
   readonly start: number;
   readonly end: number;
@@ -113,7 +113,7 @@ export interface LockBody {
 
 export type Body =
   | { readonly kind: "lookup" | "unlink" | "rmdir" | "removexattr"; readonly name: string }
-  /** The kernel gives lookups back, of one inode or many. */
+  /** FORGET or BATCH_FORGET. */
   | { readonly kind: "forget" }
   | { readonly kind: "getattr"; readonly handle: number | undefined }
   | SetattrBody
@@ -141,9 +141,9 @@ export type Body =
   | WriteBody
   | LockBody
   | { readonly kind: "releasedir" | "fsync"; readonly handle: number }
-  /** `owner`: of locks on bytes, which are over with it. */
+  /** Releases the byte-range locks of `owner`. */
   | { readonly kind: "flush"; readonly handle: number; readonly owner: string }
-  /** `flockOwner`: of a lock by flock(2), if there is one. */
+  /** `flockOwner` is set if the handle holds a flock(2) lock. */
   | {
       readonly kind: "release";
       readonly handle: number;
@@ -185,7 +185,7 @@ export type Body =
       readonly to: { readonly handle: number; readonly offset: number };
       readonly length: number;
     }
-  /** One that is not served: the kernel then does without. */
+  /** An unsupported opcode, which gets ENOSYS. */
   | { readonly kind: "unknown" };
 
 export function decodeHeader(message: Buffer): Header {
@@ -200,13 +200,10 @@ export function decodeHeader(message: Buffer): Header {
   };
 }
 
-/**
- * What a message asks for.
- * @throws WeirError `ProtocolError` for one that is shorter than its structure
- */
+/** @throws WeirError `ProtocolError` if the message is truncated or malformed */
 export function decodeBody(message: Buffer): Body {
   const length = message.readUInt32LE(inHeader.length);
-  if (length !== message.length) throw malformed(message, "its length is not what it says");
+  if (length !== message.length) throw malformed(message, "its length does not match its header");
   try {
     return bodyOf(message);
   } catch (cause) {
@@ -227,12 +224,12 @@ function bodyOf(message: Buffer): Body {
       const start = at + input.write.bytes;
       const writeFlags = u32(input.write.writeFlags);
       const isOfPages = (writeFlags & writeIsOfPages) !== 0;
-      if (start + size !== message.length) throw malformed(message, "its data is not all there");
+      if (start + size !== message.length) throw malformed(message, "its data is truncated");
       return {
         kind: "write",
         handle: u64(input.write.handle),
         offset: u64(input.write.offset),
-        // Pages that were changed through a memory map belong where they are, however the file was opened.
+        // Pages dirtied through mmap are written at their own offset, even with O_APPEND.
         isAppended: (u32(input.write.flags) & appends) !== 0 && !isOfPages,
         isSynchronous: (u32(input.write.flags) & syncsData) !== 0,
         data: message.subarray(start, start + size),
@@ -358,7 +355,7 @@ function bodyOf(message: Buffer): Body {
         minor: u32(input.init.minor),
         maxReadahead: u32(input.init.maxReadahead),
         flags: u32(input.init.flags),
-        // Linux before 5.17 sends a shorter one.
+        // Linux before 5.17 does not send `flags2`.
         flags2: message.length >= at + input.init.flags2 + 4 ? u32(input.init.flags2) : 0,
       };
     case opcode.interrupt:
@@ -441,7 +438,7 @@ function lockOf(message: Buffer): LockBody {
   const { handle, owner, start, end, type, process, lockFlags } = input.lock;
   const operation = message.readUInt32LE(inHeader.opcode);
   const wanted = lockTypes[message.readUInt32LE(at + type)];
-  if (wanted === undefined) throw malformed(message, "its lock is of no kind that there is");
+  if (wanted === undefined) throw malformed(message, "its lock type is unknown");
   return {
     kind: operation === opcode.getlk ? "getlk" : "setlk",
     handle: readU64(message, at + handle),
@@ -455,16 +452,16 @@ function lockOf(message: Buffer): LockBody {
   };
 }
 
-/** All 64 bits count, so it is no number here. */
+/** Reads a lock owner as a string, because a number cannot hold all 64 bits. */
 function ownerAt(message: Buffer, start: number): string {
   if (start + 8 > message.length) throw new RangeError("no owner");
   return message.toString("latin1", start, start + 8);
 }
 
-/** A name that ends with a NUL. */
+/** Reads a NUL-terminated name. */
 function nameAt(message: Buffer, start: number): string {
   const end = message.indexOf(0, start);
-  if (end < 0) throw malformed(message, "a name in it has no end");
+  if (end < 0) throw malformed(message, "a name is not NUL-terminated");
   return message.toString("latin1", start, end);
 }
 
@@ -482,8 +479,8 @@ function readI64(bytes: Buffer, offset: number): number {
   return bytes.readInt32LE(offset + 4) * 2 ** 32 + bytes.readUInt32LE(offset);
 }
 
-function malformed(message: Buffer, why: string, cause?: unknown): WeirError {
+function malformed(message: Buffer, reason: string, cause?: unknown): WeirError {
   const operation = String(message.readUInt32LE(inHeader.opcode));
-  const text = `Cannot read a request of the kernel (operation ${operation}): ${why}`;
+  const text = `Cannot decode a FUSE request (opcode ${operation}): ${reason}`;
   return new WeirError("ProtocolError", text, { cause });
 }

@@ -1,12 +1,12 @@
 /**
- * The structures and numbers of the FUSE protocol, 7.31 to 7.45, as Linux speaks it on /dev/fuse. Numbers are in the order
- * of the machine, which is little-endian wherever Node runs Linux.
+ * Structures and constants of the FUSE protocol, versions 7.31 to 7.45. Integers use native byte
+ * order, assumed to be little-endian. Each structure lists its field offsets, and its size as
+ * `bytes`.
  *
- * Source: include/uapi/linux/fuse.h of Linux; names follow it where they can. Each structure is a table of the offsets of its
- * fields, with its length as `bytes`.
+ * Source: include/uapi/linux/fuse.h of Linux.
  */
 
-/** FUSE_KERNEL_VERSION, the least minor one that has all that is used here (Linux 5.4), and the latest that is known. */
+/** FUSE_KERNEL_VERSION, with the oldest (Linux 5.4) and newest supported minor versions. */
 export const protocol = { major: 7, minMinor: 31, minor: 45 } as const;
 
 /** enum fuse_opcode. */
@@ -54,15 +54,15 @@ export const opcode = {
   copyFileRange: 47,
 } as const;
 
-/** struct fuse_in_header: before every request. */
+/** struct fuse_in_header, which starts every request. */
 export const inHeader = {
   ...{ length: 0, opcode: 4, unique: 8, node: 16, uid: 24, gid: 28, pid: 32 },
   bytes: 40,
 } as const;
-/** struct fuse_out_header: before every answer. */
+/** struct fuse_out_header, which starts every reply. */
 export const outHeader = { length: 0, error: 4, unique: 8, bytes: 16 } as const;
 
-/** What follows the header of a request, by its opcode. */
+/** Request bodies by opcode. */
 export const input = {
   getattr: { flags: 0, handle: 8, bytes: 16 },
   setattr: {
@@ -77,14 +77,14 @@ export const input = {
   link: { oldNode: 0, bytes: 8 },
   open: { flags: 0, openFlags: 4, bytes: 8 },
   create: { flags: 0, mode: 4, umask: 8, openFlags: 12, bytes: 16 },
-  /** Of files and directories. */
+  /** Used for both files and directories. */
   read: { handle: 0, offset: 8, size: 16, bytes: 40 },
   write: { handle: 0, offset: 8, size: 16, writeFlags: 20, flags: 32, bytes: 40 },
-  /** Of release and releasedir, flush, fsync and fsyncdir: all begin with it. */
+  /** Common prefix of release, releasedir, flush, fsync and fsyncdir. */
   handle: { handle: 0, bytes: 8 },
   flush: { handle: 0, owner: 16, bytes: 24 },
   release: { handle: 0, releaseFlags: 12, owner: 16, bytes: 24 },
-  /** Of getlk, setlk and setlkw. */
+  /** Used by getlk, setlk and setlkw. */
   lock: {
     handle: 0,
     owner: 8,
@@ -114,7 +114,7 @@ export const attributes = {
   bytes: 88,
 } as const;
 
-/** What follows the header of an answer. */
+/** Reply bodies. */
 export const output = {
   entry: {
     ...{
@@ -143,14 +143,14 @@ export const output = {
     ...{ maxWrite: 20, timeGranularityNs: 24, maxPages: 28, flags2: 32, stackDepth: 36 },
     bytes: 64,
   },
-  /** Its name follows; all is padded to 8 bytes. */
+  /** Followed by the name, and padded to a multiple of 8 bytes. */
   dirent: { inode: 0, next: 8, nameBytes: 16, type: 20, bytes: 24 },
 } as const;
 
 /** FUSE_… flags of INIT: those from bit 32 on are in `flags2`. */
 export const initFlag = {
   asyncRead: 1 << 0,
-  /** Of fcntl(2); those of flock(2) are apart. */
+  /** Covers fcntl(2) locks only. */
   posixLocks: 1 << 1,
   atomicTruncate: 1 << 3,
   bigWrites: 1 << 5,
@@ -169,7 +169,7 @@ export const initFlag = {
 } as const;
 export const initFlag2 = { directMmap: 1 << 4, passthrough: 1 << 5 } as const;
 
-/** FATTR_…: what a setattr changes. */
+/** FATTR_… flags, which select the fields that a setattr changes. */
 export const setattrFlag = {
   mode: 1 << 0,
   uid: 1 << 1,
@@ -202,7 +202,7 @@ export const appends = 0o2000;
 /** O_DSYNC, which is a part of O_SYNC; the kernel sets it for RWF_DSYNC of pwritev2(2) too. */
 export const syncsData = 0o10000;
 
-/** lseek(2): the other one that the kernel asks for is SEEK_DATA. */
+/** SEEK_HOLE of lseek(2). The only other value that the kernel sends is SEEK_DATA. */
 export const seekHole = 4;
 
 /** FOPEN_…: how the kernel treats an open file. */
